@@ -120,7 +120,7 @@ export type { CallOptions } from "./master-calls.ts";
 export type { Membership } from "./membership.ts";
 export type { AcquiredModel, AcquireModelOptions } from "./models/acquire.ts";
 export type { ModelDirectory } from "./models/directory.ts";
-export type { ManifestOptions, SkippedFile } from "./models/manifest.ts";
+export type { ManifestOptions, SkippedFile } from "./models/local-version.ts";
 export type { PublishedModel, PublishOptions, PublishPlan } from "./models/publish.ts";
 export type { ResolvedModel, ResolveModelOptions } from "./models/resolve-name.ts";
 export type { PublishProgress, UploadOptions } from "./models/version-upload.ts";

@@ -177,6 +177,8 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     },
     describe: async (request, context) =>
       services.sites.router.withRoute(await data.describe(request, context.peer), context),
+    manifestEntries: leader((request) => data.manifestEntries(request)),
+    checkManifest: current((request, context) => data.checkManifest(request, context)),
     holders: (request) => data.holders(request),
     location: (request) => data.location(request),
     workers: (request) => data.workers(request),

@@ -35,8 +35,8 @@ export class WorkerMetrics {
   readonly evicted: () => void;
   readonly changedOnDisk: (change: "modified" | "lost") => void;
   readonly repairEnded: (result: "repaired" | "abandoned") => void;
-  readonly damaged: (where: "disk" | "peer" | "file") => void;
-  readonly digestChecked: (method: "computed" | "peer") => void;
+  readonly damaged: (where: "disk" | "peer" | "origin" | "file") => void;
+  readonly digestChecked: (method: "computed" | "peer" | "manifest") => void;
   readonly readRefused: () => void;
   readonly digestReadBack: (bytes: number) => void;
   readonly readAhead: (bytes: number, result: "read" | "skipped") => void;
@@ -75,7 +75,7 @@ export class WorkerMetrics {
     const evictions = metrics.counter(name("evictions_total"), "File versions evicted to free space.");
     const damaged = metrics.counter(
       name("damaged_total"),
-      "Blocks that did not match their checksum, on disk or from a peer, and whole files that did not match their digest.",
+      "Blocks that did not match their checksum, on disk or from a peer or an origin, and whole files that did not match their digest.",
       ["where"],
     );
     const stale = metrics.counter(name("stale_versions_total"), "Versions whose content changed in the under store.");
@@ -112,7 +112,7 @@ export class WorkerMetrics {
     };
     this.filled = (source) => fills(1, { source });
     this.evicted = () => evictions();
-    for (const where of ["disk", "peer", "file"]) damaged(0, { where });
+    for (const where of ["disk", "peer", "origin", "file"]) damaged(0, { where });
     for (const result of ["hit", "miss"]) read(0, { result });
     const changed = metrics.counter(
       name("foreign_changes_total"),
@@ -134,7 +134,7 @@ export class WorkerMetrics {
     };
     const digests = metrics.counter(
       name("digest_checks_total"),
-      "Files that matched their digest: `computed` by this worker, or by comparing block checksums with a `peer` that computed it.",
+      "Files that matched their digest: `computed` by this worker, or by comparing block checksums with a `peer` that computed it or with a `manifest`.",
       ["method"],
     );
     this.digestChecked = (method) => digests(1, { method });

@@ -40,6 +40,9 @@ const rsyncName = /^\.(.+)\.[A-Za-z0-9]{6}$/;
 /** The file that `headpond publish` keeps in a version's directory until the upload is complete. */
 export const uploadMarker = "publish.incomplete";
 
+/** The last file that `publish` writes (docs/formats/manifest.md). Its ending keeps it out of the model in every release. */
+export const manifestName = ".headpond-manifest.json.lock";
+
 /** Whether the name is that of a weights file, which makes its directory a model. */
 export function isWeightsName(name: string): boolean {
   return weightsName.test(name);

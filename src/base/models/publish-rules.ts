@@ -1,7 +1,9 @@
-/** Decides from names alone what `publish` skips, and whether it was given the wrong directory. Pure. */
+/** Decides from names and sizes what `publish` skips, which files identify a version, and whether it was given the wrong directory. Pure. */
 
+import { MiB } from "../units.ts";
 import { snapshotsOfCache } from "./hub-layout.ts";
-import { isModelWeights } from "./model-files.ts";
+import { isConfiguration, isModelWeights, isWeightsName } from "./model-files.ts";
+import { essentialAmong } from "./uploads.ts";
 import { compareVersionNames, isStrayName, isTemporaryName, isVersionName } from "./version-names.ts";
 
 const credentialFolder =
@@ -17,6 +19,13 @@ const logFolder = /(?:^|\/)(?:runs|logs?|wandb|tensorboard|mlruns|lightning_logs
 const logName =
   /\.(?:log|wandb)$|\.tfevents\.|(?:^|\/)(?:(?:nohup|slurm-[^/]*)\.(?:out|err)|(?:[^/]*[-_])?log(?:s|ging)?\.(?:txt|jsonl))$/;
 
+/** Further files that engines load: indexes, code, templates, and weights beside a graph or in rarer formats. */
+const loadedName =
+  /\.(?:index\.json|py|so|jinja|ya?ml|onnx[._]data|distcp|ckpt|nemo|plan|pb|npy|model)$|(?:^|\/)config_[^/]*\.json$/;
+/** Tables and text, which a run may fill to any size. */
+const recordsName = /\.(?:csv|tsv|jsonl?|txt|out|err|db|sqlite3?)$/;
+const otherWeightsBytesMin = 64 * MiB;
+
 /** Whether well-known tools keep secrets in a file of this name. */
 export function isCredentialFile(path: string): boolean {
   const name = path.slice(path.lastIndexOf("/") + 1).toLowerCase();
@@ -31,6 +40,25 @@ export function isInLogFolder(path: string): boolean {
 /** Whether programs append to a file of this name, also after the model is saved. */
 export function isLogFile(path: string): boolean {
   return logName.test(path);
+}
+
+/**
+ * The files that decide whether two directories are the same version: weights and configuration, including shard indexes
+ * and the model's code. Without weights in a known format, every file but a log decides.
+ */
+export function decisiveAmong(sizes: ReadonlyMap<string, number>): Set<string> {
+  const names = [...sizes.keys()];
+  const essential = essentialAmong(names).filter((name) => !isInLogFolder(name) && !isLogFile(name));
+  if (!essential.some(isModelWeights)) {
+    return new Set(names.filter((name) => !isLogFile(name) && !(isInLogFolder(name) && recordsName.test(name))));
+  }
+  const isOtherWeights = (name: string): boolean =>
+    !isWeightsName(name) && !recordsName.test(name) && (sizes.get(name) ?? 0) >= otherWeightsBytesMin;
+  return new Set(
+    essential.filter(
+      (name) => isModelWeights(name) || isConfiguration(name) || loadedName.test(name) || isOtherWeights(name),
+    ),
+  );
 }
 
 export type WrongDirectory = {

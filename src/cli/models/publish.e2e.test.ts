@@ -15,6 +15,7 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { test } from "node:test";
+import { manifestName } from "../../base/models/model-files.ts";
 import { connect, HeadpondError, type PublishPlan, type PublishProgress } from "../../client/connect.ts";
 import { publishTarget } from "../../client/models/publish-target.ts";
 import { digestHex } from "../../io/hash/hash.ts";
@@ -56,7 +57,12 @@ test("publish", { timeout: 300_000 }, async (context) => {
   await context.test("--wait returns when the alias points to the next version", async () => {
     const first = local("out 1", { ...model("one"), ".git/config": "token", "sub/notes.txt": "" });
     assert.equal((await publish(first, "acme/chat")).json.version, "v1");
-    assert.deepEqual(readdirSync(join(store, "acme/chat/v1")).sort(), ["config.json", "model.onnx", "sub"]);
+    assert.deepEqual(readdirSync(join(store, "acme/chat/v1")).sort(), [
+      manifestName,
+      "config.json",
+      "model.onnx",
+      "sub",
+    ]);
     const { code, json } = await publish(local("out2", model("two")), "acme/chat/", "--wait");
     const [alias] = await client.aliases.list({ path: "/models/acme/chat" });
     assert.deepEqual([code, json.rollout.aliases, json.rollout.readyOn.length], [0, ["prod"], 1]);
@@ -358,6 +364,6 @@ test("publish", { timeout: 300_000 }, async (context) => {
     assert.match(stderr, /skipped \.env.*skipped wandb\/latest-run.*training state.*--exclude 'optimizer.pt'/s);
     assert.equal(existsSync(join(store, "acme/run")), false);
     await publish(run, "acme/run", "--include", "*.onnx,.env");
-    assert.deepEqual(readdirSync(join(store, "acme/run/v1")).sort(), [".env", "model.onnx"]);
+    assert.deepEqual(readdirSync(join(store, "acme/run/v1")).sort(), [".env", manifestName, "model.onnx"]);
   });
 });

@@ -8,7 +8,7 @@ import { modelLabel } from "../../base/models/model-label.ts";
 import { describeSelection } from "../../base/models/selection.ts";
 import { withoutTrainingState } from "../../base/models/training-state.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
-import type { ManifestOptions } from "../../client/models/manifest.ts";
+import type { ManifestOptions } from "../../client/models/local-version.ts";
 import type { PublishedModel, PublishPlan } from "../../client/models/publish.ts";
 import { waitForRollout } from "../../client/models/rollout.ts";
 import { type Commands, leaf } from "../core/command.ts";
@@ -31,7 +31,7 @@ export function addPublish({ program, signal }: Commands): void {
     .option("--wait", "Wait until the model's policy has loaded the version and moved its alias")
     .option("--include <pattern>", "Publish only matching files, e.g. '*.json' (repeatable)", collectPatterns)
     .option("--exclude <pattern>", "Skip matching files, e.g. 'checkpoint-*' (repeatable)", collectPatterns)
-    .option("--dry-run", "Show the version and its files, and upload nothing")
+    .option("--dry-run", "Show the version and its files, check the permissions, and upload nothing")
     .option("--force", "Publish even if a shard is missing, a file looks damaged or there are only checkpoints")
     .run(signal, async (context, flags, word: string, model: string) => {
       const directory = localPath(word);
@@ -90,13 +90,18 @@ function showDryRun(context: Context, plan: PublishPlan): void {
   });
 }
 
-function explain(
-  { output }: Context,
-  { path, action, bytes, uploadBytes, manifest, skipped, unfinished }: PublishPlan,
-): void {
+function showSkipped({ output }: Context, skipped: PublishPlan["skipped"]): void {
   for (const { name, reason } of skipped.slice(0, skippedShownMax)) output.note(`skipped ${name}: ${reason}`);
   if (skipped.length > skippedShownMax)
     output.note(`skipped ${skipped.length - skippedShownMax} more, which --json lists`);
+}
+
+function explain(
+  context: Context,
+  { path, action, bytes, uploadBytes, manifest, skipped, unfinished }: PublishPlan,
+): void {
+  const { output } = context;
+  showSkipped(context, skipped);
   const lean = withoutTrainingState(manifest.map(({ name }) => name));
   if (lean !== undefined) {
     const stateBytes = manifest.reduce((sum, file) => sum + (file.isTrainingState ? file.sizeBytes : 0), 0);
@@ -124,9 +129,10 @@ async function upload(
   const subject = { what: `upload of ${directory}`, remedy: "`headpond doctor` checks the workers and under stores" };
   const shownErrors = new Set<string>();
   let beganMs = clock.monotonicMs();
+  let skippedCount = 0;
   let claimed: string | undefined;
   try {
-    return await waitWithDeadline(context, subject, (signal, onProgress) =>
+    const published = await waitWithDeadline(context, subject, (signal, onProgress) =>
       context.client().publish(directory, model, {
         ...choice,
         ...(flags.timeout === undefined ? {} : { stallTimeoutMs: timeoutMs }),
@@ -134,6 +140,7 @@ async function upload(
         onPlan: (plan) => {
           bar.clear();
           explain(context, plan);
+          skippedCount = plan.skipped.length;
           claimed = modelLabel(plan.path);
           beganMs = clock.monotonicMs();
         },
@@ -151,6 +158,8 @@ async function upload(
         },
       }),
     ).finally(() => bar.clear());
+    showSkipped(context, published.skipped.slice(skippedCount));
+    return published;
   } catch (error) {
     const isResumable = claimed !== undefined && !isHeadpondError(error, "version-mismatch", "not-found");
     if (isResumable) output.note(`${claimed} keeps the files that have arrived: run the same command again to resume`);

@@ -343,6 +343,21 @@ export abstract class ModelsApi extends FilesApi {
   }
 
   /**
+   * Describes how a version differs from its manifest; undefined if it does not. Older masters throw `unsupported`.
+   * @internal
+   */
+  async checkManifest(path: string, options: CallOptions = {}): Promise<string | undefined> {
+    const { reason } = await this.#core.lastKnown<{ readonly reason?: string }>({
+      key: `manifest ${path}`,
+      subject: `the manifest of ${path}`,
+      ask: () => this.#core.read(methods.checkManifest, { path }, options),
+      staysValid: () => false,
+      weigh: () => 1,
+    });
+    return reason;
+  }
+
+  /**
    * Aliases: names such as `/models/acme/chat@prod` that point to a model version on all gateways.
    *
    * @example

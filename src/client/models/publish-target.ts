@@ -12,7 +12,10 @@ import type { ListOptions } from "../api/namespace.ts";
 import type { CallOptions } from "../master-calls.ts";
 import { statIfExists } from "./hub-mount.ts";
 
-export type PublisherClient = Pick<ModelsApi, "stat" | "list" | "write" | "remove" | "setAttributes" | "revision"> & {
+export type PublisherClient = Pick<
+  ModelsApi,
+  "stat" | "list" | "write" | "remove" | "setAttributes" | "revision" | "open" | "checkManifest"
+> & {
   serverInfo(options: CallOptions): Promise<ServerInfo>;
 };
 

@@ -1,13 +1,14 @@
 /**
- * Publishes a local directory as a version of a model. A marker file claims the version's directory first and is
- * removed last, so no policy rolls out an upload that was cut off. The marker names the manifest, by which a later
- * call finds the upload and resumes it. A finished version never changes. rollout.ts waits for what a policy then does.
+ * Publishes a local directory as a version of a model. A marker file claims the version's directory first, so no policy
+ * rolls out an upload that was cut off. It has a fingerprint, by which a later call finds the upload and resumes it. The
+ * manifest is written last, and finishes the version. rollout.ts waits for what a policy then does.
  */
 
 import { metadataOf } from "../../base/content-metadata.ts";
 import { HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
-import { isModelWeights, uploadMarker } from "../../base/models/model-files.ts";
+import { isModelWeights, manifestName, uploadMarker } from "../../base/models/model-files.ts";
+import { isInLogFolder, isLogFile } from "../../base/models/publish-rules.ts";
 import {
   compareVersionNames,
   isSameVersionName,
@@ -19,19 +20,21 @@ import {
 import { baseName, joinPath, type Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import { isSourceChanged } from "../../io/disk/source-file.ts";
+import { encodeManifest, type ManifestFile } from "../../io/hash/version-manifest.ts";
 import type { CallOptions } from "../master-calls.ts";
 import { callOptions } from "../write-request.ts";
 import { statIfExists } from "./hub-mount.ts";
 import {
-  type Manifest,
-  type ManifestFile,
+  type LocalFile,
+  type LocalVersion,
   type ManifestOptions,
-  readManifest,
+  readLocalVersion,
   requireUnchanged,
   type SkippedFile,
-} from "./manifest.ts";
+} from "./local-version.ts";
 import { childrenOf, type PublisherClient, type PublishTarget, publishTarget } from "./publish-target.ts";
-import { type UploadOptions, VersionUpload } from "./version-upload.ts";
+import { type Difference, type UploadOptions, VersionUpload } from "./version-upload.ts";
+import { probeWrite } from "./write-probe.ts";
 
 /** Options of `publish`. */
 export type PublishOptions = ManifestOptions &
@@ -46,7 +49,7 @@ export type PublishPlan = {
   readonly model: Path;
   readonly version: string;
   readonly path: Path;
-  /** `resume` continues an interrupted upload. `none`: the version exists with exactly these files. */
+  /** `resume` continues an interrupted upload. `none`: the version exists with these weights and this configuration. */
   readonly action: "create" | "resume" | "none";
   /** The number and size of the version's files. */
   readonly files: number;
@@ -71,20 +74,22 @@ export type PublishedModel = PublishPlan & {
 };
 
 type Parts = { readonly client: PublisherClient; readonly clock: Clock };
-type Choice = Pick<PublishPlan, "path" | "action" | "unfinished"> & { readonly missing: readonly ManifestFile[] };
+type Choice = Pick<PublishPlan, "path" | "action" | "unfinished"> & Difference;
 type Publisher = PublishTarget & {
   readonly client: PublisherClient;
   readonly call: CallOptions;
-  readonly manifest: Manifest;
+  readonly local: LocalVersion;
   readonly upload: VersionUpload;
   /** The version's name if those of the model are not numbered. */
   readonly directoryName: string;
 };
 
 /** The marker's attribute with the fingerprint. Without it, nobody may resume or finish the upload. */
-const manifestAttribute = "publish.manifest";
+const fingerprintAttribute = "publish.manifest";
 /** Has the fingerprint from the marker's creation on, so that a claim that was cut off can be completed. */
 const claimRecord = "publish.claim";
+/** Set on the marker before the manifest is written. No publisher removes files after that. */
+const finishingAttribute = "publish.finishing";
 /** Attempts while other publishers take the next name, or move `main`, at the same time. */
 const racesMax = 20;
 /** The newest versions among which an interrupted upload is looked for. */
@@ -98,7 +103,9 @@ export async function planPublish(
   options: PublishOptions,
 ): Promise<PublishPlan> {
   const publisher = await prepare(parts, directory, name, options);
-  return planOf(publisher, await chooseVersion(publisher));
+  const choice = await chooseVersion(publisher);
+  if (choice.action !== "none") await probeWrite(publisher.client, publisher.model, publisher.call);
+  return planOf(publisher, choice);
 }
 
 /** @internal */
@@ -114,13 +121,14 @@ export async function publishModel(
   const plan = planOf(publisher, choice);
   const { path, version } = plan;
   options.onPlan?.(plan);
-  if (plan.action !== "none") await complete(publisher, choice);
+  const lost = plan.action === "none" ? [] : await complete(publisher, choice);
   // Also for an existing version, whose publisher may have been killed just before this step.
   return upload.retrying(async () => {
+    await removeMarker(publisher, path);
     const { commit } = await client.revision(path, "main", call);
     await recordNewest(client, model, version, call);
     const main = await client.revision(model, "main", call);
-    return { ...plan, commit, isMain: main.path === path };
+    return { ...plan, skipped: [...plan.skipped, ...lost], commit, isMain: main.path === path };
   });
 }
 
@@ -131,18 +139,18 @@ async function prepare(
   options: PublishOptions,
 ): Promise<Publisher> {
   const call = callOptions(options);
-  const manifest = await readManifest(directory, options, call.signal ?? new AbortController().signal);
-  const upload = new VersionUpload({ client, clock, manifest, call }, options);
-  const names = [directory, manifest.directory].map((path) => path.split("/").findLast(Boolean) ?? "");
+  const local = await readLocalVersion(directory, options, call.signal ?? new AbortController().signal);
+  const upload = new VersionUpload({ client, clock, local, call }, options);
+  const names = [directory, local.directory].map((path) => path.split("/").findLast(Boolean) ?? "");
   const directoryName = names.find(isVersionName) ?? "";
-  const publisher = { ...(await publishTarget(client, name, call)), client, call, manifest, upload, directoryName };
+  const publisher = { ...(await publishTarget(client, name, call)), client, call, local, upload, directoryName };
   if (options.force !== true) await requireWeights(publisher);
   return publisher;
 }
 
 /** A tokenizer or code may be a model of its own, but the logs of an unfinished run must not replace weights as `main`. */
-async function requireWeights({ client, call, model, manifest }: Publisher): Promise<void> {
-  if (manifest.files.some(({ name }) => isModelWeights(name))) return;
+async function requireWeights({ client, call, model, local }: Publisher): Promise<void> {
+  if (local.files.some(({ name }) => isModelWeights(name))) return;
   const newest = newestRecorded(await statIfExists(client, model, call));
   if (newest === undefined) return;
   const previous = joinPath(model, newest);
@@ -150,27 +158,44 @@ async function requireWeights({ client, call, model, manifest }: Publisher): Pro
     return;
   throw new HeadpondError(
     "invalid",
-    `the files to publish from ${manifest.directory} include no weights, unlike ${previous}: check the directory, --include and --exclude, or add --force`,
+    `the files to publish from ${local.directory} include no weights, unlike ${previous}: check the directory, --include and --exclude, or add --force`,
   );
 }
 
-function planOf({ model, manifest: { files, skipped } }: Publisher, { missing, ...choice }: Choice): PublishPlan {
-  const sizeOf = (some: readonly ManifestFile[]): number => some.reduce((sum, { source }) => sum + source.sizeBytes, 0);
+function planOf(
+  { model, local: { files, skipped } }: Publisher,
+  { missing, outdated, ...choice }: Choice,
+): PublishPlan {
+  const differing = [...missing, ...filesNamed(files, outdated)];
+  const isPublished = choice.action === "none";
+  const reason =
+    "only weights and configuration make a new version. To publish this change, name one, as in MODEL@VERSION";
+  const unpublished = isPublished ? differing.filter(({ name }) => !isLogFile(name) && !isInLogFolder(name)) : [];
+  const sizeOf = (some: readonly LocalFile[]): number => some.reduce((sum, { source }) => sum + source.sizeBytes, 0);
   return {
     model,
     version: baseName(choice.path),
     ...choice,
     files: files.length,
     bytes: sizeOf(files),
-    uploadBytes: sizeOf(missing),
+    uploadBytes: isPublished ? 0 : sizeOf(differing),
     manifest: files.map(({ name, source: { sizeBytes }, isTrainingState }) => ({ name, sizeBytes, isTrainingState })),
-    skipped,
+    skipped: [...skipped, ...unpublished.map(({ name }) => ({ name, reason }))],
   };
 }
 
-/** Prefers a version that has the manifest's files, or some of them, to a new one. Changes nothing. */
+function filesNamed(files: readonly LocalFile[], names: readonly string[]): LocalFile[] {
+  const wanted = new Set(names);
+  return files.filter(({ name }) => wanted.has(name));
+}
+
+function newVersion({ local }: Publisher, path: Path): Choice {
+  return { path, action: "create", missing: local.files, outdated: [], unfinished: [] };
+}
+
+/** Prefers a version that has the local files, or some of them, to a new one. Changes nothing. */
 async function chooseVersion(publisher: Publisher): Promise<Choice> {
-  const { client, call, model, manifest, directoryName } = publisher;
+  const { client, call, model, directoryName } = publisher;
   const forVersion = publisher.version ?? directoryName;
   const versions = versionsAmong(model, await childrenOf(client, model, { ...call, forVersion }));
   // The name of a removed version is not used again, because aliases and clients may still hold it.
@@ -195,7 +220,7 @@ async function chooseVersion(publisher: Publisher): Promise<Choice> {
     if (marker === undefined) isOvertaken = true;
     else unfinished.push(path);
   }
-  if (next !== undefined) return { path: joinPath(model, next), action: "create", missing: manifest.files, unfinished };
+  if (next !== undefined) return { ...newVersion(publisher, joinPath(model, next)), unfinished };
   throw new HeadpondError(
     "invalid",
     `${model} has versions such as ${versions.at(-1)}, so the next name is not known: write ${model}@VERSION`,
@@ -203,9 +228,9 @@ async function chooseVersion(publisher: Publisher): Promise<Choice> {
 }
 
 async function namedVersion(publisher: Publisher, path: Path): Promise<Choice> {
-  const { client, call, manifest } = publisher;
+  const { client, call } = publisher;
   const status = await statIfExists(client, path, call);
-  if (status === undefined) return { path, action: "create", missing: manifest.files, unfinished: [] };
+  if (status === undefined) return newVersion(publisher, path);
   const marker = await markerOf(publisher, path);
   const reused = status.kind === "directory" ? await reuse(publisher, path, marker) : undefined;
   if (reused !== undefined) return reused;
@@ -218,11 +243,10 @@ async function namedVersion(publisher: Publisher, path: Path): Promise<Choice> {
 
 async function reuse(publisher: Publisher, path: Path, marker: FileStatus | undefined): Promise<Choice | undefined> {
   if (marker !== undefined && !isOwn(publisher, marker)) {
-    const missing = publisher.manifest.files;
-    return isBeingClaimed(publisher, marker) ? { path, action: "create", missing, unfinished: [] } : undefined;
+    return isBeingClaimed(publisher, marker) ? newVersion(publisher, path) : undefined;
   }
-  const missing = await publisher.upload.missingIn(path, marker === undefined);
-  return missing && { path, action: marker === undefined ? "none" : "resume", missing, unfinished: [] };
+  const difference = await publisher.upload.compareWith(path, marker === undefined);
+  return difference && { path, action: marker === undefined ? "none" : "resume", ...difference, unfinished: [] };
 }
 
 async function claimVersion(publisher: Publisher): Promise<Choice> {
@@ -238,19 +262,19 @@ async function claimVersion(publisher: Publisher): Promise<Choice> {
 
 async function tryClaim(publisher: Publisher, path: Path): Promise<boolean> {
   const { client, call } = publisher;
-  const { fingerprint } = publisher.manifest;
+  const { fingerprint } = publisher.local;
   const metadata = { [claimRecord]: { fingerprint } };
   await client
     .write(joinPath(path, uploadMarker), new Uint8Array(0), { ...call, metadata, exclusive: true })
     .catch(ignoring("already-exists"));
-  const marker = await markerOf(publisher, path);
+  const marker = await statIfExists(client, joinPath(path, uploadMarker), call);
   if (marker === undefined || !isBeingClaimed(publisher, marker)) return false;
   // Another publisher may have claimed, uploaded and finished since the listing. Nobody may join until that is ruled out.
   const isEmpty = (await childrenOf(client, path, call)).length === 1;
   const unchanged = { ...call, ifVersion: marker.version };
   try {
-    if (isEmpty) await client.setAttributes(marker.path, { set: { [manifestAttribute]: fingerprint } }, unchanged);
-    else await client.remove(marker.path, unchanged);
+    if (isEmpty) await client.setAttributes(marker.path, { set: { [fingerprintAttribute]: fingerprint } }, unchanged);
+    else await client.remove(marker.path, unchanged).catch(ignoring("denied"));
     return isEmpty;
   } catch (error) {
     if (isHeadpondError(error, "version-mismatch", "not-found")) return false;
@@ -258,50 +282,91 @@ async function tryClaim(publisher: Publisher, path: Path): Promise<boolean> {
   }
 }
 
-/** Uploads what is missing and removes the marker. After a failure, the directory stays if it can be resumed. */
-async function complete(publisher: Publisher, { path, missing }: Choice): Promise<void> {
-  const { client, call, manifest, upload } = publisher;
+/**
+ * Uploads what is missing and writes the manifest. Returns the files that could not be stored. After a failure, the
+ * directory stays if it can be resumed.
+ */
+async function complete(publisher: Publisher, { path, missing, outdated }: Choice): Promise<SkippedFile[]> {
+  const { client, local, upload } = publisher;
   try {
-    await upload.send(path, missing);
-    await requireUnchanged(manifest);
+    await upload.retrying(() => removeOutdated(publisher, path, outdated));
+    await upload.send(path, [...missing, ...filesNamed(local.files, outdated)]);
+    await requireUnchanged(local);
   } catch (error) {
     // Without the caller's signal, which may be why the upload ended. If this fails too, the marker stays.
     if (isSourceChanged(error)) await discardVersion(client, path).catch(() => {});
     throw error;
   }
-  await upload.retrying(async () => {
+  const stored = new Set((await upload.retrying(() => writeManifest(publisher, path))).map(({ name }) => name));
+  const reason = "it was removed or kept changing during the upload";
+  return local.files.filter(({ name }) => !stored.has(name)).map(({ name }) => ({ name, reason }));
+}
+
+/** A file that may not be deleted is published as the earlier attempt stored it. */
+async function removeOutdated(publisher: Publisher, path: Path, names: readonly string[]): Promise<void> {
+  for (const name of names) {
     const marker = await markerOf(publisher, path);
-    if ((marker !== undefined && !isOwn(publisher, marker)) || (await upload.missingIn(path, true)) === undefined) {
-      throw new HeadpondError(
-        "version-mismatch",
-        `another program has changed ${path} during the upload: publish again`,
-      );
-    }
-    if (marker === undefined) return;
-    await client.remove(marker.path, { ...call, ifVersion: marker.version }).catch(ignoring("not-found"));
-  });
+    if (marker === undefined || finishingAttribute in marker.attributes) return;
+    await publisher.client.remove(joinPath(path, name), publisher.call).catch(ignoring("not-found", "denied"));
+  }
+}
+
+async function writeManifest(publisher: Publisher, path: Path): Promise<ManifestFile[]> {
+  const { client, call, upload } = publisher;
+  const markerPath = joinPath(path, uploadMarker);
+  // Without a marker, a publisher of the same contents has finished the version.
+  await client.setAttributes(markerPath, { set: { [finishingAttribute]: "true" } }, call).catch(ignoring("not-found"));
+  const marker = await statIfExists(client, markerPath, call);
+  const files = marker === undefined || isOwn(publisher, marker) ? await upload.describe(path) : undefined;
+  if (files === undefined) {
+    throw new HeadpondError("version-mismatch", `another program has changed ${path} during the upload: publish again`);
+  }
+  const options = { ...call, exclusive: true, within: path, cache: false };
+  await client.write(joinPath(path, manifestName), encodeManifest(files), options).catch(ignoring("already-exists"));
+  return files;
+}
+
+/** Only masters that predate manifests need this, so for the others a role without the permission to delete will do. */
+async function removeMarker({ client, call }: Publisher, path: Path): Promise<void> {
+  try {
+    await client.remove(joinPath(path, uploadMarker), call);
+  } catch (error) {
+    if (isHeadpondError(error, "not-found")) return;
+    // A retention policy refuses with other codes than a missing permission does.
+    if (!isHeadpondError(error) || (error.retryable && error.code !== "denied")) throw error;
+    if ((await client.checkManifest(path, call).catch(() => Promise.reject(error))) !== undefined) throw error;
+  }
 }
 
 /** The marker goes last, so that a removal that is cut off leaves no version that looks complete. */
 async function discardVersion(client: PublisherClient, path: Path): Promise<void> {
-  // This fails if a publisher of the same contents has finished the version, and otherwise keeps it from doing so.
-  await client.setAttributes(joinPath(path, uploadMarker), { remove: [manifestAttribute, claimRecord] });
+  // Either a publisher of the same contents is finishing the version, or this keeps it from doing so.
+  const marker = await client.stat(joinPath(path, uploadMarker));
+  if (finishingAttribute in marker.attributes) return;
+  await client.setAttributes(
+    marker.path,
+    { remove: [fingerprintAttribute, claimRecord] },
+    { ifVersion: marker.version },
+  );
   for (const entry of await childrenOf(client, path, {})) {
     if (baseName(entry.path) !== uploadMarker) await client.remove(entry.path, { recursive: true });
   }
   await client.remove(path, { recursive: true });
 }
 
-function markerOf({ client, call }: Publisher, path: Path): Promise<FileStatus | undefined> {
-  return statIfExists(client, joinPath(path, uploadMarker), call);
+/** Undefined if the version is finished. */
+async function markerOf({ client, call }: Publisher, path: Path): Promise<FileStatus | undefined> {
+  const marker = await statIfExists(client, joinPath(path, uploadMarker), call);
+  const manifest = marker && (await statIfExists(client, joinPath(path, manifestName), call));
+  return manifest?.complete === true ? undefined : marker;
 }
 
 function isBeingClaimed(publisher: Publisher, marker: FileStatus): boolean {
-  return !isOwn(publisher, marker) && metadataOf(marker, claimRecord)["fingerprint"] === publisher.manifest.fingerprint;
+  return !isOwn(publisher, marker) && metadataOf(marker, claimRecord)["fingerprint"] === publisher.local.fingerprint;
 }
 
-function isOwn({ manifest }: Publisher, marker: FileStatus): boolean {
-  return marker.attributes[manifestAttribute] === manifest.fingerprint;
+function isOwn({ local }: Publisher, marker: FileStatus): boolean {
+  return marker.attributes[fingerprintAttribute] === local.fingerprint;
 }
 
 /** The names of the version directories, oldest first. Throws `invalid` for a model that is overwritten in place. */

@@ -2,7 +2,7 @@
 
 import { type ErrorCode, HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import { type FileStatus } from "../../base/file.ts";
-import { uploadMarker } from "../../base/models/model-files.ts";
+import { manifestName, uploadMarker } from "../../base/models/model-files.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
 import { joinPath, type Path } from "../../base/path.ts";
 import type { CallOptions } from "../master-calls.ts";
@@ -10,6 +10,7 @@ import { type HubMountClient, statIfExists } from "./hub-mount.ts";
 
 /** @internal */
 export type UploadClient = Pick<HubMountClient, "stat"> & {
+  checkManifest(path: Path, options: CallOptions): Promise<string | undefined>;
   list(path: Path, options: CallOptions & { readonly recursive?: boolean }): AsyncIterable<FileStatus>;
   sync(path: Path, options: CallOptions & { readonly recursive?: boolean }): AsyncIterable<unknown>;
 };
@@ -33,8 +34,9 @@ export async function explainUnfinished(
 }
 
 /**
- * Undefined unless the masters know of an upload marker in `directory`. Only then is the store asked, because another
- * cluster may have finished the upload. After `finished`, earlier answers about the directory may lack files.
+ * Undefined unless the masters take `directory` for incomplete. Only then is the store asked, because another cluster may
+ * have finished the upload. After `finished`, earlier answers about the directory may lack files. Throws `not-found`
+ * for a version that differs from its manifest.
  * @internal
  */
 export async function checkUpload(
@@ -42,9 +44,12 @@ export async function checkUpload(
   directory: Path,
   call: CallOptions,
 ): Promise<"unfinished" | "finished" | undefined> {
-  const marker = `${directory}/${uploadMarker}`;
-  const known = await statIfExists(client, marker, { ...call, consistency: "local" }).catch(ignoring("denied"));
-  if (known === undefined) return undefined;
+  const knows = async (name: string): Promise<boolean> => {
+    const local = { ...call, consistency: "local" } as const;
+    return (await statIfExists(client, `${directory}/${name}`, local).catch(ignoring("denied"))) !== undefined;
+  };
+  const [hasMarker, hasManifest] = await Promise.all([knows(uploadMarker), knows(manifestName)]);
+  if ((await obstacleOf(client, directory, { hasMarker, hasManifest }, call)) === undefined) return undefined;
   try {
     for await (const _ of client.sync(directory, { timeoutMs: syncTimeoutMs, ...call, recursive: true }));
   } catch (error) {
@@ -52,10 +57,33 @@ export async function checkUpload(
     if (!isHeadpondError(error)) throw error;
   }
   // A lookup of the marker alone would drop it without adding the last files.
+  const found = { hasMarker: false, hasManifest: false };
   for await (const { path } of client.list(directory, { ...call, recursive: true })) {
-    if (path === marker) return "unfinished";
+    found.hasMarker ||= path === `${directory}/${uploadMarker}`;
+    found.hasManifest ||= path === `${directory}/${manifestName}`;
   }
-  return "finished";
+  const obstacle = await obstacleOf(client, directory, found, call);
+  if (obstacle instanceof HeadpondError) throw obstacle;
+  return obstacle ?? "finished";
+}
+
+async function obstacleOf(
+  client: UploadClient,
+  directory: Path,
+  { hasMarker, hasManifest }: { readonly hasMarker: boolean; readonly hasManifest: boolean },
+  call: CallOptions,
+): Promise<"unfinished" | HeadpondError | undefined> {
+  const byMarker = hasMarker ? "unfinished" : undefined;
+  if (!hasManifest) return byMarker;
+  try {
+    const reason = await client.checkManifest(directory, call);
+    if (reason === undefined) return undefined;
+    const details = { unfinished: directory };
+    return new HeadpondError("not-found", `${modelLabel(directory)} is not complete: ${reason}`, { details });
+  } catch (error) {
+    if (isHeadpondError(error, "unsupported")) return byMarker;
+    throw error;
+  }
 }
 
 /** @internal */
@@ -67,7 +95,8 @@ export function unfinishedUpload(version: Path, code: ErrorCode = "not-found"): 
 
 async function unfinishedVersion(client: UploadClient, path: Path, call: CallOptions): Promise<Path | undefined> {
   const isUnfinished = async (directory: Path): Promise<boolean> =>
-    (await statIfExists(client, joinPath(directory, uploadMarker), call)) !== undefined;
+    (await statIfExists(client, joinPath(directory, uploadMarker), call)) !== undefined &&
+    (await statIfExists(client, joinPath(directory, manifestName), call)) === undefined;
   if (await isUnfinished(path)) return path;
   const versions: Path[] = [];
   for await (const entry of client.list(path, call)) {

@@ -1,19 +1,25 @@
 /**
- * Brings a version directory to the contents of a manifest. A file is only ever created, never replaced, so publishers
- * of equal contents can share a directory, and a publisher of other contents notices that it cannot.
+ * Brings a version directory to the contents of a local one, and describes the result in a manifest. Weights and
+ * configuration are only ever created, never replaced, so publishers of equal contents can share a directory, and a
+ * publisher of other contents notices that it cannot.
  */
 
 import { metadataOf } from "../../base/content-metadata.ts";
-import { HeadpondError, ignoring, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { markerRank } from "../../base/marker-files.ts";
-import { uploadMarker } from "../../base/models/model-files.ts";
+import { belongsToModel, isWeightsName } from "../../base/models/model-files.ts";
+import { decisiveAmong } from "../../base/models/publish-rules.ts";
 import { type Path, parsePath, relativePath } from "../../base/path.ts";
 import { ProgressDeadline } from "../../base/progress-deadline.ts";
 import { formatDuration } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
+import type { SourceFile } from "../../io/disk/source-file.ts";
+import { BlockChecksums } from "../../io/hash/block-checksums.ts";
+import { Digest } from "../../io/hash/hash.ts";
+import { type ManifestFile, manifestBlockBytes } from "../../io/hash/version-manifest.ts";
 import type { CallOptions } from "../master-calls.ts";
-import type { Manifest, ManifestFile } from "./manifest.ts";
+import { type LocalFile, type LocalVersion, sourceIfPresent } from "./local-version.ts";
 import { childrenOf, type PublisherClient } from "./publish-target.ts";
 
 /** The state of a running `publish`. */
@@ -38,70 +44,137 @@ export type UploadOptions = CallOptions & {
 /** The metadata record of a published file, which usually saves reading the local file to compare them. */
 const sourceRecord = "publish.source";
 /** A worker sends each file over several connections. More files at once would only lose more in an interruption. */
-const [filesAtOnceMin, filesAtOnceMax] = [4, 8];
+const filesAtOnceMin = 4;
+const filesAtOnceMax = 8;
+const changingAttemptsMax = 4;
+
+/**
+ * How a directory differs from the local one, although it has no other weights or configuration.
+ * @internal
+ */
+export type Difference = {
+  readonly missing: readonly LocalFile[];
+  /** Stored files that have changed locally, or are no longer to be published. */
+  readonly outdated: readonly string[];
+};
 
 /** @internal */
 export class VersionUpload {
   readonly #client: PublisherClient;
   readonly #clock: Clock;
-  readonly #manifest: Manifest;
+  readonly #local: LocalVersion;
   readonly #options: UploadOptions;
   readonly #call: CallOptions;
   readonly #deadline: ProgressDeadline;
-  /** Names that this upload has committed. A sync drops their digests if the store changes their etags, as `chown` does. */
-  readonly #committed = new Set<string>();
+  /** The files that this upload has committed. A sync drops their digests if the store changes their etags, as `chown` does. */
+  readonly #committed = new Map<string, BlockChecksums>();
+  /** Local files that have been read to compare them. */
+  readonly #hashed = new Map<string, ManifestFile>();
 
   constructor(
     parts: {
       readonly client: PublisherClient;
       readonly clock: Clock;
-      readonly manifest: Manifest;
+      readonly local: LocalVersion;
       readonly call: CallOptions;
     },
     options: UploadOptions,
   ) {
     this.#client = parts.client;
     this.#clock = parts.clock;
-    this.#manifest = parts.manifest;
+    this.#local = parts.local;
     this.#call = parts.call;
     this.#options = options;
     this.#deadline = new ProgressDeadline(parts.clock.monotonicMs(), options.stallTimeoutMs);
   }
 
-  /** The files that the directory lacks. Undefined if it has other contents, or lacks a file although it `isFinished`. */
-  async missingIn(path: Path, isFinished: boolean): Promise<ManifestFile[] | undefined> {
+  /** Undefined if the directory has other weights or configuration, or lacks some although it `isFinished`. */
+  async compareWith(path: Path, isFinished: boolean): Promise<Difference | undefined> {
+    return this.#compare(path, await this.#storedIn(path), isFinished);
+  }
+
+  /** The files for the manifest, as they are stored. Undefined if the directory is not the local version. */
+  async describe(path: Path): Promise<ManifestFile[] | undefined> {
+    const stored = await this.#storedIn(path);
+    const difference = await this.#compare(path, stored, true);
+    if (difference === undefined) return undefined;
+    const outdated = new Set(difference.outdated);
+    const same = this.#local.files.filter(({ name }) => stored.has(name) && !outdated.has(name));
+    const sources = new Map(same.map(({ name, source }) => [name, source]));
+    const unread = same.filter(({ name }) => !this.#committed.has(name) && !this.#hashed.has(name));
+    const advance = this.#progress("comparing", path, unread);
+    const files: ManifestFile[] = [];
+    for (const [name, status] of stored) files.push(await this.#describeFile(name, status, sources.get(name), advance));
+    return files;
+  }
+
+  /** Reads what an earlier attempt has stored: from `source` if that still has the same bytes, or else from the cluster. */
+  async #describeFile(
+    name: string,
+    status: FileStatus,
+    source: SourceFile | undefined,
+    advance: (bytes: number) => void,
+  ): Promise<ManifestFile> {
+    const { sizeBytes, digest } = status;
+    const sha256 = digest?.algorithm === "sha256" ? digest.value : undefined;
+    const sent = this.#committed.get(name);
+    if (sent?.sizeBytes === sizeBytes && sha256 !== undefined)
+      return { name, sizeBytes, sha256, checksums: sent.bytes() };
+    const local =
+      source &&
+      (this.#hashed.get(name) ??
+        (await hashFile(name, source.chunks(), advance, sha256).catch(ignoring("version-mismatch"))));
+    if (local !== undefined) return local;
+    await using file = await this.#client.open(status.path, this.#call);
+    return await hashFile(name, file.stream(), () => advance(0), sha256);
+  }
+
+  async #storedIn(path: Path): Promise<Map<string, FileStatus>> {
     const entries = await childrenOf(this.#client, path, { ...this.#call, recursive: true });
-    const stored = new Map(
-      entries
-        .filter(({ kind, complete }) => kind === "file" && complete)
-        .map((entry) => [relativePath(entry.path, path), entry]),
+    const files = entries.filter(({ kind, complete }) => kind === "file" && complete);
+    return new Map(
+      files.map((entry) => [relativePath(entry.path, path), entry] as const).filter(([name]) => belongsToModel(name)),
     );
-    stored.delete(uploadMarker);
-    const { files } = this.#manifest;
+  }
+
+  async #compare(
+    path: Path,
+    stored: ReadonlyMap<string, FileStatus>,
+    isFinished: boolean,
+  ): Promise<Difference | undefined> {
+    const { files } = this.#local;
+    const sizes = new Map(files.map(({ name, source }) => [name, source.sizeBytes]));
     const missing = files.filter(({ name }) => !stored.has(name));
-    if (missing.length + stored.size > files.length || (isFinished && missing.length > 0)) return undefined;
-    const doubtful: ManifestFile[] = [];
+    const outdated = [...stored.keys()].filter((name) => !sizes.has(name));
+    for (const name of outdated) sizes.set(name, stored.get(name)?.sizeBytes ?? 0);
+    const decisive = decisiveAmong(sizes);
+    if (outdated.some((name) => decisive.has(name)) || (isFinished && missing.some(({ isDecisive }) => isDecisive)))
+      return undefined;
+    const doubtful: LocalFile[] = [];
     for (const file of files) {
       const status = stored.get(file.name);
-      if (
-        this.#committed.has(file.name) &&
-        status?.digest?.algorithm !== "sha256" &&
-        status?.sizeBytes === file.source.sizeBytes
-      )
-        continue;
+      const hasLostDigest = this.#committed.has(file.name) && status?.digest?.algorithm !== "sha256";
+      if (file.isDecisive && hasLostDigest && status?.sizeBytes === file.source.sizeBytes) continue;
       const verdict = status && compare(file, status);
-      if (verdict === "different") return undefined;
+      if (verdict === "different" && file.isDecisive) return undefined;
+      if (verdict === "different") outdated.push(file.name);
       if (verdict === "unknown") doubtful.push(file);
     }
     const advance = this.#progress("comparing", path, doubtful);
-    for (const { name, source } of doubtful.sort((a, b) => a.source.sizeBytes - b.source.sizeBytes)) {
-      if ((await source.sha256(advance)) !== stored.get(name)?.digest?.value) return undefined;
+    for (const { name, source, isDecisive } of doubtful.sort((a, b) => a.source.sizeBytes - b.source.sizeBytes)) {
+      const read = () => hashFile(name, source.chunks(), advance);
+      const hashed =
+        this.#hashed.get(name) ?? (await (isDecisive ? read() : read().catch(ignoring("version-mismatch"))));
+      if (hashed !== undefined) this.#hashed.set(name, hashed);
+      if (hashed?.sha256 === stored.get(name)?.digest?.value) continue;
+      if (isDecisive) return undefined;
+      outdated.push(name);
     }
-    return missing;
+    return { missing, outdated };
   }
 
   /** Indexes and `_SUCCESS` come after the files that they vouch for. Ends only when no write is running. */
-  async send(path: Path, files: readonly ManifestFile[]): Promise<void> {
+  async send(path: Path, files: readonly LocalFile[]): Promise<void> {
     const failed = new AbortController();
     const signal = AbortSignal.any([failed.signal, this.#call.signal].filter((each) => each !== undefined));
     const advance = this.#progress("uploading", path, files);
@@ -112,7 +185,7 @@ export class VersionUpload {
       // The largest first, so that no large file is left to be sent alone.
       const queue = ofRank.sort((a, b) => b.source.sizeBytes - a.source.sizeBytes).values();
       const work = async (): Promise<void> => {
-        for (const file of queue) if (!signal.aborted) await this.#sendFile(path, file, advance, signal);
+        for (const file of queue) if (!signal.aborted) await this.#sendCurrent(path, file, advance, signal);
       };
       await Promise.all(Array.from({ length }, () => work().catch((error) => failed.abort(error))));
       signal.throwIfAborted();
@@ -126,8 +199,8 @@ export class VersionUpload {
         return await step();
       } catch (thrown) {
         const error = toHeadpondError(thrown);
-        // Space comes back only when files are removed.
-        if (signal?.aborted || !error.retryable || error.code === "no-space") throw error;
+        // Space comes back only when files are removed, and the store's client has already retried a refusal.
+        if (signal?.aborted || !error.retryable || error.code === "no-space" || error.code === "denied") throw error;
         const pauseMs = this.#deadline.retryAfterMs(error, this.#clock.monotonicMs());
         if (pauseMs === undefined) {
           const message = `no progress for ${formatDuration(this.#deadline.timeoutMs)}: ${error.message}`;
@@ -139,33 +212,61 @@ export class VersionUpload {
     }
   }
 
-  async #sendFile(
+  /** A file that is not decisive is sent again if it has changed, and left out if it has gone or never holds still. */
+  async #sendCurrent(
     path: Path,
-    { name, source, sample, isTrainingState }: ManifestFile,
+    file: LocalFile,
     advance: (bytes: number) => void,
     signal: AbortSignal,
   ): Promise<void> {
-    const { sizeBytes, identity } = source;
     let furthest = 0;
+    const reach = (position: number): void => {
+      const bytes = Math.min(position, file.source.sizeBytes) - furthest;
+      if (bytes <= 0) return;
+      furthest += bytes;
+      advance(bytes);
+    };
+    let source: SourceFile | undefined = file.source;
+    for (let attempt = 1; source !== undefined; attempt++) {
+      try {
+        await this.#sendFile(path, { ...file, source }, reach, signal);
+        break;
+      } catch (error) {
+        if (file.isDecisive || !isHeadpondError(error, "version-mismatch")) throw error;
+      }
+      // A file that changes twice is being appended to. A part of a checkpoint would be useless.
+      const mayGrow: boolean = source.mayGrow || (attempt > 1 && !isWeightsName(file.name));
+      source = attempt < changingAttemptsMax ? await sourceIfPresent(source.location, mayGrow) : undefined;
+    }
+    reach(file.source.sizeBytes);
+  }
+
+  async #sendFile(
+    path: Path,
+    { name, source, sample, isTrainingState }: LocalFile,
+    reach: (position: number) => void,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const { sizeBytes, identity } = source;
+    let checksums = new BlockChecksums(manifestBlockBytes);
     const body = async function* (): AsyncGenerator<Uint8Array> {
-      let position = 0;
+      const own = new BlockChecksums(manifestBlockBytes);
       for await (const chunk of source.chunks()) {
-        position += chunk.length;
-        if (position > furthest) advance(position - furthest);
-        furthest = Math.max(furthest, position);
+        own.add(chunk);
+        reach(own.sizeBytes);
         yield chunk;
       }
+      checksums = own;
     };
     const metadata = { [sourceRecord]: { identity, sample } };
     const options = { signal, sizeBytes, metadata, exclusive: true, within: path, cache: !isTrainingState };
     const write = () => this.#client.write(parsePath(`${path}/${name}`), body, options);
-    // An earlier attempt or another publisher may have stored it. `missingIn` finds out whether it is the same.
+    // An earlier attempt or another publisher may have stored it. `compareWith` finds out whether it is the same.
     const written = await this.retrying(write, signal).catch(ignoring("already-exists"));
-    if (written !== undefined) this.#committed.add(name);
-    advance(sizeBytes - furthest);
+    if (written !== undefined) this.#committed.set(name, checksums);
   }
 
-  #progress(step: PublishProgress["step"], path: Path, files: readonly ManifestFile[]): (bytes: number) => void {
+  #progress(step: PublishProgress["step"], path: Path, files: readonly LocalFile[]): (bytes: number) => void {
     const bytesTotal = files.reduce((total, { source }) => total + source.sizeBytes, 0);
     let bytesDone = 0;
     return (bytes) => {
@@ -178,10 +279,27 @@ export class VersionUpload {
 }
 
 /** `unknown`: only the SHA-256 of the local file can tell. */
-function compare({ source, sample }: ManifestFile, stored: FileStatus): "same" | "different" | "unknown" {
-  if (source.mayGrow) return "same";
+function compare({ source, sample }: LocalFile, stored: FileStatus): "same" | "different" | "unknown" {
   const record = metadataOf(stored, sourceRecord);
-  if (stored.sizeBytes !== source.sizeBytes || (record["sample"] ?? sample) !== sample) return "different";
+  if (stored.sizeBytes !== source.sizeBytes || (sample !== "" && (record["sample"] ?? sample) !== sample))
+    return "different";
   if (record["identity"] === source.identity) return "same";
   return stored.digest?.algorithm === "sha256" ? "unknown" : "different";
+}
+
+/** Computes the SHA-256 only if it is not `known`. */
+async function hashFile(
+  name: string,
+  chunks: AsyncIterable<Uint8Array>,
+  advance: (bytes: number) => void,
+  known?: string,
+): Promise<ManifestFile> {
+  const checksums = new BlockChecksums(manifestBlockBytes);
+  const digest = new Digest("sha256");
+  for await (const chunk of chunks) {
+    checksums.add(chunk);
+    if (known === undefined) digest.update(chunk);
+    advance(chunk.length);
+  }
+  return { name, sizeBytes: checksums.sizeBytes, sha256: known ?? digest.hex(), checksums: checksums.bytes() };
 }

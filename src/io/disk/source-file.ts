@@ -22,7 +22,6 @@ export class SourceFile {
   readonly identity: string;
   readonly mayGrow: boolean;
   readonly #modifiedNs: bigint;
-  #sha256: Promise<string> | undefined;
 
   private constructor(location: string, status: BigIntStats, mayGrow: boolean) {
     this.mayGrow = mayGrow;
@@ -79,20 +78,6 @@ export class SourceFile {
       this.#fill(file, Buffer.alloc(sampleBytes), Math.round(i * stepBytes)),
     );
     return shortDigest(Buffer.concat(await Promise.all(ranges)));
-  }
-
-  /** Reads the file the first time. */
-  sha256(onChunk: (bytes: number) => void): Promise<string> {
-    const compute = async (): Promise<string> => {
-      const hash = createHash("sha256");
-      for await (const chunk of this.chunks()) {
-        hash.update(chunk);
-        onChunk(chunk.length);
-      }
-      return hash.digest("hex");
-    };
-    this.#sha256 ??= compute();
-    return this.#sha256;
   }
 
   async #open(): Promise<FileHandle> {

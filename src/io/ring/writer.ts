@@ -104,12 +104,13 @@ export class RingWriter {
     const bytes = ring.bytesOf(block);
     const checksum = hash?.digest(bytes.length) ?? xxh64(bytes);
     this.#hashes = undefined;
+    // Also of a wrong block: the same one again shows that its source is wrong, and not the transfer.
+    ring.checksumOf(block).set(checksum);
     const required = [expected, this.#order.knownChecksums?.[block]];
     if (required.some((each) => each !== undefined && Buffer.compare(checksum, each) !== 0)) {
       ring.set("received", block * ring.ref.blockBytes);
       return false;
     }
-    ring.checksumOf(block).set(checksum);
     if (crc !== undefined) ring.crcOf(block).set(Buffer.from(crc.hex(), "hex"));
     ring.set("verified", block + 1);
     if (block < ring.keptFrom) this.#write(block, bytes);

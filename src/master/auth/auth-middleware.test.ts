@@ -87,6 +87,7 @@ after(async () => {
 const requests: { readonly [K in keyof typeof methods]?: { readonly takes: Name; readonly request: object } } = {
   stat: { takes: "reader", request: { path: "/m/open/a" } },
   open: { takes: "reader", request: { path: "/m/open/a/model.safetensors" } },
+  checkManifest: { takes: "reader", request: { path: "/m/open/a" } },
   location: { takes: "reader", request: { path: "/m/open/a/model.safetensors" } },
   authorize: { takes: "reader", request: { path: "/m/open/a", to: "bytes" } },
   revision: { takes: "reader", request: { path: "/m/open/a", revision: "main" } },

@@ -44,6 +44,8 @@ const summaries: Readonly<Record<keyof MasterMethods, string | typeof notOverHtt
   sync: "Compares a directory or tree with its under store now.",
   open: "The current version of a file, and the workers that cache it.",
   describe: "The descriptor of a file version.",
+  manifestEntries: notOverHttp,
+  checkManifest: "Whether a version has all the files that its manifest names.",
   holders: "The workers that cache any part of some file versions.",
   location: "Which worker caches which blocks of a file.",
   workers: "The addresses of the workers.",

@@ -10,6 +10,9 @@ import { syncLimits } from "../sync/sync.ts";
 import { type WorkerParts } from "../workers/make-workers.ts";
 import { CachedModels } from "./cached-models.ts";
 import { DirectoryIndex } from "./directory-index.ts";
+import { FileReader, type FileReaderDependencies } from "./file-reader.ts";
+import { ManifestReader } from "./manifest-reader.ts";
+import { Manifests } from "./manifests.ts";
 import { ModelFinder } from "./model-finder.ts";
 import { Models, type ModelsDependencies } from "./models.ts";
 import { RetainedVersions } from "./retained-versions.ts";
@@ -22,7 +25,12 @@ export type ModelParts = ReturnType<typeof makeModels>;
 type Rules = Pick<ModelsDependencies, "isSeries" | "selections" | "wanted"> &
   Pick<VersionDirectoriesDependencies, "servedAsMain" | "isRejected">;
 
-export function makeModels(parts: BaseParts & LeaderParts & WorkerParts & { readonly rules: Rules }) {
+export function makeModels(
+  parts: BaseParts &
+    LeaderParts &
+    WorkerParts &
+    Pick<FileReaderDependencies, "network" | "nodeToken"> & { readonly rules: Rules },
+) {
   const { namespace, hubRoot, clock, logger, limits, lifecycle, proposer, stores, slices, events } = parts;
   const { terms, leadership, blockMap, registry, rules } = parts;
   const contents = new SharedContents({
@@ -38,9 +46,12 @@ export function makeModels(parts: BaseParts & LeaderParts & WorkerParts & { read
   });
   const held = new RetainedVersions(terms);
   const files = new TreeFiles({ leadership, blockMap, slices, contents, held });
+  const reader = new ManifestReader({ reader: new FileReader(parts), slices, logger, closing: lifecycle.closing });
+  const manifests = new Manifests({ leadership, files, reader, slices });
   const { changes } = events;
   const directories = new DirectoryIndex({ namespace, changes, slices });
   const finder = new ModelFinder({
+    manifests,
     files,
     leadership,
     directories,
@@ -63,13 +74,14 @@ export function makeModels(parts: BaseParts & LeaderParts & WorkerParts & { read
   });
   return {
     held,
+    manifests,
     files,
     revisions,
     directories,
     finder,
     cached,
     shardIndexes: new ShardIndexes(parseOffThread),
-    versionDirectories: new VersionDirectories({ leadership, directories, slices, ...rules }),
+    versionDirectories: new VersionDirectories({ leadership, manifests, directories, slices, ...rules }),
     models: new Models({ finder, cached, blockMap, registry, slices, hubRoot, ...rules }),
   };
 }

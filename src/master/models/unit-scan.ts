@@ -3,11 +3,12 @@
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { getOrCreate } from "../../base/maps.ts";
-import { belongsToModel, isModelWeights, unfinishedFile, uploadMarker } from "../../base/models/model-files.ts";
+import { belongsToModel, isModelWeights, unfinishedFile } from "../../base/models/model-files.ts";
 import { type IsSeries, marksModel, modelOf, modelRoots, versionAbove } from "../../base/models/model-roots.ts";
 import { baseName, type Path, parentPath, relativePath } from "../../base/path.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { commitOf } from "./commits.ts";
+import { type Manifests, stillUploading } from "./manifests.ts";
 import type { TreeFiles } from "./tree-files.ts";
 
 /** The current contents of one path. */
@@ -23,6 +24,7 @@ export type Model = {
 
 export type ScanDependencies = {
   readonly files: Pick<TreeFiles, "forEach" | "describe">;
+  readonly manifests: Pick<Manifests, "isUploading">;
   readonly leadership: Pick<Leadership, "mountById" | "namespace">;
   /** Namespace path of the Hub's repositories. Default: `hubRootDefault`. */
   readonly hubRoot?: Path | undefined;
@@ -62,6 +64,9 @@ export async function scanUnit(
   }
   const groups = Map.groupBy(found, ({ path }) => modelOf(path, roots));
   const unfinished = unfinishedIn(roots, temporary, found);
+  for (const root of temporary.length === 0 ? [] : roots) {
+    if (dependencies.manifests.isUploading(root)) unfinished.set(root, stillUploading);
+  }
   const models = [...groups].flatMap(([path, group]): Model[] => {
     if (path === undefined) return [];
     return [
@@ -85,7 +90,7 @@ function named(path: Path, files: readonly FileDescriptor[], { leadership }: Sca
   return { path, commit: commitOf(path, relative, leadership).commit, files };
 }
 
-/** Per model: a running `publish`, a file that exists only under a temporary name, or one that aria2 fills in place. */
+/** Per model: a file that exists only under a temporary name, or one that aria2 fills in place. */
 function unfinishedIn(
   roots: ReadonlySet<Path>,
   temporary: readonly Path[],
@@ -94,10 +99,6 @@ function unfinishedIn(
   const unfinished = new Map<Path, string>();
   const present = new Set(temporary.length === 0 ? [] : files.map(({ path }) => path));
   for (const path of temporary) {
-    const published = baseName(path) === uploadMarker ? parentPath(path) : undefined;
-    if (published !== undefined && roots.has(published)) {
-      unfinished.set(published, `\`headpond publish\` is still uploading it or was cut off, as ${uploadMarker} shows`);
-    }
     const target = unfinishedFile(path) as Path | undefined;
     const root = target === undefined ? undefined : modelOf(target, roots);
     if (target === undefined || root === undefined || (present.has(target) && !path.endsWith(".aria2"))) continue;

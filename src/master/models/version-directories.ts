@@ -5,9 +5,8 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { compareCodePoints } from "../../base/compare.ts";
-import { ignoring } from "../../base/errors.ts";
+import { HeadpondError, ignoring } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
-import { uploadMarker } from "../../base/models/model-files.ts";
 import { commitPattern } from "../../base/models/name.ts";
 import {
   isVersionName,
@@ -20,6 +19,7 @@ import { joinPath, type Path } from "../../base/path.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import { type DirectoryIndex, markerFiles, newestVersions } from "./directory-index.ts";
+import type { Manifests } from "./manifests.ts";
 import { shortSeriesMax } from "./model-finder.ts";
 
 const commitsRememberedMax = 10_000;
@@ -28,6 +28,7 @@ export type VersionDirectoriesDependencies = {
   readonly leadership: Pick<Leadership, "namespace" | "statFresh">;
   readonly servedAsMain: (model: Path) => Path | undefined;
   readonly isRejected: (model: Path, version: Path) => boolean;
+  readonly manifests: Pick<Manifests, "isUploading" | "whyUnusable">;
   readonly directories: DirectoryIndex;
   readonly slices: Pick<TimeSlices, "pauseIfDue">;
 };
@@ -41,9 +42,10 @@ export class VersionDirectories {
     this.#deps = dependencies;
   }
 
-  /** Whether `headpond publish` is still uploading the version, or was cut off. */
-  isUploading(version: Path): boolean {
-    return this.#deps.leadership.namespace.find(joinPath(version, uploadMarker)) !== undefined;
+  /** Throws `not-found` if `headpond publish` has not finished the version, or it no longer matches its manifest. */
+  async requirePublished(version: Path, signal: AbortSignal): Promise<void> {
+    const reason = await this.#deps.manifests.whyUnusable(version, signal);
+    if (reason !== undefined) throw new HeadpondError("not-found", `${version} is not published: ${reason}`);
   }
 
   /**
@@ -59,7 +61,7 @@ export class VersionDirectories {
     if (recorded === undefined || !isVersionName(recorded)) return undefined;
     const isComplete = (version: Path): boolean =>
       (namespace.find(version)?.childCount ?? 0) > 0 &&
-      !this.isUploading(version) &&
+      !this.#deps.manifests.isUploading(version) &&
       !without.includes(version) &&
       !isRejected(model, version);
     if (isComplete(joinPath(model, recorded))) return joinPath(model, recorded);
@@ -108,7 +110,8 @@ export class VersionDirectories {
     for (const name of candidates()) {
       const path = joinPath(model, name);
       for (const commit of this.#commitsOf(path)) {
-        if (commit.startsWith(prefix) && !found.has(commit) && !this.isUploading(path)) found.set(commit, path);
+        if (commit.startsWith(prefix) && !found.has(commit) && !this.#deps.manifests.isUploading(path))
+          found.set(commit, path);
       }
       if (found.has(prefix)) {
         this.#found.set(key, name);

@@ -6,6 +6,7 @@ import type { ShardIndexes } from "../../base/models/shard-indexes.ts";
 import { type Path, rootPath } from "../../base/path.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import { FileReader, type FileReaderDependencies } from "../models/file-reader.ts";
+import type { Manifests } from "../models/manifests.ts";
 import { blockingCauses } from "../rollout/waits.ts";
 import { type FactSources, gatherFacts } from "./gather-facts.ts";
 import type { HomeMirror } from "./home-mirror.ts";
@@ -72,12 +73,16 @@ type Parts = Omit<RolloutControllerDependencies, Made> &
     readonly publishingLimits: PublishingDependencies["limits"];
   };
 
-export function makeRollouts(parts: Parts) {
+export function makeRollouts(parts: Parts & { readonly manifests: Pick<Manifests, "whyIncomplete"> }) {
   const { namespace, terms, clock, publishingLimits: limits = {} } = parts;
   const versions = new VersionStore({ ...parts, isThere: (path) => namespace.find(path) !== undefined });
   const trees = new RevisionTrees(parts);
   const reader = new FileReader(parts);
-  const inspection = new Inspection(reader, parts.shardIndexes);
+  const contents = new Inspection(reader, parts.shardIndexes);
+  const inspection: Pick<Inspection, "defectOf"> = {
+    defectOf: async (root, files, signal) =>
+      (await parts.manifests.whyIncomplete(root, signal)) ?? contents.defectOf(root, files, signal),
+  };
   const policies = new PolicyStore(parts);
   const hasNamesFrom = (timeMs: number): boolean =>
     parts.sites.sharing(rootPath).length > 0 ||

@@ -179,7 +179,8 @@ export class Publishing {
         return;
       }
     } else void this.#starts.record(path, commit, nowMs - seen.sinceMs);
-    seen.inspected ??= { defect: await inspection.defectOf(path, model.files, signal) };
+    // A manifest can arrive or be removed without a new commit.
+    seen.inspected = { defect: await inspection.defectOf(path, model.files, signal) };
     if (!isQuiet || seen.inspected.defect !== undefined) return;
     // This also stores the commit's file list.
     const found = await revisions.find(path, "main", signal);

@@ -172,8 +172,9 @@ async function revision(
   const version = await versionDirectories.ofRevision(path, asked);
   if (version === undefined) return handlers.revision(request, context);
   const reply = await handlers.revision({ ...request, ...version }, context);
-  if (!versionDirectories.isUploading(version.path)) return reply;
-  throw new HeadpondError("not-found", `${version.path} is not published: its upload is running or was cut off`);
+  // An earlier commit is served from caches, whatever has happened to its directory since.
+  if (reply.current) await versionDirectories.requirePublished(version.path, context.signal);
+  return reply;
 }
 
 export type PinnedDependencies = {

@@ -16,6 +16,7 @@ import type { Jobs } from "../jobs/jobs.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
 import { archivedCopyOf, archivePathsOf } from "../models/archived-copy.ts";
+import type { Manifests } from "../models/manifests.ts";
 import type { Revisions } from "../models/revisions.ts";
 import { selectedFiles } from "../models/subsets.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
@@ -40,6 +41,7 @@ export type DataServiceDependencies = {
   readonly clock: Clock;
   readonly leadership: Leadership;
   readonly files: TreeFiles;
+  readonly manifests: Pick<Manifests, "answer" | "whyUnusable">;
   readonly revisions: Revisions;
   readonly blockMap: BlockMap;
   readonly registry: WorkerRegistry;
@@ -146,6 +148,15 @@ export class DataService {
       return workers.length === 0 ? [] : [{ id, workers }];
     });
     return read === undefined ? { held } : { held, read };
+  }
+
+  async manifestEntries({ ids, waits }: Request<"manifestEntries">): Promise<Reply<"manifestEntries">> {
+    return { answers: await Promise.all(ids.map((id) => this.#deps.manifests.answer(id, waits))) };
+  }
+
+  async checkManifest({ path }: Request<"checkManifest">, { signal }: RequestContext): Promise<Reply<"checkManifest">> {
+    const reason = await this.#deps.manifests.whyUnusable(parsePath(path), signal);
+    return reason === undefined ? {} : { reason };
   }
 
   async location(request: Request<"location">): Promise<Reply<"location">> {

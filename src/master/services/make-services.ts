@@ -125,6 +125,7 @@ export function makeServices(context: MasterContext, parts: Components) {
   const { prices, budgets, recorder } = parts.egress;
   const { manager: replication, writeTargets, kept } = parts.replication;
   const data = new DataService({
+    manifests: parts.models.manifests,
     id,
     clock,
     leadership,

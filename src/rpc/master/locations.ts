@@ -4,9 +4,10 @@ import type { Static } from "typebox";
 import { WorkerAddress } from "../../base/cluster.ts";
 import { Attributes, FileDescriptor } from "../../base/file.ts";
 import { Revision } from "../../base/models/model-status.ts";
+import { manifestAnswersMax } from "../../base/models/published-files.ts";
 import { Count, FileVersionIdSchema, oneOf, Type, WorkerIdSchema, withHeldPosition } from "../../base/schema.ts";
 import { WorkerList } from "../../base/worker-messages.ts";
-import { stream, unary } from "../method.ts";
+import { bytes, stream, unary } from "../method.ts";
 import { Empty, immutable, PathText, read, readInfo, selection, ticket } from "./fields.ts";
 import { SiteRead } from "./sites.ts";
 
@@ -75,6 +76,26 @@ export const locationMethods = {
       2,
       {},
     ),
+  ),
+  /** Leader only. What the manifests of their versions say about files, in the order of `ids`. Since 0.10.0. */
+  manifestEntries: unary(
+    "manifestEntries",
+    Type.Object({ ids: Type.Array(FileVersionIdSchema, { maxItems: manifestAnswersMax }), waits: Type.Boolean() }),
+    Type.Object({
+      answers: Type.Array(
+        Type.Object({
+          state: oneOf("none", "published", "refused", "unreadable"),
+          reason: Type.String(),
+          published: Type.Optional(Type.Object({ version: Type.String(), sha256: Type.String(), checksums: bytes() })),
+        }),
+      ),
+    }),
+  ),
+  /** Compares a version directory with its manifest. `reason` is absent if engines may use it. Since 0.10.0. */
+  checkManifest: unary(
+    "checkManifest",
+    Type.Object({ path: PathText }),
+    Type.Object({ reason: Type.Optional(Type.String()) }),
   ),
   /** The workers that cache any part of each version. Uncached versions are omitted. */
   holders: unary(

@@ -48,6 +48,8 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
       "Models in one page of a listing",
       "The response has `next`; the SDK follows it",
     ],
+    ["io/hash/version-manifest.ts#manifestBytesMax", "Size of a version's manifest", "`publish` refuses the directory"],
+    ["io/hash/version-manifest.ts#indexBytesMax", "The list of files in a manifest", "`publish` refuses the directory"],
     ["base/models/shard-indexes.ts#indexBytesMax", "Size of a shard index that is checked", "Only its end is checked"],
     [
       "master/models/revisions.ts#commitFilesMax",

@@ -43,7 +43,7 @@ export type MemoryWorkerOptions = {
   readonly directories?: readonly string[];
   readonly capacityBytes?: number;
   readonly limits?: Partial<WorkerLimits>;
-} & Partial<Pick<WorkerOptions, "disk" | "links" | "showsModels" | "machine" | "peerRate">>;
+} & Partial<Pick<WorkerOptions, "disk" | "links" | "showsModels" | "machine" | "peerRate" | "digests" | "metrics">>;
 
 export type MemoryClusterOptions = {
   /** Default: one. */
@@ -143,11 +143,11 @@ export class MemoryCluster {
       directories: directories.map((path) => ({ path, capacityBytes })),
       gateways: () => gateways,
       disk: new MemoryDisk(),
+      metrics: new Metrics(),
       ...hardware,
       clock,
       random: new Random(number),
       logger: silentLogger,
-      metrics: new Metrics(),
       masters: [announcing(wire, this.master)],
       nodeToken,
       relayTo: { network: new TcpNetwork(), masters: [this.master.master.rpcAddress] },

@@ -13,8 +13,9 @@
 import { assert } from "../../base/assert.ts";
 import { blockRange } from "../../base/blocks.ts";
 import { HeadpondError, isMissingFile } from "../../base/errors.ts";
-import type { FileDescriptor } from "../../base/file.ts";
+import type { ContentDigest, FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
+import type { PublishedFile } from "../../base/models/published-files.ts";
 import type { DiskFile, FileStat } from "../../io/disk/disk.ts";
 import type { OwnWrites } from "../../io/disk/own-writes.ts";
 import { directAlignmentBytes } from "../../io/system/aligned-buffer.ts";
@@ -50,6 +51,8 @@ export class CachedFile {
   isSpare = false;
   /** The data file has been linked into `files/`, so programs may read it without asking. Never reset. */
   wasExported = false;
+  /** Its entry in the manifest of its version, once the leader has sent it. All present blocks match it. */
+  published: PublishedFile | undefined;
   readonly #deps: CachedFileDependencies;
   readonly #state: IndexState;
   readonly #records: FileRecords<CachedFile>;
@@ -244,11 +247,17 @@ export class CachedFile {
   }
 
   /**
-   * The xxh64 that a block must have when it is fetched again. A repair writes into a file that programs may be
+   * The xxh64 that a block must have, from a manifest or for a repair. A repair writes into a file that programs may be
    * reading, so it cannot leave a damaged transfer for the file's digest to find.
    */
   knownChecksum(block: BlockIndex): Uint8Array | undefined {
+    if (this.published !== undefined)
+      return Uint8Array.from(this.published.checksums.subarray(block * 8, block * 8 + 8));
     return this.#blocks.knowsChecksums ? Uint8Array.from(checksumOf(this.#state, block)) : undefined;
+  }
+
+  accepts(block: BlockIndex, checksum: Uint8Array): boolean {
+    return Buffer.compare(this.knownChecksum(block) ?? checksum, checksum) === 0;
   }
 
   blockLength(block: BlockIndex): number {
@@ -385,7 +394,7 @@ export class CachedFile {
    */
   async commit(block: BlockIndex, buffer: Uint8Array, checksum: Uint8Array): Promise<void> {
     if (this.isGone) throw this.goneError();
-    if (Buffer.compare(this.knownChecksum(block) ?? checksum, checksum) !== 0) throw new BlockDiffers(this, block);
+    if (!this.accepts(block, checksum)) throw new BlockDiffers(this, block);
     const { position, length } = blockRange(block, this.descriptor.sizeBytes, this.descriptor.blockSizeBytes);
     if (this.isSmall && !this.#records.index.exists) {
       const stored = await commitTogether([{ file: this, bytes: buffer.subarray(0, length), checksum }]);
@@ -419,6 +428,8 @@ export class CachedFile {
 
   /** Makes a block present whose verified bytes have been written. */
   adopt(block: BlockIndex, checksum: Uint8Array): void {
+    // The transfer may have begun before the manifest was known.
+    if (!this.accepts(block, checksum)) throw new BlockDiffers(this, block);
     this.#records.adopt(block, checksum);
   }
 
@@ -457,9 +468,12 @@ export class CachedFile {
 
   /** Takes a digest that became known after the file was cached. The file must then be verified. */
   adoptDigest({ digest }: FileDescriptor): void {
-    if (digest === undefined || this.descriptor.digest !== undefined) return;
+    if (digest !== undefined && this.descriptor.digest === undefined) this.replaceDigest(digest);
+  }
+
+  replaceDigest(digest: ContentDigest): void {
     this.descriptor = { ...this.descriptor, digest };
-    this.#records.adoptDigest(digest);
+    if (!this.isPassThrough) this.#records.adoptDigest(digest);
   }
 
   /** Survives this process when it resolves. */

@@ -25,6 +25,7 @@ import type { CrossRegionSources } from "./cross-region-sources.ts";
 import { type FetchLoop, fetchRun } from "./fetch-loop.ts";
 import { GroupFetch, type GroupFetchDependencies } from "./group-fetch.ts";
 import { LocalCopies } from "./local-copies.ts";
+import type { ManifestEntries } from "./manifest-entries.ts";
 import { PeerReader, type PeerReaderDependencies } from "./peer-reader.ts";
 import { PendingRun } from "./pending-run.ts";
 import { Planner, type PlannerDependencies } from "./planner.ts";
@@ -79,6 +80,7 @@ export type FetcherDependencies = FillDependencies &
   OriginReaderDependencies &
   PeerReaderDependencies & {
     readonly holders: Holders;
+    readonly manifests: Pick<ManifestEntries, "learn" | "isSettled" | "askAgain">;
     readonly holdersOf: GroupFetchDependencies["holders"];
     readonly claims: PlannerDependencies["claims"];
     readonly outside: CrossRegionSources;
@@ -152,7 +154,8 @@ export class Fetcher {
     this.#groups = new GroupFetch({
       ...dependencies,
       holders: dependencies.holdersOf,
-      comesAlone: (file) => isOriginOnly(file) || this.#fills.has(warmKey(file, 0)),
+      comesAlone: (file) =>
+        isOriginOnly(file) || !dependencies.manifests.isSettled(file) || this.#fills.has(warmKey(file, 0)),
       onBlock: dependencies.events.onGrouped,
       signal,
     });
@@ -161,11 +164,14 @@ export class Fetcher {
   /** Fetches as many small files as possible in groups; the others stay missing. Never rejects. */
   async fetchGroup(files: readonly CachedFile[]): Promise<void> {
     await this.#deps.members.waitForFirst(this.#deps.limits.firstListWaitMs);
+    await this.#deps.manifests.askAgain(files);
+    await this.#deps.manifests.learn(files.filter(({ isFull }) => !isFull));
     await this.#groups.fetch(files);
   }
 
   /** The same for a peer, limited to files that this worker owns. `isElsewhere`: the peer is in another region. */
-  fetchOwned(files: readonly CachedFile[], isElsewhere: boolean): Promise<void> {
+  async fetchOwned(files: readonly CachedFile[], isElsewhere: boolean): Promise<void> {
+    await this.#deps.manifests.learn(files.filter(({ isFull }) => !isFull));
     return this.#groups.fetchOwned(files, isElsewhere);
   }
 
@@ -426,7 +432,10 @@ export class Fetcher {
     run.stalledPeer = stalledPeer;
     const cancelled = this.#cancellations.watch(run);
     try {
-      await this.#groups.inFlight(run.current.fill.file);
+      const { file, block } = run.current.fill;
+      await this.#groups.inFlight(file);
+      const learning = file.has(block) ? undefined : this.#deps.manifests.learn([file]);
+      if (learning !== undefined) await untilAborted(learning, this.#closing.signal);
       const isLocal = blocks.length === 1 && this.#local.has(run.current.fill);
       if (isLocal && (await this.#local.read(run.current))) this.#finish(run.current, undefined);
       else await fetchRun(run, this.#loop, cancelled);

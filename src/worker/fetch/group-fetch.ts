@@ -246,7 +246,8 @@ export class GroupFetch {
   }
 
   /** Stores the files, each separately if there are no packs. Files that the disk refuses stay missing. */
-  async #keep(found: readonly SmallContent<CachedFile>[], source: "origin" | "peer" | "region"): Promise<void> {
+  async #keep(arrived: readonly SmallContent<CachedFile>[], source: "origin" | "peer" | "region"): Promise<void> {
+    const found = arrived.filter(({ file, checksum }) => file.accepts(block, checksum));
     if (found.length === 0) return;
     const stored = new Set(await commitTogether(found));
     const rest = found.filter((content) => !stored.has(content) && !content.file.isGone);

@@ -3,6 +3,7 @@
 import type { HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
+import { BlockDiffers } from "../cache/block-differs.ts";
 import { FillBuffers } from "../fill/buffers.ts";
 import { readsKept } from "../fill/resources.ts";
 import type { WorkerContext } from "../options.ts";
@@ -12,6 +13,7 @@ import { CrossRegionSources } from "./cross-region-sources.ts";
 import { Fetcher, type FetcherDependencies } from "./fetcher.ts";
 import { makeDecoding, makeEncoding } from "./make-encoding.ts";
 import type { PeeringParts } from "./make-peering.ts";
+import { ManifestEntries } from "./manifest-entries.ts";
 
 export type FetchingParts = ReturnType<typeof makeFetching>;
 
@@ -47,7 +49,16 @@ export function makeFetching(
       { from: stores.locationOf(file.descriptor.mountId), store: true },
       encoding.owners.keepFrames,
     );
+  const manifests: ManifestEntries = new ManifestEntries({
+    clock,
+    stores,
+    damage: context.damage,
+    hashesEveryFile: context.digests === "local",
+    ask: (ids, waits) => links.manifestEntries(ids, waits),
+    discard: (file, block) => fetcher.discard(file, block),
+  });
   const fetcher = new Fetcher({
+    manifests,
     encodedReads,
     hasNoUnderStore: (file) => stores.hasNoUnderStore(file),
     outside,
@@ -69,6 +80,7 @@ export function makeFetching(
     origin: {
       ...originDependencies(context, origin, onFailure),
       beginEncoded,
+      requireManifest: (file, signal) => manifests.require(file, signal),
       onRelayFailed: ({ file }): void => encoding.notices.note("relay-failed", file.descriptor.path),
       onRelaySlow: ({ file }, isLeft, detail): void =>
         encoding.notices.note(isLeft ? "relay-left" : "relay-slow", file.descriptor.path, detail),
@@ -77,7 +89,7 @@ export function makeFetching(
     events: fetchEvents(context, origin),
   });
   const encoding = makeEncoding(context, peering, origin, fetcher, bases);
-  return { buffers, domains, fetcher, bases, ...encoding };
+  return { buffers, domains, fetcher, manifests, bases, ...encoding };
 }
 
 function makeBuffers({ cache, clock, limits, threads }: WorkerContext): FillBuffers {
@@ -124,6 +136,7 @@ function originDependencies(
       history.firstByte({ id: descriptor.mountId, path: stores.path(descriptor.mountId) }, afterMs),
     onFailure: ({ file }, error) => {
       onFailure(file.id, error);
+      if (error instanceof BlockDiffers) metrics.damaged("origin");
       history.originRequests.failed(file.descriptor.mountId, error);
     },
     hasMaster: () => links.attached().length > 0,

@@ -367,9 +367,8 @@ export class LoadRunner {
         const next = damage.nextSource(descriptor.id).kind;
         // After its first digest mismatch, a file gets another transfer. Otherwise the origin has had its retries.
         const again =
-          error.code === "corrupt"
-            ? next === "origin" || next === "any"
-            : error.retryable && originFailuresOf(error) === 0;
+          originFailuresOf(error) === 0 &&
+          (error.code === "corrupt" ? next === "origin" || next === "any" : error.retryable);
         // Do not report a cancellation: a late report would count against the job's next run.
         if (signal.aborted || this.#closed) return;
         if (isOverBudget(error)) {

@@ -54,6 +54,8 @@ export interface MasterConnection {
   /** Throws when it does not lead. */
   workerChanges(request: RequestOf<Methods["workerChanges"]>): Promise<ReplyOf<Methods["workerChanges"]>>;
   /** Throws when it does not lead, or predates this call. */
+  manifestEntries?(request: RequestOf<Methods["manifestEntries"]>): Promise<ReplyOf<Methods["manifestEntries"]>>;
+  /** Throws when it does not lead, or predates this call. */
   admitRelayPass?(pass: string): Promise<ReplyOf<Methods["admitRelayPass"]>>;
   close(): Promise<void>;
 }

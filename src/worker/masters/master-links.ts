@@ -6,10 +6,11 @@
 
 import { present } from "../../base/assert.ts";
 import type { TeamLease } from "../../base/auth/quotas.ts";
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { ListedWorkers } from "../../base/listed-workers.ts";
 import type { MasterList } from "../../base/masters.ts";
+import type { ManifestAnswer } from "../../base/models/published-files.ts";
 import type { OriginDemand, OriginLease } from "../../base/origin-lease.ts";
 import type { WorkerOrder } from "../../base/worker-messages.ts";
 import { KnownMasters } from "../../rpc/known-masters.ts";
@@ -196,6 +197,13 @@ export class MasterLinks {
   async holders(ids: readonly FileVersionId[]): Promise<ReadonlyMap<FileVersionId, readonly WorkerId[]> | undefined> {
     const reply = await this.inCharge()?.master.holders({ ids: [...ids] });
     return reply && new Map(reply.held.map(({ id, workers }) => [id, workers]));
+  }
+
+  /** Asks the leader. Empty if it predates manifests. Throws `unavailable` if there is none. */
+  async manifestEntries(ids: FileVersionId[], waits: boolean): Promise<readonly ManifestAnswer[]> {
+    const master = this.inCharge()?.master;
+    if (master === undefined) throw new HeadpondError("unavailable", "no leading master can be reached");
+    return (await master.manifestEntries?.({ ids, waits }).catch(ignoring("unsupported")))?.answers ?? [];
   }
 
   /** Workers that should cache a version being written through this one. Throws `unavailable` without a leader. */

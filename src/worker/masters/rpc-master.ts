@@ -97,6 +97,11 @@ export class RpcMaster implements MasterConnection {
     return this.#client.call(masterService.methods.signpost, request, { timeoutMs: signpostTimeoutMs });
   }
 
+  manifestEntries(request: RequestOf<Methods["manifestEntries"]>): Promise<ReplyOf<Methods["manifestEntries"]>> {
+    const timeoutMs = request.waits ? signpostTimeoutMs : callTimeoutMs;
+    return this.#client.call(masterService.methods.manifestEntries, request, { timeoutMs });
+  }
+
   workerChanges(request: RequestOf<Methods["workerChanges"]>): ReturnType<MasterConnection["workerChanges"]> {
     return this.#client.call(masterService.methods.workerChanges, request, { timeoutMs: listTimeoutMs });
   }

@@ -11,9 +11,9 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { BodyFile } from "../../io/disk/body-file.ts";
+import { BlockChecksums } from "../../io/hash/block-checksums.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
-import { BlockChecksums } from "../cache/block-checksums.ts";
 import type { WrittenContent, WrittenFile } from "../cache/written-file.ts";
 
 export type WrittenVersionsLimits = {

@@ -23,6 +23,7 @@ import type { Fill } from "../fill/fill.ts";
 import type { Run, RunPart } from "../fill/run.ts";
 import type { FindPlaces } from "./alternate-paths.ts";
 import { receiveBlocks } from "./cluster-blocks.ts";
+import { DifferingBlocks } from "./differing-blocks.ts";
 import type { OriginShares } from "./shares.ts";
 import { SlotYielded } from "./stalled-files.ts";
 import { ReadRestarted, type StragglerReads, type TimedRead } from "./straggler-reads.ts";
@@ -63,6 +64,8 @@ export type OriginDependencies = {
   readonly places?: FindPlaces;
   readonly shares: Pick<OriginShares, "of">;
   readonly damage: DamageRecords;
+  /** Rejects if the file must not be read from its origin, because of the manifest of its version. */
+  readonly requireManifest?: (file: Fill["file"], signal: AbortSignal) => Promise<void> | undefined;
   /** The masters' cached value for `ReadOptions.signpost`. */
   readonly signpost: (file: Pick<FileDescriptor, "mountId" | "key" | "etag">) => Promise<string | undefined>;
   /** `ReadOptions.relay`. Absent: the worker reads only with the mount's own credentials. */
@@ -136,8 +139,11 @@ export async function readOrigin(
   const progress = new RangeProgress(() => run.filledBytes);
   let throttledSinceMs = clock.monotonicMs();
   let restarts = 0;
+  const differing = new DifferingBlocks(damage);
+  const asking = dependencies.requireManifest?.(run.file, signal);
+  if (asking !== undefined) await asking;
   for (let attempts = 0; ; ) {
-    if (damage.nextSource(run.file.id).kind === "peers") throw new BlockDiffers(run.file, run.current.block);
+    differing.throwIfRefused(run.current);
     try {
       await readOnce(run, dependencies, policy, restarts < limits.restartsMax, signal);
       return;
@@ -153,8 +159,8 @@ export async function readOrigin(
         continue;
       }
       if (thrown instanceof BlockDiffers) {
-        damage.note(run.file.id, { kind: "origin-differs", block: run.current.block });
         dependencies.onFailure?.(run, thrown);
+        differing.note(run.current);
         continue;
       }
       const error = toHeadpondError(thrown);

@@ -3,6 +3,8 @@
  * computes the digest while the file arrives (`local-digest.ts`), or relies on the one worker of its region that does
  * (`peer-digests.ts`). Only its own result counts as a mismatch. Then all blocks are dropped, and
  * `cache/damage-records.ts` decides what follows. A mismatch is noted once per transfer, however many readers wait.
+ *
+ * A file whose blocks have matched a manifest needs no digest, unless the worker or the mount demands SHA-256.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
@@ -20,6 +22,7 @@ import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { DamageRecords } from "../cache/damage-records.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
+import type { ManifestEntries } from "../fetch/manifest-entries.ts";
 import { loadPriority } from "../slots.ts";
 import { type BlockCrc, LocalDigest } from "./local-digest.ts";
 import { checksumText, PassThroughDigest } from "./pass-through-digest.ts";
@@ -30,8 +33,8 @@ const readFailuresMax = 3;
 /** Pass-through files whose digest and block checksums are remembered. */
 const passThroughFilesMax = 1024;
 
-/** How a file was found to match: by computing its digest, or by comparing block checksums with a peer. */
-export type DigestMethod = "computed" | "peer";
+/** How a file was found to match: by computing its digest, or by comparing block checksums with a peer or a manifest. */
+export type DigestMethod = "computed" | "peer" | "manifest";
 
 export type FileDigestDependencies = {
   readonly clock: Clock;
@@ -41,6 +44,7 @@ export type FileDigestDependencies = {
   readonly fetcher: Fetcher;
   readonly damage: DamageRecords;
   readonly peers: PeerDigests;
+  readonly manifests: Pick<ManifestEntries, "covers" | "learn" | "askAgain" | "isUnchecked" | "compareUnchecked">;
   readonly onVerified: (file: CachedFile, method: DigestMethod) => void;
   readonly readsThroughCache: (file: CachedFile) => boolean;
   readonly onReadBack: (bytes: number) => void;
@@ -48,6 +52,8 @@ export type FileDigestDependencies = {
   /** Whether the file has no under store, so that only peers can supply it. */
   readonly hasNoUnderStore: (file: CachedFile) => boolean;
 };
+
+type Outcome = { readonly value: string | undefined; readonly method: DigestMethod };
 
 type Task = {
   readonly file: CachedFile;
@@ -77,10 +83,10 @@ export class FileDigests {
     this.#deps = dependencies;
   }
 
-  /** Whether the file has a digest that it has not matched yet. */
+  /** Whether the file has a digest that it has not matched yet, or may have a manifest that it was not compared with. */
   isPending(file: CachedFile): boolean {
     const { digest } = file.descriptor;
-    if (digest === undefined) return false;
+    if (digest === undefined) return this.#deps.manifests.isUnchecked(file);
     return file.isPassThrough ? this.#passThroughFor(file).get(file.id)?.value !== digest.value : !file.digestVerified;
   }
 
@@ -137,7 +143,9 @@ export class FileDigests {
   crcFor(file: CachedFile): CrcAlgorithm | undefined {
     const algorithm = file.descriptor.digest?.algorithm;
     if (algorithm === "sha256" || file.isPassThrough || !this.isPending(file)) return undefined;
-    return this.#deps.peers.verifierOf(file) === undefined ? algorithm : undefined;
+    return !this.#deps.manifests.covers(file) && this.#deps.peers.verifierOf(file) === undefined
+      ? algorithm
+      : undefined;
   }
 
   /** Records the CRC of an arriving block, whose xxh64 is `checksum`. */
@@ -157,7 +165,8 @@ export class FileDigests {
 
   /** A block was added or removed. */
   noteChange(file: CachedFile, removed: boolean): void {
-    if (this.#closing.signal.aborted || !this.isPending(file)) return;
+    const awaitsBlocks = this.#tasks.has(file) || (file.published !== undefined && !file.digestVerified);
+    if (this.#closing.signal.aborted || !(awaitsBlocks || this.isPending(file))) return;
     // Asked here because the list of participants is gone once the last block has arrived.
     this.#deps.peers.verifierOf(file);
     const task = this.#tasks.get(file);
@@ -171,6 +180,7 @@ export class FileDigests {
 
   /** Resolves when the digest has matched and the index records it. Fetches missing blocks. Throws `corrupt`. */
   async verify(file: CachedFile, signal?: AbortSignal): Promise<void> {
+    if (!this.isPending(file)) await this.#deps.manifests.askAgain([file]);
     if (!this.isPending(file)) return;
     this.throwIfRefused(file);
     const { id } = file;
@@ -239,11 +249,16 @@ export class FileDigests {
 
   async #run(task: Task): Promise<void> {
     const { file } = task;
+    const learning = file.isFull ? undefined : this.#deps.manifests.learn([file]);
+    if (learning !== undefined) await learning;
     for (let readFailures = 0; readFailures < readFailuresMax; ) {
       const { generation } = task;
-      const outcome = await this.#check(task);
+      const expected = file.descriptor.digest?.value;
+      const isHashed = expected !== undefined && !this.#deps.manifests.covers(file);
+      const outcome = await (isHashed ? this.#check(task) : this.#awaitAll(task));
       if (outcome?.value === file.descriptor.digest?.value) await file.flush();
-      if (generation !== task.generation) continue;
+      // A manifest can bring another digest.
+      if (generation !== task.generation || expected !== file.descriptor.digest?.value) continue;
       if (outcome === undefined) {
         readFailures++;
         continue;
@@ -255,22 +270,47 @@ export class FileDigests {
       await file.setDigestVerified();
       if (generation !== task.generation) continue;
       this.#deps.damage.note(file.id, { kind: "intact" });
-      return this.#deps.onVerified(file, outcome.method);
+      if (isHashed || file.published !== undefined) this.#deps.onVerified(file, outcome.method);
+      return;
     }
     throw new HeadpondError("unavailable", `${file.descriptor.path}: could not read the file to verify its digest`);
   }
 
+  /** For a file whose blocks are verified as they arrive. Undefined if a block was dropped. */
+  async #awaitAll(task: Task): Promise<Outcome | undefined> {
+    const { file, generation } = task;
+    const { signal } = this.#closing;
+    await this.#deps.manifests.compareUnchecked(file, signal);
+    for (let block = 0 as BlockIndex; task.generation === generation; ) {
+      block = this.#firstMissing(file, block);
+      if (block < file.blockCount) await this.#awaitBlock(task, block);
+      else {
+        const value = file.descriptor.digest?.value;
+        // The manifest may have been removed meanwhile.
+        return value === undefined || this.#deps.manifests.covers(file) ? { value, method: "manifest" } : undefined;
+      }
+    }
+    return undefined;
+  }
+
+  /** The block count if there is none. Throws if no further block will arrive. */
+  #firstMissing(file: CachedFile, from: BlockIndex): BlockIndex {
+    this.#closing.signal.throwIfAborted();
+    if (file.isGone) throw new HeadpondError("unavailable", `${file.descriptor.path} was dropped from the cache`);
+    let block = from;
+    while (block < file.blockCount && file.has(block)) block++;
+    return block;
+  }
+
   /** One attempt. Undefined if a block was dropped or could not be read. */
-  async #check(task: Task): Promise<{ readonly value: string; readonly method: DigestMethod } | undefined> {
+  async #check(task: Task): Promise<Outcome | undefined> {
     const { file, generation } = task;
     const { peers } = this.#deps;
     const { signal } = this.#closing;
     const local = new LocalDigest(file, { ...this.#deps, crcOf: (block) => this.#crcs.get(file)?.get(block) });
     try {
       for (let firstMissing = 0 as BlockIndex; task.generation === generation; ) {
-        signal.throwIfAborted();
-        if (file.isGone) throw new HeadpondError("unavailable", `${file.descriptor.path} was dropped from the cache`);
-        while (firstMissing < file.blockCount && file.has(firstMissing)) firstMissing++;
+        firstMissing = this.#firstMissing(file, firstMissing);
         if (local.nextBlock === file.blockCount) {
           const value = await local.finish();
           return value === undefined ? undefined : { value, method: "computed" };
@@ -292,12 +332,16 @@ export class FileDigests {
   }
 
   #passThroughOf(file: CachedFile): PassThroughDigest {
-    const digest = this.#passThroughFor(file).touch(file.id) ?? new PassThroughDigest(file, this.#deps.fetcher);
+    const known = this.#passThroughFor(file).touch(file.id);
+    const isUsable = known !== undefined && known.algorithm === file.descriptor.digest?.algorithm;
+    const digest = isUsable ? known : new PassThroughDigest(file, this.#deps.fetcher);
     this.#passThroughFor(file).set(file.id, digest);
     return digest;
   }
 
   async #verifyPassThrough(file: CachedFile, signal: AbortSignal | undefined): Promise<void> {
+    await this.#deps.manifests.learn([file]);
+    if (!this.isPending(file)) return;
     const digest = this.#passThroughOf(file);
     await digest.finish(file, signal);
     if (!this.#concludePassThrough(file, digest)) throw this.#mismatch(file);

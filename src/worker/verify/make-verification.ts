@@ -29,11 +29,12 @@ export function makeVerification(
   context: WorkerContext,
   { members, bulk }: PeeringParts,
   { stores }: OriginParts,
-  { fetcher, buffers }: FetchingParts,
+  { fetcher, buffers, manifests }: FetchingParts,
   { participants, fetchAll }: Loads,
 ) {
   const { cache, clock, logger, limits, threads, metrics, damage } = context;
   const digests: FileDigests = new FileDigests({
+    manifests,
     clock,
     logger,
     fetcher,

@@ -4,6 +4,7 @@
  */
 
 import { present } from "../../base/assert.ts";
+import type { ContentDigest } from "../../base/file.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { type StreamingDigest, streamingDigest } from "../../io/hash/streaming-digest.ts";
@@ -21,12 +22,14 @@ export class PassThroughDigest {
   isConcluded = false;
   /** Checksums of the blocks that were hashed. */
   readonly checksums: string[] = [];
+  readonly algorithm: ContentDigest["algorithm"];
   readonly #fetcher: Pick<Fetcher, "current" | "start">;
   readonly #hash: StreamingDigest;
 
   constructor(file: CachedFile, fetcher: Pick<Fetcher, "current" | "start">) {
     this.#fetcher = fetcher;
-    this.#hash = streamingDigest(present(file.descriptor.digest, "a digest to compare with").algorithm);
+    this.algorithm = present(file.descriptor.digest, "a digest to compare with").algorithm;
+    this.#hash = streamingDigest(this.algorithm);
   }
 
   /** Hashes the next blocks up to `last`, as far as they are in memory. */

@@ -35,6 +35,8 @@ export const locationRules: RulesOf<typeof locationMethods> = {
       },
     }),
   },
+  manifestEntries: { ...node, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
+  checkManifest: { ...to("read"), audit: "quiet", workerCertificate: "allow", aliases: "follow" },
   holders: { ...node, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
   // A holder can delay changes.
   readLeaseRecalls: { ...node, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },

@@ -1,9 +1,15 @@
 /** Fixes which files of a local directory become a version, and in which state, before any of them is uploaded. */
 
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isMissingFile } from "../../base/errors.ts";
 import { Inspection } from "../../base/models/inspection.ts";
 import { belongsToModel, isConfiguration, isModelWeights, unfinishedFile } from "../../base/models/model-files.ts";
-import { isCredentialFile, isInLogFolder, isLogFile, wrongDirectory } from "../../base/models/publish-rules.ts";
+import {
+  decisiveAmong,
+  isCredentialFile,
+  isInLogFolder,
+  isLogFile,
+  wrongDirectory,
+} from "../../base/models/publish-rules.ts";
 import { normalizeSelection, selectFiles } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { trainingStateAmong } from "../../base/models/training-state.ts";
@@ -12,6 +18,7 @@ import { parsePath, rootPath } from "../../base/path.ts";
 import { explainSystemError } from "../../base/system-errors.ts";
 import { realDirectory, SourceFile, shortDigest, sourceChanged } from "../../io/disk/source-file.ts";
 import { localTree } from "../../io/disk/walk-tree.ts";
+import { requireManifestFits } from "../../io/hash/version-manifest.ts";
 
 /** Chooses the files to publish. Patterns are those of a `FileSelection`. */
 export type ManifestOptions = {
@@ -27,22 +34,25 @@ export type ManifestOptions = {
 export type SkippedFile = { readonly name: string; readonly reason: string };
 
 /** @internal */
-export type ManifestFile = {
+export type LocalFile = {
   /** Relative to the directory. */
   readonly name: string;
   readonly source: SourceFile;
+  /** Weights or configuration (`decisiveAmong`). Other files may change during the upload. */
+  readonly isDecisive: boolean;
+  /** Empty unless the file is decisive. */
   readonly sample: string;
   readonly isTrainingState: boolean;
 };
 
 /** @internal */
-export type Manifest = {
+export type LocalVersion = {
   /** Without links, so that a link such as `latest` may move during the upload. */
   readonly directory: string;
   readonly options: ManifestOptions;
-  readonly files: readonly ManifestFile[];
+  readonly files: readonly LocalFile[];
   readonly skipped: readonly SkippedFile[];
-  /** Covers names, sizes and samples, so a copy of the directory has the same. Logs count only by name. */
+  /** Covers the names, sizes and samples of the decisive files, so a copy of the directory has the same. */
   readonly fingerprint: string;
 };
 
@@ -50,37 +60,64 @@ export type Manifest = {
  * Throws unless all of the model's files can be uploaded, because a version never changes afterwards.
  * @internal
  */
-export async function readManifest(path: string, options: ManifestOptions, signal: AbortSignal): Promise<Manifest> {
+export async function readLocalVersion(
+  path: string,
+  options: ManifestOptions,
+  signal: AbortSignal,
+): Promise<LocalVersion> {
   const directory = await realDirectory(path);
   const { sources, skipped } = await listFiles(directory, options);
   if (sources.size === 0) throw new HeadpondError("invalid", `${path} has no files to publish`);
   if (options.force !== true) await requireModel(path, sources, signal);
   const trainingState = new Set(trainingStateAmong([...sources.keys()]));
-  const files: ManifestFile[] = [];
+  requireManifestFits(Array.from(sources, ([name, { sizeBytes }]) => ({ name, sizeBytes })));
+  const decisive = decisiveOf(sources);
+  const files: LocalFile[] = [];
   for (const [name, source] of sources) {
     signal.throwIfAborted();
-    files.push({ name, source, sample: await source.sample(), isTrainingState: trainingState.has(name) });
+    const isDecisive = decisive.has(name);
+    files.push({
+      name,
+      source,
+      isDecisive,
+      sample: isDecisive ? await source.sample() : "",
+      isTrainingState: trainingState.has(name),
+    });
   }
   const fingerprint = shortDigest(
     JSON.stringify(
-      files.map(({ name, source, sample }) => (source.mayGrow ? [name] : [name, source.sizeBytes, sample])),
+      files.filter(({ isDecisive }) => isDecisive).map(({ name, source, sample }) => [name, source.sizeBytes, sample]),
     ),
   );
   return { directory, options, files, skipped, fingerprint };
 }
 
 /**
- * Also covers files that have been sent, and new ones: a manifest may have been read in the middle of a save.
+ * Also covers files that have been sent, and new ones: the directory may have been listed in the middle of a save.
  * @internal
  */
-export async function requireUnchanged({ directory, options, files }: Manifest): Promise<void> {
-  for (const { source } of files) if (!source.mayGrow) await source.requireUnchanged();
+export async function requireUnchanged({ directory, options, files }: LocalVersion): Promise<void> {
+  for (const { source, isDecisive } of files) if (isDecisive) await source.requireUnchanged();
   const known = new Set(files.map(({ name }) => name));
   const { sources } = await listFiles(directory, { ...options, force: true });
-  const added = essentialAmong([...sources.keys()]).find(
+  const added = [...decisiveOf(sources)].find(
     (name) => !known.has(name) && (isModelWeights(name) || isConfiguration(name)),
   );
   if (added !== undefined) throw sourceChanged(`${directory}/${added} has been added`);
+}
+
+function decisiveOf(sources: ReadonlyMap<string, SourceFile>): Set<string> {
+  return decisiveAmong(new Map(Array.from(sources, ([name, { sizeBytes }]) => [name, sizeBytes])));
+}
+
+/**
+ * Undefined if the file has been removed, as a rotated log is.
+ * @internal
+ */
+export function sourceIfPresent(path: string, mayGrow: boolean): Promise<SourceFile | undefined> {
+  return SourceFile.at(path, { mayGrow }).catch((error: unknown) =>
+    isMissingFile(error) ? undefined : Promise.reject(error),
+  );
 }
 
 async function listFiles(directory: string, { include = [], exclude = [], force = false }: ManifestOptions) {
@@ -101,15 +138,17 @@ async function listFiles(directory: string, { include = [], exclude = [], force 
       if (entry.kind === "directory" || !belongsToModel(name) || !selects(name)) continue;
       if (isCredentialFile(name) && !selection.include?.includes(name))
         skipped.push({ name, reason: "it may hold credentials" });
-      else if (entry.kind === "file") sources.set(name, await SourceFile.at(path, { mayGrow: isLogFile(name) }));
-      else if (force || isInLogFolder(name)) skipped.push({ name, reason: `it is ${entry.why}` });
+      else if (entry.kind === "file") {
+        const source = await sourceIfPresent(path, isLogFile(name));
+        if (source !== undefined) sources.set(name, source);
+      } else if (force || isInLogFolder(name)) skipped.push({ name, reason: `it is ${entry.why}` });
       else throw new HeadpondError("invalid", `${path} is ${entry.why}: remove it, or leave it out with --exclude`);
     }
   } catch (error) {
     throw explainSystemError(error, directory) ?? error;
   }
   for (const [target, temporary] of unfinished) {
-    if (sources.has(target)) continue;
+    if (sources.has(target) || !essentialAmong([...sources.keys(), target]).includes(target)) continue;
     throw new HeadpondError("invalid", `${temporary} is an unfinished download or copy: wait for it, or remove it`);
   }
   return { sources, skipped };

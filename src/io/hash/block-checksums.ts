@@ -1,6 +1,6 @@
 /** Computes the checksums of a body's blocks as it streams by, without knowing its size. */
 
-import { Xxh64 } from "../../io/hash/hash.ts";
+import { Xxh64 } from "./hash.ts";
 
 export class BlockChecksums {
   readonly #blockSizeBytes: number;
@@ -28,7 +28,7 @@ export class BlockChecksums {
     }
   }
 
-  /** 8 bytes per block, as in `IndexState.checksums`. */
+  /** The xxh64 of each block, 8 bytes each. */
   bytes(): Uint8Array {
     const hasShortBlock = this.#sizeBytes % this.#blockSizeBytes !== 0;
     return Buffer.concat(hasShortBlock ? [...this.#ofFullBlocks, this.#current.bytes()] : this.#ofFullBlocks);

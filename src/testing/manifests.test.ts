@@ -1,0 +1,226 @@
+/** A published version in clusters that did not publish it: complete in any order, and verified as it arrives. */
+
+import assert from "node:assert/strict";
+import { type TestContext, test } from "node:test";
+import { HeadpondError } from "../base/errors.ts";
+import { manifestName, uploadMarker } from "../base/models/model-files.ts";
+import { MiB } from "../base/units.ts";
+import { BlockChecksums } from "../io/hash/block-checksums.ts";
+import { encodeManifest, manifestBlockBytes } from "../io/hash/version-manifest.ts";
+import { Metrics } from "../io/metrics.ts";
+import { RpcMaster } from "../worker/masters/rpc-master.ts";
+import { clusterWithClient, localModel, modelFiles, versionKey, versionPath, weights } from "./fixtures/published.ts";
+import type { MemoryClusterOptions, MemoryWorkerOptions } from "./memory/cluster.ts";
+
+const key = `${versionKey}/model.onnx`;
+const flip = (atByte = 7) =>
+  ({ operation: "read", key, position: 4 * MiB, times: 1, fault: { kind: "flip", atByte } }) as const;
+const down = { kind: "error", error: new HeadpondError("under-store", "the store is down") } as const;
+
+test("manifests", async (suite) => {
+  const publisher = await clusterWithClient(suite);
+  await publisher.client.publish(localModel(suite).directory, "acme/chat");
+  const objects = { ...modelFiles, [manifestName]: publisher.stored(manifestName), [uploadMarker]: "" };
+
+  /** Deletes are not replicated, and every object has another etag. */
+  async function replica(context: TestContext, worker: MemoryWorkerOptions = {}, options: MemoryClusterOptions = {}) {
+    const metrics = new Metrics();
+    const made = await clusterWithClient(context, { workers: [{ metrics, ...worker }], ...options });
+    const put = (name: string, content: string | Uint8Array) => made.cluster.put(`${versionPath}/${name}`, content);
+    for (const [name, content] of Object.entries(objects)) put(name, content);
+    return { ...made, put, count: (series: string) => countOf(metrics, series) };
+  }
+
+  for (const [last, content] of Object.entries(objects).filter(
+    ([name]) => name !== uploadMarker && name !== "model.onnx",
+  )) {
+    await suite.test(
+      `a replica gives the version to no engine, alias or policy until ${last} has arrived`,
+      async (context) => {
+        const { cluster, client, store, put, load, admit } = await replica(
+          context,
+          {},
+          { limits: { publishing: { quietMs: 10, retryMs: 10 } } },
+        );
+        await store.remove(`${versionKey}/${last}`);
+        const cause = last === manifestName ? /upload/ : new RegExp(`lacks 1 of the 3 files.*${last}`);
+        await load();
+        await assert.rejects(admit(), cause);
+        await assert.rejects(client.revision("/models/acme/chat", "v1"), cause);
+        await assert.rejects(client.aliases.set("/models/acme/chat@test", versionPath), cause);
+        await client.policies.set("chat", { match: ["/models/acme/chat"], to: "all", alias: "prod" });
+        await cluster.until("the policy waits", async () =>
+          cause.test((await client.policies.versions({ path: versionPath }))[0]?.reason ?? ""),
+        );
+        put(last, content);
+        assert.equal((await admit()).files, 3);
+        await cluster.until("prod is set", async () => (await client.aliases.list()).length > 0);
+      },
+    );
+  }
+
+  await suite.test("the manifest is in no commit", async (context) => {
+    const { client, store } = await replica(context);
+    const before = await client.revision(versionPath);
+    await store.remove(`${versionKey}/${manifestName}`);
+    assert.deepEqual(await client.revision(versionPath), before);
+  });
+
+  await suite.test(
+    "a damaged block is fetched again alone, and no file is read back for its SHA-256",
+    async (context) => {
+      const { cluster, store, load, read, count } = await replica(context);
+      cluster.put(`/models/${key}`, weights, { sha256: true });
+      store.inject(flip());
+      store.inject({ ...flip(0), key: `${versionKey}/tokenizer/vocab.txt`, position: 0 });
+      store.inject({ ...flip(120), key: `${versionKey}/${manifestName}`, position: 0 });
+      assert.equal((await load()).state, "succeeded");
+      assert.ok((await read("model.onnx")).equals(weights));
+      assert.equal(String(await read("config.json")), "{}");
+      assert.equal(store.originBytes(key), weights.length + 4 * MiB);
+      assert.deepEqual([await count('damaged_total{where="origin"}'), await count("digest_read_bytes_total")], [2, 0]);
+      assert.equal(await count('digest_checks_total{method="manifest"}'), 3);
+    },
+  );
+
+  for (const [cache, capacityBytes] of Object.entries({ "with space": 64 * MiB, full: MiB })) {
+    await suite.test(`the reader of a part of a cold file gets the right bytes (cache ${cache})`, async (context) => {
+      const { store, read } = await replica(context, { capacityBytes });
+      for (const atByte of [1, 2, 3, 4]) store.inject(flip(atByte));
+      assert.deepEqual(await read("model.onnx", 4 * MiB, 20), weights.subarray(4 * MiB, 4 * MiB + 20));
+    });
+  }
+
+  /** Its worker caches a wrong block, as one of an earlier release would. */
+  async function withWrongCopy(context: TestContext) {
+    const made = await replica(context);
+    const older = context.mock.method(RpcMaster.prototype, "manifestEntries", async () => ({ answers: [] }));
+    made.cluster.put(`/models/${key}`, weights, { sha256: true });
+    made.store.inject(flip());
+    assert.notDeepEqual(await made.read("model.onnx", 4 * MiB, 20), weights.subarray(4 * MiB, 4 * MiB + 20));
+    older.mock.restore();
+    return made;
+  }
+
+  await suite.test("a peer's wrong block is not taken", async (context) => {
+    const { cluster, client } = await withWrongCopy(context);
+    const metrics = new Metrics();
+    await cluster.addWorker({ metrics });
+    assert.equal((await (await client.load(versionPath, { to: "worker=w2" })).done()).state, "succeeded");
+    assert.ok((await countOf(metrics, 'damaged_total{where="peer"}')) > 0);
+    assert.equal(await countOf(metrics, 'damaged_total{where="file"}'), 0);
+  });
+
+  await suite.test("a wrong block from another cluster is not taken", async (context) => {
+    const home = await withWrongCopy(context);
+    const { client, read, load, count } = await replica(context, {}, { mounts: [], clusterId: "other" });
+    await client.mount("/models", `headpond://${home.cluster.masters[0]}/models`);
+    assert.deepEqual(await read("model.onnx", 4 * MiB, 20), weights.subarray(4 * MiB, 4 * MiB + 20));
+    assert.equal((await load()).state, "succeeded");
+    assert.equal(await count("digest_read_bytes_total"), 0);
+  });
+
+  for (const sizeBytes of [weights.length, 100]) {
+    await suite.test(
+      `a file that was replaced by ${sizeBytes} bytes is reported as that, and the remedy works`,
+      async (context) => {
+        const { store, put, load, read } = await replica(context, { digests: "local" });
+        put("model.onnx", Buffer.alloc(sizeBytes));
+        const message = /model.onnx was replaced in the store after it was published/;
+        await assert.rejects(read("model.onnx", 0, 10), message);
+        assert.match(JSON.stringify(await load().catch(String)), message);
+        await store.remove(`${versionKey}/${manifestName}`);
+        assert.equal((await load()).state, "succeeded");
+      },
+    );
+  }
+
+  const strict: Record<string, readonly [MemoryWorkerOptions, Record<string, string>]> = {
+    "worker.digests: local": [{ digests: "local" }, {}],
+    "verify=before-read": [{}, { verify: "before-read" }],
+    "verify=before-read and a full cache": [{ capacityBytes: MiB }, { verify: "before-read" }],
+  };
+  for (const [name, [worker, options]] of Object.entries(strict)) {
+    await suite.test(`with ${name}, matching block checksums do not replace the SHA-256`, async (context) => {
+      const blocks = new BlockChecksums(manifestBlockBytes);
+      blocks.add(weights);
+      const entry = {
+        name: "model.onnx",
+        sizeBytes: weights.length,
+        sha256: "0".repeat(64),
+        checksums: blocks.bytes(),
+      };
+      for (const isRight of [true, false]) {
+        const { client, put, read } = await replica(context, worker, { mounts: [] });
+        if (!isRight) put(manifestName, encodeManifest([entry]));
+        await client.mount("/models", "memory://models", { options });
+        const length = "verify" in options ? 10 : weights.length;
+        if (isRight) assert.ok((await read("model.onnx", 0, length)).equals(weights.subarray(0, length)));
+        else await assert.rejects(read("model.onnx", 0, length), /do not have the sha256/);
+      }
+    });
+  }
+
+  await suite.test("a damaged manifest is named, and nothing is read without it", async (context) => {
+    const { client, store, put, read } = await replica(context);
+    put(manifestName, objects[manifestName].subarray(0, -5));
+    await assert.rejects(client.revision("/models/acme/chat", "v1"), /json.lock is damaged/);
+    await assert.rejects(read("model.onnx"), /json.lock is damaged/);
+    assert.equal(store.originBytes(key), 0);
+  });
+
+  await suite.test(
+    "while the manifest cannot be read, peers supply the version but the store does not",
+    async (context) => {
+      const { cluster, client, store, load, admit, read } = await replica(context);
+      const unreadable = { operation: "read", key: `${versionKey}/${manifestName}`, fault: down } as const;
+      const repair = store.inject(unreadable);
+      await assert.rejects(read("model.onnx"), /not read without the manifest/);
+      repair();
+      await load();
+      cluster.put(`${versionPath}/${manifestName}`, objects[manifestName], { etag: "not in the leader's memory" });
+      store.inject(unreadable);
+      await cluster.addWorker();
+      await (await client.load(versionPath, { to: "all" })).done();
+      assert.deepEqual(
+        (await admit()).places.map(({ state }) => state),
+        ["READY", "READY"],
+      );
+    },
+  );
+
+  await suite.test(
+    "a file that was cached before its manifest arrived is compared by the next load",
+    async (context) => {
+      const { store, put, load, read } = await replica(context);
+      await store.remove(`${versionKey}/${manifestName}`);
+      store.inject(flip());
+      await load();
+      put(manifestName, objects[manifestName]);
+      assert.equal((await load()).state, "succeeded");
+      assert.ok((await read("model.onnx")).equals(weights));
+    },
+  );
+
+  await suite.test("blocks that arrived without a leader are compared before the load ends", async (context) => {
+    const { cluster, client, store, load, read } = await replica(context);
+    const outage = context.mock.method(RpcMaster.prototype, "manifestEntries", () =>
+      Promise.reject(new HeadpondError("unavailable", "election")),
+    );
+    store.inject(flip());
+    const loading = load();
+    await cluster.until(
+      "all blocks are cached",
+      async () => (await client.stat(`/models/${key}`)).cachedBytes === weights.length,
+    );
+    assert.notEqual((await client.models())[0]?.places[0]?.state, "READY");
+    outage.mock.restore();
+    assert.equal((await loading).state, "succeeded");
+    assert.ok((await read("model.onnx")).equals(weights));
+  });
+});
+
+async function countOf(metrics: Metrics, series: string): Promise<number> {
+  const line = (await metrics.text()).split("\n").find((each) => each.startsWith(`headpond_worker_${series} `));
+  return Number(line?.split(" ").at(-1) ?? 0);
+}

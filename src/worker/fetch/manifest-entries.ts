@@ -1,0 +1,190 @@
+/**
+ * Gets a file's entry in the manifest of its version from the leader, before its first block is fetched. Every source
+ * then verifies against `CachedFile.knownChecksum`. Files outside version directories cost no request.
+ *
+ *     the leader's answer     from peers   from the origin
+ *     published, none         yes          yes
+ *     refused, unreadable     yes          no; the leader is asked again for each read
+ *     no leader               yes          yes, but the file is not READY until its blocks have been compared
+ */
+
+import { exponentialMs } from "../../base/backoff.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
+import { type ManifestAnswer, manifestAnswersMax, notNamed, versionsAbove } from "../../base/models/published-files.ts";
+import { withOriginFailures } from "../../base/origin-failures.ts";
+import { rootPath } from "../../base/path.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
+import type { DamageRecords } from "../cache/damage-records.ts";
+import { notAsPublished } from "../origin/differing-blocks.ts";
+import type { UnderStores } from "../origin/under-stores.ts";
+
+type Dependencies = {
+  readonly clock: Clock;
+  readonly stores: Pick<UnderStores, "mount" | "verifiesBeforeRead" | "hasNoUnderStore">;
+  readonly damage: DamageRecords;
+  /** `worker.digests: local`. */
+  readonly hashesEveryFile: boolean;
+  /** Rejects if no leader answers. */
+  readonly ask: (ids: FileVersionId[], waits: boolean) => Promise<readonly ManifestAnswer[]>;
+  readonly discard: (file: CachedFile, block: BlockIndex) => void;
+};
+
+/** Fetches wait this long for an election, once per outage. */
+const leaderWaitMs = 3000;
+const retryMinMs = 50;
+const retryMaxMs = 1000;
+/** The leader's client of the store has retries of its own. */
+const unreadableAttemptsMax = 2;
+
+export class ManifestEntries {
+  readonly #deps: Dependencies;
+  readonly #answers = new WeakMap<CachedFile, ManifestAnswer>();
+  readonly #asking = new WeakMap<CachedFile, Promise<void>>();
+  /** Read from the origin without an answer. */
+  readonly #unchecked = new WeakSet<CachedFile>();
+  /** Their digest comes from the manifest. */
+  readonly #withAdoptedDigest = new WeakSet<CachedFile>();
+  #outage: { readonly sinceMs: number; lastMs: number } | undefined;
+
+  constructor(dependencies: Dependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** Whether the block checksums stand in for the file's digest. They detect only accidents. */
+  covers(file: CachedFile): boolean {
+    return file.published !== undefined && !this.#needsSha256(file);
+  }
+
+  isUnchecked(file: CachedFile): boolean {
+    return this.#unchecked.has(file);
+  }
+
+  /** Whether the origin may be read without `require`. */
+  isSettled(file: CachedFile): boolean {
+    const state = this.#answerOf(file)?.state;
+    // The remedy for a replaced file may be to remove the manifest.
+    return state === "none" || (state === "published" && this.#deps.damage.nextSource(file.id).kind !== "peers");
+  }
+
+  /** Call before a fetch from any source. Undefined if there is nothing to wait for. Never rejects. */
+  learn(files: readonly CachedFile[]): Promise<void> | undefined {
+    const unknown = files.filter((file) => this.#answerOf(file) === undefined);
+    return unknown.length === 0 ? undefined : this.#learn(unknown);
+  }
+
+  /** For a load: a replica may have received the manifest after these files were fetched. Never rejects. */
+  async askAgain(files: readonly CachedFile[]): Promise<void> {
+    const unnamed = files.filter((file) => !file.digestVerified && this.#answers.get(file)?.state === "none");
+    if (unnamed.length > 0 && !this.#isLongOutage()) await this.#ask(unnamed, false);
+  }
+
+  /** Call after `learn`, before a read from the origin. Rejects if that must not happen. */
+  require(file: CachedFile, signal: AbortSignal): Promise<void> | undefined {
+    if (this.isSettled(file)) return undefined;
+    if (this.#answers.has(file)) return untilAborted(this.#require(file), signal);
+    // A repair has checksums of its own.
+    if (!file.isPassThrough && file.knownChecksum(0 as BlockIndex) === undefined) this.#unchecked.add(file);
+    return undefined;
+  }
+
+  /** Resolves when the blocks that arrived without a leader have been compared, or the file has left the cache. */
+  async compareUnchecked(file: CachedFile, signal: AbortSignal): Promise<void> {
+    for (let attempt = 0; this.isUnchecked(file) && !file.isGone; attempt++) {
+      await this.#deps.clock.sleep(exponentialMs(attempt, retryMinMs, retryMaxMs), signal);
+      await untilAborted(this.#ask([file], false), signal);
+    }
+  }
+
+  async #learn(files: readonly CachedFile[]): Promise<void> {
+    const { clock } = this.#deps;
+    for (let attempt = 0; ; attempt++) {
+      const asking = this.#ask(files, false);
+      // A leader that has come back answers at once, and one that hangs must not delay every block.
+      if (this.#isLongOutage()) return Promise.race([asking, clock.sleep(retryMinMs)]);
+      await asking;
+      if (files.every((file) => this.#answers.has(file))) return;
+      await clock.sleep(exponentialMs(attempt, retryMinMs, retryMaxMs));
+    }
+  }
+
+  #isLongOutage(): boolean {
+    return this.#outage !== undefined && this.#outage.lastMs - this.#outage.sinceMs >= leaderWaitMs;
+  }
+
+  async #require(file: CachedFile): Promise<void> {
+    for (let attempt = 1; ; attempt++) {
+      await this.#ask([file], true);
+      const { state, reason } = this.#answers.get(file) ?? notNamed;
+      if (state === "refused") throw notAsPublished(reason);
+      if (state !== "unreadable") return;
+      if (attempt === unreadableAttemptsMax) throw withOriginFailures(new HeadpondError("under-store", reason), 1);
+    }
+  }
+
+  #answerOf(file: CachedFile): ManifestAnswer | undefined {
+    if (!this.#answers.has(file)) {
+      const { path, mountId } = file.descriptor;
+      const mount = this.#deps.stores.mount(mountId);
+      if (versionsAbove(path, mount ?? { path: rootPath, uri: "" }).length === 0) return notNamed;
+    }
+    return this.#answers.get(file);
+  }
+
+  /** Joins running requests. Never rejects. */
+  async #ask(files: readonly CachedFile[], waits: boolean): Promise<void> {
+    const fresh = files.filter((file) => !this.#asking.has(file));
+    for (let at = 0; at < fresh.length; at += manifestAnswersMax) {
+      const batch = fresh.slice(at, at + manifestAnswersMax);
+      const request = this.#request(batch, waits);
+      for (const file of batch) this.#asking.set(file, request);
+    }
+    await Promise.all(files.flatMap((file) => this.#asking.get(file) ?? []));
+  }
+
+  async #request(files: readonly CachedFile[], waits: boolean): Promise<void> {
+    const { ask, clock } = this.#deps;
+    const beganMs = clock.monotonicMs();
+    const answers = await ask(
+      files.map(({ id }) => id),
+      waits,
+    ).catch(() => undefined);
+    if (answers !== undefined) this.#outage = undefined;
+    else if (!waits) this.#outage = { sinceMs: this.#outage?.sinceMs ?? beganMs, lastMs: clock.monotonicMs() };
+    for (const [at, file] of files.entries()) {
+      this.#asking.delete(file);
+      if (answers !== undefined) this.#apply(file, answers[at] ?? notNamed);
+    }
+  }
+
+  #apply(file: CachedFile, answer: ManifestAnswer): void {
+    const { damage, discard, stores } = this.#deps;
+    const { state, published } = answer;
+    const before = file.published;
+    // A copy, because the bytes lie in the connection's buffer.
+    const entry = published && { ...published, checksums: Uint8Array.from(published.checksums) };
+    this.#answers.set(file, { state, reason: answer.reason });
+    if (state === "unreadable" || file.isGone) return;
+    const isRefused = this.#unchecked.delete(file) && state === "refused" && !stores.hasNoUnderStore(file);
+    file.published = entry;
+    if (before !== undefined && before.sha256 !== entry?.sha256) {
+      damage.note(file.id, { kind: "dropped" });
+      if (this.#withAdoptedDigest.has(file)) return file.discard("the manifest of its version has changed");
+    }
+    for (let block = 0 as BlockIndex; block < file.blockCount; block++) {
+      if (!file.has(block) || (!isRefused && file.accepts(block, file.checksum(block)))) continue;
+      // Programs may have read the block, and must not continue.
+      if (file.wasExported) return file.discard(`block ${block} does not match the manifest of its version`);
+      discard(file, block);
+    }
+    if (entry === undefined || !this.#needsSha256(file) || file.descriptor.digest?.algorithm === "sha256") return;
+    this.#withAdoptedDigest.add(file);
+    file.replaceDigest({ algorithm: "sha256", value: entry.sha256 });
+  }
+
+  #needsSha256({ descriptor }: CachedFile): boolean {
+    return this.#deps.hashesEveryFile || this.#deps.stores.verifiesBeforeRead(descriptor.mountId);
+  }
+}
