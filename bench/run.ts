@@ -7,6 +7,7 @@
 
 import { parseArgs } from "node:util";
 import { adapters } from "./adapters.ts";
+import { compileCache } from "./compile-cache.ts";
 import { webConsole } from "./console.ts";
 import { distribute } from "./distribute.ts";
 import { encoding } from "./encoding.ts";
@@ -67,6 +68,7 @@ const benchmarks: readonly Benchmark[] = [
   upload,
   writeBack,
   podStart,
+  compileCache,
   s3Read,
   s3Clients,
   siteLink,

@@ -250,7 +250,11 @@ export const settings = {
   "hub.path": text("/hub", "Directory at which the mirror mounts the Hub on first use."),
   "artifacts.path": text(
     "/artifacts",
-    "Directory for compile caches (docs/guides/compile-caches.md). Must be below a writable mount.",
+    "Directory for compile caches (docs/reference/compile-caches.md). Must be below a writable mount.",
+  ),
+  "artifacts.keepUnused": duration(
+    "30d",
+    "The compile caches that pods and `headpond run` save are deleted this long after their last use. 0s keeps them.",
   ),
   "access.requestsPerSecond": integer(
     0,

@@ -47,6 +47,13 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
     assert.doesNotMatch(text, /^kind: Secret/m);
   });
 
+  test("let the driver read pods only if compile caches are enabled", async () => {
+    const parts =
+      /resources: \[pods, persistentvolumeclaims, persistentvolumes\], verbs: \[get\]|--compile-caches=8Gi/g;
+    assert.equal((await template({})).match(parts), null);
+    assert.equal((await template({ csi: { compileCaches: { enabled: true } } })).match(parts)?.length, 2);
+  });
+
   test("refuse values that would be ignored or could not work", async () => {
     for (const [values, message] of [
       [{ image: {} }, /set image\.repository/],

@@ -27,14 +27,15 @@ const borders: Readonly<Record<string, readonly string[]>> = {
   worker: ["base", "io", "rpc", "under-store"],
   client: ["base", "io", "rpc"],
   gateway: ["base", "io", "client"],
-  kubernetes: ["base", "io", "client", "gateway"],
+  artifacts: ["base", "io", "client"],
+  kubernetes: ["base", "io", "client", "gateway", "artifacts"],
   server: [
     ...["base", "io", "raft", "namespace", "rpc", "under-store", "zookeeper"],
     ...["journal", "master", "worker", "client", "gateway", "kubernetes"],
   ],
   cli: [
     ...["base", "io", "raft", "namespace", "rpc", "under-store", "zookeeper"],
-    ...["journal", "master", "worker", "client", "gateway", "kubernetes", "server"],
+    ...["journal", "master", "worker", "client", "gateway", "artifacts", "kubernetes", "server"],
   ],
 };
 
@@ -72,7 +73,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
   ],
   client: ["api", "models"],
   gateway: ["hub", "s3", "fuse"],
-  kubernetes: ["controller", "csi"],
+  kubernetes: ["controller", "csi", "compile-caches"],
   cli: [
     "core",
     "fs",
@@ -89,7 +90,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
   ],
 };
 
-const foldersWithNode = ["io", "server", "cli", "testing"];
+const foldersWithNode = ["io", "artifacts", "server", "cli", "testing"];
 /** Packages that one file alone may import, so that they can be replaced. */
 const packageHomes: Readonly<Record<string, RegExp>> = {
   "@kubernetes/client-node": /^src\/(kubernetes|testing)\//,

@@ -206,6 +206,12 @@ csi:
   mirrorPort: 0
   resources:
     requests: { cpu: 50m, memory: 256Mi }
+  # Restores and saves volumes with the attribute `compileCache` (docs/guides/fast-starts.md). Needs a writable mount at
+  # /artifacts. Lets the workers' pods read the Pod objects, claims and PersistentVolumes of every namespace.
+  compileCaches:
+    enabled: false
+    # The most that a pod can write to such a volume, which is in memory. Sets of up to half this size are saved.
+    size: 8Gi
   # Allows volumes with `mode: lazy`, whose pods start while the model loads. Adds a privileged pod with the node's PID
   # namespace to each worker's node, which holds their FUSE mounts.
   lazy:

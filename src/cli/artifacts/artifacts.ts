@@ -5,6 +5,10 @@
 
 import { hostname } from "node:os";
 import type { Command } from "commander";
+import { type ArtifactKey, describeKey } from "../../artifacts/artifact-key.ts";
+import { type ArtifactOwner, type ArtifactSet, type Saved } from "../../artifacts/artifact-sets.ts";
+import { filesOf } from "../../artifacts/manifest.ts";
+import { findTree } from "../../artifacts/tree.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
 import { parsePath, rootPath } from "../../base/path.ts";
@@ -16,16 +20,22 @@ import { modelHelp } from "../core/help.ts";
 import { allVersionsPath } from "../core/hub-path.ts";
 import type { Column } from "../core/output.ts";
 import { formatTime } from "../fs/list.ts";
-import { type ArtifactKey, describeKey } from "./artifact-key.ts";
-import { type ArtifactOwner, type ArtifactSet, missingSet, type Saved } from "./artifact-sets.ts";
 import { engineCaches } from "./engine-caches.ts";
 import { untilCompiled } from "./engine-ready.ts";
-import { beforeEngine, type Flags, keyOfFlags, ownerOf, restoreSet, setsOf, withKeyFlags } from "./key-flags.ts";
-import { filesOf } from "./manifest.ts";
+import {
+  beforeEngine,
+  type Flags,
+  findSet,
+  keyOfFlags,
+  ownerOf,
+  restoreSet,
+  setsOf,
+  sharedOwnerOf,
+  withKeyFlags,
+} from "./key-flags.ts";
 import { outdatedSets } from "./outdated-sets.ts";
 import { addRun } from "./run-command.ts";
 import { makePipesBlocking } from "./shared-pipes.ts";
-import { findTree } from "./tree.ts";
 
 /** An engine that is still compiling changes its files, so a save is retried. */
 const attemptsMax = 5;
@@ -59,13 +69,16 @@ function addSave(artifacts: Command, signal: AbortSignal): void {
     .argument("<directory...>", "Cache directories to save");
   withKeyFlags(save)
     .option("--commit <commit>", "Model version, as a full commit id (default: the current version)")
+    .option("--shared", "Save the set for all versions of the model, as `headpond run` does")
     .option("--ready <url>", "First wait until this URL returns 200 and the caches stop changing")
     .option("--while <pid>", "With --ready: fail if this process exits before the engine is ready")
     .run<[string, readonly string[]]>(signal, async (context, flags, word, directories) => {
       // The engine is logging to the same pipes.
       if (flags["ready"] !== undefined) makePipesBlocking();
-      const { key, facts } = await keyOfFlags(flags);
-      const owner = await ownerOf(context, word, flags["commit"]);
+      const { key, facts: machine } = await keyOfFlags(flags);
+      const version = await ownerOf(context, word, flags["commit"]);
+      const owner = flags["shared"] === true ? sharedOwnerOf(context, version) : version;
+      const facts = owner === version ? machine : { ...machine, commit: version.commit };
       const there = await setsOf(context).find(owner, key);
       // No need to wait if the set already exists.
       if (there === undefined && flags["ready"] !== undefined) await waitForEngine(context, flags, directories);
@@ -108,7 +121,12 @@ function addRestore(artifacts: Command, signal: AbortSignal): void {
     .run<[string, readonly string[]]>(signal, async (context, flags, word, directories) => {
       const { key } = await keyOfFlags(flags);
       const owner = await ownerOf(context, word, flags["commit"]);
-      const restored = await restoreSet(context, owner, key, directories, flags["replace"] === true);
+      const restored = await restoreSet(
+        context,
+        await findSet(context, owner, key),
+        directories,
+        flags["replace"] === true,
+      );
       context.output.result({ ...restored, ...owner }, () => {
         const { state, files, sizeBytes, durationMs } = restored;
         const size = `${formatCount(files, "file")}, ${formatBytes(sizeBytes)}`;
@@ -137,13 +155,12 @@ function addList(artifacts: Command, signal: AbortSignal): void {
     .run(signal, async (context, flags, word: string) => {
       const { key } = await keyOfFlags(flags);
       const owner = await ownerOf(context, word, flags["commit"]);
-      const sets = setsOf(context);
-      const manifest = await sets.find(owner, key);
-      if (manifest === undefined) throw missingSet(owner, key, await sets.list(owner.model));
+      const found = await findSet(context, owner, key);
+      const { manifest } = found;
       context.output.result(manifest, () => {
         const { facts, savedBy, savedMs, sizeBytes, trees } = manifest;
         context.output.facts([
-          ["path", sets.pathOf(owner, key)],
+          ["path", setsOf(context).pathOf(found.owner, found.key)],
           ["model", `${owner.model} at ${owner.commit}`],
           ["saved", `${formatTime(savedMs)} by ${savedBy}`],
           ...Object.entries(facts),
@@ -168,9 +185,12 @@ function addRemove(artifacts: Command, signal: AbortSignal): void {
   leaf(
     artifacts,
     "prune",
-    "Remove the artifact sets of outdated model versions",
+    "Remove unused artifact sets, and those of outdated model versions",
     "headpond artifacts prune --older 7d --plan",
-    { details: "A set stays if an alias points to its version or a policy retains it." },
+    {
+      details:
+        "A set of one version stays if an alias points to that version or a policy retains it. A set that all versions share stays if it was used within --older.",
+    },
   )
     .option("--older <duration>", "Remove only sets older than this", pruneOlderDefault)
     .option("--plan", "List the sets without removing them")
@@ -209,6 +229,7 @@ const setColumns: readonly Column<ArtifactSet>[] = [
   { title: "FOR", value: ({ key }) => describeKey(key) },
   { title: "SIZE", value: ({ sizeBytes }) => formatBytes(sizeBytes), align: "right" },
   { title: "SAVED", dropOrder: 2, value: ({ savedMs }) => formatTime(savedMs) },
+  { title: "USED", dropOrder: 1, value: ({ usedMs }) => (usedMs === undefined ? "-" : formatTime(usedMs)) },
   { title: "PATH", dropOrder: 1, value: ({ path }) => path },
 ];
 

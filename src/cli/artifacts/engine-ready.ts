@@ -1,8 +1,8 @@
 /** Waits until an engine has finished compiling: it serves requests and its caches have stopped changing. */
 
+import { findTree } from "../../artifacts/tree.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
-import { findTree } from "./tree.ts";
 
 export type EngineWatch = {
   /** Returns 200 when the engine is ready. */

@@ -1,18 +1,27 @@
 /** Shared by the `artifacts` commands: the options that select a set, its location, and restoring it. */
 
+import { type ArtifactKey, artifactKey } from "../../artifacts/artifact-key.ts";
+import {
+  type ArtifactOwner,
+  type ArtifactSet,
+  ArtifactSets,
+  anyCommit,
+  type FoundSet,
+  missingSet,
+} from "../../artifacts/artifact-sets.ts";
+import { findGpu } from "../../artifacts/gpu.ts";
+import { install } from "../../artifacts/install.ts";
+import { filesOf } from "../../artifacts/manifest.ts";
+import { isSharedFormOf } from "../../artifacts/shared-sets.ts";
 import { defined } from "../../base/defined.ts";
-import { HeadpondError } from "../../base/errors.ts";
-import { parsePath } from "../../base/path.ts";
+import { HeadpondError, ignoring } from "../../base/errors.ts";
+import { seriesOf } from "../../base/models/model-roots.ts";
+import { joinPath, parsePath } from "../../base/path.ts";
 import { readCurrent } from "../../client/read-current.ts";
 import type { Leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelPath } from "../core/hub-path.ts";
-import { type ArtifactKey, artifactKey } from "./artifact-key.ts";
-import { type ArtifactOwner, ArtifactSets, missingSet } from "./artifact-sets.ts";
-import { findGpu } from "./gpu.ts";
-import { install } from "./install.ts";
 import { machineClient } from "./machine-client.ts";
-import { filesOf } from "./manifest.ts";
 
 export type Flags = Readonly<Record<string, unknown>>;
 
@@ -34,8 +43,33 @@ export function withKeyFlags(command: Leaf): Leaf {
 }
 
 export function setsOf(context: Context, client = context.client()): ArtifactSets {
-  const root = parsePath(context.loadConfig().config["artifacts.path"]);
-  return new ArtifactSets({ client, root, clock: context.clock, signal: context.signal });
+  const { config } = context.loadConfig();
+  const root = parsePath(config["artifacts.path"]);
+  const { clock, signal } = context;
+  return new ArtifactSets({ client, root, clock, signal, keepUnusedMs: config["artifacts.keepUnused"] });
+}
+
+/** The owner of the sets that this version shares with the others of its model. */
+export function sharedOwnerOf(context: Context, { model }: ArtifactOwner): ArtifactOwner {
+  return { model: seriesOf(model, parsePath(context.loadConfig().config["gateways.hubRoot"])), commit: anyCommit };
+}
+
+/** Lists the shared sets of this version's model, if the caller may see them. */
+export async function sharedSetsOf(context: Context, owner: ArtifactOwner): Promise<readonly ArtifactSet[]> {
+  const { model } = sharedOwnerOf(context, owner);
+  return (await setsOf(context).list(joinPath(model, anyCommit)).catch(ignoring("denied"))) ?? [];
+}
+
+/** Finds the set of this version, or else a shared one that `run` has saved from it. Throws `not-found`. */
+export async function findSet(context: Context, owner: ArtifactOwner, key: ArtifactKey): Promise<FoundSet> {
+  const sets = setsOf(context);
+  const own = await sets.find(owner, key);
+  if (own !== undefined) return { owner, key, manifest: own };
+  for (const set of await sharedSetsOf(context, owner)) {
+    const manifest = isSharedFormOf(set.key, key) ? await sets.find(set, set.key) : undefined;
+    if (manifest?.facts["commit"] === owner.commit) return { owner: set, key: set.key, manifest };
+  }
+  throw missingSet(owner, key, await sets.list(owner.model));
 }
 
 export async function keyOfFlags(
@@ -52,7 +86,7 @@ export async function keyOfFlags(
   return { key, facts: { gpu: gpu.name, ...defined({ driver: gpu.driver }) } };
 }
 
-/** Resolves the model version. A set is never used for another version. */
+/** Resolves the model version. */
 export async function ownerOf(context: Context, word: string, commit: unknown): Promise<ArtifactOwner> {
   const model = await modelPath(context, word);
   if (commit !== undefined) return { model, commit: checkedCommit(String(commit)) };
@@ -62,7 +96,7 @@ export async function ownerOf(context: Context, word: string, commit: unknown): 
 }
 
 function checkedCommit(commit: string): string {
-  if (/^[0-9a-f]{40}$/.test(commit)) return commit;
+  if (/^[0-9a-f]{40}$/.test(commit) || commit === anyCommit) return commit;
   throw new HeadpondError(
     "invalid",
     `--commit ${commit}: write all 40 digits, as headpond models ls --json shows them`,
@@ -76,19 +110,15 @@ export type Restored = {
   readonly durationMs: number;
 };
 
-/** Throws `not-found` if the set does not exist. */
 export async function restoreSet(
   context: Context,
-  owner: ArtifactOwner,
-  key: ArtifactKey,
+  { owner, key, manifest }: FoundSet,
   directories: readonly string[],
   replace: boolean,
 ): Promise<Restored> {
   const startMs = context.clock.monotonicMs();
   await using client = await machineClient(context);
   const sets = setsOf(context, client);
-  const manifest = await sets.find(owner, key);
-  if (manifest === undefined) throw missingSet(owner, key, await sets.list(owner.model));
   const { signal } = context;
   const content = () => sets.open(owner, key, manifest);
   const state = await readCurrent(() => install({ manifest, content, directories, replace, signal }), {

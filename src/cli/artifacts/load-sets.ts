@@ -1,12 +1,18 @@
 /** `load --artifacts`: loads a model version's compile caches onto the same workers as the model. */
 
+import {
+  type ArtifactKey,
+  artifactKey,
+  describeKey,
+  directoryName,
+  sharingLabels,
+} from "../../artifacts/artifact-key.ts";
 import type { JobStatus } from "../../base/jobs.ts";
 import type { Path } from "../../base/path.ts";
 import { formatBytes } from "../../base/units.ts";
 import type { LoadOptions } from "../../client/connect.ts";
 import type { Context } from "../core/context.ts";
-import { type ArtifactKey, artifactKey, describeKey, directoryName } from "./artifact-key.ts";
-import { ownerOf, setsOf } from "./key-flags.ts";
+import { ownerOf, setsOf, sharedSetsOf } from "./key-flags.ts";
 
 /** `wanted` is true for all sets, or the key parts to match, such as `vllm-0.12,h100`. Returns one job per set. */
 export async function loadSets(
@@ -17,7 +23,11 @@ export async function loadSets(
 ): Promise<readonly JobStatus[]> {
   const owner = await ownerOf(context, path, undefined);
   const all = await setsOf(context).list(owner.model);
-  const ofVersion = all.filter(({ model, commit }) => model === owner.model && commit === owner.commit);
+  const shared = await sharedSetsOf(context, owner);
+  const ofVersion = [
+    ...all.filter(({ model, commit }) => model === owner.model && commit === owner.commit),
+    ...shared.filter(({ key }) => owner.commit.startsWith(key.labels[sharingLabels.commit] ?? "")),
+  ];
   const sets = ofVersion.filter(({ key }) => wanted === true || hasParts(key, wanted));
   if (sets.length === 0) {
     const others = ofVersion.map(({ key }) => describeKey(key)).join("; ");

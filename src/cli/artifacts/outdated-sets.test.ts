@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { artifactKey } from "../../artifacts/artifact-key.ts";
+import type { ArtifactSet } from "../../artifacts/artifact-sets.ts";
 import type { Path } from "../../base/path.ts";
 import { connect } from "../../client/connect.ts";
 import { MemoryCluster } from "../../testing/memory/cluster.ts";
-import { artifactKey } from "./artifact-key.ts";
-import type { ArtifactSet } from "./artifact-sets.ts";
 import { outdatedSets } from "./outdated-sets.ts";
 
 const key = artifactKey({ engine: "vllm-0.12", gpu: "H100", layout: "tp4" });
@@ -35,6 +35,8 @@ test("only sets of versions that can no longer be requested are outdated", async
     await client.aliases.remove("/models/acme/chat@prod");
     assert.deepEqual(await outdated(sets), [first, second]);
     assert.deepEqual(await outdated([setOf("gone", first)]), [], "the store may only be away");
+    assert.deepEqual(await outdated([setOf("gone", "any")]), ["any"], "a shared set is judged by its use alone");
+    assert.deepEqual(await outdated([{ ...setOf("chat", "any"), usedMs: savedMs + 1 }]), []);
     await client.mkdir("/models/acme/empty", { recursive: true });
     assert.deepEqual(await outdated([setOf("empty", first)]), [], "so it may if its directory is there");
   } finally {

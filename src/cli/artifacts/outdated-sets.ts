@@ -1,26 +1,27 @@
 /**
  * Finds artifact sets of versions that their models no longer have. An overwritten version is still in use while an
  * alias points to it or a policy retains it. Sets of a missing model stay, since its store may only be unreachable.
+ * A set that all versions share is outdated when it is not used.
  */
 
+import { type ArtifactSet, anyCommit } from "../../artifacts/artifact-sets.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
-import type { ArtifactSet } from "./artifact-sets.ts";
 
-/** Returns the outdated sets among those saved before `savedBeforeMs`. */
+/** Returns the outdated sets among those saved, and last used, before `savedBeforeMs`. */
 export async function outdatedSets(
   client: HeadpondClient,
   sets: readonly ArtifactSet[],
   savedBeforeMs: number,
   signal: AbortSignal,
 ): Promise<readonly ArtifactSet[]> {
-  const old = sets.filter(({ savedMs }) => savedMs < savedBeforeMs);
+  const old = sets.filter(({ savedMs, usedMs = 0 }) => Math.max(savedMs, usedMs) < savedBeforeMs);
   if (old.length === 0) return [];
   const retained = await retainedVersions(client, signal);
   const present = new Map<Path, string | undefined>();
-  const outdated: ArtifactSet[] = [];
-  for (const set of old) {
+  const outdated = old.filter(({ commit }) => commit === anyCommit);
+  for (const set of old.filter(({ commit }) => commit !== anyCommit)) {
     if (!present.has(set.model)) present.set(set.model, await presentCommit(client, set.model, signal));
     const commit = present.get(set.model);
     const isInUse = commit === undefined || commit === set.commit || retained.has(`${set.commit} ${set.model}`);

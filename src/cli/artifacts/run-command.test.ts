@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { artifactKey } from "./artifact-key.ts";
+import { artifactKey } from "../../artifacts/artifact-key.ts";
 import { portOf } from "./compile-caches.ts";
 import { hasParts } from "./load-sets.ts";
 

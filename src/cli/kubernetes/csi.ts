@@ -1,6 +1,7 @@
 /** `kubernetes csi`: runs the CSI driver beside a worker. */
 
 import { hostname } from "node:os";
+import { parseSizeSetting } from "../../base/units.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import { startError, whenStopped } from "../roles.ts";
 import { kubernetesGroup } from "./group.ts";
@@ -12,6 +13,7 @@ export function addKubernetesCsi({ program, signal }: Commands): void {
   })
     .option("--kubelet-dir <path>", "The kubelet's root directory, at the same path as on the node", "/var/lib/kubelet")
     .option("--keeper-dir <path>", "The directory of this node's keeper. Enables volumes with mode: lazy")
+    .option("--compile-caches <size>", "Restore and save the compile cache volumes of pods, each of at most this size")
     .option("--node <name>", "Name of this Kubernetes node (default: the host name)")
     .option("--http <address>", "Listen address for health checks and metrics", "0.0.0.0:7085")
     .option("--mirror <address>", "Listen address of the pods' Hub mirrors, which are at /pods/POD_UID (default: none)")
@@ -20,6 +22,8 @@ export function addKubernetesCsi({ program, signal }: Commands): void {
       const driver = await serveCsi(context, {
         kubeletDirectory: String(flags["kubeletDir"]).replace(/(?<!\/)\/+$/, ""),
         keeperDirectory: flags["keeperDir"] as string | undefined,
+        compileCacheBytes:
+          flags["compileCaches"] === undefined ? undefined : parseSizeSetting(String(flags["compileCaches"])),
         nodeName: String(flags["node"] ?? hostname()),
         http: String(flags["http"]),
         mirror: flags["mirror"] as string | undefined,

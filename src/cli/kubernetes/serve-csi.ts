@@ -1,11 +1,14 @@
 /** Assembles the CSI driver from the configuration of this node's worker. */
 
+import { totalmem } from "node:os";
+import { findAccelerators } from "../../artifacts/gpu.ts";
 import { formatAddress, parseAddress } from "../../base/address.ts";
 import type { Config } from "../../base/config.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { parsePath } from "../../base/path.ts";
+import { MiB } from "../../base/units.ts";
 import { type ConnectOptions, connect, type HeadpondClient } from "../../client/connect.ts";
 import { type Disk, readTextFile } from "../../io/disk/disk.ts";
 import { NodeLinks } from "../../io/disk/links.ts";
@@ -14,6 +17,10 @@ import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import { LinuxBindMounts } from "../../io/system/bind-mounts.ts";
 import { connectToKubernetes } from "../../kubernetes/api.ts";
+import { CompileCaches } from "../../kubernetes/compile-caches/compile-caches.ts";
+import { compileCacheLimits } from "../../kubernetes/compile-caches/limits.ts";
+import { CompileCacheMetrics } from "../../kubernetes/compile-caches/metrics.ts";
+import { PodKeys } from "../../kubernetes/compile-caches/pod-keys.ts";
 import { LazyMounts } from "../../kubernetes/csi/lazy-mounts.ts";
 import { CsiMetrics } from "../../kubernetes/csi/metrics.ts";
 import { ModelAccess } from "../../kubernetes/csi/model-access.ts";
@@ -36,6 +43,8 @@ export type CsiOptions = {
   readonly kubeletDirectory: string;
   /** Absent: lazy volumes are refused. */
   readonly keeperDirectory: string | undefined;
+  /** The size of a compile cache volume. Absent: such volumes are neither restored nor saved. */
+  readonly compileCacheBytes: number | undefined;
   readonly nodeName: string;
   readonly http: string;
   /** Absent: pods get no mirror. */
@@ -52,6 +61,9 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
   if (config["worker.files"] !== "ready") {
     throw new HeadpondError("invalid", "the CSI driver mounts the worker's model files: set worker.files: ready");
   }
+  // A tmpfs of size 0 has no limit.
+  if ((options.compileCacheBytes ?? MiB) < MiB)
+    throw new HeadpondError("invalid", "--compile-caches needs at least 1MiB");
   const httpAddress = parseAddress(options.http);
   const mirrorAddress = options.mirror === undefined ? undefined : parseAddress(options.mirror);
   const runtime = makeRuntime(config);
@@ -73,8 +85,10 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
       onClusterReplaced: runtime.onFatal,
     });
   const node = connectAs(runtime.nodeToken);
-  const volumes = await openVolumes(config, runtime, { node, connectAs, metrics, ...options });
-  const server = new CsiServer({ ...options, version, volumes, metrics, disk, clock, logger });
+  const parts = { node, connectAs, metrics, events: openEvents(options.nodeName, runtime), ...options };
+  const volumes = await openVolumes(config, runtime, parts);
+  const compileCaches = await openCompileCaches(config, runtime, { ...parts, volumes, registry });
+  const server = new CsiServer({ ...options, version, volumes, compileCaches, metrics, disk, clock, logger });
   const http = new HttpServer({ clock, logger, handler: driverStatus(registry, metrics) });
   const worker = (): Promise<WorkerId> => workerIdIn(disk, config["worker.dirs"][0]?.path ?? "");
   const mirrors = new PodMirrors({ volumes, node, connectAs, worker, clock, logger, metrics: registry });
@@ -82,6 +96,7 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
   const close = async (): Promise<void> => {
     await mirrorServer.close(0);
     await mirrors.close();
+    await compileCaches.close();
     await volumes.close();
     await Promise.all([server.close(), http.close(0), node.close()]);
   };
@@ -99,7 +114,8 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
   }
 }
 
-type VolumeParts = Pick<CsiOptions, "nodeName" | "keeperDirectory"> & {
+type VolumeParts = CsiOptions & {
+  readonly events: PodEvents;
   readonly node: HeadpondClient;
   readonly connectAs: (token: string) => HeadpondClient;
   readonly metrics: CsiMetrics;
@@ -107,7 +123,7 @@ type VolumeParts = Pick<CsiOptions, "nodeName" | "keeperDirectory"> & {
 
 async function openVolumes(config: Config, runtime: Runtime, parts: VolumeParts): Promise<Volumes> {
   const { clock, disk, privateDisk, logger } = runtime;
-  const { node, connectAs, metrics, nodeName, keeperDirectory } = parts;
+  const { node, connectAs, metrics, events, keeperDirectory } = parts;
   const cacheDirectories = config["worker.dirs"].map(({ path }) => path);
   const [cacheDirectory = ""] = cacheDirectories;
   await disk.makeDirectory(cacheDirectory);
@@ -127,10 +143,42 @@ async function openVolumes(config: Config, runtime: Runtime, parts: VolumeParts)
     leases: node.leases,
     workerAddress: formatAddress({ host: advertisedHost(host, undefined), port }),
     mounts: new VolumeMounts({ disk, links, mounts, lazy, store, cacheDirectories }),
-    events: openEvents(nodeName, runtime),
+    events,
     worker,
     store,
     metrics,
+    clock,
+    logger,
+  });
+}
+
+function openCompileCaches(
+  config: Config,
+  { clock, privateDisk, logger }: Runtime,
+  parts: VolumeParts & { readonly volumes: Volumes; readonly registry: Metrics },
+): Promise<CompileCaches> {
+  const { node, connectAs, events, nodeName, volumes, compileCacheBytes } = parts;
+  const modelVolumesOf = (uid: string) => volumes.ofPod(uid).map(({ record }) => record);
+  const isEnabled = compileCacheBytes !== undefined;
+  const driverBytesMax = process.constrainedMemory() || totalmem();
+  return CompileCaches.open({
+    keys: isEnabled
+      ? new PodKeys({ api: connectToKubernetes().core, nodeName, modelVolumesOf, findAccelerators, node, clock })
+      : undefined,
+    limits: {
+      ...compileCacheLimits,
+      ...defined({ volumeBytesMax: compileCacheBytes }),
+      restoredBytesMax: Math.min(compileCacheLimits.restoredBytesMax, totalmem() / 8, driverBytesMax / 2),
+    },
+    root: parsePath(config["artifacts.path"]),
+    keepUnusedMs: config["artifacts.keepUnused"],
+    directory: `${parts.kubeletDirectory}/plugins/${driverName}/compile-caches`,
+    disk: privateDisk,
+    mounts: new LinuxBindMounts(),
+    metrics: new CompileCacheMetrics(parts.registry),
+    node,
+    connectAs,
+    events,
     clock,
     logger,
   });

@@ -6,7 +6,6 @@
 import { join } from "node:path";
 import { HeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
-import type { ArtifactOwner } from "../artifacts/artifact-sets.ts";
 import { enginesDirectory, prepareCompileCaches, withCacheFlags } from "../artifacts/compile-caches.ts";
 import { type Environment, execEngine, findProgram } from "../artifacts/engine-process.ts";
 import type { Flags } from "../artifacts/key-flags.ts";
@@ -83,9 +82,8 @@ export function addRun(commands: Commands): void {
       if (start.leases.length > 0 || hub?.mirror !== undefined)
         endpoint = await startLeaseHolder(context, enginesDirectory(flags), handover);
     }
-    const [{ source, commit, directory }] = models;
-    const owner = { model: source.path, commit };
-    const caches = flags["artifacts"] === false ? {} : await compileCaches(context, flags, executable, argv, owner);
+    const [{ directory }] = models;
+    const caches = flags["artifacts"] === false ? {} : await compileCaches(context, flags, executable, argv, models);
     const given = { ...caches, ...process.env, HEADPOND_MODEL_DIR: directory, [runVariable]: "1" };
     const environment = engineEnvironment({ ...hub, endpoint }, given);
     return execEngine(context, executable, withModels(argv, models), environment);
@@ -113,14 +111,14 @@ async function compileCaches(
   flags: Flags,
   executable: string,
   argv: readonly string[],
-  owner: ArtifactOwner,
+  models: readonly [EngineModel, ...EngineModel[]],
 ): Promise<Environment> {
   const root = parsePath(context.loadConfig().config["artifacts.path"]);
   try {
-    const key = await engineKey(flags, executable, argv);
-    if (key === undefined) return {};
+    const wanted = await engineKey(context, flags, executable, argv, models);
+    if (wanted === undefined) return {};
     await context.client().stat(root, { signal: context.signal });
-    return await prepareCompileCaches(context, flags, argv, async () => ({ owner, key }));
+    return await prepareCompileCaches(context, flags, argv, async () => wanted);
   } catch (error) {
     if (!(error instanceof HeadpondError) || context.signal.aborted) throw error;
     const why = error.code === "not-found" ? `mount a writable store at ${root}` : error.message;

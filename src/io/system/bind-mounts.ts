@@ -1,4 +1,4 @@
-/** Bind mounts on Linux, through the `mount` and `umount` programs of util-linux. Needs `CAP_SYS_ADMIN`. */
+/** Bind mounts and tmpfs on Linux, through the `mount` and `umount` programs of util-linux. Needs `CAP_SYS_ADMIN`. */
 
 import { execFile } from "node:child_process";
 import { realpath } from "node:fs/promises";
@@ -9,6 +9,8 @@ import { type KernelMount, kernelMounts } from "./mount-table.ts";
 
 /** Time limit of one `mount` or `umount`. */
 const commandMaxMs = 30_000;
+
+type MemoryLimits = { readonly bytesMax: number; readonly inodesMax: number };
 
 export interface BindMounts {
   /** The mounts stacked at `path`, bottom first. Like `below` and `unmount`, it never waits for their file systems. */
@@ -22,6 +24,8 @@ export interface BindMounts {
   bindReadOnly(source: string, target: string): Promise<void>;
   /** Copies the mounts at and below `source` to `target` in one step, with their flags. */
   publish(source: string, target: string): Promise<void>;
+  /** Mounts an empty tmpfs that every user can write to, without devices and set-user-ID. The kernel enforces its limits. */
+  mountMemory(target: string, limits: MemoryLimits): Promise<void>;
   /** Removes all mounts at and below `path`, if any. Open files stay readable. */
   unmount(path: string): Promise<void>;
 }
@@ -43,6 +47,11 @@ export class LinuxBindMounts implements BindMounts {
 
   async publish(source: string, target: string): Promise<void> {
     await run("mount", "--rbind", "--", source, target);
+  }
+
+  async mountMemory(target: string, { bytesMax, inodesMax }: MemoryLimits): Promise<void> {
+    const options = `nosuid,nodev,mode=0777,size=${bytesMax},nr_inodes=${inodesMax}`;
+    await run("mount", "--types", "tmpfs", "--options", options, "--", "headpond-compile-cache", target);
   }
 
   async unmount(path: string): Promise<void> {

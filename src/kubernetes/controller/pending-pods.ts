@@ -46,6 +46,7 @@ export function pendingPods({ pods, events, volumes }: PodObjects, driver: strin
       // The kubelet's messages name a claim by its PersistentVolume.
       const bound = claim && claimed.get(`${metadata.namespace}/${claim.claimName}`);
       const source = csi?.driver === driver ? csi : bound?.spec?.csi;
+      if (source?.volumeAttributes?.["compileCache"] !== undefined) return [];
       return source ? { name: bound?.metadata?.name ?? name, model: source.volumeAttributes?.["model"] ?? "" } : [];
     });
     const newestFirst = (eventsOf.get(metadata.uid) ?? []).toSorted((a, b) => timeOf(b) - timeOf(a));

@@ -40,7 +40,7 @@ export function workloadName({ kind, metadata }: Workload): string {
 
 export function modelUses({ metadata, spec }: V1PodTemplateSpec = {}): ModelUse[] {
   const volumes = (spec?.volumes ?? []).flatMap(({ name: volume, csi }) => {
-    if (csi?.driver !== driverName) return [];
+    if (csi?.driver !== driverName || csi.volumeAttributes?.["compileCache"] !== undefined) return [];
     const { model: name = "", commit, commitOf = name } = csi.volumeAttributes ?? {};
     return { volume, name, commit: commitOf === name ? commit : undefined };
   });

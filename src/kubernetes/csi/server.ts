@@ -18,7 +18,12 @@ import {
   registrationService,
   type UnpublishRequest,
 } from "./protocol.ts";
-import { parsePublishRequest, parseTarget } from "./volume-request.ts";
+import {
+  type CompileCacheRequest,
+  parseCompileCacheRequest,
+  parsePublishRequest,
+  parseTarget,
+} from "./volume-request.ts";
 import type { Volumes } from "./volumes.ts";
 
 /** The kubelet allows two minutes for a call, and doubles its pause after each error, so calls are held that long. */
@@ -47,7 +52,11 @@ export type CsiServerOptions = {
   readonly kubeletDirectory: string;
   readonly nodeName: string;
   readonly version: string;
-  readonly volumes: Pick<Volumes, "publish" | "unpublish">;
+  readonly volumes: Pick<Volumes, "publish" | "unpublish" | "requireVisible">;
+  readonly compileCaches: {
+    publish(request: CompileCacheRequest): Promise<void>;
+    release(target: string): Promise<void>;
+  };
   readonly metrics: CsiMetrics;
   readonly disk: Disk;
   readonly clock: Clock;
@@ -62,7 +71,7 @@ export class CsiServer {
   readonly #server = new Server();
 
   constructor(options: CsiServerOptions) {
-    const { kubeletDirectory, nodeName, version, volumes, metrics, logger } = options;
+    const { kubeletDirectory, nodeName, version, volumes, compileCaches, metrics, logger } = options;
     this.#options = options;
     this.socket = `${kubeletDirectory}/plugins/${driverName}/csi.sock`;
     this.#add(identityService, {
@@ -73,9 +82,18 @@ export class CsiServer {
     this.#add(nodeService, {
       NodeGetInfo: () => ({ nodeId: nodeName }),
       NodeGetCapabilities: () => ({}),
-      NodePublishVolume: (request: PublishRequest, signal) =>
-        volumes.publish(parsePublishRequest(request), signal).then(() => ({})),
-      NodeUnpublishVolume: (request: UnpublishRequest) => volumes.unpublish(parseTarget(request)).then(() => ({})),
+      NodePublishVolume: async (request: PublishRequest, signal) => {
+        const cache = parseCompileCacheRequest(request);
+        if (cache === undefined) await volumes.publish(parsePublishRequest(request), signal);
+        else await volumes.requireVisible(cache.target).then(() => compileCaches.publish(cache));
+        return {};
+      },
+      NodeUnpublishVolume: async (request: UnpublishRequest) => {
+        const target = parseTarget(request);
+        await compileCaches.release(target);
+        await volumes.unpublish(target);
+        return {};
+      },
     });
     this.#add(registrationService, {
       GetInfo: () => ({ type: "CSIPlugin", name: driverName, endpoint: this.socket, supportedVersions: ["1.0.0"] }),

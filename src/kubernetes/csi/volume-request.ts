@@ -39,6 +39,13 @@ export type VolumeRequest = {
   readonly credentials: Credentials;
 };
 
+export type CompileCacheRequest = Pick<VolumeRequest, "target" | "pod"> & {
+  readonly name: string;
+  readonly token: string | undefined;
+  /** What is wrong with its attributes. The pod gets an empty volume then. */
+  readonly problem: string | undefined;
+};
+
 const attributeNames = ["model", "include", "exclude", "weights", "layout", "wait", "mode", "commit", "commitOf"];
 /** The audience in the CSIDriver object's `tokenRequests`. */
 const audience = "headpond";
@@ -46,6 +53,25 @@ const kubeletPrefix = "csi.storage.k8s.io/";
 
 /** Throws `invalid`. */
 export function parsePublishRequest(request: PublishRequest): VolumeRequest {
+  const { target, pod, token } = parseCall(request);
+  const spec = parseAttributes(request.volumeContext ?? {});
+  return { target, spec, pod, credentials: { token, hubToken: hubTokenIn(request.secrets ?? {}) } };
+}
+
+/** Undefined for a model volume. Throws `invalid` if the kubelet's own part is malformed. */
+export function parseCompileCacheRequest(request: PublishRequest): CompileCacheRequest | undefined {
+  const { compileCache, ...others } = withoutKubernetesKeys(request.volumeContext ?? {});
+  if (compileCache === undefined) return undefined;
+  if ("model" in others) throw invalid("a volume has either a model or a compileCache: use two volumes");
+  const name = compileCache.trim().toLowerCase();
+  const [unknown] = Object.keys(others);
+  let problem: string | undefined;
+  if (unknown !== undefined) problem = `remove the volume attribute ${JSON.stringify(unknown)}`;
+  if (!/^[a-z0-9][a-z0-9._-]{0,62}$/.test(name)) problem = "name it with up to 63 letters, digits, dots and dashes";
+  return { ...parseCall(request), name: name.slice(0, 63), problem };
+}
+
+function parseCall(request: PublishRequest): Pick<CompileCacheRequest, "target" | "pod" | "token"> {
   const target = parseTarget(request);
   const { volumeCapability, volumeContext = {}, secrets = {} } = request;
   if (volumeCapability === undefined) throw invalid("the request has no volume capability");
@@ -56,9 +82,8 @@ export function parsePublishRequest(request: PublishRequest): VolumeRequest {
   const serviceAccount = fromKubelet("serviceAccount.name") ?? "";
   return {
     target,
-    spec: parseAttributes(volumeContext),
     pod: name && namespace && uid ? { name, namespace, uid, serviceAccount } : undefined,
-    credentials: { token: tokenIn(fromKubelet("serviceAccount.tokens")), hubToken: hubTokenIn(secrets) },
+    token: tokenIn(fromKubelet("serviceAccount.tokens")),
   };
 }
 
@@ -74,7 +99,9 @@ function parseAttributes(context: Readonly<Record<string, string>>): VolumeSpec 
   const given = withoutKubernetesKeys(context);
   const unknown = Object.keys(given).find((key) => !attributeNames.includes(key));
   if (unknown !== undefined) {
-    throw invalid(`unknown volume attribute ${JSON.stringify(unknown)}: use ${attributeNames.join(", ")}`);
+    throw invalid(
+      `unknown volume attribute ${JSON.stringify(unknown)}: use ${attributeNames.join(", ")}, or compileCache alone`,
+    );
   }
   const text = (key: string): string | undefined => given[key]?.trim() || undefined;
   const patterns = (key: string): string[] => (given[key] ?? "").split(/[,\n]/).filter((each) => each.trim() !== "");

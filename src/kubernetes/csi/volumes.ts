@@ -95,6 +95,13 @@ export class Volumes {
     });
   }
 
+  /** Throws `unsupported` if a mount at the target would not reach the kubelet. */
+  async requireVisible(target: string): Promise<void> {
+    if (await this.#deps.mounts.isWanted(target)) return;
+    const remedy = "set the chart's csi.kubeletDir to the kubelet's real root directory";
+    throw new HeadpondError("unsupported", `the driver does not see the directory of ${target}: ${remedy}`);
+  }
+
   /** The volumes of a pod, in the same order after a restart. */
   ofPod(uid: string): Volume[] {
     const volumes = [...this.#volumes.values()].filter(({ record }) => record.pod?.uid === uid);
@@ -118,10 +125,7 @@ export class Volumes {
       throw new HeadpondError("already-exists", `${target} is a volume with other attributes`);
     }
     if (spec.isLazy) this.#deps.mounts.requireLazy();
-    if (!(await this.#deps.mounts.isWanted(target))) {
-      const remedy = "set the chart's csi.kubeletDir to the kubelet's real root directory";
-      throw new HeadpondError("unsupported", `the driver does not see the directory of ${target}: ${remedy}`);
-    }
+    await this.requireVisible(target);
     if (this.#volumes.size + this.#removed.size >= volumesLimits.volumesMax) {
       throw new HeadpondError("overloaded", `this node has the maximum of ${volumesLimits.volumesMax} model volumes`);
     }

@@ -10,6 +10,7 @@ import { traceMetrics } from "../../io/otlp/open-tracer.ts";
 import { ZooKeeperElection } from "../../journal/election/zookeeper-election.ts";
 import { SharedJournal } from "../../journal/shared/shared-journal.ts";
 import { journalMetrics } from "../../journal/state/metrics.ts";
+import { CompileCacheMetrics } from "../../kubernetes/compile-caches/metrics.ts";
 import { ControllerMetrics } from "../../kubernetes/controller/metrics.ts";
 import { addKeeperMetrics, CsiMetrics, podMirrorLeaseMetric } from "../../kubernetes/csi/metrics.ts";
 import { addArchiveMetrics } from "../../master/archive/metrics.ts";
@@ -72,6 +73,7 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
   "Kubernetes controller": (metrics) => [new ControllerMetrics(metrics)],
   "CSI driver": (metrics) => [
     new CsiMetrics(metrics),
+    new CompileCacheMetrics(metrics),
     podMirrorLeaseMetric(metrics),
     addKeeperMetrics(metrics, () => []),
   ],

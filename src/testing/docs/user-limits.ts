@@ -136,6 +136,21 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
       "Size at which a reader can begin to follow a growing file",
       "It keeps the content that it opened",
     ],
+    [
+      "kubernetes/compile-caches/limits.ts#volumeFilesMax",
+      "Files in a compile cache volume; half as many are saved",
+      "Creating a file fails with `ENOSPC`",
+    ],
+    [
+      "kubernetes/compile-caches/limits.ts#restoredBytesMax",
+      "Restored compile caches on one node, and at most an eighth of its memory",
+      "The pod starts with an empty cache",
+    ],
+    [
+      "kubernetes/compile-caches/limits.ts#restoreMaxMs",
+      "Time to restore a pod's compile cache",
+      "The pod starts with an empty cache",
+    ],
     ["kubernetes/csi/volumes.ts#volumesMax", "Model volumes on one node", "The pod waits, with a `FailedMount` event"],
     [
       "base/status/pods.ts#reportedMax",

@@ -13,6 +13,9 @@
     {{- with .Values.csi.mirrorPort }}
     - --mirror=[::]:{{ . }}
     {{- end }}
+    {{- if (.Values.csi.compileCaches).enabled }}
+    - {{ printf "--compile-caches=%s" (.Values.csi.compileCaches.size | default "8Gi") | quote }}
+    {{- end }}
     {{- if (.Values.csi.lazy).enabled }}
     - {{ printf "--keeper-dir=%s" (include "headpond.keeperDirectory" .) | quote }}
     {{- end }}

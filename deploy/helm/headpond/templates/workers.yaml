@@ -21,6 +21,10 @@ rules:
   {{- if .Values.csi.enabled }}
   # The CSI driver reports a volume's progress on its pod.
   - { apiGroups: [""], resources: [events], verbs: [create, patch] }
+  {{- if (.Values.csi.compileCaches).enabled }}
+  # The key of a compile cache depends on the pod's containers, and on its model volumes, which can be claims.
+  - { apiGroups: [""], resources: [pods, persistentvolumeclaims, persistentvolumes], verbs: [get] }
+  {{- end }}
   {{- end }}
   {{- if .Values.openShift }}
   - { apiGroups: [security.openshift.io], resources: [securitycontextconstraints], resourceNames: [privileged], verbs: [use] }

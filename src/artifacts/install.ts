@@ -4,9 +4,10 @@
  */
 
 import { createHash } from "node:crypto";
-import { closeSync, fchmodSync, futimesSync, lstatSync, mkdirSync, openSync, write, writeSync } from "node:fs";
+import { closeSync, fchmodSync, fchownSync, futimesSync, lstatSync, openSync, write, writeSync } from "node:fs";
 import {
   chmod,
+  chown,
   lstat,
   mkdir,
   mkdtemp,
@@ -20,9 +21,9 @@ import {
 } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { promisify } from "node:util";
-import { errnoOf, HeadpondError } from "../../base/errors.ts";
-import { KiB, MiB } from "../../base/units.ts";
-import type { HeadpondFile } from "../../client/connect.ts";
+import { errnoOf, HeadpondError } from "../base/errors.ts";
+import { KiB, MiB } from "../base/units.ts";
+import type { HeadpondFile } from "../client/connect.ts";
 import {
   type ArtifactEntry,
   type ArtifactFile,
@@ -40,6 +41,8 @@ export type InstallOptions = {
   readonly directories: readonly string[];
   /** Also replace directories that contain unrelated files. */
   readonly replace: boolean;
+  /** For a directory that only one pod can reach: all its users may change the files, and `uid` owns them. */
+  readonly sharing?: { readonly uid: number | undefined };
   readonly signal: AbortSignal;
   readonly onBytes?: (bytes: number) => void;
 };
@@ -82,12 +85,12 @@ export async function install(options: InstallOptions): Promise<"installed" | "t
         `${content.descriptor.path} has ${content.sizeBytes} bytes, not ${manifest.sizeBytes}`,
       );
     }
-    makeDirectories(manifest, stages);
+    await makeDirectories(options, stages);
     await eachAtOnce(batchesOf(manifest, stages), async (batch) => {
       signal.throwIfAborted();
       await fetchBatch(content, batch, options);
     });
-    await finish(manifest, stages);
+    await finish(options, stages);
     for (const [i, { directory, mark }] of targets.entries()) {
       // Another process on this machine installed it first, and may already be using it.
       const isTaken = async () => mark !== markOf(manifest) && (await markAt(directory)) === markOf(manifest);
@@ -141,25 +144,30 @@ function markOf({ model, commit, key, id }: ArtifactManifest): string {
   return `${JSON.stringify({ model, commit, key, id })}\n`;
 }
 
-function makeDirectories({ trees }: ArtifactManifest, stages: readonly string[]): void {
-  for (const [i, { entries }] of trees.entries()) {
+async function makeDirectories({ manifest, signal }: InstallOptions, stages: readonly string[]): Promise<void> {
+  for (const [i, { entries }] of manifest.trees.entries()) {
     for (const entry of entries) {
-      if (entry.kind === "directory") mkdirSync(join(stages[i] as string, entry.path), { mode: 0o700 });
+      signal.throwIfAborted();
+      if (entry.kind === "directory") await mkdir(join(stages[i] as string, entry.path), { mode: 0o700 });
     }
   }
 }
 
 /** Creates links and sets directory modes. Modes come last, because a read-only directory cannot be filled. */
-async function finish(manifest: ArtifactManifest, stages: readonly string[]): Promise<void> {
+async function finish({ manifest, sharing }: InstallOptions, stages: readonly string[]): Promise<void> {
+  const handOver = async (directory: string, mode: number): Promise<void> => {
+    await chmod(directory, sharing === undefined ? mode & modeMask : 0o777);
+    if (sharing?.uid !== undefined) await chown(directory, sharing.uid, -1);
+  };
   for (const [i, { entries }] of manifest.trees.entries()) {
     const stage = stages[i] as string;
     await writeFile(join(stage, markName), markOf(manifest), { mode: 0o644 });
     for (const entry of entries.toReversed()) {
       const path = join(stage, entry.path);
       if (entry.kind === "link") await symlink(entry.target, path);
-      else if (entry.kind === "directory") await chmod(path, entry.mode & modeMask);
+      else if (entry.kind === "directory") await handOver(path, entry.mode);
     }
-    await chmod(stage, modeMask);
+    await handOver(stage, modeMask);
   }
 }
 
@@ -208,7 +216,9 @@ async function fetchBatch(content: HeadpondFile, { position, files }: Batch, opt
         throw new HeadpondError("corrupt", `${file.path} is not what was saved: nothing was installed`);
       }
       // Override the umask.
-      fchmodSync(descriptor, file.mode & modeMask);
+      const sharedMode = (file.mode & 0o111) === 0 ? 0o666 : 0o777;
+      fchmodSync(descriptor, options.sharing === undefined ? file.mode & modeMask : sharedMode);
+      if (options.sharing?.uid !== undefined) fchownSync(descriptor, options.sharing.uid, -1);
       futimesSync(descriptor, file.modifiedMs / 1000, file.modifiedMs / 1000);
     } finally {
       closeSync(descriptor);

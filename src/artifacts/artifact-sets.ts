@@ -3,25 +3,39 @@
  * ordinary files, so stores, loads, replica rules and permissions all apply.
  *
  * A set appears atomically and never changes. The manifest is written last and exclusively: of concurrent saves one
- * wins, and all learn which. Data left by a crash is invisible, and expires after a day.
+ * wins, and all learn which. Data left by a crash is invisible, and expires after a day. A set that all
+ * versions share has a TTL, which each use renews.
  */
 
-import { HeadpondError, ignoring, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
-import { joinPath, type Path, parentPath, parsePath, relativePath, rootPath } from "../../base/path.ts";
-import type { HeadpondClient, HeadpondFile } from "../../client/connect.ts";
-import type { Clock } from "../../io/clock.ts";
+import { defined } from "../base/defined.ts";
+import { HeadpondError, ignoring, isHeadpondError, toHeadpondError } from "../base/errors.ts";
+import type { FileStatus } from "../base/file.ts";
+import { baseName, joinPath, type Path, parentPath, parsePath, relativePath, rootPath } from "../base/path.ts";
+import type { HeadpondClient, HeadpondFile } from "../client/connect.ts";
+import type { Clock } from "../io/clock.ts";
 import { type ArtifactKey, describeKey, directoryName, keyOfDirectory } from "./artifact-key.ts";
-import { type ArtifactManifest, parseManifest } from "./manifest.ts";
+import { type ArtifactManifest, defaultSetLimits, isDamage, parseManifest, RefusedManifest } from "./manifest.ts";
 import { bytesOf, type FoundFile, type FoundTree, savedTree } from "./tree.ts";
 
 /** The model version that a set belongs to. */
 export type ArtifactOwner = { readonly model: Path; readonly commit: string };
+
+/** In place of the commit, for a set that all versions of a model share. */
+export const anyCommit = "any";
+
+export type FoundSet = {
+  readonly owner: ArtifactOwner;
+  readonly key: ArtifactKey;
+  readonly manifest: ArtifactManifest;
+};
 
 export type ArtifactSet = ArtifactOwner & {
   readonly path: Path;
   readonly key: ArtifactKey;
   readonly sizeBytes: number;
   readonly savedMs: number;
+  /** The last use of a shared set that this cluster has recorded. */
+  readonly usedMs?: number;
 };
 
 export type Saved = {
@@ -32,7 +46,9 @@ export type Saved = {
 
 const manifestName = "manifest.json";
 const contentName = "content";
-const manifestBytesMax = 512 * 1024 * 1024;
+const usedAttribute = "used-ms";
+/** For this long, an unfinished save is taken to be still running. */
+const runningSaveMs = 2 * 60_000;
 /** TTL of the data of an unfinished save. */
 const abandonedMs = 24 * 3600_000;
 /** How long to wait for another writer of the manifest, which may have crashed. */
@@ -44,13 +60,20 @@ export class ArtifactSets {
   readonly #root: Path;
   readonly #clock: Clock;
   readonly #signal: AbortSignal;
+  readonly #keepUnusedMs: number;
+  readonly #manifestBytesMax: number;
 
   constructor(parts: {
     readonly client: HeadpondClient;
     readonly root: Path;
     readonly clock: Clock;
     readonly signal: AbortSignal;
+    /** The TTL of shared sets. Default or 0: none. */
+    readonly keepUnusedMs?: number;
+    readonly manifestBytesMax?: number;
   }) {
+    this.#keepUnusedMs = parts.keepUnusedMs ?? 0;
+    this.#manifestBytesMax = parts.manifestBytesMax ?? defaultSetLimits.manifestBytesMax;
     this.#client = parts.client;
     this.#root = parts.root;
     this.#clock = parts.clock;
@@ -88,9 +111,12 @@ export class ArtifactSets {
 
   async #scan(below: Path): Promise<readonly (ArtifactSet & { readonly isWhole: boolean })[]> {
     const rows = new Map<string, { sizeBytes: number; savedMs: number; isWhole: boolean }>();
+    const uses = new Map<string, { usedMs: number }>();
     try {
       const listing = this.#client.list(this.directoryOf({ model: below }), { recursive: true, signal: this.#signal });
-      for await (const { path, kind, sizeBytes, modifiedMs } of listing) {
+      for await (const { path, kind, sizeBytes, modifiedMs, attributes } of listing) {
+        const usedMs = Number(attributes?.[usedAttribute]);
+        if (Number.isSafeInteger(usedMs)) uses.set(path, { usedMs });
         if (kind !== "file") continue;
         const isManifest = path.endsWith(`/${manifestName}`);
         const directory = path
@@ -113,7 +139,14 @@ export class ArtifactSets {
       const key = keyOfDirectory(name);
       if (key === undefined || model.length === 0) return [];
       return [
-        { path: parsePath(directory), model: parsePath(`/${model.toReversed().join("/")}`), commit, key, ...row },
+        {
+          path: parsePath(directory),
+          model: parsePath(`/${model.toReversed().join("/")}`),
+          commit,
+          key,
+          ...row,
+          ...uses.get(directory),
+        },
       ];
     });
   }
@@ -124,7 +157,7 @@ export class ArtifactSets {
     try {
       const signal = this.#signal;
       const read = (file: HeadpondFile): Promise<Uint8Array> => {
-        if (file.sizeBytes > manifestBytesMax)
+        if (file.sizeBytes > this.#manifestBytesMax)
           throw new HeadpondError("corrupt", `${path} is too large for a manifest`);
         return file.read({ position: 0, length: file.sizeBytes, signal });
       };
@@ -132,7 +165,7 @@ export class ArtifactSets {
       const manifest = parseManifest(bytes, path);
       const isIts = manifest.key === directoryName(key) && manifest.commit === owner.commit;
       if (isIts) return manifest;
-      throw new HeadpondError("denied", `${path} is refused: it was saved for ${manifest.key} at ${manifest.commit}`);
+      throw new RefusedManifest(path, `it was saved for ${manifest.key} at ${manifest.commit}`);
     } catch (error) {
       if (isHeadpondError(error, "not-found")) return undefined;
       throw error;
@@ -157,11 +190,13 @@ export class ArtifactSets {
   ): Promise<Saved> {
     const there = await this.find(owner, key);
     if (there !== undefined) return { state: "there", manifest: there };
-    await this.#requireMount();
+    await this.#requireMount(this.directoryOf(owner));
     const id = crypto.randomUUID();
     const directory = joinPath(this.pathOf(owner, key), id);
     let isSaved = false;
     try {
+      await this.#client.mkdir(directory, { recursive: true, signal: this.#signal });
+      await this.noteUse(owner, key);
       const { trees, sizeBytes } = await this.#writeContent(directory, content.trees);
       const manifest: ArtifactManifest = {
         format: 1,
@@ -188,6 +223,60 @@ export class ArtifactSets {
     }
   }
 
+  /** Whether someone has lately begun to upload this set. It only spares the store: `save` is safe without it. */
+  async isBeingSaved(owner: ArtifactOwner, key: ArtifactKey): Promise<boolean> {
+    const recentMs = this.#clock.wallMs() + abandonedMs - runningSaveMs;
+    return (await this.#children(owner, key)).some(({ ttl }) => ttl !== undefined && ttl.expiresMs > recentMs);
+  }
+
+  /** Renews the TTL of a shared set. Needs `write`. */
+  async noteUse(owner: ArtifactOwner, key: ArtifactKey): Promise<void> {
+    if (owner.commit !== anyCommit) return;
+    const path = this.pathOf(owner, key);
+    const signal = this.#signal;
+    await this.#client.ttl(path, this.#keepUnusedMs || undefined, { action: "delete", signal });
+    await this.#client.setAttributes(
+      path,
+      { set: { [usedAttribute]: String(Math.floor(this.#clock.wallMs())) } },
+      { signal },
+    );
+  }
+
+  /**
+   * Removes the set with this id, or with `undefined` one whose manifest is damaged. A replacement that someone else
+   * has saved meanwhile, or is saving, stays.
+   */
+  async discard(owner: ArtifactOwner, key: ArtifactKey, id: string | undefined): Promise<void> {
+    const signal = this.#signal;
+    const children = await this.#children(owner, key);
+    const manifest = children.find(({ path }) => baseName(path) === manifestName);
+    const isMeant = await this.find(owner, key).then(
+      (present) => present !== undefined && present.id === id,
+      (error: unknown) => (isDamage(error) ? true : Promise.reject(error)),
+    );
+    if (manifest === undefined || !isMeant) return;
+    try {
+      await this.#client.remove(manifest.path, { ...defined({ ifEtag: manifest.etag }), signal });
+    } catch (error) {
+      if (isHeadpondError(error, "not-found", "version-mismatch")) return;
+      throw error;
+    }
+    for (const { path, kind, ttl } of children) {
+      const isItsData = id === undefined ? kind === "directory" && ttl === undefined : baseName(path) === id;
+      if (isItsData) await this.#client.remove(path, { recursive: true, signal }).catch(ignoring("not-found"));
+    }
+  }
+
+  async #children(owner: ArtifactOwner, key: ArtifactKey): Promise<readonly FileStatus[]> {
+    const children: FileStatus[] = [];
+    try {
+      for await (const child of this.#client.list(this.pathOf(owner, key), { signal: this.#signal })) children.push(child);
+    } catch (error) {
+      if (!isHeadpondError(error, "not-found")) throw error;
+    }
+    return children;
+  }
+
   async remove({ path }: ArtifactSet): Promise<void> {
     // Remove the manifest first, so that a partly removed set is never visible.
     await this.#client.remove(joinPath(path, manifestName), { signal: this.#signal }).catch(ignoring("not-found"));
@@ -195,9 +284,9 @@ export class ArtifactSets {
   }
 
   /** Checks for a mount before creating directories that would block a later mount. */
-  async #requireMount(): Promise<void> {
+  async #requireMount(directory: Path): Promise<void> {
     const signal = this.#signal;
-    for (let path: Path | undefined = this.#root; path !== undefined; path = parentPath(path)) {
+    for (let path: Path | undefined = directory; path !== undefined; path = parentPath(path)) {
       const status = await this.#client.stat(path, { signal }).catch(ignoring("not-found"));
       if (status?.mount !== undefined) return;
       if (status !== undefined) break;
@@ -214,7 +303,6 @@ export class ArtifactSets {
     found: readonly FoundTree[],
   ): Promise<Pick<ArtifactManifest, "trees" | "sizeBytes">> {
     const signal = this.#signal;
-    await this.#client.mkdir(directory, { recursive: true, signal });
     await this.#client.ttl(directory, abandonedMs, { action: "delete", signal });
     const digests = new Map<FoundFile, string>();
     const sizeBytes = found
@@ -229,8 +317,10 @@ export class ArtifactSets {
         throw error;
       }
     }
+    // The write may stop before the end of the body, which holds open files.
+    await using chunks = body();
     try {
-      await this.#client.write(joinPath(directory, contentName), body(), { sizeBytes, exclusive: true, signal });
+      await this.#client.write(joinPath(directory, contentName), chunks, { sizeBytes, exclusive: true, signal });
     } catch (error) {
       throw changed ?? error;
     }

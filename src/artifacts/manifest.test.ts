@@ -63,7 +63,7 @@ test("a link may have .. only at its start, and never leaves the directory", () 
 
 test("an invalid or newer manifest is distinguished from a refused read", () => {
   assert.throws(() => parseManifest(Buffer.from("{"), "the set"), { code: "corrupt" });
-  assert.throws(() => parseManifest(Buffer.from("null"), "the set"), { code: "unsupported" });
+  assert.throws(() => parseManifest(Buffer.from("null"), "the set"), { code: "corrupt" });
   assert.throws(() => parsed([file], { format: 2 }), { code: "unsupported", message: /upgrade Headpond/ });
   assert.throws(() => parsed([file], { sizeBytes: 2 }), { code: "corrupt", message: /add up/ });
   assert.throws(() => parsed([file], { id: "../x" }), { code: "corrupt" });

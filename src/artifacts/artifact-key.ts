@@ -3,7 +3,7 @@
  * same machine always yields the same key. The key is the name of the set's directory.
  */
 
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError } from "../base/errors.ts";
 
 export type ArtifactKey = {
   /** `vllm-0.12`. */
@@ -17,6 +17,8 @@ export type ArtifactKey = {
 
 const part = /^[a-z0-9][a-z0-9._+-]{0,62}$/;
 const labelsMax = 8;
+/** The labels that Headpond adds to the key of a shared set. They do not count against the limit. */
+export const sharingLabels = { inputs: "inputs", commit: "commit" } as const;
 
 /** `labels` are `name=value` strings as typed. Throws `invalid`. */
 export function artifactKey(given: {
@@ -29,7 +31,7 @@ export function artifactKey(given: {
     const [name = "", ...value] = text.split("=");
     return [checked("--label", text, slug(name)), checked("--label", text, slug(value.join("=")))];
   });
-  if (labels.length > labelsMax)
+  if (labels.filter(([name]) => !Object.hasOwn(sharingLabels, name)).length > labelsMax)
     throw new HeadpondError("invalid", `--label: a set can have at most ${labelsMax} labels`);
   const twice = labels.find(([name], i) => labels.findIndex((other) => other[0] === name) !== i);
   if (twice !== undefined) throw new HeadpondError("invalid", `--label ${twice[0]} is given twice`);

@@ -1,9 +1,9 @@
-/** Detects this machine's GPU and driver, with `nvidia-smi` or else from `/proc`. */
+/** Detects the hardware that engines compile for: with `nvidia-smi`, or from `/proc` and `/sys`. */
 
 import { execFile } from "node:child_process";
 import { readdir, readFile } from "node:fs/promises";
 import { promisify } from "node:util";
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError } from "../base/errors.ts";
 
 export type Gpu = {
   /** The vendor's name: `NVIDIA H100 80GB HBM3`. */
@@ -13,6 +13,9 @@ export type Gpu = {
 
 /** Allows for a driver that takes seconds to wake its GPUs, but not for one that hangs. */
 const timeoutMs = 30_000;
+const pciClasses = { display: "03", accelerator: "12" };
+/** NVIDIA, AMD and Intel. Other display devices are consoles. */
+const gpuVendors = ["10de", "1002", "8086"];
 const procDirectory = "/proc/driver/nvidia";
 
 /** Throws `invalid` if there is no GPU, or more than one kind. */
@@ -28,6 +31,32 @@ export async function findGpu(): Promise<Gpu> {
   const names = [...new Set(gpus.map(({ name }) => name))];
   if (names.length === 1) return first;
   throw new HeadpondError("invalid", `--gpu auto: this machine has ${names.join(" and ")}: choose one with --gpu`);
+}
+
+/**
+ * Describes this machine's accelerators, also from a container that has none of them: each kind's PCI ids, and the
+ * name if NVIDIA's driver gives one.
+ */
+export async function findAccelerators(
+  pciDirectory = "/sys/bus/pci/devices",
+): Promise<{ readonly ids: readonly string[]; readonly name: string | undefined }> {
+  const ids = new Set<string>();
+  for (const address of await readdir(pciDirectory).catch(() => [])) {
+    const field = async (name: string): Promise<string> =>
+      (await readFile(`${pciDirectory}/${address}/${name}`, "utf8").catch(() => "")).trim().slice("0x".length);
+    const kind = await field("class");
+    const vendor = await field("vendor");
+    const isGpu = kind.startsWith(pciClasses.display) && gpuVendors.includes(vendor);
+    if (isGpu || kind.startsWith(pciClasses.accelerator)) ids.add(`${vendor}-${await field("device")}`);
+  }
+  return { ids: [...ids].sort(), name: (await readProc()).map(({ name }) => name).sort()[0] };
+}
+
+/** The CPU's vector extensions, for which engines without a GPU compile. */
+export async function findCpuFeatures(): Promise<readonly string[]> {
+  const text = await readFile("/proc/cpuinfo", "utf8").catch(() => "");
+  const features = /^(?:flags|Features)\s*:(.*)$/m.exec(text)?.[1]?.split(" ") ?? [];
+  return features.filter((name) => /^(sse|avx|amx|fma|f16c|asimd|sve|sme|bf16|i8mm)/.test(name)).sort();
 }
 
 /** The lines of `--query-gpu=name,driver_version --format=csv,noheader`. */

@@ -6,7 +6,8 @@
  * has nothing but files, directories and links, none of which escapes the target directory or gains privileges.
  */
 
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../base/errors.ts";
+import { MiB } from "../base/units.ts";
 import { type ArtifactKey, keyOfDirectory } from "./artifact-key.ts";
 
 export type ArtifactEntry =
@@ -49,7 +50,32 @@ export type ArtifactManifest = {
   readonly trees: readonly ArtifactTree[];
 };
 
-export const entriesMax = 1_000_000;
+export type SetLimits = {
+  readonly bytesMax: number;
+  /** Files, directories and links in one tree. */
+  readonly entriesMax: number;
+  readonly manifestBytesMax: number;
+};
+
+const entriesMax = 1_000_000;
+export const pathLengthMax = 4096;
+export const defaultSetLimits: SetLimits = {
+  bytesMax: Number.MAX_SAFE_INTEGER,
+  entriesMax,
+  manifestBytesMax: 512 * MiB,
+};
+
+/** A manifest that is unsafe to install, as opposed to one that the caller may not read. */
+export class RefusedManifest extends HeadpondError {
+  constructor(where: string, why: string) {
+    super("denied", `${where} is refused: ${why}`);
+  }
+}
+
+/** Whether the error is a fault of the set itself, which no later attempt will get past. */
+export function isDamage(error: unknown): boolean {
+  return error instanceof RefusedManifest || isHeadpondError(error, "corrupt");
+}
 
 export function filesOf({ trees }: Pick<ArtifactManifest, "trees">): readonly ArtifactFile[] {
   return trees.flatMap(({ entries }) => entries.filter((entry) => entry.kind === "file"));
@@ -63,7 +89,8 @@ export function parseManifest(bytes: Uint8Array, where: string): ArtifactManifes
   } catch (error) {
     throw new HeadpondError("corrupt", `${where} cannot be read: ${(error as Error).message}`, { cause: error });
   }
-  if (manifest?.format !== 1) {
+  if (!isCount(manifest?.format)) throw new HeadpondError("corrupt", `${where} is not an artifact manifest`);
+  if (manifest.format !== 1) {
     throw new HeadpondError("unsupported", `${where} has a format that this version does not know: upgrade Headpond`);
   }
   const texts = [manifest.model, manifest.commit, manifest.savedBy];
@@ -72,8 +99,10 @@ export function parseManifest(bytes: Uint8Array, where: string): ArtifactManifes
     /^[0-9a-f-]{36}$/.test(manifest.id) &&
     [manifest.sizeBytes, manifest.savedMs].every(isCount) &&
     typeof manifest.facts === "object" &&
+    manifest.facts !== null &&
     keyOf(manifest) !== undefined &&
-    Array.isArray(manifest.trees);
+    Array.isArray(manifest.trees) &&
+    !manifest.trees.includes(null);
   if (!isValid) throw new HeadpondError("corrupt", `${where} is not an artifact manifest`);
   for (const { savedFrom, entries } of manifest.trees) {
     if (typeof savedFrom !== "string" || !Array.isArray(entries) || entries.length > entriesMax) {
@@ -97,9 +126,9 @@ function checkEntries(entries: readonly ArtifactEntry[], where: string): void {
   for (const entry of entries) {
     const path = String(entry?.path);
     const refuse = (why: string): never => {
-      throw new HeadpondError("denied", `${where} is refused: ${JSON.stringify(path.slice(0, 200))} ${why}`);
+      throw new RefusedManifest(where, `${JSON.stringify(path.slice(0, 200))} ${why}`);
     };
-    if (!isInside(path)) refuse("leads out of the directory");
+    if (path !== entry?.path || !isInside(path)) refuse("leads out of the directory");
     const parent = path.slice(0, Math.max(0, path.lastIndexOf("/")));
     // This prevents writing through a link.
     if (!directories.has(parent)) refuse("lies in no directory of the set");
@@ -127,7 +156,9 @@ function checkEntries(entries: readonly ArtifactEntry[], where: string): void {
 /** A relative path of plain names. */
 function isInside(path: string): boolean {
   return (
-    path.length <= 4096 && !path.includes("\0") && path.split("/").every((name) => !["", ".", ".."].includes(name))
+    path.length <= pathLengthMax &&
+    !path.includes("\0") &&
+    path.split("/").every((name) => !["", ".", ".."].includes(name))
   );
 }
 

@@ -1,0 +1,84 @@
+/** What a Pod object says about the engine that uses a compile cache: the containers that mount that volume. Pure. */
+
+import type { V1Container, V1Pod } from "@kubernetes/client-node";
+import { compareText } from "../../base/compare.ts";
+import { HeadpondError } from "../../base/errors.ts";
+
+export type PodEngine = {
+  /** All that decides what it compiles, except its models and its node. Equal for the replicas of a workload. */
+  readonly inputs: unknown;
+  /** The pod's place in a group of LeaderWorkerSet. */
+  readonly workerIndex: number;
+  readonly mountPath: string;
+  /** Undefined if the image decides. */
+  readonly uid: number | undefined;
+  /** The digests of its images. Known only once the containers have started. */
+  readonly imageDigests: string;
+  readonly isReady: boolean;
+  /** Without a probe, a pod is ready before its engine has compiled anything. */
+  readonly hasProbe: boolean;
+  readonly isEnding: boolean;
+};
+
+/** Operators write these addresses and names into each replica. */
+const replicaVariable =
+  /^(LWS_LEADER_ADDRESS|TPU_WORKER_HOSTNAMES|TPU_NAME|MASTER_ADDR|(FQ_)?RAY_IP|RAY_ADDRESS|KUBERAY_GEN_RAY_START_CMD)$/;
+
+/** `modelVolumes` are the names of the pod's model volumes. Throws `invalid`. */
+export function engineOf(
+  { metadata, spec, status }: V1Pod,
+  volume: string,
+  modelVolumes: readonly string[] = [],
+): PodEngine {
+  const mountIn = ({ volumeMounts }: V1Container) => volumeMounts?.find(({ name }) => name === volume);
+  const containers = [...(spec?.containers ?? []), ...(spec?.initContainers ?? [])].filter(mountIn);
+  const [first] = containers;
+  if (first === undefined) {
+    throw new HeadpondError(
+      "invalid",
+      `no container mounts a volume ${volume}: a compile cache must be an inline volume`,
+    );
+  }
+  const statuses = [...(status?.containerStatuses ?? []), ...(status?.initContainerStatuses ?? [])];
+  const digestOf = ({ name }: V1Container) => statuses.find((each) => each.name === name)?.imageID.replace(/.*@/, "");
+  const index = metadata?.labels?.["leaderworkerset.sigs.k8s.io/worker-index"] ?? "";
+  return {
+    inputs: containers.map((container) => inputsOf(container, [volume, ...modelVolumes])),
+    workerIndex: /^\d{1,9}$/.test(index) ? Number(index) : 0,
+    mountPath: mountIn(first)?.mountPath ?? "/",
+    uid: first.securityContext?.runAsUser ?? spec?.securityContext?.runAsUser,
+    imageDigests: containers.map(digestOf).join(" "),
+    isReady: status?.conditions?.some((each) => each.type === "Ready" && each.status === "True") === true,
+    hasProbe: containers.some(({ readinessProbe, startupProbe }) => (readinessProbe ?? startupProbe) !== undefined),
+    isEnding: metadata?.deletionTimestamp !== undefined || status?.phase === "Succeeded" || status?.phase === "Failed",
+  };
+}
+
+/** A variable from a ConfigMap or a Secret counts by its reference, because the driver reads neither. */
+function inputsOf(container: V1Container, volumes: readonly string[]): unknown {
+  const {
+    image,
+    command = [],
+    args = [],
+    workingDir,
+    env = [],
+    envFrom = [],
+    volumeMounts = [],
+    resources,
+  } = container;
+  const variables = env
+    .filter(({ name }) => !replicaVariable.test(name))
+    .toSorted((a, b) => compareText(a.name, b.name))
+    .map(({ name, value = "", valueFrom }) => {
+      const reference = valueFrom?.configMapKeyRef ?? valueFrom?.secretKeyRef;
+      return [name, value, reference?.name, reference?.key];
+    });
+  const sources = envFrom.map(({ prefix, configMapRef, secretRef }) => [prefix, configMapRef?.name, secretRef?.name]);
+  const mounts = volumes.map((volume) =>
+    volumeMounts.filter(({ name }) => name === volume).map(({ mountPath, subPath }) => [mountPath, subPath]),
+  );
+  const devices = Object.entries(resources?.limits ?? {})
+    .filter(([name]) => name.includes("/"))
+    .sort(([a], [b]) => compareText(a, b));
+  return [image, command, args, workingDir, variables, sources, mounts, devices];
+}
