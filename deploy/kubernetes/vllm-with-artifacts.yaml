@@ -1,5 +1,5 @@
 # An inference server with shared compile caches. The first pod compiles and saves them; later pods restore them.
-# Needs a mount at /artifacts (docs/guides/compile-caches.md). Keep SET in step with the engine version, GPU and layout.
+# Needs a mount at /artifacts (docs/guides/fast-starts.md). Keep SET in step with the engine version, GPU and layout.
 apiVersion: v1
 kind: Pod
 metadata:

@@ -270,7 +270,8 @@ export class ArtifactSets {
   async #children(owner: ArtifactOwner, key: ArtifactKey): Promise<readonly FileStatus[]> {
     const children: FileStatus[] = [];
     try {
-      for await (const child of this.#client.list(this.pathOf(owner, key), { signal: this.#signal })) children.push(child);
+      for await (const child of this.#client.list(this.pathOf(owner, key), { signal: this.#signal }))
+        children.push(child);
     } catch (error) {
       if (!isHeadpondError(error, "not-found")) throw error;
     }

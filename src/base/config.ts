@@ -192,7 +192,7 @@ export const settings = {
   "worker.files": choice(
     "off",
     ["off", "ready"],
-    "With `ready`, the worker exports each READY model as an ordinary directory, `files/org/name` in its cache directory (docs/guides/model-files.md). The default of `headpond up` is `ready`.",
+    "With `ready`, the worker exports each READY model as an ordinary directory, `files/org/name` in its cache directory (docs/guides/serving-models.md). The default of `headpond up` is `ready`.",
   ),
   "worker.threads": integerOrAuto(
     0,

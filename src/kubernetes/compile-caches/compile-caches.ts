@@ -27,7 +27,8 @@ export class CompileCaches {
 
   private constructor(dependencies: CompileCachesDependencies) {
     const { directory, metrics } = dependencies;
-    metrics.restoredBytes = () => [...this.#volumes.values()].reduce((sum, { restoredBytes }) => sum + restoredBytes, 0);
+    metrics.restoredBytes = () =>
+      [...this.#volumes.values()].reduce((sum, { restoredBytes }) => sum + restoredBytes, 0);
     this.#deps = {
       ...dependencies,
       mounts: new CacheMounts({ ...dependencies, stages: `${directory}/stages` }),

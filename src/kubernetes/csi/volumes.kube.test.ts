@@ -315,7 +315,8 @@ function attributesOf({ spec }: V1Pod): Record<string, string>[] {
 
 /** The objects of one kind in the examples of the manual. */
 function documented(kind: string): V1Pod[] {
-  const page = readFileSync(join(checkout, "docs/guides/models-in-pods.md"), "utf8");
+  const read = (name: string): string => readFileSync(join(checkout, "docs/guides", name), "utf8");
+  const page = read("models-in-pods.md") + read("fast-starts.md");
   const blocks = Array.from(page.matchAll(/^```yaml\n(.*?)^```/gms), ([, text = ""]) => parseAllDocuments(text));
   return blocks
     .flatMap((block) => [...block].map((document) => document.toJS() as V1Pod))
