@@ -4,6 +4,7 @@
  * directory and temporary directory.
  */
 
+import { statSync } from "node:fs";
 import { cp, mkdir, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { MiB } from "../src/base/units.ts";
@@ -15,10 +16,18 @@ import { emitTurns } from "./lib/in-turns.ts";
 import { withDirectory } from "./lib/processes.ts";
 import { headpond, timeScript } from "./lib/start-rig.ts";
 
-type Start = { readonly engine_init: number; readonly first_answer: number; readonly text: string };
+type Start = {
+  readonly engine_init: number;
+  readonly first_answer: number;
+  readonly kernels_compiled: number;
+  readonly text: string;
+};
 
 const options = `--dtype float32 --max-model-len 64 --max-num-seqs 1 --max-num-batched-tokens 64 --kv-cache-memory-bytes ${16 * MiB}`;
 const comparedTokens = 24;
+const units = { engine_init: "s", first_answer: "s", kernels_compiled: "files" } as const;
+/** By the suffix of their metrics. The CPU back end saves a traced graph that it fails to load, unless that is off. */
+const variants = { "": {}, _without_aot: { VLLM_USE_AOT_COMPILE: "0" } };
 
 export const compileCache: Benchmark = {
   name: "compile-cache",
@@ -26,10 +35,18 @@ export const compileCache: Benchmark = {
   run,
 };
 
-async function run({ size, emit, note }: BenchmarkContext): Promise<void> {
+async function run(context: BenchmarkContext): Promise<void> {
+  const { only = context.size === "smoke" ? "engine_init" : undefined } = context;
+  for (const [suffix, variables] of Object.entries(variants)) {
+    const isWanted = only === undefined || Object.keys(units).some((metric) => metric + suffix === only);
+    if (isWanted) await compare(context, suffix, variables);
+  }
+}
+
+async function compare({ size, emit, note }: BenchmarkContext, suffix: string, variables: object): Promise<void> {
   const engines = await findPythonEngines();
   if ("missing" in engines) throw new Error(engines.missing);
-  const settings = { ...engineSettings, PATH: `${engines.bin}:${process.env["PATH"]}` };
+  const settings = { ...engineSettings, ...variables, PATH: `${engines.bin}:${process.env["PATH"]}` };
   const compiled: Start[] = [];
   const restored: Start[] = [];
   for (let round = 0; round < bySize(size, { full: 3, quick: 1, smoke: 1 }); round++) {
@@ -52,12 +69,12 @@ async function run({ size, emit, note }: BenchmarkContext): Promise<void> {
     });
   }
   const conditions = `vLLM on one CPU thread, SmolLM2-135M, the same ${comparedTokens} tokens`;
-  for (const metric of ["engine_init", "first_answer"] as const) {
+  for (const metric of Object.keys(units) as (keyof typeof units)[]) {
     const turns = new Map([
       ["headpond", restored.map((start) => start[metric])],
       ["no set", compiled.map((start) => start[metric])],
     ]);
-    emitTurns(emit, { metric, unit: "s", conditions }, turns, ["no set"]);
+    emitTurns(emit, { metric: metric + suffix, unit: units[metric], conditions }, turns, ["no set"]);
   }
 }
 
@@ -104,5 +121,8 @@ async function startOnNewNode(
     note(`${version}: ${line.slice(0, 300)}`);
   const initSeconds = /init engine .* took ([\d.]+) s/.exec(log)?.[1];
   if (initSeconds === undefined) throw new Error(`vLLM did not log the time of its initialization:\n${log}`);
-  return { engine_init: Number(initSeconds), first_answer: answerSeconds, text };
+  // Restored files keep their times.
+  const libraries = (await readdir(home, { recursive: true })).filter((name) => name.endsWith(".so"));
+  const compiled = libraries.filter((name) => statSync(join(home, name)).mtimeMs > performance.timeOrigin + beganMs);
+  return { kernels_compiled: compiled.length, engine_init: Number(initSeconds), first_answer: answerSeconds, text };
 }

@@ -121,7 +121,7 @@ test("an import across a border is caught in every form, and only then", () => {
 });
 
 test("Node modules and wrapped packages are imported only where they are allowed", () => {
-  assert.match(verdict("src/base/b.ts", `${header}import fs from "node:fs";\n`), /only io, server, cli/);
+  assert.match(verdict("src/base/b.ts", `${header}import fs from "node:fs";\n`), /only io, artifacts, server, cli/);
   assert.equal(verdict("src/io/b.ts", `${header}import fs from "node:fs";\n`), "");
   assert.equal(verdict("src/base/b.test.ts", `${header}import { test } from "node:test";\n`), "");
   assert.match(verdict("src/worker/b.ts", `${header}import pino from "pino";\n`), /use the module that wraps it/);

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { mkdirSync } from "node:fs";
+import { mkdirSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { join } from "node:path";
@@ -27,12 +27,13 @@ test("the next checkpoint reuses a set, other inputs do not, and a set of one co
     }
     mkdirSync(at("artifacts"));
     for (const name of ["models", "artifacts"]) await cluster.run("mount", `/${name}`, `file://${at(name)}`);
+    writeFileSync(at("engine.sh"), engine);
     let starts = 0;
     const run = async (version: string, ...args: readonly string[]): Promise<string> => {
       const model = `acme/chat@${version}`;
       const ready = `http://127.0.0.1:${(health.address() as AddressInfo).port}`;
       const flags = [...key, "--masters", cluster.masterAddress, "--dir", at(`node-${++starts}`), "--ready", ready];
-      const command = ["sh", "-c", engine, model, "--port", String(starts), ...args];
+      const command = ["sh", at("engine.sh"), model, "--port", String(starts), ...args];
       const { code, stdout, stderr } = await runCli(["run", model, ...flags, "--", ...command], cluster.directory);
       assert.equal(code, 0, stderr);
       return stdout;

@@ -36,6 +36,7 @@ export function inputsOf(
 
 /** Whether the engine's own keys differ by version. An offline vLLM replaces the model's name with its snapshot's path. */
 export function seesCommit(argv: readonly string[], environment: Environment): boolean {
-  const namesVersion = (word: string): boolean => word.includes(directoryPlaceholder) || /^--revision(=|$)/.test(word);
+  const namesVersion = (word: string): boolean =>
+    word.includes(directoryPlaceholder) || /^--revision(=|$)|HEADPOND_MODEL_DIR/.test(word);
   return hubModeOf(environment) === "offline" || argv.some(namesVersion);
 }

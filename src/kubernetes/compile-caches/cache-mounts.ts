@@ -30,8 +30,8 @@ export class CacheMounts {
   /** Removes what a killed driver has left. */
   async clearStages(): Promise<void> {
     const { disk, stages } = this.#deps;
-    await disk.makeDirectory(stages);
-    for (const name of await disk.list(stages)) await this.#removeStage(`${stages}/${name}`);
+    // The first volume creates the directory.
+    for (const name of await disk.list(stages).catch(() => [])) await this.#removeStage(`${stages}/${name}`);
   }
 
   async isMounted(target: string): Promise<boolean> {

@@ -1,4 +1,4 @@
-/** What a restarted driver must know of the mounted compile caches: one file for each (docs/formats/csi.md). */
+/** The records of mounted compile caches, for a restarted driver: one file for each (docs/formats/csi.md). */
 
 import type { ArtifactKey } from "../../artifacts/artifact-key.ts";
 import type { ArtifactOwner } from "../../artifacts/artifact-sets.ts";
@@ -12,7 +12,7 @@ export type CacheRecord = PodCache & {
   /** The pod's token had `write` at the mount. The save comes after its expiry, so the node does it. */
   readonly maySave: boolean;
   readonly restoredBytes: number;
-  /** The set that the pod has restored, saved, or found saved. It does not expire while the pod exists. */
+  /** The set that the pod has restored or saved. It does not expire while the pod exists. */
   readonly set?: { readonly owner: ArtifactOwner; readonly key: ArtifactKey };
   /** Nothing more will be saved. */
   readonly isFinished?: true;
@@ -30,9 +30,10 @@ export class CacheRecords {
 
   async load(): Promise<CacheRecord[]> {
     const { disk, directory } = this.#deps;
-    await disk.makeDirectory(directory);
+    // The first record creates the directory.
+    const names = await disk.list(directory).catch(() => []);
     const records: CacheRecord[] = [];
-    for (const path of (await disk.list(directory)).map((name) => `${directory}/${name}`)) {
+    for (const path of names.map((name) => `${directory}/${name}`)) {
       try {
         const record = JSON.parse(await readTextFile(disk, path)) as CacheRecord;
         if (record.format === 1 && path === this.#pathOf(record.target)) records.push(record);
@@ -44,9 +45,13 @@ export class CacheRecords {
   }
 
   async save(record: CacheRecord): Promise<void> {
-    await replaceFile(this.#deps.disk, this.#pathOf(record.target), Buffer.from(JSON.stringify(record))).catch(
-      this.#warn,
-    );
+    const { disk, directory } = this.#deps;
+    try {
+      await disk.makeDirectory(directory);
+      await replaceFile(disk, this.#pathOf(record.target), Buffer.from(JSON.stringify(record)));
+    } catch (error) {
+      this.#warn(error);
+    }
   }
 
   async remove(target: string): Promise<void> {

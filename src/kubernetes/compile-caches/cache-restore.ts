@@ -9,6 +9,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import { formatBytes, formatDuration, KiB } from "../../base/units.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
+import { readCurrent } from "../../client/read-current.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { CacheMounts } from "./cache-mounts.ts";
 import { type CompileCacheLimits, setLimitsOf } from "./limits.ts";
@@ -76,7 +77,7 @@ export class CacheRestore {
       const onBytes = (): void => this.#waitFor("the workers or the store");
       const content = () => sets.open(owner, key, manifest);
       onBytes();
-      return install({
+      const options = {
         manifest,
         content,
         directories: [directory],
@@ -84,7 +85,8 @@ export class CacheRestore {
         sharing: { uid },
         onBytes,
         signal,
-      });
+      };
+      return readCurrent(() => install(options), { clock, signal });
     });
   }
 

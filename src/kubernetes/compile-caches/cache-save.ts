@@ -49,8 +49,8 @@ export class CacheSave {
     this.#deps = dependencies;
   }
 
-  /** Returns the pod's set, whoever has saved it. Rejects only if the signal fires. */
-  async run(): Promise<FoundSet | undefined> {
+  /** Rejects only if the signal fires. */
+  async run(): Promise<void> {
     const { clock, limits, signal, onFailed } = this.#deps;
     const startedMs = clock.monotonicMs();
     while (this.#readyMs === undefined || clock.monotonicMs() - this.#readyMs < limits.saveWindowMs) {
@@ -66,7 +66,6 @@ export class CacheSave {
         if (error.code === "invalid") break;
       }
     }
-    return this.#set;
   }
 
   async #step(): Promise<"finished" | "again"> {

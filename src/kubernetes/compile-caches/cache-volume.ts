@@ -121,7 +121,7 @@ export class CacheVolume {
         this.#noteSaved(saved, leftOut);
       };
       const onFailed = (error: HeadpondError): void => this.#noteNotSaved(record, error);
-      const found = await new CacheSave(record, {
+      await new CacheSave(record, {
         ...this.#deps,
         keys,
         sets: this.#sets,
@@ -129,7 +129,6 @@ export class CacheVolume {
         onSaved,
         onFailed,
       }).run();
-      if (found !== undefined) set = { owner: found.owner, key: found.key };
       signal.throwIfAborted();
       await records.save({ ...record, ...(set && { set }), isFinished: true });
     };

@@ -299,6 +299,7 @@ test("compile cache volumes", { skip: whyNoMounts(), timeout: 300_000 }, async (
       const damages: [string, (path: string) => Promise<unknown>][] = [
         ["content", (path) => admin.write(path, Buffer.from("COMPILED"))],
         ["content", (path) => admin.remove(path)],
+        ["content", (path) => fs.promises.truncate(cluster.directory + path, 3).then(() => admin.free(path))],
         ["manifest.json", (path) => admin.write(path, Buffer.from("{"))],
         ["manifest.json", (path) => admin.write(path, Buffer.from(escaping(path)))],
       ];

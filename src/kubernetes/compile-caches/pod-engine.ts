@@ -1,4 +1,4 @@
-/** What a Pod object says about the engine that uses a compile cache: the containers that mount that volume. Pure. */
+/** Describes the engine that uses a compile cache, from its Pod: the containers that mount that volume. Pure. */
 
 import type { V1Container, V1Pod } from "@kubernetes/client-node";
 import { compareText } from "../../base/compare.ts";

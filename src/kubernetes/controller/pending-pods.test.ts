@@ -23,6 +23,7 @@ test("each pod that waits for a model volume gets the cause of the kubelet's lat
       pod("claimed", { persistentVolumeClaim: { claimName: "chat" } }),
       pod("pulling", { csi }, { status: { conditions: [{ type: "PodReadyToStartContainers", status: "True" }] } }),
       pod("unscheduled", { csi }, { spec: { volumes: [{ name: "model", csi }] } }),
+      pod("compiling", { csi: { driver, volumeAttributes: { compileCache: "chat" } } }),
       pod("foreign", { csi: { driver: "ebs" } }),
     ],
     events: [
