@@ -104,7 +104,11 @@ export class ProgressWatch {
       if (life?.isOpen !== true || life.process.isPaused) continue;
       views.set(id, life.master.handlers.clusterStatus({}, {} as RequestContext) as ClusterStatus);
     }
-    const [newest] = [...views.values()].sort((a, b) => b.term - a.term);
+    // Within a term the leader wins: a removed master keeps its old view.
+    const leading = [...views].flatMap(([id, view]) =>
+      view.masters.some((each) => each.id === id && each.role === "leader") ? view : [],
+    );
+    const [newest] = [...leading, ...views.values()].sort((a, b) => b.term - a.term);
     if (newest === undefined) return undefined;
     const masters = newest.masters.map(
       (known) => views.get(known.id)?.masters.find(({ id }) => id === known.id) ?? { ...known, reachable: false },
