@@ -99,6 +99,14 @@ test("pods that cannot be scheduled or mounted are named, and do not count again
   assert.equal(at(9001, pending([])).problem?.message, "cannot mount acme/chat@prod: full");
 });
 
+test("a workload stays available when it is scaled beyond the free nodes, but not on a new commit", () => {
+  const pods = [podOf("chat-a", v2), { ...podOf("chat-b", v2), status: { conditions: [] } }];
+  const { at } = passes(workloadOf("Deployment", v2));
+  at(100, pods.slice(0, 1));
+  assert.equal(at(9000, pods, "2", { spec: { replicas: 2 } }).state, "available");
+  assert.equal(passes(workloadOf("Deployment", v2, { replicas: 2 })).at(100, pods).state, "progressing");
+});
+
 test("no deadline runs while the workload's own settings hold its pods", () => {
   const holds: [Workload["kind"], Workload["spec"]][] = [
     ["Deployment", { paused: true }],

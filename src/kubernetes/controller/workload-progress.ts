@@ -124,8 +124,11 @@ function judge(facts: WorkloadFacts, followed: Followed, before: Progress, isAny
   if (pause !== undefined) return verdict(idle, { state: "paused" }, { message: pause });
   const problem = firstProblem(facts, own);
   if (hasFailed === true) return verdict(before, { state: "failed", failure: "deadline" }, problem ?? noProgress);
-  if (wasAvailable === true && (isAnyNew || count("crashing", "unready") === 0))
-    return verdict(idle, { state: "progressing" }, problem);
+  const isSound = count("crashing", "unready") === 0;
+  // Further pods that find no node say nothing about a commit that has worked, and would hold its rollout for ever.
+  const isServing = isSound && readyPods > 0 && otherPods === 0;
+  if (wasAvailable === true && (isAnyNew || isSound))
+    return verdict(idle, { state: isServing ? "available" : "progressing" }, problem);
 
   const { sinceMs, readyPods: readyBefore = 0 } = before;
   if (sinceMs === undefined || readyPods > readyBefore)
