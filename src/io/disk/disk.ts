@@ -82,8 +82,8 @@ export type DiskSpace = {
   readonly device?: number;
 };
 
-/** Requests of a block device, from all programs. */
-export type DriveCounters = { readonly completed: number; readonly inFlight: number };
+/** Requests of a block device, from all programs. `reads` is the part of `completed` that only read. */
+export type DriveCounters = { readonly completed: number; readonly reads?: number; readonly inFlight: number };
 
 export type DirectoryEntry = { readonly name: string; readonly kind: "directory" | "link" | "other" };
 

@@ -23,5 +23,5 @@ function parseDriveCounters(text: string): DriveCounters | undefined {
   const fields = text.trim().split(/\s+/).map(Number);
   // Reads, writes, discards and flushes.
   const completed = [0, 4, 11, 15].reduce((sum, at) => sum + (fields[at] ?? 0), 0);
-  return completed > 0 ? { completed, inFlight: fields[8] ?? 0 } : undefined;
+  return completed > 0 ? { completed, reads: fields[0] ?? 0, inFlight: fields[8] ?? 0 } : undefined;
 }

@@ -14,7 +14,7 @@ const { checkMs, stalledMs, hungMs, hungWithoutCountersMs } = driveLimits;
 /** A sync of the first directory waits until `resume`. */
 async function stuck(paths: readonly string[]) {
   const clock = new ManualClock();
-  const counters = { completed: 1, inFlight: 0 };
+  const counters = { completed: 1, reads: 0, inFlight: 0 };
   const faulty = new FaultyDisk({ disk: new MemoryDisk(), clock });
   const disk: Disk = Object.assign(faulty, { driveCounters: async () => () => counters });
   const directories = paths.map((path) => ({ path, capacityBytes: 2 ** 24 }));
@@ -48,6 +48,17 @@ test("a drive that completes requests is not hung, however long one sync takes",
   }
   resume();
   assert.equal(await synced, "synced");
+  await cache.close();
+});
+
+test("a drive that completes only reads while a sync waits is hung", async () => {
+  const { cache, clock, counters, directory } = await stuck(["/a", "/b"]);
+  for (let ms = 0; ms <= hungMs + 2 * checkMs; ms += checkMs) {
+    counters.completed++;
+    counters.reads++;
+    await clock.advance(checkMs);
+  }
+  assert.equal(directory.state, "failed");
   await cache.close();
 });
 

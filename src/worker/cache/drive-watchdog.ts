@@ -39,6 +39,7 @@ export class DriveWatchdog {
   /** Calls that have ended after they counted as waiting. */
   #slowCalls = 0;
   #progress = 0;
+  #reads = 0;
   #checks = 0;
   /** A sum of intervals, so that time in which this process did not run does not count. */
   #idleMs = 0;
@@ -116,7 +117,12 @@ export class DriveWatchdog {
     const isWaiting = isCallWaiting || (counters?.inFlight ?? 0) > 0;
     // A sync with nothing to write may end although the drive hangs.
     const progress = (counters?.completed ?? this.#syncs) + this.#slowCalls;
-    this.#idleMs = isWaiting && progress === this.#progress ? this.#idleMs + driveLimits.checkMs : 0;
+    // Reads that succeed say nothing about a drive whose writes hang.
+    const reads = counters?.reads ?? 0;
+    const isSyncWaiting = [...this.#calls].some(({ kind, check }) => kind === "sync" && check < this.#checks);
+    const advance = progress - this.#progress - (isSyncWaiting ? reads - this.#reads : 0);
+    this.#reads = reads;
+    this.#idleMs = isWaiting && advance === 0 ? this.#idleMs + driveLimits.checkMs : 0;
     this.#progress = progress;
     this.#checks++;
     this.#timer = undefined;
