@@ -126,18 +126,29 @@ export class Leases {
   }
 
   /**
-   * Waits at the worker, for a few seconds, until its directories of a model change. Returns the next `tag`.
+   * Waits at the worker, for a few seconds, until its directories of a model change. Returns the next `tag`, and the
+   * directory of `version` and `subset` if the worker has it and is recent enough to say so.
    * @internal
    */
   async awaitExport(
-    request: { readonly worker: WorkerId; readonly path: string; readonly tag: string },
+    request: {
+      readonly worker: WorkerId;
+      readonly path: string;
+      readonly tag: string;
+      readonly version?: string;
+      readonly subset?: string | undefined;
+    },
     options: CallOptions,
-  ): Promise<string> {
-    const { worker, tag } = request;
+  ): Promise<{ readonly tag: string; readonly directory?: string }> {
+    const { worker, tag, version, subset } = request;
     const call = { ...options, timeoutMs: attemptMs };
     const { path, address, ticket } = await this.#prepare(request, "renewed", call);
-    return (await this.#parts.dataPort.call(address, awaitExport, { worker, path, tag, ...defined({ ticket }) }, call))
-      .tag;
+    return this.#parts.dataPort.call(
+      address,
+      awaitExport,
+      { worker, path, tag, ...defined({ ticket, version, subset }) },
+      call,
+    );
   }
 
   /** Renews a lease that another client acquired, by its key. Throws `not-found` if it has ended. */

@@ -190,7 +190,7 @@ export class Session {
     if (session === undefined || session.ended) return;
     session.ended = true;
     await this.#masters
-      .call(masterService.methods.closeSession, { sessionId: session.id }, { timeoutMs: 1000 })
+      .call(masterService.methods.closeSession, { sessionId: session.id, background: true }, { timeoutMs: 1000 })
       .catch((error: unknown) => this.#logger.debug("session left to expire", { error }));
   }
 

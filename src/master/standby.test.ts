@@ -121,7 +121,7 @@ class Standby implements AsyncDisposable {
       metrics: new Metrics(),
       rpcAddress: { host: "m2", port: 7070 },
       httpAddress: { host: "m2", port: 7071 },
-      http: { listen: async (address) => address, close: async () => {} },
+      http: { listen: async () => ({ host: "m2", port: 7071 }), close: async () => {} },
       journal: this.journal as unknown as Journal<CommandResult>,
       namespace: this.namespace,
       verifyJournal: async () => ({ ok: true, entries: 0, bytes: 0, findings: [] }),

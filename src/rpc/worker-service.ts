@@ -163,8 +163,11 @@ export const workerService = service("headpond.worker", 1, {
       path: PathSchema,
       tag: Type.String({ maxLength: 64 }),
       ticket: Type.Optional(Type.String({ maxLength: 4096 })),
+      /** The wanted `ModelStatus.version` and `subset`. The reply has their directory, if there is one. Since after 0b15910a. */
+      version: Type.Optional(Type.String({ maxLength: 64 })),
+      subset: Type.Optional(Type.String({ maxLength: 64 })),
     }),
-    Type.Object({ tag: Type.String() }),
+    Type.Object({ tag: Type.String(), directory: Type.Optional(Type.String()) }),
   ),
   /** Throws `not-found` if the lease has ended. */
   renewLease: unary("renewLease", LeaseKey, Type.Object({})),

@@ -64,8 +64,15 @@ export const ModelStatus = Type.Object({
   aliases: Type.Optional(Type.Array(Type.String())),
   /** The policy that governs it, if any. */
   policy: Type.Optional(Type.String()),
+  /** `SelectionStatus.subset`, if the request's selection leaves out some of the files. */
+  subset: Type.Optional(Type.String()),
 });
 export type ModelStatus = Static<typeof ModelStatus>;
+
+/** Whether an export of a model's path has exactly these files. That of a Hub snapshot has the commit in the path. */
+export function isExportOf(shown: ShownModel, version: string, subset: string | undefined): boolean {
+  return shown.subset === subset && (shown.commit === version || shown.path.endsWith(shown.commit));
+}
 
 /** All files of a directory tree at one moment, like a commit on the Hub. */
 export const Revision = Type.Object({

@@ -71,6 +71,7 @@ export function addLoad({ program, signal }: Commands): void {
     )
     .hintOnError(publishHint)
     .run(signal, async (context, flags, word: string) => {
+      const startedMs = context.clock.monotonicMs();
       const chosen = selectionOfFlags(flags);
       const resolved = await resolveModel(context, word);
       const path = loadablePath(resolved);
@@ -98,7 +99,8 @@ export function addLoad({ program, signal }: Commands): void {
         return plan.problems.length === 0 ? 0 : 1;
       }
       const options = { ...request, pin: flags["pin"] === true, signal };
-      const load = await client.load(path, { ...options, ...selected, ...base });
+      const maxListingAgeMs = Math.floor(context.clock.monotonicMs() - startedMs);
+      const load = await client.load(path, { ...options, ...selected, ...base, maxListingAgeMs });
       const wanted = flags["artifacts"] as true | string | undefined;
       // Artifacts are small, and an engine needs them first.
       const extras = wanted === undefined ? [] : await loadSets(context, path, wanted, options);

@@ -29,7 +29,7 @@ import {
   withEnvironmentOptions,
 } from "./engine-command.ts";
 import { hubModeOf } from "./engine-environment.ts";
-import type { HandedLease } from "./lease-holder.ts";
+import type { HandedLease } from "./handover.ts";
 import { loadAndLease } from "./leased-model.ts";
 
 /** `word` is how the user wrote it. */
@@ -39,6 +39,8 @@ export type Start = {
   readonly context: Context;
   readonly flags: Flags;
   readonly argv: readonly string[];
+  /** Monotonic. */
+  readonly startedMs: number;
   readonly worker: WorkerId;
   /** Describes the engine in the list of leases. */
   readonly holder: string;
@@ -114,12 +116,12 @@ export async function provideCompanion(start: Start, companion: Companion): Prom
 }
 
 async function lease(
-  { context, worker, holder, leases }: Start,
+  { context, worker, holder, leases, startedMs }: Start,
   word: string,
   resolved: ResolvedModel,
   selection: FileSelection | undefined,
 ): Promise<EngineModel> {
-  const leased = await loadAndLease(context, resolved, { worker, holder, selection });
+  const leased = await loadAndLease(context, resolved, { worker, holder, selection, startedMs });
   if (leased.lease !== undefined) leases.push(leased.lease);
   const { path, directory, commit } = leased;
   // The directory may be that of a version, such as `org/name/v12`.

@@ -13,16 +13,20 @@ import { formatBytes } from "../../base/units.ts";
 import type { LoadJob, ModelDirectory, ResolvedModel } from "../../client/connect.ts";
 import type { Context } from "../core/context.ts";
 import { holderHere, waitOptions } from "../core/model-directory.ts";
-import { follow } from "../models/load.ts";
 import { sizeOf } from "./copied-repository.ts";
-import type { HandedLease } from "./lease-holder.ts";
+import type { HandedLease } from "./handover.ts";
 
 type LeasedModel = ModelDirectory & {
   /** Undefined if the cluster predates leases. */
   readonly lease: HandedLease | undefined;
 };
 
-type Wanted = { readonly worker: WorkerId; readonly holder: string; readonly selection?: FileSelection | undefined };
+type Wanted = {
+  readonly worker: WorkerId;
+  readonly holder: string;
+  readonly startedMs: number;
+  readonly selection?: FileSelection | undefined;
+};
 
 const namedFilesMax = 4;
 /** A slow store must not hold up a cached model for the sake of a note. */
@@ -55,10 +59,11 @@ export async function loadAndLease(context: Context, model: ResolvedModel, wante
   };
 }
 
-function followLoad(context: Context, { plan, started }: LoadJob): Promise<JobStatus> {
+async function followLoad(context: Context, { plan, started }: LoadJob): Promise<JobStatus> {
   const missingBytes = plan.bytes - plan.cachedBytes;
   if (missingBytes > 0)
     context.output.note(`headpond: loading ${formatBytes(missingBytes)} of ${versionLabel(plan.path)}`);
+  const { follow } = await import("../models/load.ts");
   return follow(context, started);
 }
 

@@ -120,7 +120,8 @@ test("an engine under run stays online", async (t) => {
         await using _closingOwn = { [Symbol.asyncDispose]: () => own.close() };
         own.addCommit("acme/base", { "tokenizer.json": "own words" });
         {
-          const variables = { HF_HUB_OFFLINE: "0", HF_ENDPOINT: own.endpoint };
+          // Without Node's internals, the helper opens the port and `run` waits for it.
+          const variables = { HF_HUB_OFFLINE: "0", HF_ENDPOINT: own.endpoint, HEADPOND_NODE_INTERNALS: "off" };
           await using engine = await startEngine(cluster, "acme/m@v1 --weights safetensors", "", variables);
           assert.equal(await engine.text("/acme/base/resolve/main/tokenizer.json"), "own words");
           assert.equal((await engine.get("/acme/m/resolve/main/pytorch_model.bin")).status, 404);

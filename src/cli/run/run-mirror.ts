@@ -3,7 +3,8 @@
  * that only the engine's environment contains.
  */
 
-import { randomBytes, timingSafeEqual } from "node:crypto";
+import { timingSafeEqual } from "node:crypto";
+import { closeSync, writeFileSync } from "node:fs";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { isModelWeights } from "../../base/models/model-files.ts";
@@ -29,8 +30,15 @@ export type MirrorPlan = {
   readonly holder: string;
 };
 
+export type MirrorListener = {
+  /** A listening socket. If Node cannot pass one on, it is a pipe on which `run` waits for the mirror's port. */
+  readonly descriptor: number;
+  readonly isSocket: boolean;
+  /** The secret with which all paths begin. */
+  readonly prefix: string;
+};
+
 export type RunMirror = {
-  readonly endpoint: string;
   /** Ends the leases of what the engine has downloaded, and removes its copies. */
   close(): Promise<void>;
 };
@@ -39,10 +47,13 @@ const publicHub = "https://huggingface.co";
 const touchMs = 60_000;
 const releaseTimeoutMs = 10_000;
 
-export async function startRunMirror(context: Context, plan: MirrorPlan): Promise<RunMirror> {
+export async function startRunMirror(
+  context: Context,
+  plan: MirrorPlan,
+  { descriptor, isSocket, prefix }: MirrorListener,
+): Promise<RunMirror> {
   const { clock, output } = context;
   const { cache, named, worker } = plan;
-  const prefix = `/${randomBytes(16).toString("hex")}`;
   const closing = new AbortController();
   const { signal } = closing;
   const client = context.client();
@@ -61,17 +72,7 @@ export async function startRunMirror(context: Context, plan: MirrorPlan): Promis
       throw error;
     }
   };
-  const isOpen = hubModeOf(process.env) === "open";
-  const ownEndpoint = (isOpen && process.env["HF_ENDPOINT"]?.trim()) || undefined;
-  const endpoint = normalEndpoint(ownEndpoint ?? publicHub);
-  const proxy = isOpen
-    ? new HubProxy({
-        endpoint,
-        mayBeMirror: endpoint !== publicHub,
-        outbound: readOutboundSettings(process.env),
-        clock,
-      })
-    : undefined;
+  const { proxy, ownEndpoint } = hubProxyOf(context);
   const refusal = "headpond run serves only downloads; with HF_HUB_OFFLINE=0 it passes other requests to the Hub";
   const mirror = new EngineMirror({ named, lease, proxy, ownEndpoint, refusal, clock, hub: localHubSettings(context) });
   const handler: HttpHandler = async (request, response) => {
@@ -79,7 +80,11 @@ export async function startRunMirror(context: Context, plan: MirrorPlan): Promis
     await mirror.handle(prefix, { client, hubToken: parseAuthorization(request.headers).hub }, request, response);
   };
   const server = new HttpServer({ clock, logger: silentLogger, handler });
-  const { port } = await server.listen({ host: "127.0.0.1", port: 0 });
+  const { port } = await server.listen(isSocket ? { fd: descriptor } : { host: "127.0.0.1", port: 0 });
+  if (!isSocket) {
+    writeFileSync(descriptor, String(port));
+    closeSync(descriptor);
+  }
   const touching = (async () => {
     while (!signal.aborted) {
       await touchHubCache(cache).catch(() => {});
@@ -95,7 +100,23 @@ export async function startRunMirror(context: Context, plan: MirrorPlan): Promis
     // An unreachable worker lets the leases expire.
     await Promise.allSettled(acquired.map(async (each) => each?.release({ timeoutMs: releaseTimeoutMs })));
   };
-  return { endpoint: `http://127.0.0.1:${port}${prefix}`, close };
+  return { close };
+}
+
+/** The way to the Hub, if the user has allowed one. Throws for wrong proxy settings. */
+export function hubProxyOf({ clock }: Context) {
+  const isOpen = hubModeOf(process.env) === "open";
+  const ownEndpoint = (isOpen && process.env["HF_ENDPOINT"]?.trim()) || undefined;
+  const endpoint = normalEndpoint(ownEndpoint ?? publicHub);
+  const proxy = isOpen
+    ? new HubProxy({
+        endpoint,
+        mayBeMirror: endpoint !== publicHub,
+        outbound: readOutboundSettings(process.env),
+        clock,
+      })
+    : undefined;
+  return { proxy, ownEndpoint };
 }
 
 function startsWithSecret(path: string, secret: string): boolean {

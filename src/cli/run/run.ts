@@ -28,9 +28,9 @@ import {
 } from "./engine-models.ts";
 import { newRunVariable } from "./engine-processes.ts";
 import { findWorker } from "./find-worker.ts";
+import { startLeaseHolder } from "./handover.ts";
 import { ownHubCache, sharedHubCache } from "./hub-cache.ts";
 import { installedKernels } from "./installed-kernels.ts";
-import { addLeaseHolder, startLeaseHolder } from "./lease-holder.ts";
 
 export function addRun(commands: Commands): void {
   const { program, signal } = commands;
@@ -64,6 +64,7 @@ export function addRun(commands: Commands): void {
       context,
       flags,
       argv,
+      startedMs: context.clock.monotonicMs(),
       worker: await findWorker(context),
       holder: holderOf(argv),
       leases: [],
@@ -89,7 +90,6 @@ export function addRun(commands: Commands): void {
     return execEngine(context, executable, withModels(argv, models), environment);
   });
   explainForeignOptions(run);
-  addLeaseHolder(commands);
 }
 
 /** Builds the cache of links, and plans the mirror unless the engine is to stay offline. */

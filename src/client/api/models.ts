@@ -55,6 +55,11 @@ export type LoadOptions = ChangeOptions & {
   readonly base?: string;
   /** A Hugging Face token, for the name of a gated or private model. */
   readonly hubToken?: string | undefined;
+  /**
+   * Reuses a listing of the store that began at most this long ago, such as that of `resolveModel`. Default 0.
+   * @internal
+   */
+  readonly maxListingAgeMs?: number;
 };
 
 /**
@@ -87,9 +92,13 @@ export abstract class ModelsApi extends FilesApi {
    * const { originBytes, boundSeconds, problems } = await client.planLoad("/models/acme/tiny");
    */
   async planLoad(model: string, options: LoadOptions = {}): Promise<LoadPlan> {
-    const { to = "all", priority, pin } = options;
+    const { to = "all", priority, pin, maxListingAgeMs } = options;
     const { path, selection, base } = await this.resolveLoad(model, options);
-    return this.#core.read(methods.planLoad, { path, to, ...defined({ priority, pin, selection, base }) }, options);
+    return this.#core.read(
+      methods.planLoad,
+      { path, to, ...defined({ priority, pin, selection, base, maxListingAgeMs }) },
+      options,
+    );
   }
 
   /**
@@ -151,9 +160,9 @@ export abstract class ModelsApi extends FilesApi {
    * const { state } = await job.done();
    */
   async load(model: string, options: LoadOptions = {}): Promise<LoadJob> {
-    const { to = "all", priority, pin } = options;
+    const { to = "all", priority, pin, maxListingAgeMs } = options;
     const { path, selection, base } = await this.resolveLoad(model, options);
-    const fields = defined({ priority, pin, selection, base });
+    const fields = defined({ priority, pin, selection, base, maxListingAgeMs });
     const reply = await this.#core.session.change(
       methods.load,
       { path, to, ...fields, ...requested(options) },

@@ -9,7 +9,7 @@ import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { ClientParts } from "../api/core.ts";
-import type { ModelsApi } from "../api/models.ts";
+import type { LoadOptions, ModelsApi } from "../api/models.ts";
 import { type LoadJob, throughOutages } from "../job.ts";
 import type { AcquireLeaseOptions, Lease } from "../leases.ts";
 import type { CallOptions } from "../master-calls.ts";
@@ -35,6 +35,11 @@ export type AcquireModelOptions = Omit<ResolveModelOptions, "offline"> &
     readonly follow?: (job: LoadJob) => Promise<JobStatus>;
     /** Gets remarks for the user, such as the progress of a verification. */
     readonly onNote?: (message: string) => void;
+    /**
+     * When the start began, on the client's monotonic clock. It sees the store's changes until then. Default: now.
+     * @internal
+     */
+    readonly startedMs?: number;
   };
 
 /** A model that stays on its worker until it is released. Disposing of it releases it. */
@@ -48,7 +53,7 @@ export type AcquiredModel = ModelDirectory &
     release(options?: CallOptions): Promise<void>;
   };
 
-type AcquiringClient = NameClient & UploadClient & DirectoryClient & Pick<ModelsApi, "load">;
+type AcquiringClient = NameClient & UploadClient & DirectoryClient & Pick<ModelsApi, "load" | "planLoad">;
 
 /** A full cache may evict the model between the load and the lease. */
 const attemptsMax = 3;
@@ -60,7 +65,14 @@ export async function acquireModel(
   model: string | ResolvedModel,
   options: AcquireModelOptions,
 ): Promise<AcquiredModel> {
-  const { worker: given, selection: selected, follow: _, onNote, ...others } = options;
+  const {
+    worker: given,
+    selection: selected,
+    follow: _,
+    onNote,
+    startedMs = parts.clock.monotonicMs(),
+    ...others
+  } = options;
   const { holder, kind, durationMs, key = crypto.randomUUID(), onLost, endsWithBoot, ...resolving } = others;
   const { signal, timeoutMs } = options;
   const resolved = typeof model === "string" ? await resolveModel(client, model, resolving) : model;
@@ -71,7 +83,7 @@ export async function acquireModel(
   const terms = { holder, key, ...defined({ kind, onLost, endsWithBoot }) };
   for (let attempt = 1; ; attempt++) {
     const exported = await exportModel(
-      { client, directories, worker, options, clock: parts.clock },
+      { client, directories, worker, options, clock: parts.clock, startedMs },
       wanted,
       attempt > 1,
     ).catch(async (error: unknown) => {
@@ -94,6 +106,7 @@ type Export = {
   readonly directories: ModelDirectories;
   readonly worker: WorkerId;
   readonly clock: Clock;
+  readonly startedMs: number;
   readonly options: AcquireModelOptions;
 };
 
@@ -103,6 +116,12 @@ async function exportModel(request: Export, wanted: ResolvedModel, wasEvicted: b
   // A Hub commit never changes, and an alias means one version whatever its store has now.
   if (present !== undefined && !wasEvicted && (wanted.source === "hub" || mayHaveAlias(wanted.path))) return present;
   try {
+    if (present !== undefined && !wasEvicted) {
+      // A dry run checks the store as a load does, but waits for no journal write.
+      await request.client.planLoad(wanted.path, loadOptions(request, wanted));
+      const current = await directories.find(wanted, worker);
+      if (current !== undefined) return current;
+    }
     return await directories.wait({ ...wanted, path: await load(request, wanted) }, worker);
   } catch (error) {
     if (present === undefined) throw error;
@@ -120,10 +139,20 @@ function isRefusedByMasters(error: unknown): boolean {
   return error.details?.["hubStatus"] === undefined && error.details?.["jobId"] === undefined;
 }
 
+function loadOptions(
+  { worker, options: { signal }, clock, startedMs }: Export,
+  { selection }: ResolvedModel,
+): LoadOptions {
+  const maxListingAgeMs = Math.floor(clock.monotonicMs() - startedMs);
+  return { to: `worker=${worker}`, selection, maxListingAgeMs, ...defined({ signal }) };
+}
+
 /** Returns the path that was loaded. It differs from an alias, which may move meanwhile. */
-async function load({ client, worker, options, clock }: Export, { path, selection }: ResolvedModel): Promise<Path> {
-  const call = options.signal === undefined ? {} : { signal: options.signal };
-  const job = await client.load(path, { to: `worker=${worker}`, ...call, selection });
+async function load(request: Export, wanted: ResolvedModel): Promise<Path> {
+  const { client, options, clock } = request;
+  const { path } = wanted;
+  const call = defined({ signal: options.signal });
+  const job = await client.load(path, loadOptions(request, wanted));
   const watch = async (onAnswer: () => void): Promise<JobStatus> => {
     let last = job.started;
     for await (last of job.progress(call)) onAnswer();

@@ -90,3 +90,20 @@ for (const away of ["masters", "worker"]) {
     await assert.rejects(waitThrough(6), { code: "unavailable", message: /no master answers|no longer attached/ });
   });
 }
+
+test("the worker's answer ends a start, before the masters know the directory", async (context) => {
+  const clock = new RunningClock();
+  context.after(() => clock.stop());
+  const client = {
+    stat,
+    models: async () => [{ path, version: "1", subset: "s", places: [{ worker, state: "READY" }] }],
+    leases: {
+      awaitExport: async (asked: Record<string, string>) => ({
+        tag: "t",
+        directory: `/${asked["version"]}/${asked["subset"]}`,
+      }),
+    },
+  } as unknown as DirectoryClient;
+  const found = await new ModelDirectories({ client, clock }).wait({ path } as WantedModel, worker);
+  assert.deepEqual(found, { worker, path, commit: "1", directory: "/1/s" });
+});

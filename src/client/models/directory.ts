@@ -136,13 +136,16 @@ export class ModelDirectories {
         await clock.sleep(pollMs, signal);
         continue;
       }
+      const { path, version, subset } = model;
+      let directory: string | undefined;
       try {
-        tag = await client.leases.awaitExport({ worker, path: model.path, tag }, this.#call);
+        ({ tag, directory } = await client.leases.awaitExport({ worker, path, tag, version, subset }, this.#call));
         problem = undefined;
       } catch (error) {
         problem = exportProblemOf(error);
         if (problem === undefined) tag = undefined;
       }
+      if (directory !== undefined) return { worker, path, commit: commitOf(wanted, model), directory };
     }
   }
 

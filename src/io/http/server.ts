@@ -100,8 +100,14 @@ export class HttpServer {
           });
   }
 
-  /** Port 0 picks a free port. With `reusePort`, the kernel balances connections over several listeners. */
-  async listen(address: Address, { reusePort = false }: { readonly reusePort?: boolean } = {}): Promise<Address> {
+  /**
+   * Port 0 picks a free port, and `fd` is an inherited socket. With `reusePort`, the kernel balances connections over
+   * several listeners.
+   */
+  async listen(
+    address: Address | { readonly fd: number },
+    { reusePort = false }: { readonly reusePort?: boolean } = {},
+  ): Promise<Address> {
     const tlsListener = this.#tlsListener;
     const listener = net.createServer({ noDelay: true, keepAlive: true }, (socket) => {
       if (tlsListener === undefined) this.handleConnection(socket);

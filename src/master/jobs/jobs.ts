@@ -319,9 +319,20 @@ export class Jobs {
   async plan(request: LoadRequest & Charged, signal?: AbortSignal): Promise<LoadPlan> {
     const selection = normalizeSelection(request.selection);
     return this.#planner.preview(
-      { path: parsePath(request.path), to: request.to, selection, ...baseOf(request), team: request.team },
+      {
+        path: parsePath(request.path),
+        to: request.to,
+        selection,
+        ...baseOf(request),
+        team: request.team,
+        listedSinceMs: this.#listedSinceMs(request),
+      },
       signal,
     );
+  }
+
+  #listedSinceMs({ maxListingAgeMs = 0 }: LoadRequest): number {
+    return this.#deps.clock.monotonicMs() - maxListingAgeMs;
   }
 
   async estimate(request: RequestOf<MasterMethods["estimate"]> & Charged, signal?: AbortSignal): Promise<LoadEstimate> {
@@ -355,6 +366,7 @@ export class Jobs {
     signal?: AbortSignal,
   ): Promise<{ readonly job: JobStatus; readonly plan: LoadPlan }> {
     const seed = seedOf(request);
+    const listedSinceMs = this.#listedSinceMs(request);
     const activeCount = this.#running().size + this.#state().planning.size;
     if (activeCount >= this.#limits.activeMax || this.#running().fileCount >= this.#limits.activeFilesMax) {
       throw new HeadpondError(
@@ -369,7 +381,7 @@ export class Jobs {
       ...stampOf(request, proposer.nowMs()),
     });
     if (!this.#running().has(jobId) && !this.#history().statuses.has(jobId)) {
-      const document = await untilAborted(this.#planAndBegin(jobId, seed), signal);
+      const document = await untilAborted(this.#planAndBegin(jobId, seed, listedSinceMs), signal);
       return { job: this.status(jobId), plan: document.plan };
     }
     return { job: this.status(jobId), plan: this.#planOfKnown(jobId) };
@@ -451,14 +463,14 @@ export class Jobs {
   }
 
   /** Plans and starts a requested job. Single-flight; a new leader repeats it. */
-  #planAndBegin(id: JobId, seed: JobSeed): Promise<JobDocument> {
+  #planAndBegin(id: JobId, seed: JobSeed, listedSinceMs?: number): Promise<JobDocument> {
     const known = this.#state().planning.get(id);
     if (known !== undefined) return known.document;
     const stopping = this.#leading();
     const status = endedStatus(id, unplanned(seed, this.#deps.proposer.nowMs()));
     const cancelling = new AbortController();
     this.spans.begin(id, seed);
-    const document = this.#planNow(id, seed, { stopping, cancelling: cancelling.signal }).finally(() => {
+    const document = this.#planNow(id, seed, { stopping, cancelling: cancelling.signal, listedSinceMs }).finally(() => {
       if (this.#state().planning.get(id)?.document === document) this.#state().planning.delete(id);
       if (!this.#running().has(id) && !this.#state().planning.has(id))
         this.spans.abandon(this.#deps.clock.monotonicMs(), id);
@@ -582,8 +594,11 @@ export class Jobs {
     const nowMs = clock.monotonicMs();
     const timeMs = proposer.nowMs();
     const document = endedDocument(run, { state, reason, nowMs, timeMs });
+    const stored = proposer.propose({ kind: "put-job", jobId: run.id, document: endedText(document), timeMs });
     try {
-      await proposer.propose({ kind: "put-job", jobId: run.id, document: endedText(document), timeMs });
+      // A start must not wait for this sync, which queues behind the model's data. If the record of a success is lost,
+      // the next leader resumes the job and finds its files cached.
+      if (state !== "succeeded") await stored;
     } catch (error) {
       running.ending = false;
       throw error;
@@ -600,6 +615,7 @@ export class Jobs {
       state,
       nowMs: Math.round(nowMs),
     });
+    await stored;
     await this.#history().prune();
   }
 

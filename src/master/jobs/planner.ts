@@ -76,6 +76,8 @@ type Wanted = {
   readonly selection?: FileSelection | undefined;
   readonly base?: BaseModel | undefined;
   readonly team?: string | undefined;
+  /** Listings that began after this monotonic time are fresh enough. */
+  readonly listedSinceMs?: number | undefined;
 };
 
 /** The team of a load, and why the load would exceed its quota on a worker. */
@@ -160,7 +162,7 @@ export class JobPlanner {
    * path only after it is known to exist and to fit.
    */
   async plan<T>(
-    { path, to, pin, selection, base, team }: Wanted & { readonly pin: boolean },
+    { path, to, pin, selection, base, team, listedSinceMs }: Wanted & { readonly pin: boolean },
     signal: AbortSignal | undefined,
     begin: (planned: PlannedFields, files: readonly FileDescriptor[]) => Promise<T>,
   ): Promise<T> {
@@ -177,7 +179,11 @@ export class JobPlanner {
       this.#accepted.add(accepted);
     };
     try {
-      const { plan, files, selected, survey } = await this.#plan({ path, to, selection, base, team }, signal, accept);
+      const { plan, files, selected, survey } = await this.#plan(
+        { path, to, selection, base, team, listedSinceMs },
+        signal,
+        accept,
+      );
       if (pin && team !== undefined) await quotas?.recordPin(team, path, selection);
       const planned = { plan, versions: packVersions(files), ...baseFilesOf(survey) };
       if (selection !== undefined) await selections.add(path, selection, pin ? selected.map((file) => file.path) : []);
@@ -199,13 +205,17 @@ export class JobPlanner {
   async make(
     id: JobId,
     seed: JobSeed,
-    { stopping, cancelling }: { readonly stopping: AbortSignal; readonly cancelling: AbortSignal },
+    {
+      stopping,
+      cancelling,
+      listedSinceMs,
+    }: Pick<Wanted, "listedSinceMs"> & { readonly stopping: AbortSignal; readonly cancelling: AbortSignal },
     begin: (document: JobDocument, files: readonly FileDescriptor[]) => void,
   ): Promise<Planned> {
     const { proposer } = this.#deps;
     const signal = AbortSignal.any([stopping, cancelling]);
     try {
-      const document = await this.plan(seed, signal, async (fields, files) => {
+      const document = await this.plan({ ...seed, listedSinceMs }, signal, async (fields, files) => {
         const timeMs = proposer.nowMs();
         const planned: JobDocument = {
           ...unplanned(seed, timeMs),
@@ -238,13 +248,13 @@ export class JobPlanner {
   }
 
   async #plan(
-    { path, to, selection, base, team }: Wanted,
+    { path, to, selection, base, team, listedSinceMs }: Wanted,
     signal: AbortSignal | undefined,
     /** If absent, problems are only listed. Called in the same event-loop tick that finishes the plan. */
     accept?: (plan: LoadPlan, files: readonly FileDescriptor[]) => void,
   ): Promise<Outcome> {
     await untilAborted(this.#deps.orders.settled, signal);
-    const all = await this.#deps.files.collect(path, this.#filesMax, signal);
+    const all = await this.#deps.files.collect(path, this.#filesMax, signal, listedSinceMs);
     const selected = selection === undefined ? all : this.#select(path, all, selection);
     const files = distinct(selected);
     const savings =

@@ -12,7 +12,7 @@ import type { WorkerId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { verificationOf } from "../../base/models/export-problems.ts";
 import { type IsSeries, modelRoots } from "../../base/models/model-roots.ts";
-import type { ModelStatus, SelectionStatus } from "../../base/models/model-status.ts";
+import { isExportOf, type ModelStatus, type SelectionStatus } from "../../base/models/model-status.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { isWithin, type Path, rootPath } from "../../base/path.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
@@ -225,10 +225,7 @@ export class Models {
       return { worker: id, place: address.place, state, bytes };
     }
     const exportOf = (wanted: string | undefined): Pick<Place, "directory" | "inUse"> => {
-      // For a Hub repository the worker reports the Hub's own commit, which is part of the path.
-      const there = shownAt(shown, path).find(
-        (model) => model.subset === wanted && (model.commit === commit || path.endsWith(model.commit)),
-      );
+      const there = shownAt(shown, path).find((model) => isExportOf(model, commit, wanted));
       if (there === undefined) return {};
       return { directory: there.directory, ...defined({ inUse: there.inUse }) };
     };
@@ -257,8 +254,8 @@ export class Models {
   }
 }
 
-function statusAt({ path, commit, files }: Model, places: Place[]): ModelStatus {
-  return { path, version: commit, bytes: sizeOf(files), files: files.length, places };
+function statusAt({ path, commit, files, subset }: Model, places: Place[]): ModelStatus {
+  return { path, version: commit, bytes: sizeOf(files), files: files.length, places, ...defined({ subset }) };
 }
 
 function withSubsets(model: Omit<Model, "subsets">, selections: readonly FileSelection[]): Model {

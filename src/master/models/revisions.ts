@@ -73,9 +73,10 @@ export class Revisions {
 
   /**
    * `main` and `HEAD` resolve to the current content, as fresh as the mount's sync policy requires. Throws `not-found`
-   * for a commit that is neither current nor retained.
+   * for a commit that is neither current nor retained. With `isReader`, a commit that the caller already knows is
+   * retained in the background: the export at the end of a start must not wait for a sync.
    */
-  async find(path: Path, revision: string, signal: AbortSignal): Promise<Revision> {
+  async find(path: Path, revision: string, signal: AbortSignal, { isReader = false } = {}): Promise<Revision> {
     const { leadership, blockSizeBytes } = this.#deps;
     const askedMs = leadership.proposer.nowMs();
     const status = await leadership.statFresh(path);
@@ -108,7 +109,10 @@ export class Revisions {
       now = await this.#snapshot(path, signal);
     }
     if (asksForNewest || revision === now.commit) {
-      await this.#record(status.inodeId, now);
+      const recording = this.#record(status.inodeId, now);
+      // After a failure, the next request records it.
+      if (isReader && !asksForNewest) recording.catch(() => {});
+      else await recording;
       return { path, commit: now.commit, current: true, files: now.files };
     }
     const retained = leadership.namespace.revisions(status.inodeId).find(({ commit }) => commit === revision);

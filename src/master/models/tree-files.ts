@@ -1,5 +1,6 @@
 /** Collects the file descriptors of a directory tree, for loads, revisions, models and `free`. */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { type FileVersionId, fileVersionId, type InodeId, type MountId } from "../../base/ids.ts";
@@ -24,8 +25,11 @@ type ListedFiles = { readonly files: FileDescriptor[]; readonly index: number; r
 
 /** The source of a job's files. */
 export interface JobFiles {
-  /** All files at or below a path, after the path has been synced. Throws `not-found`, `invalid` beyond `max`. */
-  collect(path: Path, max: number, signal: AbortSignal | undefined): Promise<FileDescriptor[]>;
+  /**
+   * All files at or below a path, as its store has had them since the monotonic time `startedMs` (default: now). Throws
+   * `not-found`, `invalid` beyond `max`.
+   */
+  collect(path: Path, max: number, signal: AbortSignal | undefined, startedMs?: number): Promise<FileDescriptor[]>;
   /** Number of known objects at or below `path` whose names the namespace cannot represent. */
   leftOutBelow(path: Path): number;
   /** The file, if it still exists and has this content version. */
@@ -55,12 +59,12 @@ export class TreeFiles implements JobFiles {
   }
 
   /** The files of a model, refreshed from its under stores. */
-  collect(path: Path, max: number, signal: AbortSignal | undefined): Promise<FileDescriptor[]> {
+  collect(path: Path, max: number, signal: AbortSignal | undefined, startedMs?: number): Promise<FileDescriptor[]> {
     const { namespace, sync } = this.#leadership;
     const aborted = signal ?? new AbortController().signal;
     return this.#leadership.steadily(path, async () => {
       for (const each of this.#leadership.mountsWithin(path)) {
-        await sync.freshen(each.path, each.mount, aborted, belongsToModel);
+        await sync.freshen(each.path, each.mount, aborted, { isWanted: belongsToModel, ...defined({ startedMs }) });
       }
       if (namespace.find(path)?.linkTarget !== undefined) throw notFollowed(path);
       return this.#askStores(() => this.known(path, max, signal, belongsToModel), signal);

@@ -195,7 +195,7 @@ export class DataService {
   async revision(request: Request<"revision">, context: RequestContext): Promise<Reply<"revision">> {
     const { leadership, revisions } = this.#deps;
     await leadership.barrier({});
-    const found = await revisions.find(parsePath(request.path), request.revision, context.signal);
+    const found = await revisions.find(parsePath(request.path), request.revision, context.signal, { isReader: true });
     if (found.commit === request.known) return { ...found, files: [], unchanged: true };
     const selection = normalizeSelection(request.selection);
     if (selection === undefined) return found;

@@ -38,7 +38,9 @@ export class SessionService {
 
   async closeSession(request: Request<"closeSession">): Promise<Reply<"closeSession">> {
     const { proposer } = this.#leadership;
-    await proposer.propose({ kind: "close-session", sessionId: request.sessionId, timeMs: proposer.nowMs() });
+    const closing = proposer.propose({ kind: "close-session", sessionId: request.sessionId, timeMs: proposer.nowMs() });
+    if (request.background === true) closing.catch(() => {});
+    else await closing;
     return {};
   }
 }

@@ -4,12 +4,14 @@
  * share one listing, which stops when the last of them cancels.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { ListedRow } from "../../base/file.ts";
 import type { InodeId } from "../../base/ids.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import type { RecentStoreRequests } from "../../base/status/store-requests.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import type { Clock } from "../../io/clock.ts";
 import { syncRowsMax } from "../../namespace/command.ts";
 import { keyOf } from "../../namespace/registry.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
@@ -44,6 +46,8 @@ type ListingOptions = {
   readonly onProgress?: (counts: Readonly<SyncCounts>) => void;
   /** The result must include every change made before this call, which a listing that is already running may miss. */
   readonly mustBeCurrent?: boolean;
+  /** A load waits for the listing, and does not need its time to be recorded. */
+  readonly isForStart?: boolean;
 };
 
 type DirectorySyncDependencies = {
@@ -53,12 +57,15 @@ type DirectorySyncDependencies = {
   readonly slices: TimeSlices;
   readonly requests: Pick<RecentStoreRequests, "measure">;
   readonly terms: Terms;
+  readonly clock: Clock;
   readonly onListed: (mount: SyncedMount) => void;
 };
 
 export class DirectorySync {
   readonly #deps: DirectorySyncDependencies;
   readonly #flights: () => Map<InodeId, Flight>;
+  /** The last listing of recent directories, unless it was empty or partial: its key, and when it began (monotonic). */
+  readonly #listed: () => BoundedMap<InodeId, { readonly key: string; readonly beganMs: number }>;
   /** The number of names that each directory's last listing skipped, if any. */
   readonly #leftOut = new Map<Path, number>();
   #rowCount = 0;
@@ -66,6 +73,7 @@ export class DirectorySync {
 
   constructor(dependencies: DirectorySyncDependencies) {
     this.#deps = dependencies;
+    this.#listed = dependencies.terms.local(() => new BoundedMap({ entriesMax: listedMax }));
     this.#flights = dependencies.terms.local(() => {
       const [flights, term] = [new Map<InodeId, Flight>(), dependencies.terms.current];
       term.onEnd(() => {
@@ -94,6 +102,14 @@ export class DirectorySync {
     return this.#listingCount;
   }
 
+  /** Whether a listing that began after this monotonic time has found entries, which proves that the directory exists. */
+  isListedSince(mount: SyncedMount, directory: Path, sinceMs: number): boolean {
+    const { view } = this.#deps;
+    const inode = view.inode(directory);
+    const listed = inode && this.#listed().get(inode.inodeId);
+    return listed?.key === keyOf(view.mount(mount.id) ?? mount, directory) && listed.beganMs > sinceMs;
+  }
+
   /** Resolves when the whole directory is synced. */
   async run(
     mount: SyncedMount,
@@ -104,7 +120,11 @@ export class DirectorySync {
     const earlier = this.#running(directoryId);
     if (earlier !== undefined && options.mustBeCurrent === true) await this.#join(earlier, directory, options);
     options.signal?.throwIfAborted();
-    return this.#join(this.#running(directoryId) ?? this.#begin(mount, directory, directoryId), directory, options);
+    return this.#join(
+      this.#running(directoryId) ?? this.#begin(mount, directory, directoryId, options),
+      directory,
+      options,
+    );
   }
 
   /** A cancelled listing may take a while to end, and does not count. */
@@ -135,10 +155,13 @@ export class DirectorySync {
 
   readonly #reporters = new Set<() => void>();
 
-  #begin(mount: SyncedMount, directory: Path, directoryId: InodeId): Flight {
+  #begin(mount: SyncedMount, directory: Path, directoryId: InodeId, { isForStart = false }: ListingOptions): Flight {
     const controller = new AbortController();
     const counts = noCounts();
-    const promise = this.#list(mount, directory, directoryId, counts, controller.signal).finally(() => {
+    const promise = this.#list(mount, directory, directoryId, counts, {
+      signal: controller.signal,
+      isForStart,
+    }).finally(() => {
       if (this.#flights().get(directoryId) === flight) this.#flights().delete(directoryId);
     });
     promise.catch(() => {});
@@ -152,13 +175,15 @@ export class DirectorySync {
     directory: Path,
     directoryId: InodeId,
     counts: SyncCounts,
-    signal: AbortSignal,
+    { signal, isForStart }: { readonly signal: AbortSignal; readonly isForStart: boolean },
   ): Promise<SyncedDirectory> {
     const { storeOf, view, proposer, slices } = this.#deps;
     const store = await storeOf(view.mount(mount.id) ?? mount);
     // Read the root and the version together: the version identifies rows that were listed below an older root.
     const key = keyOf(view.mount(mount.id) ?? mount, directory);
     const listingBeganVersion = view.version;
+    const beganMs = this.#deps.clock.monotonicMs();
+    this.#listed().delete(directoryId);
     this.#listingCount++;
     const merge = new ListingMerge((afterName, limit) => view.children(directory, afterName, limit));
     let continuation: string | undefined;
@@ -212,7 +237,14 @@ export class DirectorySync {
       gone = [];
       await slices.pause(signal);
     }
-    if (isComplete) await this.#removeGone(directoryId, listingBeganVersion, gone, true, counts);
+    if (isComplete) {
+      const isConfirmation = isForStart && gone.length === 0 && (view.inode(directory)?.syncedMs ?? 0) > 0;
+      const ending = this.#removeGone(directoryId, listingBeganVersion, gone, true, counts);
+      // A start does not wait for the journal to record only the time of a listing.
+      if (isConfirmation) ending.catch(() => {});
+      else await ending;
+    }
+    if (isComplete && counts.files + directories.length > 0) this.#listed().set(directoryId, { key, beganMs });
     if (counts.skipped === 0) this.#leftOut.delete(directory);
     else if (this.#leftOut.size < leftOutDirectoriesMax) this.#leftOut.set(directory, counts.skipped);
     return { counts, directories: directories.length > directoriesMax ? undefined : directories };
@@ -238,6 +270,8 @@ export class DirectorySync {
   }
 }
 
+/** Directories whose last listing a start can reuse. */
+const listedMax = 10_000;
 /** Subdirectory names remembered per listing. */
 const directoriesMax = 1000;
 /** Directories whose skipped names are counted here. The rest appear only in the log and metrics. */

@@ -223,6 +223,9 @@ export class MetadataSync {
     choice: TreeChoice = {},
   ): AsyncGenerator<SyncProgress> {
     this.#absent().clear();
+    const { startedMs } = choice;
+    if (startedMs !== undefined && (yield* this.#relistTree({ ...choice, mount, path, recursive, signal, startedMs })))
+      return;
     await untilAborted(this.#lookUpCurrent(path, mount), signal);
     const inode = this.#deps.view.inode(path);
     if (inode?.kind !== "directory") {
@@ -240,10 +243,14 @@ export class MetadataSync {
     return new TreeSync({ view, slices, directories: this.#directories, listingsAtOnce }, tree).run();
   }
 
-  /** Syncs the whole subtree. If the under store fails transiently, falls back to previously synced metadata. */
-  async freshen(path: Path, mount: SyncedMount, signal: AbortSignal, isWanted?: TreeAge["isWanted"]): Promise<void> {
+  /**
+   * Syncs the whole subtree for a load, with one listing of each directory since the monotonic time `startedMs`. If the
+   * under store fails transiently, falls back to previously synced metadata.
+   */
+  async freshen(path: Path, mount: SyncedMount, signal: AbortSignal, choice: TreeChoice = {}): Promise<void> {
+    const tree = { startedMs: this.#deps.clock.monotonicMs(), ...choice };
     try {
-      for await (const _ of this.sync(path, mount, true, signal, isWanted === undefined ? {} : { isWanted }));
+      for await (const _ of this.sync(path, mount, true, signal, tree));
     } catch (thrown) {
       const error = toHeadpondError(thrown);
       const known = this.#deps.view.inode(path);
@@ -251,6 +258,23 @@ export class MetadataSync {
       if (signal.aborted || !(error.retryable || isWithdrawn(error)) || !isKnown) throw error;
       this.#deps.logger.warn("under store is unreachable; using cached metadata", { path, error });
     }
+  }
+
+  /** Syncs a known directory without a lookup of its own name. False unless that has shown that it still exists. */
+  async *#relistTree(
+    tree: Omit<Tree, "directoryId"> & { readonly startedMs: number },
+  ): AsyncGenerator<SyncProgress, boolean> {
+    const { path, mount, signal } = tree;
+    const inode = this.#deps.view.inode(path);
+    if (inode?.kind !== "directory") return false;
+    try {
+      yield* this.#syncTree({ ...tree, directoryId: inode.inodeId });
+    } catch (error) {
+      if (isHeadpondError(error, "not-found", "not-a-directory")) return false;
+      if (!signal.aborted && toHeadpondError(error).retryable) this.#pause(mount);
+      throw error;
+    }
+    return this.#directories.isListedSince(mount, path, tree.startedMs);
   }
 
   /**

@@ -32,6 +32,8 @@ export type Tree = {
    * change that was made before it began.
    */
   readonly skip?: (directory: SyncedInode) => boolean;
+  /** For a load: the sync need only see the changes before this monotonic time, so later listings are reused. */
+  readonly startedMs?: number;
   /** Selects the subtrees to visit, by path relative to the root. */
   readonly isWanted?: (relative: string) => boolean;
   /** Names the subdirectories to visit, once a directory is synced. Undefined: all of them. */
@@ -39,7 +41,7 @@ export type Tree = {
 };
 
 /** The parts of a tree that a sync visits. */
-export type TreeChoice = Pick<Tree, "isWanted" | "subdirectories">;
+export type TreeChoice = Pick<Tree, "isWanted" | "subdirectories" | "startedMs">;
 
 /** `isWhole`: `names` is the complete list. */
 type Cursor = { readonly path: Path; names: string[]; afterName: string | undefined; readonly isWhole: boolean };
@@ -112,12 +114,13 @@ export class TreeSync {
 
   async #list({ path, directoryId }: Directory): Promise<void> {
     const { view, slices, directories } = this.#deps;
-    const { mount, recursive, skip } = this.#tree;
+    const { mount, recursive, skip, startedMs } = this.#tree;
     const counts = noCounts();
     this.#inFlight.add(counts);
     try {
       const known = view.inode(path);
-      if (known !== undefined && skip?.(known) === true) {
+      const isReused = startedMs !== undefined && directories.isListedSince(mount, path, startedMs);
+      if (isReused || (known !== undefined && skip?.(known) === true)) {
         if (recursive) await this.#descend(path, undefined);
         if (++this.#skipped % skippedPerSlice === 0) await slices.pause(this.#signal);
         return;
@@ -125,6 +128,7 @@ export class TreeSync {
       const synced = await directories.run(mount, path, directoryId, {
         signal: this.#signal,
         mustBeCurrent: skip === undefined,
+        isForStart: startedMs !== undefined,
         onProgress: (now) => {
           Object.assign(counts, now);
           this.#changed();

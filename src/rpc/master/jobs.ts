@@ -29,7 +29,9 @@ const baseFields = {
   /** The commit of `base`, if its directory has been overwritten since. */
   baseCommit: Type.Optional(Type.String({ maxLength: 64 })),
 };
-export const LoadRequest = Type.Object({ ...firstLoadFields, selection, ...baseFields });
+/** A listing of the store that began at most this long ago is not repeated. Since after 0b15910a. */
+const maxListingAgeMs = Type.Optional(Count);
+export const LoadRequest = Type.Object({ ...firstLoadFields, selection, ...baseFields, maxListingAgeMs });
 export type LoadRequest = Static<typeof LoadRequest>;
 
 /** Totals of a `free` over all workers, and the files that it skipped because they are pinned or being loaded. */
@@ -61,7 +63,7 @@ export const jobMethods = {
   ),
   load: unary(
     "load",
-    Type.Object({ ...firstLoadFields, ...mutation, selection, ...baseFields }),
+    Type.Object({ ...firstLoadFields, ...mutation, selection, ...baseFields, maxListingAgeMs }),
     Type.Object({ job: JobStatus, plan: LoadPlan }),
   ),
   /** The paths of the models whose name contains `search`. Cached models come first. Any master answers. */

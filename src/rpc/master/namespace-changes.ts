@@ -65,7 +65,12 @@ export const namespaceChangeMethods = {
     Type.Object({ sessionId: SessionIdSchema, acknowledged: Count }),
     Type.Object({ expiresAfterMs: Count }),
   ),
-  closeSession: unary("closeSession", Type.Object({ sessionId: SessionIdSchema }), Empty),
+  /** With `background` (since after 0b15910a), the reply does not wait for the journal. If that fails, the session expires. */
+  closeSession: unary(
+    "closeSession",
+    Type.Object({ sessionId: SessionIdSchema, background: Type.Optional(Type.Boolean()) }),
+    Empty,
+  ),
 
   // Namespace changes.
   create: unary(

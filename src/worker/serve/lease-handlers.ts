@@ -5,6 +5,7 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
+import { isExportOf } from "../../base/models/model-status.ts";
 import type { Handlers } from "../../rpc/server.ts";
 import { teamOfTicket } from "../../rpc/tickets.ts";
 import type { WorkerMethods } from "../../rpc/worker-service.ts";
@@ -34,12 +35,16 @@ export function leaseHandlers({ id, admission, files, report, askLeader, readAhe
     throw new HeadpondError("unsupported", `worker ${id} does not export models: set worker.files: ready there`);
   };
   return {
-    awaitExport: ({ worker, path, tag: known, ticket }, { certificate, peer }) =>
+    awaitExport: ({ worker, path, tag: known, ticket, version, subset }, { certificate, peer }) =>
       admission.admit({
         shown: { certificate, token: peer.token, ticket },
         subject: { lease: path, isPermanent: false },
         serve: async () => {
           const tag = await filesOf(worker).awaitExport(path, known);
+          const found = filesOf(worker)
+            .shown()
+            .find((each) => each.path === path && version !== undefined && isExportOf(each, version, subset));
+          if (found !== undefined) return { tag, directory: found.directory };
           // The caller asks the leader next.
           if (tag !== known) await report();
           return { tag };

@@ -1,0 +1,75 @@
+/** What a start may wait for at the master: one listing of the store, and no journal write after its last byte. */
+
+import assert from "node:assert/strict";
+import { type TestContext, test } from "node:test";
+import { masterService } from "../../rpc/master-service.ts";
+import { FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
+
+const { methods } = masterService;
+const path = "/m/model";
+
+async function begin(t: TestContext) {
+  const master = await TestMaster.start({ virtual: true });
+  master.memory.put("model/a.safetensors", new Uint8Array(100));
+  await master.mount();
+  const lastByte = Promise.withResolvers<{ ok: boolean }>();
+  const worker = await FakeWorker.attach(master, { id: "w1", onLoad: () => lastByte.promise });
+  const synced = Promise.withResolvers<void>();
+  t.after(async () => {
+    synced.resolve();
+    await worker.close();
+    await master.close();
+  });
+  const stallJournal = (): void => {
+    const propose = master.journal.propose.bind(master.journal);
+    master.journal.propose = (...args) => synced.promise.then(() => propose(...args));
+  };
+  const requests = (): number => master.store.requests("list") + master.store.requests("head");
+  const plan = (maxListingAgeMs = 0) => master.client.call(methods.planLoad, { path, to: "all", maxListingAgeMs });
+  return { master, lastByte, stallJournal, requests, plan };
+}
+
+test("a start reuses the listing that resolved its name, and otherwise makes one request", async (t) => {
+  const { master, requests, plan } = await begin(t);
+  await master.client.call(methods.revision, { path, revision: "main" });
+  const resolved = requests();
+  await plan(1000);
+  assert.equal(requests(), resolved);
+  await master.clock.sleep(2000);
+  master.memory.put("model/config.json", new Uint8Array(2));
+  assert.equal((await plan(1000)).files, 2);
+  assert.equal(requests(), resolved + 1);
+});
+
+test("a listing that began before the start is not reused, although it ended after it", async (t) => {
+  const { master, requests, plan } = await begin(t);
+  await plan();
+  master.store.inject({ operation: "list", times: 1, fault: { kind: "delay", durationMs: 2000 } });
+  await plan();
+  const before = requests();
+  await plan(1000);
+  assert.equal(requests(), before + 1);
+});
+
+test("a start notices that its model has left the store", async (t) => {
+  const { master, plan } = await begin(t);
+  await plan();
+  await master.memory.remove("model/a.safetensors");
+  await master.memory.removeDirectory("model");
+  await assert.rejects(plan(), { code: "not-found" });
+});
+
+test("a start ends, and a cached model is checked in its store, while the journal's sync hangs", async (t) => {
+  const { master, lastByte, stallJournal, plan } = await begin(t);
+  const { client } = master;
+  const { sessionId } = await client.call(methods.openSession, { client: "start" });
+  const { job } = await client.call(methods.load, { path, to: "all" });
+  stallJournal();
+  lastByte.resolve({ ok: true });
+  await master.until("it ends", async () => (await client.call(methods.job, { id: job.id })).state === "succeeded");
+  const { models } = await client.call(methods.models, { path });
+  const { files } = await client.call(methods.revision, { path, revision: models[0]?.version ?? "" });
+  assert.equal(files.length, 1);
+  await client.call(methods.closeSession, { sessionId, background: true });
+  assert.equal((await plan()).cachedBytes, 100);
+});
