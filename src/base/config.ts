@@ -197,7 +197,7 @@ export const settings = {
   "worker.threads": integerOrAuto(
     0,
     256,
-    "Maximum number of I/O threads, which receive, hash, write, encrypt and send blocks. They start on demand, end when idle, and take about 25 MB each. `auto`: three quarters of the CPUs, rounded up; at most 96, and at most one per 150 MiB of the memory limit. With 0, the main thread does this work.",
+    "Maximum number of I/O threads, which receive, hash, write, encrypt and send blocks. Each takes about 25 MB. Those that the node's links can keep busy start with the worker, and the others on demand. `auto`: three quarters of the CPUs, rounded up; at most 96, and at most one per 150 MiB of the memory limit. With 0, the main thread does this work.",
   ),
   "worker.peerRate": optionalSize(
     "Limit on block traffic between this worker and other workers, in bytes per second and for each direction, such as `2GB`. Default: no limit.",

@@ -3,12 +3,14 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { isHeadpondError } from "../base/errors.ts";
 import { Random } from "../base/random.ts";
+import { polling } from "../testing/until.ts";
 import { xxh64 } from "./hash/hash.ts";
 import { type IoThread, IoThreads } from "./io-threads.ts";
 import { silentLogger } from "./logger.ts";
 import { hashBlock } from "./ring/writer.ts";
 import { refOf, sharedBuffer } from "./system/shared-buffers.ts";
 
+const until = polling({ timeoutMs: 60_000, intervalMs: 5 });
 const open = (countMax: number): Promise<IoThreads> => IoThreads.open({ countMax, logger: silentLogger });
 
 test("an operation gives the same result on a thread, without threads and after the pool has closed", async () => {
@@ -116,4 +118,15 @@ test("a burst uses the running threads if new ones take too long", async (t) => 
   const threads = await IoThreads.open({ countMax: 8, logger: silentLogger, waitMs: 0 });
   t.after(() => threads.close());
   assert.ok((await burst(threads, 128)).length < 8);
+});
+
+test("the threads that are kept ready start without any call, outlast idle periods, and are replaced", async (t) => {
+  const threads = await IoThreads.open({ countMax: 4, countMin: 3, logger: silentLogger });
+  t.after(() => threads.close());
+  await until("three threads are ready", () => threads.count === 3);
+  threads.endSurplus();
+  assert.equal(threads.count, 3);
+  await threads.pick()?.stop();
+  threads.endSurplus();
+  await until("the third thread is back", () => threads.count === 3);
 });

@@ -3,8 +3,9 @@
  * writes and sends. All threads are alike and run any `Operation` that `io-thread.ts` lists. Without a thread the same
  * operation runs on the calling thread.
  *
- * The first thread starts with the pool, and others when all are busy. Threads beyond the recent demand end, which
- * returns their memory. If a thread dies, its calls fail with `unavailable` and a new one replaces it.
+ * A transfer cannot move to a thread that starts later, so `countMin` threads start with the pool and stay. Others start
+ * when all are busy, and end with the demand, which returns their memory. If a thread dies, its calls fail with
+ * `unavailable` and a new one replaces it.
  */
 
 import { Worker } from "node:worker_threads";
@@ -72,6 +73,7 @@ export class IoThreads {
   readonly #waitMs: number;
   /** Lowered if a thread fails to start. */
   #countMax: number;
+  #countMin = 1;
   /** The most threads that were needed at once in this period. */
   #demand = 0;
   #periods: NodeJS.Timeout | undefined;
@@ -85,6 +87,8 @@ export class IoThreads {
   /** Resolves when the first thread is ready or has failed. With `countMax` 0, operations run on the calling thread. */
   static async open(options: {
     readonly countMax: number;
+    /** Threads that are kept ready. Default: 1. */
+    readonly countMin?: number;
     readonly logger: Logger;
     readonly waitMs?: number;
   }): Promise<IoThreads> {
@@ -100,6 +104,7 @@ export class IoThreads {
     }
     // Native code is loaded by one thread at a time.
     if (options.countMax > 0) await systemCalls();
+    threads.#countMin = options.countMin ?? 1;
     await threads.#grow()?.started;
     if (options.countMax > 1) threads.#periods = setInterval(() => threads.endSurplus(), demandPeriodMs).unref();
     return threads;
@@ -186,8 +191,9 @@ export class IoThreads {
    * time, because `pick` spreads even a trickle of calls over all threads.
    */
   endSurplus(): void {
-    const surplus = this.#threads.length - Math.max(1, this.#demand);
+    const surplus = this.#threads.length - Math.max(this.#countMin, this.#demand);
     this.#demand = 0;
+    this.#growToMin();
     // A thread must not exit while another loads native code.
     if (surplus <= 0 || this.count < this.#threads.length) return;
     for (const thread of this.#threads.filter(({ isIdle }) => isIdle).slice(-surplus)) void thread.stop();
@@ -200,6 +206,10 @@ export class IoThreads {
     await Promise.all(this.#threads.map((thread) => thread.stop()));
   }
 
+  #growToMin(): void {
+    if (this.#threads.length < this.#countMin) this.#grow();
+  }
+
   #grow(): IoThread | undefined {
     // One at a time: a thread that is starting will take the next call, and one that is ending must be gone first.
     if (this.#threads.length >= this.#countMax || this.#threads.some(({ isReady }) => !isReady)) return undefined;
@@ -209,6 +219,7 @@ export class IoThreads {
         if (!thread.isStopped) this.#noteFailure(error, wasReady);
       });
       this.#threads.push(thread);
+      void thread.started.then(() => this.#growToMin());
       return thread;
     } catch (error) {
       this.#noteFailure(error, false);

@@ -54,7 +54,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
   const { clock, network, logger } = runtime;
   const host = advertisedHost(config["worker.data"].host, config["worker.advertise"]);
   const addresses: Record<string, string> = {};
-  const threads = await openThreads(config["worker.threads"], logger);
+  const threads = await openThreads(config, logger);
   // The gateways' client reads through the worker, so the worker must start first.
   const known: { callers?: GatewayCallers; worker?: Worker } = {};
   const callerOf: WorkerOptions["callerOf"] = async ({ headers }) => {

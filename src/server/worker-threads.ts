@@ -1,11 +1,13 @@
 /** Sizes and starts a worker's I/O threads. */
 
 import { availableParallelism, totalmem } from "node:os";
+import type { Config } from "../base/config.ts";
 import { IoThreads } from "../io/io-threads.ts";
 import type { Logger } from "../io/logger.ts";
 import { FileSender } from "../io/sendfile/file-sender.ts";
+import { linkBytesPerSecond } from "../io/system/link-speed.ts";
 import { cgroupLimitBytes } from "../io/system/spare-memory.ts";
-import { automaticThreads } from "../worker/scaled-limits.ts";
+import { automaticThreads, readyThreads } from "../worker/scaled-limits.ts";
 
 export type WorkerThreads = {
   readonly threads: IoThreads;
@@ -18,9 +20,12 @@ export function memoryLimitBytes(): number {
   return Math.min(totalmem(), process.constrainedMemory() || Number.POSITIVE_INFINITY, cgroupLimitBytes());
 }
 
-/** `setting` is the value of `worker.threads`. The caller closes `threads`. */
-export async function openThreads(setting: number | "auto", logger: Logger): Promise<WorkerThreads> {
+/** The caller closes `threads`. */
+export async function openThreads(config: Config, logger: Logger): Promise<WorkerThreads> {
+  const setting = config["worker.threads"];
   const automatic = automaticThreads(availableParallelism(), memoryLimitBytes());
-  const threads = await IoThreads.open({ countMax: setting === "auto" ? automatic : setting, logger });
+  const countMax = setting === "auto" ? automatic : setting;
+  const countMin = readyThreads(Math.min(countMax, automatic), config["cluster.linkRate"] ?? linkBytesPerSecond());
+  const threads = await IoThreads.open({ countMax, countMin, logger });
   return { threads, sender: await FileSender.open(threads) };
 }

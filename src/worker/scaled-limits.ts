@@ -18,7 +18,9 @@ const diskReadsAutoMax = 32;
 /** Files that are written, hashed or verified side by side. Each takes a core, at 1 to 2 GB/s. */
 const filesAtOnce = { least: 4, most: 16 };
 
-/** At 4 s of CPU time per GB with TLS, 100 Gbit/s keep 50 threads busy. */
+/** CPU time of the I/O threads with TLS, which stores use even if the cluster does not. 100 Gbit/s keep 50 threads busy. */
+const threadSecondsPerByte = 4e-9;
+const assumedLinkBytesPerSecond = 12.5e9;
 const threadsAutoMax = 96;
 const threadBytes = 25 * MiB;
 const writeBehindAutoBytesMax = 4096 * MiB;
@@ -40,6 +42,11 @@ const memoryShares = {
 export function automaticThreads(cpus: number, memoryBytes: number): number {
   const affordable = (memoryBytes * memoryShares.threads) / threadBytes;
   return Math.max(1, Math.floor(Math.min(threadsAutoMax, Math.ceil((3 * cpus) / 4), affordable)));
+}
+
+/** The threads that are kept ready: enough to fill the links, and to hash the files of a small node side by side. */
+export function readyThreads(threadsMax: number, linkBytesPerSecond = assumedLinkBytesPerSecond): number {
+  return Math.min(threadsMax, Math.max(filesAtOnce.least, Math.round(linkBytesPerSecond * threadSecondsPerByte)));
 }
 
 /** The default of `worker.writeBehind`. */
@@ -103,7 +110,11 @@ export function scaledLimits({
   return {
     scheduler: { ...scheduler, directFilesMax: filesMax },
     reader: { ...reader, prefetchBytesMax: reader.prefetchBytesMax * originGrowth },
-    streams: { ...streams, aheadBytesMax: streams.aheadBytesMax * originGrowth },
+    streams: {
+      ...streams,
+      aheadBytesMax: streams.aheadBytesMax * originGrowth,
+      runsAtOnce: streams.runsAtOnce * originGrowth,
+    },
     readAhead: { ...readAhead, readsMax: scaled(readAhead.readsMax, 1, diskReadsAutoMax) },
     files: { ...files, verifiedAtOnce: filesMax },
     cache: {

@@ -8,3 +8,6 @@ export { type Priority, readerPriority } from "../base/slots.ts";
 export function loadPriority(priority: number): Priority {
   return 10 - Math.min(9, Math.max(0, priority));
 }
+
+/** For blocks that a reader will soon want: behind those that it waits for, and with the most urgent loads. */
+export const aheadOfReaderPriority = loadPriority(9);

@@ -189,6 +189,8 @@ test("the window that one shard needed from an object store carries over to the 
     ...eight,
     workers: 3,
     files: 12,
+    // One after the other, so that the times of the shards give the rate.
+    limits: { filesMax: 1 },
     fileBytes: 1000 * MB,
     linkBytesPerSecond: 3000 * MB,
     originBytesPerSecond: 100_000 * MB,

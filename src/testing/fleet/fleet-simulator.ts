@@ -52,6 +52,8 @@ export type FleetCase = {
   readonly startWithinMs?: number;
   /** There is no load: a reader on each worker reads the files in order. */
   readonly readers?: boolean;
+  /** During the load, an engine on this worker reads the files in order. */
+  readonly engineOn?: number;
   /** The worker list is old, so new tables do not wait for participants of an earlier coordinator. */
   readonly isSettled?: boolean;
   readonly cpu?: FleetCpu;
@@ -101,6 +103,8 @@ export type FleetCpu = {
   readonly reportMs: number;
   /** The throughput that one worker's cores can receive and forward. */
   readonly bytesPerSecond: number;
+  /** The throughput of buffered writes to one file. Absent: unlimited. */
+  readonly fileBytesPerSecond?: number;
 };
 
 export type Spell = { readonly worker: number; readonly atMs: number; readonly forMs: number };
@@ -432,16 +436,18 @@ export class FleetSimulator implements FleetNetwork {
     return `sim/r${this.#regionOf(number)}/z/h${number}` as Place;
   }
 
-  /** Links: the origin's, each worker's out, each worker's in, the regions' in and out, the machine's processors. */
+  /** Links: the origin's, each worker's out, each worker's in, the regions' in and out, the machine's processors, each worker's files. */
   #capacities(): number[] {
     const { originBytesPerSecond, regions = 1, machineBytesPerSecond, stepMs, slowRegions } = this.#case;
     const regionLink = this.#case.regionLinkBytesPerSecond ?? Number.POSITIVE_INFINITY;
+    const fileRate = this.#case.cpu?.fileBytesPerSecond;
     const rates = [
       originBytesPerSecond,
       ...this.#workers.map((w) => this.#rate(w.number)),
       ...this.#workers.map((w) => this.#rate(w.number)),
       ...Array.from({ length: 2 * regions }, (_, i) => slowRegions?.get(i % regions) ?? regionLink),
       machineBytesPerSecond ?? Number.POSITIVE_INFINITY,
+      ...(fileRate === undefined ? [] : new Array<number>(this.#workers.length * this.files.length).fill(fileRate)),
     ];
     return rates.map((rate) => (rate * stepMs) / 1000);
   }
@@ -480,6 +486,7 @@ export class FleetSimulator implements FleetNetwork {
   #begin(worker: FleetWorker, afterMs: number): void {
     this.#startMs[worker.number] ??= afterMs;
     worker.clock.timer(afterMs, () => void (this.#case.readers === true ? worker.read() : worker.load()));
+    if (worker.number === this.#case.engineOn) worker.clock.timer(afterMs, () => void worker.read());
   }
 
   #sendList(): void {
@@ -547,6 +554,7 @@ export class FleetSimulator implements FleetNetwork {
     const count = this.#workers.length;
     const { regions = 1 } = this.#case;
     const machine = 1 + 2 * count + 2 * regions;
+    const limitsFiles = this.#case.cpu?.fileBytesPerSecond !== undefined;
     const moving: Flow[] = [];
     let isOld = false;
     const { nowMs } = this.#time;
@@ -565,8 +573,8 @@ export class FleetSimulator implements FleetNetwork {
       const want = flow.fromMs > nowMs ? 0 : Math.min(most, Math.min(this.#available(flow), room) - fill.filledBytes);
       if (want <= 0) continue;
       const fromRegion = source?.region ?? 0;
-      const via =
-        fromRegion === to.region ? machine : 1 + 2 * count + (to.region > 0 ? to.region : regions + fromRegion);
+      const local = limitsFiles ? machine + 1 + to.number * this.files.length + fill.file.index : machine;
+      const via = fromRegion === to.region ? local : 1 + 2 * count + (to.region > 0 ? to.region : regions + fromRegion);
       shares.add(source === undefined ? 0 : 1 + source.number, 1 + count + to.number, want, via);
       moving.push(flow);
     }

@@ -22,6 +22,7 @@ import { type FetchLoop, fetchRun } from "../../worker/fetch/fetch-loop.ts";
 import { fetcherLimits } from "../../worker/fetch/fetcher.ts";
 import { PendingRun, type PlannedFill, type RunBlock } from "../../worker/fetch/pending-run.ts";
 import type { PeerSource, Plan } from "../../worker/fetch/source.ts";
+import { readersPosition } from "../../worker/loads/reader-loads.ts";
 import { Scheduler, schedulerLimits } from "../../worker/loads/scheduler.ts";
 import { originLimits } from "../../worker/origin/source.ts";
 import { sentOn } from "../../worker/peers/block-chains.ts";
@@ -397,7 +398,8 @@ export class FleetWorker {
   }
 
   async #load(file: FleetFile, isForReaders: boolean): Promise<void> {
-    const request = { priority, order: file.index, isForReaders, signal: this.closing.signal };
+    const position = isForReaders ? readersPosition : { priority, order: file.index };
+    const request = { ...position, signal: this.closing.signal };
     while (this.alive && !file.isFull) {
       await this.#scheduler.fetch(file, request).catch(() => {});
       if (this.alive && !file.isFull) await this.clock.sleep(retryMs);

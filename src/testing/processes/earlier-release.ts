@@ -33,8 +33,8 @@ export function whyNoRelease(commit: string): string | false {
 }
 
 /** Builds the release once, with its own build script, and returns the options with which `startRole` runs it. */
-export async function buildRelease(commit: string): Promise<StartOptions> {
-  const node = await installNode(earlierNode);
+export async function buildRelease(commit: string, givenNode?: string): Promise<StartOptions> {
+  const node = givenNode ?? (await installNode(earlierNode));
   const directory = join(cacheDirectory, "releases", commit);
   const program = join(directory, "built", "bin", "headpond");
   const marker = join(directory, "complete");

@@ -2,7 +2,7 @@
 
 import { BlockBitmap } from "../../base/blocks.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import type { WindowSize } from "./report.ts";
+import type { QueuePosition, WindowSize } from "./report.ts";
 
 /** A worker's progress at one moment, in blocks. */
 type Mark = { readonly atMs: number; readonly progress: number };
@@ -23,8 +23,8 @@ export type Participant = Progress & {
   /** Its claims that it does not hold yet, and since when they are its own. */
   readonly claims: Map<number, number>;
   arriving: ReadonlyMap<number, number>;
-  /** Blocks that it lacks of the files queued before and after this one. `progress` is reduced by `before`. */
-  queue: { readonly before: number; readonly after: number };
+  /** `progress` is reduced by its `before`. */
+  queue: QueuePosition;
   window: WindowSize | undefined;
   session: string;
   sequence: number;

@@ -4,13 +4,21 @@ import type { BlockBitmap } from "../../base/blocks.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { RingPlan } from "./route.ts";
 
-/** A claim window: this many runs may be claimed at once, each of `run` blocks. */
-export type WindowSize = { readonly claims: number; readonly run: number };
+/** A claim window: this many runs may be claimed at once, each of `run` blocks. They are spread over `files` (default 1). */
+export type WindowSize = { readonly claims: number; readonly run: number; readonly files?: number };
+
+/** The position of a file in a worker's queue, in blocks. */
+export type QueuePosition = {
+  /** What the worker lacks of the files before and after this one. */
+  readonly before: number;
+  readonly after: number;
+  /** This file's part of a window that is spread over several files. Absent: it gets what `before` leaves. */
+  readonly share?: number;
+};
 
 /** A worker's schedule for the file's mount. Workers before 0.3.0 report none. */
 export type Schedule = {
-  /** Blocks that it lacks of the files queued before and after this one. */
-  readonly queue?: { readonly before: number; readonly after: number } | undefined;
+  readonly queue?: QueuePosition | undefined;
   readonly window?: WindowSize | undefined;
   /** A new table need not wait for more participants than this. */
   readonly expects?: number | undefined;

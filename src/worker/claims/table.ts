@@ -58,6 +58,7 @@ export const claimLimits: ClaimLimits = {
   runMs: 1800,
   runBlocksMax: 16,
   coveredMs: 250,
+  filesMax: 8,
   quietMs: 1500,
   silentMs: 6000,
   excusedMs: 15_000,
@@ -88,6 +89,7 @@ const worthMovingMs = 700;
 /** After this long without progress, a worker's claims move even if they are nearly finished. */
 const stuckMs = 600;
 const silenceMsMax = 30_000;
+const noTurn = { share: 0, before: Number.POSITIVE_INFINITY };
 
 export class ClaimTable {
   readonly blockCount: number;
@@ -127,6 +129,8 @@ export class ClaimTable {
   #pacer: Participant | undefined;
   /** The queue position of the participant that is nearest to this file's turn. */
   #queue: Participant["queue"] = { before: Number.POSITIVE_INFINITY, after: 0 };
+  /** The largest `share` of the participants that spread the window, and the smallest `before` of the others. */
+  #turn = noTurn;
   /** Participants of the previous table that have not reported yet; undefined if there was no such table. */
   #awaited: Set<WorkerId> | undefined;
   #scannedMs: number;
@@ -310,6 +314,7 @@ export class ClaimTable {
     const all = [...this.#participants.values()];
     this.#pacer = first === undefined ? all.find(canPace) : this.#participants.get(first);
     this.#queue = { before: Number.POSITIVE_INFINITY, after: 0 };
+    this.#turn = noTurn;
     for (const participant of all) this.#noteQueue(participant);
     const feeding = all.filter(({ done, apart, quiet }) => !done && !apart && !quiet);
     if (feeding.length > 0)
@@ -317,7 +322,13 @@ export class ClaimTable {
   }
 
   #noteQueue({ queue, done, quiet }: Participant): void {
-    if (!done && !quiet && queue.before <= this.#queue.before) this.#queue = queue;
+    if (done || quiet) return;
+    if (queue.before <= this.#queue.before) this.#queue = queue;
+    const { share, before } = this.#turn;
+    this.#turn =
+      queue.share === undefined
+        ? { share, before: Math.min(before, queue.before) }
+        : { share: Math.max(share, queue.share), before };
   }
 
   /** A gap between calls means that this process was starved; it counts against no worker. */
@@ -526,9 +537,8 @@ export class ClaimTable {
       if (block === undefined || this.#claimed + runBlocks > windowBlocks) return;
       // Awaited blocks do not queue behind earlier files.
       const isNext = !this.#isWaitedFor(block);
-      const { before } = this.#queue;
-      if (isNext && before + this.#claimed + runBlocks > windowBlocks) return;
-      if (isNext && this.#lead.isFar(this.#begun - before, windowBlocks)) return;
+      if (isNext && this.#claimed + runBlocks > Math.max(this.#turn.share, windowBlocks - this.#turn.before)) return;
+      if (isNext && this.#lead.isFar(this.#begun - this.#queue.before, windowBlocks)) return;
       const participant = this.#claimantFor(block, runBlocks);
       if (participant === undefined) return;
       this.#claim(block, participant, this.#scannedMs);

@@ -18,7 +18,7 @@ test("workers that are slower than the origin take few, long runs, however their
   const window = new ClaimWindow(claimLimits);
   const most = drive(window, (_, ms) => 20 + ms / 100 + (ms % 1000 < 500 ? 0 : 20), true);
   assert.equal(most, claimLimits.claimsMax, "it never grew");
-  assert.deepEqual(window.size, { claims: 3, run: 16 });
+  assert.deepEqual(window.size, { claims: 3, run: 16, files: 2 });
 });
 
 test("the window grows again when the origin becomes the limit", () => {
@@ -33,7 +33,7 @@ test("a grown window shrinks until its runs are full, and no further, when the w
   drive(window, (claims) => Math.min(100, 2 * claims), false);
   assert.ok(window.size.claims >= 36 && window.size.run < 16, JSON.stringify(window.size));
   drive(window, () => 100, true);
-  assert.deepEqual(window.size, { claims: 11, run: 16 });
+  assert.deepEqual(window.size, { claims: 11, run: 16, files: 2 });
 });
 
 test("a slow store keeps the full window, even if its sockets once had a backlog", () => {

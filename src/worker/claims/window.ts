@@ -6,7 +6,8 @@
  * Arriving blocks go to all workers at once, so with a fast origin a few claims saturate the links. An object store has
  * a low throughput per connection, so the window also grows while that raises the worker's throughput. If the worker's
  * CPU or disk is the limit, more claims would only make the runs shorter and more costly. A run takes a fixed time, which
- * makes it one block on slow links.
+ * makes it one block on slow links. On fast links the claims are spread over several files, because Linux serializes the
+ * buffered writes to one file.
  */
 
 import { AdaptiveConcurrency } from "../../base/adaptive-concurrency.ts";
@@ -27,6 +28,8 @@ export type WindowLimits = {
   readonly runBlocksMax: number;
   /** The window covers at least this much transfer time, because claims take a while to be reported and replaced. */
   readonly coveredMs: number;
+  /** The window is spread over a file for each full run that arrives in `coveredMs`, up to this many. */
+  readonly filesMax: number;
 };
 
 /** Rings with more workers are long. */
@@ -39,6 +42,7 @@ export class ClaimWindow {
   rate = 0;
   /** Follows `rate` up at once and down slowly, so that a short pause does not shrink the window. */
   #steadyRate = 0;
+  #files = 1;
   #isOriginAhead = false;
   #wasOriginAhead = false;
   readonly #limits: WindowLimits;
@@ -50,11 +54,11 @@ export class ClaimWindow {
     this.#concurrency = new AdaptiveConcurrency(limits.claimsMax, limits.claimsMax);
   }
 
-  get size(): WindowSize {
+  get size(): Required<WindowSize> {
     const { runMs, runBlocksMax } = this.#limits;
     const claims = this.#concurrency.atOnce;
     const blocks = runMs * this.#steadyRate;
-    return { claims, run: Math.max(1, Math.min(runBlocksMax, Math.floor(blocks / claims))) };
+    return { claims, run: Math.max(1, Math.min(runBlocksMax, Math.floor(blocks / claims))), files: this.#files };
   }
 
   /** Records the blocks, with fractions, that arrived in the last `elapsedMs`. Idle time between files is left out. */
@@ -80,6 +84,7 @@ export class ClaimWindow {
     const least = fewSuffice ? Math.min(initial, Math.max(claimsMin, workers)) : initial;
     const most = workers * readsPerWorkerMax;
     const covering = Math.min(most, Math.ceil((this.#steadyRate * coveredMs) / runBlocksMax));
+    this.#files = Math.max(1, Math.min(this.#limits.filesMax, covering));
     this.#concurrency.setBounds(Math.max(least, covering), most);
     // Claims that were added before the backlog showed are removed again, as far as they shorten the runs.
     const fullRuns = Math.max(least, Math.floor((this.#steadyRate * runMs) / runBlocksMax));
@@ -88,8 +93,9 @@ export class ClaimWindow {
     this.#concurrency.sample(this.#received.progress, worthTrying, this.#received.progressMs);
   }
 
-  /** On the other workers: copies the pacer's number of claims. */
-  follow(claims: number): void {
+  /** On the other workers: copies the pacer's numbers of claims and files. */
+  follow({ claims, files = 1 }: WindowSize): void {
+    this.#files = files;
     this.#concurrency.set(claims, this.#received.progress);
   }
 }

@@ -21,6 +21,7 @@ const BlockList = Type.Array(Count, { maxItems: listedMax });
 const windowSize = {
   claims: Type.Integer({ minimum: 1, maximum: 1_000_000 }),
   run: Type.Integer({ minimum: 1, maximum: 64 }),
+  files: Type.Optional(Type.Integer({ minimum: 1, maximum: 64 })),
 };
 
 export const ClaimRequest = Type.Object({
@@ -53,7 +54,7 @@ export const ClaimRequest = Type.Object({
   asks: Type.Optional(Type.Boolean()),
   leaves: Type.Optional(Type.Boolean()),
   /** The sender's `Schedule`. */
-  queue: Type.Optional(Type.Object({ before: Count, after: Count })),
+  queue: Type.Optional(Type.Object({ before: Count, after: Count, share: Type.Optional(Count) })),
   window: Type.Optional(Type.Object(windowSize)),
   expects: Type.Optional(Count),
   /** The reply may leave out a ring that the sender knows. */

@@ -11,9 +11,9 @@ import type { Ring } from "../../io/ring/ring.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { ClaimSession } from "../claims/session.ts";
 import type { Allowances } from "../egress/allowances.ts";
-import { warmKey } from "../fill/buffers.ts";
 import { Fill } from "../fill/fill.ts";
 import { FillCapacity, type FillDependencies, type FillLimits, FillResources } from "../fill/resources.ts";
+import { RunningFills } from "../fill/running-fills.ts";
 import { OriginReader, type OriginReaderDependencies } from "../origin/reader.ts";
 import { changedContent } from "../origin/source.ts";
 import { BlockChains } from "../peers/block-chains.ts";
@@ -108,7 +108,7 @@ export type FetchOptions = {
 export class Fetcher {
   readonly chains: BlockChains;
   readonly #deps: FetcherDependencies;
-  readonly #fills = new Map<string, Fill>();
+  readonly #fills = new RunningFills();
   /** Resolve when their fills have ended and released everything. */
   readonly #ends = new Map<Fill, { readonly resources: FillResources; readonly ended: PromiseWithResolvers<void> }>();
   /** Blocks that have left their run and wait for the block before them. `isOwn`: this worker has its claim. */
@@ -131,7 +131,7 @@ export class Fetcher {
       const { kind } = dependencies.origin.damage.nextSource(file.id);
       return (kind === "origin" || kind === "none") && !dependencies.hasNoUnderStore(file);
     };
-    this.#cancellations = new Cancellations(dependencies.clock, (fill) => this.#unregister(fill));
+    this.#cancellations = new Cancellations(dependencies.clock, (fill) => this.#fills.delete(fill));
     this.#deps = dependencies;
     this.#capacity = new FillCapacity(dependencies, signal);
     this.chains = new BlockChains(() => dependencies.clock.monotonicMs());
@@ -149,13 +149,13 @@ export class Fetcher {
     this.#local = new LocalCopies((file, block) => {
       const key = { id: file.id, isPassThrough: true };
       if (isOriginOnly(file)) return undefined;
-      return this.#fills.get(warmKey(key, block)) ?? dependencies.buffers.warm(key, block);
+      return this.#fills.get(key, block) ?? dependencies.buffers.warm(key, block);
     });
     this.#groups = new GroupFetch({
       ...dependencies,
       holders: dependencies.holdersOf,
       comesAlone: (file) =>
-        isOriginOnly(file) || !dependencies.manifests.isSettled(file) || this.#fills.has(warmKey(file, 0)),
+        isOriginOnly(file) || !dependencies.manifests.isSettled(file) || this.#fills.get(file, 0) !== undefined,
       onBlock: dependencies.events.onGrouped,
       signal,
     });
@@ -176,7 +176,7 @@ export class Fetcher {
   }
 
   get activeFills(): number {
-    return this.#fills.size;
+    return this.#fills.all().length;
   }
 
   /** Whether the disks hold back transfers: blocks queue for them, or more blocks await a write than are arriving. */
@@ -184,7 +184,7 @@ export class Fetcher {
     if (this.#capacity.hasQueuedWrites) return true;
     const transfers = new Set<Ring>();
     let unwritten = 0;
-    for (const { file, phase, ring, filledBytes, length, awaitsResources } of this.#fills.values()) {
+    for (const { file, phase, ring, filledBytes, length, awaitsResources } of this.#fills.all()) {
       if (ring?.get("waiting") === 1) return true;
       // Small files wait for their batch, not for the disk.
       if (file.isSmall || phase === "stored" || phase === "failed") continue;
@@ -197,19 +197,19 @@ export class Fetcher {
   /** Whether most origin reads of the file get bytes faster than this worker takes them. Undefined without any. */
   isOriginAhead(file: CachedFile): boolean | undefined {
     const rings = new Set<Ring | undefined>();
-    for (const fill of this.#fills.values()) if (fill.file === file && fill.readsOrigin) rings.add(fill.ring);
+    for (const fill of this.#fills.of(file)) if (fill.readsOrigin) rings.add(fill.ring);
     const votes = [...rings].reduce((sum, ring) => sum + (ring?.get("backlog") ?? 0), 0);
     return votes === 0 ? undefined : votes > 0;
   }
 
   get readsOrigin(): boolean {
-    return [...this.#fills.values()].some((fill) => fill.readsOrigin && fill.phase === "filling");
+    return this.#fills.all().some((fill) => fill.readsOrigin && fill.phase === "filling");
   }
 
   /** Bytes of blocks that are arriving and not cached yet, by file version. */
   arrivingBytes(): ReadonlyMap<FileVersionId, number> {
     const bytes = new Map<FileVersionId, number>();
-    for (const { file, block, filledBytes } of this.#fills.values()) {
+    for (const { file, block, filledBytes } of this.#fills.all()) {
       if (filledBytes > 0 && !file.has(block)) bytes.set(file.id, (bytes.get(file.id) ?? 0) + filledBytes);
     }
     return bytes;
@@ -217,26 +217,26 @@ export class Fetcher {
 
   /** What the fills of files at or below `path` have yet to receive. Undefined if there are none. */
   pendingBytes(path: Path): number | undefined {
-    const fills = [...this.#fills.values()].filter(({ file }) => isWithin(file.descriptor.path, path));
+    const fills = this.#fills.all().filter(({ file }) => isWithin(file.descriptor.path, path));
     return fills.length === 0 ? undefined : fills.reduce((sum, fill) => sum + fill.length - fill.filledBytes, 0);
   }
 
   /** The fill of a block that is arriving, or was just stored and is still in memory. */
   current(file: CachedFile, block: BlockIndex): Fill | undefined {
-    const running = this.#fills.get(warmKey(file, block));
+    const running = this.#fills.get(file, block);
     const fill = running?.file === file ? running : this.#deps.buffers.warm(file, block);
     return fill?.file === file ? fill : undefined;
   }
 
   /** Whether blocks of the file are being fetched, so that a reader may have to wait. */
   isAwaited(file: CachedFile): boolean {
-    const fills = [...this.#fills.values()].filter((fill) => fill.file === file && fill.phase === "filling");
+    const fills = this.#fills.of(file).filter((fill) => fill.phase === "filling");
     return fills.some((fill) => fill.readsOrigin || fill.asking !== undefined);
   }
 
   /** Blocks of the file that are arriving from the under store, and can be streamed to peers. */
   arriving(file: CachedFile): BlockIndex[] {
-    const fills = [...this.#fills.values()].filter((fill) => fill.file === file);
+    const fills = this.#fills.of(file);
     return fills.filter((fill) => fill.readsOrigin && fill.ring !== undefined).map(({ block }) => block);
   }
 
@@ -249,7 +249,7 @@ export class Fetcher {
   startRun(file: CachedFile, blocks: readonly BlockIndex[], options: FetchOptions): readonly Fill[] {
     const begun: FillResources[] = [];
     const fills = blocks.map((block) => {
-      const running = this.#fills.get(warmKey(file, block));
+      const running = this.#fills.get(file, block);
       // A stored block without a buffer has passed through a ring, and a new fill reads it from the disk.
       const joins = running?.file === file && (running.phase !== "stored" || running.isReadable);
       const fill = joins ? running : new Fill({ file, block, priority: options.priority });
@@ -322,7 +322,7 @@ export class Fetcher {
 
   /** Whether this worker's claim is being fetched. If so, ends its waits: other workers wait for the block. */
   isClaimInFlight(file: CachedFile, block: BlockIndex): boolean {
-    const fill = this.#fills.get(warmKey(file, block));
+    const fill = this.#fills.get(file, block);
     if (fill?.file !== file) return false;
     if (this.#deferred.get(fill)?.isOwn === false) this.#resumeAlone(fill);
     this.#planner.noteClaim(fill);
@@ -333,9 +333,7 @@ export class Fetcher {
    * The progress of a file's blocks that are being received or written, and whether each comes from the under store.
    */
   inFlight(file: CachedFile): { readonly block: BlockIndex; readonly bytes: number; readonly fromOrigin: boolean }[] {
-    const fills = [...this.#fills.values()].filter(
-      (fill) => fill.file === file && (fill.phase === "filling" || fill.phase === "verified"),
-    );
+    const fills = this.#fills.of(file).filter((fill) => fill.phase === "filling" || fill.phase === "verified");
     return fills.map(({ block, filledBytes, readsOrigin, phase }) => {
       return { block, bytes: filledBytes, fromOrigin: readsOrigin && phase === "filling" };
     });
@@ -343,15 +341,12 @@ export class Fetcher {
 
   /** A load of the file was cancelled: ends its transfers, except those that a reader waits for. */
   cancel(file: CachedFile): void {
-    this.#cancellations.cancel(
-      file,
-      [...this.#fills.values()].filter((fill) => fill.file === file),
-    );
+    this.#cancellations.cancel(file, this.#fills.of(file));
   }
 
   /** A load wants the file, so an earlier cancellation no longer applies. */
   resume(file: CachedFile): void {
-    this.#cancellations.resume(file, this.#fills.values());
+    this.#cancellations.resume(file, this.#fills.of(file));
   }
 
   /** The file has left the cache. Fills on a hung drive would never end, so they fail and give back their slots. */
@@ -362,7 +357,7 @@ export class Fetcher {
       // The kernel may still be using the buffer.
       resources.giveSlots();
       fill.fail(file.goneError());
-      this.#unregister(fill);
+      this.#fills.delete(fill);
       this.#end(fill);
     }
   }
@@ -389,7 +384,7 @@ export class Fetcher {
       return [];
     }
     if (file.isStale && !file.has(block)) file.setStale(false);
-    this.#fills.set(warmKey(file, block), fill);
+    this.#fills.add(fill);
     const resources = new FillResources(fill, this.#capacity);
     this.#ends.set(fill, { resources, ended: Promise.withResolvers() });
     file.protect();
@@ -469,14 +464,8 @@ export class Fetcher {
     if (isHeadpondError(failure, "version-mismatch") && file.isStale) this.#noteStale(file);
     if (failure !== undefined) fill.fail(failure);
     file.unprotect();
-    this.#unregister(fill);
+    this.#fills.delete(fill);
     this.#end(fill);
-  }
-
-  /** Later requests start a new fill. */
-  #unregister(fill: Fill): void {
-    const key = warmKey(fill.file, fill.block);
-    if (this.#fills.get(key) === fill) this.#fills.delete(key);
   }
 
   #end(fill: Fill): void {

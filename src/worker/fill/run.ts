@@ -23,6 +23,7 @@ import { Ring } from "../../io/ring/ring.ts";
 import { RingWriter, type WriteFailure, type WriteOrder } from "../../io/ring/writer.ts";
 import { BlockDiffers } from "../cache/block-differs.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
+import { aheadOfReaderPriority } from "../slots.ts";
 import type { Fill } from "./fill.ts";
 import type { FillResources } from "./resources.ts";
 
@@ -141,7 +142,7 @@ export class Run {
     { signal, onBytes, onFrames, ...options }: ReceiveOptions,
   ): Promise<Exclude<ReceiveOutcome, WriteFailure>> {
     signal.throwIfAborted();
-    const isUrgent = this.priority === readerPriority;
+    const isUrgent = this.priority <= aheadOfReaderPriority;
     const onUpdate = (update: ReceiveUpdate): Promise<void> | undefined => {
       const paced = typeof update === "object" ? onFrames?.(update) : update > 0 ? onBytes(update) : undefined;
       this.#collect();

@@ -8,11 +8,12 @@ import { FileSpans } from "../file-spans.ts";
 import type { MasterConnection } from "../masters/master-link.ts";
 import type { WorkerContext } from "../options.ts";
 import type { OriginParts } from "../origin/make-origin.ts";
+import { aheadOfReaderPriority } from "../slots.ts";
 import type { VerificationParts } from "../verify/make-verification.ts";
 import { Claims } from "./claims.ts";
 import { LoadReports } from "./load-reports.ts";
 import { LoadRunner } from "./load-runner.ts";
-import { ReaderLoads, readersPosition } from "./reader-loads.ts";
+import { ReaderLoads } from "./reader-loads.ts";
 import { Scheduler } from "./scheduler.ts";
 import { StreamPrefetcher } from "./stream-prefetcher.ts";
 
@@ -86,16 +87,17 @@ export function makeLoads(
     clock,
     logger,
     limits: limits.streams,
-    fetch: async (descriptor, blocks) => {
-      const file = await cache.reads.reserveBlocks(descriptor, new Set(blocks));
-      // Single blocks would cut the runs of a load with peers.
+    fetch: async (descriptor, runs) => {
+      const file = await cache.reads.reserveBlocks(descriptor, new Set(runs.flat()));
+      // They would cut the runs of a load with peers.
       if (file === undefined || claims.of(file) !== undefined) return;
-      for (const block of blocks) {
-        if (file.has(block) || fetcher.current(file, block) !== undefined) continue;
-        fetcher.start(file, block, { priority: readersPosition.priority });
-        context.metrics.prefetched(file.blockLength(block));
+      for (const run of runs) {
+        const missing = run.filter((block) => !file.has(block) && fetcher.current(file, block) === undefined);
+        fetcher.startRun(file, missing, { priority: aheadOfReaderPriority });
+        context.metrics.prefetched(missing.reduce((sum, block) => sum + file.blockLength(block), 0));
       }
     },
+    onStream: ({ id }, streamedBytes) => readerLoads.noteStream(cache.get(id), streamedBytes),
   });
   const loads = new LoadRunner({
     cache,

@@ -4,7 +4,8 @@
  * read, and if it fails, readers fetch their own blocks and get their own errors.
  *
  * Until its reads cover most of a file, a reader may be a sparse one, such as a rank that needs a quarter of the experts.
- * No pattern in its first reads tells the two apart, so until then only the requested blocks are fetched.
+ * No pattern in its first reads tells the two apart, so until then only the requested blocks are fetched. A stream's
+ * earlier shards count as well. A file that is being loaded anyway moves to the front of the queue for any bulk of reads.
  */
 
 import { BlockBitmap } from "../../base/blocks.ts";
@@ -14,7 +15,7 @@ import { MiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { ByteRange } from "../cache/read-demand.ts";
-import { loadPriority } from "../slots.ts";
+import { aheadOfReaderPriority } from "../slots.ts";
 import type { Claims } from "./claims.ts";
 import type { Scheduler } from "./scheduler.ts";
 
@@ -61,7 +62,7 @@ type Demand = { readers: number; readonly requested: BlockBitmap; linger?: Timer
 
 const unscheduled: BulkRead = { isScheduled: () => false, end: () => {} };
 /** Ahead of all load jobs, but behind the block that a reader waits for. */
-export const readersPosition = { priority: loadPriority(9), order: Number.MIN_SAFE_INTEGER, isForReaders: true };
+export const readersPosition = { priority: aheadOfReaderPriority, order: Number.MIN_SAFE_INTEGER, isForReaders: true };
 
 export class ReaderLoads {
   readonly #deps: ReaderLoadsDependencies;
@@ -92,7 +93,8 @@ export class ReaderLoads {
       requested.add(block as BlockIndex);
     }
     const isBulk =
-      requested.count * blockSizeBytes >= limits.bulkBytes && requested.count > limits.bulkShare * file.blockCount;
+      requested.count * blockSizeBytes >= limits.bulkBytes &&
+      (requested.count > limits.bulkShare * file.blockCount || this.#deps.scheduler.has(file));
     if (isBulk && demand.load === undefined) this.#load(file, demand);
     return {
       isScheduled: () => length >= limits.bulkBytes && this.#loads.has(demand),
@@ -101,6 +103,13 @@ export class ReaderLoads {
         demand.linger = clock.timer(limits.lingerMs, () => this.#end(file, demand));
       },
     };
+  }
+
+  /** Call during a read that extends a stream. */
+  noteStream(file: CachedFile | undefined, streamedBytes: number): void {
+    const demand = file && this.#demands.get(file);
+    if (file === undefined || demand === undefined || demand.load !== undefined) return;
+    if (streamedBytes > this.#deps.limits.bulkShare * file.descriptor.sizeBytes) this.#load(file, demand);
   }
 
   async close(): Promise<void> {

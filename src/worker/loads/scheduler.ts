@@ -4,8 +4,9 @@
  *
  * With peers, a file's runs are those that its claim table hands out. The worker joins the table shortly before the
  * file's turn and reports how many blocks are queued ahead of it, which the table subtracts from the shared window.
- * Without claims, the scheduler cuts the runs itself, and a lone worker's load shares them among several files. A file
- * that stalls is passed by the files behind it.
+ * On fast links the window is divided among the first few files, and each part passes on to a later file in the same
+ * way. Without claims, the scheduler cuts the runs itself, and a lone worker's load shares them among several files. A
+ * file that readers wait for goes first, and a file that stalls is passed by the files behind it.
  */
 
 import { BlockBitmap } from "../../base/blocks.ts";
@@ -117,7 +118,12 @@ export class Scheduler<F extends ScheduledFile> {
 
   /** Ends the file's runs, unless it has a request. */
   cancel(file: F): void {
-    if (this.#queues.get(file.descriptor.mountId)?.has(file) !== true) this.#deps.fetcher.cancel?.(file);
+    if (!this.has(file)) this.#deps.fetcher.cancel?.(file);
+  }
+
+  /** Whether the file has a request. */
+  has(file: F): boolean {
+    return this.#queues.get(file.descriptor.mountId)?.has(file) === true;
   }
 }
 
@@ -138,7 +144,9 @@ class Entry<F extends ScheduledFile> {
   idleMs = 0;
   /** Blocks missing from the files before and after this one. */
   position = { before: 0, after: 0 };
-  /** The part of the window that the files before this one left, at the last report. */
+  /** Blocks missing from the earlier files whose part of the window it will take over. */
+  backlog = 0;
+  /** The part of the window that those files left, at the last report. */
   reportedCapacity = 0;
 
   constructor(file: F) {
@@ -169,6 +177,8 @@ class MountQueue<F extends ScheduledFile> {
   #tickedMs = 0;
   /** The time per block of the run that ended last. */
   #blockMs = 0;
+  /** The number of files among which the claim window is divided now. */
+  #parts = 1;
 
   constructor(dependencies: SchedulerDependencies<F>) {
     this.#deps = dependencies;
@@ -245,10 +255,15 @@ class MountQueue<F extends ScheduledFile> {
     let runsBefore = 0;
     let before = 0;
     let after = this.#entries.reduce((sum, { missing }) => sum + missing, 0);
+    this.#parts = this.#countParts();
+    const backlogs = new Array<number>(this.#parts).fill(0);
     for (const entry of this.#entries) {
+      const parts = this.#partsFor(entry);
+      entry.backlog = parts === 1 ? before : Math.min(...backlogs);
       // In a long ring, a file may be fully claimed before the worker knows any rate, so it always joins some ahead.
       // Workers learn of claims almost at once, and would all join at once: most decide by what they have received.
-      const isNear = before <= near || (isLong && (unstarted <= limits.joinAheadFiles || unclaimed <= near / 2));
+      const isNear =
+        entry.backlog * parts <= near || (isLong && (unstarted <= limits.joinAheadFiles || unclaimed <= near / 2));
       after -= entry.missing;
       entry.position = { before: Math.round(before), after: Math.max(0, Math.round(after)) };
       if (entry.file.isFull && entry.running === 0) entry.ended.resolve();
@@ -259,11 +274,31 @@ class MountQueue<F extends ScheduledFile> {
       if (entry.planned.isFull && entry.pending.length + entry.running === 0) entry.ended.resolve();
       if (entry.idleMs >= limits.stallMs) continue;
       before += entry.missing;
+      if (parts > 1) backlogs[backlogs.indexOf(entry.backlog)] = entry.backlog + entry.missing;
       unclaimed += entry.file.blockCount - entry.planned.count;
       if (entry.received === 0) unstarted++;
       runsBefore += entry.running;
     }
   };
+
+  #countParts(): number {
+    const { files } = this.#window.size;
+    if (files === 1) return 1;
+    const moving = this.#entries.filter(
+      ({ idleMs, missing, request }) =>
+        request.isForReaders !== true && missing > 0 && idleMs < this.#deps.limits.stallMs,
+    );
+    const first = moving[0]?.request;
+    if (first === undefined) return 1;
+    const { length } = moving.filter(({ request }) => request.priority === first.priority);
+    // A last group of one or two files could not fill the link.
+    return length < 2 * files ? length : files;
+  }
+
+  /** A file for readers has a whole window, beside the divided one: alone, it could not fill a fast link. */
+  #partsFor({ request }: Entry<F>): number {
+    return request.isForReaders === true ? 1 : this.#parts;
+  }
 
   #runsMax({ session }: Entry<F>, claims: number): number {
     const { runsAheadMax } = this.#deps.limits;
@@ -276,10 +311,11 @@ class MountQueue<F extends ScheduledFile> {
   #shareOf(entry: Entry<F>, allRuns: number): number {
     const { fetcher, limits } = this.#deps;
     const { priority, isForReaders } = entry.request;
-    if (entry.pending.length === 0 || isForReaders === true || !fetcher.hasNoPeers) return allRuns;
+    const files = fetcher.hasNoPeers ? limits.directFilesMax : this.#parts;
+    if (entry.pending.length === 0 || isForReaders === true || files === 1) return allRuns;
     const others = this.#entries
       .filter((other) => other !== entry && other.request.priority === priority && other.idleMs < limits.stallMs)
-      .slice(0, limits.directFilesMax - 1);
+      .slice(0, files - 1);
     const equal = Math.floor(allRuns / (others.length + 1));
     const needed = ({ planned, pending, running }: Entry<F>): number =>
       planned.isFull ? pending.length + running : equal;
@@ -319,15 +355,17 @@ class MountQueue<F extends ScheduledFile> {
         entry.reportedCapacity = this.#capacityOf(entry);
         const followsOn = entry.request.isForReaders === true || entry.position.before > 0;
         const expects = followsOn && this.#workers !== undefined ? { expects: this.#workers } : {};
-        return { queue: entry.position, window: this.#window.size, ...expects };
+        const queue =
+          this.#partsFor(entry) === 1 ? entry.position : { ...entry.position, share: entry.reportedCapacity };
+        return { queue, window: this.#window.size, ...expects };
       },
     };
   }
 
-  /** The whole runs that fit into the window behind the files before this one, in blocks. */
-  #capacityOf({ position }: Entry<F>): number {
+  /** The whole runs that fit into the file's part of the window behind its backlog, in blocks. */
+  #capacityOf(entry: Entry<F>): number {
     const { claims, run } = this.#window.size;
-    return Math.max(0, claims - Math.ceil(position.before / run)) * run;
+    return Math.max(0, Math.ceil(claims / this.#partsFor(entry)) - Math.ceil(Math.round(entry.backlog) / run)) * run;
   }
 
   /** Slow runs get shorter towards the end of the queue, or the link would idle while the slowest connection finishes. */
@@ -387,7 +425,7 @@ class MountQueue<F extends ScheduledFile> {
     const view = open[0]?.session?.view;
     if (view?.isPlaced === true) this.#workers = view.participants.length;
     if (view?.pacer === undefined) return;
-    if (view.pacer.worker !== view.self) return this.#window.follow(view.pacer.claims);
+    if (view.pacer.worker !== view.self) return this.#window.follow(view.pacer);
     const missing = this.#entries.reduce((sum, entry) => sum + entry.missing, 0);
     const isOriginAhead = this.#entries
       .map(({ file, running }) => (running > 0 ? this.#deps.fetcher.isOriginAhead(file) : undefined))

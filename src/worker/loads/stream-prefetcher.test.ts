@@ -19,11 +19,17 @@ const shards = ["09", "10"].map((number, i) => ({
 function prefetcher() {
   const clock = new ManualClock();
   const fetched: number[] = [];
+  const runLengths: number[] = [];
+  const streamed = new Map<number, number>();
   const streams = new StreamPrefetcher({
     clock,
     logger: silentLogger,
     limits: streamLimits,
-    fetch: async (file, wanted) => void fetched.push(...wanted.map((block) => block + blocks * shards.indexOf(file))),
+    fetch: async (file, runs) => {
+      fetched.push(...runs.flat().map((block) => block + blocks * shards.indexOf(file)));
+      runLengths.push(...runs.map(({ length }) => length));
+    },
+    onStream: (file, bytes) => void streamed.set(shards.indexOf(file), bytes / (4 * MiB)),
   });
   streams.describe = async (path) => shards.find((shard) => shard.path === path) ?? assert.fail(path);
   const read = async (from: number, count: number, takesMs = 1): Promise<void> => {
@@ -31,7 +37,7 @@ function prefetcher() {
     streams.begin({ isFull: false, isPassThrough: false }, shard, first, first + count)?.reach(first + count);
     await clock.advance(takesMs);
   };
-  return { fetched, read };
+  return { fetched, runLengths, streamed, read };
 }
 
 test("the window stays ahead of parallel ranges, also into the next shard, and fetches no block twice", async () => {
@@ -40,7 +46,9 @@ test("the window stays ahead of parallel ranges, also into the next shard, and f
   for (let at = 0; at < 2 * blocks; at += 16) {
     for (const part of random.shuffle([0, 2, 4, 6, 8, 10, 12, 14])) await read(at + part, 2);
     const end = at + 16;
-    assert.equal(Math.max(...fetched) + 1, Math.min(2 * blocks, end + Math.min(windowBlocks, end / 4)));
+    const windowEnd = Math.min(2 * blocks, end + Math.min(windowBlocks, end));
+    const shortBy = windowEnd - (Math.max(...fetched) + 1);
+    assert.ok(shortBy >= 0 && shortBy <= 2 + end / 10 && shortBy <= 12, `${shortBy} blocks short at ${end}`);
   }
   assert.equal(new Set(fetched).size, fetched.length);
 });
@@ -63,4 +71,18 @@ test("a slow stream gets a small window", async () => {
   const { fetched, read } = prefetcher();
   for (let at = 0; at < 100; at++) await read(at, 1, streamLimits.aheadMs / 4);
   assert.equal(Math.max(...fetched) + 1, 104);
+});
+
+test("a fast stream is fetched in runs, although it asks for two blocks at a time", async () => {
+  const { runLengths, read } = prefetcher();
+  for (let at = 0; at < 200; at += 2) await read(at, 2);
+  assert.deepEqual(new Set(runLengths.slice(-8)), new Set([windowBlocks / streamLimits.runsAtOnce]));
+});
+
+test("a stream counts for its next shard, but not if the reader takes only that shard's header", async () => {
+  const { streamed, read } = prefetcher();
+  for (let at = 0; at < blocks + 4; at++) await read(at, 1);
+  assert.equal(streamed.has(1), false);
+  await read(blocks + 4, 12);
+  assert.equal(streamed.get(1), blocks + 16);
 });

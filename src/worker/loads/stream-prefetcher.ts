@@ -1,8 +1,9 @@
 /**
  * Stays ahead of readers that stream a model: it fetches a window beyond what they have asked for, across range requests
  * and into the next shard. A stream is the gapless part of a file that reads have reached, counted from its start, so
- * parallel ranges may arrive in any order, and a sparse reader's first gap ends it. The window is a fraction of the
- * stream, which bounds the bytes that are fetched in vain. All of it is best effort: reads fetch what they miss.
+ * parallel ranges may arrive in any order, and a sparse reader's first gap ends it. The window is no larger than the
+ * stream, which bounds the bytes that are fetched in vain. It advances in runs, as a load does, because a request for each
+ * block would saturate the main thread. All of it is best effort: reads fetch what they miss.
  */
 
 import { BlockBitmap, blockCount } from "../../base/blocks.ts";
@@ -20,11 +21,12 @@ export type StreamLimits = {
   /** A stream has this many bytes, and either this many requests or one that reaches the end of its file. */
   readonly bytesMin: number;
   readonly requestsMin: number;
-  /** The window, as a fraction of the stream including its earlier shards, and at most. */
-  readonly aheadShare: number;
+  /** The largest window. */
   readonly aheadBytesMax: number;
   /** The window is also at most what the stream reads in this time, so that it does not crowd a slow link. */
   readonly aheadMs: number;
+  /** A window is cut into about this many runs, to keep as many connections busy. */
+  readonly runsAtOnce: number;
   /** Files whose streams are remembered, and for how long after their last read. */
   readonly filesMax: number;
   readonly rememberedMs: number;
@@ -33,9 +35,9 @@ export type StreamLimits = {
 export const streamLimits: StreamLimits = {
   bytesMin: 64 * MiB,
   requestsMin: 4,
-  aheadShare: 1 / 4,
-  aheadBytesMax: 256 * MiB,
+  aheadBytesMax: 512 * MiB,
   aheadMs: 2000,
+  runsAtOnce: 16,
   filesMax: 1024,
   rememberedMs: 60_000,
 };
@@ -46,8 +48,10 @@ type Dependencies = {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly limits: StreamLimits;
-  /** Starts to fetch the blocks that are missing, if the cache has space for them. */
-  readonly fetch: (file: FileDescriptor, blocks: readonly BlockIndex[]) => Promise<void>;
+  /** Starts to fetch the missing blocks of each run, if the cache has space for them. */
+  readonly fetch: (file: FileDescriptor, runs: readonly (readonly BlockIndex[])[]) => Promise<void>;
+  /** A stream of this many bytes, including its earlier shards, has advanced well into the file. */
+  readonly onStream: (file: FileDescriptor, streamedBytes: number) => void;
 };
 
 /** The progress of a stream over all its shards. `recentBytes` decays with the time constant `aheadMs`. */
@@ -100,6 +104,8 @@ export class StreamPrefetcher {
         for (; block < reachedEnd; block++) shard.reached.add(block);
         if (!this.#advance(shard) || shard.progress.bytes < bytesMin) return;
         if (shard.requests < requestsMin && end < shard.reached.length) return;
+        if (shard.position * descriptor.blockSizeBytes >= bytesMin)
+          this.#deps.onStream(descriptor, shard.progress.bytes);
         this.#prefetch(shard).catch((error: unknown) => {
           this.#deps.logger.debug("could not prefetch for a reader", { path: descriptor.path, error });
         });
@@ -144,25 +150,27 @@ export class StreamPrefetcher {
   }
 
   async #prefetch(shard: Shard): Promise<void> {
-    const { aheadShare, aheadBytesMax } = this.#deps.limits;
+    const { aheadBytesMax, runsAtOnce } = this.#deps.limits;
     const { progress, descriptor, position, reached } = shard;
-    const aheadBytes = Math.min(aheadBytesMax, progress.bytes * aheadShare, progress.recentBytes);
-    const end = position + Math.floor(aheadBytes / descriptor.blockSizeBytes);
-    await this.#fetchUpTo(shard, end);
+    const aheadBlocks = Math.floor(Math.min(aheadBytesMax, progress.recentBytes) / descriptor.blockSizeBytes);
+    const runBlocks = Math.max(1, Math.round(aheadBlocks / runsAtOnce));
+    const end = position + aheadBlocks;
+    await this.#fetchUpTo(shard, end, runBlocks);
     if (end <= reached.length) return;
     const next = await (shard.next ??= this.#findNext(shard));
-    if (next !== undefined) await this.#fetchUpTo(next, end - reached.length);
+    if (next !== undefined) await this.#fetchUpTo(next, end - reached.length, runBlocks);
   }
 
-  async #fetchUpTo(shard: Shard, end: number): Promise<void> {
-    const first = Math.max(shard.position, shard.prefetched);
-    const length = Math.min(end, shard.reached.length) - first;
-    if (length <= 0 || this.#closing.signal.aborted) return;
-    shard.prefetched = first + length;
-    await this.#deps.fetch(
-      shard.descriptor,
-      Array.from({ length }, (_, i) => (first + i) as BlockIndex),
-    );
+  /** Fetches whole runs, except at the end of the file. */
+  async #fetchUpTo(shard: Shard, end: number, runBlocks: number): Promise<void> {
+    const runs: BlockIndex[][] = [];
+    for (let first = Math.max(shard.position, shard.prefetched); first < shard.reached.length; first += runBlocks) {
+      const length = Math.min(runBlocks, shard.reached.length - first);
+      if (first + length > end) break;
+      runs.push(Array.from({ length }, (_, i) => (first + i) as BlockIndex));
+      shard.prefetched = first + length;
+    }
+    if (runs.length > 0 && !this.#closing.signal.aborted) await this.#deps.fetch(shard.descriptor, runs);
   }
 
   async #findNext({ descriptor, progress }: Shard): Promise<Shard | undefined> {

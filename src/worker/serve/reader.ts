@@ -141,7 +141,7 @@ export class Reader {
     sink: ByteSink,
     onSent: (at: number) => void,
   ): Promise<"sent" | "no-space"> {
-    const { guard, limits, clock } = this.#deps;
+    const { guard, fetcher, limits, clock } = this.#deps;
     const { file, position: from, end, isVerifiedOnly } = read;
     const { blockSizeBytes } = file.descriptor;
     const pieces = new PiecesInFlight();
@@ -177,6 +177,10 @@ export class Reader {
           return "no-space";
         }
         if (sink.sendFile !== undefined) {
+          // A block of a run leaves memory at once, so it is sent from the file too.
+          if (!file.has(block) && !fetcher.isReady(file, block)) {
+            await untilAborted(fetcher.start(file, block, { priority: readerPriority }).verified, signal);
+          }
           const onDisk = this.#bytesOnDisk(file, at, end);
           if (onDisk >= limits.sendFileBytesMin) {
             const lastOnDisk = Math.floor((at + onDisk - 1) / blockSizeBytes) as BlockIndex;
