@@ -20,10 +20,12 @@ import { runShaped } from "./lib/shaped-process.ts";
 const gigabytesPerSecond = 1e9;
 const runBytes = 64 * MiB;
 /**
- * A worker's CPU seconds per GB. `all` is `cpu_s_per_gb_tls` of `load-unshaped`. `main` is from a profile of a real load on
- * two cores, where runs are short. `mainWithLongRuns` is from the scale model `serial_share_blocks`.
+ * A worker's CPU seconds per GB. `all` is `cpu_s_per_gb_tls` of `load-unshaped`. `main` is `ring_main_s_per_gb` of
+ * `fast-links`.
  */
-const cost = { main: 0.33, mainWithLongRuns: 0.05, all: 5.36 };
+const cost = { main: 0.05, all: 5.36 };
+/** Buffered writes to one file of ext4, by any number of threads. Measured on Skylake. */
+const fileBytesPerSecond = 2.6e9;
 /** A coordinator's main-thread time for one report. An estimate: an HTTP request, and a reply that lists the ring. */
 const reportMs = 0.2;
 const memoryBytes = 2e12;
@@ -44,6 +46,7 @@ const fast = {
   cpu: {
     runMs: (1000 * cost.main * runBytes) / 1e9,
     reportMs,
+    fileBytesPerSecond,
     bytesPerSecond: (cores / cost.all) * gigabytesPerSecond,
   },
 } as const;
@@ -58,18 +61,14 @@ async function run(context: BenchmarkContext): Promise<void> {
   const { only, size } = context;
   // A quick run measures only the fleet. The other cases take minutes, and run only on request.
   const isWhole = only === undefined && size !== "quick";
-  if (only === undefined || /_[0-9]+$/.test(only)) {
-    await fleet(context, "headpond", cost.main);
-    if (size !== "smoke") await fleet(context, "headpond, long runs", cost.mainWithLongRuns);
-  }
+  if (only === undefined || /_[0-9]+$/.test(only)) await fleet(context);
   if (isWhole || only === "object_store_bytes_per_s") await objectStore(context);
   if (isWhole || only === "model_error") await modelError(context);
 }
 
-function fleetOf({ size, only }: BenchmarkContext, mainCost: number): FleetCase {
+function fleetOf({ size, only }: BenchmarkContext): FleetCase {
   return {
     ...fast,
-    cpu: { ...fast.cpu, runMs: (1000 * mainCost * runBytes) / 1e9 },
     workers: Number(only?.split("_").at(-1) ?? bySize(size, { full: 1000, quick: 40, smoke: 20 })),
     files: bySize(size, { full: 28, quick: 10, smoke: 2 }),
     blockBytes: runBytes,
@@ -81,24 +80,16 @@ function fleetOf({ size, only }: BenchmarkContext, mainCost: number): FleetCase 
   };
 }
 
-async function fleet(context: BenchmarkContext, system: string, mainCost: number): Promise<void> {
+async function fleet(context: BenchmarkContext): Promise<void> {
   const { emit } = context;
-  const given = fleetOf(context, mainCost);
+  const given = fleetOf(context);
   const { workers, files = 1 } = given;
   const { originBytes, reports, reportBytes, slowestMs, fileDoneMs } = await simulate(context, given);
-  const conditions = `simulated: ${workers} workers of 100 Gbit/s and ${cores} cores, origin 100 Gbit/s, ${files} shards of 5 GB, ${cost.all} CPU s/GB with TLS, of which ${mainCost} on the main thread, ${given.stepMs} ms a hop, seed ${given.seed}`;
+  const conditions = `simulated: ${workers} workers of 100 Gbit/s and ${cores} cores, origin 100 Gbit/s, ${files} shards of 5 GB, ${cost.all} CPU s/GB with TLS, of which ${cost.main} on the main thread, ${fileBytesPerSecond / 1e9} GB/s per file, ${given.stepMs} ms a hop, seed ${given.seed}`;
   const seconds = slowestMs / 1000;
   const bytes = files * given.fileBytes;
-  const half = files >> 1;
-  const laterSeconds = (slowestMs - (fileDoneMs[half - 1] ?? 0)) / 1000;
   const figures = [
     { metric: `aggregate_bytes_per_s_${workers}`, value: (workers * bytes) / seconds, unit: "B/s" },
-    // The second half of the shards: without the time that the first bytes need to reach the last worker.
-    {
-      metric: `steady_bytes_per_s_${workers}`,
-      value: (workers * (files - half) * given.fileBytes) / laterSeconds,
-      unit: "B/s",
-    },
     { metric: `first_shard_s_${workers}`, value: (fileDoneMs[0] ?? 0) / 1000, unit: "s" },
     { metric: `bound_ratio_${workers}`, value: slowestMs / boundMs(given), unit: "1" },
     { metric: `origin_amplification_${workers}`, value: originBytes / bytes, unit: "1" },
@@ -107,7 +98,7 @@ async function fleet(context: BenchmarkContext, system: string, mainCost: number
     { metric: `coordinator_bytes_per_s_${workers}`, value: reportBytes / seconds, unit: "B/s" },
   ];
   for (const { metric, value, unit } of figures) {
-    emit({ system, metric, value: round(value), unit, runs: 1, conditions });
+    emit({ system: "headpond", metric, value: round(value), unit, runs: 1, conditions });
   }
 }
 

@@ -5,7 +5,6 @@
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { connect as connectSocket } from "node:net";
 import { join } from "node:path";
 import { MiB } from "../src/base/units.ts";
 import { connect } from "../src/client/connect.ts";
@@ -14,6 +13,7 @@ import { type Benchmark, type BenchmarkContext, bySize, median, round } from "./
 import { startNginx } from "./lib/nginx.ts";
 import { cpuSeconds, freePort, startMaster, startWorker, withDirectory } from "./lib/processes.ts";
 import { writeRandomFile } from "./lib/random-file.ts";
+import { measure, type Sample } from "./lib/timed-download.ts";
 
 export const readCached: Benchmark = {
   name: "read-cached",
@@ -111,45 +111,6 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
     await worker.process.stop();
     await master.process.stop();
   }
-}
-
-type Sample = { readonly rate: number; readonly cpuPerGb: number };
-
-async function measure(
-  port: number,
-  host: string,
-  path: string,
-  bytes: number,
-  cpuSeconds: () => number,
-): Promise<Sample> {
-  const cpuBegan = cpuSeconds();
-  const began = performance.now();
-  const got = await countBytes(port, host, path);
-  const seconds = (performance.now() - began) / 1000;
-  if (got < bytes) throw new Error(`GET ${path}: ${got} bytes, not ${bytes}`);
-  return { rate: bytes / seconds, cpuPerGb: (cpuSeconds() - cpuBegan) / (bytes / 1e9) };
-}
-
-/** GETs `path` and counts what arrives, headers included, in one reused buffer. */
-function countBytes(port: number, host: string, path: string): Promise<number> {
-  return new Promise((done, fail) => {
-    let count = 0;
-    const buffer = Buffer.allocUnsafeSlow(MiB);
-    const socket = connectSocket({
-      port,
-      host,
-      onread: {
-        buffer,
-        callback: (length) => {
-          count += length;
-          return true;
-        },
-      },
-    });
-    socket.on("error", fail);
-    socket.on("end", () => done(count));
-    socket.on("connect", () => socket.write(`GET ${path} HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n`));
-  });
 }
 
 /** Bytes per second of one stream; undefined where there is no iperf3. */

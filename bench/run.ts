@@ -14,6 +14,7 @@ import { encoding } from "./encoding.ts";
 import { estimate } from "./estimate.ts";
 import { failover } from "./failover.ts";
 import { failoverWaits } from "./failover-waits.ts";
+import { fastLinks } from "./fast-links.ts";
 import { filesRead } from "./files-read.ts";
 import { fleetMasters } from "./fleet-masters.ts";
 import { fleetSim } from "./fleet-sim.ts";
@@ -36,6 +37,7 @@ import { publish } from "./publish.ts";
 import { readCached } from "./read-cached.ts";
 import { readMiss } from "./read-miss.ts";
 import { readPeer } from "./read-peer.ts";
+import { readRelease } from "./read-release.ts";
 import { rollback } from "./rollback.ts";
 import { s3Clients } from "./s3-clients.ts";
 import { s3Read } from "./s3-read.ts";
@@ -48,10 +50,12 @@ import { start } from "./start.ts";
 import { tlsCost } from "./tls.ts";
 import { tracingCost } from "./tracing.ts";
 import { upload } from "./upload.ts";
+import { warmRun } from "./warm-run.ts";
 import { writeBack } from "./write-back.ts";
 
 const benchmarks: readonly Benchmark[] = [
   start,
+  warmRun,
   failover,
   failoverWaits,
   slowMaster,
@@ -60,6 +64,7 @@ const benchmarks: readonly Benchmark[] = [
   metaRelease,
   metaRestart,
   readCached,
+  readRelease,
   readMiss,
   missBesideLoad,
   readPeer,
@@ -82,6 +87,7 @@ const benchmarks: readonly Benchmark[] = [
   manyVersions,
   fullCache,
   loadUnshaped,
+  fastLinks,
   distribute,
   fleetMasters,
   fleetSim,

@@ -4,12 +4,15 @@
  *
  * - `files`: `headpond load --path`, or `s5cmd cp`; then `cat`.
  * - `streamed`: `s5cmd cat` of each shard in turn, through the S3 gateway or from the bucket.
+ * - `ranges`: the same requests without signatures, by a client that needs no CPU time (lib/discard-ranges.py).
+ * - `large`: like `files` with twice the bytes, which is above the kernel's threshold for write-back with 24 GiB of memory.
  * - `restart`: like `files` for a model that is on disk but not in memory, just after a restart.
  * - `eight_nodes` (lib/start-fleet.ts) and `first_token` (lib/start-vllm.ts). They take minutes, and run only if named.
  *
- * The first three take the suffix `_slow_disk`, and then `_crc64nvme` or `_sha256` for a bucket that publishes digests.
+ * The others take the suffix `_slow_disk`, and then `_crc64nvme` or `_sha256` for a bucket that publishes digests.
  */
 
+import { statSync } from "node:fs";
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
 import { MiB } from "../src/base/units.ts";
@@ -51,20 +54,34 @@ type Rig = {
 const slowDiskBytesPerSecond = 125e6;
 /** So slow that two cores keep up with eight new workers. */
 const linkBytesPerSecond = 5e6;
+const anonymousReads = ["env", "HEADPOND_GATEWAYS_S3_ANONYMOUS=read"];
 const variants = ["", "_slow_disk", "_crc64nvme", "_sha256"];
-const defaultRows = [...["files", "streamed"].flatMap((kind) => variants.map((variant) => kind + variant)), "restart"];
+const defaultRows = [
+  ...["files", "streamed"].flatMap((kind) => variants.map((variant) => kind + variant)),
+  "ranges",
+  "large",
+  "restart",
+];
 
 async function run(context: BenchmarkContext, directory: string): Promise<void> {
-  const { size, only, note } = context;
+  const { size, only } = context;
   const { tools } = await findS3Clients();
   if ("missing" in tools) throw new Error(tools.missing);
   const s5cmd = await nativeS5cmd(tools.bin);
   const names = new Set(only?.split(",") ?? (size === "smoke" ? ["files_sha256"] : defaultRows));
   if (names.delete("first_token")) await firstToken(context, s5cmd);
   if (names.delete("eight_nodes")) await withDirectory((own) => eightNodes(context, own, s5cmd));
-  const rows = [...names].map(parseRow);
-  if (rows.length === 0) return;
-  const shardBytes = bySize(size, { full: 512, quick: 512, smoke: 2 }) * MiB;
+  const usualBytes = bySize(size, { full: 512, quick: 512, smoke: 2 }) * MiB;
+  const bySizes = Map.groupBy([...names].map(parseRow), ({ kind }) => (kind === "large" ? 2 : 1) * usualBytes);
+  for (const [shardBytes, rows] of bySizes) await compareRows(context, directory, rows, { s5cmd, shardBytes });
+}
+
+async function compareRows(
+  context: BenchmarkContext,
+  directory: string,
+  rows: readonly Row[],
+  { s5cmd, shardBytes }: Pick<Rig, "s5cmd" | "shardBytes">,
+): Promise<void> {
   const model = join(directory, "model");
   await writeShards(model, shardBytes);
   await using bucket = await startBucket(model, [...new Set(rows.map(({ digest }) => digest))]);
@@ -72,7 +89,7 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
   for (const row of rows) {
     const obstacle = row.hasSlowDisk && whyNoSlowDisk(directory);
     if (obstacle !== false) {
-      note(`${row.metric} is skipped: ${obstacle}`);
+      context.note(`${row.metric} is skipped: ${obstacle}`);
       continue;
     }
     using disk = row.hasSlowDisk ? new SlowDisk(directory, slowDiskBytesPerSecond) : undefined;
@@ -82,7 +99,7 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
 
 function parseRow(metric: string): Row {
   const [, kind, slowDisk, digest = "none"] =
-    /^(files|streamed|restart)(_slow_disk)?(?:_(crc64nvme|sha256))?$/.exec(metric) ?? [];
+    /^(files|streamed|ranges|large|restart)(_slow_disk)?(?:_(crc64nvme|sha256))?$/.exec(metric) ?? [];
   if (kind === undefined)
     throw new Error(`no row ${metric}: there are ${defaultRows.join(", ")}, eight_nodes and first_token`);
   return { metric, kind, hasSlowDisk: slowDisk !== undefined, digest };
@@ -91,11 +108,15 @@ function parseRow(metric: string): Row {
 async function compare({ size, emit, note }: BenchmarkContext, row: Row, rig: Rig): Promise<void> {
   const { shardBytes } = rig;
   const { metric, kind, digest, hasSlowDisk } = row;
-  const [own, plain, cpuPerGb]: [number[], number[], number[]] = [[], [], []];
+  const own: number[] = [];
+  const plain: number[] = [];
+  const cpuPerGb: number[] = [];
+  const tails: number[] = [];
   const systems = [
     async (directory: string) => {
       const { seconds, cpu } = await withHeadpond(row, rig, directory);
       own.push(seconds);
+      if (isAsFiles(kind)) tails.push(await secondsAfterLastByte(rig.bucket, directory));
       cpuPerGb.push((cpu * 1e9) / (shardNames.length * shardBytes));
     },
     async (directory: string) => void plain.push(await withoutHeadpond(row, rig, directory)),
@@ -106,21 +127,35 @@ async function compare({ size, emit, note }: BenchmarkContext, row: Row, rig: Ri
   }
   const disk = hasSlowDisk ? `, a disk of ${slowDiskBytesPerSecond / 1e6} MB/s` : "";
   const conditions = `${shardNames.length} shards of ${shardBytes / MiB} MiB, digests: ${digest}${disk}`;
-  const peer = kind === "restart" ? "cat" : "s5cmd";
+  const peer = kind === "restart" ? "cat" : kind === "ranges" ? "bucket" : "s5cmd";
   emitTurns(emit, { metric, unit: "s", conditions }, new Map(Object.entries({ headpond: own, [peer]: plain })), [peer]);
   emitTurns(emit, { metric: `${metric}_cpu`, unit: "s/GB", conditions }, new Map([["headpond", cpuPerGb]]), []);
+  emitTurns(emit, { metric: `${metric}_after_last_byte`, unit: "s", conditions }, new Map([["headpond", tails]]), []);
+}
+
+function isAsFiles(kind: string): boolean {
+  return kind === "files" || kind === "large";
+}
+
+/** From the bucket's last byte until the start has returned. */
+async function secondsAfterLastByte({ endpoint }: Bucket, directory: string): Promise<number> {
+  const lastByteMs = Number(await (await fetch(`${endpoint}/last-byte`)).text());
+  return (statSync(join(directory, "returned")).mtimeMs - lastByteMs) / 1000;
 }
 
 async function withHeadpond({ kind, digest }: Row, { bucket, s5cmd, prefix, shardBytes }: Rig, directory: string) {
-  const load = `model=$(${headpond} load acme/model --path)`;
+  const load = `model=$(${headpond} load acme/model --path); : > '${directory}/returned'`;
   if (kind === "restart") {
     await using first = await startNode(directory, { bucket, digest });
     await timeScript(load, first.environment);
     await first.server.stop();
     await dropPages(directory);
   }
-  await using node = await startNode(directory, kind === "restart" ? undefined : { bucket, digest }, prefix);
-  const script = kind === "streamed" ? streamShards(s5cmd, "models") : `${load}; ${readShards("$model")}`;
+  await using node = await startNode(directory, kind === "restart" ? undefined : { bucket, digest }, [
+    ...prefix,
+    ...(kind === "ranges" ? anonymousReads : []),
+  ]);
+  const script = streamScript(kind, { s5cmd, shardBytes }, "models") ?? `${load}; ${readShards("$model")}`;
   await touchMemory(shardNames.length * shardBytes);
   const cpuBefore = cpuSeconds(node.server);
   const seconds = await timeScript(script, node.environment, prefix);
@@ -138,13 +173,17 @@ async function withoutHeadpond(
     await timeScript(download, environment);
     await dropPages(directory);
   }
-  const read = kind === "streamed" ? streamShards(s5cmd, digest) : readShards(directory);
+  const read = streamScript(kind, { s5cmd, shardBytes }, digest) ?? readShards(directory);
   await touchMemory(shardNames.length * shardBytes);
-  return timeScript(kind === "files" ? `${download}; ${read}` : read, environment, prefix);
+  return timeScript(isAsFiles(kind) ? `${download}; ${read}` : read, environment, prefix);
 }
 
-function streamShards(s5cmd: string, bucket: string): string {
-  return shardNames.map((name) => `'${s5cmd}' cat -c 16 -p 8 s3://${bucket}/acme/model/${name} > /dev/null`).join("; ");
+/** Undefined if the row reads files. */
+function streamScript(kind: string, { s5cmd, shardBytes }: Pick<Rig, "s5cmd" | "shardBytes">, bucket: string) {
+  const paths = shardNames.map((name) => `/${bucket}/acme/model/${name}`);
+  if (kind === "streamed") return paths.map((path) => `'${s5cmd}' cat -c 16 -p 8 s3:/${path} > /dev/null`).join("; ");
+  const client = join(import.meta.dirname, "lib/discard-ranges.py");
+  return kind === "ranges" ? `python3 '${client}' "$S3_ENDPOINT_URL" ${shardBytes} ${paths.join(" ")}` : undefined;
 }
 
 async function dropPages(directory: string): Promise<void> {

@@ -1,7 +1,7 @@
 /**
  * An S3 server that, like Amazon's, answers after 40 ms and gives each connection 50 MB/s. It serves the files of a
  * directory from memory as `BUCKET/acme/model/NAME`. The bucket's name is the digest that it publishes, or `none`.
- * Prints its port.
+ * `GET /last-byte` returns the time at which it last sent a part of an object. Prints its port.
  *
  * Usage: `node paced-bucket.ts HOST DIRECTORY BUCKET...`
  */
@@ -14,10 +14,10 @@ import { setTimeout as sleep } from "node:timers/promises";
 import type { ContentDigest } from "../../src/base/file.ts";
 import { MiB } from "../../src/base/units.ts";
 import { streamingDigest } from "../../src/io/hash/streaming-digest.ts";
+import { bucketListing, modified } from "./bucket-listing.ts";
 
 const firstByteMs = 40;
 const bytesPerMs = 50e3;
-const modified = new Date(1_700_000_000_000);
 
 const [host = "", directory = "", ...buckets] = process.argv.slice(2);
 const names = readdirSync(directory).filter((name) => !name.startsWith("."));
@@ -28,6 +28,8 @@ const objects = new Map(
     return [`acme/model/${name}`, { bytes, digests, etag: `"e${i}-2"` }];
   }),
 );
+const listed = Array.from(objects, ([key, { bytes, etag }]) => ({ key, etag, sizeBytes: bytes.length }));
+let lastByteMs = 0;
 
 function digestHeaders(algorithm: string, bytes: Buffer): Record<string, string> {
   if (algorithm === "none") return {};
@@ -37,24 +39,12 @@ function digestHeaders(algorithm: string, bytes: Buffer): Record<string, string>
   return { [`x-amz-checksum-${algorithm}`]: value, "x-amz-checksum-type": "FULL_OBJECT" };
 }
 
-function listing(query: URLSearchParams): string {
-  const prefix = query.get("prefix") ?? "";
-  const entries = new Set<string>();
-  for (const [key, { bytes, etag }] of objects) {
-    if (!key.startsWith(prefix)) continue;
-    const folder = query.get("delimiter") === "/" ? key.slice(0, key.indexOf("/", prefix.length) + 1) : "";
-    const facts = `<Size>${bytes.length}</Size><ETag>${etag}</ETag><LastModified>${modified.toISOString()}</LastModified>`;
-    if (folder === "") entries.add(`<Contents><Key>${key}</Key>${facts}</Contents>`);
-    else entries.add(`<CommonPrefixes><Prefix>${folder}</Prefix></CommonPrefixes>`);
-  }
-  return `<ListBucketResult><IsTruncated>false</IsTruncated>${[...entries].join("")}</ListBucketResult>`;
-}
-
 async function serve(request: IncomingMessage, response: ServerResponse): Promise<void> {
+  if (request.url === "/last-byte") return void response.end(String(lastByteMs));
   await sleep(firstByteMs);
   const { pathname, searchParams } = new URL(request.url ?? "", "http://bucket");
   const [, bucket = "", ...key] = pathname.split("/");
-  if (key.join("") === "") return void response.end(listing(searchParams));
+  if (key.join("") === "") return void response.end(bucketListing(listed, searchParams));
   const object = objects.get(key.join("/"));
   if (object === undefined) return void response.writeHead(404).end("<Error><Code>NoSuchKey</Code></Error>");
   const { bytes, digests, etag } = object;
@@ -76,6 +66,7 @@ async function serve(request: IncomingMessage, response: ServerResponse): Promis
     dueMs = Math.max(dueMs + chunk.length / bytesPerMs, performance.now());
     await sleep(Math.max(0, dueMs - performance.now()));
     await new Promise((done) => response.write(chunk, done));
+    lastByteMs = Date.now();
   }
   response.end();
 }

@@ -1,0 +1,9 @@
+/** On the connections of `fast-links`, one byte stands for 64 KiB of a block. */
+
+/** No message or index of the benchmark is this long, and every piece of a block is a multiple of it. */
+export const payloadUnitBytes = 64 * 1024;
+
+/** The bytes that travel for a body of this length. Checksums and other remainders travel whole. */
+export function wireBytesOf(lengthBytes: number): number {
+  return Math.floor(lengthBytes / payloadUnitBytes) + (lengthBytes % payloadUnitBytes);
+}

@@ -1,0 +1,49 @@
+/**
+ * The time from `headpond run` until its engine starts, for a cached model of a bucket that answers after 40 ms. The
+ * reference is release 0.9.0, with a node of its own and the same Node.
+ */
+
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { MiB } from "../src/base/units.ts";
+import { buildRelease, whyNoRelease } from "../src/testing/processes/earlier-release.ts";
+import { headpondBin } from "../src/testing/processes/role-process.ts";
+import { type Benchmark, type BenchmarkContext, bySize } from "./lib/benchmark.ts";
+import { emitTurns, inTurn } from "./lib/in-turns.ts";
+import { withDirectory } from "./lib/processes.ts";
+import { startBucket, startNode, timeScript, writeShards } from "./lib/start-rig.ts";
+
+export const warmRun: Benchmark = {
+  name: "warm-run",
+  description: "time until `run` starts the engine of a cached model, vs. release 0.9.0",
+  run: (context) => withDirectory((directory) => run(context, directory)),
+};
+
+const reference = { name: "0.9.0", commit: "e5cf1761" };
+/** The previous run's helper process ends in this time. */
+const pauseMs = 700;
+
+async function run({ size, emit }: BenchmarkContext, directory: string): Promise<void> {
+  await writeShards(join(directory, "model"), 8 * MiB);
+  await using started = new AsyncDisposableStack();
+  const bucket = started.use(await startBucket(join(directory, "model"), ["none"]));
+  const prefixes = new Map<string, readonly string[]>([["headpond", []]]);
+  if (whyNoRelease(reference.commit) === false) {
+    prefixes.set(reference.name, (await buildRelease(reference.commit, process.execPath)).prefix ?? []);
+  }
+  const systems = new Map<string, () => Promise<number>>();
+  for (const [name, prefix] of prefixes) {
+    const node = started.use(await startNode(join(directory, name), { bucket, digest: "none" }, prefix));
+    const environment = { ...node.environment, XDG_CACHE_HOME: join(directory, `cache-${name}`) };
+    // The helper outlives the engine, and would keep the pipes open.
+    const script = `'${process.execPath}' '${prefix.at(-1) ?? headpondBin}' run acme/model -- true &> /dev/null`;
+    systems.set(name, () => sleep(pauseMs).then(() => timeScript(script, environment)));
+  }
+  // The first run loads the model, and fills the compile cache.
+  for (const time of systems.values()) await time();
+  const turns = new Map(Array.from(systems.keys(), (name) => [name, [] as number[]]));
+  for (let turn = 0; turn < bySize(size, { full: 9, quick: 3, smoke: 1 }); turn++) {
+    for (const [name, time] of inTurn(systems, turn)) turns.get(name)?.push(1000 * (await time()));
+  }
+  emitTurns(emit, { metric: "warm_run_ms", unit: "ms", conditions: "4 cached shards" }, turns, [reference.name]);
+}
