@@ -45,7 +45,8 @@ test("a listing that began before the start is not reused, although it ended aft
   const { master, requests, plan } = await begin(t);
   await plan();
   master.store.inject({ operation: "list", times: 1, fault: { kind: "delay", durationMs: 2000 } });
-  await plan();
+  await master.clock.sleep(10);
+  await plan(1);
   const before = requests();
   await plan(1000);
   assert.equal(requests(), before + 1);
