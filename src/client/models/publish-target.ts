@@ -14,7 +14,7 @@ import { statIfExists } from "./hub-mount.ts";
 
 export type PublisherClient = Pick<
   ModelsApi,
-  "stat" | "list" | "write" | "remove" | "setAttributes" | "revision" | "open" | "checkManifest"
+  "stat" | "list" | "write" | "remove" | "setAttributes" | "revision" | "open" | "sync" | "checkManifest"
 > & {
   serverInfo(options: CallOptions): Promise<ServerInfo>;
 };

@@ -98,3 +98,15 @@ test("a dry run stores nothing, and finds a missing permission as an upload does
     code: "denied",
   });
 });
+
+test("a refused upload does not use up the name of its version", async (context) => {
+  const { client, store } = await clusterWithClient(context, { mounts: [] });
+  await client.mount("/models", "memory://models");
+  const { directory } = localModel(context);
+  context.mock.method(store.staging ?? assert.fail("no staging"), "begin", () => Promise.reject(denied.error));
+  const allow = store.inject({ operation: "write", fault: denied });
+  await assert.rejects(client.planPublish(directory, "acme/chat"), { code: "denied" });
+  await assert.rejects(client.publish(directory, "acme/chat"), { code: "denied" });
+  allow();
+  assert.equal((await client.publish(directory, "acme/chat")).version, "v1");
+});

@@ -266,7 +266,12 @@ async function tryClaim(publisher: Publisher, path: Path): Promise<boolean> {
   const metadata = { [claimRecord]: { fingerprint } };
   await client
     .write(joinPath(path, uploadMarker), new Uint8Array(0), { ...call, metadata, exclusive: true })
-    .catch(ignoring("already-exists"));
+    .catch(ignoring("already-exists"))
+    .catch(async (error: unknown) => {
+      // A refused direct write leaves its directory in the namespace, where it would take the version's name.
+      if (isHeadpondError(error, "denied")) await Array.fromAsync(client.sync(path, call)).catch(() => {});
+      throw error;
+    });
   const marker = await statIfExists(client, joinPath(path, uploadMarker), call);
   if (marker === undefined || !isBeingClaimed(publisher, marker)) return false;
   // Another publisher may have claimed, uploaded and finished since the listing. Nobody may join until that is ruled out.
