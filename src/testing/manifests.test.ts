@@ -186,6 +186,9 @@ test("manifests", async (suite) => {
         (await admit()).places.map(({ state }) => state),
         ["READY", "READY"],
       );
+      await cluster.addWorker({ digests: "local" });
+      const strict = await (await client.load(versionPath, { to: "worker=w3" })).done().catch(String);
+      assert.match(JSON.stringify(strict), /not read without the manifest/);
     },
   );
 

@@ -80,7 +80,7 @@ export type FetcherDependencies = FillDependencies &
   OriginReaderDependencies &
   PeerReaderDependencies & {
     readonly holders: Holders;
-    readonly manifests: Pick<ManifestEntries, "learn" | "isSettled" | "askAgain">;
+    readonly manifests: Pick<ManifestEntries, "learn" | "beforeFetch" | "isSettled" | "askAgain">;
     readonly holdersOf: GroupFetchDependencies["holders"];
     readonly claims: PlannerDependencies["claims"];
     readonly outside: CrossRegionSources;
@@ -429,7 +429,7 @@ export class Fetcher {
     try {
       const { file, block } = run.current.fill;
       await this.#groups.inFlight(file);
-      const learning = file.has(block) ? undefined : this.#deps.manifests.learn([file]);
+      const learning = file.has(block) ? undefined : this.#deps.manifests.beforeFetch(file);
       if (learning !== undefined) await untilAborted(learning, this.#closing.signal);
       const isLocal = blocks.length === 1 && this.#local.has(run.current.fill);
       if (isLocal && (await this.#local.read(run.current))) this.#finish(run.current, undefined);

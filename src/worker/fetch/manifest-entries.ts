@@ -75,6 +75,15 @@ export class ManifestEntries {
     return unknown.length === 0 ? undefined : this.#learn(unknown);
   }
 
+  /** Like `learn`. Rejects if the file needs a SHA-256 that only its manifest has, and that cannot be read. */
+  beforeFetch(file: CachedFile): Promise<void> | undefined {
+    const requireDigest = (): Promise<void> | undefined => {
+      const lacksDigest = this.#needsSha256(file) && file.descriptor.digest?.algorithm !== "sha256";
+      return lacksDigest && this.#answers.has(file) && !this.isSettled(file) ? this.#require(file) : undefined;
+    };
+    return this.learn([file])?.then(requireDigest) ?? requireDigest();
+  }
+
   /** For a load: a replica may have received the manifest after these files were fetched. Never rejects. */
   async askAgain(files: readonly CachedFile[]): Promise<void> {
     const unnamed = files.filter((file) => !file.digestVerified && this.#answers.get(file)?.state === "none");
@@ -157,6 +166,9 @@ export class ManifestEntries {
       this.#asking.delete(file);
       if (answers !== undefined) this.#apply(file, answers[at] ?? notNamed);
     }
+    // Peers supply blocks meanwhile, which are compared if the store was only slow.
+    const late = waits ? [] : files.filter((_, at) => answers?.[at]?.state === "unreadable");
+    if (late.length > 0) void this.#ask(late, true);
   }
 
   #apply(file: CachedFile, answer: ManifestAnswer): void {

@@ -310,6 +310,7 @@ export class FileDigests {
     const local = new LocalDigest(file, { ...this.#deps, crcOf: (block) => this.#crcs.get(file)?.get(block) });
     try {
       for (let firstMissing = 0 as BlockIndex; task.generation === generation; ) {
+        if (this.#deps.manifests.covers(file)) return await this.#awaitAll(task);
         firstMissing = this.#firstMissing(file, firstMissing);
         if (local.nextBlock === file.blockCount) {
           const value = await local.finish();
