@@ -3,6 +3,7 @@
  * a new node. `--only` takes rows, separated by commas:
  *
  * - `files`: `headpond load --path`, or `s5cmd cp`; then `cat`.
+ * - `files_manifest`: the same for a version that another cluster has published (lib/start-manifest.ts).
  * - `streamed`: `s5cmd cat` of each shard in turn, through the S3 gateway or from the bucket.
  * - `ranges`: the same requests without signatures, by a client that needs no CPU time (lib/discard-ranges.py).
  * - `large`: like `files` with twice the bytes, which is above the kernel's threshold for write-back with 24 GiB of memory.
@@ -22,6 +23,7 @@ import { type Benchmark, type BenchmarkContext, bySize } from "./lib/benchmark.t
 import { emitTurns, inTurn } from "./lib/in-turns.ts";
 import { cpuSeconds, withDirectory } from "./lib/processes.ts";
 import { SlowDisk, whyNoSlowDisk } from "./lib/slow-disk.ts";
+import { filesWithManifest } from "./lib/start-manifest.ts";
 import {
   type Bucket,
   clientEnvironment,
@@ -68,7 +70,10 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
   const { tools } = await findS3Clients();
   if ("missing" in tools) throw new Error(tools.missing);
   const s5cmd = await nativeS5cmd(tools.bin);
-  const names = new Set(only?.split(",") ?? (size === "smoke" ? ["files_sha256"] : defaultRows));
+  const names = new Set(
+    only?.split(",") ?? (size === "smoke" ? ["files_sha256", "files_manifest"] : [...defaultRows, "files_manifest"]),
+  );
+  if (names.delete("files_manifest")) await withDirectory((own) => filesWithManifest(context, own, s5cmd));
   if (names.delete("first_token")) await firstToken(context, s5cmd);
   if (names.delete("eight_nodes")) await withDirectory((own) => eightNodes(context, own, s5cmd));
   const usualBytes = bySize(size, { full: 512, quick: 512, smoke: 2 }) * MiB;
@@ -101,7 +106,9 @@ function parseRow(metric: string): Row {
   const [, kind, slowDisk, digest = "none"] =
     /^(files|streamed|ranges|large|restart)(_slow_disk)?(?:_(crc64nvme|sha256))?$/.exec(metric) ?? [];
   if (kind === undefined)
-    throw new Error(`no row ${metric}: there are ${defaultRows.join(", ")}, eight_nodes and first_token`);
+    throw new Error(
+      `no row ${metric}: there are ${defaultRows.join(", ")}, files_manifest, eight_nodes and first_token`,
+    );
   return { metric, kind, hasSlowDisk: slowDisk !== undefined, digest };
 }
 

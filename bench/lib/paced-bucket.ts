@@ -1,6 +1,7 @@
 /**
  * An S3 server that, like Amazon's, answers after 40 ms and gives each connection 50 MB/s. It serves the files of a
  * directory from memory as `BUCKET/acme/model/NAME`. The bucket's name is the digest that it publishes, or `none`.
+ * After each read of a version's manifest, it damages one transfer.
  * `GET /last-byte` returns the time at which it last sent a part of an object. Prints its port.
  *
  * Usage: `node paced-bucket.ts HOST DIRECTORY BUCKET...`
@@ -12,6 +13,7 @@ import type { AddressInfo } from "node:net";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { ContentDigest } from "../../src/base/file.ts";
+import { manifestName } from "../../src/base/models/model-files.ts";
 import { MiB } from "../../src/base/units.ts";
 import { streamingDigest } from "../../src/io/hash/streaming-digest.ts";
 import { bucketListing, modified } from "./bucket-listing.ts";
@@ -20,7 +22,7 @@ const firstByteMs = 40;
 const bytesPerMs = 50e3;
 
 const [host = "", directory = "", ...buckets] = process.argv.slice(2);
-const names = readdirSync(directory).filter((name) => !name.startsWith("."));
+const names = readdirSync(directory).filter((name) => !name.startsWith(".") || name === manifestName);
 const objects = new Map(
   names.sort().map((name, i) => {
     const bytes = readFileSync(join(directory, name));
@@ -38,6 +40,8 @@ function digestHeaders(algorithm: string, bytes: Buffer): Record<string, string>
   const value = Buffer.from(digest.hex(), "hex").toString("base64");
   return { [`x-amz-checksum-${algorithm}`]: value, "x-amz-checksum-type": "FULL_OBJECT" };
 }
+
+let isDamageDue = false;
 
 async function serve(request: IncomingMessage, response: ServerResponse): Promise<void> {
   if (request.url === "/last-byte") return void response.end(String(lastByteMs));
@@ -59,9 +63,14 @@ async function serve(request: IncomingMessage, response: ServerResponse): Promis
       ? digests.get(bucket)
       : { "content-range": `bytes ${begin}-${begin + body.length - 1}/${bytes.length}` }),
   });
+  isDamageDue ||= pathname.endsWith(manifestName);
   let dueMs = performance.now();
   for (let at = 0; request.method === "GET" && at < body.length && !response.destroyed; at += MiB) {
-    const chunk = body.subarray(at, at + MiB);
+    let chunk = body.subarray(at, at + MiB);
+    if (isDamageDue && begin + at >= Math.max(MiB, bytes.length / 2)) {
+      chunk = Buffer.from(chunk).reverse();
+      isDamageDue = false;
+    }
     // A connection that has stalled gains no credit.
     dueMs = Math.max(dueMs + chunk.length / bytesPerMs, performance.now());
     await sleep(Math.max(0, dueMs - performance.now()));
