@@ -76,7 +76,7 @@ test("manifests", async (suite) => {
       store.inject({ ...flip(120), key: `${versionKey}/${manifestName}`, position: 0 });
       assert.equal((await load()).state, "succeeded");
       assert.ok((await read("model.onnx")).equals(weights));
-      assert.equal(String(await read("config.json")), "{}");
+      assert.equal(String(await read("tokenizer/vocab.txt")), "a b");
       assert.equal(store.originBytes(key), weights.length + 4 * MiB);
       assert.deepEqual([await count('damaged_total{where="origin"}'), await count("digest_read_bytes_total")], [2, 0]);
       assert.equal(await count('digest_checks_total{method="manifest"}'), 3);
@@ -186,9 +186,10 @@ test("manifests", async (suite) => {
         (await admit()).places.map(({ state }) => state),
         ["READY", "READY"],
       );
-      await cluster.addWorker({ digests: "local" });
-      const strict = await (await client.load(versionPath, { to: "worker=w3" })).done().catch(String);
-      assert.match(JSON.stringify(strict), /not read without the manifest/);
+      const { wire } = await cluster.addWorker({ digests: "local" });
+      const [first] = (await client.revision(versionPath)).files;
+      const response = await fetch(`http://${wire.address}/v1/files/${first?.file.id}`);
+      assert.match(await response.text(), /not read without the manifest/);
     },
   );
 

@@ -269,7 +269,7 @@ async function tryClaim(publisher: Publisher, path: Path): Promise<boolean> {
     .catch(ignoring("already-exists"))
     .catch(async (error: unknown) => {
       // A refused direct write leaves its directory in the namespace, where it would take the version's name.
-      if (isHeadpondError(error, "denied")) await Array.fromAsync(client.sync(path, call)).catch(() => {});
+      if (isHeadpondError(error, "denied")) await syncPath(publisher, path).catch(() => {});
       throw error;
     });
   const marker = await statIfExists(client, joinPath(path, uploadMarker), call);
@@ -364,6 +364,10 @@ async function markerOf({ client, call }: Publisher, path: Path): Promise<FileSt
   const marker = await statIfExists(client, joinPath(path, uploadMarker), call);
   const manifest = marker && (await statIfExists(client, joinPath(path, manifestName), call));
   return manifest?.complete === true ? undefined : marker;
+}
+
+async function syncPath({ client, call }: Publisher, path: Path): Promise<void> {
+  for await (const _ of client.sync(path, call));
 }
 
 function isBeingClaimed(publisher: Publisher, marker: FileStatus): boolean {

@@ -90,6 +90,7 @@ export type FetcherDependencies = FillDependencies &
     readonly events: {
       /** Called for a small file that arrived in a group. */
       readonly onGrouped: GroupFetchDependencies["onBlock"];
+      readonly onGroupedDamage: GroupFetchDependencies["onDamaged"];
       /** The under store no longer has the content. Called once per version. */
       readonly onStale: (file: CachedFile) => void;
     };
@@ -157,6 +158,7 @@ export class Fetcher {
       comesAlone: (file) =>
         isOriginOnly(file) || !dependencies.manifests.isSettled(file) || this.#fills.get(file, 0) !== undefined,
       onBlock: dependencies.events.onGrouped,
+      onDamaged: dependencies.events.onGroupedDamage,
       signal,
     });
   }

@@ -47,6 +47,8 @@ export type GroupFetchDependencies = {
   readonly placeOf: (mountId: MountId) => PriceLocation;
   readonly comesAlone: (file: CachedFile) => boolean;
   readonly onBlock: (source: "origin" | "peer" | "region", file: CachedFile) => void;
+  /** A file has arrived without its known checksum. */
+  readonly onDamaged: (source: "origin" | "peer") => void;
   /** Ends everything. */
   readonly signal: AbortSignal;
 };
@@ -248,6 +250,8 @@ export class GroupFetch {
   /** Stores the files, each separately if there are no packs. Files that the disk refuses stay missing. */
   async #keep(arrived: readonly SmallContent<CachedFile>[], source: "origin" | "peer" | "region"): Promise<void> {
     const found = arrived.filter(({ file, checksum }) => file.accepts(block, checksum));
+    for (let wrong = arrived.length - found.length; wrong > 0; wrong--)
+      this.#deps.onDamaged(source === "origin" ? source : "peer");
     if (found.length === 0) return;
     const stored = new Set(await commitTogether(found));
     const rest = found.filter((content) => !stored.has(content) && !content.file.isGone);

@@ -151,6 +151,7 @@ function fetchEvents({ metrics, logger }: WorkerContext, { egress }: OriginParts
       metrics.filled(source);
       egress.copied(descriptor, descriptor.sizeBytes);
     },
+    onGroupedDamage: (source) => metrics.damaged(source),
     onOriginBlock: ({ file, length }) => {
       metrics.filled("origin");
       egress.copied(file.descriptor, length);
