@@ -37,7 +37,7 @@ const programs = [
     purpose: "networks that are cut",
     gates: ["e2e", "system", "soak", "bench", "kubernetes"],
   },
-  { package: "buildah", program: "buildah", purpose: "builds the container image", gates: ["kubernetes"] },
+  { package: "buildah", program: "buildah", purpose: "builds container images", gates: ["system", "kubernetes"] },
   { package: "debootstrap", program: "debootstrap", purpose: "the base of that image", gates: ["kubernetes"] },
   { package: "openssl", program: "openssl", purpose: "the test cluster's certificates", gates: ["kubernetes"] },
   {

@@ -96,6 +96,8 @@ export const LoadPlan = Type.Object({
     }),
   ),
   base: Type.Optional(PlannedBase),
+  /** The commit that is loaded, if its store keeps it when `path` moves on. Since 0.10.0. */
+  commit: Type.Optional(Type.String()),
 });
 export type LoadPlan = Static<typeof LoadPlan>;
 
@@ -153,5 +155,7 @@ export const JobStatus = Type.Object({
   encoding: Type.Optional(WireTraffic),
   /** See `LoadPlan.encoding`. Since 0.8.0. */
   entryWorker: Type.Optional(WorkerIdSchema),
+  /** See `LoadPlan.commit`. Since 0.10.0. */
+  commit: Type.Optional(Type.String()),
 });
 export type JobStatus = Static<typeof JobStatus>;

@@ -23,7 +23,8 @@ const storesHelp = `Under stores:
   az://container/prefix                Azure Blob Storage; also abfss://container@account...
   http://host/path/, https://...       A web server (read-only)
   hf://org/name[@revision]             A Hugging Face repository (read-only); hf:// alone mounts the whole Hub
-  oci://registry/name[:tag|@digest]    A model in an OCI registry (read-only); log in with --option dockerConfig=file:PATH
+  oci://registry/name[:tag|@digest]    A model or a model image in an OCI registry (read-only); log in with --option dockerConfig=file:PATH
+  'oci://registry/name:*'              The same, with each tag as a version
   headpond://host:port,host:port/path  Another Headpond cluster, by its masters or one worker
   workers://                           No under store: workers store the files, with --option copies=N (default: 2)
 
@@ -104,7 +105,7 @@ export function addMount({ program, signal }: Commands): void {
     .addOption(
       new Option(
         "--update",
-        "If this URI is already mounted at the path, replace all of its options, and keep its cached files",
+        "If this store is already mounted at the path, replace its tag or revision and all of its options, and keep its cached files",
       ).conflicts("ifAbsent"),
     )
     .addHelpText("after", storesHelp)

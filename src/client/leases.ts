@@ -137,16 +137,17 @@ export class Leases {
       readonly tag: string;
       readonly version?: string;
       readonly subset?: string | undefined;
+      readonly commit?: string | undefined;
     },
     options: CallOptions,
   ): Promise<{ readonly tag: string; readonly directory?: string }> {
-    const { worker, tag, version, subset } = request;
+    const { worker, tag, version, subset, commit } = request;
     const call = { ...options, timeoutMs: attemptMs };
     const { path, address, ticket } = await this.#prepare(request, "renewed", call);
     return this.#parts.dataPort.call(
       address,
       awaitExport,
-      { worker, path, tag, ...defined({ ticket, version, subset }) },
+      { worker, path, tag, ...defined({ ticket, version, subset, commit }) },
       call,
     );
   }

@@ -35,6 +35,11 @@ export function addMasterMetrics(context: MasterContext, parts: Components): voi
     () => clocks.off.map(({ host, offMs }) => ({ labels: { machine: host }, value: offMs })),
   );
   metrics.gauge("headpond_master_feature_level", "The cluster's feature level", () => namespace.featureLevel);
+  metrics.gauge(
+    "headpond_master_layer_unindexed_bytes",
+    "Bytes of layers in registries that must still be read to list their files",
+    () => parts.layers.layerIndexes.pendingBytes,
+  );
   metrics.gauge("headpond_master_files", "Files in the namespace", () => namespace.counters.files);
   metrics.gauge("headpond_master_directories", "Directories in the namespace", () => namespace.counters.directories);
   metrics.gauge("headpond_master_sessions", "Open sessions of clients", () => namespace.counters.sessions);

@@ -23,6 +23,7 @@ import { makeHooks } from "./hooks/make-hooks.ts";
 import { Admin } from "./http/admin.ts";
 import { Forwarding } from "./http/forwarding.ts";
 import { makeJobs } from "./jobs/make-jobs.ts";
+import { makeLayers } from "./layers/make-layers.ts";
 import { makeLeadership } from "./leader/make-leadership.ts";
 import { Pauses } from "./leader/pauses.ts";
 import { WorkerOrders } from "./leader/worker-orders.ts";
@@ -64,7 +65,8 @@ export function makeMaster(context: MasterContext) {
   const leads = (): boolean => leadership.leads;
   const workers = makeWorkers({ ...base, leads });
   const { registry, known } = workers;
-  const core = { ...base, ...leader, ...workers, leads, nodeToken: context.nodeToken };
+  const layers = makeLayers({ ...base, ...workers });
+  const core = { ...base, ...leader, ...workers, ...layers, leads, nodeToken: context.nodeToken };
   const workloads = new WorkloadTable(base);
   const selections = new SelectionStore(state);
   const models = makeModels({
@@ -145,6 +147,7 @@ export function makeMaster(context: MasterContext) {
     protection,
     pins,
     demands: rollouts.controller,
+    indexedCount: () => layers.layerIndexes.endedCount,
     spreadOf: (path) => governing(path, rollouts.policies.rules())?.rule.spread,
   });
   const forgotten = new ForgottenWorkers(state, registry);
@@ -206,6 +209,7 @@ export function makeMaster(context: MasterContext) {
   const uses = new RecordedUses({ ...core, forgotten, sites: follow.tracker });
   const parts = {
     uses,
+    layers,
     workloads,
     follow,
     sites,

@@ -8,6 +8,7 @@ import { isSealed } from "../base/auth/sealed.ts";
 import { encodingAmountNames } from "../base/egress/egress.ts";
 import { HeadpondError } from "../base/errors.ts";
 import { newestFeatureLevel } from "../base/feature-level-max.ts";
+import { showsTags } from "../base/repository-mounts.ts";
 import { archiveOf, isWorkerStorage } from "../base/worker-storage.ts";
 import type { Command, CommandKind } from "./command.ts";
 
@@ -72,6 +73,9 @@ export const pruningLevel = 13;
 /** From this level on, leaders record the workloads that follow an alias. An older one would let them go stale. */
 export const workloadsLevel = 14;
 
+/** From this level on, a mount can change its tag, archives in registries are indexed, and a load may name a commit. */
+export const registriesLevel = 15;
+
 /** The level that introduced each kind after the first release. New fields of old kinds are checked per command. */
 const levelsOfKinds: Partial<Record<CommandKind, number>> = {
   "share-contents": contentsLevel,
@@ -111,12 +115,16 @@ export function featureLevelOf(command: Command): number {
     /"waves":\[|"alias":"main"/.test(command.value ?? "")
   )
     return wavesLevel;
+  if (command.kind === "record-revision" && command.files.some(({ inodeId }) => inodeId === 0)) return registriesLevel;
   if (setsSiteRoute(command)) return siteRoutesLevel;
   if (concernsSites(command)) return sitesLevel;
   if (command.kind === "record-egress" && command.rows.some((row) => encodingAmountNames.some((name) => name in row)))
     return encodingSavingsLevel;
   if (command.kind === "mount") {
-    if (command.uri.startsWith("oci://")) return ociLevel;
+    if (command.uri.startsWith("oci://")) {
+      const hasNewOption = ["directory", "platform", "identity", "verifyTar"].some((name) => name in command.options);
+      return hasNewOption || showsTags(command) ? registriesLevel : ociLevel;
+    }
     if (archiveOf(command) !== undefined) return archiveLevel;
     if (command.replaces === true) return hubRecordsLevel;
     if (isWorkerStorage(command)) return workerStorageLevel;

@@ -1,6 +1,7 @@
 /** Retry state of one call across several masters, and the error that its caller finally gets. */
 
 import { type ErrorCode, HeadpondError } from "../base/errors.ts";
+import { isInProgress } from "../base/in-progress.ts";
 import type { Clock } from "../io/clock.ts";
 
 export class Attempts {
@@ -10,7 +11,10 @@ export class Attempts {
   backoffs = 0;
   hasRenewedToken = false;
   readonly #clock: Clock;
-  readonly #deadlineMs: number;
+  #deadlineMs: number;
+  /** The time that each sign of progress gives the call again. */
+  readonly #renewalMs: number;
+  #progress: unknown;
   #failures = 0;
   /** Whether some attempt may have taken effect. */
   #unknown = false;
@@ -27,6 +31,7 @@ export class Attempts {
   ) {
     this.#clock = clock;
     this.#deadlineMs = startMs + timeoutMs;
+    this.#renewalMs = timeoutMs;
     this.#readOnly = options.readOnly ?? false;
     this.retryUnknown = this.#readOnly || (options.retryUnknown ?? false);
   }
@@ -37,6 +42,10 @@ export class Attempts {
 
   note(error: HeadpondError): void {
     this.#failures++;
+    if (isInProgress(error) && error.details?.["progress"] !== this.#progress) {
+      this.#progress = error.details?.["progress"];
+      this.#deadlineMs = Math.max(this.#deadlineMs, this.#clock.monotonicMs() + this.#renewalMs);
+    }
     this.#refusals = error.code === "unauthenticated" ? this.#refusals + 1 : 0;
     if (error.outcome === "unknown") this.#unknown = true;
     if (error.code === "not-leader") this.#isLeaderless = error.details?.["leader"] === undefined;

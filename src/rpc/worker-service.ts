@@ -14,6 +14,7 @@
  * - `POST /v1/groups`, for peers: many complete small files in one response (docs/formats/blocks.md).
  * - `GET /v1/holdings/<fileVersionId>`: the bitmap of cached blocks.
  * - `GET /v1/digests/<fileVersionId>`, for peers: the result of the file's digest check (docs/formats/blocks.md).
+ * - `GET /v1/blobs?request=<JSON>`, for peers and masters: bytes or the index of a blob (docs/formats/layers.md).
  * - `GET /v1/bench?bytes=<n>`, for peers: that many zeros, to measure the link.
  * - `HEAD /v1/alive`: liveness probe, `204`. With `awaits=<fileVersionId>`, the response has `x-headpond-awaits` while
  *   the worker is fetching blocks of that file, or writing it.
@@ -166,6 +167,8 @@ export const workerService = service("headpond.worker", 1, {
       /** The wanted `ModelStatus.version` and `subset`. The reply has their directory, if there is one. Since after 0b15910a. */
       version: Type.Optional(Type.String({ maxLength: 64 })),
       subset: Type.Optional(Type.String({ maxLength: 64 })),
+      /** Exports this commit too, although the model may have moved on. Since 0.10.0. */
+      commit: Type.Optional(Type.String({ pattern: "^[0-9a-f]{40}$" })),
     }),
     Type.Object({ tag: Type.String(), directory: Type.Optional(Type.String()) }),
   ),

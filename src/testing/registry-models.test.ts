@@ -1,50 +1,21 @@
 /** Models from an OCI registry in a whole cluster, whose model layer knows nothing about registries. */
 
 import assert from "node:assert/strict";
-import { type TestContext, test } from "node:test";
+import { test } from "node:test";
 import { hubSettingsDefault } from "../base/models/hub-settings.ts";
 import { Random } from "../base/random.ts";
 import { MiB } from "../base/units.ts";
-import { connect, type HeadpondClient } from "../client/connect.ts";
 import { masterService } from "../rpc/master-service.ts";
 import { peerLimits } from "../worker/fetch/peer-client.ts";
 import { safetensors } from "./fixtures/weight-files.ts";
 import { startFakeHub } from "./hub/fake-hub.ts";
-import { MemoryCluster, type MemoryClusterOptions } from "./memory/cluster.ts";
 import { digestOf, FakeRegistry, orasLayer } from "./under-stores/fake-registry.ts";
+import { load, name, path, read, start } from "./under-stores/registry-cluster.ts";
 import { afterStep, bf16Weights, safetensorsFile } from "./weights.ts";
 
-const name = "acme/chat:prod";
-const path = "/models/acme/chat";
 const compressed = {
-  layers: [{ ...orasLayer("weights", ""), mediaType: "application/vnd.oci.image.layer.v1.tar+gzip" }],
+  layers: [{ ...orasLayer("weights", ""), mediaType: "application/vnd.oci.image.layer.v1.tar+xz" }],
 };
-const limits = { jobs: { tickMs: 5 }, publishing: { quietMs: 10, retryMs: 20 }, settleMaxMs: 500 };
-
-async function start(context: TestContext, options: MemoryClusterOptions = {}) {
-  const registry = await FakeRegistry.start();
-  registry.login = "bearer";
-  registry.redirects = true;
-  const cluster = await MemoryCluster.start({ mounts: ["/bucket"], limits, ...options });
-  const client = connect({ masters: cluster.masters });
-  context.after(async () => {
-    await client.close();
-    await cluster.close();
-    registry.close();
-  });
-  const mount = (more: Readonly<Record<string, string>> = {}) =>
-    client.mount(path, `oci://${registry.host()}/${name}`, { options: { plainHttp: "true", sync: "always", ...more } });
-  return { registry, cluster, client, mount };
-}
-
-async function load(client: HeadpondClient, directory: string): Promise<void> {
-  assert.equal((await (await client.load(directory, { to: "all" })).done()).state, "succeeded");
-}
-
-async function read(client: HeadpondClient, filePath: string): Promise<Buffer> {
-  const file = await client.open(filePath);
-  return Buffer.from(await file.read({ position: 0, length: file.sizeBytes }));
-}
 
 test("three workers fetch each byte of a model once, and pull no manifest", async (context) => {
   const { registry, client, mount } = await start(context, { workers: [{}, {}, {}] });
@@ -109,7 +80,7 @@ test("a policy rolls out a moved tag at once, although only one of its shards is
   assert.equal((await client.resolveModel(`acme/chat@${old.commit}`)).commit, old.commit);
 });
 
-test("a compressed artifact cannot be mounted, and a tag that moves to one keeps its version", async (context) => {
+test("an artifact with xz layers cannot be mounted, and a tag that moves to one keeps its version", async (context) => {
   const { registry, client, mount } = await start(context);
   const refusal = /layer "weights" .* is compressed.*oras push/;
   registry.pushManifest(name, compressed);
@@ -125,7 +96,7 @@ test("a compressed artifact cannot be mounted, and a tag that moves to one keeps
 
 const faults: Readonly<Record<string, (registry: FakeRegistry) => unknown>> = {
   "its tag is deleted": (registry) => registry.contents.delete("acme/chat/manifests/prod"),
-  "its tag moves to a compressed artifact": (registry) => registry.pushManifest(name, compressed),
+  "its tag moves to an unusable artifact": (registry) => registry.pushManifest(name, compressed),
   "the registry refuses the login": (registry) => {
     registry.password = "new";
     registry.expire();

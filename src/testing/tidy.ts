@@ -48,7 +48,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
   journal: ["log", "state", "health", "peers", "raft", "stores", "election", "shared", "move", "tools"],
   "under-store": ["requests", "object", "local", "web", "google", "s3", "azure", "hub", "oci", "cluster"],
   master: [
-    ...["state", "workers", "sync", "egress", "leader", "origin", "models", "auth"],
+    ...["state", "workers", "layers", "sync", "egress", "leader", "origin", "models", "auth"],
     ...[
       "pins",
       "jobs",
@@ -68,7 +68,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
     ],
   ],
   worker: [
-    ...["egress", "cache", "files", "peers", "claims", "fill", "encoding", "origin", "fetch"],
+    ...["egress", "cache", "files", "peers", "claims", "fill", "encoding", "origin", "blobs", "fetch"],
     ...["verify", "masters", "loads", "writes", "bench", "waits", "serve"],
   ],
   client: ["api", "models"],

@@ -11,6 +11,8 @@ export type TreeFile = {
   readonly etag: string;
   /** Whether the etag is the content's SHA-256. Other ids may have 64 digits too. */
   readonly isSha256: boolean;
+  /** The content's SHA-256, if it is known but is not the etag. */
+  readonly sha256?: string | undefined;
 };
 export type TreeEntry = TreeFile | { readonly kind: "directory"; readonly name: string };
 
@@ -38,13 +40,13 @@ export class FileTreeBuilder {
     return { directories };
   }
 
-  add(path: string, { sizeBytes, etag, isSha256 }: Omit<TreeFile, "kind" | "name">): void {
+  add(path: string, { sizeBytes, etag, isSha256, sha256 }: Omit<TreeFile, "kind" | "name">): void {
     const names = path.length > pathBytesMax ? [path] : path.split("/");
     const name = names.pop() as string;
     const directory = this.#directory(names);
     if (directory === undefined) return;
     if (!isValidName(name)) directory.impossible.add(name);
-    else directory.entries.set(name, { kind: "file", name, sizeBytes, etag, isSha256 });
+    else directory.entries.set(name, { kind: "file", name, sizeBytes, etag, isSha256, ...(sha256 && { sha256 }) });
   }
 
   /** Creates the directory and its parents. Counts an invalid name and returns undefined for it. */
@@ -69,7 +71,8 @@ export class FileTreeBuilder {
 export function listEntry(key: string, entry: TreeEntry, modifiedMs: number): ListEntry {
   if (entry.kind === "directory") return { kind: "directory", key };
   const { sizeBytes, etag, isSha256 } = entry;
-  const digest = isSha256 ? { digest: { algorithm: "sha256", value: etag } as const } : {};
+  const value = isSha256 ? etag : entry.sha256;
+  const digest = value === undefined ? {} : { digest: { algorithm: "sha256", value } as const };
   return { kind: "file", info: { key, sizeBytes, etag, modifiedMs, ...digest } };
 }
 

@@ -8,6 +8,7 @@
  * appends, recursive listings.
  */
 
+import { type ArchiveEntry, type BlobPart, type IndexOrder, type StoredBlob } from "../base/blobs.ts";
 import type { ClusterLink } from "../base/cluster-chain.ts";
 import { compareCodePoints } from "../base/compare.ts";
 import type { PriceLocation } from "../base/egress/prices.ts";
@@ -105,6 +106,27 @@ export type ReadOptions = {
   readonly signpost?: (signal: AbortSignal) => Promise<string | undefined>;
   /** Reads a range through the leader, which may have a caller's token. Undefined if it cannot. */
   readonly relay?: (position: number, length: number) => Promise<Uint8Array | undefined>;
+  /** Delivers the range in the store's place, if the file is in a blob that must be read in order. */
+  readonly inOrder?: (part: BlobPart) => Promise<void>;
+  /** The bytes are only inspected, so they are not worth reading a whole blob to verify them. */
+  readonly isSample?: boolean;
+};
+
+export type IndexRequest = IndexOrder & {
+  /** Indexes are shared between the mounts of one repository. */
+  readonly repository: string;
+  readonly blob: StoredBlob;
+};
+
+/** The entries of each archive. Throws `inProgress` while some are still being read. */
+export type ArchiveIndexes = (
+  requests: readonly IndexRequest[],
+  signal: AbortSignal,
+) => Promise<(readonly ArchiveEntry[])[]>;
+
+/** `isSequential`: if the server ignores the range, the bytes before it are skipped. Otherwise that is `unsupported`. */
+export type BlobRead = Pick<ReadOptions, "position" | "length" | "signal" | "onChunk" | "onUnused" | "budget"> & {
+  readonly isSequential: boolean;
 };
 
 /** A read of consecutive blocks from another cluster. The caller receives the responses, and verifies them. */
@@ -168,6 +190,11 @@ export type HeadOptions = CallOptions & {
 /** Whether a store has deleted or hidden a whole repository. Known metadata stays, because caches may have its files. */
 export function isWithdrawn(error: unknown): boolean {
   return error instanceof HeadpondError && error.details?.["withdrawn"] === true;
+}
+
+/** Whether one version of a model can never be listed, which says nothing about those beside it. */
+export function isUnusableVersion(error: unknown): boolean {
+  return error instanceof HeadpondError && error.details?.["unusableVersion"] === true;
 }
 
 export type ChainOptions = CallOptions & {
@@ -234,6 +261,12 @@ export interface UnderStore {
    */
   read(key: string, options: ReadOptions): Promise<void>;
 
+  /** For a store that calls `ReadOptions.inOrder`: reads the stored bytes of a blob, without verifying them. */
+  readBlob?(blob: StoredBlob, read: BlobRead): Promise<void>;
+
+  /** For a store with archives, which it cannot list until this was called. */
+  useIndexes?(indexes: ArchiveIndexes): void;
+
   /** Reads whole blocks with their checksums. Throws like `read`. Blocks that are still missing then need `read`. */
   readBlocks?(key: string, read: BlocksRead): Promise<void>;
 
@@ -294,6 +327,9 @@ export interface UnderStore {
    * gets a new root. Absent: the mount exposes the whole store.
    */
   currentRoot?(signal?: AbortSignal): Promise<string>;
+
+  /** Only for a store that is another cluster: all files of an earlier commit of a directory, which `read` can read. */
+  listCommit?(directoryKey: string, commit: string, options?: CallOptions): Promise<ObjectInfo[]>;
 
   /**
    * Only for a store that is another cluster: follows `key` through the clusters mounted there. Throws `invalid`,

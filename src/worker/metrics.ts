@@ -24,6 +24,9 @@ export class WorkerMetrics {
   /** Plain bytes received beyond those on the wire. */
   encodingSavedBytes = 0;
   readonly originBytes: (file: FileVersionId, bytes: number, mount: string, plainBytes?: number) => void;
+  /** Stored bytes of a blob that is read in order. */
+  readonly layerBytes: (bytes: number, mount: string) => void;
+  readonly layerPass: (mount: string, outcome: string) => void;
   /** Records the time for which reads of the under store were held back. */
   readonly originWaited: (ms: number, mount: string) => void;
   /** A read of the under store was far slower than the others. */
@@ -81,6 +84,16 @@ export class WorkerMetrics {
     const stale = metrics.counter(name("stale_versions_total"), "Versions whose content changed in the under store.");
     this.originBytes = (file, bytes, mount, plainBytes = bytes) => {
       this.#originBytesOf.set(file, this.originBytesOf(file) + plainBytes);
+      this.origin.add(bytes);
+      origin(bytes, { mount });
+    };
+    const layerReads = metrics.counter(
+      name("layer_reads_total"),
+      "Layers of registries that this worker has read in order for its region, by outcome: `ok` or an error code.",
+      ["mount", "outcome"],
+    );
+    this.layerPass = (mount, outcome) => layerReads(1, { mount, outcome });
+    this.layerBytes = (bytes, mount) => {
       this.origin.add(bytes);
       origin(bytes, { mount });
     };

@@ -29,6 +29,11 @@ export function addStateGauges(metrics: Metrics, parts: StateGauges): void {
     parts.unevictableBytes,
   );
   metrics.gauge(
+    "headpond_worker_layer_bytes",
+    "Cache space that unpacked layers of registries take until they are loaded.",
+    () => parts.cache.directories.reduce((sum, { scratchBytes }) => sum + scratchBytes, 0),
+  );
+  metrics.gauge(
     "headpond_worker_unsynced_bytes",
     "Cached bytes that wait for their background sync. After a power cut they would be fetched again.",
     () => [...parts.cache.list()].reduce((sum, file) => sum + file.unsyncedBytes, 0),

@@ -200,6 +200,7 @@ export class Worker {
     await verification.readAhead.close();
     await claims.close();
     await copies.close();
+    await fetching.blobs.close();
     await serving.server.close(this.#limits.closeGraceMs);
     await http.close(0);
     await written.close();

@@ -52,7 +52,7 @@ quotas: {}
 
 # Under stores to mount: { path: /models, uri: "s3://bucket/models", options: { region: eu-west-1 }, readOnly: true }.
 # Write a secret option as "env:NAME" or "file:/path". Changed options apply in place. To remove a mount or
-# change its URI, run `headpond unmount`.
+# change more of its URI than the tag or revision, run `headpond unmount`.
 mounts: []
 
 # Egress budgets, with the options of `headpond egress budget set`: { name: eu, limit: $500, to: "aws/eu-*", hard: true }.

@@ -119,3 +119,14 @@ export function versionsServed(history: readonly AliasSwitch[], series: Path): M
   }
   return way;
 }
+
+/** Names one commit of a model like an alias that never moves. It exists only where the store keeps earlier commits. */
+export function commitPath(model: Path, commit: string): Path {
+  return `${model}@${commit}` as Path;
+}
+
+/** The model and the commit of a path at or below a `commitPath`. */
+export function splitCommitPath(path: Path): Required<ModelVersion> | undefined {
+  const [, model, commit] = /^(.*?[^/])@([0-9a-f]{40})(?:\/|$)/s.exec(path) ?? [];
+  return model === undefined || commit === undefined ? undefined : { path: model as Path, commit };
+}

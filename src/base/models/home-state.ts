@@ -18,7 +18,7 @@ export const homeStateLimits = {
 } as const;
 
 /** The entries that a site asks for. Their tags differ between formats, so an upgraded site gets them again. */
-export const homeStateFormat = 3;
+export const homeStateFormat = 4;
 
 const Commit = Type.String({ maxLength: 64 });
 const Tag = Type.String({ maxLength: 40 });
@@ -51,6 +51,8 @@ const HomeModel = Type.Object({
   epoch: Type.Optional(Tag),
   /** The names that an operator has paused at home. Since format 3. */
   paused: Type.Optional(Type.Array(Type.String())),
+  /** Its store keeps earlier commits, so a site can list and load them. Since format 4. */
+  keepsCommits: Type.Optional(Type.Boolean()),
 });
 export type HomeModel = Static<typeof HomeModel>;
 

@@ -84,4 +84,7 @@ export const Revision = Type.Object({
   /** `path` is relative to the directory. */
   files: Type.Array(Type.Object({ path: Type.String(), file: FileDescriptor })),
 });
-export type Revision = Static<typeof Revision>;
+export type Revision = Static<typeof Revision> & {
+  /** It is not current, but its store still has it. */
+  isInStore?: boolean;
+};

@@ -2,6 +2,7 @@
 
 import { toHeadpondError } from "../errors.ts";
 import type { MountId } from "../ids.ts";
+import { isInProgress } from "../in-progress.ts";
 import { getOrCreate } from "../maps.ts";
 import { Count, MountIdSchema, PathSchema, type Static, TimeMs, Type } from "../schema.ts";
 import { waitLimits } from "./waits.ts";
@@ -95,7 +96,7 @@ export class RecentStoreRequests {
   /** A missing object and a cancelled request are no failures of the store. */
   failed(mount: MountId, thrown: unknown): void {
     const { code, message, details } = toHeadpondError(thrown);
-    if (code === "not-found" || code === "cancelled") return;
+    if (code === "not-found" || code === "cancelled" || isInProgress(thrown)) return;
     if (code === "overloaded") return this.throttled(mount);
     const counts = this.#current(mount);
     const attempts = Number(details?.["attempts"]);

@@ -8,6 +8,7 @@ import { type SettingKey, settings } from "../../base/config.ts";
 import { type LoadedConfig, loadConfig } from "../../base/config-loader.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { isInProgress } from "../../base/in-progress.ts";
 import { decodeTextFile } from "../../base/text-file.ts";
 import { formatDuration, parseDurationMs } from "../../base/units.ts";
 import { type ConnectOptions, connect, type HeadpondClient, type TlsOptions } from "../../client/connect.ts";
@@ -38,6 +39,7 @@ export type CommonFlags = {
 
 /** Delay before telling the user what the command is waiting for. */
 const silenceMsMax = 1000;
+const progressNoteMs = 5000;
 const timeoutMsDefault = 60_000;
 /** For a request to one master through a tunnel, whose set-up takes several round trips. */
 const tunnelTimeoutMsMin = 5000;
@@ -57,6 +59,7 @@ export class Context {
   /** Several clusters are queried at once, so waiting notes are suppressed. */
   readonly #isOneOfMany: boolean;
   #client: HeadpondClient | undefined;
+  #progressNotedMs = Number.NEGATIVE_INFINITY;
   #hasNotedWait = false;
   #loaded: LoadedConfig | undefined;
   /** The configuration file that was read, if there is one. */
@@ -157,12 +160,21 @@ export class Context {
     this.#hasNotedWait = true;
   }
 
+  #noteProgress(text: string): void {
+    const nowMs = this.clock.monotonicMs();
+    if (nowMs - this.#progressNotedMs < progressNoteMs) return;
+    this.#progressNotedMs = nowMs;
+    this.output.note(text);
+  }
+
   client(): HeadpondClient {
     const startMs = this.clock.monotonicMs();
     this.#client ??= this.connect({
       masters: this.masters(),
       timeoutMs: this.timeoutMs,
-      onWait: ({ message }, remainingMs) => {
+      onWait: (reason, remainingMs) => {
+        const { message } = reason;
+        if (isInProgress(reason)) return this.#noteProgress(message);
         if (this.#isOneOfMany || this.clock.monotonicMs() - startMs < silenceMsMax) return;
         this.noteWait(`waiting for the masters, for ${formatDuration(remainingMs)} at most: ${message}`);
       },

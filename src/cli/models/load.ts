@@ -20,6 +20,7 @@ import { formatBytes, formatCount, formatDuration, parseDurationMs } from "../..
 import type { ModelDirectory } from "../../client/connect.ts";
 import { throughOutages } from "../../client/job.ts";
 import type { Lease } from "../../client/leases.ts";
+import { loadedBy } from "../../client/models/directory.ts";
 import { selectionOfNames } from "../../client/models/name-paths.ts";
 import type { ResolvedModel } from "../../client/models/resolve-name.ts";
 import { loadablePath } from "../../client/models/resolve-name.ts";
@@ -123,7 +124,10 @@ export function addLoad({ program, signal }: Commands): void {
       if (wantsPath && code === 0) {
         const workers = finished.workers.map(({ worker }) => worker);
         const only = workers.length === 1 ? workers[0] : undefined;
-        const shown = await modelDirectories(context).wait(wantedModel, only ?? (await workerHere(context, workers)));
+        const shown = await modelDirectories(context).wait(
+          loadedBy(wantedModel, finished),
+          only ?? (await workerHere(context, workers)),
+        );
         await showDirectory(context, wantedModel, shown, leaseMs);
         return 0;
       }

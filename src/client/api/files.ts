@@ -180,8 +180,15 @@ export abstract class FilesApi extends NamespaceApi {
    * @example
    * const { holders } = await client.location("/models/acme/tiny/model.safetensors");
    */
-  async location(path: string, options: ReadOptions = {}): Promise<FileLocation> {
-    return reportReadInfo(await this.#core.read(methods.location, { path, ...readFields(options) }, options), options);
+  async location(path: string, options: ReadOptions & { readonly etag?: string } = {}): Promise<FileLocation> {
+    return reportReadInfo(
+      await this.#core.read(
+        methods.location,
+        { path, ...readFields(options), ...defined({ etag: options.etag }) },
+        options,
+      ),
+      options,
+    );
   }
 
   /**

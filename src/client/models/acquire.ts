@@ -6,14 +6,13 @@ import type { WorkerId } from "../../base/ids.ts";
 import type { JobStatus } from "../../base/jobs.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
-import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { ClientParts } from "../api/core.ts";
 import type { LoadOptions, ModelsApi } from "../api/models.ts";
 import { type LoadJob, throughOutages } from "../job.ts";
 import type { AcquireLeaseOptions, Lease } from "../leases.ts";
 import type { CallOptions } from "../master-calls.ts";
-import { type DirectoryClient, ModelDirectories, type ModelDirectory } from "./directory.ts";
+import { type DirectoryClient, ModelDirectories, type ModelDirectory, type WantedModel } from "./directory.ts";
 import { selectionOfNames } from "./name-paths.ts";
 import {
   loadablePath,
@@ -122,7 +121,7 @@ async function exportModel(request: Export, wanted: ResolvedModel, wasEvicted: b
       const current = await directories.find(wanted, worker);
       if (current !== undefined) return current;
     }
-    return await directories.wait({ ...wanted, path: await load(request, wanted) }, worker);
+    return await directories.wait({ ...wanted, ...(await load(request, wanted)) }, worker);
   } catch (error) {
     if (present === undefined) throw error;
     // A lease needs only `read`, and nothing had to be loaded.
@@ -147,8 +146,8 @@ function loadOptions(
   return { to: `worker=${worker}`, selection, maxListingAgeMs, ...defined({ signal }) };
 }
 
-/** Returns the path that was loaded. It differs from an alias, which may move meanwhile. */
-async function load(request: Export, wanted: ResolvedModel): Promise<Path> {
+/** Returns what was loaded. It differs from an alias or a tag, which may move meanwhile. */
+async function load(request: Export, wanted: ResolvedModel): Promise<Pick<WantedModel, "path" | "loadedCommit">> {
   const { client, options, clock } = request;
   const { path } = wanted;
   const call = defined({ signal: options.signal });
@@ -164,7 +163,7 @@ async function load(request: Export, wanted: ResolvedModel): Promise<Path> {
     failed,
     reason = state,
   } = await (options.follow?.(job) ?? throughOutages({ ...options, clock }, watch));
-  if (state === "succeeded") return job.plan.path;
+  if (state === "succeeded") return { path: job.plan.path, loadedCommit: job.plan.commit };
   const [first] = failed;
   throw new HeadpondError(
     first !== undefined && isErrorCode(first.code) ? first.code : "unavailable",

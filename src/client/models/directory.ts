@@ -3,7 +3,8 @@
 import type { WorkerStatus } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError, isOutage } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { mayHaveAlias } from "../../base/models/aliases.ts";
+import { type JobStatus } from "../../base/jobs.ts";
+import { commitPath, mayHaveAlias } from "../../base/models/aliases.ts";
 import { exportProblemOf, listedExportProblem } from "../../base/models/export-problems.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
 import type { ModelStatus } from "../../base/models/model-status.ts";
@@ -50,7 +51,13 @@ export type DirectoryParts = {
 };
 
 /** @internal */
-export type WantedModel = Pick<ResolvedModel, "path" | "commit" | "version" | "repository" | "revision" | "selection">;
+export type WantedModel = Pick<
+  ResolvedModel,
+  "path" | "commit" | "version" | "repository" | "revision" | "selection"
+> & {
+  /** The `commit` of the job that has loaded it. */
+  readonly loadedCommit?: string | undefined;
+};
 
 /** A fully cached model normally appears in under a second, but a busy machine needs longer. */
 const waitMsMax = 30_000;
@@ -107,9 +114,11 @@ export class ModelDirectories {
     /** Undefined while the worker cannot be asked, e.g. because it is older. The masters are then polled. */
     let tag: string | undefined = "";
     let problem: ReturnType<typeof exportProblemOf>;
+    const { loadedCommit: commit } = wanted;
+    const loaded = commit === undefined ? wanted.path : commitPath(wanted.path, commit);
     let askedMs = clock.monotonicMs();
     for (;;) {
-      const model = await this.#throughOutages(deadline, () => this.model(wanted.path, wanted.selection));
+      const model = await this.#throughOutages(deadline, () => this.model(loaded, wanted.selection));
       const found = directoryOf(wanted, model, worker);
       if (found !== undefined) return found;
       if (!model.places.some((place) => place.worker === worker)) {
@@ -139,7 +148,10 @@ export class ModelDirectories {
       const { path, version, subset } = model;
       let directory: string | undefined;
       try {
-        ({ tag, directory } = await client.leases.awaitExport({ worker, path, tag, version, subset }, this.#call));
+        ({ tag, directory } = await client.leases.awaitExport(
+          { worker, path, tag, version, subset, commit },
+          this.#call,
+        ));
         problem = undefined;
       } catch (error) {
         problem = exportProblemOf(error);
@@ -186,6 +198,14 @@ export class ModelDirectories {
     onNote?.(`${path} is not protected from eviction: leases need release 0.3.0 on the masters and on ${worker}`);
     return undefined;
   }
+}
+
+/**
+ * Keeps a wait on the commit that a job has loaded, where the store keeps it after its tag or alias has moved.
+ * @internal
+ */
+export function loadedBy(wanted: WantedModel, { path, commit }: Pick<JobStatus, "path" | "commit">): WantedModel {
+  return commit === undefined ? wanted : { ...wanted, path, loadedCommit: commit };
 }
 
 /**

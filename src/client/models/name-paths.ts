@@ -4,7 +4,7 @@
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
-import { isAliasName, mainName, mayHaveAlias } from "../../base/models/aliases.ts";
+import { isAliasName, mainName, mayHaveAlias, splitCommitPath } from "../../base/models/aliases.ts";
 import { directoryOfRepository } from "../../base/models/hub-layout.ts";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { type NameUse, splitSpelledRevision } from "../../base/models/name.ts";
@@ -59,6 +59,8 @@ export async function followedPath(
 ): Promise<Path> {
   const { repository, revision = "main" } = model;
   const path = loadablePath(model);
+  if (splitCommitPath(path) !== undefined)
+    throw new HeadpondError("unsupported", `a policy cannot follow the earlier commit ${path}: set an alias to it`);
   if (mayHaveAlias(path)) return (await client.revision(path, "main", call)).path;
   return revision === "main" ? (repository ?? path) : path;
 }

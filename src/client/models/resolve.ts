@@ -13,6 +13,7 @@
 
 import { ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
+import { commitPath } from "../../base/models/aliases.ts";
 import { directoryOfRepository, isCachedRepository } from "../../base/models/hub-layout.ts";
 import { formatHubUri, type HubRepository } from "../../base/models/hub-uri.ts";
 import type { Revision } from "../../base/models/model-status.ts";
@@ -237,6 +238,7 @@ function foundOnHub(repository: Path, { directory, commit }: HubSnapshot): Found
 function foundByMasters(directory: Path, revision: string, listed: Revision): FoundRevision {
   const found = { source: "cluster", repository: directory, commit: listed.commit, listed } as const;
   const isCommit = commitPattern.test(revision);
+  if (isCommit && listed.isInStore === true) return { ...found, path: commitPath(listed.path, listed.commit) };
   if (isCommit && !listed.current) return { ...found, path: listed.path, isOverwritten: true };
   const isAlias =
     (revision !== "main" || !listed.current) && !isCommit && listed.path !== joinPath(directory, revision);

@@ -15,7 +15,7 @@ import { localName, repositoryName } from "../../base/models/model-roots.ts";
 import { type Path, parsePath, rootPath } from "../../base/path.ts";
 import type { Wait } from "../../base/status/waits.ts";
 import type { HeadpondClient, ResolvedModel } from "../../client/connect.ts";
-import { isFixed, ModelDirectories, type WantedModel } from "../../client/models/directory.ts";
+import { isFixed, loadedBy, ModelDirectories, type WantedModel } from "../../client/models/directory.ts";
 import { HubMount } from "../../client/models/hub-mount.ts";
 import { currentPath, movingAlias } from "../../client/models/name-paths.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -165,8 +165,10 @@ export class ModelAccess {
     { signal, onProgress }: { readonly signal: AbortSignal; readonly onProgress: (job: JobStatus) => Promise<void> },
   ): Promise<ExportedModel> {
     const { node } = this.#deps;
+    let wanted = wantedOf(spec, model);
     try {
       for await (const job of node.watchJob(jobId, { intervalMs: modelAccessLimits.progressMs, signal })) {
+        wanted = loadedBy(wanted, job);
         if (job.state === "planning" || job.state === "running") await onProgress(job);
         else if (job.state !== "succeeded") throw loadError(job, await this.explain(jobId, undefined, signal));
       }
@@ -175,7 +177,7 @@ export class ModelAccess {
       if (!isHeadpondError(error, "not-found") || error.details?.["jobId"] !== undefined) throw error;
     }
     try {
-      const found = await this.#directories(signal).wait(wantedOf(spec, model), await this.#deps.worker());
+      const found = await this.#directories(signal).wait(wanted, await this.#deps.worker());
       return { worker: found.worker, path: found.path, directory: found.directory };
     } catch (error) {
       if (!isHeadpondError(error, "unavailable", "unsupported")) throw error;

@@ -8,6 +8,7 @@ import { isHubMount, parseHubUri } from "../../base/models/hub-uri.ts";
 import { drivesSite, type StoredPolicy } from "../../base/models/policies.ts";
 import { baseName, isWithin, type Path, parentPath, relativePath, rootPath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
+import { registriesLevel } from "../../namespace/feature-level.ts";
 import { etagOf } from "../../under-store/cluster/contents.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { digestOf } from "../models/commits.ts";
@@ -110,8 +111,10 @@ export class DesiredState {
     const models = new Map<Path, ModelAtHome>();
     const modelAt = (series: Path): ModelAtHome =>
       getOrCreate(models, series, () => ({ path: series, versions: new Map(), rollouts: [], names: [] }));
+    const rooted = new Set(namespace.mounts().flatMap(({ path, root }) => (root === undefined ? [] : path)));
     const add = (series: Path, version: Files): void => {
       const { path, commit } = version;
+      if (rooted.has(series) && namespace.featureLevel >= registriesLevel) modelAt(series).keepsCommits = true;
       modelAt(series).versions.set(`${commit} ${path}`, { path, commit, listing: this.#listingOf(version) });
     };
     for (const state of names) modelAt(state.series).names.push(state);
@@ -185,8 +188,13 @@ export class DesiredState {
       const model = isShared(atHome) ? modelForSite(atHome, audience) : undefined;
       if (model === undefined) return;
       // An older site would store the entry's tag without the fields that it does not know.
-      const { paused, ...rest } = model;
-      const shown = { ...rest, ...(format >= 2 && { epoch: cluster }), ...(format >= 3 && defined({ paused })) };
+      const { paused, keepsCommits, ...rest } = model;
+      const shown = {
+        ...rest,
+        ...(format >= 2 && { epoch: cluster }),
+        ...(format >= 3 && defined({ paused })),
+        ...(format >= 4 && defined({ keepsCommits })),
+      };
       entries.push(tagged({ key: entryKeys.model(model.path), model: shown }));
     };
     await this.#deps.slices.forEach(models.values(), visit, this.#deps.closing);

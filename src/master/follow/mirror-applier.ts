@@ -12,14 +12,15 @@ import { isHubRefusal } from "../../base/models/hub-errors.ts";
 import { directoryOfRepository, refPath, repositoryOfDirectory, snapshotOf } from "../../base/models/hub-layout.ts";
 import { homeOwner } from "../../base/models/policies.ts";
 import { mainAttribute } from "../../base/models/version-names.ts";
-import { baseName, isWithin, joinPath, type Path, parsePath, rootPath } from "../../base/path.ts";
+import { baseName, isWithin, joinPath, type Path, parsePath, relativePath, rootPath } from "../../base/path.ts";
 import { PathPattern } from "../../base/path-pattern.ts";
 import type { Clock } from "../../io/clock.ts";
+import { keyOf } from "../../namespace/registry.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { Handlers } from "../../rpc/server.ts";
 import type { StoreRefresh } from "../hooks/store-refresh.ts";
 import type { Leadership } from "../leader/leadership.ts";
-import { homeCommitsAttribute, withHomeCommits } from "../models/commits.ts";
+import { homeCommitsAttribute, keepsCommits, keepsCommitsAttribute, withHomeCommits } from "../models/commits.ts";
 import type { Revisions } from "../models/revisions.ts";
 import type { AliasStore } from "../policies/alias-store.ts";
 import { entryKeys, type HomeMirror } from "../policies/home-mirror.ts";
@@ -27,6 +28,7 @@ import type { Rollouts } from "../policies/make-rollouts.ts";
 import { mirroredName } from "../rollout/orders.ts";
 import { isDrivenByHome } from "../rollout/site-names.ts";
 import { pathOf, withoutVersion } from "../rollout/state.ts";
+import { type UnderStores } from "../state/under-stores.ts";
 import { ownContext } from "./own-context.ts";
 
 export type MirrorApplierDependencies = {
@@ -34,8 +36,9 @@ export type MirrorApplierDependencies = {
   readonly rollouts: Pick<Rollouts, "policies" | "versions">;
   readonly aliases: AliasStore;
   readonly refresh: Pick<StoreRefresh, "refresh">;
-  readonly revisions: Pick<Revisions, "find">;
-  readonly leadership: Pick<Leadership, "namespace" | "proposer" | "statFresh">;
+  readonly revisions: Pick<Revisions, "find" | "adopt">;
+  readonly stores: Pick<UnderStores, "of">;
+  readonly leadership: Pick<Leadership, "namespace" | "proposer" | "statFresh" | "mountOf">;
   readonly hubRoot: Path;
   readonly handlers: () => Handlers<MasterMethods>;
   readonly clock: Clock;
@@ -210,6 +213,10 @@ export class MirrorApplier {
     const { namespace } = leadership;
     this.#requireServed(path);
     await this.#nameCommits(path, model);
+    if (path === model.path) {
+      if (model.keepsCommits === true && namespace.find(path) === undefined) await leadership.statFresh(path);
+      await this.#setAttribute(path, keepsCommitsAttribute, model.keepsCommits === true ? "true" : undefined);
+    }
     const directory = namespace.find(path);
     const known = directory === undefined ? [] : namespace.revisions(directory.inodeId);
     const recent = path === model.path ? known : known.slice(-1);
@@ -217,12 +224,25 @@ export class MirrorApplier {
       // In the Hub's layout, a file beside the commits says what `main` means.
       const refs = snapshotOf(path) ? [{ path: refPath(model.path, "main") as Path, isTree: false }] : [];
       await refresh.refresh([{ path, isTree: true }, ...refs]);
-      if ((await revisions.find(path, "main", signal)).commit !== commit) {
-        const why = "it was overwritten at home before this site could list it";
-        throw new HeadpondError("version-mismatch", `commit ${commit} of ${path} is unavailable: ${why}`);
-      }
+      if ((await revisions.find(path, "main", signal)).commit !== commit) await this.#listEarlier(path, commit, signal);
     }
     await rollouts.versions.published(model.path, path, commit);
+  }
+
+  async #listEarlier(path: Path, commit: string, signal: AbortSignal): Promise<void> {
+    const { leadership, stores, revisions } = this.#deps;
+    const mount = keepsCommits(path, leadership) ? leadership.mountOf(path) : undefined;
+    const listed = mount && (await (await stores.of(mount)).listCommit?.(keyOf(mount, path), commit, { signal }));
+    if (mount === undefined || listed === undefined) {
+      const why = "it was overwritten at home before this site could list it";
+      throw new HeadpondError("version-mismatch", `commit ${commit} of ${path} is unavailable: ${why}`);
+    }
+    const files = listed.map((file) => ({
+      ...file,
+      mountId: mount.id,
+      path: relativePath(joinPath(mount.path, file.key), path),
+    }));
+    await revisions.adopt(path, commit, files);
   }
 
   /** Gives a directory the commits that it has at home, where they are not the digests of its files. */

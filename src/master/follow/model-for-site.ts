@@ -19,7 +19,7 @@ import {
   rejectedBy,
   targetAt,
 } from "../rollout/state.ts";
-import type { Version } from "../rollout/versions.ts";
+import { isInStore, type Version } from "../rollout/versions.ts";
 
 export type ModelAtHome = {
   readonly path: Path;
@@ -29,6 +29,7 @@ export type ModelAtHome = {
   /** The latest upload that is not rejected. */
   main?: { readonly path: Path; readonly isSinceRestore: boolean };
   isFromHub?: true;
+  keepsCommits?: true;
 };
 
 export type Audience = {
@@ -51,9 +52,9 @@ export function offerOf(
       ({ publishedMs, ignored, rejection }) => publishedMs !== undefined && !ignored && rejection === undefined,
     );
   const ordered = names.flatMap((state) => [state.serving ?? [], neededByRollout(state)].flat());
-  // A site that lacks an overwritten version could never get it.
+  // A site that lacks a version that its store has lost could never get it.
   const isRetained = (version: Version): boolean =>
-    version.isCurrent && version.publishedMs !== undefined && held.includes(version);
+    isInStore(version) && version.publishedMs !== undefined && held.includes(version);
   return {
     versions: versions.filter(
       (each) => each === rolledOut || each.isAliased || isRetained(each) || isAmong(ordered, each, series),
@@ -65,7 +66,7 @@ export function offerOf(
 
 /** Undefined if there is nothing to tell the site. */
 export function modelForSite(model: ModelAtHome, audience: Audience): HomeModel | undefined {
-  const { path, rollouts, isFromHub } = model;
+  const { path, rollouts, isFromHub, keepsCommits } = model;
   const { site, isShared, epoch } = audience;
   const names = model.names.filter((state) => !isUnnamed(state));
   const shown = (state: StoredName): Alias[] => {
@@ -101,7 +102,7 @@ export function modelForSite(model: ModelAtHome, audience: Audience): HomeModel 
     policies,
     aliases,
     ...(main !== undefined && parentPath(main) === path && { main: baseName(main) }),
-    ...defined({ isFromHub, mainAlias }),
+    ...defined({ isFromHub, mainAlias, keepsCommits }),
     ...(rejected.length > 0 && { rejected }),
     ...(paused.length > 0 && { paused }),
     ...(epoch !== undefined && { held: heldNames(model, audience) }),

@@ -5,7 +5,7 @@ import { normalizeSelection } from "../../base/models/selection.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import { parsePlaceSelector } from "../../base/place.ts";
 import type { LoadRequest } from "../../rpc/master/jobs.ts";
-import type { BaseModel, JobDocument, JobSeed } from "../state/job-document.ts";
+import { type BaseModel, type JobDocument, type JobSeed, type LoadedCommit } from "../state/job-document.ts";
 import type { PlannedFields } from "./planner.ts";
 import type { JobRun } from "./run.ts";
 
@@ -15,8 +15,11 @@ export type Charged = { readonly team?: string | undefined };
 /** The caller of a retry, which need not have started the job. */
 export type Retrier = Charged & { readonly mayRead?: (path: Path) => boolean };
 
+/** Set by the master itself, for an alias or a demand. */
+export type AtCommit = { readonly version?: LoadedCommit | undefined };
+
 /** `wish` names a policy's demand. */
-export type JobRequest = LoadRequest & Charged & { readonly wish?: string | undefined };
+export type JobRequest = LoadRequest & Charged & AtCommit & { readonly wish?: string | undefined };
 
 export const priorityDefault = 5;
 
@@ -32,7 +35,7 @@ export function seedOf(request: JobRequest): JobSeed {
     to: request.to,
     priority: request.priority ?? priorityDefault,
     pin: request.pin ?? false,
-    ...defined({ wish: request.wish, selection }),
+    ...defined({ wish: request.wish, selection, version: request.version }),
     ...baseOf(request),
     ...defined({ team: request.team }),
     state: "planning",

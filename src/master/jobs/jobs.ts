@@ -40,6 +40,7 @@ import type { Claim } from "../state/team-space.ts";
 import type { Term, Terms } from "../state/term.ts";
 import { isServing, type RegisteredWorker } from "../workers/worker-registry.ts";
 import {
+  type AtCommit,
   baseOf,
   type Charged,
   documentForRetry,
@@ -191,7 +192,8 @@ export class Jobs {
 
   /** Whether all of the job's files have been replaced or removed. */
   isOutdated(id: JobId): boolean {
-    const files = this.#running().get(id)?.run.files ?? [];
+    const { files = [], document } = this.#running().get(id)?.run ?? {};
+    if (document?.plan.commit !== undefined) return false;
     const isGone = ({ inodeId, contentVersion }: FileDescriptor): boolean =>
       this.#deps.files.current(inodeId, contentVersion) === undefined;
     return files.length > 0 && files.every(isGone);
@@ -316,7 +318,7 @@ export class Jobs {
     }
   }
 
-  async plan(request: LoadRequest & Charged, signal?: AbortSignal): Promise<LoadPlan> {
+  async plan(request: LoadRequest & Charged & AtCommit, signal?: AbortSignal): Promise<LoadPlan> {
     const selection = normalizeSelection(request.selection);
     return this.#planner.preview(
       {
@@ -326,6 +328,7 @@ export class Jobs {
         ...baseOf(request),
         team: request.team,
         listedSinceMs: this.#listedSinceMs(request),
+        version: request.version,
       },
       signal,
     );
@@ -335,7 +338,10 @@ export class Jobs {
     return this.#deps.clock.monotonicMs() - maxListingAgeMs;
   }
 
-  async estimate(request: RequestOf<MasterMethods["estimate"]> & Charged, signal?: AbortSignal): Promise<LoadEstimate> {
+  async estimate(
+    request: RequestOf<MasterMethods["estimate"]> & Charged & AtCommit,
+    signal?: AbortSignal,
+  ): Promise<LoadEstimate> {
     const { to = "all", replicas } = request;
     const path = parsePath(request.path);
     if (replicas === 0) throw new HeadpondError("invalid", "replicas must be at least 1");
@@ -347,7 +353,14 @@ export class Jobs {
       );
     const given = { measured: this.#history().measuredRates(), origin: this.#originOf(path), queuedBytes, replicas };
     return this.#planner.estimate(
-      { path, to, selection: normalizeSelection(request.selection), ...baseOf(request), team: request.team },
+      {
+        path,
+        to,
+        selection: normalizeSelection(request.selection),
+        ...baseOf(request),
+        team: request.team,
+        version: request.version,
+      },
       given,
       signal,
     );
@@ -538,7 +551,10 @@ export class Jobs {
         this.#history().measureLater(document);
         return;
       }
-      const { files, failures } = resumedFiles(document, this.#deps.files);
+      const { files, failures } = resumedFiles(
+        document,
+        (document.plan.commit && this.#deps.commits) || this.#deps.files,
+      );
       const nowMs = clock.monotonicMs();
       const elapsedMs = Math.max(0, proposer.nowMs() - (document.startedMs ?? document.createdMs));
       const mark = readJobMark(stored.progress ?? "");

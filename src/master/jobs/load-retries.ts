@@ -8,6 +8,9 @@ export class LoadRetries {
   #deadline: ProgressDeadline | undefined;
   #retryAtMs = Number.NEGATIVE_INFINITY;
   #furthestBytes = 0;
+  /** The most that has been arriving since then. */
+  #arrivingBytes = 0;
+  #approaches = 0;
   /** The deadline has been restarted since the last progress. */
   #isExtended = false;
 
@@ -19,8 +22,16 @@ export class LoadRetries {
   reached(bytes: number): void {
     if (bytes <= this.#furthestBytes) return;
     this.#furthestBytes = bytes;
+    this.#arrivingBytes = 0;
     this.#deadline = undefined;
     this.#isExtended = false;
+  }
+
+  /** Whether more is arriving than in any earlier report since the last cached block. */
+  isApproaching(arrivingBytes: number): boolean {
+    const before = this.#arrivingBytes;
+    this.#arrivingBytes = Math.max(before, arrivingBytes);
+    return before > 0 && arrivingBytes > before;
   }
 
   /** The worker has restarted with `bytes` cached. Fetching what it lost, as in a power cut, counts as progress. */
@@ -28,8 +39,13 @@ export class LoadRetries {
     this.#furthestBytes = bytes;
   }
 
-  /** When to order a failed file again, or undefined to give up. Files that fail together share one pause. */
-  failed(nowMs: number): number | undefined {
+  /**
+   * When to order a failed file again, or undefined to give up. Files that fail together share one pause.
+   * `approaches` changes while any worker of the load `isApproaching`.
+   */
+  failed(nowMs: number, approaches: number): number | undefined {
+    if (approaches !== this.#approaches) this.#deadline = undefined;
+    this.#approaches = approaches;
     if (nowMs < this.#retryAtMs) return this.#retryAtMs;
     // A worker that has neither failed nor advanced for this long may have waited for something else. If that happens
     // again, each attempt takes this long, as at a silent store with a long `requestTimeout`.

@@ -5,12 +5,13 @@ import { type EgressParts } from "../egress/make-egress.ts";
 import { Leadership } from "../leader/leadership.ts";
 import { type LeaderParts } from "../leader/make-leadership.ts";
 import { committedFiles } from "../models/committed-files.ts";
-import { FileReader } from "../models/file-reader.ts";
+import { FileReader, type FileReaderDependencies } from "../models/file-reader.ts";
 import { type ModelParts } from "../models/make-models.ts";
 import { storedJobs } from "../state/job-document.ts";
 import { type BaseParts } from "../state/make-state.ts";
 import { locationOfMount, originBudget } from "../state/mount-options.ts";
 import { type WorkerParts } from "../workers/make-workers.ts";
+import { CommitFiles } from "./commit-files.ts";
 import { EncodingSurvey } from "./encoding-survey.ts";
 import { Jobs, type JobsDependencies } from "./jobs.ts";
 import { type LoadPrices } from "./load-price.ts";
@@ -19,6 +20,7 @@ type Parts = BaseParts &
   LeaderParts &
   WorkerParts &
   ModelParts &
+  Pick<FileReaderDependencies, "blobOwners"> &
   Required<Pick<JobsDependencies, "selections" | "quotas" | "orders" | "protection">> & {
     readonly egress: EgressParts;
   };
@@ -38,6 +40,7 @@ export function makeJobs(parts: Parts): Jobs {
   const jobs = new Jobs({
     ...parts,
     survey,
+    commits: new CommitFiles(parts),
     waitsFor: (path) => egress.budgets.waitsFor(path),
     rootsOf: (descriptors) => models.rootsOf(descriptors),
     stored: () => storedJobs(namespace),

@@ -64,6 +64,7 @@ export class OrderSender {
 
   /** Fails the files that changed in the namespace during the load. */
   async failChangedFiles(run: JobRun, signal: AbortSignal): Promise<void> {
+    if (run.document.plan.commit !== undefined) return;
     await this.#deps.slices.forEach(
       run.files.keys(),
       (index) => {

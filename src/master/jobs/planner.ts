@@ -8,6 +8,7 @@ import { locationOfPlace } from "../../base/egress/prices.ts";
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, JobId, WorkerId } from "../../base/ids.ts";
+import { inProgressRetryMs, isInProgress } from "../../base/in-progress.ts";
 import type { LoadPlan } from "../../base/jobs.ts";
 import type { LoadEstimate } from "../../base/models/estimate.ts";
 import { verificationOf } from "../../base/models/export-problems.ts";
@@ -17,6 +18,7 @@ import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 import { parsePlaceSelector } from "../../base/place.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import { type Clock } from "../../io/clock.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
 import { selectedInTree, sizeOf, unmatchedPatterns } from "../models/subsets.ts";
 import type { JobFiles } from "../models/tree-files.ts";
@@ -24,6 +26,7 @@ import {
   type BaseModel,
   type JobDocument,
   type JobSeed,
+  type LoadedCommit,
   packVersions,
   unplanned,
   writeJobDocument,
@@ -33,6 +36,7 @@ import type { TeamSpace } from "../state/team-space.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
+import { type CommitFiles } from "./commit-files.ts";
 import type { EncodingSurvey, Survey } from "./encoding-survey.ts";
 import { type EstimateInputs, estimateLoad } from "./estimate.ts";
 import { LoadPlanner, type LoadRates, type PlannedWorker } from "./load-planner.ts";
@@ -48,7 +52,10 @@ export type JobPlannerDependencies = {
   /** Records the selection of a load, so that its files count as READY, and pins those given. */
   readonly selections: { add(path: Path, selection: FileSelection, pinned: readonly Path[]): Promise<void> };
   readonly proposer: Proposer;
+  readonly clock: Clock;
   readonly files: JobFiles;
+  /** If absent, only current files can be loaded. */
+  readonly commits?: CommitFiles;
   readonly registry: WorkerRegistry;
   readonly blockMap: BlockMap;
   readonly orders: Pick<WorkerOrders, "settled">;
@@ -71,6 +78,7 @@ export type Planned =
   | { readonly ok: false; readonly document: JobDocument; readonly error: Error };
 
 type Wanted = {
+  readonly version?: LoadedCommit | undefined;
   readonly path: Path;
   readonly to: string;
   readonly selection?: FileSelection | undefined;
@@ -162,7 +170,7 @@ export class JobPlanner {
    * path only after it is known to exist and to fit.
    */
   async plan<T>(
-    { path, to, pin, selection, base, team, listedSinceMs }: Wanted & { readonly pin: boolean },
+    { path, to, pin, selection, base, team, version, listedSinceMs }: Wanted & { readonly pin: boolean },
     signal: AbortSignal | undefined,
     begin: (planned: PlannedFields, files: readonly FileDescriptor[]) => Promise<T>,
   ): Promise<T> {
@@ -180,7 +188,7 @@ export class JobPlanner {
     };
     try {
       const { plan, files, selected, survey } = await this.#plan(
-        { path, to, selection, base, team, listedSinceMs },
+        { path, to, selection, base, team, version, listedSinceMs },
         signal,
         accept,
       );
@@ -215,7 +223,7 @@ export class JobPlanner {
     const { proposer } = this.#deps;
     const signal = AbortSignal.any([stopping, cancelling]);
     try {
-      const document = await this.plan({ ...seed, listedSinceMs }, signal, async (fields, files) => {
+      const start = async (fields: PlannedFields, files: readonly FileDescriptor[]): Promise<JobDocument> => {
         const timeMs = proposer.nowMs();
         const planned: JobDocument = {
           ...unplanned(seed, timeMs),
@@ -227,8 +235,15 @@ export class JobPlanner {
         signal.throwIfAborted();
         begin(planned, files);
         return planned;
-      });
-      return { ok: true, document };
+      };
+      for (;;) {
+        try {
+          return { ok: true, document: await this.plan({ ...seed, listedSinceMs }, signal, start) };
+        } catch (error) {
+          if (!isInProgress(error)) throw error;
+        }
+        await this.#deps.clock.sleep(inProgressRetryMs, signal);
+      }
     } catch (thrown) {
       // The next leader plans it again.
       if (stopping.aborted || isHeadpondError(thrown, "not-leader")) throw thrown;
@@ -248,13 +263,14 @@ export class JobPlanner {
   }
 
   async #plan(
-    { path, to, selection, base, team, listedSinceMs }: Wanted,
+    { path, to, selection, base, team, version, listedSinceMs }: Wanted,
     signal: AbortSignal | undefined,
     /** If absent, problems are only listed. Called in the same event-loop tick that finishes the plan. */
     accept?: (plan: LoadPlan, files: readonly FileDescriptor[]) => void,
   ): Promise<Outcome> {
     await untilAborted(this.#deps.orders.settled, signal);
-    const all = await this.#deps.files.collect(path, this.#filesMax, signal, listedSinceMs);
+    const committed = await this.#deps.commits?.collect({ path, version }, this.#filesMax, signal, listedSinceMs);
+    const all = committed?.files ?? (await this.#deps.files.collect(path, this.#filesMax, signal, listedSinceMs));
     const selected = selection === undefined ? all : this.#select(path, all, selection);
     const files = distinct(selected);
     const savings =
@@ -278,6 +294,7 @@ export class JobPlanner {
     const plan = {
       ...planner.finish(this.#deps.files.leftOutBelow(path)),
       ...savings,
+      ...defined({ commit: committed?.commit }),
       ...(base === undefined ? {} : { base: plannedBase(base, survey) }),
     };
     if (accept !== undefined) {

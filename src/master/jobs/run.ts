@@ -137,6 +137,8 @@ export class JobRun {
   readonly #startedMonotonicMs: number;
   /** Origin bytes that block owners outside the job have read since it began. */
   #relayedOriginBytes: number;
+  /** Counts the reports in which a worker has come closer to its next block. */
+  #approaches = 0;
   #traffic: WireTraffic | undefined;
   #isEntryDue = false;
   #overSinceMs: number | undefined;
@@ -218,6 +220,8 @@ export class JobRun {
     const own = files.filter(({ id }) => this.#indexOf.has(id));
     part.arrivingBytes = own.reduce((sum, { bytes }) => sum + bytes, 0);
     part.arrivingOriginBytes = own.reduce((sum, { originBytes = 0 }) => sum + originBytes, 0);
+    // Peers time out while this worker waits for its place in a layer that is read in order.
+    if (part.retries.isApproaching(part.arrivingBytes)) this.#approaches++;
   }
 
   hasFile(versionId: string): boolean {
@@ -339,7 +343,7 @@ export class JobRun {
     const { message = "the worker gave no reason", retryable = errorTable[code].retryable } = verdict;
     // The worker has already waited for free space.
     if (!retryable || code === "no-space") return this.#fail(part, index, code, message);
-    const retryAtMs = part.retries.failed(nowMs);
+    const retryAtMs = part.retries.failed(nowMs, this.#approaches);
     if (retryAtMs === undefined) {
       const stall = `no progress for ${formatDuration(this.#limits.stallTimeoutMs)}; what has arrived stays cached`;
       return this.#fail(part, index, code, `${message} (${stall})`);

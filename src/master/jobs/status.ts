@@ -56,7 +56,7 @@ export function jobStatus(
     ...defined({ selection: document.selection }),
     ...(document.planError === undefined ? {} : { errorCode: document.planError.code }),
     ...(traffic === undefined || traffic.wireBytes === traffic.plainBytes ? {} : { encoding: traffic }),
-    ...defined({ entryWorker }),
+    ...defined({ entryWorker, commit: plan.commit }),
   };
 }
 

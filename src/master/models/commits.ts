@@ -11,10 +11,25 @@ import { commitPattern } from "../../base/models/name.ts";
 import type { Path } from "../../base/path.ts";
 import { Digest } from "../../io/hash/hash.ts";
 import { revisionsKeptMax } from "../../namespace/command.ts";
+import { registriesLevel } from "../../namespace/feature-level.ts";
 import type { Leadership } from "../leader/leadership.ts";
 
 /** At a site, on a directory that home reads from the Hub: the words `DIGEST=COMMIT`, oldest first, or `none`. */
 export const homeCommitsAttribute = "home.commits";
+
+/** At a site, on a directory whose store at home keeps earlier commits. */
+export const keepsCommitsAttribute = "home.keepsCommits";
+
+/** Whether the earlier commits of a directory can still be loaded, as those of a registry's tag or a Hub branch can. */
+export function keepsCommits(directory: Path, sources: Pick<Leadership, "mountOf" | "namespace">): boolean {
+  const { namespace } = sources;
+  // An older leader would resume the load of a commit with the directory's current files.
+  if (namespace.featureLevel < registriesLevel) return false;
+  return (
+    sources.mountOf(directory)?.root !== undefined ||
+    namespace.find(directory)?.attributes[keepsCommitsAttribute] !== undefined
+  );
+}
 
 type NamedFile = { readonly path: string; readonly file: FileDescriptor };
 type Sources = Pick<Leadership, "mountById"> & { readonly namespace: Pick<Leadership["namespace"], "find"> };

@@ -1,5 +1,6 @@
-/** Reads small ranges of files on the master: from the under store, or for `workers://` files from a replica. */
+/** Reads small ranges of files on the master: from the under store, or from a worker if the store cannot serve them. */
 
+import { type BlobPart, blobOf } from "../../base/blobs.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
@@ -7,6 +8,7 @@ import type { Clock } from "../../io/clock.ts";
 import { HttpClient } from "../../io/http/client.ts";
 import type { Network } from "../../io/network.ts";
 import { nodeHeader } from "../../rpc/access-updates.ts";
+import { type BlobOwners } from "../../rpc/blob-owners.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { UnderStores } from "../state/under-stores.ts";
 import type { BlockMap } from "../workers/block-map.ts";
@@ -21,6 +23,7 @@ export type FileReaderDependencies = {
   readonly registry: Pick<WorkerRegistry, "serving">;
   readonly blockMap: Pick<BlockMap, "isComplete">;
   readonly network: Pick<Network, "tls">;
+  readonly blobOwners: Pick<BlobOwners, "read">;
   readonly nodeToken?: string | undefined;
   readonly clock: Clock;
 };
@@ -42,7 +45,11 @@ export class FileReader {
         return this.read(copy, position, length, signal);
       });
     }
-    return this.#deps.stores.readRange(mount, file, { position, length, signal });
+    return this.#deps.stores.readRange(mount, file, { position, length, signal }, (part) =>
+      this.#fromReplica(file, position, length, signal).catch(() =>
+        this.#fromBlob(file, part, position, length, signal),
+      ),
+    );
   }
 
   /** Prefers a worker's copy, which costs no egress and outlives the file's version in the store. */
@@ -53,6 +60,21 @@ export class FileReader {
       signal.throwIfAborted();
       return this.read(file, position, length, signal);
     }
+  }
+
+  async #fromBlob(
+    file: FileDescriptor,
+    part: BlobPart,
+    position: number,
+    length: number,
+    signal: AbortSignal,
+  ): Promise<Uint8Array> {
+    const { mountId, path } = file;
+    const chunks: Uint8Array[] = [];
+    const range = { position: part.offset + position, length, isVerified: false };
+    const listener = { onChunk: (chunk: Uint8Array) => void chunks.push(chunk), onWait: () => {} };
+    await this.#deps.blobOwners.read({ mountId, path, blob: blobOf(part, file), range }, listener, signal);
+    return Buffer.concat(chunks);
   }
 
   async #fromReplica(file: FileDescriptor, position: number, length: number, signal: AbortSignal): Promise<Uint8Array> {

@@ -29,7 +29,7 @@ export function makeModels(
   parts: BaseParts &
     LeaderParts &
     WorkerParts &
-    Pick<FileReaderDependencies, "network" | "nodeToken"> & { readonly rules: Rules },
+    Pick<FileReaderDependencies, "blobOwners" | "network" | "nodeToken"> & { readonly rules: Rules },
 ) {
   const { namespace, hubRoot, clock, logger, limits, lifecycle, proposer, stores, slices, events } = parts;
   const { terms, leadership, blockMap, registry, rules } = parts;

@@ -154,6 +154,14 @@ export class Models {
     return this.#statusOf(model);
   }
 
+  /** Like `list` with `readyOn`, for a given commit. */
+  readyOn(version: ScannedModel, id: WorkerId): ModelStatus[] {
+    const worker = this.#deps.registry.get(id);
+    const status =
+      worker && this.#statusOn(this.#withSubsets(version, this.#deps.selections(false)(version.path)), worker);
+    return status?.places[0]?.state === "READY" ? [status] : [];
+  }
+
   /** In the order of `comparePaths`. */
   async #candidates(path: Path, query: Query): Promise<Iterable<ScannedModel> | AsyncIterable<ScannedModel>> {
     const { readyOn, after, isRecent = false } = query;

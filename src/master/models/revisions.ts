@@ -8,15 +8,16 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { fileVersionId, type InodeId, type MountId } from "../../base/ids.ts";
 import type { Revision } from "../../base/models/model-status.ts";
-import { joinPath, type Path, relativePath } from "../../base/path.ts";
+import { type Path, relativePath } from "../../base/path.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Logger } from "../../io/logger.ts";
-import { revisionFilesMax, revisionsKeptMax } from "../../namespace/command.ts";
+import { type RevisionFile, revisionFilesMax, revisionsKeptMax } from "../../namespace/command.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { ChangedPaths } from "../state/changed-paths.ts";
 import type { BlockMap } from "../workers/block-map.ts";
-import { commitOf } from "./commits.ts";
+import { commitOf, keepsCommits } from "./commits.ts";
+import { committedFile, committedFiles } from "./committed-files.ts";
 import type { ModelFinder } from "./model-finder.ts";
 import type { RetainedVersions } from "./retained-versions.ts";
 import type { TreeFiles } from "./tree-files.ts";
@@ -62,9 +63,12 @@ type RevisionsDependencies = {
 };
 
 export class Revisions {
+  /** Changes when a known commit is stored again, which may give its files other content ids. */
+  replacedCount = 0;
   readonly #deps: RevisionsDependencies;
   /** An entry is valid until something changes below its path. */
   readonly #cache = new BoundedMap<Path, Snapshot>({ entriesMax: cachedMax });
+  readonly #retaining = new SingleFlight<string, void>();
   readonly #taking = new SingleFlight<Path, Snapshot>();
 
   constructor(dependencies: RevisionsDependencies) {
@@ -77,7 +81,7 @@ export class Revisions {
    * retained in the background: the export at the end of a start must not wait for a sync.
    */
   async find(path: Path, revision: string, signal: AbortSignal, { isReader = false } = {}): Promise<Revision> {
-    const { leadership, blockSizeBytes } = this.#deps;
+    const { leadership } = this.#deps;
     const askedMs = leadership.proposer.nowMs();
     const status = await leadership.statFresh(path);
     if (status.kind !== "directory")
@@ -115,31 +119,61 @@ export class Revisions {
       else await recording;
       return { path, commit: now.commit, current: true, files: now.files };
     }
-    const retained = leadership.namespace.revisions(status.inodeId).find(({ commit }) => commit === revision);
+    const retained = leadership.namespace.revisions(status.inodeId).findLast(({ commit }) => commit === revision);
     if (retained === undefined) {
       throw new HeadpondError(
         "not-found",
         `${path} has no revision ${JSON.stringify(revision)}: its commit now is ${now.commit}`,
       );
     }
-    const files = retained.files.map((file) => ({
-      path: file.path,
-      file: {
-        id: fileVersionId(file.inodeId as InodeId, file.contentVersion),
-        inodeId: file.inodeId,
-        contentVersion: file.contentVersion,
-        path: joinPath(path, file.path),
-        sizeBytes: file.sizeBytes,
-        blockSizeBytes,
-        mountId: file.mountId,
-        key: file.key,
-        etag: file.etag,
-        modifiedMs: file.modifiedMs,
-        pinned: false,
-        ...(file.digest === undefined ? {} : { digest: file.digest }),
-      },
-    }));
-    return { path, commit: retained.commit, current: false, files };
+    const files = retained.files.map((file) => ({ path: file.path, file: committedFile(path, file) }));
+    return {
+      path,
+      commit: retained.commit,
+      current: false,
+      files,
+      ...(keepsCommits(path, leadership) && { isInStore: true }),
+    };
+  }
+
+  /** Retains the commit of a directory with these files, without a request to its store. Undefined if it cannot. */
+  async retain(path: Path, collected: readonly FileDescriptor[]): Promise<string | undefined> {
+    const { leadership } = this.#deps;
+    const directory = leadership.namespace.find(path);
+    if (directory?.kind !== "directory" || collected.length > revisionFilesMax) return undefined;
+    const files = collected.map((file) => ({ path: relativePath(file.path, path), file }));
+    const { commit, isProvisional } = commitOf(path, files, leadership);
+    if (isProvisional === true) return undefined;
+    const ids = new Set(collected.map(({ id }) => id));
+    // Its contents get other ids when they are shared with another mount's.
+    const isRetained = (): boolean => {
+      const retained = committedFiles(leadership.namespace, path, commit);
+      return retained.length > 0 && retained.every(({ id }) => ids.has(id));
+    };
+    if (files.length > 0 && !isRetained())
+      await this.#retaining.run(`${commit} ${path}`, () => this.#store(directory.inodeId, commit, files));
+    return isRetained() ? commit : undefined;
+  }
+
+  /** Retains a commit that this cluster has never listed. A content that another commit has too keeps its cached blocks. */
+  async adopt(
+    path: Path,
+    commit: string,
+    listed: readonly Omit<RevisionFile, "inodeId" | "contentVersion">[],
+  ): Promise<void> {
+    const { namespace } = this.#deps.leadership;
+    const directory = namespace.stat(path).inodeId;
+    const contentOf = ({ digest, path, etag }: (typeof listed)[number]): string =>
+      digest?.algorithm === "sha256" ? digest.value : `${path} ${etag}`;
+    const known = new Map(
+      namespace.revisions(directory).flatMap(({ files }) => files.map((file) => [contentOf(file), file] as const)),
+    );
+    const files = listed.map((file) => {
+      const { inodeId = 0 as InodeId, contentVersion = 0 } = known.get(contentOf(file)) ?? {};
+      return { ...file, inodeId, contentVersion };
+    });
+    await this.#saveHeld(directory);
+    await this.#recordAgain(directory, { commit, files, metadata: "{}" });
   }
 
   async #isLongSeries(path: Path, inodeId: InodeId, signal: AbortSignal): Promise<boolean> {
@@ -162,7 +196,10 @@ export class Revisions {
   }
 
   /** Records a retained commit again as the newest. */
-  async #recordAgain(directoryInodeId: InodeId, { commit, files, metadata }: RetainedRevision): Promise<void> {
+  async #recordAgain(
+    directoryInodeId: InodeId,
+    { commit, files, metadata }: Pick<RetainedRevision, "commit" | "files" | "metadata">,
+  ): Promise<void> {
     const { proposer } = this.#deps.leadership;
     const fields = { directoryInodeId, commit, files, metadata, timeMs: proposer.nowMs() };
     await proposer.propose({ kind: "record-revision", ...fields });
@@ -180,9 +217,13 @@ export class Revisions {
   }
 
   /** Whether a whole commit is readable: it is current, cached, or below an immutable root of its store. */
-  isReadable({ current, files }: Revision): boolean {
+  isReadable({ current, isInStore, files }: Revision): boolean {
     const isRooted = (id: MountId): boolean => this.#deps.leadership.mountById(id)?.root !== undefined;
-    return current || files.every(({ file }) => this.#isCached(file) || isRooted(file.mountId as MountId));
+    return (
+      current ||
+      isInStore === true ||
+      files.every(({ file }) => this.#isCached(file) || isRooted(file.mountId as MountId))
+    );
   }
 
   #isCached({ inodeId, contentVersion, sizeBytes }: FileDescriptor): boolean {
@@ -225,14 +266,19 @@ export class Revisions {
 
   /** A commit with too many files to retain is readable only while it is current. */
   async #record(directoryInodeId: InodeId, snapshot: Snapshot): Promise<void> {
-    const { leadership, logger } = this.#deps;
+    const { leadership } = this.#deps;
     const { commit, files } = snapshot;
-    const { namespace, proposer } = leadership;
+    const { namespace } = leadership;
     if (snapshot.isRecorded || !leadership.leads || files.length === 0 || files.length > revisionFilesMax) return;
-    if (namespace.revisions(directoryInodeId).at(-1)?.commit === commit) {
-      snapshot.isRecorded = true;
-      return;
-    }
+    if (namespace.revisions(directoryInodeId).at(-1)?.commit !== commit)
+      await this.#store(directoryInodeId, commit, files);
+    snapshot.isRecorded = true;
+  }
+
+  async #store(directoryInodeId: InodeId, commit: string, files: Revision["files"]): Promise<void> {
+    const { leadership, logger } = this.#deps;
+    const { proposer, namespace } = leadership;
+    const isKnown = namespace.revisions(directoryInodeId).some((each) => each.commit === commit);
     await this.#saveHeld(directoryInodeId);
     try {
       await proposer.propose({
@@ -253,10 +299,10 @@ export class Revisions {
         metadata: "{}",
         timeMs: proposer.nowMs(),
       });
+      if (isKnown) this.replacedCount++;
     } catch (error) {
       if (!isHeadpondError(error, "invalid")) throw error;
       logger.warn("a revision is too large to be kept", { commit, files: files.length });
     }
-    snapshot.isRecorded = true;
   }
 }

@@ -66,6 +66,7 @@ type Parts = Omit<RolloutControllerDependencies, Made> &
     readonly mirror: HomeMirror;
     readonly namespace: ConstructorParameters<typeof RevisionTrees>[0]["namespace"];
     readonly blockMap: ConstructorParameters<typeof RevisionTrees>[0]["blockMap"];
+    readonly revisions: ConstructorParameters<typeof RevisionTrees>[0]["revisions"];
     readonly shardIndexes: ShardIndexes;
     readonly clusterId: string;
     readonly metrics: Metrics;

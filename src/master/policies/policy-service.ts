@@ -35,7 +35,7 @@ import type { Evaluation } from "../rollout/evaluation.ts";
 import { gatesOf, withGates } from "../rollout/gates.ts";
 import type { Obstacle } from "../rollout/obstacles.ts";
 import type { NameState } from "../rollout/state.ts";
-import { stageOf, type Version, wantedFiles } from "../rollout/versions.ts";
+import { isInStore, stageOf, type Version, wantedFiles } from "../rollout/versions.ts";
 import { meanings } from "../rollout/waits.ts";
 import type { AliasStore } from "./alias-store.ts";
 import type { Rollouts } from "./make-rollouts.ts";
@@ -279,7 +279,7 @@ export class PolicyService {
         .filter((version) => isWithin(version.path, path) || isWithin(version.series, path))
         .filter((version) => decision.governing !== undefined || !governed.has(keyOf(version)))
         .map((version): VersionStatus => {
-          const { series, commit, files, isCurrent, publishedMs, readyMs, waits } = version;
+          const { series, commit, files, publishedMs, readyMs, waits } = version;
           const obstacle = obstacles.find((each) => each.version === version);
           const reason =
             obstacle?.reason ??
@@ -299,7 +299,7 @@ export class PolicyService {
             commit,
             bytes: bytesOf(version),
             state: stateOf(decision, version),
-            isInStore: isCurrent && files.length > 0,
+            isInStore: isInStore(version) && files.length > 0,
             ...defined({ publishedMs, readyMs }),
             readyOn: rollouts.readiness.readyOn(version),
             aliases: names,

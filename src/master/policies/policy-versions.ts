@@ -21,11 +21,13 @@ import {
   relativePath,
   rootPath,
 } from "../../base/path.ts";
+import { showsTags } from "../../base/repository-mounts.ts";
 import { selectionsLevel } from "../../namespace/feature-level.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
+import { isUnusableVersion } from "../../under-store/under-store.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { CachedModels } from "../models/cached-models.ts";
-import { isInWholeHub } from "../models/commits.ts";
+import { isInWholeHub, keepsCommits } from "../models/commits.ts";
 import type { DirectoryIndex, Listing } from "../models/directory-index.ts";
 import { type ModelFinder, shortSeriesMax } from "../models/model-finder.ts";
 import { defaultSelection, subsetOf } from "../models/subsets.ts";
@@ -81,7 +83,7 @@ export type PolicyVersionsDependencies = {
   readonly finder: ModelFinder;
   readonly directories: DirectoryIndex;
   readonly cached: CachedModels;
-  readonly leadership: Pick<Leadership, "mountById" | "mounts" | "namespace">;
+  readonly leadership: Pick<Leadership, "mountById" | "mountOf" | "mounts" | "namespace">;
   readonly namespace: Pick<Namespace, "find" | "syncedMs">;
   readonly trees: RevisionTrees;
   readonly versions: VersionStore;
@@ -134,8 +136,11 @@ export class PolicyVersions {
     const { files, directories } = this.#deps;
     const subdirectories = async (directory: Path): Promise<string[] | undefined> => {
       const listing = await directories.of(directory);
-      if (listing.versionCount <= shortSeriesMax) return undefined;
-      const list = (path: Path) => files.ensureListed(path, scope.signal);
+      if (listing.versionCount <= shortSeriesMax && !this.#hasTags(directory)) return undefined;
+      const list = (path: Path) =>
+        files.ensureListed(path, scope.signal).catch((error: unknown) => {
+          if (!isUnusableVersion(error)) throw error;
+        });
       return [...(await this.#visited(directory, listing, scope, list)), ...listing.others];
     };
     await files.follow(root, scope.signal, { maxAgeMs, subdirectories });
@@ -301,6 +306,7 @@ export class PolicyVersions {
     };
     const entries = all.filter((entry) => entry.path === path);
     const entry = entries.find((candidate) => candidate.commit === commit);
+    const kind = path === series && keepsCommits(path, this.#deps.leadership) ? { isImmutable: true } : {};
     const now: Version = {
       series,
       path,
@@ -310,6 +316,7 @@ export class PolicyVersions {
       publishedMs: entry?.publishedMs,
       readyMs: entry?.readyMs,
       waits: entry === undefined ? waits() : undefined,
+      ...kind,
       ...known({ path, commit }),
     };
     if (path !== series) return [now];
@@ -325,7 +332,7 @@ export class PolicyVersions {
     const stored = before.flatMap((old): Version[] => {
       try {
         const { publishedMs, readyMs } = old;
-        const shared = { series, path, commit: old.commit, isCurrent: false, publishedMs, readyMs };
+        const shared = { series, path, commit: old.commit, isCurrent: false, publishedMs, readyMs, ...kind };
         return [{ ...shared, files: trees.filesOf(path, old.commit), ...known(old) }];
       } catch (error) {
         // The commit is no longer stored.
@@ -350,7 +357,8 @@ export class PolicyVersions {
       const path = joinPath(series, name);
       if (list !== undefined) await list(path);
       const status = namespace.find(path);
-      if (status?.childCount === 0 && namespace.syncedMs(status.inodeId) === 0 && this.#isPolled(path)) return true;
+      if (status?.childCount === 0 && namespace.syncedMs(status.inodeId) === 0 && this.#isPolled(path))
+        return list === undefined;
       const model = await finder.version(series, name, signal);
       if (model === undefined || seriesOf(path, this.#hubRoot) !== series) return false;
       const { views } = this.#seenIn(context, model, waits);
@@ -358,7 +366,21 @@ export class PolicyVersions {
       return view?.versions.at(-1)?.waits === undefined;
     };
     const named = [...context.needed, ...scope.rolledOut, ...(scope.within === undefined ? [] : [scope.within])];
-    return visitedVersions({ series, listing, rules, published: versions.of(series), named, isLast });
+    return visitedVersions({
+      series,
+      listing,
+      rules,
+      published: versions.of(series),
+      named,
+      isLast,
+      hasSpares: list === undefined || !this.#hasTags(series),
+    });
+  }
+
+  /** Listing a tag can cost a download of all its layers. */
+  #hasTags(directory: Path): boolean {
+    const mount = this.#deps.leadership.mountOf(directory);
+    return mount?.path === directory && showsTags(mount);
   }
 
   #isPolled(path: Path): boolean {

@@ -12,6 +12,7 @@ import { joinPath, type Path } from "../../base/path.ts";
 import type { RevisionFile } from "../../namespace/command.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import { committedFile } from "../models/committed-files.ts";
+import { type Revisions } from "../models/revisions.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 
 const treesMax = 100;
@@ -24,14 +25,17 @@ type Tree = {
 };
 
 export class RevisionTrees {
-  readonly #namespace: Pick<Namespace, "stat" | "revisions" | "mountWithSecrets">;
+  readonly #namespace: Pick<Namespace, "find" | "stat" | "revisions" | "mountWithSecrets">;
   readonly #blockMap: Pick<BlockMap, "cachedBytes">;
+  readonly #revisions: Pick<Revisions, "replacedCount">;
   readonly #trees = new BoundedMap<string, Tree>({ entriesMax: treesMax });
 
   constructor(dependencies: {
-    readonly namespace: Pick<Namespace, "stat" | "revisions" | "mountWithSecrets">;
+    readonly namespace: Pick<Namespace, "find" | "stat" | "revisions" | "mountWithSecrets">;
     readonly blockMap: Pick<BlockMap, "cachedBytes">;
+    readonly revisions: Pick<Revisions, "replacedCount">;
   }) {
+    this.#revisions = dependencies.revisions;
     this.#namespace = dependencies.namespace;
     this.#blockMap = dependencies.blockMap;
   }
@@ -48,6 +52,14 @@ export class RevisionTrees {
     if (file !== undefined) return committedFile(root, file);
     if (tree.children.has(relative)) throw new HeadpondError("is-a-directory", `${root}/${relative} is a directory`);
     throw missing(root, commit, relative);
+  }
+
+  /** The file in any retained commit that has this content. */
+  withEtag(root: Path, relative: string, etag: string): FileDescriptor | undefined {
+    const directory = this.#namespace.find(root);
+    const commits = directory === undefined ? [] : this.#namespace.revisions(directory.inodeId);
+    const file = commits.flatMap(({ files }) => files).findLast((each) => each.path === relative && each.etag === etag);
+    return file && committedFile(root, file);
   }
 
   /** Throws `not-found`. */
@@ -79,7 +91,7 @@ export class RevisionTrees {
 
   #tree(root: Path, commit: string): Tree {
     const { inodeId } = this.#namespace.stat(root);
-    const key = `${inodeId} ${commit}`;
+    const key = `${inodeId} ${commit} ${this.#revisions.replacedCount}`;
     const known = this.#trees.get(key);
     if (known !== undefined) return known;
     const stored = this.#namespace.revisions(inodeId).findLast((revision) => revision.commit === commit);

@@ -20,6 +20,8 @@ export type SeriesFacts = {
   readonly published: readonly PublishedVersion[];
   /** Paths that are visited in any case, such as those of `neededByAlias`. They may lie anywhere. */
   readonly named: Iterable<Path>;
+  /** Whether `spareVersions` are visited. */
+  readonly hasSpares: boolean;
   /** Whether the search for the newest complete version ends at this one. */
   readonly isLast: (name: string, rule: Rule) => Promise<boolean>;
 };
@@ -43,7 +45,11 @@ export async function visitedVersions(facts: SeriesFacts): Promise<Set<string>> 
     for (const { path } of [...ready.slice(-keep), ...own.slice(-1)]) visited.add(baseName(path));
     for (const names of listing.versions.values()) {
       let [count, hasEnded] = [0, false];
-      for (let i = names.length - 1; i >= 0 && (!hasEnded || count < keep + spareVersions); i--) {
+      for (
+        let i = names.length - 1;
+        i >= 0 && (!hasEnded || count < keep + (facts.hasSpares ? spareVersions : 0));
+        i--
+      ) {
         const name = names[i] as string;
         if (!matches(joinPath(series, name))) continue;
         visited.add(name);

@@ -6,7 +6,7 @@ import type { JobStatus } from "../../base/jobs.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
-import type { BaseModel } from "../state/job-document.ts";
+import { type BaseModel, type LoadedCommit } from "../state/job-document.ts";
 
 export const drainPriority = 7;
 export const healPriority = 3;
@@ -27,6 +27,8 @@ export type Demand = {
   readonly selection?: FileSelection | undefined;
   /** An earlier version, against which the files may be sent as deltas. */
   readonly base?: BaseModel | undefined;
+  /** The commit that has `files`, if its store keeps it. */
+  readonly version?: LoadedCommit | undefined;
 };
 
 export function fileDemand(file: FileDescriptor, copies: number, priority: number, near?: Place): Demand {

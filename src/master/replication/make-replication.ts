@@ -21,6 +21,7 @@ type Parts = BaseParts &
   WorkerParts &
   ModelParts &
   PinParts & {
+    readonly indexedCount: () => number;
     readonly orders: WorkerOrders;
     readonly jobs: Jobs;
     readonly demands: PolicyDemands;

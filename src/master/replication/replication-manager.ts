@@ -81,6 +81,8 @@ const searchPauseMs = 5;
 const retriesRememberedMax = 100_000;
 
 export type ReplicationManagerDependencies = {
+  /** See `pollStores`. */
+  readonly indexedCount?: () => number;
   readonly terms: Terms;
   readonly drains: Drains;
   readonly jobs: Jobs;
@@ -506,7 +508,7 @@ export class ReplicationManager {
   /** Rejects only with `not-leader`. */
   async #startLoad({ path, key, workers, bytes, demand }: CopyTask, release: Release): Promise<void> {
     const { clock, jobs, logger } = this.#deps;
-    const { priority, name, selection, base } = demand;
+    const { priority, name, selection, base, version } = demand;
     const keys = workers.map((id) => `${id} ${key}`);
     // Cleared when the load succeeds.
     if (this.#state().retryMs.size < retriesRememberedMax) {
@@ -519,6 +521,7 @@ export class ReplicationManager {
         to,
         priority,
         wish: name,
+        version,
         ...defined({ selection }),
         ...baseFields(base),
       });

@@ -2,7 +2,7 @@
 
 import { isSameVersion } from "../../base/models/aliases.ts";
 import type { BaseModel } from "../state/job-document.ts";
-import type { ModelVersions, Version } from "./versions.ts";
+import { isInStore, type ModelVersions, type Version } from "./versions.ts";
 
 export type Decision = ModelVersions & {
   /** The newest complete version, even if it is rejected or must wait for the running rollout. */
@@ -101,7 +101,7 @@ export function decide(line: ModelVersions, inputs: PolicyInputs): Decision {
     : [...aliased, ...retained];
   const staying = new Set([newest, ...previous].filter((version) => !isOver(version)));
   const isWanted = (version: Version): boolean =>
-    staying.has(version) && version.isCurrent && (pin || version.isAliased || (version === newest && !isReady));
+    staying.has(version) && isInStore(version) && (pin || version.isAliased || (version === newest && !isReady));
   const rest = versions.toReversed();
   const awaited = rest.filter((version) => version !== newest && isWanted(version) && useOf(version) === "next");
   const spared = new Set(mustEvictPrevious ? [] : fromBefore.filter((version) => !isOver(version)));

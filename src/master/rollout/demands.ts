@@ -6,7 +6,7 @@ import { baseOf, type Decision } from "./decisions.ts";
 import { nameOf } from "./demand-names.ts";
 import type { NameLoads } from "./name-loads.ts";
 import type { NameState } from "./state.ts";
-import { wantedFiles } from "./versions.ts";
+import { isInStore, type Version, wantedFiles } from "./versions.ts";
 
 export function demandsOfPolicy(decision: Decision, loads: NameLoads): PolicyDemand[] {
   const { governing, wanted, newest, awaited = [], served = [] } = decision;
@@ -17,6 +17,7 @@ export function demandsOfPolicy(decision: Decision, loads: NameLoads): PolicyDem
     const shared = {
       name: nameOf(version),
       path: version.path,
+      version: commitToLoad(version),
       files: wantedFiles(version),
       selection: policy.selection ?? version.selection,
       priority: policy.priority ?? priorityDefault,
@@ -33,10 +34,11 @@ export function demandsOfPolicy(decision: Decision, loads: NameLoads): PolicyDem
 export function demandsOfName(state: NameState, loads: NameLoads): PolicyDemand[] {
   if (state.next === undefined || state.next.kind === "policy") return [];
   return loads.of(state, state.next).flatMap(({ decision, version, files, selection, areas }) => {
-    if (!version.isCurrent || decision.overQuota?.has(version) === true) return [];
+    if (!isInStore(version) || decision.overQuota?.has(version) === true) return [];
     const shared = {
       name: nameOf(version),
       path: version.path,
+      version: commitToLoad(version),
       files,
       selection,
       priority: priorityDefault,
@@ -44,6 +46,10 @@ export function demandsOfName(state: NameState, loads: NameLoads): PolicyDemand[
     };
     return areas.map(({ workers: within, copies }) => ({ ...shared, within, copies }));
   });
+}
+
+function commitToLoad({ path, commit, isImmutable }: Version): PolicyDemand["version"] {
+  return isImmutable === true ? { path, commit } : undefined;
 }
 
 /** The demands of policies, those of new versions first. A version that is only preloaded comes after the served one. */

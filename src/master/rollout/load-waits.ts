@@ -4,7 +4,7 @@ import { rolloutLimits } from "../../base/models/rollouts.ts";
 import { formatDuration } from "../../base/units.ts";
 import type { LoadProblem, RolloutFacts } from "./facts.ts";
 import type { NameLoad, View } from "./name-loads.ts";
-import type { Version } from "./versions.ts";
+import { isInStore, type Version } from "./versions.ts";
 import type { Cause, LoadWait } from "./waits.ts";
 
 /** A problem may concern a worker that the rollout does not wait for, so it counts only after this long without a byte. */
@@ -30,7 +30,7 @@ export function loadWait(loads: readonly NameLoad[], facts: RolloutFacts): LoadW
       const reason = `no running worker matches --to ${decision.governing?.rule.policy.to}`;
       return { cause: "failed", problem: "no-workers", reason };
     }
-    if (!version.isCurrent) return { cause: "failed", reason: "it was overwritten in its store before it was loaded" };
+    if (!isInStore(version)) return { cause: "failed", reason: "it was overwritten in its store before it was loaded" };
     const problem = problemOf(load, facts);
     if (problem?.cause === "room" && isMakingRoom(load, facts))
       return {

@@ -13,7 +13,7 @@ import { loadWaitAtSite, stepAtSite } from "./site-names.ts";
 import { emptyName, isAmong, isUnnamed, type NameState, type Next, rejectedBy, withoutVersion } from "./state.ts";
 import type { Placement } from "./targets.ts";
 import { modifiedMsOf } from "./version-order.ts";
-import { published, stageOf, type Version } from "./versions.ts";
+import { isInStore, published, stageOf, type Version } from "./versions.ts";
 import type { LoadWait, Step } from "./waits.ts";
 import { judgeWorkloads } from "./workloads.ts";
 
@@ -120,7 +120,7 @@ function factsOf(state: NameState, others: readonly NameState[], plan: Plan | un
     isUsable: (version) =>
       exists(version) &&
       !isRejected(version) &&
-      (versionsOf(version).every(({ isCurrent }) => isCurrent) || loads.isCached(version, series)),
+      (versionsOf(version).every(isInStore) || loads.isCached(version, series)),
     placements,
     loadWait: (next) =>
       exists(next.to)

@@ -33,8 +33,10 @@ export type Version = {
   readonly selection?: FileSelection;
   /** The name of its policy, if that has an owner. Each such policy has its own `readyMs` and its own demands. */
   readonly ownedPolicy?: string;
-  /** False if its path was overwritten and the version exists only in caches. */
+  /** False if its path was overwritten. */
   readonly isCurrent: boolean;
+  /** Set if its store keeps it when its path is overwritten. Any other version then exists only in caches. */
+  readonly isImmutable?: boolean;
   readonly publishedMs?: number | undefined;
   /** When it first reached all of its policy's targets. */
   readonly readyMs?: number | undefined;
@@ -66,6 +68,11 @@ export type ModelVersions = {
 /** The files of a version that are loaded and retained, and that make it READY. */
 export function wantedFiles({ files, selected }: Pick<Version, "files" | "selected">): readonly FileDescriptor[] {
   return selected ?? files;
+}
+
+/** Whether it can be loaded. */
+export function isInStore({ isCurrent, isImmutable }: Version): boolean {
+  return isCurrent || isImmutable === true;
 }
 
 export function stageOf({ ignored, rejection, waits, publishedMs, readyMs }: Version): VersionStage {

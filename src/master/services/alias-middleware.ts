@@ -2,6 +2,7 @@
  * Resolves aliases in request paths. A request for `/models/acme/chat@prod/config.json` gets that file of the version
  * that `prod` points to, under the requested name. This runs before authorization, so permissions apply to the target.
  * If the version was overwritten in place, `pinnedReads` (after authorization) serves it from the retained commit.
+ * Where the store keeps earlier commits, `MODEL@COMMIT` works like an alias of that commit.
  *
  * Each method's rule in auth/rules/ says whether it follows an alias or refuses it.
  */
@@ -9,23 +10,33 @@
 import { assert } from "../../base/assert.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
-import { type Alias, mainName, mayHaveAlias, movedPath } from "../../base/models/aliases.ts";
+import {
+  type Alias,
+  commitPath,
+  mainName,
+  mayHaveAlias,
+  movedPath,
+  splitCommitPath,
+} from "../../base/models/aliases.ts";
 import { normalizeSelection } from "../../base/models/selection.ts";
-import { type Path, parsePath, relativePath } from "../../base/path.ts";
+import { type Path, parentPath, parsePath, relativePath } from "../../base/path.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ItemOf, ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import type { AnyHandler } from "../auth/rules/rule.ts";
 import { wrapHandlers } from "../auth/rules/rules.ts";
+import { type AtCommit } from "../jobs/documents.ts";
 import type { Leadership } from "../leader/leadership.ts";
+import { keepsCommits } from "../models/commits.ts";
 import type { Models } from "../models/models.ts";
 import type { VersionDirectories } from "../models/version-directories.ts";
-import type { AliasStore, Followed } from "../policies/alias-store.ts";
+import type { AliasStore } from "../policies/alias-store.ts";
 import type { PolicyService } from "../policies/policy-service.ts";
 import type { RevisionTrees } from "../policies/revision-trees.ts";
 import { baseFields } from "../state/job-document.ts";
 import type { DataService } from "./data.ts";
 
+type Followed = { readonly alias: Pick<Alias, "path" | "target">; readonly path: Path };
 type OnPaths = { readonly path?: string; readonly from?: string; readonly to?: string; readonly base?: string };
 
 /** Carries a request's commit from `aliased` to `pinnedReads`. Never serialized. */
@@ -33,18 +44,19 @@ const pinned: unique symbol = Symbol("the commit that an alias leads to");
 type Pinned = { readonly [pinned]?: { readonly root: Path; readonly commit: string } };
 
 const entriesPerPage = 500;
+const notPinned = "a pin would protect the current files, so set an alias or a policy instead";
 const notElsewhere = "its bytes are on the workers that have them, and cannot be loaded onto others";
 
 export type AliasMiddlewareDependencies = {
   readonly versionDirectories: VersionDirectories;
   readonly aliases: AliasStore;
-  readonly leadership: Pick<Leadership, "barrier" | "namespace">;
+  readonly leadership: Pick<Leadership, "barrier" | "namespace" | "mountOf">;
 };
 
 export function aliased(handlers: Handlers<MasterMethods>, deps: AliasMiddlewareDependencies): Handlers<MasterMethods> {
-  const { aliases, leadership } = deps;
+  const { leadership } = deps;
   const find = (path: string | undefined): Followed | undefined =>
-    path !== undefined && mayHaveAlias(path) ? aliases.follow(parsePath(path)) : undefined;
+    path !== undefined && mayHaveAlias(path) ? follow(parsePath(path), deps) : undefined;
   const at = <Request extends OnPaths>(request: Request, { alias, path }: Followed): Request & Pinned => {
     const { target } = alias;
     const { commit } = target;
@@ -124,6 +136,15 @@ export function aliased(handlers: Handlers<MasterMethods>, deps: AliasMiddleware
   });
 }
 
+function follow(path: Path, { aliases, leadership }: AliasMiddlewareDependencies): Followed | undefined {
+  const target = splitCommitPath(path);
+  if (target === undefined || !keepsCommits(target.path, leadership)) return aliases.follow(path);
+  const alias = { path: commitPath(target.path, target.commit), target };
+  return leadership.namespace.find(alias.path) === undefined
+    ? { alias, path: movedPath(path, alias.path, target.path) }
+    : undefined;
+}
+
 /** Resolves a Hub revision, which may be an alias, a version directory or a commit. */
 async function revision(
   request: RequestOf<MasterMethods["revision"]>,
@@ -136,7 +157,7 @@ async function revision(
   const path = parsePath(request.path);
   const asked = request.revision;
   const isNewest = asked === "main" || asked === "HEAD";
-  const found = aliases.follow(path);
+  const found = follow(path, deps);
   if (found !== undefined) {
     const { target } = found.alias;
     const isOverwritten = found.alias.path.startsWith(`${target.path}@`);
@@ -179,9 +200,9 @@ async function revision(
 
 export type PinnedDependencies = {
   readonly trees: RevisionTrees;
-  readonly leadership: Pick<Leadership, "readInfo" | "requireLeader">;
+  readonly leadership: Pick<Leadership, "readInfo" | "requireLeader" | "mountOf" | "namespace">;
   readonly data: Pick<DataService, "opened" | "located">;
-  readonly models: Pick<Models, "statusOf">;
+  readonly models: Pick<Models, "statusOf" | "readyOn">;
   readonly policies: Pick<PolicyService, "labelled">;
 };
 
@@ -196,7 +217,6 @@ export function pinnedReads(
     const path = request.path as Path;
     return at === undefined ? undefined : trees.file(at.root, at.commit, relativePath(path, at.root));
   };
-  /** An overwritten commit is gone from its under store, so it can be neither loaded nor freed. */
   const requireCurrent = async (request: PinnedRequest, context: RequestContext, why: string): Promise<void> => {
     const at = request[pinned];
     if (at === undefined) return;
@@ -204,20 +224,35 @@ export function pinnedReads(
     if (now.commit === at.commit) return;
     throw new HeadpondError("unsupported", `${at.root} was overwritten since ${at.commit}: ${why}`);
   };
+  /** An overwritten commit can be loaded only if its store keeps it. */
+  const loadable = async <Request extends PinnedRequest>(
+    request: Request,
+    context: RequestContext,
+  ): Promise<Request & AtCommit> => {
+    const at = request[pinned];
+    if (at !== undefined && keepsCommits(at.root, leadership)) {
+      if ((request as { readonly pin?: boolean }).pin === true) await requireCurrent(request, context, notPinned);
+      return { ...request, version: { path: at.root, commit: at.commit } };
+    }
+    await requireCurrent(request, context, notElsewhere);
+    return request;
+  };
+  /** Another cluster knows a content only by its path and its etag. */
+  const earlierFile = ({ path: text, etag }: RequestOf<MasterMethods["location"]>): FileDescriptor | undefined => {
+    if (etag === undefined) return undefined;
+    const path = parsePath(text);
+    if (leadership.namespace.find(path)?.etag === etag) return undefined;
+    for (let root = parentPath(path); root !== undefined; root = parentPath(root)) {
+      const file = keepsCommits(root, leadership) ? trees.withEtag(root, relativePath(path, root), etag) : undefined;
+      if (file !== undefined) return file;
+    }
+    return undefined;
+  };
   return {
     ...handlers,
-    estimate: async (request, context) => {
-      await requireCurrent(request, context, notElsewhere);
-      return handlers.estimate(request, context);
-    },
-    planLoad: async (request, context) => {
-      await requireCurrent(request, context, notElsewhere);
-      return handlers.planLoad(request, context);
-    },
-    load: async (request, context) => {
-      await requireCurrent(request, context, notElsewhere);
-      return handlers.load(request, context);
-    },
+    estimate: async (request, context) => handlers.estimate(await loadable(request, context), context),
+    planLoad: async (request, context) => handlers.planLoad(await loadable(request, context), context),
+    load: async (request, context) => handlers.load(await loadable(request, context), context),
     free: async (request, context) => {
       await requireCurrent(request, context, "its bytes stay for as long as the alias leads there");
       return handlers.free(request, context);
@@ -228,7 +263,10 @@ export function pinnedReads(
       leadership.requireLeader();
       const files = trees.filesOf(at.root, at.commit);
       const version = { path: at.root, commit: at.commit, files };
-      return { models: policies.labelled([models.statusOf(version, normalizeSelection(request.selection))]) };
+      const { readyOn, selection } = request;
+      if (readyOn !== undefined && selection === undefined)
+        return { models: policies.labelled(models.readyOn(version, readyOn)) };
+      return { models: policies.labelled([models.statusOf(version, normalizeSelection(selection))]) };
     },
     stat: (request, context) => {
       const at = (request as Pinned)[pinned];
@@ -242,7 +280,7 @@ export function pinnedReads(
       return file === undefined ? handlers.open(request, context) : data.opened(file, request);
     },
     location: (request, context) => {
-      const file = fileOf(request);
+      const file = fileOf(request) ?? earlierFile(request);
       return file === undefined ? handlers.location(request, context) : data.located(file, request);
     },
     list: async function* (request, context): AsyncGenerator<ItemOf<MasterMethods["list"]>> {
@@ -266,7 +304,7 @@ export function pinnedReads(
   };
 }
 
-function unchangeable({ path, target }: Alias): HeadpondError {
+function unchangeable({ path, target }: Followed["alias"]): HeadpondError {
   const remedy = "change what is there, or switch the alias (headpond alias set)";
   return new HeadpondError("invalid", `${path} is an alias and leads to ${target.path}: ${remedy}`);
 }

@@ -26,6 +26,7 @@ import { HubMountSettings } from "../hub/mount-settings.ts";
 import { HubRecords } from "../hub/records.ts";
 import { VacantNames } from "../hub/vacant-names.ts";
 import { Jobs } from "../jobs/jobs.ts";
+import { type LayerParts } from "../layers/make-layers.ts";
 import type { LeaderParts } from "../leader/make-leadership.ts";
 import { Pauses } from "../leader/pauses.ts";
 import { StagedWriteService } from "../leader/staged-writes.ts";
@@ -93,6 +94,7 @@ export type Components = {
   readonly state: StateParts;
   readonly leader: LeaderParts;
   readonly workers: WorkerParts;
+  readonly layers: LayerParts;
   readonly models: ModelParts;
   readonly egress: EgressParts;
   readonly replication: ReplicationParts;
@@ -473,7 +475,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     return jobs.status(id).path;
   };
   const where = { inode: (id: InodeId) => leadership.namespace.get(id)?.path, job, owners };
-  const trees = new RevisionTrees({ namespace, blockMap });
+  const trees = new RevisionTrees({ namespace, blockMap, revisions: parts.models.revisions });
   addFindingMetrics(context, handlers, () => leadership.leads);
   const masters = (): string[] => members.statuses().map((master) => `${master.id} at ${master.address}`);
   /** In the order in which a request passes them. */

@@ -4,15 +4,16 @@ import { present } from "../../base/assert.ts";
 import { type ClusterLink, chainWith, isChainError } from "../../base/cluster-chain.ts";
 import { isDefaultStore } from "../../base/default-store.ts";
 import { defined } from "../../base/defined.ts";
-import { HeadpondError, throwIfCancelled } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError, messageOf, throwIfCancelled } from "../../base/errors.ts";
 import { type HubSettings, hasOwnHubSource, isAutomaticHubMount } from "../../base/models/hub-settings.ts";
 import { isHubMount } from "../../base/models/hub-uri.ts";
 import { type Path, parsePath } from "../../base/path.ts";
+import { isSameRepository } from "../../base/repository-mounts.ts";
 import { optionsKeptByUpdate, showsSameHome } from "../../base/site-mount.ts";
 import { formatBytes, formatCount, MiB } from "../../base/units.ts";
 import { archiveOf, isWorkerStorage, workersUri } from "../../base/worker-storage.ts";
 import type { Mount } from "../../namespace/command.ts";
-import { siteRoutesLevel } from "../../namespace/feature-level.ts";
+import { registriesLevel, siteRoutesLevel } from "../../namespace/feature-level.ts";
 import { keyOf, type MountRow } from "../../namespace/registry.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
@@ -115,11 +116,14 @@ export class MountService {
     const secretOptions = Object.keys(redacted).filter((name) => redacted[name] === "***");
     // Rejects already encrypted values before contacting the store.
     this.#secrets.seal({ path, options, secretOptions });
-    const { warning: aboutStore, ...facts } = await this.#stores.check(path, { uri, options }, this.#self, signal);
+    const {
+      warning: aboutStore,
+      needsIndex,
+      ...facts
+    } = await this.#stores.check(path, { uri, options }, this.#self, signal);
     // A store may respond long after the request was cancelled.
     throwIfCancelled(signal);
     const aboutReplaced = await this.#unmountDefaultStore(path, uri);
-    const warning = [aboutStore, aboutReplaced].filter((text) => text !== undefined).join("; ");
     const command: Mount = {
       kind: "mount",
       path,
@@ -138,7 +142,30 @@ export class MountService {
       leadership.namespace.mounts().find(({ id }) => id === done.mountId),
       `mount ${done.mountId} is in the table`,
     );
+    const aboutLayers =
+      needsIndex === true ? await this.#index(path, facts.root ?? "", updated === undefined) : undefined;
+    const warning = [aboutStore, aboutReplaced, aboutLayers].filter((text) => text !== undefined).join("; ");
     return warning === "" ? mount : { ...mount, warning };
+  }
+
+  /**
+   * Starts indexing the layers of a root, which workers can do only for a mount that exists. Returns a warning unless
+   * that ends at once. A new mount whose layers are refused by then is removed again.
+   */
+  async #index(path: Path, root: string, isNew: boolean): Promise<string | undefined> {
+    const mount = present(this.#leadership.mountOf(path), `${path} is mounted`);
+    try {
+      await (await this.#stores.of(mount)).list(root, { limit: 1 });
+      return undefined;
+    } catch (error) {
+      if (!isNew || !isHeadpondError(error, "unsupported", "corrupt"))
+        return `its ${isNew ? "" : "new "}files cannot be listed yet: ${messageOf(error)}`;
+      await this.unmount({ path });
+      throw new HeadpondError(error.code, `cannot mount ${mount.uri} at ${path}: ${error.message}`, {
+        cause: error,
+        retryable: false,
+      });
+    }
   }
 
   /** Makes room for `uri` if `path` has a default store of `headpond up`. Returns a warning if that store was in use. */
@@ -163,17 +190,16 @@ export class MountService {
     const mount = this.#leadership.mounts().find((each) => each.path === path);
     if (mount === undefined || mount.uri === uri) return mount;
     if (isDefaultStore(mount)) return undefined;
-    if (showsSameHome(mount, { uri, options })) {
-      if (this.#leadership.namespace.featureLevel >= siteRoutesLevel) return mount;
-      const remedy = "upgrade this site, and run `headpond cluster confirm-upgrade`";
-      throw new HeadpondError(
-        "unsupported",
-        `${path} can move to ${uri} only at feature level ${siteRoutesLevel}: ${remedy}`,
-      );
+    const isOtherTag = isSameRepository(mount.uri, uri);
+    if (isOtherTag || showsSameHome(mount, { uri, options })) {
+      const level = isOtherTag ? registriesLevel : siteRoutesLevel;
+      if (this.#leadership.namespace.featureLevel >= level) return mount;
+      const remedy = "upgrade this cluster, and run `headpond cluster confirm-upgrade`";
+      throw new HeadpondError("unsupported", `${path} can move to ${uri} only at feature level ${level}: ${remedy}`);
     }
     throw new HeadpondError(
       "already-exists",
-      `${path} shows ${mount.uri}, and only a mount's options can change: to show ${uri} there, run \`headpond unmount ${path}\` first, which drops its cached files`,
+      `${path} shows ${mount.uri}, and only a mount's options can change, and its tag or revision: to show ${uri} there, run \`headpond unmount ${path}\` first, which drops its cached files`,
     );
   }
 

@@ -41,6 +41,12 @@ export const featureLevels: readonly { readonly level: number; readonly release:
     { level: 12, release: "0.9.0", enables: "archives that finish a rotated checkpoint, oci:// mounts" },
     { level: 13, release: "0.9.0", enables: "journaled rollouts, waves, relays, new ids after a restore" },
     { level: 14, release: "0.10.0", enables: "--auto-abort, rollouts that remember their workloads after an election" },
+    {
+      level: 15,
+      release: "0.10.0",
+      enables:
+        "images, tar layers and tags as versions on oci:// mounts, changing the tag of a mount, loading earlier commits",
+    },
   ];
 
 /** Maximum nodes named in one message. */

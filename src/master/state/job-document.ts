@@ -33,6 +33,9 @@ export const jobFailuresMax = 1000;
 const BaseModel = Type.Object({ path: PathSchema, commit: Type.Optional(Type.String()) });
 export type BaseModel = Static<typeof BaseModel>;
 
+const LoadedCommit = Type.Object({ path: PathSchema, commit: Type.String() });
+export type LoadedCommit = Static<typeof LoadedCommit>;
+
 /** A base as the fields of a load request. */
 export function baseFields(base: BaseModel | undefined): { readonly base?: string; readonly baseCommit?: string } {
   return base === undefined ? {} : { base: base.path, ...defined({ baseCommit: base.commit }) };
@@ -50,6 +53,8 @@ const requestFields = {
   /** Normalized. */
   selection: Type.Optional(FileSelection),
   base: Type.Optional(BaseModel),
+  /** The commit to load, of the model at or above `path`. Absent: the current files. */
+  version: Type.Optional(LoadedCommit),
   /** The team whose quota applies. A policy's loads have none, because the policy counts. */
   team: Type.Optional(Type.String()),
 };

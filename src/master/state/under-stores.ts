@@ -3,17 +3,20 @@
  * and closed on unmount. `check` validates a new mount, so a missing bucket fails the mount and not the first read.
  */
 
+import { type BlobPart, type StoredBlob } from "../../base/blobs.ts";
 import { type ClusterLink, isChainError } from "../../base/cluster-chain.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
-import type { Path } from "../../base/path.ts";
+import { isInProgress } from "../../base/in-progress.ts";
+import { joinPath, type Path } from "../../base/path.ts";
+import { showsTags } from "../../base/repository-mounts.ts";
 import { formatCount } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { MountRow } from "../../namespace/registry.ts";
-import type { ReadOptions, UnderStore } from "../../under-store/under-store.ts";
+import { type ArchiveIndexes, type ReadOptions, type UnderStore } from "../../under-store/under-store.ts";
 import { storeOptions } from "./mount-options.ts";
 import type { MountSecrets } from "./mount-secrets.ts";
 
@@ -25,7 +28,11 @@ export type OpenUnderStore = (uri: string, options: Readonly<Record<string, stri
 /** A mount, whose secrets may be encrypted. */
 export type MountedSource = StoreSource & { readonly id: MountId; readonly path: Path };
 
-export type MountedFacts = Pick<MountRow, "repositoryDepth" | "root"> & { readonly warning?: string };
+export type MountedFacts = Pick<MountRow, "repositoryDepth" | "root"> & {
+  readonly warning?: string;
+  /** Its root can be listed only when its archives are indexed. */
+  readonly needsIndex?: boolean;
+};
 
 /** Timeout for checking a new mount's store. */
 const checkTimeoutMs = 20_000;
@@ -51,6 +58,7 @@ export class UnderStores {
   readonly #deps: UnderStoresDependencies;
   readonly #opened = new Map<MountId, Opened>();
   #onRangeRead: RangeListener = () => {};
+  #indexesOf: ((id: MountId) => ArchiveIndexes) | undefined;
   #closed = false;
 
   constructor(dependencies: UnderStoresDependencies) {
@@ -69,7 +77,10 @@ export class UnderStores {
     const opened: Opened = { fingerprint, store };
     this.#opened.set(mount.id, opened);
     store.then(
-      (ready) => (opened.ready = ready),
+      (ready) => {
+        opened.ready = ready;
+        if (this.#indexesOf !== undefined) ready.useIndexes?.(this.#indexesOf(mount.id));
+      },
       () => {
         if (this.#opened.get(mount.id) === opened) this.#opened.delete(mount.id);
       },
@@ -88,12 +99,46 @@ export class UnderStores {
     mount: MountedSource,
     { path, key, etag }: FileDescriptor,
     range: Pick<ReadOptions, "position" | "length" | "signal">,
+    fromWorker: (part: BlobPart) => Promise<Uint8Array>,
   ): Promise<Uint8Array> {
     const store = await this.of(mount);
     const chunks: Uint8Array[] = [];
-    await store.read(key, { ...range, etag, onChunk: (chunk) => void chunks.push(Uint8Array.from(chunk)) });
+    let unpacked: Uint8Array | undefined;
+    const inOrder = async (part: BlobPart): Promise<void> => {
+      unpacked = await fromWorker(part);
+    };
+    await store.read(key, {
+      ...range,
+      etag,
+      inOrder,
+      isSample: true,
+      onChunk: (chunk) => void chunks.push(Uint8Array.from(chunk)),
+    });
+    if (unpacked !== undefined) return unpacked;
     this.#onRangeRead(mount, path, range.length);
     return Buffer.concat(chunks);
+  }
+
+  /** Like `readRange`, for stored bytes. Throws `unsupported` if the store ignores ranges. */
+  async readBlobRange(
+    mount: MountedSource,
+    blob: StoredBlob,
+    range: Pick<ReadOptions, "position" | "length" | "signal">,
+  ): Promise<Uint8Array> {
+    const store = await this.of(mount);
+    const chunks: Uint8Array[] = [];
+    await store.readBlob?.(blob, {
+      ...range,
+      isSequential: false,
+      onChunk: (chunk) => void chunks.push(Uint8Array.from(chunk)),
+    });
+    this.#onRangeRead(mount, joinPath(mount.path, blob.sha256), range.length);
+    return Buffer.concat(chunks);
+  }
+
+  /** Call before the first store is opened. */
+  indexWith(indexesOf: (id: MountId) => ArchiveIndexes): void {
+    this.#indexesOf = indexesOf;
   }
 
   /** Sets the only listener for `readRange`. */
@@ -128,12 +173,13 @@ export class UnderStores {
     try {
       store = await this.#deps.open(source.uri, storeOptions(source.options));
       const root = await store.currentRoot?.(both);
-      await reach(store, root ?? "", both);
+      const reached = await reach(store, root ?? "", both);
       await checkChain(store, self, both);
       const { repositoryDepth = 0 } = store.traits;
       const warning = await skippedNamesWarning(store, root ?? "", both);
       return {
         ...(repositoryDepth === 0 ? {} : { repositoryDepth }),
+        ...reached,
         ...defined({ root, warning }),
       };
     } catch (thrown) {
@@ -183,13 +229,21 @@ function attempt<T>(make: () => T): T | undefined {
 }
 
 /** For stores without listings, such as a web server, it requests the root instead. */
-async function reach(store: UnderStore, root: string, signal: AbortSignal): Promise<void> {
+async function reach(
+  store: UnderStore,
+  root: string,
+  signal: AbortSignal,
+): Promise<Pick<MountedFacts, "needsIndex" | "warning">> {
   try {
-    await store.list(root, { limit: 1, signal });
+    const { entries } = await store.list(root, { limit: 1, signal });
+    if (entries.length === 0 && showsTags(store))
+      return { warning: "no tag matches that is named like a version, such as v12, 1.2.0 or 2026-12-22" };
   } catch (error) {
-    if (toHeadpondError(error).code !== "unsupported") throw error;
+    if (isInProgress(error)) return { needsIndex: true };
+    if (toHeadpondError(error).code !== "unsupported" || root !== "") throw error;
     await store.head(root, { signal });
   }
+  return {};
 }
 
 /**

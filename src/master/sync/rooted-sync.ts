@@ -6,6 +6,7 @@
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
+import { isInProgress } from "../../base/in-progress.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import type { Path } from "../../base/path.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
@@ -20,6 +21,8 @@ import type { SyncedInode, SyncedMount } from "./view.ts";
 const movesMax = 10;
 /** Background polling of a root pauses for this long after a failure. */
 const pauseMs = 30_000;
+/** The same while the new root is being indexed. */
+const indexingPauseMs = 2000;
 
 export type RootedSyncDependencies = MetadataSyncDependencies & {
   /** Whether a directory was known below the mount's previous root. */
@@ -30,6 +33,8 @@ export class RootedSync extends MetadataSync {
   readonly #deps: RootedSyncDependencies;
   readonly #rootChecks = new SingleFlight<MountId, void>();
   readonly #pausedUntilMs = new Map<MountId, number>();
+  /** Mounts that move as soon as their new root is indexed. */
+  readonly #indexing = new Set<MountId>();
   /** Per mount row: the variant that is passed to `MetadataSync`. */
   readonly #below = new WeakMap<SyncedMount, SyncedMount>();
   #onMoved: (mount: SyncedMount) => void = () => {};
@@ -48,11 +53,14 @@ export class RootedSync extends MetadataSync {
   followRoots(mounts: readonly SyncedMount[]): void {
     const nowMs = this.#deps.clock.monotonicMs();
     for (const mount of mounts) {
-      if (mount.root === undefined || policyOf(mount).kind !== "interval" || this.#isSeen(mount)) continue;
+      if (mount.root === undefined) continue;
+      const isMoving = wasChanged(mount) || this.#indexing.has(mount.id);
+      if (!isMoving && (policyOf(mount).kind !== "interval" || this.#isSeen(mount))) continue;
       if (this.#rootChecks.has(mount.id) || (this.#pausedUntilMs.get(mount.id) ?? 0) > nowMs) continue;
       this.#checkRoot(mount).catch((error: unknown) => {
-        this.#pausedUntilMs.set(mount.id, this.#deps.clock.monotonicMs() + pauseMs);
-        if (isHeadpondError(error, "cancelled", "not-leader")) return;
+        const isIndexing = isInProgress(error);
+        this.#pausedUntilMs.set(mount.id, this.#deps.clock.monotonicMs() + (isIndexing ? indexingPauseMs : pauseMs));
+        if (isIndexing || isHeadpondError(error, "cancelled", "not-leader")) return;
         this.#deps.logger.warn("could not get the under store's current root; using cached metadata", {
           mount: mount.path,
           error,
@@ -134,7 +142,11 @@ export class RootedSync extends MetadataSync {
 
   /** Runs `work` below the mount's current root, and repeats it if the root moved meanwhile. */
   async #atStableRoot<T>(mount: SyncedMount, work: (below: SyncedMount) => Promise<T>): Promise<T> {
-    if (policyOf(mount).kind === "always") await this.#checkRoot(mount);
+    if (policyOf(mount).kind === "always") {
+      await this.#checkRoot(mount).catch((error: unknown) => {
+        if (!isInProgress(error)) throw error;
+      });
+    }
     for (let moves = 0; ; moves++) {
       const now = this.#now(mount);
       try {
@@ -163,15 +175,26 @@ export class RootedSync extends MetadataSync {
     const store = await storeOf(mount);
     const root = await this.requests.measure(mountId, async () => store.currentRoot?.(signal));
     if (root === undefined) return;
+    this.#indexing.delete(mountId);
     if (root !== mount.root) {
       try {
         await this.requests.measure(mountId, () => store.list(root, { limit: 1, signal }));
       } catch (thrown) {
+        if (isInProgress(thrown)) {
+          this.#indexing.add(mountId);
+          throw thrown;
+        }
         const { code, message, retryable } = toHeadpondError(thrown);
         const what = `${path} goes on showing ${mount.root}: its store ${uri} has moved to ${root}, which cannot be listed`;
-        throw new HeadpondError(code, `${what}: ${message}`, { cause: thrown, retryable });
+        throw new HeadpondError(code, `${what}: ${message}`, {
+          cause: thrown,
+          retryable,
+          details: { withdrawn: true },
+        });
       }
-    } else if (policyOf(mount).kind !== "interval") return;
+    } else if (policyOf(mount).kind !== "interval" && !wasChanged(mount)) return;
+    // The answer is for the previous tag.
+    if (view.mount(mountId)?.uri !== mount.uri) return;
     const { moved } = await proposer.propose({ kind: "move-root", mountId, root, timeMs: proposer.nowMs() });
     if (!moved) return;
     this.forgetAbsent();
@@ -213,6 +236,11 @@ export class RootedSync extends MetadataSync {
     if (policy.kind !== "interval") return policy.kind === "never";
     return this.#deps.proposer.ageMs(mount.rootMs ?? 0) < policy.intervalMs;
   }
+}
+
+/** Whether its URI or its options now mean another root. */
+function wasChanged({ rootMs }: SyncedMount): boolean {
+  return rootMs === 0;
 }
 
 function policyOf({ options }: SyncedMount): SyncPolicy {

@@ -23,6 +23,8 @@ type PollingDependencies = {
   readonly files: PolledFiles;
   /** Refreshes a root to at most this age. */
   readonly refresh: (root: Path, maxAgeMs: number, signal: AbortSignal) => Promise<unknown>;
+  /** When it changes, all roots are polled for directories that could not be listed before. */
+  readonly indexedCount?: () => number;
   readonly currentRoots: () => readonly Path[];
   /** The shortest pause between two checks of which roots are due. */
   readonly everyMs: number;
@@ -32,14 +34,16 @@ type PollingDependencies = {
 
 export function pollStores(
   term: Term,
-  { files, refresh, currentRoots, everyMs, clock, logger }: PollingDependencies,
+  { files, refresh, currentRoots, indexedCount, everyMs, clock, logger }: PollingDependencies,
 ): void {
   const { signal } = term;
-  /** Per root: the start of its last poll, the end of the pause after it, and its mounts at that time. */
-  let polled = new Map<Path, { readonly atMs: number; readonly restMs: number; readonly mounts: string }>();
+  /** Per root: the start of its last poll, the end of the pause after it, and its `stateOf` at that time. */
+  let polled = new Map<Path, { readonly atMs: number; readonly restMs: number; readonly state: string }>();
+  const stateOf = (root: Path): string => `${files.mountsOf(root)} ${indexedCount?.()}`;
   const busy = new Set<Path>();
   const slots = new Slots({ name: "polls", limit: pollsAtOnce, reserve: { perStore: 1 } });
-  const poll = async (root: Path, maxAgeMs: number, mounts: string): Promise<void> => {
+  const poll = async (root: Path, maxAgeMs: number): Promise<void> => {
+    const state = stateOf(root);
     const atMs = clock.monotonicMs();
     busy.add(root);
     try {
@@ -50,16 +54,14 @@ export function pollStores(
       if (!signal.aborted && error.code !== "not-found") logger.warn("could not poll a directory", { root, error });
     }
     const nowMs = clock.monotonicMs();
-    polled.set(root, { atMs, restMs: nowMs + restAfter(nowMs - atMs, "mostly-io"), mounts });
+    polled.set(root, { atMs, restMs: nowMs + restAfter(nowMs - atMs, "mostly-io"), state });
     busy.delete(root);
     term.notify();
   };
   const pollInMs = (root: Path): number => {
     const [maxAgeMs, last] = [files.maxAgeMs(root), polled.get(root)];
     if (maxAgeMs === never || busy.has(root)) return never;
-    return last?.mounts === files.mountsOf(root)
-      ? Math.max(last.atMs + maxAgeMs, last.restMs) - clock.monotonicMs()
-      : 0;
+    return last?.state === stateOf(root) ? Math.max(last.atMs + maxAgeMs, last.restMs) - clock.monotonicMs() : 0;
   };
   const dueInMs = (): number => {
     const roots = new Set(currentRoots());
@@ -71,7 +73,7 @@ export function pollStores(
       if (pollInMs(root) > 0) continue;
       const mounts = files.mountsOf(root);
       const release = slots.tryTake({ store: mounts });
-      if (release !== undefined) void poll(root, files.maxAgeMs(root), mounts).finally(release);
+      if (release !== undefined) void poll(root, files.maxAgeMs(root)).finally(release);
     }
   });
 }

@@ -9,6 +9,7 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
+import { isInProgress } from "../../base/in-progress.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { baseName, joinPath, type Path, parentPath, relativePath } from "../../base/path.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
@@ -256,7 +257,8 @@ export class MetadataSync {
       const known = this.#deps.view.inode(path);
       const isKnown = known !== undefined && (known.kind === "file" || known.syncedMs > 0);
       if (signal.aborted || !(error.retryable || isWithdrawn(error)) || !isKnown) throw error;
-      this.#deps.logger.warn("under store is unreachable; using cached metadata", { path, error });
+      if (!isInProgress(error))
+        this.#deps.logger.warn("under store is unreachable; using cached metadata", { path, error });
     }
   }
 
@@ -491,6 +493,7 @@ export class MetadataSync {
         this.#checked().set(path, clock.monotonicMs());
         return true;
       }
+      if (isInProgress(thrown)) throw thrown;
       const error = toHeadpondError(thrown);
       if (error.retryable) this.#pause(mount);
       const where = `${path}: under store ${store.uri} of mount ${mount.path} did not answer`;
@@ -579,7 +582,7 @@ export class MetadataSync {
       await work;
     } catch (error) {
       // A deleted repository says nothing about the others in the mount.
-      if (isHeadpondError(error, "cancelled", "not-leader") || isWithdrawn(error)) return;
+      if (isHeadpondError(error, "cancelled", "not-leader") || isWithdrawn(error) || isInProgress(error)) return;
       this.#pause(mount);
       const message = "could not refresh from the under store; using cached metadata";
       this.#deps.logger.warn(message, { mount: mount.path, error });

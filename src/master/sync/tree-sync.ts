@@ -6,6 +6,7 @@
 import type { InodeId } from "../../base/ids.ts";
 import { joinPath, type Path, relativePath } from "../../base/path.ts";
 import type { SyncProgress } from "../../rpc/master/namespace-reads.ts";
+import { isUnusableVersion } from "../../under-store/under-store.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import { type DirectorySync, noCounts } from "./directory-sync.ts";
 import type { SyncedInode, SyncedMount, SyncView } from "./view.ts";
@@ -58,6 +59,8 @@ export class TreeSync {
   readonly #inFlight = new Set<Counts>();
   readonly #cursors: Cursor[] = [];
   #first: Directory | undefined;
+  /** No progress is reported then, because a client repeats only a stream that has not begun. */
+  #hasFailed = false;
   #skipped = 0;
   #wakeReader: (() => void) | undefined;
   /** Runners that wait for the cursors of others. */
@@ -90,7 +93,7 @@ export class TreeSync {
           this.#wakeReader = resolve;
           if (isOver) resolve();
         });
-        if (!isOver) yield this.#progress(false);
+        if (!isOver && !this.#hasFailed) yield this.#progress(false);
       }
       await all;
       if (failure !== undefined) throw failure as Error;
@@ -137,6 +140,12 @@ export class TreeSync {
       this.#total.directories++;
       addCounts(this.#total, synced.counts);
       if (recursive) await this.#descend(path, synced.directories);
+    } catch (error) {
+      if (!isUnusableVersion(error) || path === this.#tree.path) {
+        this.#hasFailed = true;
+        throw error;
+      }
+      this.#total.skipped++;
     } finally {
       this.#inFlight.delete(counts);
       const waiting = this.#wakeRunners;

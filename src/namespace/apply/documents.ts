@@ -3,7 +3,7 @@
  * them.
  */
 
-import type { JobId } from "../../base/ids.ts";
+import { type InodeId, type JobId } from "../../base/ids.ts";
 import { quote } from "../../base/quote.ts";
 import { type CommandOf, type ResultOf, revisionFilesMax, revisionsKeptMax } from "../command.ts";
 import { fail } from "../failure.ts";
@@ -65,7 +65,7 @@ export function applyRemoveJob(tree: Tree, command: CommandOf<"remove-job">): Re
 
 export function applyRecordRevision(tree: Tree, command: CommandOf<"record-revision">): ResultOf<"record-revision"> {
   const { rows, header, inodes } = tree.state;
-  const { commit, files, metadata } = command;
+  const { commit, metadata } = command;
   const directory = inodes.get(command.directoryInodeId);
   // The caller may record it after its mount has moved to another root.
   const isThere = directory !== undefined && (tree.pathOf(directory) ?? tree.placeOf(directory)) !== undefined;
@@ -74,11 +74,19 @@ export function applyRecordRevision(tree: Tree, command: CommandOf<"record-revis
   }
   const directoryInodeId = tree.registry.revisionsId(directory.id);
   if (!/^[0-9a-f]{40}$/.test(commit)) return fail("invalid", `commit ${quote(commit)} is not 40 hexadecimal digits`);
-  if (files.length > revisionFilesMax)
-    return fail("invalid", `${files.length} files in a revision, more than ${revisionFilesMax}`);
+  if (command.files.length > revisionFilesMax)
+    return fail("invalid", `${command.files.length} files in a revision, more than ${revisionFilesMax}`);
+  let nextInodeId = header.nextInodeId;
+  // Inode 0 stands for a content that no file of this cluster has had.
+  const files = command.files.map((file) =>
+    file.inodeId === 0
+      ? { ...file, inodeId: nextInodeId++ as InodeId, contentVersion: tree.state.nextContentVersion() }
+      : file,
+  );
   const row = Buffer.from(JSON.stringify({ commit, recordedMs: header.nowMs, metadata, files }));
   if (row.length > revisionBytesMax)
     return fail("invalid", `a revision of ${row.length} bytes, more than ${revisionBytesMax}`);
+  header.nextInodeId = nextInodeId;
   rows.set(rowKey(revisionPrefix, directoryInodeId, header.version), row);
   for (const file of files) {
     const key = rowKey(keptVersionPrefix, file.inodeId, file.contentVersion, directoryInodeId, header.version);

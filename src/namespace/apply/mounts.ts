@@ -4,10 +4,12 @@ import type { ListedRow } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
 import { isWithin, joinPath, type Path, rootPath } from "../../base/path.ts";
 import { quote } from "../../base/quote.ts";
+import { isSameRepository } from "../../base/repository-mounts.ts";
 import { showsSameHome } from "../../base/site-mount.ts";
 import { archiveOf, copiesOf, isWorkerStorage } from "../../base/worker-storage.ts";
 import { type CommandOf, type Failed, type ResultOf, syncRowsMax } from "../command.ts";
 import { fail, isFailed, nameProblem, pathProblem } from "../failure.ts";
+import { registriesLevel } from "../feature-level.ts";
 import type { Inode } from "../inode.ts";
 import type { MountRow } from "../registry.ts";
 import type { Tree } from "../tree.ts";
@@ -73,12 +75,22 @@ function changeMount(tree: Tree, mount: MountRow, command: CommandOf<"mount">): 
     archiveOf(command) === archiveOf(mount) && options["archiveBacklog"] === mount.options["archiveBacklog"];
   const isSame = readOnly === mount.readOnly && copiesOf(command) === copiesOf(mount) && isSameArchive;
   const mayChange = command.replaces === true || (isWorkerStorage(mount) && !isSame);
-  if (!mayChange || (uri !== mount.uri && !showsSameHome(mount, command))) {
+  const mayMove = tree.state.header.featureLevel >= registriesLevel && isSameRepository(mount.uri, uri);
+  if (!mayChange || (uri !== mount.uri && !mayMove && !showsSameHome(mount, command))) {
     return fail("already-exists", `${quote(mount.path)} is a mount already`);
   }
   const refusal = changeArchive(tree, mount, command);
   if (refusal !== undefined) return refusal;
-  tree.registry.setMount({ ...mount, uri, options, readOnly, ...(command.replaces === true ? { secretOptions } : {}) });
+  // The leader moves the root once the new one can be listed.
+  const unchecked = mayMove && command.root !== mount.root ? { rootMs: 0 } : {};
+  tree.registry.setMount({
+    ...mount,
+    ...unchecked,
+    uri,
+    options,
+    readOnly,
+    ...(command.replaces === true ? { secretOptions } : {}),
+  });
   tree.changedTree();
   return { ok: true, inodeId: mount.inodeId, version: tree.state.header.version, mountId: mount.id };
 }

@@ -106,7 +106,12 @@ export const locationMethods = {
       ...readInfo,
     }),
   ),
-  location: unary("location", Type.Object({ path: PathText, ...read }), FileLocation),
+  /** With `etag` (since 0.10.0), an earlier content of the path if its store has kept it. */
+  location: unary(
+    "location",
+    Type.Object({ path: PathText, ...read, etag: Type.Optional(Type.String({ maxLength: 1024 })) }),
+    FileLocation,
+  ),
   workers: unary("workers", Type.Object(workersTag), Type.Object({ ...WorkerList.properties, ...workersTag })),
   /**
    * Asks the mount's under store whether `token` may list or read a path. Throws `unauthenticated`, `denied` or
@@ -154,6 +159,8 @@ export const locationMethods = {
       /** The commit equals `known`, and `files` is empty. */
       unchanged: Type.Optional(Type.Boolean()),
       ...immutable,
+      /** See `Revision`. Since 0.10.0. */
+      isInStore: Type.Optional(Type.Boolean()),
     }),
   ),
 };

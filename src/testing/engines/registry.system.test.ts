@@ -39,13 +39,13 @@ async function loadThroughProxy(cluster: TestCluster, proxy: FakeRegistry): Prom
   assert.equal(proxy.password, "second");
 }
 
-async function assertRefusesDirectory(cluster: TestCluster, registry: OciRegistry): Promise<void> {
+async function assertReadsDirectory(cluster: TestCluster, registry: OciRegistry): Promise<void> {
   mkdirSync(join(cluster.directory, "packed"));
   writeFileSync(join(cluster.directory, "packed/config.json"), "{}");
   await registry.push("acme/packed:v1", cluster.directory, ["packed"]);
   const uri = `oci://${registry.host}/acme/packed:v1`;
-  const { stderr } = await cluster.run("mount", "/models/acme/packed", uri, "--option", "plainHttp=true");
-  assert.match(stderr, /layer "packed" .* is compressed.*oras push/s);
+  await cluster.run("mount", "/models/acme/packed", uri, "--option", "plainHttp=true");
+  assert.equal((await cluster.run("fs", "cat", "/models/acme/packed/config.json")).stdout, "{}");
 }
 
 test("a model in a real registry", { timeout: 600_000 }, async (t) => {
@@ -57,12 +57,12 @@ test("a model in a real registry", { timeout: 600_000 }, async (t) => {
   const files = readdirSync(model).filter((name) => !name.startsWith("."));
   await registry.push("acme/smol:v1", model, files);
 
-  await t.test("three workers fetch it once while credentials rotate, and a packed directory is refused", async () => {
+  await t.test("three workers fetch it once while credentials rotate, and a packed directory is read", async () => {
     const proxy = await FakeRegistry.start(registry.host);
     t.after(() => proxy.close());
     await withCluster(3, async (cluster) => {
       await loadThroughProxy(cluster, proxy);
-      await assertRefusesDirectory(cluster, registry);
+      await assertReadsDirectory(cluster, registry);
     });
     const ratio = proxy.blobBytes / files.reduce((sum, name) => sum + statSync(join(model, name)).size, 0);
     t.diagnostic(`fetched ${ratio.toFixed(4)} times the model's bytes`);

@@ -42,6 +42,8 @@ export type TestCluster = {
   /** Kills and starts a role again, with the files and ports that it had. Does not wait for workers to register. */
   restartMaster(signal?: NodeJS.Signals): Promise<void>;
   restartWorker(index: number, signal?: NodeJS.Signals): Promise<void>;
+  /** Starts a further worker, and waits until it has registered. */
+  addWorker(): Promise<void>;
 };
 
 /** Options that differ from the defaults of other tests. */
@@ -71,7 +73,7 @@ export async function withCluster<T>(
 ): Promise<T> {
   const directory = await mkdtemp(join(tmpdir(), "headpond-test-"));
   const launch = () => ({ environment: { ...process.env, ...options.environment }, prefix: options.prefix?.() ?? [] });
-  const ports = await freePorts(2 + workerCount * 5);
+  const ports = [...(await freePorts(2 + workerCount * 5))];
   const [rpc, http] = [options.masterPort ?? ports[0], ports[1]];
   const masterAddress = `127.0.0.1:${rpc}`;
   const security = options.secure === true ? await makeClusterSecurity(directory) : undefined;
@@ -143,6 +145,11 @@ export async function withCluster<T>(
       restartMaster: async (signal = "SIGKILL") => {
         await master?.process.stop(signal);
         master = await startMaster();
+      },
+      addWorker: async () => {
+        ports.push(...(await freePorts(5)));
+        workers.push(await startWorker(workers.length));
+        await untilRegistered([master as StartedRole], workers);
       },
       restartWorker: async (index, signal = "SIGKILL") => {
         await workers[index]?.process.stop(signal);

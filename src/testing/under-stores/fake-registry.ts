@@ -40,10 +40,13 @@ export function orasLayer(name: string, content: Content): Record<string, unknow
 
 export class FakeRegistry {
   login: "none" | "basic" | "bearer" = "none";
-  /** The password of the user `ci`, and the refresh token. Undefined: anonymous clients get tokens. */
+  /** The password of `user`, and the refresh token. Undefined: anonymous clients get tokens. */
   password: string | undefined;
   /** Whether blobs redirect to signed URLs. */
   redirects = false;
+  /** Like a pull-through cache that lacks its blobs. */
+  ignoresRanges = false;
+  user = "ci";
   /** The response to an expired signed URL. */
   expiredStatus = 403;
   /** Sees each request first. Returns true if it has responded. */
@@ -132,7 +135,7 @@ export class FakeRegistry {
 
   #serveRegistry(request: RegistryRequest, response: http.ServerResponse): void {
     const { url, headers } = request;
-    const [, repository, kind] = /^\/v2\/(.+)\/(manifests|blobs)\/[^/]+$/.exec(url.pathname) ?? [];
+    const [, repository, kind] = /^\/v2\/(.+)\/(manifests|blobs|tags)\/[^/]+$/.exec(url.pathname) ?? [];
     const scope = `repository:${repository}:pull`;
     const isStored = this.#upstream !== undefined || this.contents.has(url.pathname.slice("/v2/".length));
     if (this.login === "basic" && headers.authorization !== this.#basic()) {
@@ -169,6 +172,7 @@ export class FakeRegistry {
     const { url, headers } = request;
     const bytes = this.contents.get(url.pathname.slice("/v2/".length));
     if (this.#upstream !== undefined) this.#forward(request, response);
+    else if (url.pathname.endsWith("/tags/list")) this.#serveTags(url, response);
     else if (url.pathname.includes("/blobs/")) this.#serveRange(bytes, headers.range ?? "", response);
     else if (bytes === undefined || !headers.accept?.includes(manifestType))
       sendError(response, 404, "MANIFEST_UNKNOWN");
@@ -176,11 +180,25 @@ export class FakeRegistry {
       response.writeHead(200, { "docker-content-digest": digestOf(bytes), "content-length": bytes.length }).end(bytes);
   }
 
+  /** Two on each page. */
+  #serveTags({ pathname, searchParams }: URL, response: http.ServerResponse): void {
+    const prefix = pathname.slice("/v2/".length).replace("tags/list", "manifests/");
+    const all = [...this.contents.keys()].flatMap((key) =>
+      key.startsWith(prefix) && !key.includes(":") ? key.slice(prefix.length) : [],
+    );
+    const rest = all.sort().filter((tag) => tag > (searchParams.get("last") ?? ""));
+    if (rest.length > 2) response.setHeader("link", `<${pathname}?last=${rest[1]}>; rel="next"`);
+    response.end(JSON.stringify({ tags: rest.slice(0, 2) }));
+  }
+
   /** Only closed ranges. */
   #serveRange(bytes: Uint8Array | undefined, range: string, response: http.ServerResponse): void {
     const [first = Number.POSITIVE_INFINITY, last = 0] = /^bytes=(\d+)-(\d+)$/.exec(range)?.slice(1).map(Number) ?? [];
     if (bytes === undefined) sendError(response, 404, "BLOB_UNKNOWN");
-    else if (first >= bytes.length) sendError(response, 416, "RANGE_INVALID");
+    else if (this.ignoresRanges) {
+      this.blobBytes += bytes.length;
+      response.end(bytes);
+    } else if (first >= bytes.length) sendError(response, 416, "RANGE_INVALID");
     else {
       const part = bytes.subarray(first, last + 1);
       this.blobBytes += part.length;
@@ -199,7 +217,7 @@ export class FakeRegistry {
   }
 
   #basic(): string {
-    return `Basic ${btoa(`ci:${this.password}`)}`;
+    return `Basic ${btoa(`${this.user}:${this.password}`)}`;
   }
 }
 

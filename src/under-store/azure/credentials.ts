@@ -10,7 +10,7 @@ import type { Clock } from "../../io/clock.ts";
 import { hmacSha256 } from "../../io/hash/hash.ts";
 import { OutboundAgents } from "../../io/outbound/agents.ts";
 import type { OutboundSettings } from "../../io/outbound/settings.ts";
-import { AccessTokens, type TokenSource } from "../object/access-tokens.ts";
+import { AccessTokens, type TokenSource, type TokenUse } from "../object/access-tokens.ts";
 import type { ObjectRequest } from "../object/requests.ts";
 
 export type AzureCredentials =
@@ -32,7 +32,10 @@ export type AzureConnection = {
 };
 
 const apiVersion = "2021-12-02";
-const scope = "https://storage.azure.com/.default";
+const storage: TokenUse = {
+  scope: "https://storage.azure.com/.default",
+  remedy: "give it one, or the mount accountKey, sasToken or connectionString, for public containers anonymous=true",
+};
 /** A token is refreshed this long before it expires. */
 const tokenMarginMs = 5 * 60_000;
 /** Lower case, in signing order. */
@@ -75,14 +78,20 @@ export function parseConnectionString(text: string): AzureConnection {
 }
 
 /** `clientId` selects a managed identity if the machine has several. */
-export function azureTokens(clock: Clock, clientId: string | undefined, outbound: OutboundSettings): AccessTokens {
-  return new AccessTokens({ clock, open: () => openSource(clock, clientId, outbound) });
+export function azureTokens(
+  clock: Clock,
+  clientId: string | undefined,
+  outbound: OutboundSettings,
+  use = storage,
+): AccessTokens {
+  return new AccessTokens({ clock, open: () => openSource(clock, clientId, outbound, use) });
 }
 
 async function openSource(
   clock: Clock,
   clientId: string | undefined,
   outbound: OutboundSettings,
+  { scope, remedy }: TokenUse,
 ): Promise<TokenSource> {
   // Loaded on demand, because the import costs 0.5 s and 40 MB.
   const { DefaultAzureCredential } = await import("@azure/identity");
@@ -99,7 +108,7 @@ async function openSource(
     } catch (error) {
       // The token service is unavailable, but the current token is still valid.
       if (latest !== undefined && latest.expiresOnTimestamp > clock.wallMs()) return latest.token;
-      throw refusal(error, latest !== undefined);
+      throw refusal(error, latest !== undefined, remedy);
     }
   };
 }
@@ -114,7 +123,7 @@ async function tokenClient(outbound: OutboundSettings): Promise<HttpClient> {
   };
 }
 
-function refusal(error: unknown, hadToken: boolean): HeadpondError {
+function refusal(error: unknown, hadToken: boolean, remedy: string): HeadpondError {
   const { message, statusCode, errors } = error as {
     readonly message: string;
     readonly statusCode?: number;
@@ -125,8 +134,6 @@ function refusal(error: unknown, hadToken: boolean): HeadpondError {
   const detail =
     errors === undefined ? message.replace(/\s+/g, " ").slice(0, 300) : "this machine has no identity there";
   if (isTemporary) return new HeadpondError("under-store", `no token from Azure: ${detail}`, { cause: error });
-  const remedy =
-    "give it one, or the mount accountKey, sasToken or connectionString, for public containers anonymous=true";
   return new HeadpondError("denied", `no token from Azure: ${detail}: ${remedy}`, { cause: error });
 }
 

@@ -148,7 +148,7 @@ export class HeadpondContents {
 
   async #locate(path: Path, etag: string): Promise<Opened> {
     const { client, clock, requestTimeoutMs: timeoutMs } = this.#parts;
-    const { file, holders } = await client.location(path, { timeoutMs, isLong: true });
+    const { file, holders } = await client.location(path, { timeoutMs, isLong: true, etag });
     const found = etagOf(file);
     if (found !== etag) throw new HeadpondError("version-mismatch", `${path} is ${found}, not ${etag}`);
     return { file, holders: await this.#holders(file, holders), locatedMs: clock.monotonicMs() };

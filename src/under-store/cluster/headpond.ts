@@ -19,7 +19,7 @@ import {
 } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { type ClusterId, fileVersionId } from "../../base/ids.ts";
-import { mayHaveAlias } from "../../base/models/aliases.ts";
+import { commitPath, mayHaveAlias } from "../../base/models/aliases.ts";
 import { isWithin, type Path, parentPath, parsePath, relativePath, rootPath } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
 import type { Random } from "../../base/random.ts";
@@ -181,6 +181,19 @@ export class HeadpondUnderStore implements UnderStore {
         if (isHeadpondError(error, "not-found")) await this.#checkRoot(options);
         throw error;
       }
+    });
+  }
+
+  listCommit(directoryKey: string, commit: string, { signal }: CallOptions = {}): Promise<ObjectInfo[]> {
+    const root = commitPath(this.#pathOf(directoryKey), commit);
+    const prefix = directoryKey === "" ? "" : `${directoryKey}/`;
+    return this.#call("list", signal, async (options) => {
+      const files: ObjectInfo[] = [];
+      for await (const status of this.#client.list(root, { ...options, recursive: true })) {
+        const entry = entryOf(status, prefix + relativePath(status.path, root));
+        if (entry?.kind === "file") files.push(entry.info);
+      }
+      return files;
     });
   }
 

@@ -10,9 +10,13 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import { OutboundAgents } from "../../io/outbound/agents.ts";
 import type { OutboundSettings } from "../../io/outbound/settings.ts";
-import { AccessTokens, type TokenSource } from "../object/access-tokens.ts";
+import { AccessTokens, type TokenSource, type TokenUse } from "../object/access-tokens.ts";
 
-const scope = "https://www.googleapis.com/auth/devstorage.read_write";
+const storage: TokenUse = {
+  scope: "https://www.googleapis.com/auth/devstorage.read_write",
+  remedy:
+    "set GOOGLE_APPLICATION_CREDENTIALS, give the machine an account, or read a public bucket with anonymous=true",
+};
 
 /** The part of a credentials file that is inspected here. */
 type Credentials = { readonly type: string } & Readonly<Record<string, string>>;
@@ -30,6 +34,7 @@ export async function googleTokens(
   clock: Clock,
   outbound: OutboundSettings,
   read: () => Promise<string | undefined> = async () => undefined,
+  use = storage,
 ): Promise<AccessTokens> {
   const credentials = async (): Promise<Credentials | undefined> => {
     const text = await read();
@@ -37,14 +42,20 @@ export async function googleTokens(
   };
   await credentials();
   const agents = new OutboundAgents({ outbound });
-  return new AccessTokens({ clock, open: async () => openSource(await credentials(), agents) });
+  return new AccessTokens({ clock, open: async () => openSource(await credentials(), agents, use) });
 }
 
-async function openSource(credentials: Credentials | undefined, agents: OutboundAgents): Promise<TokenSource> {
+async function openSource(
+  credentials: Credentials | undefined,
+  agents: OutboundAgents,
+  { scope, remedy }: TokenUse,
+): Promise<TokenSource> {
   const refuse = (error: unknown): never => {
-    throw isHeadpondError(error) ? error : refusal(error, credentials !== undefined);
+    throw isHeadpondError(error)
+      ? error
+      : refusal(error, credentials === undefined ? remedy : "check the key in option credentials");
   };
-  const client = await (credentials === undefined ? defaultClient() : clientOf(credentials)).catch(refuse);
+  const client = await (credentials === undefined ? defaultClient(scope) : clientOf(credentials, scope)).catch(refuse);
   useAgents(client as Requester, agents);
   return async () => {
     const { token } = await client.getAccessToken().catch(refuse);
@@ -58,7 +69,7 @@ async function loadLibrary(): Promise<typeof GoogleAuthLibrary> {
   return (await import("google-auth-library")).default;
 }
 
-async function defaultClient(): Promise<AuthClient> {
+async function defaultClient(scope: string): Promise<AuthClient> {
   const { GoogleAuth, gaxios } = await loadLibrary();
   // The library asks the metadata service through this shared client, which would use the proxy.
   gaxios.instance.defaults.noProxy = [/./];
@@ -66,7 +77,7 @@ async function defaultClient(): Promise<AuthClient> {
   return new GoogleAuth({ scopes: [scope], projectId: "unused" }).getClient();
 }
 
-async function clientOf(credentials: Credentials): Promise<AuthClient> {
+async function clientOf(credentials: Credentials, scope: string): Promise<AuthClient> {
   const { AwsClient, IdentityPoolClient, JWT, UserRefreshClient } = await loadLibrary();
   const { type, client_email: email, private_key: key } = credentials;
   if (type === "service_account" && email && key) return new JWT({ email, key, scopes: [scope] });
@@ -114,7 +125,7 @@ function notCredentials(): HeadpondError {
   );
 }
 
-function refusal(error: unknown, areGiven: boolean): HeadpondError {
+function refusal(error: unknown, remedy: string): HeadpondError {
   const {
     status,
     response,
@@ -134,8 +145,5 @@ function refusal(error: unknown, areGiven: boolean): HeadpondError {
       ? /^(E[A-Z_]+|unavailable|timeout)$/.test(String(code)) && code !== "ENOENT"
       : answered >= 500 || answered === 429;
   if (isTemporary) return new HeadpondError("under-store", `no token from Google: ${detail}`, { cause: error });
-  const remedy = areGiven
-    ? "check the key in option credentials"
-    : "set GOOGLE_APPLICATION_CREDENTIALS, give the machine an account, or read a public bucket with anonymous=true";
   return new HeadpondError("denied", `no token from Google: ${detail}: ${remedy}`, { cause: error });
 }

@@ -9,6 +9,9 @@ import type { Clock } from "../../io/clock.ts";
 /** Returns a valid token, the same one until it nears expiry. */
 export type TokenSource = () => Promise<string>;
 
+/** What tokens are for. `remedy` is for the message if the machine has no identity. */
+export type TokenUse = { readonly scope: string; readonly remedy: string };
+
 /** Minimum time between reloads, so that missing permissions do not multiply requests. */
 const renewalGapMs = 60_000;
 

@@ -12,8 +12,9 @@ import { digestHex } from "../../io/hash/hash.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import type { RequestGate } from "../requests/gate.ts";
 import { contentCoding } from "../requests/http-headers.ts";
-import { type HttpHeaders, readRange, requested } from "../requests/range-reader.ts";
+import { type HttpHeaders, type RangeSource, readRange, requested } from "../requests/range-reader.ts";
 import { type ReadOptions, unwrapCaller } from "../under-store.ts";
+import { fieldsOf, parseFields, textOf } from "./json.ts";
 import { type LoginDependencies, RegistryLogin } from "./login.ts";
 import { isDigest } from "./reference.ts";
 import {
@@ -22,6 +23,7 @@ import {
   followRedirects,
   isRefusal,
   isThrottling,
+  nextUrl,
   type Reply,
   reasonOf,
   serverError,
@@ -49,6 +51,10 @@ const manifestTypes = [
 ].join(", ");
 /** Logins per request. The first may return another request's token, which has just expired. */
 const loginsMax = 2;
+/** The most that ECR allows. A registry may ignore it, and send all tags at once. */
+const tagsPerPage = 1000;
+const tagPageBytesMax = 64 * MiB;
+const tagsMax = 1_000_000;
 const signedUrlsMax = 10_000;
 
 export class RegistryClient {
@@ -94,8 +100,42 @@ export class RegistryClient {
     });
   }
 
+  /** Yields the repository's tags, page by page. */
+  async *tags(signal: AbortSignal | undefined): AsyncGenerator<string[]> {
+    const { base, gates, repository } = this.#deps;
+    const subject = `tags of ${repository}`;
+    const readPage = async (first: URL): Promise<{ readonly tags: string[]; readonly next: URL | undefined }> => {
+      const { response, url } = await this.#get(first, {}, signal);
+      if (response.status !== 200) throw this.#error(subject, url, await failureOf(response));
+      const text = await requested(() => response.text(tagPageBytesMax)).finally(() => response.destroy());
+      const { tags } = fieldsOf(parseFields(text));
+      // Taking a proxy's error page for an empty list would remove every version.
+      if (tags !== null && !Array.isArray(tags))
+        throw new HeadpondError("under-store", `${url.host} sent no list of the ${subject}`);
+      const link = /<([^<>]*)>\s*;\s*rel="?next\b/i.exec(response.headers["link"] ?? "")?.[1];
+      return {
+        tags: (tags ?? []).flatMap((tag) => textOf(tag) ?? []),
+        next: link === undefined ? undefined : nextUrl(url, link),
+      };
+    };
+    const visited = new Set<string>();
+    let url = new URL(`tags/list?n=${tagsPerPage}`, base);
+    for (let count = 0; count <= tagsMax && !visited.has(url.href); ) {
+      visited.add(url.href);
+      const { tags, next } = await gates.manifests.run("list", signal, () => readPage(url));
+      yield tags;
+      if (next === undefined) return;
+      count += tags.length || tagsPerPage;
+      url = next;
+    }
+    throw new HeadpondError(
+      "unsupported",
+      `${base.host} lists more than ${tagsMax} ${subject}, or repeats a page: mount a single tag`,
+    );
+  }
+
   /** Reads a range of the blob whose SHA-256 is `options.etag`. `path` is for messages. */
-  async readBlob(path: string, options: ReadOptions): Promise<void> {
+  async readBlob(path: string, options: ReadOptions, acceptWhole?: RangeSource["acceptWhole"]): Promise<void> {
     const { base, gates, repository, countBytes } = this.#deps;
     const name = `${path} of ${repository}`;
     const digest = `sha256:${options.etag}`;
@@ -115,6 +155,7 @@ export class RegistryClient {
       hasStoredEncoding: (headers) => contentCoding(headers) === "",
       error: (status, headers, body) => this.#error(name, source, { status, headers, body }),
       count: countBytes,
+      ...defined({ acceptWhole }),
     }).catch((error: unknown) => {
       throw unwrapCaller(error);
     });

@@ -93,6 +93,6 @@ function credentialsOf(entry: Fields): Credentials | undefined {
   return username === undefined || password === undefined ? undefined : withPassword(`${username}:${password}`);
 }
 
-function withPassword(pair: string): Credentials {
+export function withPassword(pair: string): Credentials {
   return { kind: "password", basic: Buffer.from(pair).toString("base64") };
 }

@@ -12,6 +12,7 @@ import { requested } from "../requests/range-reader.ts";
 import { type Answer, ResponseCache } from "../requests/response-cache.ts";
 import { secretAgeMaxMs } from "../rereading.ts";
 import { type BearerChallenge, type Challenge, parseChallenge } from "./challenge.ts";
+import { type CloudLogin } from "./cloud-login.ts";
 import type { Credentials } from "./credentials.ts";
 import { fieldsOf, parseFields, textOf } from "./json.ts";
 import { failureOf, followRedirects, isRefusal, nextUrl, reasonOf, type Send, serverError } from "./transport.ts";
@@ -23,6 +24,8 @@ export type LoginDependencies = {
   /** As they were when the store was opened. */
   readonly credentials: Credentials;
   readonly readCredentials: () => Promise<Credentials>;
+  /** Replaces the two above. */
+  readonly cloud: CloudLogin | undefined;
   readonly send: Send;
   readonly clock: Clock;
   /** Counts a request that passes no gate of its own. */
@@ -67,20 +70,25 @@ export class RegistryLogin {
     // For an expired token, nvcr.io names a service that issues no new one. A request without a token gets the right one.
     const isDoubtful = sent !== undefined && realmOf(offered) !== realmOf(this.#challenge);
     this.#challenge = isDoubtful ? undefined : offered;
+    if (sent?.startsWith("Basic ") === true && sent === this.#header.last(cacheKey)?.value)
+      this.#deps.cloud?.noteRefusal();
     if (sent !== undefined) this.#header.forget(cacheKey, sent);
   }
 
   /** Registries refuse unknown repositories as they do private ones. */
   denial(host: string, reason: string): HeadpondError {
     const credentials = this.#credentials;
-    const remedy = credentials.kind === "none" ? credentials.remedy : "check that the mount's credentials may pull it";
+    const remedy =
+      credentials.kind === "none"
+        ? credentials.remedy
+        : (this.#deps.cloud?.remedy ?? "check that the mount's credentials may pull it");
     const what = `${host} denies access to ${this.#deps.repository} (${reason})`;
     return new HeadpondError("denied", `${what}: if the repository exists, ${remedy}`);
   }
 
   async #logIn(challenge: Challenge, signal: AbortSignal): Promise<Answer<string>> {
     const { base, countRequest } = this.#deps;
-    await this.#reloadCredentials();
+    await this.#reloadCredentials(signal);
     const credentials = this.#credentials;
     if (challenge.scheme === "basic") {
       if (credentials.kind !== "password") throw this.denial(base.host, "it requires a password");
@@ -92,7 +100,8 @@ export class RegistryLogin {
       return token;
     } catch (error) {
       countRequest("token", toHeadpondError(error).code);
-      const isOutdated = isHeadpondError(error, "denied") && (await this.#reloadCredentials());
+      if (isHeadpondError(error, "denied")) this.#deps.cloud?.noteRefusal();
+      const isOutdated = isHeadpondError(error, "denied") && (await this.#reloadCredentials(signal));
       if (!isOutdated) throw error;
       throw new HeadpondError("under-store", `the credentials for ${base.host} changed during the login`, {
         cause: error,
@@ -101,9 +110,10 @@ export class RegistryLogin {
   }
 
   /** Returns whether they have changed. A file may be missing or half written while it is replaced. */
-  async #reloadCredentials(): Promise<boolean> {
+  async #reloadCredentials(signal: AbortSignal): Promise<boolean> {
     const previous = this.#credentials;
-    this.#credentials = await this.#deps.readCredentials().catch(() => previous);
+    this.#credentials = await (this.#deps.cloud?.credentials(signal) ??
+      this.#deps.readCredentials().catch(() => previous));
     return JSON.stringify(this.#credentials) !== JSON.stringify(previous);
   }
 

@@ -276,9 +276,9 @@ test("oci: an error of each server is retried, and an exhausted pull quota does 
   assert.equal(clock.skippedMs, skippedMs, "the read was paused");
 });
 
-test("oci: polling a tag that has moved to a container image pulls its manifests once", async (context) => {
+test("oci: polling a tag that has moved to an unusable image pulls its manifests once", async (context) => {
   const { registry, open } = await start(context);
-  const layers = [{ ...orasLayer("weights", ""), mediaType: "application/vnd.oci.image.layer.v1.tar+gzip" }];
+  const layers = [{ ...orasLayer("weights", ""), mediaType: "application/vnd.oci.image.layer.v1.tar+xz" }];
   registry.pushManifest(name, { manifests: [{ digest: registry.pushManifest("acme/chat:image", { layers }) }] });
   const store = await open();
   const poll = async () => store.list(await rootOf(store));

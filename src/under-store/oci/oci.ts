@@ -1,16 +1,17 @@
 /**
- * One tag or digest of an OCI repository as a read-only under store. The directory `sha256:HEX` has the files of that
- * manifest, and the current root is the manifest that the tag names. A file's etag is its layer's SHA-256, so a read
- * needs no manifest: workers use up no pull quota, and can finish a version whose manifest has been deleted.
+ * An OCI repository as a read-only under store, with a directory for each manifest. stores.ts names those directories.
+ * A file's etag says where its bytes are, so a read needs no manifest: workers use up no pull quota, and can read a
+ * version wherever its tag has moved.
  */
 
+import type { StoredBlob } from "../../base/blobs.ts";
 import { defined } from "../../base/defined.ts";
-import { HeadpondError, ignoring, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
-import type { Clock } from "../../io/clock.ts";
-import { type FileTree, FileTreeBuilder, listEntry, treeEntryAt, treePage } from "../file-tree.ts";
+import { HeadpondError, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
+import { listEntry, treeEntryAt, treePage } from "../file-tree.ts";
 import { ReadOnlyStore } from "../read-only.ts";
-import { ResponseCache } from "../requests/response-cache.ts";
 import {
+  type ArchiveIndexes,
+  type BlobRead,
   type CallOptions,
   checkFileKey,
   checkKey,
@@ -22,41 +23,30 @@ import {
   type UnderStore,
   type UnderStoreTraits,
 } from "../under-store.ts";
-import type { ManifestDocument, RegistryClient } from "./client.ts";
-import { parseManifest } from "./manifest.ts";
-import { formatReference, isDigest, type OciReference } from "./reference.ts";
+import { type Artifact, Artifacts, type ArtifactsDependencies } from "./artifacts.ts";
+import { BlobReads, type BlobReadsDependencies } from "./blob-reads.ts";
+import { formatReference } from "./reference.ts";
 
-export type OciUnderStoreDependencies = {
-  readonly reference: OciReference;
-  readonly client: RegistryClient;
-  readonly clock: Clock;
-  readonly requestTimeoutMs: number;
-  /** Closes the client's gates and connections. */
-  readonly close: () => Promise<void>;
-};
+export type OciUnderStoreDependencies = ArtifactsDependencies &
+  BlobReadsDependencies & {
+    readonly requestTimeoutMs: number;
+    /** Closes the client's gates and connections. */
+    readonly close: () => Promise<void>;
+  };
 
-type Artifact = FileTree & { readonly createdMs: number };
-
-/** Parsed manifests in memory. */
-const artifactsMax = 8;
-const nestedIndexesMax = 3;
-/** Limited, because a faulty proxy can cause a refusal too. */
-const refusalKeptMs = 3_600_000;
-
-export class OciUnderStore extends ReadOnlyStore implements UnderStore {
+export abstract class OciUnderStore extends ReadOnlyStore implements UnderStore {
   readonly uri: string;
   readonly traits: UnderStoreTraits;
-  readonly #deps: OciUnderStoreDependencies;
-  /** By digest. A refusal is kept too, so that polling an unusable index uses up no pull quota. */
-  readonly #artifacts: ResponseCache<Artifact | HeadpondError>;
-  /** The manifest that the URI named at the last check. */
-  #current: ManifestDocument | undefined;
+  protected readonly deps: OciUnderStoreDependencies;
+  protected readonly artifacts: Artifacts;
+  readonly #reads: BlobReads;
 
   constructor(dependencies: OciUnderStoreDependencies) {
     super(`${formatReference(dependencies.reference)} is read-only: to publish files, push them to the registry`);
-    this.#deps = dependencies;
+    this.deps = dependencies;
     this.uri = formatReference(dependencies.reference);
-    this.#artifacts = new ResponseCache(dependencies.clock, artifactsMax);
+    this.artifacts = new Artifacts(dependencies);
+    this.#reads = new BlobReads(dependencies);
     this.traits = {
       writable: false,
       rename: "none",
@@ -66,30 +56,28 @@ export class OciUnderStore extends ReadOnlyStore implements UnderStore {
     };
   }
 
-  /**
-   * A tag that is gone, hidden or unusable counts as withdrawn, so that the known version can still be loaded. The error
-   * is never `not-found`, which would give the model's name to the Hub.
-   */
-  async currentRoot(signal?: AbortSignal): Promise<string> {
-    try {
-      const root = await this.#resolve(signal);
-      await this.#artifact(root, signal);
-      return root;
-    } catch (error) {
-      if (!isHeadpondError(error, "not-found", "denied", "unsupported")) throw error;
-      const code = error.code === "not-found" ? "denied" : error.code;
-      throw new HeadpondError(code, error.message, { cause: error, details: { ...error.details, withdrawn: true } });
-    }
+  protected abstract listTop(options: ListOptions): Promise<ListPage>;
+
+  /** The manifest of a directory at the top. Undefined if there is none. */
+  protected abstract digestOf(name: string, signal: AbortSignal | undefined): Promise<string | undefined>;
+
+  protected filesOf(digest: string, signal: AbortSignal | undefined): Promise<Artifact> {
+    return this.artifacts.files(digest, signal);
   }
 
-  async list(directoryKey: string, { continuation, limit, signal }: ListOptions = {}): Promise<ListPage> {
+  useIndexes(indexes: ArchiveIndexes): void {
+    this.artifacts.indexes = indexes;
+  }
+
+  async list(directoryKey: string, options: ListOptions = {}): Promise<ListPage> {
+    const { continuation, limit, signal } = options;
     checkKey(directoryKey);
     throwIfCancelled(signal);
-    if (directoryKey === "")
-      return { entries: [{ kind: "directory", key: await this.currentRoot(signal) }], skipped: 0, partial: true };
-    const { root, path } = splitKey(directoryKey);
-    if (!isDigest(root)) throw this.#absent(directoryKey);
-    const artifact = await this.#artifact(root, signal);
+    if (directoryKey === "") return this.listTop(options);
+    const { top, path } = splitKey(directoryKey);
+    const digest = await this.digestOf(top, signal);
+    if (digest === undefined) throw this.#absent(directoryKey);
+    const artifact = await this.filesOf(digest, signal);
     const directory = artifact.directories.get(path);
     if (directory === undefined) {
       if (treeEntryAt(artifact, path) === undefined) throw this.#absent(directoryKey);
@@ -107,13 +95,14 @@ export class OciUnderStore extends ReadOnlyStore implements UnderStore {
     checkKey(key);
     throwIfCancelled(signal);
     if (key === "") {
-      await this.currentRoot(signal);
+      await this.listTop({ limit: 1, signal });
       return { kind: "directory", key };
     }
-    const { root, path } = splitKey(key);
-    if (!isDigest(root)) return undefined;
-    const artifact = await this.#artifact(root, signal);
+    const { top, path } = splitKey(key);
+    const digest = await this.digestOf(top, signal);
+    if (digest === undefined) return undefined;
     if (path === "") return { kind: "directory", key };
+    const artifact = await this.filesOf(digest, signal);
     const entry = treeEntryAt(artifact, path);
     return entry && listEntry(key, entry, artifact.createdMs);
   }
@@ -121,17 +110,19 @@ export class OciUnderStore extends ReadOnlyStore implements UnderStore {
   async read(key: string, options: ReadOptions): Promise<void> {
     checkFileKey(key);
     throwIfCancelled(options.signal);
-    const { root, path } = splitKey(key);
-    if (!isDigest(root)) throw this.#absent(key);
-    const hasManifest = root === this.#current?.digest || this.#artifacts.last(root) !== undefined;
-    if (hasManifest) await this.#requireVersion(key, options);
-    await this.#deps.client.readBlob(path, options);
+    await this.#requireVersion(key, options.etag, options.signal);
+    await this.#reads.readFile(splitKey(key).path, options);
+  }
+
+  readBlob(blob: StoredBlob, read: BlobRead): Promise<void> {
+    return this.#reads.readBlob(blob, read);
   }
 
   /** A manifest can name any digest, but the registry serves only the blobs of this repository. */
   async confirm(key: string, etag: string, signal?: AbortSignal): Promise<boolean> {
     try {
-      await this.read(key, { position: 0, length: 1, etag, signal, onChunk: () => {} });
+      await this.#requireVersion(key, etag, signal);
+      await this.#reads.requireBlob(etag, signal);
       return true;
     } catch (error) {
       if (isHeadpondError(error, "not-found", "version-mismatch", "invalid")) return false;
@@ -140,65 +131,21 @@ export class OciUnderStore extends ReadOnlyStore implements UnderStore {
   }
 
   close(): Promise<void> {
-    return this.#deps.close();
+    return this.deps.close();
   }
 
-  /** The digest that the URI names now. */
-  async #resolve(signal: AbortSignal | undefined): Promise<string> {
-    throwIfCancelled(signal);
-    const { client, reference } = this.#deps;
-    const { version } = reference;
-    const known = this.#current?.digest;
-    if (known !== undefined && (known === version || known === (await client.digestOfTag(version, signal))))
-      return known;
-    this.#current = await client.manifest(version, signal);
-    return this.#current.digest;
-  }
-
-  async #requireVersion(key: string, { etag, signal }: ReadOptions): Promise<void> {
-    const entry = await this.head(key, { signal });
+  /** Checks what can be checked without a request. */
+  async #requireVersion(key: string, etag: string, signal: AbortSignal | undefined): Promise<void> {
+    const { top, path } = splitKey(key);
+    const { directory, platform } = this.deps;
+    // A key from before the mount had these options may name other files of the same manifest.
+    const artifact = (directory ?? platform) === undefined ? await this.artifacts.knownFiles(top, signal) : undefined;
+    if (artifact === undefined) return;
+    const entry = treeEntryAt(artifact, path);
+    if (path === "" || entry?.kind === "directory")
+      throw new HeadpondError("is-a-directory", `${key} is a directory in ${this.uri}`);
     if (entry === undefined) throw this.#absent(key);
-    if (entry.kind === "directory") throw new HeadpondError("is-a-directory", `${key} is a directory in ${this.uri}`);
-    if (entry.info.etag !== etag)
-      throw new HeadpondError("version-mismatch", `${key} is ${entry.info.etag}, not ${etag}`);
-  }
-
-  async #artifact(digest: string, signal: AbortSignal | undefined): Promise<Artifact> {
-    const found = await this.#artifacts.get(digest, signal, async (until) => {
-      const value = await this.#readArtifact(digest, 0, until).catch((error: unknown) => {
-        if (isHeadpondError(error, "unsupported")) return error;
-        throw error;
-      });
-      return { value, ttlMs: value instanceof HeadpondError ? refusalKeptMs : Number.POSITIVE_INFINITY };
-    });
-    if (found instanceof HeadpondError) throw found;
-    return found;
-  }
-
-  async #readArtifact(digest: string, depth: number, signal: AbortSignal): Promise<Artifact> {
-    const manifest = parseManifest((await this.#document(digest, signal)).text);
-    if (manifest.kind === "index") {
-      if (depth < nestedIndexesMax) return this.#readArtifact(manifest.digest, depth + 1, signal);
-      throw new HeadpondError("unsupported", `${this.uri} has too many nested indexes: mount @${manifest.digest}`);
-    }
-    const builder = new FileTreeBuilder();
-    for (const { path, sizeBytes, sha256 } of manifest.files)
-      builder.add(path, { sizeBytes, etag: sha256, isSha256: true });
-    return { ...builder.finish(), createdMs: manifest.createdMs };
-  }
-
-  async #document(digest: string, signal: AbortSignal): Promise<ManifestDocument> {
-    const ifCurrent = (): ManifestDocument | undefined =>
-      this.#current?.digest === digest ? this.#current : undefined;
-    const found = ifCurrent() ?? (await this.#deps.client.manifest(digest, signal).catch(ignoring("not-found")));
-    if (found !== undefined) return found;
-    // An incomplete registry may serve manifests only by tag.
-    await this.#resolve(signal).catch(ignoring("not-found"));
-    const tagged = ifCurrent();
-    if (tagged !== undefined) return tagged;
-    // Not `not-found`, which would remove the known files from the namespace although workers may cache them.
-    const message = `${this.uri}: the registry no longer has the manifest ${digest}: push it again, or sync the mount`;
-    throw new HeadpondError("denied", message, { details: { withdrawn: true } });
+    if (entry.etag !== etag) throw new HeadpondError("version-mismatch", `${key} is ${entry.etag}, not ${etag}`);
   }
 
   #absent(key: string): HeadpondError {
@@ -206,7 +153,7 @@ export class OciUnderStore extends ReadOnlyStore implements UnderStore {
   }
 }
 
-function splitKey(key: string): { readonly root: string; readonly path: string } {
-  const [root = "", ...names] = key.split("/");
-  return { root, path: names.join("/") };
+function splitKey(key: string): { readonly top: string; readonly path: string } {
+  const [top = "", ...names] = key.split("/");
+  return { top, path: names.join("/") };
 }

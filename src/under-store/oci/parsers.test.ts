@@ -6,8 +6,10 @@ import { Random } from "../../base/random.ts";
 import { digestOf, orasLayer } from "../../testing/under-stores/fake-registry.ts";
 import { parseChallenge } from "./challenge.ts";
 import { credentialsInConfig } from "./credentials.ts";
+import { fieldsOf, textOf } from "./json.ts";
 import { parseManifest } from "./manifest.ts";
 import { formatReference, parseReference, repositoryUrl } from "./reference.ts";
+import { tagOfVersion, versionOfTag } from "./tag-pattern.ts";
 import { nextUrl } from "./transport.ts";
 
 const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
@@ -87,13 +89,8 @@ test("each packaging gives its files their names", () => {
 test("an unusable layer refuses the manifest, with its name and a remedy", () => {
   const named = { "org.cncf.model.filepath": "w.bin" };
   const cases: readonly (readonly [unknown, RegExp])[] = [
-    [layer("cncf.model.weight.v1.tar+zstd", named), /"w.bin" .* is compressed.*modctl build --raw/],
-    [layer("cnai.model.weight.v1.tar", named), /"w.bin" .* is a tar archive.*modctl build --raw/],
-    [layer("docker.image.rootfs.diff.tar.gzip"), /layer sha256:e3b0.* is compressed.*oras push/],
-    [layer("docker.ai.vllm.config.tar"), /is a tar archive.*docker model package/],
-    [layer("oci.image.layer.v1.tar"), /is a tar archive/],
+    [layer("cncf.model.weight.v1.tar+xz", named), /"w.bin" .* neither gzip nor zstd/],
     [layer("oci.image.layer.v1.tar+encrypted", named), /is encrypted/],
-    [layer("acme.files", { [title]: "d", "io.deis.oras.content.unpack": "true" }), /"d" .* packed directory/],
     [layer("acme.weights"), /has no file name/],
     [{ ...orasLayer("b", ""), digest: "sha256:../x" }, /layer 2 .* no SHA-256/],
     [{ ...orasLayer("b", ""), size: -1 }, /layer 2 .* size/],
@@ -105,13 +102,11 @@ test("an unusable layer refuses the manifest, with its name and a remedy", () =>
   ];
   for (const [second, message] of cases)
     assert.throws(() => pathsOf([orasLayer("a", ""), second]), { code: "unsupported", message });
-  const config = { mediaType: "application/vnd.oci.image.config.v1+json" };
-  assert.throws(() => pathsOf([orasLayer("a", "")], { config }), /is a tar archive/);
   for (const text of ["<html>", "null", '{"schemaVersion":1,"fsLayers":[]}'])
     assert.throws(() => parseManifest(text), /not an OCI or Docker manifest/);
 });
 
-test("an index must have one manifest besides its attestations", () => {
+test("an index without platforms must have one manifest besides its attestations", () => {
   const parse = (other: unknown) => parseManifest(JSON.stringify({ schemaVersion: 2, manifests: [other, { digest }] }));
   const annotations = { "vnd.docker.reference.type": "attestation-manifest" };
   assert.deepEqual(parse({ digest: digestOf("1"), annotations }), { kind: "index", digest });
@@ -131,7 +126,8 @@ test(`an accepted manifest has a path for each layer, inside the model's directo
     const paths = unlessRefused(() => pathsOf(layers));
     if (paths === undefined) continue;
     accepted++;
-    assert.equal(new Set(paths).size, layers.length);
+    // Without a name, a layer of this type is an archive.
+    assert.equal(new Set(paths).size, layers.filter((each) => textOf(fieldsOf(each["annotations"])[title])).length);
     for (const path of paths) {
       assert.equal(posix.resolve("/model", path), `/model/${path}`);
       assert.ok(!path.includes("\0") && !paths.some((other) => other.startsWith(`${path}/`)), path);
@@ -196,7 +192,7 @@ test("a titled tar layer is an archive only in a real container image", () => {
   const parse = (type: string, size: number) =>
     pathsOf([orasLayer("a", "1")], { config: { mediaType: `application/vnd.${type}.v1+json`, size } });
   for (const type of ["oci.image.config", "docker.container.image"]) {
-    assert.throws(() => parse(type, 500), /is a tar archive/);
+    assert.deepEqual(parse(type, 500), []);
     for (const config of ["", "{}", "{}\n"]) assert.deepEqual(parse(type, config.length), ["a"]);
   }
 });
@@ -207,4 +203,43 @@ test("a layer of size 0 must have the digest of an empty file", () => {
 
 test("an Ollama model with a layer for each tensor is refused with a remedy that works", () => {
   assert.throws(() => pathsOf([layer("ollama.image.json"), layer("ollama.image.tensor")]), /a single tensor.*GGUF/);
+});
+
+test("each packaging's archives are recognized, with their compression", () => {
+  for (const [given, compression] of [
+    [layer("docker.image.rootfs.diff.tar.gzip"), "gzip"],
+    [layer("cncf.model.weight.v1.tar+zstd"), "zstd"],
+    [layer("cnai.model.weight.v1.tar", { "org.cnai.model.filepath": "a" }), "none"],
+    [layer("docker.ai.vllm.config.tar"), "none"],
+    [layer("acme.files", { [title]: "d", "io.deis.oras.content.unpack": "true" }), "gzip"],
+  ] as const) {
+    const manifest = parseManifest(JSON.stringify({ schemaVersion: 2, layers: [{ ...given, size: 1 }] }));
+    assert.partialDeepStrictEqual(manifest, { archives: [{ blob: { compression } }] });
+  }
+});
+
+test("the first image of the wanted platform is chosen", () => {
+  const manifests = ["arm64", "amd64", "amd64"].map((architecture, i) => ({
+    digest: digestOf(String(i)),
+    platform: { os: "linux", architecture },
+  }));
+  const choose = (platform?: string) => parseManifest(JSON.stringify({ schemaVersion: 2, manifests }), platform);
+  assert.deepEqual(choose(), { kind: "index", digest: digestOf("1") });
+  for (const platform of ["linux/arm64", "linux/arm64/v8"])
+    assert.deepEqual(choose(platform), { kind: "index", digest: digestOf("0") });
+  assert.throws(() => choose("linux/arm"), /no image for linux\/arm: set option platform to "linux\/arm64/);
+});
+
+test("a pattern gives a tag the name of a version, which leads back to it", () => {
+  for (const [pattern, tag, version] of [
+    ["*", "1.2.0", "1.2.0"],
+    ["v*", "v2", "v2"],
+    ["*-fp8", "v2-fp8", "v2"],
+    ["*", "v2-fp8", undefined],
+    ["v2.*", "v3.1", undefined],
+  ] as const) {
+    assert.equal(versionOfTag(pattern, tag), version);
+    if (version !== undefined) assert.equal(tagOfVersion(pattern, version), tag);
+  }
+  assert.equal(tagOfVersion("v*", "2"), undefined);
 });

@@ -7,7 +7,7 @@ export type OciReference = {
   /** `host[:port]` in lower case. */
   readonly registry: string;
   readonly repository: string;
-  /** A tag or a digest. */
+  /** A tag, a digest, or a pattern of tags with one `*`. */
   readonly version: string;
 };
 
@@ -17,6 +17,10 @@ const repositoryCharactersMax = 255;
 const registryPattern = /^(?:[a-z0-9][a-z0-9._-]*|\[[0-9a-f:]+\])(?::\d{1,5})?$/;
 const componentPattern = /^[a-z0-9]+(?:(?:\.|__?|-+)[a-z0-9]+)*$/;
 const tagPattern = /^\w[\w.-]{0,127}$/;
+
+export function isTag(text: string): boolean {
+  return tagPattern.test(text);
+}
 
 export function isDigest(text: string): boolean {
   return /^sha256:[0-9a-f]{64}$/.test(text);
@@ -36,7 +40,8 @@ export function parseReference(uri: string): OciReference {
     !repository.split("/").every((name) => componentPattern.test(name))
   )
     throw invalid("a repository's name has lower-case letters and digits, separated by . _ - or /");
-  if (!tagPattern.test(tag)) throw invalid("a tag has up to 128 letters, digits, dots, hyphens and underscores");
+  if (!isTag(digest === undefined ? tag.replace("*", "v") : tag))
+    throw invalid("a tag has up to 128 letters, digits, dots, hyphens and underscores, and a pattern also one *");
   if (digest !== undefined && !isDigest(digest))
     throw invalid("write a tag after a colon, and a digest as @sha256: with 64 hexadecimal digits");
   const isOfficial = registry === dockerHub && !repository.includes("/");

@@ -26,6 +26,8 @@ export type RangeSource = {
   readonly hasStoredEncoding: (headers: HttpHeaders) => boolean;
   /** Converts a response other than 200 or 206 to an error. */
   readonly error: (status: number, headers: HttpHeaders, body: string) => HeadpondError;
+  /** Decides on a response that ignores the range: returns the size of its body, or throws. Default: only small ones pass. */
+  readonly acceptWhole?: (lengthBytes: number | undefined) => number;
   /** Counts all received bytes, including discarded ones. */
   readonly count: (bytes: number) => void;
 };
@@ -80,7 +82,7 @@ async function readOnce(options: ReadOptions, source: RangeSource, progress: { d
         `${source.name}: the server sends it as ${coding}, an encoding that was not requested`,
       );
     }
-    covered = coveredRange(response, source.name, first);
+    covered = coveredRange(response, source, first);
     const { totalBytes } = covered;
     const found = source.etagOf(response.headers, totalBytes);
     if (found !== etag) {
@@ -154,7 +156,7 @@ async function takeFrom(
 const enough = new Error("the rest of the body is not wanted");
 
 /** The byte range of the object that a response contains. */
-function coveredRange(response: HttpClientResponse, name: string, first: number): ContentRange {
+function coveredRange(response: HttpClientResponse, { name, acceptWhole }: RangeSource, first: number): ContentRange {
   const { status, headers, lengthBytes } = response;
   if (status === 206) {
     const range = parseContentRange(headers["content-range"]);
@@ -169,6 +171,8 @@ function coveredRange(response: HttpClientResponse, name: string, first: number)
     const detail = `content-range ${headers["content-range"]}, content-length ${lengthBytes}`;
     throw new HeadpondError("under-store", `${name}: the response has an invalid range: ${detail}`);
   }
+  const totalBytes = acceptWhole?.(lengthBytes);
+  if (totalBytes !== undefined) return { first: 0, last: totalBytes - 1, totalBytes };
   if (lengthBytes === undefined || lengthBytes > wholeBodyBytesMax) {
     const size = lengthBytes === undefined ? "an unknown number of" : lengthBytes;
     throw new HeadpondError(

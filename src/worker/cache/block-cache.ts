@@ -34,6 +34,7 @@ import { PageCacheBudget } from "./page-cache-budget.ts";
 import { latestFirst, recoverFiles } from "./recover-files.ts";
 import type { Reservation } from "./reservation.ts";
 import { saveVerifications } from "./saved-verifications.ts";
+import { ScratchSpace } from "./scratch-space.ts";
 import { SharedSpace } from "./shared-space.ts";
 import { type CacheExports, CacheSpace } from "./space.ts";
 import { Staging } from "./staging.ts";
@@ -76,6 +77,7 @@ export class BlockCache {
   readonly limits: BlockCacheLimits;
   readonly staging: Staging;
   readonly uploads: UploadCacheSpace;
+  readonly scratch: ScratchSpace;
   readonly reads: CacheReads;
   readonly pageCache: PageCacheBudget;
   readonly #clock: Clock;
@@ -114,6 +116,7 @@ export class BlockCache {
       directory.onFull = () => this.#scheduleSpaceCheck(0);
     }
     this.#space = new CacheSpace({
+      reclaim: (directory, isEnough) => this.scratch.reclaim(directory, isEnough),
       clock: options.clock,
       logger: options.logger,
       hubRoot: options.hubRoot,
@@ -123,6 +126,7 @@ export class BlockCache {
       takesNewFiles: (directory) => !this.#owner.unclaimed.has(directory) || directory.identity.clusterId === undefined,
       evict: (victims, hasModel) => this.#evict(victims, hasModel),
     });
+    this.scratch = new ScratchSpace({ admission: this.#admission, space: this.#space });
     this.uploads = new UploadCacheSpace({
       directories: this.#directories,
       admission: this.#admission,

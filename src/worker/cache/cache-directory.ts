@@ -59,6 +59,8 @@ export type CacheDirectoryDependencies = {
 };
 
 export class CacheDirectory implements Tenant {
+  /** The part of the reserved bytes that scratch-space.ts can give back. */
+  scratchBytes = 0;
   readonly path: string;
   readonly givenBytes: number | undefined;
   /** Its calls count for the watchdog, and fail once the drive is given up as hung. */

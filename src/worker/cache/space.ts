@@ -61,6 +61,8 @@ type Dependencies = {
   readonly directories: readonly CacheDirectory[];
   readonly exports: () => CacheExports | undefined;
   readonly takesNewFiles: (directory: CacheDirectory) => boolean;
+  /** Deletes scratch files until there is enough space. */
+  readonly reclaim: (directory: CacheDirectory, isEnough: () => boolean) => Promise<void>;
   /** Removes the files from the cache and from disk. `hasModel`: a model may have been READY with them. */
   readonly evict: (victims: readonly CachedFile[], hasModel: boolean) => Promise<void>;
 };
@@ -161,7 +163,7 @@ export class CacheSpace {
   }
 
   unevictableBytesIn(directory: CacheDirectory): number {
-    return directory.reservedBytes - this.#order.evictableBytes(directory);
+    return directory.reservedBytes - directory.scratchBytes - this.#order.evictableBytes(directory);
   }
 
   /** Whether eviction could make space for all of a cached file, or for a new one of this size. */
@@ -268,6 +270,15 @@ export class CacheSpace {
     throw this.noSpace(path, needed, this.#healthy());
   }
 
+  /** Like `makeSpace`, but scratch files do not displace each other. Undefined if there is no space. */
+  async makeScratchSpace(bytes: number): Promise<CacheDirectory | undefined> {
+    for (const directory of this.#healthy().toSorted((a, b) => b.freeBytes - a.freeBytes)) {
+      if (directory.shortageFor(bytes) > this.#order.evictableBytes(directory)) continue;
+      if (await this.evictFor(directory, () => bytes)) return directory;
+    }
+    return undefined;
+  }
+
   /** The error for `needed` bytes that do not fit into any of these directories. */
   noSpace(path: string, needed: number, directories: readonly CacheDirectory[]): HeadpondError {
     const largestBytes = Math.max(0, ...this.#deps.directories.map(({ capacityBytes }) => capacityBytes));
@@ -306,7 +317,7 @@ export class CacheSpace {
   async shrinkToFit(): Promise<void> {
     for (const directory of this.#deps.directories) {
       if (directory.state === "failed" || directory.excessBytes === 0) continue;
-      const bytes = Math.min(directory.excessBytes, this.#order.evictableBytes(directory));
+      const bytes = Math.min(directory.excessBytes, this.#order.evictableBytes(directory) + directory.scratchBytes);
       if (bytes <= 0) continue;
       this.#deps.logger.warn("the cache exceeds its capacity: evicting files", {
         directory: directory.path,
@@ -321,6 +332,8 @@ export class CacheSpace {
   /** Evicts until nothing is short. False if not enough is evictable. */
   async #evict(directory: CacheDirectory, shortage: () => number, evicts: Evicts): Promise<boolean> {
     for (;;) {
+      if (evicts === "models" && directory.scratchBytes > 0)
+        await this.#deps.reclaim(directory, () => shortage() <= this.#order.evictableBytes(directory));
       const needed = directory.state === "failed" ? undefined : this.#victims(directory, shortage(), evicts);
       if (needed === undefined) return false;
       if (needed.length === 0) return true;
@@ -357,7 +370,7 @@ export class CacheSpace {
   }
 
   #canHold(directory: CacheDirectory, bytes: number): boolean {
-    return directory.shortageFor(wholePages(bytes)) <= this.#order.evictableBytes(directory);
+    return directory.shortageFor(wholePages(bytes)) <= this.#order.evictableBytes(directory) + directory.scratchBytes;
   }
 
   #healthy(): readonly CacheDirectory[] {

@@ -211,8 +211,9 @@ export class Fetcher {
   /** Bytes of blocks that are arriving and not cached yet, by file version. */
   arrivingBytes(): ReadonlyMap<FileVersionId, number> {
     const bytes = new Map<FileVersionId, number>();
-    for (const { file, block, filledBytes } of this.#fills.all()) {
-      if (filledBytes > 0 && !file.has(block)) bytes.set(file.id, (bytes.get(file.id) ?? 0) + filledBytes);
+    for (const { file, block, filledBytes, length, approachedShare } of this.#fills.all()) {
+      const arrived = Math.max(filledBytes, Math.floor(length * approachedShare));
+      if (arrived > 0 && !file.has(block)) bytes.set(file.id, (bytes.get(file.id) ?? 0) + arrived);
     }
     return bytes;
   }

@@ -3,6 +3,7 @@
 import type { HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
+import { makeBlobs } from "../blobs/make-blobs.ts";
 import { BlockDiffers } from "../cache/block-differs.ts";
 import { FillBuffers } from "../fill/buffers.ts";
 import { readsKept } from "../fill/resources.ts";
@@ -57,6 +58,7 @@ export function makeFetching(
     ask: (ids, waits) => links.manifestEntries(ids, waits),
     discard: (file, block) => fetcher.discard(file, block),
   });
+  const blobs = makeBlobs(context, peering, origin);
   const fetcher = new Fetcher({
     manifests,
     encodedReads,
@@ -81,6 +83,7 @@ export function makeFetching(
       ...originDependencies(context, origin, onFailure),
       beginEncoded,
       requireManifest: (file, signal) => manifests.require(file, signal),
+      readInOrder: blobs.read,
       onRelayFailed: ({ file }): void => encoding.notices.note("relay-failed", file.descriptor.path),
       onRelaySlow: ({ file }, isLeft, detail): void =>
         encoding.notices.note(isLeft ? "relay-left" : "relay-slow", file.descriptor.path, detail),
@@ -89,7 +92,7 @@ export function makeFetching(
     events: fetchEvents(context, origin),
   });
   const encoding = makeEncoding(context, peering, origin, fetcher, bases);
-  return { buffers, domains, fetcher, manifests, bases, ...encoding };
+  return { buffers, domains, fetcher, manifests, bases, blobs: blobs.owned, ...encoding };
 }
 
 function makeBuffers({ cache, clock, limits, threads }: WorkerContext): FillBuffers {

@@ -1,7 +1,8 @@
 /** Follows the masters' catalogue: exports the READY models, and points names, Hub refs and aliases at their trees. */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import { type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
+import { ignoring } from "../../base/errors.ts";
+import { commitPath, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
 import type { ModelCatalogue, ReadyModel } from "../../base/models/catalogue.ts";
 import { linkOfRef } from "../../base/models/hub-layout.ts";
 import { localName, repositoryName } from "../../base/models/model-roots.ts";
@@ -29,12 +30,16 @@ export type CatalogueFollowerDependencies = {
 type ExportName = { readonly name: string; readonly commit?: string; readonly isLocal?: boolean };
 
 const requestedMax = 10_000;
+/** An earlier commit stays exported this long after a request for it. Its lease then takes over. */
+const commitRequestMs = 60_000;
 
 export class CatalogueFollower {
   /** Per Hub repository: its last known refs, and the commits here and the masters' tag at that time. */
   readonly #refs = new Map<string, { readonly state: string; readonly refs: ReadonlyMap<string, string> }>();
   /** Models without a name are exported only on request: most are checkpoints that no engine here will read. */
   readonly #requested = new BoundedMap<Path, ExportName>({ entriesMax: requestedMax });
+  /** The times of the requests for single commits, by `commitPath`. */
+  readonly #commits = new BoundedMap<Path, number>({ entriesMax: requestedMax });
   /** When all models were last compared with the masters'. */
   followedMs = Number.NEGATIVE_INFINITY;
   readonly #deps: CatalogueFollowerDependencies;
@@ -46,9 +51,10 @@ export class CatalogueFollower {
     for (const { record } of exports.all.values()) this.request(record.root);
   }
 
-  /** Exports this model from now on, even if it has no name. Returns whether that is a change. */
-  request(path: Path): boolean {
-    if (this.#nameOf(path) !== undefined) return false;
+  /** Exports this model from now on, even if it has no name, and `commit` for a while. Returns whether that may be a change. */
+  request(path: Path, commit?: string): boolean {
+    if (commit !== undefined) this.#commits.set(commitPath(path, commit), this.#deps.clock.monotonicMs());
+    if (this.#nameOf(path) !== undefined) return commit !== undefined;
     // The digest is shorter than a commit, so that recovery does not take its directory for a tree.
     const name = `${localName(path, this.#deps.hubRoot)}/${digestHex("sha256", path).slice(0, 32)}`;
     this.#requested.set(path, { name, isLocal: true });
@@ -65,12 +71,29 @@ export class CatalogueFollower {
     for (const repository of repositories) {
       for (const model of await this.#deps.catalogue.ready(repository)) await this.#exportReady(model);
     }
+    await this.#exportRequestedCommits();
+  }
+
+  async #exportRequestedCommits(): Promise<Tree[]> {
+    const trees: Tree[] = [];
+    for (const [path, sinceMs] of [...this.#commits]) {
+      if (this.#deps.clock.monotonicMs() - sinceMs > commitRequestMs) this.#commits.delete(path);
+      else trees.push(...(await this.#exportCommit(path)));
+    }
+    return trees;
+  }
+
+  /** The trees of an alias or a `commitPath`, if it is READY here. The model's own name is left alone. */
+  async #exportCommit(path: Path): Promise<Tree[]> {
+    const [model] = (await this.#deps.catalogue.ready(path).catch(ignoring("not-found"))) ?? [];
+    const known = model && this.#nameOf(model.path);
+    return model && known ? this.#exportAll({ name: known.name, commit: model.version }, model) : [];
   }
 
   /** Compares all READY models, refs and aliases with the trees and names, and marks the trees that were replaced. */
   async follow(): Promise<void> {
     const { clock, catalogue } = this.#deps;
-    const current = new Set<Tree>();
+    const current = new Set(await this.#exportRequestedCommits());
     const mounted = new Set<string>();
     const fromHub = new Map<string, { readonly path: Path; readonly trees: Tree[] }>();
     const byPath = new Map<Path, Tree>();
@@ -195,10 +218,10 @@ export class CatalogueFollower {
       let tree = byPath.get(path);
       if (commit !== undefined) {
         const wanted = { name: model.name, commit };
-        // An overwritten commit cannot be loaded any more, so its selections are those that are already here.
         const selected = (subsets.get(keyOf(wanted)) ?? []).filter((each) => this.#exports.isIntact(each));
         kept.push(...selected);
         tree = (await this.#known(wanted)) ?? (await this.#show({ ...wanted, root: path }, commit)) ?? selected[0];
+        if (tree === undefined) [tree] = await this.#exportCommit(alias);
       }
       if (tree === undefined) led.delete(name);
       else if (hasLink) led.set(name, tree);

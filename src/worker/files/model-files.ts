@@ -296,10 +296,10 @@ export class ModelFiles implements CacheExports {
    * Waits briefly until the directories of a model differ from those that `knownTag` stands for, and returns their tag.
    * It is empty while there are none. Throws `unavailable` if they stay the same because of an `ExportProblem`.
    */
-  async awaitExport(path: Path, knownTag: string): Promise<string> {
+  async awaitExport(path: Path, knownTag: string, commit?: string): Promise<string> {
     const { clock, limits } = this.#deps;
     const isNewlyAwaited = this.#exports.noteAwaited(path);
-    if (this.#catalogue?.follower.request(path) === true || isNewlyAwaited) {
+    if (this.#catalogue?.follower.request(path, commit) === true || isNewlyAwaited) {
       this.#noteCompleted(repositoryOf(`${path}/file` as Path, this.#deps.hubRoot));
       this.noteChange();
     }

@@ -20,6 +20,8 @@ export type FillPhase =
   | "failed";
 
 export class Fill {
+  /** While it waits for a blob that is read in order: the share of that blob that has arrived. */
+  approachedShare = 0;
   readonly file: CachedFile;
   readonly block: BlockIndex;
   readonly length: number;

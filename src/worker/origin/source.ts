@@ -5,6 +5,7 @@
  */
 
 import { exponentialMs } from "../../base/backoff.ts";
+import { type BlobPart } from "../../base/blobs.ts";
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
@@ -55,7 +56,19 @@ export const originLimits: OriginLimits = {
   restartsMax: 2,
 };
 
+/** Reads a range of a file from the owner of its blob. While it waits, `onAdvance` gets the share that the owner has read. */
+export type ReadInOrder = (
+  file: FileDescriptor,
+  part: BlobPart,
+  read: Pick<ReadOptions, "position" | "length" | "onChunk"> & {
+    readonly onAdvance: (share: number) => void;
+    readonly signal: AbortSignal;
+  },
+) => Promise<void>;
+
 export type OriginDependencies = {
+  /** Absent: such files cannot be read. */
+  readonly readInOrder?: ReadInOrder;
   readonly clock: Clock;
   readonly limits: OriginLimits;
   /** Throws `no-mount` or `unavailable`. */
@@ -183,7 +196,8 @@ export async function readOrigin(
       dependencies.onFailure?.(run, error);
       attempts += Number(error.details?.["attempts"] ?? 1);
       // Unmarked, a response that can never be used would be requested by every worker until the client times out.
-      if (error.code === "unsupported") throw withOriginFailures(error, 1);
+      if (error.code === "unsupported" || (error.code === "corrupt" && !error.retryable))
+        throw withOriginFailures(error, 1);
       if (!error.retryable || (isStoreSilent(error) && attempts >= silentAttemptsMax)) throw error;
       // Any other code means that the store could not be opened, which says nothing about the origin.
       const isOfOrigin = error.code === "under-store" || error.code === "timeout";
@@ -200,7 +214,7 @@ async function readOnce(
   mayRestart: boolean,
   signal: AbortSignal,
 ): Promise<void> {
-  const { underStore, onBytes, onUnused, shares, limits } = dependencies;
+  const { underStore, onBytes, onUnused, shares, limits, readInOrder } = dependencies;
   const { descriptor } = run.file;
   const store = await underStore(descriptor.mountId);
   signal.throwIfAborted();
@@ -252,6 +266,26 @@ async function readOnce(
     },
   };
   const read = ({ position, length, into, append }: RunPart): Promise<void> => {
+    // The blob's owner has counted these bytes, and has kept to the rate limit.
+    const inOrder: ReadOptions["inOrder"] =
+      readInOrder &&
+      ((part) => {
+        watch.noteInOrder();
+        return readInOrder(descriptor, part, {
+          position,
+          length,
+          signal: attempt.signal,
+          onChunk: async (chunk) => {
+            attempt.signal.throwIfAborted();
+            await append(chunk);
+            watch.noteBytes();
+          },
+          onAdvance: (share) => {
+            run.current.approachedShare = share;
+            watch.rearm();
+          },
+        });
+      });
     const reading = store.read(descriptor.key, {
       position,
       length,
@@ -265,6 +299,7 @@ async function readOnce(
       signpost: () => dependencies.signpost(descriptor),
       relay: async (position, length) => dependencies.relay?.(descriptor, position, length),
       ...(store.traits.streamsRanges === true ? { receive } : { into }),
+      ...(inOrder && { inOrder }),
       ...common,
     });
     return untilAborted(reading, attempt.signal);
@@ -302,7 +337,7 @@ class ReadWatch {
   readonly #run: Run;
   readonly #deps: OriginDependencies;
   readonly #stallPolicy: StallPolicy;
-  readonly #mayRestart: boolean;
+  #mayRestart: boolean;
   readonly #attempt: AbortController;
   readonly #store: Pick<UnderStore, "uri" | "traits" | "readBlocks">;
   /** The offset in the run at which `#timed` began. */
@@ -352,6 +387,11 @@ class ReadWatch {
     const share = (filledBytes - this.#timedFrom) / (end - this.#timedFrom);
     const { late } = this.#stallPolicy;
     return this.#mayRestart && share < 1 && late.isLate(this.#timed, share, this.#deps.clock.monotonicMs());
+  }
+
+  /** A read that waits for its place in a blob is no straggler. */
+  noteInOrder(): void {
+    this.#mayRestart = false;
   }
 
   /** Bytes have arrived. */

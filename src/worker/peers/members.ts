@@ -128,6 +128,11 @@ export class Members {
     return this.#domainIds.length;
   }
 
+  /** The workers of this region that own blocks. */
+  owners(): ListedWorker[] {
+    return this.#ownerIds.flatMap((id) => this.#byId.get(id) ?? []);
+  }
+
   /** The other workers of this region. */
   peers(): readonly WorkerId[] {
     return this.#domainIds.filter((worker) => worker !== this.self);

@@ -16,6 +16,7 @@ import type { MutualTls } from "../../io/tls/mutual-tls.ts";
 import { whyNotTaken } from "../../io/tls/reasons.ts";
 import type { Tracer } from "../../io/tracing/tracer.ts";
 import { nodeHeader, ticketHeader } from "../../rpc/access-updates.ts";
+import { blobsRoute } from "../../rpc/blob-owners.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import {
   ownerDigestRoute,
@@ -29,6 +30,7 @@ import { type Handlers, RpcServer } from "../../rpc/server.ts";
 import type { TicketSubject } from "../../rpc/tickets.ts";
 import { awaitsHeader, type WorkerMethods, workerService } from "../../rpc/worker-service.ts";
 import type { WorkerBench } from "../bench/worker-bench.ts";
+import { type OwnedBlobs } from "../blobs/owned-blobs.ts";
 import type { Claims } from "../loads/claims.ts";
 import { type PlainBlocks, plainBlocksPath } from "../peers/plain-blocks.ts";
 import type { FileDigests } from "../verify/file-digest.ts";
@@ -65,6 +67,7 @@ export type DataServerOptions = {
   readonly digests: Pick<FileDigests, "serve">;
   readonly causes: Pick<ReadCauses, "serve">;
   readonly bench: Pick<WorkerBench, "serve">;
+  readonly blobs: Pick<OwnedBlobs, "serve">;
   readonly admission: Admission;
   readonly rpc: Handlers<WorkerMethods>;
   /** Absent: the master's service is not offered here. */
@@ -255,6 +258,8 @@ export class DataServer {
     }
     if (kind === "bench" && method === "GET" && first === undefined)
       return this.#options.bench.serve(request, response);
+    if (kind === blobsRoute && method === "GET" && first === undefined)
+      return this.#options.blobs.serve(request, response);
     if (kind === "groups" && method === "POST" && first === undefined) return peers.serveGroup(request, response);
     if (kind === "claims" && method === "POST" && first !== undefined && second === undefined) {
       return claims.serve(request, response, first);

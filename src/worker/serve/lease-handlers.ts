@@ -35,12 +35,12 @@ export function leaseHandlers({ id, admission, files, report, askLeader, readAhe
     throw new HeadpondError("unsupported", `worker ${id} does not export models: set worker.files: ready there`);
   };
   return {
-    awaitExport: ({ worker, path, tag: known, ticket, version, subset }, { certificate, peer }) =>
+    awaitExport: ({ worker, path, tag: known, ticket, version, subset, commit }, { certificate, peer }) =>
       admission.admit({
         shown: { certificate, token: peer.token, ticket },
         subject: { lease: path, isPermanent: false },
         serve: async () => {
-          const tag = await filesOf(worker).awaitExport(path, known);
+          const tag = await filesOf(worker).awaitExport(path, known, commit);
           const found = filesOf(worker)
             .shown()
             .find((each) => each.path === path && version !== undefined && isExportOf(each, version, subset));

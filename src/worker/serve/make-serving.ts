@@ -88,6 +88,7 @@ export function makeServing(context: WorkerContext, parts: Parts) {
     relay: relayTo && new MasterRelay({ ...relayTo, access, self, clock, logger, onCall: metrics.relayedCall }),
     isAccessOn: () => access.isOn,
     bench,
+    blobs: parts.fetching.blobs,
     workerId: id,
     software,
     clock,

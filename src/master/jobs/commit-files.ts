@@ -1,0 +1,66 @@
+/** The files of a load in a store that keeps earlier commits. Such a load stays on its commit when the tag or branch moves. */
+
+import { defined } from "../../base/defined.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import { fileVersionId, type InodeId } from "../../base/ids.ts";
+import { isWithin, type Path } from "../../base/path.ts";
+import { revisionFilesMax } from "../../namespace/command.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import { keepsCommits } from "../models/commits.ts";
+import { committedFiles } from "../models/committed-files.ts";
+import type { Revisions } from "../models/revisions.ts";
+import type { JobFiles } from "../models/tree-files.ts";
+import type { LoadedCommit } from "../state/job-document.ts";
+
+type Dependencies = {
+  readonly leadership: Pick<Leadership, "mountOf" | "namespace">;
+  readonly revisions: Pick<Revisions, "find" | "retain">;
+  readonly files: JobFiles;
+};
+
+export class CommitFiles {
+  readonly #deps: Dependencies;
+
+  constructor(dependencies: Dependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** Like `JobFiles.collect`, for `version` or else the current commit. Undefined if the store keeps no earlier ones. */
+  async collect(
+    { path, version }: { readonly path: Path; readonly version?: LoadedCommit | undefined },
+    max: number,
+    signal = new AbortController().signal,
+    listedSinceMs?: number,
+  ): Promise<{ readonly files: FileDescriptor[]; readonly commit?: string } | undefined> {
+    const { leadership, revisions } = this.#deps;
+    if (!keepsCommits(version?.path ?? path, leadership)) return undefined;
+    const root = version?.path ?? path;
+    const current = await this.#deps.files.collect(root, max, signal, listedSinceMs).catch((error: unknown) => {
+      // An earlier commit does not depend on what the tag means now.
+      if (version === undefined || signal.aborted) throw error;
+      return [];
+    });
+    const commit = await revisions.retain(root, current);
+    if (version === undefined) return { files: current, ...defined({ commit }) };
+    const isCurrent =
+      commit === version.commit ||
+      (current.length > revisionFilesMax && (await revisions.find(root, version.commit, signal)).current);
+    const all = isCurrent ? current : committedFiles(leadership.namespace, root, version.commit);
+    if (all.length === 0)
+      throw new HeadpondError(
+        "not-found",
+        `${root} has moved on, and its commit ${version.commit} is no longer stored`,
+      );
+    return { files: all.filter((file) => isWithin(file.path, path)), commit: version.commit };
+  }
+
+  /** Like `JobFiles.current`, but also finds a content that only a retained commit has. */
+  current(inodeId: InodeId, contentVersion: number): FileDescriptor | undefined {
+    const { files, leadership } = this.#deps;
+    return (
+      files.current(inodeId, contentVersion) ??
+      leadership.namespace.places(fileVersionId(inodeId, contentVersion), 1)[0]
+    );
+  }
+}

@@ -1,0 +1,202 @@
+/** Images, archives and registries without ranges in a whole cluster, also under faults. */
+
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import type { ServerResponse } from "node:http";
+import { test } from "node:test";
+import { MiB } from "../base/units.ts";
+import { connect, type HeadpondClient } from "../client/connect.ts";
+import { pushImage, pushLayer, tarOf } from "./under-stores/archives.ts";
+import type { FakeRegistry } from "./under-stores/fake-registry.ts";
+import { load, name, path, read, start, untilServed } from "./under-stores/registry-cluster.ts";
+
+const weights = randomBytes(17 * MiB + 5);
+const model = { "models/config.json": "{}", "models/empty": "", "models/model.bin": weights };
+const three = { workers: [{}, {}, {}] };
+
+async function assertLoads(client: HeadpondClient): Promise<void> {
+  await load(client, path);
+  assert.ok((await read(client, `${path}/model.bin`)).equals(weights));
+}
+
+/** Answers the next `count` requests for the whole of a large blob. */
+function onDownload(
+  registry: FakeRegistry,
+  count: number,
+  respond: (bytes: Buffer, response: ServerResponse) => unknown,
+): { left: number } {
+  const faults = { left: count };
+  registry.intercept = ({ server, url, headers }, response) => {
+    const bytes = registry.contents.get(url.pathname.slice("/v2/".length)) ?? new Uint8Array();
+    if (
+      server !== "storage" ||
+      bytes.length < MiB ||
+      headers.range !== `bytes=0-${bytes.length - 1}` ||
+      faults.left === 0
+    )
+      return false;
+    faults.left--;
+    respond(Buffer.from(bytes), response.writeHead(200, { "content-length": bytes.length }));
+    return true;
+  };
+  return faults;
+}
+
+function flipBit(bytes: Buffer, response: ServerResponse): void {
+  bytes.writeUInt8(bytes.readUInt8(MiB) ^ 1, MiB);
+  response.end(bytes);
+}
+
+for (const compression of ["none", "gzip", "zstd"] as const) {
+  test(`three workers take an image's layers (compression: ${compression}) once, indexing included`, async (context) => {
+    const { registry, client, mount } = await start(context, three);
+    const bytes = pushImage(
+      registry,
+      name,
+      [
+        { "bin/sh": "base", "models/old": "x" },
+        { "models/.wh.old": "", ...model },
+      ],
+      compression,
+    );
+    await mount();
+    assert.deepEqual(
+      (await client.revision(path, "main")).files.map((file) => file.path),
+      ["config.json", "empty", "model.bin"],
+    );
+    if (compression === "none") assert.ok(registry.blobBytes < bytes / 100, "ranges index a plain tar");
+    await assertLoads(client);
+    assert.equal((registry.blobBytes / bytes).toFixed(2), "1.00");
+  });
+
+  test(`a bit that flips in a layer (compression: ${compression}) never reaches a reader`, async (context) => {
+    const { registry, client, mount } = await start(context);
+    pushImage(registry, name, [model], compression);
+    const faults = onDownload(registry, 1, flipBit);
+    await mount();
+    await assertLoads(client);
+    assert.equal(faults.left, 0);
+  });
+}
+
+test("a layer that is always wrong is refused after two downloads", async (context) => {
+  const { registry, client, mount } = await start(context);
+  pushImage(registry, name, [model], "none");
+  const faults = onDownload(registry, 10, flipBit);
+  await mount();
+  await assert.rejects(read(client, `${path}/config.json`), /do not match its digest.*push it again/);
+  assert.equal(faults.left, 8);
+});
+
+test("with verifyTar=false, a file of a plain tar costs only its own bytes", async (context) => {
+  const { registry, client, mount } = await start(context);
+  pushImage(registry, name, [model], "none");
+  await mount({ verifyTar: "false" });
+  assert.equal(String(await read(client, `${path}/config.json`)), "{}");
+  assert.ok(registry.blobBytes < MiB);
+  await assertLoads(client);
+});
+
+test("a broken download resumes after its token has expired, and callers see its progress", async (context) => {
+  const { registry, cluster, mount } = await start(context);
+  const bytes = pushImage(registry, name, [model]);
+  let breakOff = (): void => {};
+  onDownload(registry, 1, (blob, response) => {
+    response.write(blob.subarray(0, 9 * MiB));
+    breakOff = () => response.destroy();
+  });
+  assert.match((await mount()).warning ?? "", /indexing 1 layer/);
+  const onWait = ({ message }: Error): void => {
+    if (!/: 9(\.0+)? MiB of 17/.test(message)) return;
+    registry.expire();
+    breakOff();
+  };
+  await using client = connect({ masters: cluster.masters, onWait });
+  for await (const _ of client.sync(path, { recursive: true }));
+  await assertLoads(client);
+  assert.equal(registry.blobBytes, bytes - 9 * MiB);
+});
+
+test("another worker takes over a layer whose owner has stopped", async (context) => {
+  const { registry, cluster, client, mount } = await start(context, three);
+  const bytes = pushImage(registry, name, [model]);
+  await mount();
+  await client.revision(path, "main");
+  const owner = cluster.workers.find(({ worker }) =>
+    worker.cache.directories.some(({ scratchBytes }) => scratchBytes > 0),
+  );
+  await owner?.worker.close();
+  assert.ok((await read(client, `${path}/model.bin`)).equals(weights));
+  assert.equal(registry.blobBytes, 2 * bytes);
+});
+
+test("an index outlives its mount, and a transfer that is damaged afterwards is repaired", async (context) => {
+  const { registry, client, mount } = await start(context);
+  const bytes = pushImage(registry, name, [model]);
+  await mount();
+  const { commit } = await client.revision(path, "main");
+  await client.unmount(path);
+  await mount();
+  assert.equal((await client.revision(path, "main")).commit, commit);
+  assert.equal(registry.blobBytes, bytes);
+  const faults = onDownload(registry, 1, flipBit);
+  await assertLoads(client);
+  assert.equal(faults.left, 0);
+});
+
+test("a model loads into a cache that has no space for its layer beside it", async (context) => {
+  const { registry, client, mount } = await start(context, { workers: [{ capacityBytes: 64 * MiB }] });
+  const bytes = pushImage(registry, name, [{ "models/z.bin": randomBytes(42 * MiB), ...model }]);
+  await mount();
+  await assertLoads(client);
+  assert.ok(registry.blobBytes <= 4 * bytes, `${registry.blobBytes / bytes} passes`);
+});
+
+test("through a registry that ignores ranges, each worker tries one range, and one reads the blob", async (context) => {
+  const { registry, client, mount } = await start(context, three);
+  registry.ignoresRanges = true;
+  registry.push(name, { "model.bin": weights });
+  await mount();
+  await assertLoads(client);
+  assert.ok(registry.gets("storage").length <= 4, `${registry.gets("storage").length} requests`);
+});
+
+test("a plain tar is read whole if the registry ignores ranges", async (context) => {
+  const { registry, client, mount } = await start(context);
+  registry.ignoresRanges = true;
+  pushImage(registry, name, [model], "none");
+  await mount();
+  await assertLoads(client);
+  assert.equal(registry.gets("storage").length, 2);
+});
+
+test("a ModelKit shows its model's directory, and a compressed file its content", async (context) => {
+  const { registry, cluster, client, mount } = await start(context);
+  const kit = [
+    pushLayer(registry, name, "kitops.modelkit.model.v1.tar", tarOf({ "chat/": "", "chat/model.bin": "one" })),
+    pushLayer(registry, name, "kitops.modelkit.docs.v1.tar+gzip", tarOf({ "README.md": "about" })),
+  ];
+  registry.pushManifest(name, { layers: kit });
+  await mount();
+  assert.equal(String(await read(client, `${path}/model.bin`)), "one");
+  await mount({ directory: "/" });
+  await untilServed(cluster, client, `${path}/README.md`, Buffer.from("about"));
+  const annotations = { "org.opencontainers.image.title": "model.bin.zst" };
+  registry.pushManifest(name, {
+    layers: [{ ...pushLayer(registry, name, "acme.weights+zstd", Buffer.from("two")), annotations }],
+  });
+  await untilServed(cluster, client, `${path}/model.bin`, Buffer.from("two"));
+});
+
+test("an image without the model's directory is refused, and a tag that moves to one keeps its version", async (context) => {
+  const { registry, client, mount } = await start(context);
+  pushImage(registry, name, [{ "opt/model.bin": "one" }]);
+  await assert.rejects(
+    mount().then(() => load(client, path)),
+    /no files in \/models: .*option directory/,
+  );
+  await mount({ directory: "/opt/" });
+  await load(client, path);
+  pushImage(registry, name, [{ "opt/model.bin": { type: "SymbolicLink", linkpath: "../etc/hosts" } }]);
+  await load(client, path);
+});

@@ -1,0 +1,136 @@
+import assert from "node:assert/strict";
+import { posix } from "node:path";
+import { test } from "node:test";
+import { archiveLimits } from "../../base/blobs.ts";
+import { isHeadpondError } from "../../base/errors.ts";
+import { Random } from "../../base/random.ts";
+import { GiB } from "../../base/units.ts";
+import { type TarMember, type TarMembers, tarOf } from "../../testing/under-stores/archives.ts";
+import { indexTar } from "../tar-index.ts";
+import { overlay } from "./overlay.ts";
+
+const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const link = (linkpath: string): TarMember => ({ type: "SymbolicLink", linkpath });
+
+function index(tar: Buffer, directory = "models", bytesMax = tar.length) {
+  return indexTar({ bytesMax, read: async (position, length) => tar.subarray(position, position + length) }, directory);
+}
+
+/** The contents of /models, by path. `indexed` is the directory that the indexes are limited to. */
+async function unpacked(members: readonly TarMembers[], indexed = "models"): Promise<Record<string, string>> {
+  const tars = members.map(tarOf);
+  const layers = await Promise.all(
+    tars.map(async (tar, i) => ({
+      blob: { sha256: String(i), sizeBytes: tar.length, compression: "none" } as const,
+      entries: await index(tar, indexed),
+    })),
+  );
+  const files = overlay(layers, "models", { hasWhiteouts: true });
+  return Object.fromEntries(
+    files.map(({ path, blob, offset, sizeBytes }) => [
+      path,
+      String(tars[Number(blob.sha256)]?.subarray(offset, offset + sizeBytes)),
+    ]),
+  );
+}
+
+function ifRefused(error: unknown): undefined {
+  if (!isHeadpondError(error, "unsupported", "corrupt")) throw error;
+}
+
+test("a later layer replaces and deletes what earlier ones have, but never its own files", async () => {
+  const base = { "./models/a": "1", "/models/d/b": "1", "models2/c": "1" };
+  const cases: readonly (readonly [TarMembers, Record<string, string>])[] = [
+    [
+      { "models/": "", "models/a": "2" },
+      { a: "2", "d/b": "1" },
+    ],
+    [{ "models/.wh.d": "" }, { a: "1" }],
+    [
+      { "models/a": "2", "models/.wh.a": "" },
+      { a: "2", "d/b": "1" },
+    ],
+    [
+      { "models/d/c": "2", "models/d/.wh..wh..opq": "" },
+      { a: "1", "d/c": "2" },
+    ],
+    [
+      { "models/d": "2", "models/a/": "", "models/a/e": "2" },
+      { d: "2", "a/e": "2" },
+    ],
+    [{ "models/a": { type: "FIFO" } }, { "d/b": "1" }],
+    [{ ".wh.models": "" }, {}],
+    [{ ".wh..wh..opq": "" }, {}],
+  ];
+  for (const [upper, expected] of cases) assert.deepEqual(await unpacked([base, upper]), expected);
+});
+
+test("a symbolic link has its target's last content, and a hard link the content at its own layer", async () => {
+  const long = "é".repeat(100);
+  const base: TarMembers = {
+    "models/d/a": "1",
+    "models/hard": { type: "Link", linkpath: "./models/d/a" },
+    "models/e": link("/models/d"),
+    [`models/${long}`]: link("e/../e/a"),
+  };
+  assert.deepEqual(await unpacked([base, { "models/d/a": "2" }]), { "d/a": "2", hard: "1", "e/a": "2", [long]: "2" });
+});
+
+test("a name or a link that leaves the model refuses it", async () => {
+  const cases: readonly (readonly [TarMembers, RegExp])[] = [
+    [{ "models/../x": "" }, /leaves the archive/],
+    [{ x: "", "models/a": link("../x") }, /link "a" leads to no file/],
+    [{ x: "", "models/a": { type: "Link", linkpath: "x" } }, /link "a" leads to no file/],
+    [{ "models/a": link("/") }, /leads to no file/],
+    [{ "models/a": link("a") }, /leads to no file/],
+    [{ "models/a": link(".") }, /loop of links/],
+    [{ "models/a": link("/opt"), "models/a/b": "" }, /not a directory/],
+    [{ models: link("/opt") }, /link to "\/opt": name that in option directory/],
+    [{ "models/a": { type: "SparseFile" } }, /regular file/],
+  ];
+  for (const [members, message] of cases) await assert.rejects(unpacked([members]), { code: "unsupported", message });
+});
+
+test("a header is enough to refuse a size, and entries are counted", async () => {
+  const large = tarOf({ "models/a": { type: "File", size: 100 * GiB } });
+  assert.partialDeepStrictEqual(await index(large, "models", 101 * GiB), [{ sizeBytes: 100 * GiB }]);
+  await assert.rejects(index(large, "models", GiB), /ends after 1.* GiB/);
+  const header = tarOf({ "models/a": "" }).subarray(0, 512);
+  const endless = { bytesMax: archiveLimits.unpackedBytesMax, read: async () => header };
+  await assert.rejects(indexTar(endless, "models"), /more than 20000 entries/);
+});
+
+test(`random layers show nothing from outside the model, and a limited index loses nothing (seed ${seed})`, async () => {
+  const random = new Random(seed);
+  const names = (parts: readonly string[]): string =>
+    Array.from({ length: random.between(1, 2) }, () => random.pick(parts)).join("/");
+  const member = (): [string, TarMember] => {
+    const path =
+      random.pick(["models/", "models/", ""]) + names(["a", "b", "c", ".wh.a", ".wh..wh..opq", ".wh.models"]);
+    return [path, random.chance(0.15) ? link(names(["a", "b", "..", "/models"])) : path];
+  };
+  let fileCount = 0;
+  for (let round = 0; round < 500; round++) {
+    const layers = [1, 2, 3].map(() => Object.fromEntries([member(), member()]));
+    const files = await unpacked(layers).catch(ifRefused);
+    if (files === undefined) continue;
+    assert.deepEqual((await unpacked(layers, "").catch(ifRefused)) ?? files, files);
+    for (const [path, content] of Object.entries(files)) {
+      assert.equal(posix.resolve("/m", path), `/m/${path}`);
+      assert.ok(content.startsWith("models/") && !path.includes(".wh."), path);
+      fileCount++;
+    }
+  }
+  assert.ok(fileCount > 0);
+});
+
+test(`a damaged archive is refused, or has its files inside it (seed ${seed})`, async () => {
+  const random = new Random(seed);
+  const sound = tarOf({ [`models/${"n".repeat(200)}`]: "content", "models/b": link("a") });
+  for (let round = 0; round < 1000; round++) {
+    const tar = Buffer.from(sound.subarray(0, random.between(1, sound.length)));
+    tar[random.between(0, tar.length - 1)] = random.between(0, 255);
+    for (const entry of (await index(tar).catch(ifRefused)) ?? [])
+      assert.ok(entry.kind !== "file" || entry.offset + entry.sizeBytes <= tar.length);
+  }
+});

@@ -1,0 +1,218 @@
+/**
+ * A blob that this worker reads in order for its region. A request for something that is missing starts a pass, and one
+ * pass serves all requests. With enough space there is only one. Without, the pass goes at the speed of its readers, and
+ * starts again for those that it has left behind.
+ */
+
+import { type ArchiveEntry, blobName, type IndexOrder } from "../../base/blobs.ts";
+import { defined } from "../../base/defined.ts";
+import { HeadpondError, throwIfCancelled, toHeadpondError } from "../../base/errors.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { BlobAnswer, BlobRequest } from "../../rpc/blob-owners.ts";
+import type { ScratchSpace } from "../cache/scratch-space.ts";
+import type { Download, DownloadProgress } from "./download.ts";
+import { Segments, segmentBytes } from "./segments.ts";
+import { unpack } from "./unpack.ts";
+
+export type OwnedBlobDependencies = {
+  readonly clock: Clock;
+  readonly scratch: Pick<ScratchSpace, "store">;
+  readonly download: Download;
+  readonly onPassEnded: (request: BlobRequest, error: HeadpondError | undefined) => void;
+};
+
+const ownedBlobLimits = {
+  /** The longest wait for an answer. */
+  pollMs: 500,
+  /** A request counts as waiting for this long, and its sender repeats it sooner. */
+  demandMs: 3000,
+  /** Unread segments are given up only after this long without a read. */
+  quietMs: 1000,
+  /** Without requests, a blob is dropped after this long: if it is unfinished, if it was loaded, and if it was only indexed. */
+  unfinishedMs: 120_000,
+  loadedMs: 600_000,
+  unreadMs: 24 * 3_600_000,
+  /** How long a failure is given to further requests: any, and one that a new pass would repeat. */
+  failedMs: 1000,
+  refusedMs: 60_000,
+} as const;
+
+/** The demand of a request that needs the whole blob. */
+const end = Number.POSITIVE_INFINITY;
+
+export class OwnedBlob {
+  readonly #deps: OwnedBlobDependencies;
+  readonly #segments: Segments;
+  /** By `IndexOrder.directory`. */
+  readonly #indexes = new Map<IndexOrder["directory"], ArchiveEntry[]>();
+  /** When each segment was last waited for. */
+  readonly #demands = new Map<number, number>();
+  readonly #waiters = new Set<() => void>();
+  readonly #progress: DownloadProgress = { receivedBytes: 0, position: 0, problem: undefined };
+  #pass: { readonly stop: AbortController; readonly ended: Promise<void> } | undefined;
+  #failure: { readonly error: HeadpondError; readonly untilMs: number } | undefined;
+  #wasCorrupt = false;
+  #unpackedBytes = Number.POSITIVE_INFINITY;
+  #askedMs = 0;
+  #servedMs = Number.NEGATIVE_INFINITY;
+
+  constructor(dependencies: OwnedBlobDependencies) {
+    this.#deps = dependencies;
+    this.#segments = new Segments(dependencies.scratch);
+  }
+
+  async answer(request: BlobRequest, signal: AbortSignal): Promise<BlobAnswer> {
+    const { clock } = this.#deps;
+    const { range } = request;
+    this.#askedMs = clock.monotonicMs();
+    for (const untilMs = this.#askedMs + ownedBlobLimits.pollMs; ; ) {
+      throwIfCancelled(signal);
+      const wanted =
+        range === undefined || (range.isVerified && !this.#segments.isVerified)
+          ? end
+          : Math.floor(range.position / segmentBytes);
+      const entries = request.index && this.#indexes.get(request.index.directory);
+      if (entries !== undefined) return { kind: "index", entries };
+      if (range !== undefined && range.position + range.length > this.#unpackedBytes)
+        throw new HeadpondError("invalid", `${blobName(request.blob)} has only ${this.#unpackedBytes} bytes`);
+      if (range !== undefined && this.#segments.has(wanted)) {
+        const bytes = await this.#segments.read(range.position, range.length);
+        if (bytes !== undefined && bytes.length > 0) return this.#served(wanted, bytes);
+      }
+      const nowMs = clock.monotonicMs();
+      if (this.#failure !== undefined && nowMs < this.#failure.untilMs) throw this.#failure.error;
+      this.#demands.set(wanted, nowMs);
+      this.#pass ??= this.#begin(request);
+      const { problem, ...progress } = this.#progress;
+      if (nowMs >= untilMs) return { kind: "wait", ...progress, ...defined({ problem }) };
+      await this.#change(untilMs - nowMs);
+    }
+  }
+
+  /** Whether it has no pass, and has had no request for this long. */
+  isResting(forMs: number): boolean {
+    return this.#pass === undefined && this.#deps.clock.monotonicMs() - this.#askedMs >= forMs;
+  }
+
+  /** Whether it is no longer worth its space. */
+  get isExpired(): boolean {
+    const { unfinishedMs, loadedMs, unreadMs } = ownedBlobLimits;
+    if (!this.#segments.isVerified || this.#pass !== undefined)
+      return this.#deps.clock.monotonicMs() - this.#askedMs >= unfinishedMs;
+    return this.isResting(unreadMs) || (this.isResting(loadedMs) && this.#segments.isUsedUp);
+  }
+
+  async close(): Promise<void> {
+    this.#failure = {
+      error: new HeadpondError("unavailable", "the worker has stopped reading the layer"),
+      untilMs: end,
+    };
+    this.#pass?.stop.abort();
+    this.#wake();
+    await this.#pass?.ended;
+    await this.#segments.clear();
+  }
+
+  #served(segment: number, bytes: Uint8Array): BlobAnswer {
+    this.#servedMs = this.#deps.clock.monotonicMs();
+    this.#demands.delete(segment);
+    this.#wake();
+    return { kind: "bytes", bytes };
+  }
+
+  #begin(request: BlobRequest) {
+    const stop = new AbortController();
+    const ended = this.#run(request, stop).finally(() => {
+      this.#pass = undefined;
+      this.#wake();
+    });
+    return { stop, ended };
+  }
+
+  /** Never rejects. */
+  async #run(request: BlobRequest, stop: AbortController): Promise<void> {
+    const { download, onPassEnded } = this.#deps;
+    const { blob, index } = request;
+    try {
+      const { sizeBytes, entries } = await unpack({
+        blob,
+        index,
+        download: (onChunk) => download(request, this.#progress, onChunk, stop.signal),
+        onSegment: (at, bytes) => this.#store(at, bytes, stop),
+      });
+      // A layer of the base image.
+      if (index !== undefined && !entries.some(({ kind }) => kind === "file") && this.#servedMs < 0)
+        await this.#segments.clear();
+      this.#unpackedBytes = sizeBytes;
+      this.#segments.isVerified = true;
+      this.#wasCorrupt = false;
+      this.#demands.delete(end);
+      if (index !== undefined) this.#indexes.set(index.directory, entries);
+      onPassEnded(request, undefined);
+    } catch (thrown) {
+      if (stop.signal.aborted) return onPassEnded(request, new HeadpondError("cancelled", "no reader needs the rest"));
+      stop.abort();
+      const error = toHeadpondError(thrown);
+      onPassEnded(request, error);
+      await this.#fail(request, error);
+    }
+  }
+
+  async #fail({ blob }: BlobRequest, error: HeadpondError): Promise<void> {
+    const { code, message } = error;
+    const nowMs = this.#deps.clock.monotonicMs();
+    if (code !== "corrupt" && code !== "unsupported") {
+      this.#failure = { error, untilMs: nowMs + ownedBlobLimits.failedMs };
+      return;
+    }
+    // The first damage may be that of the transfer.
+    if (code === "unsupported" || this.#wasCorrupt) {
+      const remedy = code === "corrupt" ? " (read twice): push it again" : "";
+      const refusal = new HeadpondError(code, `${blobName(blob)}: ${message}${remedy}`, {
+        cause: error,
+        retryable: false,
+      });
+      this.#failure = { error: refusal, untilMs: nowMs + ownedBlobLimits.refusedMs };
+    }
+    this.#wasCorrupt = code === "corrupt";
+    if (!this.#segments.isVerified) await this.#segments.clear();
+  }
+
+  async #store(index: number, bytes: Uint8Array, stop: AbortController): Promise<void> {
+    const { clock } = this.#deps;
+    const { demandMs, quietMs, pollMs } = ownedBlobLimits;
+    await this.#segments.check(index, bytes);
+    while (!(await this.#segments.add(index, bytes))) {
+      throwIfCancelled(stop.signal);
+      const nowMs = clock.monotonicMs();
+      for (const [segment, sinceMs] of this.#demands) if (nowMs - sinceMs > demandMs) this.#demands.delete(segment);
+      const wanted = [...this.#demands.keys()].filter((segment) => !this.#segments.has(segment));
+      const ahead = wanted.filter((segment) => segment >= index);
+      // Loads begin near the start, so that is the part to keep.
+      if (ahead.length === 1 && ahead[0] === end) return;
+      const isQuiet = nowMs - this.#servedMs >= quietMs;
+      const mayDrop = (segment: number, wasRead: boolean): boolean =>
+        !this.#demands.has(segment) && (wasRead || (isQuiet && ahead.length > 0));
+      if (await this.#segments.dropOne(mayDrop)) continue;
+      if (isQuiet && wanted.length > 0 && ahead.length === 0) stop.abort();
+      else await this.#change(pollMs);
+    }
+    this.#wake();
+  }
+
+  #change(timeoutMs: number): Promise<void> {
+    return new Promise((resolve) => {
+      const wake = (): void => {
+        timer.clear();
+        this.#waiters.delete(wake);
+        resolve();
+      };
+      const timer = this.#deps.clock.timer(timeoutMs, wake);
+      this.#waiters.add(wake);
+    });
+  }
+
+  #wake(): void {
+    for (const wake of [...this.#waiters]) wake();
+  }
+}
