@@ -94,9 +94,9 @@ class MasterSimulation {
   constructor(options: MasterSimulationOptions) {
     this.#options = options;
     this.#random = new Random(options.seed);
-    // With the small segments of other histories, a slow disk would take fewer entries than the clients send.
-    const segments = options.sickness === undefined ? {} : { segmentBytes: 512 * 1024 };
-    this.#profile = { ...drawProfile(this.#random), ...segments, ...options.profile };
+    // On a slow disk, tiny segments take fewer entries than the clients send, and a session of 2 s ends during one commit.
+    const realistic = options.sickness === undefined ? {} : { segmentBytes: 512 * 1024, sessionTimeoutMs: 300_000 };
+    this.#profile = { ...drawProfile(this.#random), ...realistic, ...options.profile };
     this.#world = new SimWorld({ random: this.#random, onLine: options.onLine });
     this.#network = new SimNetwork(this.#world);
     this.#shared = options.journal === "shared" ? this.#sharedStorage() : undefined;
