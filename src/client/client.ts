@@ -29,13 +29,7 @@ import type { CallOptions } from "./master-calls.ts";
 import { Membership } from "./membership.ts";
 import { type AcquiredModel, type AcquireModelOptions, acquireModel } from "./models/acquire.ts";
 import { pathOfName, selectionOfNames } from "./models/name-paths.ts";
-import {
-  type PublishedModel,
-  type PublishOptions,
-  type PublishPlan,
-  planPublish,
-  publishModel,
-} from "./models/publish.ts";
+import type { PublishedModel, PublishOptions, PublishPlan } from "./models/publish.ts";
 import { type ResolvedModel, type ResolveModelOptions, resolveModel } from "./models/resolve-name.ts";
 import { Permissions } from "./permissions.ts";
 import { PriceList } from "./prices.ts";
@@ -122,7 +116,9 @@ export class HeadpondClient extends ModelsApi implements AsyncDisposable {
    * @example
    * const { version, commit } = await client.publish("./checkpoint", "acme/chat", { exclude: ["optimizer.pt"] });
    */
-  publish(directory: string, model: string, options: PublishOptions = {}): Promise<PublishedModel> {
+  async publish(directory: string, model: string, options: PublishOptions = {}): Promise<PublishedModel> {
+    // Hashing needs top-level await, which would keep `require` from loading the SDK.
+    const { publishModel } = await import("./models/publish.ts");
     return publishModel({ client: this, clock: this.#core.parts.clock }, directory, model, options);
   }
 
@@ -132,7 +128,8 @@ export class HeadpondClient extends ModelsApi implements AsyncDisposable {
    * @example
    * const { version, uploadBytes, skipped } = await client.planPublish("./checkpoint", "acme/chat");
    */
-  planPublish(directory: string, model: string, options: PublishOptions = {}): Promise<PublishPlan> {
+  async planPublish(directory: string, model: string, options: PublishOptions = {}): Promise<PublishPlan> {
+    const { planPublish } = await import("./models/publish.ts");
     return planPublish({ client: this, clock: this.#core.parts.clock }, directory, model, options);
   }
 
