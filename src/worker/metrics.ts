@@ -262,7 +262,7 @@ export function addWorkerGauges(metrics: Metrics, parts: MeasuredParts): void {
   );
   metrics.gauge(
     name("card_nodes"),
-    "Deprecated, always 0. Workers no longer pin threads and buffers to NUMA nodes.",
+    "Deprecated, always 0. Workers do not pin threads and buffers to NUMA nodes.",
     () => 0,
   );
   metrics.gauge(
