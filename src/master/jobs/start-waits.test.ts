@@ -74,3 +74,13 @@ test("a start ends, and a cached model is checked in its store, while the journa
   await client.call(methods.closeSession, { sessionId, background: true });
   assert.equal((await plan()).cachedBytes, 100);
 });
+
+test("a start keeps its listing when that of the next start begins", async (t) => {
+  const { master, requests, plan } = await begin(t);
+  await plan();
+  await master.clock.sleep(10);
+  const before = requests();
+  master.store.inject({ operation: "list", times: 2, fault: { kind: "delay", durationMs: 2000 } });
+  await Promise.all([plan(1), master.clock.sleep(500).then(() => plan(1))]);
+  assert.equal(requests(), before + 2);
+});

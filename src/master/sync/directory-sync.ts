@@ -183,7 +183,6 @@ export class DirectorySync {
     const key = keyOf(view.mount(mount.id) ?? mount, directory);
     const listingBeganVersion = view.version;
     const beganMs = this.#deps.clock.monotonicMs();
-    this.#listed().delete(directoryId);
     this.#listingCount++;
     const merge = new ListingMerge((afterName, limit) => view.children(directory, afterName, limit));
     let continuation: string | undefined;
@@ -245,6 +244,7 @@ export class DirectorySync {
       else await ending;
     }
     if (isComplete && counts.files + directories.length > 0) this.#listed().set(directoryId, { key, beganMs });
+    else this.#listed().delete(directoryId);
     if (counts.skipped === 0) this.#leftOut.delete(directory);
     else if (this.#leftOut.size < leftOutDirectoriesMax) this.#leftOut.set(directory, counts.skipped);
     return { counts, directories: directories.length > directoriesMax ? undefined : directories };
