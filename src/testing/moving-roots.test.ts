@@ -216,3 +216,17 @@ test("a pinned mount keeps its pins, and the old commit gives its space back", a
     assert.match(String(pins()[0]), /model\.safetensors$/);
   });
 });
+
+test("a start needs no journal write to confirm a root that has not moved", async (t) => {
+  await withRepository({ sync: "1h" }, async ({ cluster, client }) => {
+    await client.planLoad("/m");
+    const { mock } = t.mock.method(cluster.master.journal, "propose", async () => {
+      throw new HeadpondError("invalid", "no write is expected");
+    });
+    try {
+      assert.equal((await client.planLoad("/m")).files, names.length + 1);
+    } finally {
+      mock.restore();
+    }
+  });
+});

@@ -102,7 +102,8 @@ export class RootedSync extends MetadataSync {
     signal: AbortSignal,
     choice: TreeChoice = {},
   ): AsyncGenerator<SyncProgress> {
-    if (mount.root !== undefined) await untilAborted(this.#checkRoot(mount), signal);
+    const isForStart = choice.startedMs !== undefined;
+    if (mount.root !== undefined) await untilAborted(this.#checkRoot(mount, { isForStart }), signal);
     for (let moves = 0; ; moves++) {
       const { root } = this.#now(mount);
       try {
@@ -161,13 +162,13 @@ export class RootedSync extends MetadataSync {
   }
 
   /** Single-flight. Rejects with the under store's error. */
-  #checkRoot(mount: SyncedMount): Promise<void> {
+  #checkRoot(mount: SyncedMount, { isForStart = false } = {}): Promise<void> {
     return this.#rootChecks.runAfterCurrent(mount.id, () =>
-      untilAborted(this.#followRoot(mount), this.#deps.terms.current.signal),
+      untilAborted(this.#followRoot(mount, isForStart), this.#deps.terms.current.signal),
     );
   }
 
-  async #followRoot({ id: mountId, path, uri }: SyncedMount): Promise<void> {
+  async #followRoot({ id: mountId, path, uri }: SyncedMount, isForStart: boolean): Promise<void> {
     const { view, storeOf, proposer } = this.#deps;
     const { signal } = this.#deps.terms.current;
     const mount = view.mount(mountId);
@@ -192,7 +193,10 @@ export class RootedSync extends MetadataSync {
           details: { withdrawn: true },
         });
       }
-    } else if (policyOf(mount).kind !== "interval" && !wasChanged(mount)) return;
+    } else if (!wasChanged(mount)) {
+      // Only the time of this check is left to record. A start leaves that to the next poll.
+      if (isForStart || policyOf(mount).kind !== "interval") return;
+    }
     // The answer is for the previous tag.
     if (view.mount(mountId)?.uri !== mount.uri) return;
     const { moved } = await proposer.propose({ kind: "move-root", mountId, root, timeMs: proposer.nowMs() });
