@@ -47,6 +47,12 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
     assert.doesNotMatch(text, /^kind: Secret/m);
   });
 
+  test("let jobs and the controller use GPU nodes if masters.affinity lets the masters", async () => {
+    const ruleCount = async (masters: Values): Promise<number> =>
+      (await template({ masters })).split("requiredDuringSchedulingIgnoredDuringExecution").length;
+    assert.equal(await ruleCount({ affinity: { podAntiAffinity: {} } }), await ruleCount({ avoidGpuNodes: false }));
+  });
+
   test("let the driver read pods only if compile caches are enabled", async () => {
     const parts =
       /resources: \[pods, persistentvolumeclaims, persistentvolumes\], verbs: \[get\]|--compile-caches=8Gi/g;

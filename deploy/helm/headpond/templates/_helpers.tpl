@@ -287,9 +287,13 @@ attributes add up. A variable keeps its first position, unless it refers to othe
 {{- toJson $all -}}
 {{- end -}}
 
-{{/* The `nodeAffinity` of masters and jobs: off GPU nodes, and preferably off spot nodes. */}}
+{{/* The `nodeAffinity` of masters and jobs: where masters.affinity requires or else off GPU nodes, and preferably off spot nodes. */}}
 {{- define "headpond.systemNodeAffinity" -}}
-{{- if .Values.masters.avoidGpuNodes -}}
+{{- if .Values.masters.affinity -}}
+{{- with (.Values.masters.affinity.nodeAffinity).requiredDuringSchedulingIgnoredDuringExecution -}}
+requiredDuringSchedulingIgnoredDuringExecution: {{ toJson . }}
+{{ end -}}
+{{- else if .Values.masters.avoidGpuNodes -}}
 requiredDuringSchedulingIgnoredDuringExecution:
   nodeSelectorTerms:
     - matchExpressions: {{ include "headpond.gpuRequirements" (list . false) }}
