@@ -84,3 +84,13 @@ test("a start keeps its listing when that of the next start begins", async (t) =
   await Promise.all([plan(1), master.clock.sleep(500).then(() => plan(1))]);
   assert.equal(requests(), before + 2);
 });
+
+test("a name whose listing has expired is resolved without a wait for the journal", async (t) => {
+  const { master, stallJournal } = await begin(t);
+  const resolve = () => master.client.call(methods.revision, { path, revision: "main" });
+  await resolve();
+  await master.clock.sleep(301_000);
+  stallJournal();
+  const waited = master.clock.sleep(1000).then(() => "waits for the journal");
+  assert.equal(await Promise.race([resolve().then(() => "resolved"), waited]), "resolved");
+});
