@@ -46,8 +46,6 @@ type ListingOptions = {
   readonly onProgress?: (counts: Readonly<SyncCounts>) => void;
   /** The result must include every change made before this call, which a listing that is already running may miss. */
   readonly mustBeCurrent?: boolean;
-  /** A load waits for the listing, and does not need its time to be recorded. */
-  readonly isForStart?: boolean;
 };
 
 type DirectorySyncDependencies = {
@@ -120,11 +118,7 @@ export class DirectorySync {
     const earlier = this.#running(directoryId);
     if (earlier !== undefined && options.mustBeCurrent === true) await this.#join(earlier, directory, options);
     options.signal?.throwIfAborted();
-    return this.#join(
-      this.#running(directoryId) ?? this.#begin(mount, directory, directoryId, options),
-      directory,
-      options,
-    );
+    return this.#join(this.#running(directoryId) ?? this.#begin(mount, directory, directoryId), directory, options);
   }
 
   /** A cancelled listing may take a while to end, and does not count. */
@@ -155,13 +149,10 @@ export class DirectorySync {
 
   readonly #reporters = new Set<() => void>();
 
-  #begin(mount: SyncedMount, directory: Path, directoryId: InodeId, { isForStart = false }: ListingOptions): Flight {
+  #begin(mount: SyncedMount, directory: Path, directoryId: InodeId): Flight {
     const controller = new AbortController();
     const counts = noCounts();
-    const promise = this.#list(mount, directory, directoryId, counts, {
-      signal: controller.signal,
-      isForStart,
-    }).finally(() => {
+    const promise = this.#list(mount, directory, directoryId, counts, controller.signal).finally(() => {
       if (this.#flights().get(directoryId) === flight) this.#flights().delete(directoryId);
     });
     promise.catch(() => {});
@@ -175,7 +166,7 @@ export class DirectorySync {
     directory: Path,
     directoryId: InodeId,
     counts: SyncCounts,
-    { signal, isForStart }: { readonly signal: AbortSignal; readonly isForStart: boolean },
+    signal: AbortSignal,
   ): Promise<SyncedDirectory> {
     const { storeOf, view, proposer, slices } = this.#deps;
     const store = await storeOf(view.mount(mount.id) ?? mount);
@@ -237,17 +228,21 @@ export class DirectorySync {
       await slices.pause(signal);
     }
     if (isComplete) {
-      const isConfirmation = isForStart && gone.length === 0 && (view.inode(directory)?.syncedMs ?? 0) > 0;
+      const isConfirmation = gone.length === 0 && (view.inode(directory)?.syncedMs ?? 0) > 0;
       const ending = this.#removeGone(directoryId, listingBeganVersion, gone, true, counts);
-      // A start does not wait for the journal to record only the time of a listing.
-      if (isConfirmation) ending.catch(() => {});
-      else await ending;
+      await (isConfirmation ? this.#briefly(ending) : ending);
     }
     if (isComplete && counts.files + directories.length > 0) this.#listed().set(directoryId, { key, beganMs });
     else this.#listed().delete(directoryId);
     if (counts.skipped === 0) this.#leftOut.delete(directory);
     else if (this.#leftOut.size < leftOutDirectoriesMax) this.#leftOut.set(directory, counts.skipped);
     return { counts, directories: directories.length > directoriesMax ? undefined : directories };
+  }
+
+  async #briefly(recording: Promise<void>): Promise<void> {
+    const late = Promise.withResolvers<void>();
+    const timer = this.#deps.clock.timer(confirmationWaitMs, late.resolve);
+    await Promise.race([recording, late.promise]).finally(() => timer.clear());
   }
 
   async #removeGone(
@@ -270,6 +265,11 @@ export class DirectorySync {
   }
 }
 
+/**
+ * The wait for a journal entry that records only the time of a listing. It usually spares the next request a listing,
+ * but a start must not depend on a sync that queues behind a model's data.
+ */
+const confirmationWaitMs = 100;
 /** Directories whose last listing a start can reuse. */
 const listedMax = 10_000;
 /** Subdirectory names remembered per listing. */

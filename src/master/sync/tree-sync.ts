@@ -131,7 +131,6 @@ export class TreeSync {
       const synced = await directories.run(mount, path, directoryId, {
         signal: this.#signal,
         mustBeCurrent: skip === undefined,
-        isForStart: startedMs !== undefined,
         onProgress: (now) => {
           Object.assign(counts, now);
           this.#changed();

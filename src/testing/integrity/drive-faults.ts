@@ -62,8 +62,10 @@ async function cutWhileStateGrows(node: DriveNode, random: Random): Promise<void
 }
 
 async function refuseWrites(node: DriveNode, duration: "briefly" | "for good"): Promise<void> {
-  const { drives, cluster } = node.parts;
+  const { drives, cluster, client } = node.parts;
   const name = await node.publish();
+  // The blocks of a model that the start evicts would still take writes.
+  await client.free("/models");
   // A small file is synced at once, so it would fail the start.
   await node.load(`${name}/config.json`);
   await node.untilSynced();
