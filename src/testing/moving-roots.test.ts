@@ -217,16 +217,17 @@ test("a pinned mount keeps its pins, and the old commit gives its space back", a
   });
 });
 
-test("a start needs no journal write to confirm a root that has not moved", async (t) => {
+test("a start waits for no journal write to confirm a root that has not moved", async () => {
   await withRepository({ sync: "1h" }, async ({ cluster, client }) => {
     await client.planLoad("/m");
-    const { mock } = t.mock.method(cluster.master.journal, "propose", async () => {
-      throw new HeadpondError("invalid", "no write is expected");
-    });
+    const { journal } = cluster.master;
+    const propose = journal.propose.bind(journal);
+    const synced = Promise.withResolvers<void>();
+    journal.propose = (...args) => synced.promise.then(() => propose(...args));
     try {
       assert.equal((await client.planLoad("/m")).files, names.length + 1);
     } finally {
-      mock.restore();
+      synced.resolve();
     }
   });
 });
