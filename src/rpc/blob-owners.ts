@@ -32,7 +32,7 @@ const BlobRequest = Type.Object({
 });
 export type BlobRequest = Static<typeof BlobRequest>;
 
-/** `receivedBytes` grows over all attempts, and `position` is that in the stored blob. `problem` is being retried. */
+/** `receivedBytes` sums stored and unpacked bytes of all attempts. `position` is in the stored blob. `problem` is being retried. */
 const BlobWait = Type.Object({
   kind: Type.Literal("wait"),
   receivedBytes: Count,

@@ -181,6 +181,8 @@ export class OwnedBlob {
   async #store(index: number, bytes: Uint8Array, stop: AbortController): Promise<void> {
     const { clock } = this.#deps;
     const { demandMs, quietMs, pollMs } = ownedBlobLimits;
+    // A few stored bytes can take long to unpack, and that is no stall.
+    this.#progress.receivedBytes += bytes.length;
     await this.#segments.check(index, bytes);
     while (!(await this.#segments.add(index, bytes))) {
       throwIfCancelled(stop.signal);
