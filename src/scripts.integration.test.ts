@@ -204,7 +204,7 @@ function callScript(script: string, name: string, ...args: readonly unknown[]): 
 
 test("tests inherit neither settings nor credentials, but keep their own variables", () => {
   const hidden = ["HEADPOND_MASTER_DIR", "AWS_PROFILE", "AWS_CONFIG_FILE", "AZURE_CLIENT_SECRET", "HF_TOKEN"];
-  const kept = ["PATH", "SEED", "HEADPOND_SEED", "HEADPOND_TEST_CLUSTER"];
+  const kept = ["PATH", "SEED", "HEADPOND_TEST_CLUSTER"];
   const given = Object.fromEntries([...hidden, ...kept].map((name) => [name, "mine"]));
   const environment = callScript("test-environment.mjs", "testEnvironment", given) as Record<string, string>;
   assert.deepEqual(

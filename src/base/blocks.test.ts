@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { testSeed } from "../testing/seed.ts";
 import { BlockBitmap, blockCount, blockRange } from "./blocks.ts";
 import type { BlockIndex } from "./ids.ts";
 import { Random } from "./random.ts";
@@ -12,7 +13,7 @@ test("blocks cover a file exactly", () => {
 });
 
 test("a bitmap behaves like a set, also after serialization", () => {
-  const seed = Date.now() >>> 0;
+  const seed = testSeed();
   const random = new Random(seed);
   for (let round = 0; round < 50; round++) {
     const length = random.between(1, 300);

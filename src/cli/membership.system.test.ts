@@ -13,6 +13,7 @@ import { Random } from "../base/random.ts";
 import { runCli, withMasters } from "../testing/processes/cluster.ts";
 import type { MasterNode } from "../testing/processes/master-group.ts";
 import { freePorts, startRole } from "../testing/processes/role-process.ts";
+import { testSeed } from "../testing/seed.ts";
 import { polling } from "../testing/until.ts";
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 100 });
@@ -118,7 +119,7 @@ test("masters join, are replaced and removed, each by one command", { timeout: 2
 test("a join that is killed at any moment resumes when the command is repeated", {
   timeout: 240_000,
 }, async () => {
-  const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
+  const seed = testSeed();
   console.log(`seed ${seed}`);
   const random = new Random(seed);
   await withMasters(3, async (cluster) => {

@@ -7,9 +7,10 @@ import { type ErrorCode, HeadpondError, isHeadpondError } from "../base/errors.t
 import { Random } from "../base/random.ts";
 import { MiB } from "../base/units.ts";
 import { sha256, withCluster, writeModel } from "../testing/processes/cluster.ts";
+import { testSeed } from "../testing/seed.ts";
 import { connect } from "./connect.ts";
 
-const seed = Date.now() % 2 ** 31;
+const seed = testSeed();
 const random = new Random(seed);
 console.log(`seed ${seed}`);
 

@@ -9,6 +9,7 @@ import { MiB } from "../base/units.ts";
 import { digestHex } from "../io/hash/hash.ts";
 import { NodeClock } from "../io/node-clock.ts";
 import { MemoryCluster } from "../testing/memory/cluster.ts";
+import { testSeed } from "../testing/seed.ts";
 import { connect, type HeadpondClient } from "./connect.ts";
 import type { DataPort, DataRange } from "./data-port.ts";
 import { FileSource } from "./file-source.ts";
@@ -141,7 +142,7 @@ const responses = fc.record({
 });
 
 test("whatever workers fail, a whole read delivers the file, or fails with corrupt if a byte was wrong", async (t) => {
-  const seed = Number(process.env["SEED"] ?? Date.now());
+  const seed = testSeed();
   t.diagnostic(`seed ${seed}`);
   const property = fc.asyncProperty(fc.array(responses, { maxLength: 3 }), async (script) => {
     const left = [...script];

@@ -8,6 +8,7 @@ import { silentLogger } from "../io/logger.ts";
 import type { Origin } from "../rpc/master/fields.ts";
 import { masterService } from "../rpc/master-service.ts";
 import type { Method } from "../rpc/method.ts";
+import { testSeed } from "../testing/seed.ts";
 import type { MasterCallOptions, MasterCalls } from "./master-calls.ts";
 import { Session } from "./session.ts";
 import { Watermark } from "./watermark.ts";
@@ -252,7 +253,7 @@ test("a cancelled wait for a session is over at once", async () => {
 });
 
 test("the watermark is always the longest settled prefix, whatever the order of responses", async () => {
-  const seed = Date.now() % 2 ** 31;
+  const seed = testSeed();
   const random = new Random(seed);
   console.log(`seed ${seed}`);
   const mark = new Watermark(50);

@@ -14,6 +14,7 @@ import { type JournalHarness, journalContract } from "../testing/contracts/journ
 import { ListMachine } from "../testing/contracts/list-machine.ts";
 import { MemoryDisk } from "../testing/memory/memory-disk.ts";
 import { mortalDisk } from "../testing/memory/mortal-disk.ts";
+import { testSeed } from "../testing/seed.ts";
 import { LocalJournal } from "./local-journal.ts";
 import { defaultWalLimits } from "./log/wal.ts";
 import { formatJournal } from "./raft/format.ts";
@@ -22,7 +23,7 @@ const clock = new NodeClock();
 const clusterId = "contract" as ClusterId;
 const segmentBytes = 16 * KiB;
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 console.log(`seed ${seed}`);
 const random = new Random(seed);
 

@@ -17,6 +17,7 @@ import { silentLogger } from "../io/logger.ts";
 import { Metrics } from "../io/metrics.ts";
 import { NodeClock } from "../io/node-clock.ts";
 import { ListMachine } from "../testing/contracts/list-machine.ts";
+import { testSeed } from "../testing/seed.ts";
 import { LocalJournal } from "./local-journal.ts";
 import { defaultWalLimits } from "./log/wal.ts";
 import { formatJournal } from "./raft/format.ts";
@@ -92,7 +93,7 @@ async function kill(spawned: Child): Promise<void> {
 }
 
 async function killLoop(): Promise<void> {
-  const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+  const seed = testSeed();
   console.log(`seed ${seed}`);
   const random = new Random(seed);
   const root = await mkdtemp(join(tmpdir(), "headpond-kill-"));

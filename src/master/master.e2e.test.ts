@@ -11,6 +11,7 @@ import { ClusterClient } from "../rpc/cluster-client.ts";
 import type { Origin } from "../rpc/master/fields.ts";
 import { masterService } from "../rpc/master-service.ts";
 import { withCluster } from "../testing/processes/cluster.ts";
+import { testSeed } from "../testing/seed.ts";
 
 const { methods } = masterService;
 const clock = new NodeClock();
@@ -20,7 +21,7 @@ describe("a master that is killed", () => {
   it("loses nothing acknowledged and applies nothing twice, over kills at random moments", {
     timeout: 120_000,
   }, async () => {
-    const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+    const seed = testSeed();
     console.log(`seed ${seed}`);
     const random = new Random(seed);
     await withCluster(0, async (cluster) => {

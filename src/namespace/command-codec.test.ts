@@ -4,6 +4,7 @@ import { isHeadpondError } from "../base/errors.ts";
 import type { InodeId, JobId, MountId, SessionId } from "../base/ids.ts";
 import type { Path } from "../base/path.ts";
 import { Random } from "../base/random.ts";
+import { testSeed } from "../testing/seed.ts";
 import type { Command, CommandKind } from "./command.ts";
 import { decode, decodeCommand, encodeCommand } from "./command-codec.ts";
 
@@ -179,8 +180,8 @@ test("an attempt differs from the first one only before the body", () => {
 });
 
 test("damaged and newer commands are refused by name, never misread as an exception of ours", () => {
-  const seed = Number(process.env["HEADPOND_SEED"] ?? Math.floor(Math.random() * 2 ** 31));
-  console.log(`HEADPOND_SEED=${seed}`);
+  const seed = testSeed();
+  console.log(`SEED=${seed}`);
   const random = new Random(seed);
   for (const sample of samples) {
     const bytes = encodeCommand(sample);

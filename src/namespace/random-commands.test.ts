@@ -8,6 +8,7 @@ import { MemoryStore } from "../testing/memory/memory-store.ts";
 import { code, NamespaceHarness, ok, Shell } from "../testing/namespace-harness.ts";
 import { changeBelowMounts, problemsOfContents } from "../testing/namespace-listings.ts";
 import { type ModelAnswer, NamespaceModel } from "../testing/namespace-model.ts";
+import { testSeed } from "../testing/seed.ts";
 import { verifyStore } from "../testing/verify-store.ts";
 import type { CommandResult } from "./command.ts";
 import { contentsLevel, egressLevel, skippedIdsLevel } from "./feature-level.ts";
@@ -23,8 +24,8 @@ const tinyLimits = {
 };
 
 function seedOf(name: string): number {
-  const seed = Number(process.env["HEADPOND_SEED"] ?? Math.floor(Math.random() * 2 ** 31));
-  console.log(`${name}: HEADPOND_SEED=${seed}`);
+  const seed = testSeed();
+  console.log(`${name}: SEED=${seed}`);
   return seed;
 }
 

@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Random } from "../base/random.ts";
+import { testSeed } from "../testing/seed.ts";
 import { RowRing } from "./row-ring.ts";
 
-const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
+const seed = testSeed();
 console.log(`seed ${seed}`);
 
 function put(ring: RowRing, id: number, text: string): number {

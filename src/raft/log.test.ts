@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Random } from "../base/random.ts";
 import { RaftDisk } from "../testing/memory/raft-disk.ts";
+import { testSeed } from "../testing/seed.ts";
 import { RaftLog } from "./log.ts";
 import { configurationOf } from "./membership.ts";
 import type { Entry } from "./types.ts";
@@ -92,7 +93,7 @@ test("entries are applied when they are committed and durable here, one batch af
   assert.throws(() => log.appliedTo(3), { name: "AssertionError" });
 });
 
-const seed = Math.floor(Math.random() * 2 ** 32);
+const seed = testSeed();
 
 test(`the stable log matches the disk under any writes and truncations (seed ${seed})`, () => {
   const random = new Random(seed);

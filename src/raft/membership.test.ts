@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Random } from "../base/random.ts";
+import { testSeed } from "../testing/seed.ts";
 import {
   changed,
   configurationOf,
@@ -77,7 +78,7 @@ test("impossible changes are refused with the reason", () => {
   );
 });
 
-const seed = Math.floor(Math.random() * 2 ** 32);
+const seed = testSeed();
 
 test(`from any configuration, any change leads to one whose quorums meet the old ones (seed ${seed})`, () => {
   const random = new Random(seed);

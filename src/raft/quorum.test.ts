@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Random } from "../base/random.ts";
+import { testSeed } from "../testing/seed.ts";
 import { quorumValue, voteResult } from "./quorum.ts";
 
-const seed = Math.floor(Math.random() * 2 ** 32);
+const seed = testSeed();
 const ids = ["a", "b", "c", "d", "e", "f", "g"];
 
 function randomVoters(random: Random, least: number): string[] {

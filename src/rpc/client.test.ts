@@ -13,10 +13,11 @@ import {
   testService,
   until,
 } from "../testing/rpc-test-service.ts";
+import { testSeed } from "../testing/seed.ts";
 import { preface } from "./hello.ts";
 
 const { echo, wait, blob, count } = testService.methods;
-const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
+const seed = testSeed();
 console.log(`seed ${seed}`);
 
 test("a request is answered, and the two ends know each other", async () => {

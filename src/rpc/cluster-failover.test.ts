@@ -3,6 +3,7 @@ import { test } from "node:test";
 import { Random } from "../base/random.ts";
 import type { Network } from "../io/network.ts";
 import { Ledger, latencyMs, ledgerService } from "../testing/fixtures/cluster-failover.ts";
+import { testSeed } from "../testing/seed.ts";
 import type { ClusterClient } from "./cluster-client.ts";
 
 const { put, who } = ledgerService.methods;
@@ -218,7 +219,7 @@ test("masters that name each other are asked with waits between, until the deadl
 });
 
 test("leader changes lose and repeat nothing", async (t) => {
-  const seed = Math.floor(Math.random() * 2 ** 31);
+  const seed = testSeed();
   t.diagnostic(`seed ${seed}`);
   const random = new Random(seed);
   await using ledger = await Ledger.start(5);

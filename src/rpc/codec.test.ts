@@ -5,13 +5,14 @@ import type { TSchema } from "typebox";
 import { HeadpondError } from "../base/errors.ts";
 import { Random } from "../base/random.ts";
 import { Type } from "../base/schema.ts";
+import { testSeed } from "../testing/seed.ts";
 import { codecOf } from "./codec.ts";
 import { masterService } from "./master-service.ts";
 import { Reader } from "./message-reader.ts";
 import { Writer } from "./message-writer.ts";
 import { bytes } from "./method.ts";
 
-const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
+const seed = testSeed();
 console.log(`seed ${seed}`);
 
 function encode(schema: TSchema, value: unknown): Buffer {

@@ -2,10 +2,11 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Random } from "../base/random.ts";
 import type { Connection } from "../io/network.ts";
+import { testSeed } from "../testing/seed.ts";
 import { FrameParser, frameKinds } from "./frame.ts";
 import { Outbox } from "./outbox.ts";
 
-const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
+const seed = testSeed();
 console.log(`seed ${seed}`);
 
 class FakeConnection implements Connection {

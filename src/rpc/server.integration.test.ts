@@ -20,6 +20,7 @@ import {
   testService,
   until,
 } from "../testing/rpc-test-service.ts";
+import { testSeed } from "../testing/seed.ts";
 import { frameKinds } from "./frame.ts";
 import { preface } from "./hello.ts";
 import { Reader } from "./message-reader.ts";
@@ -28,7 +29,7 @@ import { RpcServer } from "./server.ts";
 const { echo, wait, count } = testService.methods;
 /** Numbers on the wire, by the order of the service. */
 const numbers = { echo: 0, add: 1, wait: 2, blob: 3, count: 4 };
-const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
+const seed = testSeed();
 console.log(`seed ${seed}`);
 
 function errorOf(frame: RawFrame | undefined): { code: string; message: string; details?: Record<string, unknown> } {

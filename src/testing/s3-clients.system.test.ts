@@ -18,8 +18,9 @@ import type { PythonClient, RunResult } from "./processes/hf-clients.ts";
 import { freePortBlock, type StartedRole, startRole } from "./processes/role-process.ts";
 import { findS3Clients, findS3TorchConnector, runS3Client, type S3Clients } from "./processes/s3-clients.ts";
 import { installForRelease } from "./release-check.ts";
+import { testSeed } from "./seed.ts";
 
-const seed = Date.now() % 2 ** 31;
+const seed = testSeed();
 console.log(`seed ${seed}`);
 const random = new Random(seed);
 const weights = random.bytes(21 * MiB + 7);

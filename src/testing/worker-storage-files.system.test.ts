@@ -7,12 +7,13 @@ import { Random } from "../base/random.ts";
 import { KiB, MiB } from "../base/units.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { type TestCluster, withCluster } from "./processes/cluster.ts";
+import { testSeed } from "./seed.ts";
 import { sendSigned } from "./signed-s3-requests.ts";
 import { polling } from "./until.ts";
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 100 });
 
-const seed = Date.now() % 2 ** 31;
+const seed = testSeed();
 const random = new Random(seed);
 console.log(`seed ${seed}`);
 const sizeBytes = 9 * MiB + 5;

@@ -4,6 +4,7 @@ import type { JobId } from "../base/ids.ts";
 import type { Place } from "../base/place.ts";
 import { Random } from "../base/random.ts";
 import { testBlockBytes, testLimits, withCluster } from "../testing/fixtures/workers.ts";
+import { testSeed } from "../testing/seed.ts";
 import { peerLimits } from "./fetch/peer-client.ts";
 
 const domains = ["aws/east", "aws/west", "gcp/north"];
@@ -12,7 +13,7 @@ const domains = ["aws/east", "aws/west", "gcp/north"];
 const patient = { ...peerLimits, connectTimeoutMs: 10_000, quietMs: 10_000, probeTimeoutMs: 10_000 };
 
 test("readers and loads of the same files in three regions never deadlock, however few slots there are", async () => {
-  const seed = Number(process.env["SEED"] ?? Date.now() >>> 0);
+  const seed = testSeed();
   console.log(`SEED=${seed}`);
   const random = new Random(seed);
   await withCluster(async (cluster) => {

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { frameTools } from "../../io/frame-tools.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { afterStep, bf16Weights, safetensorsFile } from "../../testing/weights.ts";
 import { joinBytes } from "../bytes.ts";
 import { isHeadpondError } from "../errors.ts";
@@ -17,7 +18,7 @@ import {
 import { uint32 } from "./streams.ts";
 import { headerEndOf, matchesWithin, matchTensors, type Tensor, tensorsOf } from "./tensor-matches.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 const random = new Random(seed);
 console.log(`seed ${seed}`);
 

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { testSeed } from "../../testing/seed.ts";
 import { Random } from "../random.ts";
 import { defaultTable, type PriceLocation, Prices } from "./prices.ts";
 import { planSiteRoutes, type RoutedSite } from "./site-routes.ts";
@@ -17,7 +18,7 @@ const places = [
 ] as PriceLocation[];
 
 test("every route ends at home through relays only, and automatic routes cost no more than direct reads", (t) => {
-  const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
+  const seed = testSeed();
   t.diagnostic(`SEED=${seed}`);
   const random = new Random(seed);
   const names = [..."abcdefgh"];

@@ -2,7 +2,6 @@
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { randomInt } from "node:crypto";
 import { mkdir, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
@@ -11,8 +10,9 @@ import { whyNoFuse } from "../../testing/fuse/mount-namespace.ts";
 import { MountStage } from "../../testing/fuse/mount-stage.ts";
 import { findFsx, findPjdfstest } from "../../testing/processes/cargo-program.ts";
 import { sha256 } from "../../testing/processes/cluster.ts";
+import { testSeed } from "../../testing/seed.ts";
 
-const seed = Number(process.env["HEADPOND_SEED"] ?? randomInt(1, 2 ** 31));
+const seed = testSeed();
 
 const fioJobs = `
 [global]
@@ -75,7 +75,7 @@ entries = [["nobody", "nogroup"], ["daemon", "daemon"]]
 `;
 
 test("file system suites pass on a writable mount", { skip: whyNoFuse(), timeout: 1_800_000 }, async (t) => {
-  t.diagnostic(`HEADPOND_SEED=${seed}`);
+  t.diagnostic(`SEED=${seed}`);
   const fsx = await findFsx();
   const pjdfstest = await findPjdfstest();
   const noFio = spawnSync("fio", ["--version"]).status !== 0 && "fio is not installed";

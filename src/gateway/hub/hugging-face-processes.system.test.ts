@@ -11,8 +11,9 @@ import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import { withCluster, writeModel } from "../../testing/processes/cluster.ts";
 import { clientEnvironment, digestsBelow, findHfClient, run, sha256 } from "../../testing/processes/hf-clients.ts";
+import { testSeed } from "../../testing/seed.ts";
 
-const seed = Date.now() % 2 ** 31;
+const seed = testSeed();
 const random = new Random(seed);
 console.log(`seed ${seed}`);
 

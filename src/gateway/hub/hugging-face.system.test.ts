@@ -22,8 +22,9 @@ import {
   sha256,
 } from "../../testing/processes/hf-clients.ts";
 import { installForRelease } from "../../testing/release-check.ts";
+import { testSeed } from "../../testing/seed.ts";
 
-const seed = Date.now() % 2 ** 31;
+const seed = testSeed();
 const random = new Random(seed);
 console.log(`seed ${seed}`);
 

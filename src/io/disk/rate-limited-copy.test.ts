@@ -8,6 +8,7 @@ import { KiB, MiB } from "../../base/units.ts";
 import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { xxh64Hex } from "../hash/hash.ts";
 import { NodeClock } from "../node-clock.ts";
 import type { Disk, DiskFile, OpenMode } from "./disk.ts";
@@ -35,7 +36,7 @@ function source(bytes: Uint8Array): { read(buffer: Uint8Array, position: number)
 }
 
 test("a copy has the head, the runs and zeros between them, and its checksum is that of the file", async (t) => {
-  const seed = Date.now() & 0xffff;
+  const seed = testSeed();
   t.diagnostic(`seed ${seed}`);
   const random = new Random(seed);
   const directory = await temporaryDirectory(t);

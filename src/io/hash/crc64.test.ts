@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { createCRC64 } from "hash-wasm";
 import { Random } from "../../base/random.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { Crc64Nvme } from "./crc64.ts";
 
 test("CRC-64/NVME agrees with its published vector, in pieces, and beside other streams", () => {
@@ -17,7 +18,7 @@ test("CRC-64/NVME agrees with its published vector, in pieces, and beside other 
 });
 
 test("the folded CRC-64 equals a table-driven one for any split of the input, also in shared memory", async (t) => {
-  const seed = Date.now() % 1_000_000;
+  const seed = testSeed();
   t.diagnostic(`seed ${seed}`);
   const random = new Random(seed);
   const table = await createCRC64("9a6c9329ac4bc9b5");

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Random } from "../../base/random.ts";
+import { testSeed } from "../../testing/seed.ts";
 import {
   crc32,
   crc32Of,
@@ -23,7 +24,7 @@ test("xxh64 agrees with its published vectors in all three forms", () => {
 });
 
 test("interleaved xxh64 streams do not affect each other or one-shot hashes", () => {
-  const seed = Date.now() >>> 0;
+  const seed = testSeed();
   console.log(`seed ${seed}`);
   const random = new Random(seed);
   const streams = Array.from({ length: 5 }, () => ({ hash: new Xxh64(), parts: [] as Uint8Array[] }));
@@ -59,7 +60,7 @@ test("secrets are equal only if they are the same", () => {
 });
 
 test("the CRC of a piece is the same whether it is short or long, wherever it begins", () => {
-  const seed = Date.now() >>> 0;
+  const seed = testSeed();
   console.log(`seed ${seed}`);
   const random = new Random(seed);
   const bytes = random.bytes(4096);

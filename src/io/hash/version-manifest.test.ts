@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { blockCount } from "../../base/blocks.ts";
 import { Random } from "../../base/random.ts";
+import { testSeed } from "../../testing/seed.ts";
 import {
   encodeManifest,
   type ManifestFile,
@@ -12,7 +13,7 @@ import {
   requireManifestFits,
 } from "./version-manifest.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 const random = new Random(seed);
 const below = (end: number): number => Buffer.from(random.bytes(4)).readUInt32LE() % end;
 

@@ -11,6 +11,7 @@ import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { IoThreads } from "../io-threads.ts";
 import { silentLogger } from "../logger.ts";
 import { NodeClock } from "../node-clock.ts";
@@ -105,7 +106,7 @@ test("a request on an I/O thread uses its client's TLS options", { skip }, async
 test("decrypted bytes reach the reader's buffer in order, however they are sent, requested and delayed", {
   skip,
 }, async (context) => {
-  const seed = Date.now() >>> 0;
+  const seed = testSeed();
   console.log(`seed ${seed}`);
   const random = new Random(seed);
   const content = Buffer.from(random.bytes(1_500_000));

@@ -6,6 +6,7 @@ import { type TestContext, test } from "node:test";
 import { type ErrorCode, isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { PausingClock } from "../../testing/memory/pausing-clock.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { silentLogger } from "../logger.ts";
 import { BufferPool } from "../system/aligned-buffer.ts";
 import { systemCalls } from "../system/system-calls.ts";
@@ -51,7 +52,7 @@ const coded =
     isHeadpondError(error, ...codes);
 
 test("a body arrives byte for byte through every way of reading, at any pace", async (context) => {
-  const seed = Date.now() >>> 0;
+  const seed = testSeed();
   console.log(`seed ${seed}`);
   const random = new Random(seed);
   const content = Buffer.from(random.bytes(2_500_000));
@@ -410,7 +411,7 @@ test("a consumer that throws ends the connection and gets its own error", async 
 });
 
 test("a body arrives in the reader's own memory, with a length, in chunks, and from a server that sends more", async (context) => {
-  const seed = Date.now() >>> 0;
+  const seed = testSeed();
   console.log(`seed ${seed}`);
   const random = new Random(seed);
   const content = Buffer.from(random.bytes(3_000_000));

@@ -5,6 +5,7 @@ import http from "node:http";
 import { Duplex } from "node:stream";
 import { test } from "node:test";
 import fc from "fast-check";
+import { testSeed } from "../../testing/seed.ts";
 import { Refusal } from "./refusal.ts";
 import { HttpRequestParser } from "./request-parser.ts";
 
@@ -49,7 +50,7 @@ async function parseWithNode(text: string): Promise<Parsed | undefined> {
   return { method: first.method ?? "", target: first.url ?? "", headers: { ...first.headers }, body };
 }
 
-const seed = Number(process.env["SEED"] ?? Date.now());
+const seed = testSeed();
 const field = fc.tuple(
   fc.constantFrom("Range", "x-amz-meta-a", "X-Amz-Meta-A", "Authorization", "cookie", "constructor"),
   fc.constantFrom("", " ", "\t "),

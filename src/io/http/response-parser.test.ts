@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { HttpResponseParser, type ResponseHead } from "./response-parser.ts";
 
 type Parsed = {
@@ -48,7 +49,7 @@ function parse(text: string, { method = "GET", random, close = false }: Options 
 }
 
 test("every framing yields its body, however the bytes are cut and however little is read at a time", () => {
-  const seed = Date.now() >>> 0;
+  const seed = testSeed();
   console.log(`seed ${seed}`);
   const random = new Random(seed);
   const body = "x".repeat(300);
@@ -136,7 +137,7 @@ test("a response with both a length and chunks is read by chunks, and its connec
 });
 
 test("random bytes cause only corrupt or unavailable errors", () => {
-  const seed = Date.now() >>> 0;
+  const seed = testSeed();
   console.log(`seed ${seed}`);
   const random = new Random(seed);
   const valid = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nabcde\r\n0\r\nx: y\r\n\r\n";

@@ -7,6 +7,7 @@ import { type TestContext, test } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { PausingClock } from "../../testing/memory/pausing-clock.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { silentLogger } from "../logger.ts";
 import { BufferPool } from "../system/aligned-buffer.ts";
 import type { HttpLimits } from "./limits.ts";
@@ -155,7 +156,7 @@ test("connections beyond connectionsMax are closed at once", async (context) => 
 });
 
 test("a pumped body is byte for byte the source's range, for one reader and for many that share few buffers", async (context) => {
-  const seed = Date.now() >>> 0;
+  const seed = testSeed();
   console.log(`seed ${seed}`);
   const content = new Random(seed).bytes(3_000_001);
   const pool = new BufferPool({ bufferBytes: 64 * 1024, countMax: 4 });

@@ -6,6 +6,7 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import { PausingClock } from "../../testing/memory/pausing-clock.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { xxh64 } from "../hash/hash.ts";
 import { type CallOptions, IoThreads } from "../io-threads.ts";
 import { silentLogger } from "../logger.ts";
@@ -18,7 +19,7 @@ import { receiveBody } from "./receive-body.ts";
 import { type HttpHandler, HttpServer } from "./server.ts";
 
 const clock = new PausingClock();
-const seed = Date.now() >>> 0;
+const seed = testSeed();
 const content = Buffer.from(new Random(seed).bytes(3 * MiB + 4321));
 
 const threads = await IoThreads.open({ countMax: 1, logger: silentLogger });

@@ -10,6 +10,7 @@ import { type ErrorCode, isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import { PausingClock } from "../../testing/memory/pausing-clock.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { polling } from "../../testing/until.ts";
 import { NodeDisk } from "../disk/node-disk.ts";
 import { HttpClient } from "../http/client.ts";
@@ -105,7 +106,7 @@ function openDescriptors(): number {
 }
 
 test("parts of a file arrive byte for byte, one after another on one kept connection", { skip }, async (context) => {
-  const seed = Date.now() >>> 0;
+  const seed = testSeed();
   console.log(`seed ${seed}`);
   const random = new Random(seed);
   const file = await makeFile(context, 5 * MiB);

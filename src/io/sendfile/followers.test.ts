@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { mock, test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { Random } from "../../base/random.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { xxh64 } from "../hash/hash.ts";
 import { runInline } from "../io-threads.ts";
 import { Ring } from "../ring/ring.ts";
@@ -122,7 +123,7 @@ test("a ring never waits for a follower outside its load", async () => {
 });
 
 test("followers of any speed and starting time get every byte and checksum", async () => {
-  const seed = Date.now() >>> 0;
+  const seed = testSeed();
   console.log(`seed ${seed}`);
   const random = new Random(seed);
   for (let round = 0; round < 40; round++) {

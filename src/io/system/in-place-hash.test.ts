@@ -1,11 +1,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Random } from "../../base/random.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { xxh64, xxh64Hex } from "../hash/hash.ts";
 import { alignedBuffer } from "./aligned-buffer.ts";
 import { canHashInPlace, InPlaceHash } from "./in-place-hash.ts";
 
-const seed = Date.now() >>> 0;
+const seed = testSeed();
 const hex = (bytes: Uint8Array): string => Buffer.from(bytes).toString("hex");
 const copyOf = (bytes: Uint8Array): Uint8Array => Uint8Array.from(bytes);
 

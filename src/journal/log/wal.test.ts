@@ -10,10 +10,11 @@ import { NodeClock } from "../../io/node-clock.ts";
 import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { mortalDisk } from "../../testing/memory/mortal-disk.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { recordType, type WalRecord } from "./record.ts";
 import { Wal, type WalLimits } from "./wal.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 console.log(`seed ${seed}`);
 
 const directory = "/wal";

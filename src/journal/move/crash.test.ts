@@ -13,6 +13,7 @@ import { MemoryElections } from "../../testing/memory/memory-election.ts";
 import { MemorySharedStore } from "../../testing/memory/memory-shared-store.ts";
 import { mortalDisk } from "../../testing/memory/mortal-disk.ts";
 import { RunningClock } from "../../testing/memory/running-clock.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { LocalJournal } from "../local-journal.ts";
 import { defaultWalLimits } from "../log/wal.ts";
 import { type MoveArrival, type MoveMark, type MoveMarks, readMoved, settleMoves } from "../migration.ts";
@@ -22,7 +23,7 @@ import { SharedJournal } from "../shared/shared-journal.ts";
 import { MovingJournal } from "./moving-journal.ts";
 import { DirectoryTarget } from "./target.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 console.log(`seed ${seed}`);
 
 const master = "/master";

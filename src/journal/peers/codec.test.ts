@@ -4,6 +4,7 @@ import fc from "fast-check";
 import { HeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import type { Entry, Message } from "../../raft/types.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { decodeMessages, encodeEntries, encodeMessage, messageBytes, smallMessageBytes } from "./codec.ts";
 import {
   type Frame,
@@ -15,7 +16,7 @@ import {
   peerFrameLimits,
 } from "./frame.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 31));
+const seed = testSeed();
 const position = fc.oneof(fc.nat(), fc.maxSafeNat(), fc.constantFrom(0, 2 ** 32 - 1, 2 ** 32, Number.MAX_SAFE_INTEGER));
 const time = fc.double({ noNaN: true, noDefaultInfinity: true }).map((value) => (Object.is(value, -0) ? 0 : value));
 const id = fc.constantFrom("m1", "m2", "m3", "m4");

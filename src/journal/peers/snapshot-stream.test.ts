@@ -13,12 +13,13 @@ import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { MemoryNetwork } from "../../testing/memory/memory-network.ts";
 import { mortalDisk } from "../../testing/memory/mortal-disk.ts";
+import { testSeed } from "../../testing/seed.ts";
 import type { CheckpointFile, SnapshotMessage } from "./peers.ts";
 import { Throttle } from "./snapshot-stream.ts";
 import type { TcpPeersLimits } from "./tcp-peers.ts";
 
 const clock = new NodeClock();
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 31));
+const seed = testSeed();
 const incoming = "/m2/incoming";
 let running: TestMaster[] = [];
 

@@ -10,11 +10,12 @@ import { journalPreface } from "../../rpc/protocols.ts";
 import { anyReport, append, heartbeat, TestMaster, until } from "../../testing/fixtures/tcp-peers.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { MemoryNetwork } from "../../testing/memory/memory-network.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { FrameWriter, frameKind } from "./frame.ts";
 import { helloDocument } from "./hello.ts";
 import { defaultTcpPeersLimits } from "./tcp-peers.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 31));
+const seed = testSeed();
 const running: TestMaster[] = [];
 
 afterEach(async () => {

@@ -13,9 +13,10 @@ import {
   type RaftGroupOptions,
 } from "../../testing/memory/raft-group.ts";
 import { RunningClock } from "../../testing/memory/running-clock.ts";
+import { testSeed } from "../../testing/seed.ts";
 import type { Entry } from "../journal.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 console.log(`seed ${seed}`);
 
 const three = ["m1", "m2", "m3"];

@@ -5,8 +5,9 @@ import { Random } from "../../base/random.ts";
 import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import { quickRaft, RaftGroup, type RaftGroupOptions } from "../../testing/memory/raft-group.ts";
 import { RunningClock } from "../../testing/memory/running-clock.ts";
+import { testSeed } from "../../testing/seed.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 console.log(`seed ${seed}`);
 const random = new Random(seed);
 const payload = (text: string): Uint8Array => new TextEncoder().encode(text);

@@ -4,8 +4,9 @@ import { Random } from "../../base/random.ts";
 import { KiB } from "../../base/units.ts";
 import { type Master, RaftGroup } from "../../testing/memory/raft-group.ts";
 import { RunningClock } from "../../testing/memory/running-clock.ts";
+import { testSeed } from "../../testing/seed.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 console.log(`seed ${seed}`);
 
 const limits = {

@@ -3,8 +3,9 @@ import { test } from "node:test";
 import { Random } from "../../base/random.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { RaftGroup } from "../../testing/memory/raft-group.ts";
+import { testSeed } from "../../testing/seed.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 console.log(`seed ${seed}`);
 const random = new Random(seed);
 const clock = new NodeClock();

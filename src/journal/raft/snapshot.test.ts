@@ -6,8 +6,9 @@ import { KiB } from "../../base/units.ts";
 import { defaultRaftLimits } from "../../raft/types.ts";
 import { type Master, RaftGroup } from "../../testing/memory/raft-group.ts";
 import { RunningClock } from "../../testing/memory/running-clock.ts";
+import { testSeed } from "../../testing/seed.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 console.log(`seed ${seed}`);
 
 /** So that a few hundred entries are cut, and read from the disk. */

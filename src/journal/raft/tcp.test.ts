@@ -14,12 +14,13 @@ import { MemoryNetwork } from "../../testing/memory/memory-network.ts";
 import { mortalDisk } from "../../testing/memory/mortal-disk.ts";
 import { quickRaft } from "../../testing/memory/raft-group.ts";
 import { RunningClock } from "../../testing/memory/running-clock.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { defaultWalLimits } from "../log/wal.ts";
 import { TcpPeers } from "../peers/tcp-peers.ts";
 import { formatJournal } from "./format.ts";
 import { RaftJournal } from "./raft-journal.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 31));
+const seed = testSeed();
 const clusterId = "c1" as ClusterId;
 const worlds: World[] = [];
 

@@ -4,9 +4,10 @@ import { KiB } from "../../base/units.ts";
 import { type JournalHarness, journalContract } from "../../testing/contracts/journal.ts";
 import { RunningClock } from "../../testing/memory/running-clock.ts";
 import { SharedGroup } from "../../testing/memory/shared-group.ts";
+import { testSeed } from "../../testing/seed.ts";
 import type { Role } from "../journal.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 console.log(`seed ${seed}`);
 const random = new Random(seed);
 

@@ -6,8 +6,9 @@ import { HeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { RunningClock } from "../../testing/memory/running-clock.ts";
 import { SharedGroup, type SharedMaster } from "../../testing/memory/shared-group.ts";
+import { testSeed } from "../../testing/seed.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 console.log(`seed ${seed}`);
 
 test("a primary that may not write to the store any more lets another one lead, which loses nothing", async () => {

@@ -6,13 +6,14 @@ import type { ClusterId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
 import { RunningClock } from "../../testing/memory/running-clock.ts";
 import { SharedGroup, type SharedGroupOptions, type SharedMaster } from "../../testing/memory/shared-group.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { claimSharedStore, formatSharedJournal } from "./format.ts";
 import { SharedHistory } from "./history.ts";
 import { checkpointsPrefix, slotName } from "./names.ts";
 import { SharedObjects } from "./objects.ts";
 import { SharedRecords } from "./records.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 console.log(`seed ${seed}`);
 
 async function withGroup(

@@ -5,8 +5,9 @@ import { test } from "node:test";
 import { Random } from "../../base/random.ts";
 import { RunningClock } from "../../testing/memory/running-clock.ts";
 import { SharedGroup } from "../../testing/memory/shared-group.ts";
+import { testSeed } from "../../testing/seed.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 console.log(`seed ${seed}`);
 
 test("a read at the primary sees what an earlier read at a standby saw, even before the primary knows that it is written", async () => {

@@ -4,8 +4,9 @@ import { isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { RunningClock } from "../../testing/memory/running-clock.ts";
 import { SharedGroup, type SharedGroupOptions } from "../../testing/memory/shared-group.ts";
+import { testSeed } from "../../testing/seed.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 console.log(`seed ${seed}`);
 
 async function withGroup(

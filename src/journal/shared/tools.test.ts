@@ -7,6 +7,7 @@ import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { MemorySharedStore } from "../../testing/memory/memory-shared-store.ts";
 import { RunningClock } from "../../testing/memory/running-clock.ts";
 import { SharedGroup, type SharedMaster, sharedDirectory } from "../../testing/memory/shared-group.ts";
+import { testSeed } from "../../testing/seed.ts";
 import type { SharedStore } from "../stores/shared-store.ts";
 import { compareLogs } from "../tools/compare.ts";
 import { discardSharedState } from "../tools/repair.ts";
@@ -14,7 +15,7 @@ import { SharedLogAtRest } from "../tools/shared-inspect.ts";
 import { restoreSharedJournal, sharedSource } from "../tools/shared-restore.ts";
 import { epochName, recordName, slotName } from "./names.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 console.log(`seed ${seed}`);
 const { signal } = new AbortController();
 const encode = (text: string): Uint8Array => new TextEncoder().encode(text);

@@ -9,10 +9,11 @@ import { FaultySharedStore, type StoreFault } from "../../testing/memory/faulty-
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { type LookupCache, NfsClientDisk } from "../../testing/memory/nfs-client-disk.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { SharedDirectory } from "./shared-directory.ts";
 import type { SharedStore } from "./shared-store.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 const bytes = new TextEncoder().encode("content");
 
 /** Each opened store is a machine of its own, with caches that are trusted for an hour. */

@@ -13,10 +13,11 @@ import { Metrics } from "../../io/metrics.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { sharedStoreContract } from "../../testing/contracts/shared-store.ts";
 import { type GoogleServer, startGoogleServer } from "../../testing/processes/google-server.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { openSharedStore, type SharedStoreOptions } from "./open-shared-store.ts";
 import type { SharedStore } from "./shared-store.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 const disk = new NodeDisk();
 
 const found = await startGoogleServer();

@@ -10,10 +10,11 @@ import { Metrics } from "../../io/metrics.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { rejectsWith, sharedStoreContract } from "../../testing/contracts/shared-store.ts";
 import { type S3Server, type S3ServerName, startS3Servers } from "../../testing/processes/s3-server.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { openSharedStore, type SharedStoreOptions } from "./open-shared-store.ts";
 import type { SharedStore } from "./shared-store.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 
 // Servers first: a skipped test that ends while one still starts would be the end of the file.
 for (const { name, missing, server } of await startS3Servers()) {

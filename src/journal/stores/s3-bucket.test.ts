@@ -7,11 +7,12 @@ import { Metrics } from "../../io/metrics.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import { ScriptedHttpServer } from "../../testing/processes/scripted-http-server.ts";
+import { testSeed } from "../../testing/seed.ts";
 import type { SharedBucketLimits } from "./bucket-requests.ts";
 import { SharedS3Bucket } from "./s3-bucket.ts";
 import type { SharedStore } from "./shared-store.ts";
 
-const seed = Math.floor(Math.random() * 2 ** 32);
+const seed = testSeed();
 const bytes = new TextEncoder().encode("mine");
 const xml = (code: string): string => `<Error><Code>${code}</Code><Message>m</Message></Error>`;
 

@@ -13,9 +13,10 @@ import { rejectsWith, type SharedStoreHarness, sharedStoreContract } from "../..
 import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { SharedDirectory, type SharedDirectoryLimits } from "./shared-directory.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 
 async function realHarness(): Promise<SharedStoreHarness> {
   const directory = fs.mkdtempSync(path.join(os.tmpdir(), "headpond-shared-"));

@@ -12,6 +12,7 @@ import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { MemoryPeerNetwork } from "../../testing/memory/memory-peers.ts";
 import { mortalDisk } from "../../testing/memory/mortal-disk.ts";
 import { PausingClock } from "../../testing/memory/pausing-clock.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { LocalJournal } from "../local-journal.ts";
 import { defaultWalLimits } from "../log/wal.ts";
 import { formatJournal } from "../raft/format.ts";
@@ -201,7 +202,7 @@ test("a journal in use is not converted", async () => {
 });
 
 test("a crash at any step of a conversion, in either direction, leaves one complete journal", async () => {
-  const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
+  const seed = testSeed();
   console.log(`seed ${seed}`);
   const random = new Random(seed);
   const seen = new Set<boolean>();

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { compareCodePoints } from "../../base/compare.ts";
 import { Random } from "../../base/random.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { compareEntries, type ListEntry } from "../../under-store/under-store.ts";
 import { type ChildrenSource, type KnownChild, ListingMerge } from "./listing-merge.ts";
 
@@ -79,7 +80,7 @@ describe("listing merge", () => {
   });
 
   it("agrees with a comparison of sets under random names, over pages of any size", () => {
-    const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+    const seed = testSeed();
     console.log(`seed ${seed}`);
     const random = new Random(seed);
     const letters = ["a", "-", "0", ".", "b", "\u{1F600}", "\uFFFD"];

@@ -10,6 +10,7 @@ import {
 } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
 import type { Holding } from "../../base/worker-messages.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { BlockMap, coverageBytes } from "./block-map.ts";
 
 const w = (n: number): WorkerId => `w${n}` as WorkerId;
@@ -128,7 +129,7 @@ describe("block map", () => {
   });
 
   it("agrees with a plain model under random reports", () => {
-    const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+    const seed = testSeed();
     console.log(`seed ${seed}`);
     const random = new Random(seed);
     const map = mapOf(0);

@@ -9,6 +9,7 @@ import { KiB } from "../../base/units.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { RateLimitedCopier } from "../../io/disk/rate-limited-copy.ts";
 import { NodeClock } from "../../io/node-clock.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { verifyStore } from "../../testing/verify-store.ts";
 import { encodeCommand } from "../command-codec.ts";
 import { Namespace } from "../namespace.ts";
@@ -49,7 +50,7 @@ async function backedUp(path: string, t: TestContext): Promise<LmdbStore> {
 }
 
 test("a backup holds every row of one commit, whatever is written meanwhile, and omits free pages", async (t) => {
-  const seed = Date.now() & 0xffff;
+  const seed = testSeed();
   t.diagnostic(`seed ${seed}`);
   const random = new Random(seed);
   const directory = await temporaryDirectory(t);

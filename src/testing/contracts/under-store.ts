@@ -16,6 +16,7 @@ import {
   type ReadOptions,
   type UnderStore,
 } from "../../under-store/under-store.ts";
+import { testSeed } from "../seed.ts";
 
 export type OpenedStore = {
   readonly store: UnderStore;
@@ -37,7 +38,7 @@ export type StoreHarness = {
   readonly impossibleNames?: readonly string[];
 };
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 
 /** Names that are legal and have broken programs before. */
 const oddNames = [

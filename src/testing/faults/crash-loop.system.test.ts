@@ -20,9 +20,10 @@ import { runCli, sha256, type TestCluster, withCluster, writeModel } from "../pr
 import { contentOf } from "../processes/crash-client.ts";
 import { CrashOracle } from "../processes/crash-oracle.ts";
 import { descriptorsOf, residentBytesOf } from "../processes/process-facts.ts";
+import { testSeed } from "../seed.ts";
 import { verifyStore } from "../verify-store.ts";
 
-const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
+const seed = testSeed();
 const kills = Number(process.env["KILLS"] ?? 12);
 const workerCount = 3;
 

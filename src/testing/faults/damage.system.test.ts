@@ -9,6 +9,7 @@ import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import { runCli, sha256, withCluster, writeModel } from "../processes/cluster.ts";
 import { startRole } from "../processes/role-process.ts";
+import { testSeed } from "../seed.ts";
 
 async function flip(file: string, offset: number): Promise<void> {
   const handle = await open(file, "r+");
@@ -169,7 +170,7 @@ test("damage in a master's files is named with file, offset and remedy, and lose
 test("damage in a worker's cache is named at its start or at the first read, and refetched, never served", {
   timeout: 120_000,
 }, async (t) => {
-  const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
+  const seed = testSeed();
   console.log(`seed ${seed}`);
   const random = new Random(seed);
   await withCluster(1, async (cluster) => {

@@ -12,6 +12,7 @@ import { MiB } from "../../base/units.ts";
 import { connect } from "../../client/connect.ts";
 import { sha256, withCluster, writeModel } from "../processes/cluster.ts";
 import { whyNoMounts, withSmallDisk } from "../processes/small-disk.ts";
+import { testSeed } from "../seed.ts";
 import { polling } from "../until.ts";
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 500 });
@@ -96,7 +97,7 @@ test("a worker reserves no more than its disk has, evicts when others fill it, a
   timeout: 180_000,
   skip,
 }, async () => {
-  const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
+  const seed = testSeed();
   console.log(`seed ${seed}`);
   const random = new Random(seed);
   await withSmallDisk(24, async (disk) => {

@@ -6,10 +6,11 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { runInNamespaces, whyNoNamespaces } from "../processes/network-namespaces.ts";
+import { testSeed } from "../seed.ts";
 
 const whyNot = whyNoNamespaces();
 const scenarioTimeoutMs = 240_000;
-const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
+const seed = testSeed();
 
 export type FaultScenarioOptions = {
   /** Beside this file. */

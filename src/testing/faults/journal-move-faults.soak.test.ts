@@ -9,9 +9,10 @@ import { Random } from "../../base/random.ts";
 import { HistoryClients } from "../linearizability/history-clients.ts";
 import { withMasters } from "../processes/cluster.ts";
 import { headpondBin } from "../processes/role-process.ts";
+import { testSeed } from "../seed.ts";
 import { headpond, type MoveResult, requireLinearizable } from "./journal-move.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 console.log(`seed ${seed}`);
 
 type Driver = { readonly child: ChildProcess; readonly output: { out: string; err: string } };

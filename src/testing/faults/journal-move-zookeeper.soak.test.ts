@@ -9,9 +9,10 @@ import { Random } from "../../base/random.ts";
 import { HistoryClients } from "../linearizability/history-clients.ts";
 import { withMasters } from "../processes/cluster.ts";
 import { withZooKeeper } from "../processes/zookeeper-ensemble.ts";
+import { testSeed } from "../seed.ts";
 import { move, pausesText, requireLinearizable } from "./journal-move.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 console.log(`seed ${seed}`);
 
 test("three masters go from Raft to ZooKeeper and back, to one local journal, and from there to ZooKeeper", {

@@ -11,9 +11,10 @@ import { test } from "node:test";
 import { Random } from "../../base/random.ts";
 import { HistoryClients } from "../linearizability/history-clients.ts";
 import { freePortBlock, type StartedRole, startConfiguredRole } from "../processes/role-process.ts";
+import { testSeed } from "../seed.ts";
 import { move, pausesText, requireLinearizable } from "./journal-move.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 console.log(`seed ${seed}`);
 
 test("one master goes from the local journal to Raft, back and again while clients work, and is killed in between", {

@@ -8,8 +8,9 @@ import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { withCluster } from "../processes/cluster.ts";
+import { testSeed } from "../seed.ts";
 
-const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
+const seed = testSeed();
 const rounds = Number(process.env["ROUNDS"] ?? 6);
 console.log(`SEED=${seed} ROUNDS=${rounds}`);
 const writers = 4;

@@ -11,6 +11,7 @@ import { MiB } from "../../base/units.ts";
 import { connect } from "../../client/connect.ts";
 import { type TestCluster, withCluster, writeModel } from "../processes/cluster.ts";
 import { descriptorsOf, residentBytesOf } from "../processes/process-facts.ts";
+import { testSeed } from "../seed.ts";
 
 /** Sends bytes, waits until the other side closes, and returns its response. */
 async function provoke(port: number, bytes: Uint8Array): Promise<string> {
@@ -79,7 +80,7 @@ function ofVersion(hello: Buffer, version: number): Buffer {
 test("garbage, oversized frames, half-open and greedy connections harm no other client", {
   timeout: 180_000,
 }, async (t) => {
-  const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
+  const seed = testSeed();
   console.log(`seed ${seed}`);
   const random = new Random(seed);
   await withCluster(1, async (cluster) => {

@@ -14,6 +14,7 @@ import { MiB } from "../../base/units.ts";
 import { connect } from "../../client/connect.ts";
 import { runCli, sha256, type TestCluster, withCluster } from "../processes/cluster.ts";
 import { FaultOrigin } from "../processes/fault-origin.ts";
+import { testSeed } from "../seed.ts";
 import { polling } from "../until.ts";
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 200 });
@@ -21,7 +22,7 @@ const until = polling({ timeoutMs: 90_000, intervalMs: 200 });
 test("without a master, workers serve cached files and finish running work, and the cluster recovers when it returns", {
   timeout: 200_000,
 }, async () => {
-  const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
+  const seed = testSeed();
   console.log(`seed ${seed}`);
   const random = new Random(seed);
   const origin = await FaultOrigin.start();

@@ -24,12 +24,13 @@ import {
 import { withMasters } from "../processes/cluster.ts";
 import { findS3Server, startS3Server } from "../processes/s3-server.ts";
 import { releaseOnly } from "../release-check.ts";
+import { testSeed } from "../seed.ts";
 import { signHead } from "../signed-s3-requests.ts";
 import { plantedEnvironment } from "../simulators/planted-process.ts";
 import { writeMutations } from "../simulators/write-simulator-mutations.ts";
 import { archiveThroughCrashes } from "./write-back-crashes.ts";
 
-const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
+const seed = testSeed();
 const rounds = Number(process.env["ROUNDS"] ?? 1);
 console.log(`SEED=${seed} ROUNDS=${rounds}`);
 const keys = ["runs", "disk", "bucket"].flatMap((mount) => [`/${mount}/a`, `/${mount}/d/b`]);

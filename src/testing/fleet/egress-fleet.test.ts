@@ -4,9 +4,10 @@ import type { EgressBudget } from "../../base/egress/budget.ts";
 import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
 import { GiB, MiB } from "../../base/units.ts";
+import { testSeed } from "../seed.ts";
 import { EgressFleet } from "./egress-fleet.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 31));
+const seed = testSeed();
 after(() => console.log(`egress-fleet: SEED=${seed}`));
 
 test("lost messages, lost entries and changes of leader neither lose a byte nor count one twice", async () => {

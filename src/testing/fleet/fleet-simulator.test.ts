@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
+import { testSeed } from "../seed.ts";
 import { boundMs } from "./fleet-cases.ts";
 import { type FleetCase, type FleetOutcome, FleetSimulator } from "./fleet-simulator.ts";
 
@@ -120,7 +121,7 @@ test("when any worker is killed, the others finish soon and its partial blocks a
 });
 
 test("a fleet that is killed, stalled and slowed at random always finishes, and fetches little twice", async () => {
-  const seed = Math.floor(Math.random() * 2 ** 31);
+  const seed = testSeed();
   const random = new Random(seed);
   for (let round = 0; round < 15; round++) {
     const workers = random.between(3, 20);

@@ -5,11 +5,12 @@ import { execFile } from "node:child_process";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { releaseOnly } from "../release-check.ts";
+import { testSeed } from "../seed.ts";
 import { editedTexts } from "../simulators/planted-copy.ts";
 import { driveMutations } from "./drive-mutations.ts";
 import { whyNoRealDrives } from "./real-drive.ts";
 
-const seed = process.env["SEED"] ?? String(Date.now() % 2 ** 31);
+const seed = String(testSeed());
 const timeout = 600_000;
 
 /** Returns its output. */

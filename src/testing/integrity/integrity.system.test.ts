@@ -3,12 +3,13 @@
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { releaseOnly } from "../release-check.ts";
+import { testSeed } from "../seed.ts";
 import { editedTexts } from "../simulators/planted-copy.ts";
 import { checkIntegrity } from "./checker.ts";
 import { integrityMutations } from "./mutations.ts";
 import { whyNoMounts } from "./stage.ts";
 
-const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
+const seed = testSeed();
 const timeout = 500_000;
 /** A planted bug usually shows in the first or second. */
 const plantedRoundsMax = 40;

@@ -3,10 +3,11 @@
 import assert from "node:assert/strict";
 import { isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
+import { testSeed } from "../seed.ts";
 import { type Master, RaftGroup } from "./raft-group.ts";
 import { RunningClock } from "./running-clock.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 console.log(`seed ${seed}`);
 
 export const three = ["m1", "m2", "m3"];

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { randomInt } from "node:crypto";
 import { test } from "node:test";
+import { testSeed } from "../seed.ts";
 import { type MasterSimulationResult, simulateMasters } from "./master-simulator.ts";
 import type { Profile } from "./master-simulator-profile.ts";
 
@@ -61,7 +62,7 @@ test("masters that crash and lose disks while they bootstrap a cluster still com
     { seed: 3_000_296, size: 4, downMs: 400, powerMs: 300 },
   ];
   const others = Array.from({ length: 12 }, () => ({
-    seed: randomInt(1_000_000_000),
+    seed: testSeed(),
     size: 3,
     downMs: 400,
     powerMs: 300,

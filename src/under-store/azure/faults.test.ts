@@ -16,6 +16,7 @@ import {
   startAnsweringServer,
 } from "../../testing/processes/scripted-answers.ts";
 import { ScriptedHttpServer } from "../../testing/processes/scripted-http-server.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { underStoreMetrics } from "../metrics.ts";
 import { AccessTokens } from "../object/access-tokens.ts";
 import { ObjectUnderStore } from "../object/object-store.ts";
@@ -26,7 +27,7 @@ import { entryOrderKey, type UnderStore } from "../under-store.ts";
 import { AzureBlobs, azureRequestHooks } from "./blobs.ts";
 import type { AzureCredentials } from "./credentials.ts";
 
-const seed = Math.floor(Math.random() * 2 ** 32);
+const seed = testSeed();
 const bytes = new Random(seed).bytes(1_000_000);
 const etag = `"${digestHex("md5", bytes)}"`;
 const whole = { position: 0, length: bytes.length, etag };

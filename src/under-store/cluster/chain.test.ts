@@ -15,12 +15,13 @@ import { MemoryCluster } from "../../testing/memory/cluster.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import { Wire } from "../../testing/memory/wire.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { openUnderStore } from "../open.ts";
 import type { UnderStore } from "../under-store.ts";
 import { HeadpondChain } from "./chain.ts";
 
 const blockBytes = 4 * 1024 * 1024;
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 const random = new Random(seed);
 console.log(`seed ${seed}`);
 

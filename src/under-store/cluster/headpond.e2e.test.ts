@@ -8,8 +8,9 @@ import type { JobStatus } from "../../base/jobs.ts";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import { withCluster, withMasters, writeModel } from "../../testing/processes/cluster.ts";
+import { testSeed } from "../../testing/seed.ts";
 
-const seed = Date.now() % 2 ** 31;
+const seed = testSeed();
 const random = new Random(seed);
 console.log(`seed ${seed}`);
 

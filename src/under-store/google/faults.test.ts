@@ -15,6 +15,7 @@ import {
   startAnsweringServer,
 } from "../../testing/processes/scripted-answers.ts";
 import { ScriptedHttpServer } from "../../testing/processes/scripted-http-server.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { underStoreMetrics } from "../metrics.ts";
 import { AccessTokens } from "../object/access-tokens.ts";
 import { ObjectUnderStore } from "../object/object-store.ts";
@@ -24,7 +25,7 @@ import { RequestGate } from "../requests/gate.ts";
 import type { UnderStore } from "../under-store.ts";
 import { GoogleObjects, googleRequestHooks } from "./objects.ts";
 
-const seed = Math.floor(Math.random() * 2 ** 32);
+const seed = testSeed();
 const bytes = new Random(seed).bytes(1_000_000);
 const whole = { position: 0, length: bytes.length, etag: "7" };
 const objectPath = "/storage/v1/b/b/o/model.bin";

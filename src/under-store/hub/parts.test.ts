@@ -9,6 +9,7 @@ import { formatHubUri, parseHubUri } from "../../base/models/hub-uri.ts";
 import { Random } from "../../base/random.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { rejectsWith } from "../../testing/contracts/under-store.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { treeEntryAt, treePage } from "../file-tree.ts";
 import { normaliseUnderStoreUri } from "../open.ts";
 import { ResponseCache } from "../requests/response-cache.ts";
@@ -17,7 +18,7 @@ import { lifetimeMs } from "./contents.ts";
 import { rateLimitPauseMs } from "./errors.ts";
 import { HubTreeBuilder } from "./tree.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 
 test("hub names: a URI is normalized as the Hub's own clients read it", () => {
   for (const [uri, normal = uri] of [

@@ -5,11 +5,12 @@ import { archiveLimits } from "../../base/blobs.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { GiB } from "../../base/units.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { type TarMember, type TarMembers, tarOf } from "../../testing/under-stores/archives.ts";
 import { indexTar } from "../tar-index.ts";
 import { overlay } from "./overlay.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 const link = (linkpath: string): TarMember => ({ type: "SymbolicLink", linkpath });
 
 function index(tar: Buffer, directory = "models", bytesMax = tar.length) {

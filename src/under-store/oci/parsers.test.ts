@@ -3,6 +3,7 @@ import { posix } from "node:path";
 import { test } from "node:test";
 import { isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { digestOf, orasLayer } from "../../testing/under-stores/fake-registry.ts";
 import { parseChallenge } from "./challenge.ts";
 import { credentialsInConfig } from "./credentials.ts";
@@ -12,7 +13,7 @@ import { formatReference, parseReference, repositoryUrl } from "./reference.ts";
 import { tagOfVersion, versionOfTag } from "./tag-pattern.ts";
 import { nextUrl } from "./transport.ts";
 
-const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
+const seed = testSeed();
 const digest = digestOf("");
 const title = "org.opencontainers.image.title";
 

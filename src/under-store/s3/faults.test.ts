@@ -8,11 +8,12 @@ import { Metrics } from "../../io/metrics.ts";
 import { bodyOf, readBytes, rejectsWith } from "../../testing/contracts/under-store.ts";
 import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import { ScriptedHttpServer } from "../../testing/processes/scripted-http-server.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { underStoreMetrics } from "../metrics.ts";
 import { RequestGate, type RequestLimits } from "../requests/gate.ts";
 import { S3UnderStore } from "./s3.ts";
 
-const seed = Math.floor(Math.random() * 2 ** 32);
+const seed = testSeed();
 const bytes = new Random(seed).bytes(1_000_000);
 const etag = `"${digestHex("md5", bytes)}"`;
 const whole = { position: 0, length: bytes.length, etag };

@@ -19,6 +19,7 @@ import {
   rejectsWith,
 } from "../../testing/contracts/under-store.ts";
 import { type S3Server, type S3ServerName, startS3Servers } from "../../testing/processes/s3-server.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { underStoreMetrics } from "../metrics.ts";
 import { openUnderStore, type UnderStoreOptions } from "../open.ts";
 import { RequestGate } from "../requests/gate.ts";
@@ -139,7 +140,7 @@ async function holdsAgainst(serverName: S3ServerName, server: S3Server): Promise
       logger: silentLogger,
       metrics,
     });
-    const seed = Math.floor(Math.random() * 2 ** 32);
+    const seed = testSeed();
     const bytes = new Random(seed).bytes(12 * MiB);
     await store.write("large", { body: bodyOf(bytes, MiB) });
     await store.rename("large", "moved");
@@ -181,7 +182,7 @@ async function holdsAgainst(serverName: S3ServerName, server: S3Server): Promise
 
   test(`s3 (${serverName}): many readers at once get their own ranges`, async () => {
     const store = await open(`s3://${newBucket()}`);
-    const seed = Math.floor(Math.random() * 2 ** 32);
+    const seed = testSeed();
     const bytes = new Random(seed).bytes(8 * MiB);
     const { etag } = await store.write("data", { body: bodyOf(bytes, MiB), sizeBytes: bytes.length });
     const reads = Array.from({ length: 100 }, async (_, i) => {

@@ -7,9 +7,10 @@ import { Random } from "../../base/random.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { RecordingLogger, testBlockBytes, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { BlockCache } from "./block-cache.ts";
 
-const seed = Number(process.env["SEED"] ?? Date.now() % 1_000_000);
+const seed = testSeed();
 const childPath = fileURLToPath(new URL("../../testing/fixtures/filling-worker.ts", import.meta.url));
 const id = "2-1" as FileVersionId;
 

@@ -8,10 +8,11 @@ import { digestHex } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { BlockCache } from "./block-cache.ts";
 import type { WrittenFile } from "./written-file.ts";
 
-const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
+const seed = testSeed();
 const clock = new NodeClock();
 const blockBytes = 8192;
 const sizeBytes = 230 * blockBytes + 77;

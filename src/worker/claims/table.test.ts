@@ -3,6 +3,7 @@ import { test } from "node:test";
 import { BlockBitmap } from "../../base/blocks.ts";
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
+import { testSeed } from "../../testing/seed.ts";
 import type { ClaimReport } from "./report.ts";
 import { ClaimTable, claimLimits } from "./table.ts";
 import { ClaimView } from "./view.ts";
@@ -306,7 +307,7 @@ test("awaited blocks are claimed first", () => {
 });
 
 test("a view that receives all updates knows every claimant, however the updates are split", () => {
-  const seed = Math.floor(Math.random() * 2 ** 31);
+  const seed = testSeed();
   const random = new Random(seed);
   const claims = table();
   const view = new ClaimView(c);
