@@ -8,7 +8,7 @@ const removed = [
   /^(HF_TOKEN|HUGGING_FACE_HUB_TOKEN|KUBECONFIG)$/,
 ];
 /** Variables that control the tests themselves. */
-const kept = /^HEADPOND_(SEED|PROGRAM|TEST_\w+)$/;
+const kept = /^HEADPOND_(PROGRAM|TEST_\w+)$/;
 /** By convention, this directory never exists. */
 const nowhere = "/nonexistent";
 

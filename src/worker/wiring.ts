@@ -40,18 +40,23 @@ export function makeWorker(opened: OpenedWorker) {
   const origin = makeOrigin(context);
   const claims = makeClaims(context, peering);
   const failures = new ReadFailures(clock);
-  const fetching = makeFetching(context, peering, origin, {
+  const fetching = makeFetching(context, {
+    peering,
+    origin,
     claims,
     crcs: { crcFor: (file) => digests.crcFor(file), onCrc: (...block) => digests.onCrc(...block) },
     onFailure: (version, error) => failures.note(version, error),
   });
-  const verification = makeVerification(context, peering, origin, fetching, {
+  const verification = makeVerification(context, {
+    peering,
+    origin,
+    fetching,
     participants: (file) => claims.of(file)?.view.participants ?? [],
     fetchAll: (file, signal): Promise<void> => loading.scheduler.fetch(file, { ...readersPosition, signal }),
   });
-  const loading = makeLoads(context, peering, origin, fetching, verification, claims);
-  const writing = makeWrites(context, peering, origin);
-  const waiting = makeWaits(context, peering, origin, fetching, verification, loading, failures);
+  const loading = makeLoads(context, { peering, origin, fetching, verification, claims });
+  const writing = makeWrites(context, { peering, origin });
+  const waiting = makeWaits(context, { peering, origin, fetching, verification, loading, failures });
   const parts = { masters, peering, origin, fetching, verification, loading, writing, waiting };
   const serving = makeServing(context, parts);
   const { members, throughput } = peering;

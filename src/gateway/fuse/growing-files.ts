@@ -1,7 +1,7 @@
 /**
  * Lets a reader follow a file that only grows, such as a log. The kernel asks for the attributes at fstat, and at a read
  * that reaches the end. If the path then has a longer file that begins with the reader's bytes, the reader gets that.
- * The bytes are compared, so it does not matter who has written the file, or how. Pure.
+ * The bytes are compared, so it does not matter who has written the file, or how.
  */
 
 import { ignoring } from "../../base/errors.ts";

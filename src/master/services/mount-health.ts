@@ -1,5 +1,6 @@
 /** Sums what the workers and this master have recently seen of each mount's under store. */
 
+import { defined } from "../../base/defined.ts";
 import type { MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { type MountHealth, noRequests, sumRequests } from "../../base/status/store-requests.ts";
@@ -7,7 +8,6 @@ import type { OriginRateLimits } from "../origin/rate-limits.ts";
 import type { UnderStores } from "../state/under-stores.ts";
 import type { MetadataSync } from "../sync/sync.ts";
 import { isServing, type WorkerRegistry } from "../workers/worker-registry.ts";
-import { given } from "./wait-causes.ts";
 
 export type MountHealthSources = {
   readonly mounts: readonly { readonly id: MountId; readonly path: Path }[];
@@ -27,7 +27,7 @@ export function mountHealth({ mounts, registry, sync, originLimits, stores }: Mo
     reads: sumRequests((reads.get(id) ?? []).map(({ requests }) => requests)),
     lookups: lookups.get(id) ?? noRequests,
     isThrottled: limits.get(path)?.isThrottled ?? false,
-    ...given({
+    ...defined({
       missingFeatures: stores.missingFeatures(id),
       stalledMs: sync.requests.stalledMs(id),
       listedMs: sync.listedWallMs.get(id),

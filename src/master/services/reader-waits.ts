@@ -1,5 +1,6 @@
 /** Sums the waiting readers that workers report, by model and cause, into the answers of `why`. Pure. */
 
+import { defined } from "../../base/defined.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { ModelStatus } from "../../base/models/model-status.ts";
 import type { Path } from "../../base/path.ts";
@@ -13,7 +14,7 @@ import {
   waitLimits,
 } from "../../base/status/waits.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
-import { advancing, explain, given, shellWord } from "./wait-causes.ts";
+import { advancing, explain, shellWord } from "./wait-causes.ts";
 
 export type ReportingWorker = {
   readonly id: WorkerId;
@@ -96,7 +97,7 @@ export function readerWaits(
       ...(isStopped({ cause }) &&
         group.some(({ reader }) => reader.reads > 0 || reader.idleMs < retryingMs) && { isBlocked: true }),
       readers: oldestFirst.slice(0, waitLimits.workersNamedMax).map(named),
-      ...given({
+      ...defined({
         detail: peer === undefined ? detail : `the slow peer is ${peer}`,
         remedy: (isLoading(path) ? undefined : remedies[cause]?.(shellWord(path))) ?? advice,
         etaSeconds: isMeasured && rate > 0 && advancing.includes(cause) ? (bytesTotal - bytesDone) / rate : undefined,
@@ -114,5 +115,5 @@ function sinceOf({ worker, reader }: ReportedReader): number {
 }
 
 function named({ worker, reader: { gateway, address, caller, pod } }: ReportedReader): NamedReader {
-  return { worker: worker.id, gateway, address, ...given({ caller, pod }) };
+  return { worker: worker.id, gateway, address, ...defined({ caller, pod }) };
 }

@@ -175,7 +175,7 @@ export function loadWaits(facts: LoadFacts): Wait[] {
     const [why, advice] = explain(cause, detail);
     const remedy = hasEnded ? `${advice} Then run \`headpond jobs retry ${id}\`.` : advice;
     const message = `load ${id} of ${path}${hasEnded ? " failed" : ""}${where}: ${why}`;
-    return { kind: "load", path, cause, message, job: id, ...given({ detail, remedy, sinceMs: finishedMs }) };
+    return { kind: "load", path, cause, message, job: id, ...defined({ detail, remedy, sinceMs: finishedMs }) };
   };
   if (state === "planning") return [{ ...waitOf("planning", "", undefined), ...naming(pods) }];
   if (job.workers.length === 0)
@@ -216,7 +216,7 @@ export function loadWaits(facts: LoadFacts): Wait[] {
       bytesTotal,
       ...naming(pods.filter(({ worker }) => here.has(worker))),
     };
-    return { ...waitOf(cause, where, detail), ...numbers, ...given({ etaSeconds, budget: stopping?.name, peer }) };
+    return { ...waitOf(cause, where, detail), ...numbers, ...defined({ etaSeconds, budget: stopping?.name, peer }) };
   });
 }
 
@@ -275,7 +275,7 @@ export function rolloutWait(
     ? "verifying"
     : ((followed?.cause as LoadCause | undefined) ?? obstacleCauses[obstacle.cause]);
   const [why, remedy] = explain(cause, followed?.detail ?? obstacle.reason);
-  const rest = given({ remedy, job: followed?.job, etaSeconds: followed?.etaSeconds });
+  const rest = defined({ remedy, job: followed?.job, etaSeconds: followed?.etaSeconds });
   return { kind: "rollout", path, cause, message: `rollout of ${path}: ${why}`, detail: obstacle.reason, ...rest };
 }
 
@@ -293,7 +293,7 @@ export function verificationWaits(
       path,
       cause: "verifying",
       message: `starts of ${path} wait on ${formatCount(group.length, "worker")}: ${explanations.verifying[0]}`,
-      ...given({ detail: group[0]?.progress }),
+      ...defined({ detail: group[0]?.progress }),
       workerCount: group.length,
       workers: group.slice(0, waitLimits.workersNamedMax).map(({ id }) => id),
     }),
@@ -310,7 +310,7 @@ export function idleModel({ path, places }: Pick<ModelStatus, "path" | "places">
   }
   const message = `${path} is READY on ${ready} of ${formatCount(places.length, "worker")}`;
   const remedy = ready < places.length ? `To load it onto the others, run \`headpond load ${word}\`.` : undefined;
-  return { kind: "model", path, cause: "ready", message, ...given({ remedy }) };
+  return { kind: "model", path, cause: "ready", message, ...defined({ remedy }) };
 }
 
 /** The answer of a master that knows no leader. */
@@ -318,14 +318,9 @@ export function noLeader(master: string, path: Path, sinceMs: number | undefined
   const [why, remedy] = explanations["no-leader"];
   const message = `nothing can be loaded or looked up: ${why}`;
   const detail = `master ${master} knows of no leader; cached models are still served`;
-  return { kind: "cluster", path, cause: "no-leader", message, detail, ...given({ remedy, sinceMs }) };
+  return { kind: "cluster", path, cause: "no-leader", message, detail, ...defined({ remedy, sinceMs }) };
 }
 
 export function shellWord(path: Path): string {
   return /^[\w./@-]+$/.test(path) ? path : shellQuote(path);
-}
-
-/** Drops the undefined fields. */
-export function given<T extends object>(fields: T): { [K in keyof T]?: Exclude<T[K], undefined> } {
-  return Object.fromEntries(Object.entries(fields).filter(([, value]) => value !== undefined)) as never;
 }

@@ -24,12 +24,13 @@ type Users = Pick<FetcherDependencies, "claims" | "crcs"> & {
   readonly onFailure: (id: FileVersionId, error: HeadpondError) => void;
 };
 
-export function makeFetching(
-  context: WorkerContext,
-  peering: PeeringParts,
-  origin: OriginParts,
-  { claims, crcs, onFailure }: Users,
-) {
+type Needed = Users & {
+  readonly peering: PeeringParts;
+  readonly origin: OriginParts;
+};
+
+export function makeFetching(context: WorkerContext, parts: Needed) {
+  const { peering, origin, claims, crcs, onFailure } = parts;
   const { clock, logger, limits, threads, links, prices } = context;
   const { members, peers, throughput, holders } = peering;
   const { stores, egress, allowances } = origin;

@@ -36,14 +36,20 @@ export function makeClaims(
   });
 }
 
-export function makeLoads(
-  context: WorkerContext,
-  { members }: PeeringParts,
-  { egressReports }: OriginParts,
-  { fetcher, domains, bases }: FetchingParts,
-  { digests, guard, readAhead }: VerificationParts,
-  claims: Claims,
-) {
+type Needed = {
+  readonly peering: PeeringParts;
+  readonly origin: OriginParts;
+  readonly fetching: FetchingParts;
+  readonly verification: VerificationParts;
+  readonly claims: Claims;
+};
+
+export function makeLoads(context: WorkerContext, parts: Needed) {
+  const { members } = parts.peering;
+  const { egressReports } = parts.origin;
+  const { fetcher, domains, bases } = parts.fetching;
+  const { digests, guard, readAhead } = parts.verification;
+  const { claims } = parts;
   const { cache, clock, logger, limits, incarnation, links } = context;
   const identity = { workerId: context.id, incarnation };
   const leader = (): MasterConnection | undefined => links.inCharge()?.master;

@@ -25,13 +25,17 @@ type Loads = {
   readonly fetchAll: (file: CachedFile, signal: AbortSignal) => Promise<void>;
 };
 
-export function makeVerification(
-  context: WorkerContext,
-  { members, bulk }: PeeringParts,
-  { stores }: OriginParts,
-  { fetcher, buffers, manifests }: FetchingParts,
-  { participants, fetchAll }: Loads,
-) {
+type Needed = Loads & {
+  readonly peering: PeeringParts;
+  readonly origin: OriginParts;
+  readonly fetching: FetchingParts;
+};
+
+export function makeVerification(context: WorkerContext, parts: Needed) {
+  const { members, bulk } = parts.peering;
+  const { stores } = parts.origin;
+  const { fetcher, buffers, manifests } = parts.fetching;
+  const { participants, fetchAll } = parts;
   const { cache, clock, logger, limits, threads, metrics, damage } = context;
   const digests: FileDigests = new FileDigests({
     manifests,

@@ -14,15 +14,22 @@ import { WaitingReaders } from "./waiting-readers.ts";
 
 export type WaitParts = ReturnType<typeof makeWaits>;
 
-export function makeWaits(
-  context: WorkerContext,
-  { members, control: http }: PeeringParts,
-  { origins }: OriginParts,
-  { fetcher }: FetchingParts,
-  { digests }: VerificationParts,
-  { spans }: LoadParts,
-  failures: ReadFailures,
-) {
+type Needed = {
+  readonly peering: PeeringParts;
+  readonly origin: OriginParts;
+  readonly fetching: FetchingParts;
+  readonly verification: VerificationParts;
+  readonly loading: LoadParts;
+  readonly failures: ReadFailures;
+};
+
+export function makeWaits(context: WorkerContext, parts: Needed) {
+  const { members, control: http } = parts.peering;
+  const { origins } = parts.origin;
+  const { fetcher } = parts.fetching;
+  const { digests } = parts.verification;
+  const { spans } = parts.loading;
+  const { failures } = parts;
   const { clock, cache, hubRoot, links } = context;
   const bottleneck = makeBottleneck(context, fetcher);
   const hasLeader = (): boolean => links.inCharge() !== undefined;

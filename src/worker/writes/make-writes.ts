@@ -13,11 +13,14 @@ import { WorkerStorageWrites } from "./worker-storage-writes.ts";
 
 export type WriteParts = ReturnType<typeof makeWrites>;
 
-export function makeWrites(
-  { cache, clock, logger, limits, links, metrics, threads }: WorkerContext,
-  { members, bulk, peers }: PeeringParts,
-  { stores, egress }: OriginParts,
-) {
+type Needed = {
+  readonly peering: PeeringParts;
+  readonly origin: OriginParts;
+};
+
+export function makeWrites({ cache, clock, logger, limits, links, metrics, threads }: WorkerContext, parts: Needed) {
+  const { members, bulk, peers } = parts.peering;
+  const { stores, egress } = parts.origin;
   const chains = {
     http: bulk,
     members,
