@@ -65,7 +65,8 @@ async function run({ size, only, emit, note }: BenchmarkContext, directory: stri
       if (only !== undefined && only !== metric) continue;
       const rate = (of: readonly Seconds[]): number =>
         (isRandom ? randomReads : fileBytes) / median(of.map((seconds) => seconds[way] ?? Number.NaN));
-      const [value, against] = [rate(spent.headpond), rate(spent.copy)];
+      const value = rate(spent.headpond);
+      const against = rate(spent.copy);
       const common = { metric, unit: isRandom ? "1/s" : "B/s", runs, conditions: `${fileBytes / MiB} MiB, ${what}` };
       emit({ ...common, system: "headpond", value: round(value), ratio: round(value / against), against: "copy" });
       emit({ ...common, system: "copy", value: round(against) });

@@ -34,7 +34,8 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
     await writeFiles(join(store, name), count);
   }
   const master = await startMaster(directory);
-  const [gateway, http] = [`127.0.0.1:${await freePort()}`, `127.0.0.1:${await freePort()}`];
+  const gateway = `127.0.0.1:${await freePort()}`;
+  const http = `127.0.0.1:${await freePort()}`;
   const dirs = [{ path: join(directory, "cache"), capacity: `${Math.ceil(capacityBytes / 1024)}KiB` }];
   const worker = await startWorker(directory, master.address, { files: gateway }, "w1", process.env, { dirs, http });
   const client = connect({ masters: [master.address] });
@@ -73,7 +74,8 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
   async function measure(name: string, evicts: boolean): Promise<number> {
     const costs: number[] = [];
     for (let i = 0; i <= runs; i++) {
-      const [evictedBefore, cpuBefore] = [await evictions(), cpuSeconds(worker.process)];
+      const evictedBefore = await evictions();
+      const cpuBefore = cpuSeconds(worker.process);
       for (let n = i * misses; n < (i + 1) * misses; n++) {
         const response = await fetch(pathOf(`http://${gateway}/m/${name}`, n));
         const { byteLength } = await response.arrayBuffer();

@@ -59,7 +59,8 @@ async function findPeers(note: BenchmarkContext["note"]): Promise<Peers> {
 
 /** Undefined if there is no S3 server. */
 async function findS3Programs(note: BenchmarkContext["note"]): Promise<Peers | undefined> {
-  const [server, s5cmd] = [await findS3Server(), await findCondaProgram("s5cmd", "s5cmd=2.3.0")];
+  const server = await findS3Server();
+  const s5cmd = await findCondaProgram("s5cmd", "s5cmd=2.3.0");
   if ("missing" in s5cmd) note(`a peer is left out: ${s5cmd.missing}`);
   if ("binary" in server) return { versitygw: server.binary, ...("binary" in s5cmd ? { s5cmd: s5cmd.binary } : {}) };
   note(`checkpoints are left out: ${server.missing}`);

@@ -270,7 +270,8 @@ function besideCurl(context: BenchmarkContext): Promise<void> {
       if (Number.isNaN(value) || (only !== undefined && only !== metric)) return;
       emit({ system, metric, value: round(value), unit: "s/GB", runs: rounds.length, conditions, ...comparison });
     };
-    const [cpu, curl] = [median(rounds.map((each) => each.cpu)), median(rounds.map((each) => each.curl))];
+    const cpu = median(rounds.map((each) => each.cpu));
+    const curl = median(rounds.map((each) => each.curl));
     report("https_cpu_s_per_gb", "headpond", cpu, curl > 0 ? { ratio: round(cpu / curl), against: "curl" } : {});
     report("https_cpu_s_per_gb", "curl", curl);
     report("https_main_thread_s_per_gb", "headpond", median(rounds.map(({ main }) => main)));

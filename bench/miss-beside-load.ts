@@ -66,7 +66,8 @@ async function runSetup(context: BenchmarkContext, setup: Setup, url: string, di
     if (state !== "running") throw new Error(`the load is ${state}, so the misses were not measured beside it`);
     await job.cancel();
     for (const percent of [50, 99]) {
-      const [aloneMs, besideMs] = [percentile(alone, percent / 100), percentile(beside, percent / 100)];
+      const aloneMs = percentile(alone, percent / 100);
+      const besideMs = percentile(beside, percent / 100);
       context.emit({
         system: "headpond",
         metric: `miss_p${percent}_ms_${setup.name}`,

@@ -32,7 +32,8 @@ export const s3Clients: Benchmark = {
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 
-const [bucket, key] = ["models", "model.safetensors"];
+const bucket = "models";
+const key = "model.safetensors";
 const tensors = 16;
 const warmUpRequests = 3000;
 const warmUpBytes = 64 * 1024;

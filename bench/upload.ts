@@ -100,7 +100,8 @@ async function measureThreads(rig: Rig, bytes: number): Promise<void> {
   const before = threadSeconds(worker);
   await cluster.json("publish", model.directory, "acme/threads");
   const after = threadSeconds(worker);
-  const [main, others] = [after.main - before.main, after.others - before.others];
+  const main = after.main - before.main;
+  const others = after.others - before.others;
   const common = { system: "headpond", runs: 1, conditions: `${model.description}; HTTP, without a rate limit` };
   emit({ ...common, metric: "main_thread_share", value: round(main / (main + others)), unit: "ratio" });
   emit({ ...common, metric: "main_thread_seconds_per_gb", value: round(main / (bytes / 1e9)), unit: "s/GB" });

@@ -19,7 +19,8 @@ import { startSlowStoreThread } from "./lib/slow-store-thread.ts";
 
 const bytesPerSecond = 10e6;
 const ranks = 4;
-const [plain, archived] = ["workers://", "workers:// with archive"];
+const plain = "workers://";
+const archived = "workers:// with archive";
 
 /** `cpuSeconds`: of the master and the workers, for everything that they did meanwhile. */
 type Save = { readonly directory: string; readonly seconds: number; readonly cpuSeconds: number };

@@ -134,7 +134,8 @@ const rig = await startTwoRegions({ ...run, store });
 for (const name of run.cases) {
   const before = { ledger: await rig.ledgerBytes(), paid: rig.paidBytes(), data: rig.dataBytes() };
   const { name: model, seconds } = await cases[name](rig);
-  const [paidBytes, dataBytes] = [rig.paidBytes() - before.paid, rig.dataBytes() - before.data];
+  const paidBytes = rig.paidBytes() - before.paid;
+  const dataBytes = rig.dataBytes() - before.data;
   const modelBytes = await verify(rig, model);
   const ledgerBytes = (await settledLedger(rig, before.ledger + 0.99 * dataBytes)) - before.ledger;
   const result: EncodingResult = { name, modelBytes, paidBytes, dataBytes, ledgerBytes, seconds };

@@ -29,7 +29,9 @@ const startingMax = 50;
 const listsPerTerm = 2 ** 22;
 
 const [firstText, countText, totalText, masters = "", filesPath = ""] = process.argv.slice(2);
-const [first, count, total] = [Number(firstText), Number(countText), Number(totalText)];
+const first = Number(firstText);
+const count = Number(countText);
+const total = Number(totalText);
 const masterCount = masters.split(",").length;
 const clock = new NodeClock();
 const network = new TcpNetwork();

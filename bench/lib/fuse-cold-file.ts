@@ -25,7 +25,8 @@ const cluster = await ShapedCluster.start({
 const { client, origin } = cluster;
 await origin.pace(connection);
 const [{ name } = { name: "" }] = await origin.files();
-const [path, mount] = [`${mountPath}/${name}`, join(directory, "mount")];
+const path = `${mountPath}/${name}`;
+const mount = join(directory, "mount");
 await client.stat(path);
 await mountHeadpond(mount, mountPath, join(directory, "n1"), "live");
 

@@ -53,7 +53,8 @@ export async function measureLoads(
   for (const outstanding of outstandings) {
     const runs: LoadResult[] = [];
     const before = processBytes([...ours, ...others]);
-    const [oursBefore, othersBefore] = [cpuUs(ours), cpuUs(others)];
+    const oursBefore = cpuUs(ours);
+    const othersBefore = cpuUs(others);
     for (let n = 0; n < times.runs; n++) runs.push(await masters.writes(outstanding, times.seconds));
     const after = processBytes([...ours, ...others]);
     const count = runs.reduce((sum, run) => sum + run.count, 0);

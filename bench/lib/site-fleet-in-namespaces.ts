@@ -59,7 +59,8 @@ async function measureMainThreads(): Promise<void> {
     return pids.map((pid, i) => read(pid) - (before[i] ?? 0));
   };
   for (const isCounted of [false, true]) {
-    const [cold, next] = [await publish(), await publish()];
+    const cold = await publish();
+    const next = await publish();
     for (const model of [cold, next]) await load(home, model);
     const times = {
       cold: await timed(() => load(first, cold, { to: "worker=a" })),
@@ -78,7 +79,8 @@ async function measureMainThreads(): Promise<void> {
 async function measureEncodings(): Promise<void> {
   await home.addWorker("second");
   const encodedBytes = () => home.metric("headpond_worker_encoder_input_bytes_total");
-  const [model, before] = [await publish(), await encodedBytes()];
+  const model = await publish();
+  const before = await encodedBytes();
   await Promise.all(sites.map((site, i) => sleep(i * apartSeconds * 1000).then(() => load(site, model))));
   await verify(sites, model);
   emit(`encodings_per_block_${apartSeconds}s_apart`, ((await encodedBytes()) - before) / modelBytes);
@@ -90,13 +92,15 @@ async function measureRelay(): Promise<void> {
   for (const name of names.slice(1)) await home.client.sites.set(name, { via: "a" });
   const rollOut = async (to: readonly HostedCluster[]) => {
     const model = await publish();
-    const [beganMs, before] = [performance.now(), bytesOutOfHome()];
+    const beganMs = performance.now();
+    const before = bytesOutOfHome();
     await Promise.all(to.map((site) => load(site, model)));
     const result = { ms: performance.now() - beganMs, bytes: bytesOutOfHome() - before };
     await verify(to, model);
     return result;
   };
-  const [one, all] = [await rollOut([first]), await rollOut(sites)];
+  const one = await rollOut([first]);
+  const all = await rollOut(sites);
   emit("home_bytes_over_model_one_site", one.bytes / modelBytes);
   emit("home_bytes_over_model_with_relay", all.bytes / modelBytes);
   emit("time_over_one_site_with_relay", all.ms / one.ms);

@@ -26,7 +26,9 @@ const modelBytes = mib * MiB;
 const interruptedBytes = modelBytes / 2;
 /** The first rate is low enough that the link is the limit, and not the CPU. */
 const [bytesPerSecond, oneWaySeconds, loss] = isLossy === 0 ? [10e6, 0.025, 0] : [50e6, 0.075, 0.001];
-const [homeHost, siteHost, port] = ["198.18.0.1", "198.18.0.2", 443];
+const homeHost = "198.18.0.1";
+const siteHost = "198.18.0.2";
+const port = 443;
 const prefix = ["ip", "netns", "exec", "site"];
 const masters = ["127.0.0.1:7070"];
 

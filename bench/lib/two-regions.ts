@@ -25,7 +25,8 @@ export type TwoRegionsOptions = {
 };
 
 const regions = ["aws/us-east-1", "gcp/us-central1"] as const;
-const [rpcPort, dataPort] = [7070, 7080];
+const rpcPort = 7070;
+const dataPort = 7080;
 const liveTimeoutMs = 120_000;
 
 export type TwoRegions = Awaited<ReturnType<typeof startTwoRegions>>;

@@ -27,7 +27,8 @@ const modified = new Date("2026-01-01");
 export async function startUploadBucket(bytesPerSecond: number): Promise<UploadBucket> {
   const objects = new Objects();
   const serve = async (request: http.IncomingMessage, response: http.ServerResponse): Promise<void> => {
-    let [sizeBytes, dueMs] = [0, performance.now()];
+    let sizeBytes = 0;
+    let dueMs = performance.now();
     for await (const { length } of request as AsyncIterable<Buffer>) {
       sizeBytes += length;
       bucket.receivedBytes += length;

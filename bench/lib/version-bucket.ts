@@ -19,7 +19,8 @@ export async function startVersionBucket(count: number) {
   const rounds = [0];
   const list = (query: URLSearchParams): string => {
     const prefix = query.get("prefix") ?? "";
-    const [from, limit] = [Number(query.get("continuation-token")), Number(query.get("max-keys") ?? namesPerPage)];
+    const from = Number(query.get("continuation-token"));
+    const limit = Number(query.get("max-keys") ?? namesPerPage);
     if (prefix === "rl/" && from === 0 && limit === namesPerPage) rounds.push(0);
     const directories = prefix === "rl/" ? versions : prefix === "" ? ["rl/"] : [];
     const hasMore = from + limit < directories.length;

@@ -102,8 +102,10 @@ function matchNames(wanted: readonly string[], names: readonly string[], at: num
 
 /** Matches `*` and `?` against any characters. The running time does not depend on the number of `*`. */
 export function matchWildcards(wanted: string, name: string): boolean {
-  let [i, j] = [0, 0];
-  let [star, mark] = [-1, 0];
+  let i = 0;
+  let j = 0;
+  let star = -1;
+  let mark = 0;
   while (j < name.length) {
     if (wanted[i] === "*") {
       star = i++;

@@ -155,7 +155,8 @@ function certificateFetcher(
   context: Context,
 ): ((address: Address) => Promise<X509Certificate | undefined>) | undefined {
   const { clock } = context;
-  const [url, tls] = [context.via(), context.tls()];
+  const url = context.via();
+  const tls = context.tls();
   if (url === undefined) {
     const clusterTls = tls && new MutualTls({ ...tls, clock });
     return clusterTls && ((address) => fetchPeerCertificate(clusterTls, address, askTimeoutMs));

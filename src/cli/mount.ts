@@ -73,7 +73,8 @@ function describeChanges(present: MountInfo, wanted: Pick<MountInfo, "options" |
   const kept = optionsKeptByUpdate(present.options, wanted.options);
   const changes = Object.keys({ ...present.options, ...wanted.options }).flatMap((name) => {
     if (secretOptions.includes(name) || kept.includes(name)) return [];
-    const [before, after] = [present.options[name], wanted.options[name]];
+    const before = present.options[name];
+    const after = wanted.options[name];
     if (after === undefined) return `${name} removed`;
     if (before === undefined) return `${name} added`;
     return before === after ? [] : `${name} changed`;

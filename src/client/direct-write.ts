@@ -107,7 +107,8 @@ async function upload(
   const failures = new WorkerFailures(path, parts.health);
   for (const worker of await parts.workers(file, [], signal)) {
     // The condition is checked again as late as possible: the store replaces the object when the body ends.
-    const [body, sizeBytes] = [source.chunks(async () => void (await checkEtag(write))), source.sizeBytes];
+    const body = source.chunks(async () => void (await checkEtag(write)));
+    const sizeBytes = source.sizeBytes;
     try {
       const address = worker.data;
       return await parts.dataPort.put({ address, mountId, key, ticket, file, ifAbsent, body, sizeBytes, signal });

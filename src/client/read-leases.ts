@@ -62,7 +62,9 @@ export class LeasedCache<T> {
     path: string,
     open: (holder: string | undefined) => Promise<{ readonly value: T; readonly leaseMs: number | undefined }>,
   ): Promise<T> {
-    const [startMs, startWallMs, epoch] = [this.#clock.monotonicMs(), this.#clock.wallMs(), this.#epoch];
+    const startMs = this.#clock.monotonicMs();
+    const startWallMs = this.#clock.wallMs();
+    const epoch = this.#epoch;
     const lastMs = Math.max(
       this.#openedMs.get(path) ?? Number.NEGATIVE_INFINITY,
       this.#entries.get(path)?.untilMs ?? Number.NEGATIVE_INFINITY,

@@ -27,7 +27,8 @@ const keepAliveFraction = 1 / 3;
 
 /** Default time that a change waits for a conflicting change, and the backoff between its attempts. */
 const conflictTimeoutMs = 30_000;
-const [pauseFirstMs, pauseMaxMs] = [10, 1000];
+const pauseFirstMs = 10;
+const pauseMaxMs = 1000;
 
 const noOptions: CallOptions = Object.freeze({});
 const retryUnknown: MasterCallOptions = Object.freeze({ retryUnknown: true });

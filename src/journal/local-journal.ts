@@ -253,7 +253,9 @@ export class LocalJournal<Result> implements Journal<Result> {
   /** Recovers log and state. Closes what it has opened if it throws. */
   async #open(): Promise<Parts> {
     const { disk, clock, directory } = this.#options;
-    const [machine, logger, limits] = [this.#machine, this.#logger, this.#limits];
+    const machine = this.#machine;
+    const logger = this.#logger;
+    const limits = this.#limits;
     const clusterId = await clusterOf(disk, directory, this.#options.clusterId);
     const place = await lockPlace({ disk, directory, bootId: this.#options.bootId, logger });
     let wal: Wal | undefined;

@@ -83,7 +83,8 @@ function isCurrent(
   try {
     const [certificate] = certificatesIn("tls.crt", present["tls.crt"] ?? "");
     if (certificate === undefined) return false;
-    const [fromMs, untilMs] = [certificate.validFromDate.getTime(), certificate.validToDate.getTime()];
+    const fromMs = certificate.validFromDate.getTime();
+    const untilMs = certificate.validToDate.getTime();
     const listed = certificate.subjectAltName?.split(", ") ?? [];
     const [signer] = certificatesIn("the CA", authority.certificate);
     return (

@@ -55,7 +55,10 @@ export function copiesToRetain(backlog: Backlog, deleted: CopyEntry, { nowMs, fe
   const mayExtend = featureLevel >= renameRotationLevel && plainName.test(checkpoint.key);
   const isSettled = ({ sinceMs }: ArchiveEntry): boolean => nowMs - sinceMs >= settledMs;
   const copies: CopyEntry[] = [];
-  let [hasSuccessor, hasGap, isExtension, searched] = [false, false, false, 0];
+  let hasSuccessor = false;
+  let hasGap = false;
+  let isExtension = false;
+  let searched = 0;
   for (const entry of backlog.entries()) {
     if (++searched > searchedMax && (copies.length === 0 || hasGap || !isSettled(deleted))) return [];
     const relation = relationOf(entry, checkpoint, featureLevel);
@@ -76,11 +79,13 @@ export function copiesToRetain(backlog: Backlog, deleted: CopyEntry, { nowMs, fe
 
 /** Whether a rename sets an old checkpoint aside, as trainers do before a delete, rather than completes a new one. */
 export function rotatesOut(backlog: Backlog, fromKey: string, toKey: string, level: number): boolean {
-  const [from, to] = [checkpointOf(fromKey, level), checkpointOf(toKey, level)];
+  const from = checkpointOf(fromKey, level);
+  const to = checkpointOf(toKey, level);
   if (level < renameRotationLevel || !from.isNumbered || from.key !== fromKey) return false;
   const getsFinalName = to.isNumbered && to.series === from.series && plainName.test(toKey);
   if (getsFinalName || temporaryName.test(fromKey)) return false;
-  let [hasSuccessor, searched] = [false, 0];
+  let hasSuccessor = false;
+  let searched = 0;
   for (const entry of backlog.entries()) {
     if (++searched > searchedMax) break;
     const relation = entry.kind === "copy" ? relationOf(entry, from, level) : "other";

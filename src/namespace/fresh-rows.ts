@@ -124,7 +124,9 @@ export class FreshRows {
   #grow(needed: number): void {
     let capacity = this.#positions.length;
     while (capacity < needed) capacity *= 2;
-    const [positions, hashes, previous] = [this.#positions, this.#hashes, this.#previous];
+    const positions = this.#positions;
+    const hashes = this.#hashes;
+    const previous = this.#previous;
     this.#positions = new Float64Array(capacity);
     this.#positions.set(positions);
     this.#hashes = new Int32Array(capacity);

@@ -231,7 +231,9 @@ export class NameTable {
 
   /** The names that changed in a directory. */
   #encodeNames(batch: Batch, directory: Inode): number {
-    const [ring, fresh, w] = [this.#ring, this.#fresh.frozen, batch.writer];
+    const ring = this.#ring;
+    const fresh = this.#fresh.frozen;
+    const w = batch.writer;
     let count = 0;
     for (let ordinal = directory.frozenFreshLast; ordinal !== 0; ordinal = fresh.previousOf(ordinal)) {
       ring.locate(fresh.positionAt(ordinal));

@@ -65,7 +65,8 @@ export function bootstrapRecordOf(
   runtime: Runtime,
   restore: RestoreRequest | undefined,
 ): BootstrapRecord | undefined {
-  const [name, idFile] = [config["bootstrap.record"], config["bootstrap.idFile"]];
+  const name = config["bootstrap.record"];
+  const idFile = config["bootstrap.idFile"];
   if (name === undefined) return undefined;
   const store = async (): Promise<ObjectStore> => {
     const api = (await import("../kubernetes/api.ts")).connectToKubernetes();

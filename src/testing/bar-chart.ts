@@ -12,7 +12,11 @@ export type BarChart = {
 };
 
 const colours = ["#3b7dd8", "#e08a1e", "#3f9d63", "#9a9a9a", "#b65fcf"];
-const [width, plotHeight, left, top, groupGap] = [760, 220, 16, 64, 28];
+const width = 760;
+const plotHeight = 220;
+const left = 16;
+const top = 64;
+const groupGap = 28;
 const text = 'font-family="sans-serif" fill="#777"';
 
 /** Each bar is labelled with its value. */

@@ -71,7 +71,8 @@ function caseTable(): string {
   const rows = fleets.flatMap(({ name, regions }) =>
     gigabytes.map((size) => {
       const { egress } = planOf(regions, size * 1e9);
-      const [dollars, copies] = [egress?.dollars ?? 0, egress?.copiesDollars ?? 0];
+      const dollars = egress?.dollars ?? 0;
+      const copies = egress?.copiesDollars ?? 0;
       const regional = eachRegionOnce(regions, size * 1e9);
       const cells = [copies, regional, dollars].map((value) => formatDollars(Math.round(value * 100) / 100));
       return `| ${name} | ${size} GB | ${cells.join(" | ")} |`;

@@ -16,12 +16,15 @@ type Elements = Int8Array | Int16Array | Int32Array;
 /** A gap of this size is followed by another part of the same gap. */
 const gapContinues = 255;
 const sampleElements = 512;
-const [differencesBuffer, gapsBuffer] = [scratchBuffer(), scratchBuffer()];
-const [nowBuffer, beforeBuffer] = [scratchBuffer(), scratchBuffer()];
+const differencesBuffer = scratchBuffer();
+const gapsBuffer = scratchBuffer();
+const nowBuffer = scratchBuffer();
+const beforeBuffer = scratchBuffer();
 
 /** `bytes` and `base` have the same length, a multiple of `width`. */
 export function encodeDelta(bytes: Uint8Array, base: Uint8Array, width: Width, compression: Compression): Uint8Array {
-  const [now, before] = [elementsOf(bytes, width, nowBuffer), elementsOf(base, width, beforeBuffer)];
+  const now = elementsOf(bytes, width, nowBuffer);
+  const before = elementsOf(base, width, beforeBuffer);
   const differenceBytes = differencesBuffer(bytes.length);
   const differences = viewOf(differenceBytes, width);
   const shift = 32 - 8 * width;

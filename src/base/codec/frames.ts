@@ -68,7 +68,9 @@ export function endFrame(checksum: Uint8Array): Uint8Array {
 /** Throws `corrupt` unless the lengths are within the format's limits. */
 export function parseFrameHead(bytes: Uint8Array): FrameHead {
   const reader = new PayloadReader(bytes);
-  const [kind, plainBytes, payloadBytes] = [kinds[reader.uint(1)], reader.uint(4), reader.uint(4)];
+  const kind = kinds[reader.uint(1)];
+  const plainBytes = reader.uint(4);
+  const payloadBytes = reader.uint(4);
   if (kind === undefined) throw malformed("its kind is unknown");
   const isValid =
     kind === "wait" || kind === "end"
@@ -108,7 +110,9 @@ export function decodeFrame(
 }
 
 function readBasePosition(reader: PayloadReader): BasePosition {
-  const [base, basePosition, width] = [reader.uint(1), reader.uint(6), reader.uint(1)];
+  const base = reader.uint(1);
+  const basePosition = reader.uint(6);
+  const width = reader.uint(1);
   if (width !== 1 && width !== 2 && width !== 4) throw malformed(`elements cannot have ${width} bytes`);
   return { base, basePosition, width };
 }

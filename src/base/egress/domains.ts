@@ -12,7 +12,8 @@ export function regionsWithZones(places: Iterable<Place>): readonly PriceLocatio
   const zones = new Map<PriceLocation, PriceLocation>();
   const found = new Set<PriceLocation>();
   for (const place of places) {
-    const [region, zone] = [locationOfPlace(place), zoneOf(place)];
+    const region = locationOfPlace(place);
+    const zone = zoneOf(place);
     if ((zones.get(region) ?? zone) !== zone) found.add(region);
     zones.set(region, zone);
   }

@@ -75,7 +75,8 @@ export class Prices {
 
   /** Dollars per GB, or undefined if the table has no price for the link. */
   price(from: PriceLocation, to: PriceLocation, way: EgressWay): number | undefined {
-    const [source, target] = [regionOf(from), regionOf(to)];
+    const source = regionOf(from);
+    const target = regionOf(to);
     if (source === target) return way === "region" && from !== to ? this.betweenZones(target) : 0;
     const { link } = this.#pair(source, target);
     // A cloud's price for "anywhere else" does not apply to the operator's own store, such as a file server.
@@ -117,7 +118,8 @@ export class Prices {
 
   /** The link's bandwidth, if configured. */
   bytesPerSecond(from: PriceLocation, to: PriceLocation): number | undefined {
-    const [source, target] = [regionOf(from), regionOf(to)];
+    const source = regionOf(from);
+    const target = regionOf(to);
     const isBetweenZones = source === target && source !== from;
     return this.#pair(isBetweenZones ? zonesSource : source, target).bytesPerSecond;
   }

@@ -13,7 +13,8 @@ export function modelLabel(path: string): string {
 
 /** Like `modelLabel`, with the commit of a Hub model: for output that has no column for the version. */
 export function versionLabel(path: string): string {
-  const [name, commit] = [hubNameOf(path), snapshotOf(path)?.commit];
+  const name = hubNameOf(path);
+  const commit = snapshotOf(path)?.commit;
   return name === undefined || commit === undefined
     ? modelLabel(path)
     : `${name}@${commit.slice(0, shortCommitLength)}`;

@@ -136,7 +136,8 @@ export function compareVersionKeys(a: VersionKey, b: VersionKey): number {
 /** The number of names in a sorted list that come before `name`. */
 export function positionOfVersion(sorted: readonly string[], name: string): number {
   const key = versionKey(name);
-  let [low, high] = [0, sorted.length];
+  let low = 0;
+  let high = sorted.length;
   while (low < high) {
     const middle = (low + high) >> 1;
     if (compareVersionKeys(versionKey(sorted[middle] as string), key) < 0) low = middle + 1;

@@ -137,7 +137,8 @@ async function ggufDefect(head: Head): Promise<string | undefined> {
 /** The smallest size of a file with this header; undefined if the header is invalid. */
 function ggufBytes(cursor: Cursor): number | undefined {
   cursor.skip(8);
-  const [tensors, values] = [cursor.u64(), cursor.u64()];
+  const tensors = cursor.u64();
+  const values = cursor.u64();
   let alignment = 32;
   for (let i = 0; i < values; i++) {
     const keyBytes = cursor.u64();

@@ -20,6 +20,7 @@ export function hostOf(address: string): string {
 
 /** A host name also matches without its domain. */
 function isHostNamed(word: string, host: string): boolean {
-  const [name, full] = [word.trim().toLowerCase(), host.toLowerCase()];
+  const name = word.trim().toLowerCase();
+  const full = host.toLowerCase();
   return name !== "" && (name === full || (/[a-z]/.test(name) && name === full.split(".")[0]));
 }

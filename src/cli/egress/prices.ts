@@ -146,7 +146,8 @@ function pricesBetween({ version, links, places }: PriceState): readonly Counted
   const prices = new Prices({ version, links });
   return places.flatMap((from) =>
     places.flatMap((to) => {
-      const [a, b] = [from as PriceLocation, to as PriceLocation];
+      const a = from as PriceLocation;
+      const b = to as PriceLocation;
       if (from === to) return [];
       const bytesPerSecond = prices.bytesPerSecond(a, b);
       const source = prices.linkOf(a, b);

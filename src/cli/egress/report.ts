@@ -47,7 +47,8 @@ export function addEgressReport(egress: Command, signal: AbortSignal): void {
       const by = parseGroups(String(flags["by"]));
       const moment = (name: "since" | "until", edge: "start" | "end"): number | undefined =>
         flags[name] === undefined ? undefined : parseMoment(String(flags[name]), clock.wallMs(), edge);
-      const [sinceMs, untilMs] = [moment("since", "start"), moment("until", "end")];
+      const sinceMs = moment("since", "start");
+      const untilMs = moment("until", "end");
       const path = flags["path"] === undefined ? undefined : parsePath(String(flags["path"]));
       const isCsv = flags["csv"] === true;
       if (isCsv && (output.json || context.clusters() !== undefined)) {

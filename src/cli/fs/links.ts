@@ -132,7 +132,8 @@ export async function createLocalLink(root: string, target: string, path: string
  */
 export function staysWithin(target: string, directory: string): boolean {
   const namesOf = (text: string): string[] => text.split("/").filter((name) => name !== "" && name !== ".");
-  const [names, above] = [namesOf(target), namesOf(directory)];
+  const names = namesOf(target);
+  const above = namesOf(directory);
   const ups = names.lastIndexOf("..") + 1;
   if (target.startsWith("/") || above.includes("..")) return false;
   return ups <= above.length && names.slice(0, ups).every((name) => name === "..");

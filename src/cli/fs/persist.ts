@@ -63,7 +63,8 @@ async function countFiles(
   status: FileStatus,
 ): Promise<{ files: number; links: number; open: string[] }> {
   const open: string[] = [];
-  let [files, links] = [0, 0];
+  let files = 0;
+  let links = 0;
   const { signal } = context;
   const rows = status.kind === "file" ? [status] : context.client().list(status.path, { recursive: true, signal });
   for await (const row of rows) {

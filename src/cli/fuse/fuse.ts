@@ -92,7 +92,8 @@ async function mount(context: Context, flags: Flags, word: string, source: strin
       fields: { mount: directory },
     });
     const credentials = credentialsOf(context, flags["tokenFile"] as string | undefined);
-    const [socket, takesOver] = [flags["socket"] as string | undefined, flags["takeover"] === true];
+    const socket = flags["socket"] as string | undefined;
+    const takesOver = flags["takeover"] === true;
     const plan = {
       context,
       linux,

@@ -135,7 +135,8 @@ async function openVolumes(config: Config, runtime: Runtime, parts: VolumeParts)
     keeperDirectory === undefined
       ? undefined
       : new LazyMounts({ linux: await requireLinux(), disk: privateDisk, mounts, directory: keeperDirectory });
-  const [links, hubRoot] = [new NodeLinks(), parsePath(config["gateways.hubRoot"])];
+  const links = new NodeLinks();
+  const hubRoot = parsePath(config["gateways.hubRoot"]);
   return Volumes.open({
     followName: (earlier) => followNodeName(earlier, { disk, links, cacheDirectories, hubRoot }),
     isRejectedOnNode: (exported) => isRejectedOnNode(exported, { disk, links, cacheDirectories, hubRoot }),

@@ -167,7 +167,8 @@ async function isLoaded(context: Context, now: Pick<Alias, "path">, { target, co
     throw new HeadpondError("not-found", `${versionText(now.path, meant)} of ${series} is not available: ${why}`);
   }
   const plan = await context.client().planLoad(target, { to: `worker=${missing.join("|")}`, signal });
-  const [workers, time] = [missing.length === 1 ? "a worker" : `${missing.length} workers`, plan.boundSeconds * 1000];
+  const workers = missing.length === 1 ? "a worker" : `${missing.length} workers`;
+  const time = plan.boundSeconds * 1000;
   output.note(`${target} has to be loaded onto ${workers} first: at least ${formatDuration(time)}`);
   return false;
 }

@@ -158,7 +158,8 @@ async function policyOf(
   const places = flags["to"] === undefined ? undefined : String(flags["to"]);
   const to = replicas === undefined ? places : places === undefined ? String(replicas) : `${places},${replicas}`;
   if (to !== undefined) parseSpread(to);
-  const [keep, priority] = [number("keep"), number("priority")];
+  const keep = number("keep");
+  const priority = number("priority");
   const free = flags["free"] === true ? freeAfterMsDefault : parseDurationMs(String(flags["free"] ?? 0));
   const policy: Policy = {
     match: [...new Set(patterns.map(({ text }) => text))],

@@ -120,6 +120,7 @@ export function hubProxyOf({ clock }: Context) {
 }
 
 function startsWithSecret(path: string, secret: string): boolean {
-  const [given, wanted] = [Buffer.from(path.slice(0, secret.length)), Buffer.from(secret)];
+  const given = Buffer.from(path.slice(0, secret.length));
+  const wanted = Buffer.from(secret);
   return given.length === wanted.length && timingSafeEqual(given, wanted);
 }

@@ -83,7 +83,8 @@ function addSwitch(access: Command, signal: AbortSignal): void {
             `${lost.join(", ")} cannot be reached, and may serve cached files without a ticket until they reach a master`,
           );
         }
-        const [tokens, grants] = [before.credentials.length, before.grants.length];
+        const tokens = before.credentials.length;
+        const grants = before.grants.length;
         // Any client could have created these while access control was off.
         if (tokens + grants > 0) {
           context.output.note(
@@ -132,7 +133,8 @@ function addRecover(access: Command, signal: AbortSignal): void {
     .requiredOption("--dir <directory>", "master.dir of the leader")
     .option("--name <name>", "Name of the administrator", "admin")
     .run(signal, async (context, flags) => {
-      const [directory, name] = [String(flags["dir"]), String(flags["name"])];
+      const directory = String(flags["dir"]);
+      const name = String(flags["name"]);
       const { secret, credential } = drawToken();
       const token = `${recoveryPrefix}${randomBytes(32).toString("base64url")}`;
       const hash = createHash("sha256").update(token).digest("hex");

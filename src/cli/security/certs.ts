@@ -32,7 +32,8 @@ export function addCerts({ program, signal }: Commands): void {
     .run(signal, async (context, flags) => {
       const directory = String(flags["dir"]);
       const days = parseDays(flags["days"]);
-      const [ca, key] = [join(directory, "ca.pem"), join(directory, "ca.key")];
+      const ca = join(directory, "ca.pem");
+      const key = join(directory, "ca.key");
       for (const path of [ca, key]) {
         if (existsSync(path)) {
           throw new HeadpondError(
@@ -124,7 +125,8 @@ async function issueFiles(
   const { issue } = await import("../../io/tls/authority.ts");
   const issued = await issue(authority, { names, use: role, nowMs: context.clock.wallMs(), days });
   const at = join(directory, first.replaceAll("*", "_").replaceAll(":", "-"));
-  const [certificate, key] = [`${at}.pem`, `${at}.key`];
+  const certificate = `${at}.pem`;
+  const key = `${at}.key`;
   writePair({ certificate, key }, issued);
   const [known] = certificatesIn(certificate, issued.certificate);
   const expires = known?.validToDate.toISOString() ?? "";

@@ -11,7 +11,9 @@ import type { Context } from "../core/context.ts";
 import { forgetToken, savedTokensFile, saveToken } from "../core/saved-tokens.ts";
 
 const tokenCharactersMax = 16_384;
-const [interrupt, backspace, escape] = ["\u0003", "\u007f", "\u001b"];
+const interrupt = "\u0003";
+const backspace = "\u007f";
+const escape = "\u001b";
 
 export function addLogin({ program, signal }: Commands): void {
   leaf(program, "login", "Save a token for later commands", "headpond login < token.txt", {

@@ -180,7 +180,8 @@ export class FileSystem implements Operations {
   }
 
   async open({ unique, node: id }: Request<"open">, opened: Opened): Promise<Answer> {
-    const [pages, isOpen] = [this.nodes.pagesOf(id), this.files.isOpen(id)];
+    const pages = this.nodes.pagesOf(id);
+    const isOpen = this.files.isOpen(id);
     if (isOpen && pages === "suspect") {
       // Handles of one node share their pages, so this one needs a new node.
       this.nodes.retire(id);

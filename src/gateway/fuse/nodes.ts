@@ -138,7 +138,8 @@ export class Nodes {
     this.#state.atomically(() => {
       for (const [id, node] of replaced) this.#nodes.set(id, { ...node, path: movedOf(node.path) });
       for (const path of paths) {
-        const [id, moved] = [this.#byPath.get(path), movedOf(path)];
+        const id = this.#byPath.get(path);
+        const moved = movedOf(path);
         this.detach(moved, "removed");
         if (id === undefined) continue;
         this.#nodes.set(id, { ...this.get(id), path: moved });

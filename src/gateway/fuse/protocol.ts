@@ -226,13 +226,15 @@ function parseOpen(body: Buffer): Parsed {
 }
 
 function parseCreation(name: Buffer, mode: number, header: Buffer): Creation {
-  const [uid, gid] = [header.readUInt32LE(24), header.readUInt32LE(28)];
+  const uid = header.readUInt32LE(24);
+  const gid = header.readUInt32LE(28);
   return { name: nameOf(name, "EILSEQ"), mode: mode & 0o7777, uid, gid };
 }
 
 function parseCreate(body: Buffer, header: Buffer): Parsed {
   const flags = body.readUInt32LE(0);
-  const [isExclusive, truncates] = [(flags & openFlags.exclusive) !== 0, (flags & openFlags.truncate) !== 0];
+  const isExclusive = (flags & openFlags.exclusive) !== 0;
+  const truncates = (flags & openFlags.truncate) !== 0;
   return { op: "create", isExclusive, truncates, ...parseCreation(body.subarray(16), body.readUInt32LE(4), header) };
 }
 

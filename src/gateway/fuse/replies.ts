@@ -146,7 +146,8 @@ export function openDirectoryReply(handle: number): Buffer {
 
 export function spaceReply(space: { readonly totalBytes: number; readonly freeBytes: number }): Buffer {
   const blockBytes = 4096;
-  const [total, free] = [Math.floor(space.totalBytes / blockBytes), Math.floor(space.freeBytes / blockBytes)];
+  const total = Math.floor(space.totalBytes / blockBytes);
+  const free = Math.floor(space.freeBytes / blockBytes);
   const reply = emptyReply(80);
   // Blocks, free blocks, available blocks; the namespace has no limit on inodes.
   for (const [i, count] of [total, free, free, 2 ** 40, 2 ** 40].entries())

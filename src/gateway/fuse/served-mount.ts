@@ -113,14 +113,17 @@ export class ServedMount {
   async #start(): Promise<void> {
     const { record, clock, logger, metrics, linux, cache, worker, device, memory, onEnded } = this.#parts;
     const { view, options } = record;
-    const [access, holds, state] = [this.#access, this.#holds, this.#state];
+    const access = this.#access;
+    const holds = this.#holds;
+    const state = this.#state;
     const tree = await this.#makeTree();
     this.#closing.signal.throwIfAborted();
     const commits = state.table<Path, Commit>("commits").rows;
     const commitAt = (path: Path) =>
       commits.get(view.kind === "commit" ? view.path : (commitDirectoryOf(path) ?? path));
     const namespacePath = (path: Path): Path => {
-      const [commit, directory] = [commitAt(path), view.kind === "tree" ? commitDirectoryOf(path) : undefined];
+      const commit = commitAt(path);
+      const directory = view.kind === "tree" ? commitDirectoryOf(path) : undefined;
       return commit && directory ? below(commit.path, within(directory, path)) : below(view.path, path);
     };
     const prefetcher =

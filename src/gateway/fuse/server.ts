@@ -215,7 +215,10 @@ export class FuseServer {
   }
 
   #gauges(): FuseGauges {
-    let [waitingRequests, openFiles, unpublishedFiles, unpublishedBytes] = [0, 0, 0, 0];
+    let waitingRequests = 0;
+    let openFiles = 0;
+    let unpublishedFiles = 0;
+    let unpublishedBytes = 0;
     for (const mount of this.#mounts.values()) {
       const status = mount.status();
       waitingRequests += status.waitingRequests;

@@ -40,7 +40,8 @@ function firstOf(files: readonly HubFile<ListedFile>[], tags: readonly string[])
 
 /** `tiny-Q4_K_M.gguf`, `tiny.q4_k_m-00001-of-00002.gguf`, `Q4_K_M/tiny.gguf`: whole words only, `Q4_K` is not `Q4_K_M`. */
 function hasTag(path: string, tag: string): boolean {
-  const [text, word] = [path.toLowerCase(), tag.toLowerCase()];
+  const text = path.toLowerCase();
+  const word = tag.toLowerCase();
   for (let at = text.indexOf(word); at >= 0 && word !== ""; at = text.indexOf(word, at + 1)) {
     const isBegin = at === 0 || "-._/".includes(text[at - 1] as string);
     if (isBegin && "-./".includes(text[at + word.length] ?? "/")) return true;

@@ -48,7 +48,8 @@ function readSourceName(root: Path, headers: Headers): { readonly path: Path; re
   if (slash < 1 || slash === text.length - 1) {
     throw new S3Error("InvalidArgument", "Copy Source must mention the source bucket and key: sourcebucket/sourcekey.");
   }
-  const [bucket, key] = [bucketPath(root, text.slice(0, slash)), text.slice(slash + 1)];
+  const bucket = bucketPath(root, text.slice(0, slash));
+  const key = text.slice(slash + 1);
   const path = bucket === undefined ? undefined : objectPath(bucket, key);
   if (path === undefined) throw noSuchKey(key);
   return { path, key };
@@ -71,7 +72,8 @@ function requireSourceConditions(headers: Headers, etag: string, { modifiedMs, s
 function rangeOf(text: string | undefined, sizeBytes: number): Pick<CopySource, "position" | "length"> {
   if (text === undefined) return { position: 0, length: sizeBytes };
   const match = /^bytes=([0-9]{1,15})-([0-9]{1,15})$/.exec(text);
-  const [first, last] = [Number(match?.[1]), Number(match?.[2])];
+  const first = Number(match?.[1]);
+  const last = Number(match?.[2]);
   const details = { ArgumentName: "x-amz-copy-source-range", ArgumentValue: text };
   if (match === null || last < first) {
     const message =

@@ -12,7 +12,8 @@ import { explainSystemError } from "../../base/system-errors.ts";
 import { KiB, MiB } from "../../base/units.ts";
 
 const chunkBytes = MiB;
-const [sampleCount, sampleBytes] = [8, 4 * KiB];
+const sampleCount = 8;
+const sampleBytes = 4 * KiB;
 
 export class SourceFile {
   /** Without links. */
@@ -50,7 +51,8 @@ export class SourceFile {
   async *chunks(): AsyncGenerator<Uint8Array, void, undefined> {
     await using file = await this.#open();
     const allocate = (): Uint8Array => Buffer.allocUnsafeSlow(Math.min(chunkBytes, this.sizeBytes));
-    let [current, spare] = [allocate(), allocate()];
+    let current = allocate();
+    let spare = allocate();
     let reading = this.#fill(file, current, 0);
     for (let position = 0; position < this.sizeBytes; ) {
       const chunk = await reading;

@@ -96,7 +96,8 @@ function bind(library: CLibrary): Linux {
   const recvmsg = call("int64_t recvmsg(int, void *, int)");
 
   // A `struct msghdr`, its one `struct iovec` and its control data. They refer to each other by address.
-  const [header, vector] = [Buffer.alloc(56), Buffer.alloc(16)];
+  const header = Buffer.alloc(56);
+  const vector = Buffer.alloc(16);
   const control = Buffer.alloc(controlHeaderBytes + 4 * descriptorsPerMessage);
   const message = (bytes: Uint8Array, controlBytes: number): Buffer => {
     vector.writeBigUInt64LE(koffi.address(bytes), 0);

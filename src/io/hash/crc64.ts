@@ -76,7 +76,10 @@ function continueCrc(crc: bigint, piece: Uint8Array): bigint {
  *   loop: store(at, load(at) ^ load(window + restBytes - 16 d) for each d), at += 16, window += 16, again if at < end))
  */
 function makeFolder(): Folder {
-  const [i32, at, end, window] = [0x7f, 0, 1, 2];
+  const i32 = 0x7f;
+  const at = 0;
+  const end = 1;
+  const window = 2;
   const load = (local: number, offset: number): number[] => [0x20, local, 0xfd, 0x00, 0, ...unsigned(offset)];
   const step = (local: number): number[] => [0x20, local, 0x41, wordBytes, 0x6a, 0x21, local];
   const code = [

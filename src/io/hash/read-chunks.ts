@@ -74,7 +74,8 @@ async function* readInHalves(range: ChunkedRead, buffer: Buffer, unitBytes: numb
       read(descriptor, half, 0, length, at, (error, bytes) => done(error ? 0 : Math.min(bytes, count)));
     });
   };
-  let [current, next] = [buffer.subarray(0, halfBytes), buffer.subarray(halfBytes)];
+  let current = buffer.subarray(0, halfBytes);
+  let next = buffer.subarray(halfBytes);
   let at = position;
   let reading = readAt(at, current);
   try {

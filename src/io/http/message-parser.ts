@@ -142,7 +142,8 @@ export abstract class HttpMessageParser {
       const colon = text.indexOf(":", at);
       const lineEnd = text.indexOf("\r", colon);
       const next = lineEnd === -1 ? text.length : lineEnd;
-      let [start, end] = [colon + 1, next];
+      let start = colon + 1;
+      let end = next;
       while (start < end && isBlank(text.charCodeAt(start))) start++;
       while (end > start && isBlank(text.charCodeAt(end - 1))) end--;
       visit(text.slice(at + 2, colon).toLowerCase(), text.slice(start, end));

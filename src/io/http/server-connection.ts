@@ -243,7 +243,8 @@ export class ServerConnection implements ExchangeConnection, RequestHandlers {
   }
 
   #abort(): void {
-    const [request, response] = [this.#request, this.#response];
+    const request = this.#request;
+    const response = this.#response;
     if (request === undefined || response === undefined) return;
     this.#request = undefined;
     this.#response = undefined;

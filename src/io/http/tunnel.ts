@@ -112,7 +112,8 @@ export class TunnelNetwork implements Network {
 
   async #upgrade(socket: net.Socket, address: Address, token: string | undefined): Promise<Map<string, string>> {
     const { url } = this.#options;
-    const [host, to] = [formatAddress(this.#entry.address), formatAddress(address)];
+    const host = formatAddress(this.#entry.address);
+    const to = formatAddress(address);
     try {
       await opened(socket, this.#entry.isSecure ? "secureConnect" : "connect");
       const head = [

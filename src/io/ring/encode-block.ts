@@ -53,7 +53,8 @@ export const encodeBlock: Operation<EncodeOrder, { lengthBytes: number; checksum
   run: async (order) => {
     const { layout, lengthBytes, from, matches } = order;
     const frames = await filledBuffer(order);
-    const [block, baseBytes] = [frames.subarray(layout.blockOffset), frames.subarray(layout.baseOffset)];
+    const block = frames.subarray(layout.blockOffset);
+    const baseBytes = frames.subarray(layout.baseOffset);
     const checksum = Uint8Array.from(xxh64(block.subarray(0, lengthBytes)));
     let frameBytes = 0;
     const append = (part: Uint8Array): void => {

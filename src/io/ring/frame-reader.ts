@@ -98,7 +98,8 @@ export class FrameReader {
   /** The frame has the checksum of the base's bytes, so the base's blocks need not be verified first. */
   async #applyDelta(payload: Uint8Array, plain: Uint8Array): Promise<void> {
     const { base: index, basePosition: position } = basePositionOf(payload);
-    const [base, { length }] = [this.#order.bases[index], plain];
+    const base = this.#order.bases[index];
+    const { length } = plain;
     if (base === undefined || position + length > base.sizeBytes) {
       throw malformed("its base is not in the files that were offered");
     }

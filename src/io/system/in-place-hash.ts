@@ -144,7 +144,8 @@ function mixLanes(lanes: readonly bigint[]): bigint {
  *     loop: lane[i] = rotl(lane[i] + load(at + 8 i) * prime2, 31) * prime1, at += 32, again if at < end))
  */
 function stripesModule(kind: "private" | "shared"): object {
-  const [i32, i64] = [0x7f, 0x7e];
+  const i32 = 0x7f;
+  const i64 = 0x7e;
   const lanes = [0, 1, 2, 3];
   const limits = kind === "shared" ? [3, 0, ...unsigned(pagesMax)] : [0, 0];
   const constant = (value: bigint): number[] => [0x42, ...signed(value)];

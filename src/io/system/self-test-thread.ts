@@ -30,7 +30,8 @@ const probes: Readonly<Record<NodeFeature, () => Promise<void>>> = {
     assert.ok(parentSocket(server) === accepted, "a TLS socket does not show the socket that it wraps");
   },
   tlsReadBuffers: async () => {
-    const [first, second] = [new Uint8Array(message.length), new Uint8Array(message.length)];
+    const first = new Uint8Array(message.length);
+    const second = new Uint8Array(message.length);
     const read = Promise.withResolvers<void>();
     const { client, server } = await connectPair(true, { buffer: first, callback: () => read.resolve() ?? true });
     replaceReadBuffer(client, second);

@@ -128,7 +128,8 @@ function bind(library: CLibrary): SystemCalls {
   const info = Buffer.alloc(receiveSpaceAt + 4);
   const infoLength = Buffer.alloc(4);
   const bytesOf = (view: DataView): Buffer => Buffer.from(view.buffer as ArrayBuffer);
-  const [offsetBytes, rangeBytes] = [bytesOf(offset), bytesOf(range)];
+  const offsetBytes = bytesOf(offset);
+  const rangeBytes = bytesOf(range);
   const putLong = (view: DataView, at: number, value: number): void => {
     view.setUint32(at, value % 2 ** 32, true);
     view.setUint32(at + 4, Math.floor(value / 2 ** 32), true);

@@ -249,7 +249,8 @@ function addressBytes(address: string): Uint8Array<ArrayBuffer> {
   const [head = "", tail = ""] = new URL(`http://[${address}]/`).hostname.slice(1, -1).split("::");
   const groups = (text: string): number[] =>
     text === "" ? [] : text.split(":").map((group) => Number.parseInt(group, 16));
-  const [first, last] = [groups(head), groups(tail)];
+  const first = groups(head);
+  const last = groups(tail);
   const all = [...first, ...Array<number>(8 - first.length - last.length).fill(0), ...last];
   return Uint8Array.from(all.flatMap((group) => [group >> 8, group & 0xff]));
 }

@@ -218,7 +218,8 @@ function fingerprintOf(certificate: string): string {
 }
 
 function isSame(a: string, b: string): boolean {
-  const [first, second] = [Buffer.from(a), Buffer.from(b)];
+  const first = Buffer.from(a);
+  const second = Buffer.from(b);
   return first.length === second.length && timingSafeEqual(first, second);
 }
 

@@ -243,7 +243,9 @@ function contextOf({ anchors, cert, key }: Identity): tls.SecureContext {
 function readIdentity(options: Pick<TlsOptions, "ca" | "certificate" | "key" | "isTrustOnly">): Identity {
   if (options.isTrustOnly === true) return withoutCertificate(read("ca", options.ca));
   const { createPrivateKey } = process.getBuiltinModule("node:crypto");
-  const [ca, cert, key] = [read("ca", options.ca), read("certificate", options.certificate), read("key", options.key)];
+  const ca = read("ca", options.ca);
+  const cert = read("certificate", options.certificate);
+  const key = read("key", options.key);
   const authorities = certificatesIn("tls.ca", ca);
   const chain = certificatesIn("tls.certificate", cert);
   const own = present(chain[0], "a certificate");

@@ -117,7 +117,8 @@ export async function readWal(options: ReadWalOptions): Promise<WalState> {
   let buffer: RecordBuffer | undefined;
   for (const [at, segment] of segments.entries()) {
     const { header, path } = segment;
-    const [before, next] = [segments[at - 1], segments[at + 1]];
+    const before = segments[at - 1];
+    const next = segments[at + 1];
     const found = findingsIn(path, onFinding);
     if (before !== undefined && header.sequence !== before.header.sequence + 1) {
       const message = `missing segment: number ${header.sequence} follows number ${before.header.sequence}`;
@@ -250,7 +251,8 @@ async function segmentsToWalk(options: ReadWalOptions, segments: readonly Segmen
   const walked = new Set<number>();
   for (let at = from; at < segments.length; at++) walked.add(at);
   for (let at = 0; at < from; at++) {
-    const [segment, next] = [segments[at] as Segment, segments[at + 1] as Segment];
+    const segment = segments[at] as Segment;
+    const next = segments[at + 1] as Segment;
     const seal = await readSeal(disk, segment, next);
     // A truncation changes what is known of the segments before it.
     const truncates = seal === undefined || getUint64(seal.view, recordHeaderBytes) !== 0;
@@ -364,7 +366,8 @@ export async function readWhole(
   const isReused = reuse?.bytes.length === sizeBytes;
   const buffer = isReused ? reuse : recordBuffer(sizeBytes);
   const pieceLength = Math.min(sizeBytes, pieceBytes);
-  const [piece, zeros] = [new Uint8Array(pieceLength), new Uint8Array(pieceLength)];
+  const piece = new Uint8Array(pieceLength);
+  const zeros = new Uint8Array(pieceLength);
   const file = await disk.open(path, "read");
   try {
     let done = 0;

@@ -139,7 +139,8 @@ export class SharedDigests {
         missing++;
         continue;
       }
-      const [index, digest] = [countIn(found.head, "index", name), textIn(found.head, "digest", name)];
+      const index = countIn(found.head, "index", name);
+      const digest = textIn(found.head, "digest", name);
       this.#others.set(other, { index, digest });
       this.#judge.reported(other, index, digest);
     }

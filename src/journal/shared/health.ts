@@ -119,7 +119,8 @@ export class SharedHealth {
 /** Creates one of two small objects, and removes the other: Cloud Storage allows one change per name and second. */
 function storeProbe(store: SharedStore, id: string): ProbeTarget {
   const who = digestHex("sha256", id).slice(0, 16);
-  let [next, last] = [probeName(who, 0), probeName(who, 1)];
+  let next = probeName(who, 0);
+  let last = probeName(who, 1);
   const closing = new AbortController();
   return {
     write: async (meter) => {

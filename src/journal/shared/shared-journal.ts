@@ -210,7 +210,8 @@ export class SharedJournal<Result> implements Journal<Result> {
   }
 
   status(): JournalStatus {
-    const [{ index }, parts] = [this.#options.machine.applied, this.#parts];
+    const { index } = this.#options.machine.applied;
+    const parts = this.#parts;
     const { noSpace } = this.#writeRefusals;
     return {
       type: "zookeeper",

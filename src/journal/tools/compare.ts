@@ -84,7 +84,8 @@ async function firstDifference(
 ): Promise<JournalDifference | undefined> {
   try {
     for (;;) {
-      const [a, b] = [await left.next(), await right.next()];
+      const a = await left.next();
+      const b = await right.next();
       if (a.done === true || b.done === true || a.value.index > toIndex) return undefined;
       const { index, term, payload } = a.value;
       if (b.value.index !== index) {

@@ -153,7 +153,8 @@ function progressOf(
   const errors = new Map(
     jobs.toReversed().flatMap(({ failed }) => failed.map(({ worker, message }) => [worker, message])),
   );
-  let [wantedNodes, readyNodes] = [0, 0];
+  let wantedNodes = 0;
+  let readyNodes = 0;
   const awaited = new Set<string>();
   for (const { workers, copies } of areas) {
     const others = [...workers].filter((id) => !ready.has(id));

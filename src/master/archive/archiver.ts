@@ -168,7 +168,8 @@ export class Archiver {
       const isWanted = leadership.namespace.archives.of(route.mountId).get(sequence)?.kind === step.entry.kind;
       if (!isWanted || this.#runs().get(route.mountId) !== run) return;
       const { code, message, retryable } = toHeadpondError(thrown);
-      const [from, to] = [joinPath(route.path, key), joinPath(route.archive, key)];
+      const from = joinPath(route.path, key);
+      const to = joinPath(route.archive, key);
       const what = step.kind === "remove" ? `remove the old name ${to}` : `copy ${from} to ${to}`;
       // Another attempt finds out what an interrupted one has done.
       const isTransient = retryable || code === "unknown-outcome" || code === "cancelled" || code === "timeout";

@@ -290,7 +290,8 @@ export class Access {
     const { caller, grants, policy, source } = requester;
     // The policy that the ticket rests on must be known in order to detect its revocations.
     this.#noteRevocations();
-    const [right, at] = [rightFor(subject), parsePath(path)];
+    const right = rightFor(subject);
+    const at = parsePath(path);
     const grant = caller.isPart ? undefined : grants.find((each) => mayDo(caller, right, at, [each]));
     const bases = [
       ...(source.credentialId === undefined ? [] : [credentialBasis(source.credentialId)]),

@@ -31,7 +31,8 @@ export class Revocations {
       return right === undefined || !contains(right, grant.right);
     });
     const ids = [...before.credentials.keys()].filter((id) => !after.credentials.has(id));
-    const [{ version }, atMs] = [after, this.#clock.monotonicMs()];
+    const { version } = after;
+    const atMs = this.#clock.monotonicMs();
     const isTooLong = this.list().length + grants.length + ids.length > revocationsMax;
     if (isTooLong) this.#entries = [];
     const bases = isTooLong ? [everyBasis] : [...grants.map(grantBasis), ...ids.map(credentialBasis)];

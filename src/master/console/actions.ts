@@ -57,7 +57,9 @@ const load: Action = {
   ],
   describe: async (visit) => {
     const { api, context, query } = visit;
-    const [path, to, weights] = [pathOf(visit), parameter(query, "to"), parameter(query, "weights")];
+    const path = pathOf(visit);
+    const to = parameter(query, "to");
+    const weights = parameter(query, "weights");
     const request = { path, to, ...(weights === "all" ? {} : { selection: { weights } }) };
     const plan = await api.planLoad(request, context);
     return {
@@ -138,7 +140,8 @@ const alias: Action = {
   title: "Set alias",
   fields: [{ name: "alias", label: "Alias", example: "/models/acme/chat@prod" }],
   describe: async ({ api, context, query }) => {
-    const [path, target] = [parsePath(parameter(query, "alias")), parsePath(parameter(query, "target"))];
+    const path = parsePath(parameter(query, "alias"));
+    const target = parsePath(parameter(query, "target"));
     splitAlias(path);
     return {
       effect: `Points ${path} to ${target}, as soon as that is READY wherever the alias's current version is.`,
@@ -219,7 +222,8 @@ const budget: Action = {
   title: "Change limit",
   fields: [{ name: "limit", label: "New limit", example: "$500 or 10TB" }],
   describe: async ({ api, context, query }) => {
-    const [name, typed] = [parameter(query, "budget"), parameter(query, "limit")];
+    const name = parameter(query, "budget");
+    const typed = parameter(query, "limit");
     const now = (await api.egressBudgets({}, context)).budgets.find((each) => each.name === name);
     if (now === undefined) throw new HeadpondError("not-found", `there is no budget ${name}`);
     const { path, from, to, per, hard, readers } = now;

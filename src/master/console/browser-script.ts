@@ -32,8 +32,10 @@ type Browser = {
 
 /** Runs in the browser, from its own source text: it must not use anything else in this file but types. */
 function run({ document, location, DOMParser }: Browser): void {
-  const [refreshMs, timeoutMs] = [2000, 10_000];
-  const [main, toggle] = [document.querySelector("main"), document.querySelector("#live")];
+  const refreshMs = 2000;
+  const timeoutMs = 10_000;
+  const main = document.querySelector("main");
+  const toggle = document.querySelector("#live");
   document.addEventListener("keydown", (event) => {
     if (event.key !== "/" || event.target.nodeName === "INPUT") return;
     event.preventDefault();
@@ -53,7 +55,8 @@ function run({ document, location, DOMParser }: Browser): void {
       if (value === null) shown.removeAttribute(name);
       else if (value !== shown.getAttribute(name)) shown.setAttribute(name, value);
     }
-    const [olds, freshNodes] = [[...shown.childNodes], [...fresh.childNodes]];
+    const olds = [...shown.childNodes];
+    const freshNodes = [...fresh.childNodes];
     for (const [i, child] of freshNodes.entries()) {
       const old = olds[i];
       if (old === undefined) shown.append(child);

@@ -5,7 +5,8 @@ import { formatBytes } from "../../base/units.ts";
 import { duration, empty } from "./components.ts";
 import { type Html, html } from "./html.ts";
 
-const [width, height] = [1000, 100];
+const width = 1000;
+const height = 100;
 /** A longer history is thinned to about this many points, keeping each interval's peak. */
 const pointsMax = 300;
 /** A young history still gets this much of the time axis. */
@@ -38,7 +39,8 @@ export function throughputChart(samples: readonly ThroughputSample[], nowMs: num
     ...Map.groupBy(points, (_, i) => Math.floor(i / Math.ceil(points.length / readoutsMax))).values(),
   ].map((group, i, all) => {
     const { timeMs, originRate, peerRate } = peakOf(group);
-    const [left, right] = [xOf(group[0]?.timeMs ?? nowMs), xOf(all[i + 1]?.[0]?.timeMs ?? nowMs)];
+    const left = xOf(group[0]?.timeMs ?? nowMs);
+    const right = xOf(all[i + 1]?.[0]?.timeMs ?? nowMs);
     const text = `${clockTime(timeMs, true)} UTC: ${rate(peerRate)} from peers, ${rate(originRate)} from origins`;
     return html`<rect class="readout" x="${left}" width="${Math.max(0, Number(right) - Number(left)).toFixed(1)}" height="${height}"><title>${text}</title></rect>`;
   });
@@ -93,7 +95,8 @@ function lineChart(samples: readonly ThroughputSample[], nowMs: number, line: Li
   const xOf = (timeMs: number): number => Math.round(width * (1 - (nowMs - timeMs) / spanMs));
   const intervals = [...Map.groupBy(samples, (_, i) => Math.floor(i / step)).values()].flatMap((group, i, all) => {
     const values = group.flatMap((sample) => measure(sample) ?? []);
-    const [startMs, endMs] = [group[0]?.timeMs ?? nowMs, all[i + 1]?.[0]?.timeMs ?? nowMs];
+    const startMs = group[0]?.timeMs ?? nowMs;
+    const endMs = all[i + 1]?.[0]?.timeMs ?? nowMs;
     return values.length === 0 ? [] : { startMs, left: xOf(startMs), right: xOf(endMs), value: worst(...values) };
   });
   if (intervals.length === 0) return empty(line.none);
@@ -123,7 +126,8 @@ function timeAxis(nowMs: number, spanMs: number): Html {
     .filter((timeMs) => nowMs - timeMs <= spanMs)
     .map((timeMs) => {
       const percent = 100 * (1 - (nowMs - timeMs) / spanMs);
-      const [x, anchor] = [`${percent.toFixed(1)}%`, percent > 94 ? "end" : "middle"];
+      const x = `${percent.toFixed(1)}%`;
+      const anchor = percent > 94 ? "end" : "middle";
       return html`<line class="grid" x1="${x}" x2="${x}" y2="5"/><text x="${x}" y="18" text-anchor="${anchor}">${clockTime(timeMs, stepMs < 60_000)}</text>`;
     });
   return html`<svg class="times" aria-hidden="true">${labels}</svg>`;

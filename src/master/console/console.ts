@@ -213,7 +213,8 @@ export class WebConsole {
 
   #framed({ cluster, view, query, user }: Visitor, page: Page): Html {
     const { id, version, notReady, stateAgeMs } = this.#deps;
-    const [reason, ageMs] = [notReady(), stateAgeMs()];
+    const reason = notReady();
+    const ageMs = stateAgeMs();
     const age = ageMs === undefined ? "of unknown age" : `${duration(ageMs / 1000)} old`;
     const banners = [
       ...(reason === undefined ? [] : [`Not ready: ${reason}`]),

@@ -188,7 +188,8 @@ function stateOf({ state, problems }: WorkerStatus): Content {
 function cacheBar(group: readonly WorkerStatus[]): Html {
   const sum = (name: "usedBytes" | "capacityBytes" | "keptBytes"): number =>
     group.reduce((total, each) => total + (each[name] ?? 0), 0);
-  const [used, capacity] = [sum("usedBytes"), sum("capacityBytes")];
+  const used = sum("usedBytes");
+  const capacity = sum("capacityBytes");
   const kept = Math.min(used, sum("keptBytes"));
   return bar(
     capacity,

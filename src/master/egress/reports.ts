@@ -44,7 +44,8 @@ export function egressStatement(
   const [first] = by;
   const unit = isPeriod(first) ? first : undefined;
   /** The range actually covered. Whole periods may extend beyond the requested range. */
-  let [fromMs, toMs] = [sinceMs, untilMs];
+  let fromMs = sinceMs;
+  let toMs = untilMs;
   const commits = onlyCommits(by.includes("model") ? ledger.between(sinceMs, untilMs) : []);
   for (const row of ledger.between(sinceMs, untilMs)) {
     if (!isAbout(row, path)) continue;
@@ -125,7 +126,8 @@ function namesOf(row: LedgerRow, by: readonly EgressGrouping[], version = ""): G
 const periodLengths = { hour: 1, day: 2, month: 3 } as const;
 
 function addEmpty(groups: Map<string, Group>, unit: PeriodKind, sinceMs: number, untilMs: number): void {
-  const [first, end] = [periodAt(unit, sinceMs), periodAt(unit, untilMs - 1) + 1];
+  const first = periodAt(unit, sinceMs);
+  const end = periodAt(unit, untilMs - 1) + 1;
   if (end - first > emptyPeriodsMax) return;
   const taken = new Set([...groups.values()].map(({ names }) => names.period));
   for (let period = first; period < end; period++) {

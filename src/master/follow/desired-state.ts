@@ -107,7 +107,9 @@ export class DesiredState {
 
   async #take(): Promise<Snapshot> {
     const { rollouts, finder, versionDirectories, namespace, slices, closing } = this.#deps;
-    const [rules, names, { epoch }] = [rollouts.policies.rules(), this.#deps.aliases.names.all(), rollouts.restore];
+    const rules = rollouts.policies.rules();
+    const names = this.#deps.aliases.names.all();
+    const { epoch } = rollouts.restore;
     const models = new Map<Path, ModelAtHome>();
     const modelAt = (series: Path): ModelAtHome =>
       getOrCreate(models, series, () => ({ path: series, versions: new Map(), rollouts: [], names: [] }));

@@ -246,7 +246,9 @@ export class HomeFollower {
     const { reporter, clock, logger, limits } = this.#deps;
     const sender = randomId();
     let checked: CheckedHealth | undefined;
-    let [checkMs, tagAtHome, progressAtHome] = [0, "", ""];
+    let checkMs = 0;
+    let tagAtHome = "";
+    let progressAtHome = "";
     let restMs = 0;
     scope.loop("home-reports", { everyMs: () => restMs }, async (signal) => {
       const home = this.#deps.home();
@@ -257,7 +259,8 @@ export class HomeFollower {
           const beganMs = clock.monotonicMs();
           const { versions, progress: rollouts } = await reporter.rollouts(signal);
           const progress = { pendingModels: this.#link.pending.size, ...rollouts };
-          const [versionsTag, progressTag] = [tagOf(versions), tagOf(progress)];
+          const versionsTag = tagOf(versions);
+          const progressTag = tagOf(progress);
           const costMs = clock.monotonicMs() - beganMs;
           const isDue = beganMs >= checkMs;
           if (checked === undefined || isDue) checked = await reporter.health(signal);

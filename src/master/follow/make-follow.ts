@@ -28,8 +28,10 @@ export type Follow = ReturnType<typeof makeFollow>;
 
 export function makeFollow(parts: FollowParts) {
   const limits = { ...followLimits, ...parts.limits };
-  const [desired, tracker] = [new DesiredState(parts), new SiteTracker(parts)];
-  const [applier, reporter] = [new MirrorApplier(parts), new SiteReporter(parts)];
+  const desired = new DesiredState(parts);
+  const tracker = new SiteTracker(parts);
+  const applier = new MirrorApplier(parts);
+  const reporter = new SiteReporter(parts);
   const follower = new HomeFollower({ ...parts, applier, reporter, limits });
   const service = new FollowService({ ...parts, desired, tracker, follower, limits });
   addFollowMetrics(parts.metrics, (path) => (parts.leads() ? service.reports(path) : { sites: [] }));

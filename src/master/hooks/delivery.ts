@@ -14,7 +14,8 @@ import type { Outside } from "./outbound-client.ts";
 import { type DeliveryState, type Outbox, type OutboxMessage, outboxMessagesMax } from "./outbox.ts";
 
 const retryForMs = 24 * 3600_000;
-const [pauseMinMs, pauseMaxMs] = [1000, 5 * 60_000];
+const pauseMinMs = 1000;
+const pauseMaxMs = 5 * 60_000;
 /** As Standard Webhooks advises. */
 const timeoutMs = 15_000;
 const responseBytesMax = 64 * 1024;

@@ -169,7 +169,8 @@ function whyRequest(request: HttpRequest): RequestOf<MasterMethods["why"]> {
 }
 
 function estimateRequest(request: HttpRequest): RequestOf<MasterMethods["estimate"]> {
-  const [count, weights] = [query(request, "replicas"), query(request, "weights")];
+  const count = query(request, "replicas");
+  const weights = query(request, "weights");
   return optional({
     path: required(request, "path"),
     to: query(request, "to"),
@@ -186,7 +187,8 @@ function egressRequest(request: HttpRequest, nowMs: number): RequestOf<MasterMet
     if (group !== undefined) return group;
     throw new HeadpondError("invalid", `by=${word.slice(0, 40)}: take ${egressGroupings.join(", ")}`);
   });
-  const [since, until] = [query(request, "since"), query(request, "until")];
+  const since = query(request, "since");
+  const until = query(request, "until");
   return optional({
     by: by.length === 0 ? undefined : by,
     sinceMs: since === undefined ? undefined : parseMoment(since, nowMs, "start"),

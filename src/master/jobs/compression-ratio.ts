@@ -54,7 +54,8 @@ export function modelRatio(
   files: readonly Pick<FileDescriptor, "path" | "sizeBytes">[],
   sampledRatio: number | undefined,
 ): number {
-  let [plainBytes, wireBytes] = [0, 0];
+  let plainBytes = 0;
+  let wireBytes = 0;
   for (const { path, sizeBytes } of files) {
     const other = path.endsWith(".gguf") ? quantizedRatio : isModelWeights(path) ? floatsRatio : 1;
     plainBytes += sizeBytes;

@@ -25,7 +25,8 @@ export function exceededBudgets(
     const left = Math.max(0, budget.limit - budget.spent - budget.aside);
     if (needed <= left) return [];
     const untilText = `${new Date(budget.untilMs).toISOString().slice(0, 16)}Z`;
-    const [takes, rest] = [formatAmount(budget, needed), formatAmount(budget, left)];
+    const takes = formatAmount(budget, needed);
+    const rest = formatAmount(budget, left);
     const then = budget.hard ? "the load waits when it is spent" : "a notification is sent, and the load continues";
     const message = `budget ${budget.name}: the load takes ${takes}, and ${rest} are left until ${untilText}: ${then}`;
     return [{ budget: budget.name, hard: budget.hard, message }];

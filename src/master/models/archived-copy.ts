@@ -21,7 +21,8 @@ export function archivePathsOf(sources: Sources, { mountId, key }: FileDescripto
 export function archivedCopyOf(sources: Sources, file: FileDescriptor): FileDescriptor | undefined {
   const { namespace } = sources;
   for (const path of archivePathsOf(sources, file)) {
-    const [copy, mount] = [namespace.find(path), sources.mountOf(path)];
+    const copy = namespace.find(path);
+    const mount = sources.mountOf(path);
     if (copy?.etag === undefined || mount === undefined || copy.sizeBytes !== file.sizeBytes) continue;
     // The etag of a `workers://` file is its SHA-256. An archive that was mounted again no longer has the digests.
     const isSame =

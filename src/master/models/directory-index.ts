@@ -137,7 +137,8 @@ export class DirectoryIndex {
 
   #update(entry: Entry, path: Path): void {
     const { listing } = entry;
-    const [name, child] = [baseName(path), this.#deps.namespace.find(path)];
+    const name = baseName(path);
+    const child = this.#deps.namespace.find(path);
     const isPresent = child !== undefined && isVersion(child);
     listing.others.delete(name);
     listing.files.get(roleOf(path))?.delete(name);

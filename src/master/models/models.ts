@@ -94,7 +94,8 @@ export class Models {
     const limit = Math.min(query.limit ?? modelLimits.pageDefault, modelLimits.pageMax, fitting);
     const selectionsOf = this.#deps.selections(path === rootPath);
     const page: Model[] = [];
-    let [hasMore, hasWeights] = [false, after !== undefined];
+    let hasMore = false;
+    let hasWeights = after !== undefined;
     let problem: HeadpondError | undefined;
     for await (const found of await this.#candidates(path, query)) {
       if (!mayRead(found.path)) continue;

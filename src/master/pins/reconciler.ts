@@ -199,7 +199,8 @@ export class PinReconciler {
       for (const worker of workers) {
         cost++;
         reasonOn ??= protection.reasonFor(version);
-        const [reason, bit] = [reasonOn(worker), protection.pinBit(worker, version)];
+        const reason = reasonOn(worker);
+        const bit = protection.pinBit(worker, version);
         if (bit === undefined && isSweep) continue;
         if (reason === undefined && bit !== false) appendTo(orders.unpin, worker, version.id);
         if (reason !== undefined && setsPin[reason] && bit !== true) appendTo(orders.pin, worker, version.id);

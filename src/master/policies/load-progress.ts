@@ -53,7 +53,8 @@ export class LoadProgress {
     const key = demands.join();
     const last = this.#samples().get(key);
     if (last !== undefined && atMs - last.atMs < sampleMs) return last;
-    let [cachedBytes, bytesTotal] = [0, 0];
+    let cachedBytes = 0;
+    let bytesTotal = 0;
     for (const { files, areas } of loads) {
       const cached = new Map<WorkerId, number>();
       for (const { inodeId, contentVersion, sizeBytes, blockSizeBytes } of files) {

@@ -220,7 +220,8 @@ export class PolicyVersions {
    */
   #isStray({ path, files }: Model, versioned: ReadonlySet<Path | undefined>, rules: readonly Rule[]): boolean {
     if (files[0]?.path === path) return true;
-    const [name, parent] = [baseName(path), parentPath(path)];
+    const name = baseName(path);
+    const parent = parentPath(path);
     if (seriesOf(path, this.#hubRoot) !== path || parent === undefined) return false;
     if (repositoryOf(path, this.#hubRoot) === parent) return true;
     if (isWithin(path, this.#hubRoot) && relativePath(path, this.#hubRoot).split("/").length <= 2) return false;

@@ -44,7 +44,8 @@ export async function visitedVersions(facts: SeriesFacts): Promise<Set<string>> 
     const ready = own.filter((each) => (owner === undefined ? each.readyMs : readyMsFor(each, policy)) !== undefined);
     for (const { path } of [...ready.slice(-keep), ...own.slice(-1)]) visited.add(baseName(path));
     for (const names of listing.versions.values()) {
-      let [count, hasEnded] = [0, false];
+      let count = 0;
+      let hasEnded = false;
       for (
         let i = names.length - 1;
         i >= 0 && (!hasEnded || count < keep + (facts.hasSpares ? spareVersions : 0));

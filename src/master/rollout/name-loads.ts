@@ -109,7 +109,8 @@ export class NameLoads {
         : [{ ...wanted, areas: [{ name: "", workers: new Set(workers), copies: workers.length }] }];
     const whole = facts.readyOn(present.version);
     const selected = facts.selectionsOf(present.version.path).flatMap((each) => {
-      const [before, after] = [subsetOf(present.version, each), subsetOf(next.version, each)];
+      const before = subsetOf(present.version, each);
+      const after = subsetOf(next.version, each);
       if (before instanceof HeadpondError) return [];
       const workers = facts.readyOn(before).filter((id) => !whole.includes(id));
       return on(workers, after instanceof HeadpondError ? usual : { ...usual, files: after.files, selection: each });

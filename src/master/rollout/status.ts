@@ -157,7 +157,8 @@ function isOverwritten({ serving }: NameState, present: Version, { facts }: Name
     const names = essentialAmong([...byName.keys()]).filter((name) => isModelWeights(name) || isConfiguration(name));
     return names.sort().flatMap((name) => byName.get(name) ?? []);
   };
-  const [old, now] = [modelOf(before), modelOf(present.files)];
+  const old = modelOf(before);
+  const now = modelOf(present.files);
   const isSame = old.length === now.length && old.every(({ id }, i) => id === now[i]?.id);
   return !isSame && !differInChangeTimes(old, now);
 }

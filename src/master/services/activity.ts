@@ -91,7 +91,8 @@ export class Activity {
     const serving = [...registry.all()].filter(({ state }) => isServing(state));
     const total = (rate: "originRate" | "peerRate" | "readRate" | "hitRate"): number =>
       serving.reduce((sum, worker) => sum + (worker[rate] ?? 0), 0);
-    const [readRate, podWaitMs] = [total("readRate"), kubernetes.longestWaitMs()];
+    const readRate = total("readRate");
+    const podWaitMs = kubernetes.longestWaitMs();
     return {
       timeMs: clock.wallMs(),
       originRate: total("originRate"),
@@ -124,7 +125,8 @@ export class Activity {
   }
 
   #jobEvents(isLeading: boolean): Event[] {
-    const [known, ended] = [this.#endedJobs, isLeading ? [...this.#deps.jobs.ended()] : []];
+    const known = this.#endedJobs;
+    const ended = isLeading ? [...this.#deps.jobs.ended()] : [];
     this.#endedJobs = isLeading ? new Set(ended.map(({ id }) => id)) : undefined;
     return known === undefined ? [] : ended.filter(({ id }) => !known.has(id)).map(jobEvent);
   }

@@ -56,7 +56,8 @@ export class KubernetesReports {
   }
 
   status(): KubernetesStatus {
-    const [term, nowMs] = [this.#term(), this.#clock.monotonicMs()];
+    const term = this.#term();
+    const nowMs = this.#clock.monotonicMs();
     // In between, the reports went to another leader.
     if (this.#received?.term !== term) this.#received = { term, atMs: nowMs, report: undefined };
     const { atMs, report } = this.#received;

@@ -331,7 +331,9 @@ export class MountService {
     if (mount?.path !== path || !isWorkerStorage(mount)) return;
     // The namespace describes a backlog itself.
     if (this.#leadership.namespace.archives.of(mount.id).bytes > 0) return;
-    let [files, bytes, rows] = [0, 0, 0];
+    let files = 0;
+    let bytes = 0;
+    let rows = 0;
     for (const page of this.#leadership.namespace.walk(path, countedAtOnce)) {
       for (const { kind, sizeBytes } of page) if (kind === "file") [files, bytes] = [files + 1, bytes + sizeBytes];
       rows += page.length;

@@ -246,7 +246,8 @@ export function addPruningMetrics(metrics: Metrics, pruning: Pick<Pruning, "dele
 
 /** Undefined if the version is certainly older than those that stay. */
 function whyNotOld(model: Model, { kept, old }: Cut = { kept: [], old: [] }): string | undefined {
-  const [name, [newest]] = [baseName(model.path), kept];
+  const name = baseName(model.path);
+  const [newest] = kept;
   if (newest === undefined || old[positionOfVersion(old, name)] !== name) return "no newer version is complete";
   const rival = [newest, ...kept.slice(-1)].find(({ path }) => versionOrder(name, baseName(path)) === undefined);
   if (rival !== undefined) return `the names do not say whether it is older than ${baseName(rival.path)}`;

@@ -73,7 +73,8 @@ export function readerWaits(
     const oldestFirst = group.toSorted((a, b) => sinceOf(a) - sinceOf(b));
     const oldest = oldestFirst[0] as ReportedReader;
     const { cause, detail, peer, budget } = oldest.reader.why;
-    const [path, model] = [pathOf(oldest.reader), modelOf(oldest.reader.path)];
+    const path = pathOf(oldest.reader);
+    const model = modelOf(oldest.reader.path);
     const workers = new Set(oldestFirst.map(({ worker }) => worker));
     const ids = new Set(Array.from(workers, ({ id }) => id));
     const bytesTotal = model && model.bytes * ids.size;

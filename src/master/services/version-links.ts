@@ -61,7 +61,8 @@ export class VersionLinks {
   async passedBy(model: Model, series: Path, signal: AbortSignal): Promise<readonly string[]> {
     const { leadership, stores, files } = this.#deps;
     const { namespace } = leadership;
-    const [from, to] = [leadership.mountOf(model.path), leadership.mountOf(series)];
+    const from = leadership.mountOf(model.path);
+    const to = leadership.mountOf(series);
     if (from === undefined || to === undefined) return [];
     if (isWorkerStorage(from)) {
       const links: FileStatus[] = [];
@@ -95,7 +96,8 @@ export class VersionLinks {
   async #whole(series: Path): Promise<Links> {
     const { clock, terms, namespace } = this.#deps.leadership;
     const { running, recent } = this.#state();
-    const [known, beganMs] = [recent.get(series), clock.monotonicMs()];
+    const known = recent.get(series);
+    const beganMs = clock.monotonicMs();
     if (known !== undefined && beganMs < known.untilMs) return known.links;
     return running.run(series, async () => {
       const links = await this.#search(series, undefined, terms.current.signal);

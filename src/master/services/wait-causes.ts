@@ -186,7 +186,8 @@ export function loadWaits(facts: LoadFacts): Wait[] {
   const groups = Map.groupBy(
     job.workers.filter(({ ready }) => !ready),
     (part): LoadCause => {
-      const [worker, error] = [facts.worker(part.worker), errorOf(part.worker)];
+      const worker = facts.worker(part.worker);
+      const error = errorOf(part.worker);
       if (!worker.isServing && (error === undefined || error.code === "unavailable")) return "worker-lost";
       if (error?.code === "overloaded" && facts.isThrottled) return "origin-throttled";
       return error !== undefined || hasEnded ? causeOfError(error?.code) : causeOfProgress(part, worker, facts);

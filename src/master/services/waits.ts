@@ -278,7 +278,8 @@ export class Waits {
     if (paths.size === 0) return [];
     const related = [...recent, ...jobs.active()].filter(({ path }) => paths.has(path)).sort((a, b) => b.id - a.id);
     return [...Map.groupBy(related, ({ path }) => path).values()].flatMap((newestFirst) => {
-      const [taken, targets] = [new Set<WorkerId>(), new Set<string>()];
+      const taken = new Set<WorkerId>();
+      const targets = new Set<string>();
       return newestFirst.flatMap((job) => {
         const workers = job.workers.filter(({ worker }) => !taken.has(worker));
         const isRepeated = job.workers.length > 0 ? workers.length === 0 : targets.has(job.to) || targets.has("all");

@@ -23,7 +23,8 @@ export async function admitRelayPass(
   pass: string,
   signal: AbortSignal,
 ): Promise<AdmittedPass> {
-  const [home, { address }] = [membership.client(), membership];
+  const home = membership.client();
+  const { address } = membership;
   if (home === undefined || address === undefined)
     throw new HeadpondError("denied", "this cluster has no home that accepts it");
   const options = { signal, timeoutMs: checkTimeoutMs, readOnly: true };

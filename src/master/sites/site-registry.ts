@@ -217,7 +217,9 @@ export class SiteRegistry {
       );
     }
     if (given === undefined) throw new HeadpondError("invalid", noAddress);
-    const [address, paths, secret] = [parseHomeAddress(given), outermost(request.paths.map(parsePath)), randomSecret()];
+    const address = parseHomeAddress(given);
+    const paths = outermost(request.paths.map(parsePath));
+    const secret = randomSecret();
     if (paths.includes(rootPath)) {
       throw new HeadpondError("invalid", "a site cannot mount /: name the directories, such as --path /models /data");
     }
@@ -261,7 +263,8 @@ export class SiteRegistry {
     return this.#changing.run(async () => {
       const { ca } = this.#requireSecured();
       const record = this.#records.get(name);
-      const [secretHash, keyHash] = [hashOf(secret), hashOf(key)];
+      const secretHash = hashOf(secret);
+      const keyHash = hashOf(key);
       let site = isSame(keyHash, record?.member?.keyHash) ? joinedSite(record) : undefined;
       site ??= await this.#redeem(name, record, secretHash, keyHash);
       const token = await this.#deps.tokens.issue(name, site.paths, tokenId);

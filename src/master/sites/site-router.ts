@@ -80,10 +80,12 @@ export class SiteRouter {
     const members = new Map(registry.members().map((member) => [member.name, member]));
     const plans = new Map<Path, ReadonlyMap<string, string>>();
     return registry.statuses().map((status) => {
-      const [site, [path]] = [members.get(status.name), status.paths];
+      const site = members.get(status.name);
+      const [path] = status.paths;
       if (site === undefined || path === undefined) return status;
       const via = getOrCreate(plans, path, () => this.#routes(path)).get(site.name);
-      const [place, dollarsPerGb] = [placeOf(site), this.#priceTo(site, members.get(via ?? ""))];
+      const place = placeOf(site);
+      const dollarsPerGb = this.#priceTo(site, members.get(via ?? ""));
       const about = { via, dollarsPerGb, relayAddress: site.settings.relay, problem: problemOf(site, via) };
       return { ...status, route: { place, ...defined(about) } };
     });
@@ -91,7 +93,8 @@ export class SiteRouter {
 
   /** For plans: the relay through which a site would get a path, and the price of that last link if it is known. */
   linkTo(name: string, path: Path): { via: string | undefined; dollarsPerGb: number | undefined } {
-    const [site, via] = [this.#member(name), this.#routes(path).get(name)];
+    const site = this.#member(name);
+    const via = this.#routes(path).get(name);
     return { via, dollarsPerGb: site && this.#priceTo(site, this.#member(via)) };
   }
 
@@ -104,7 +107,8 @@ export class SiteRouter {
   }
 
   #relayFor(site: Member, { path, etag }: FileDescriptor, relay: Member | undefined): SiteRead["relay"] {
-    const [address, ca] = [relay?.settings.relay, relay?.announced.ca];
+    const address = relay?.settings.relay;
+    const ca = relay?.announced.ca;
     if (relay === undefined || address === undefined || ca === undefined) return undefined;
     const claims = JSON.stringify([site.name, site.joinedMs, path, etag] satisfies PassClaims);
     const pass = signTicket(this.#key, { relay: relay.name }, claims, this.#deps.clock.wallMs() + ticketMs);

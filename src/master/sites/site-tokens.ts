@@ -36,7 +36,9 @@ export class SiteTokens {
    * with the same key may be using a later one, and must not be locked out.
    */
   async issue(site: string, paths: readonly Path[], keptId: string | undefined): Promise<string> {
-    const [name, id, secret] = [userPrefix + site, `site-${randomId()}`, randomSecret()];
+    const name = userPrefix + site;
+    const id = `site-${randomId()}`;
+    const secret = randomSecret();
     // The scope keeps grants to `everyone` from widening the site's access.
     const within = paths.map((path) => ({ right: "read", path }) as const);
     const expiresMs = this.#deps.clock.wallMs() + siteTokenMsMax;

@@ -104,7 +104,8 @@ export class ChangeRing {
   }
 
   #eventAt(at: number): ChangeEvent {
-    const [index, timeMs] = [this.#indexes[at] as number, this.#times[at] as number];
+    const index = this.#indexes[at] as number;
+    const timeMs = this.#times[at] as number;
     const event: ChangeEvent = { index, timeMs, kind: this.#kinds[at] as string, path: this.#pathAt(at) };
     const to = this.#toPaths[at];
     const inodeId = this.#inodeIds[at] as number;
@@ -125,7 +126,8 @@ export class ChangeRing {
 
   #textBetween(start: number, end: number): string {
     const { length } = this.#text;
-    const [from, to] = [start % length, end % length];
+    const from = start % length;
+    const to = end % length;
     if (from <= to) return this.#text.toString("latin1", from, to);
     return this.#text.toString("latin1", from, length) + this.#text.toString("latin1", 0, to);
   }

@@ -35,7 +35,8 @@ export class TimeSlices {
     await this.pause();
     const right = await this.sorted(items.slice(left.length), compare);
     const merged: T[] = [];
-    let [i, j] = [0, 0];
+    let i = 0;
+    let j = 0;
     await this.forEach(items, () => {
       const isLeft = j === right.length || (i < left.length && compare(left[i] as T, right[j] as T) <= 0);
       merged.push((isLeft ? left[i++] : right[j++]) as T);

@@ -73,7 +73,8 @@ export class DirectorySync {
     this.#deps = dependencies;
     this.#listed = dependencies.terms.local(() => new BoundedMap({ entriesMax: listedMax }));
     this.#flights = dependencies.terms.local(() => {
-      const [flights, term] = [new Map<InodeId, Flight>(), dependencies.terms.current];
+      const flights = new Map<InodeId, Flight>();
+      const term = dependencies.terms.current;
       term.onEnd(() => {
         for (const { controller } of flights.values()) controller.abort(term.signal.reason);
       });

@@ -59,7 +59,8 @@ export function pollStores(
     term.notify();
   };
   const pollInMs = (root: Path): number => {
-    const [maxAgeMs, last] = [files.maxAgeMs(root), polled.get(root)];
+    const maxAgeMs = files.maxAgeMs(root);
+    const last = polled.get(root);
     if (maxAgeMs === never || busy.has(root)) return never;
     return last?.state === stateOf(root) ? Math.max(last.atMs + maxAgeMs, last.restMs) - clock.monotonicMs() : 0;
   };

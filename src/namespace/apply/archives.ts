@@ -92,7 +92,8 @@ export function archiveRenamed(tree: Tree, inode: Inode, from: Path, to: Path, r
   const mount = archivedMountOf(tree, inode);
   if (mount === undefined) return;
   const { archives } = tree;
-  const [fromKey, toKey] = [keyOf(mount, from), keyOf(mount, to)];
+  const fromKey = keyOf(mount, from);
+  const toKey = keyOf(mount, to);
   const waiting = copiesOf(tree, mount, inode, from);
   const oldest = new Map(waiting.toReversed().map((entry) => [entry.key, entry]));
   const isRotatedOut = rotatesOut(archives.of(mount.id), fromKey, toKey, tree.state.header.featureLevel);
@@ -150,7 +151,8 @@ export function changeArchive(
   mount: MountRow,
   next: Pick<MountRow, "uri" | "options">,
 ): Failed | undefined {
-  const [before, after] = [archiveOf(mount), archiveOf(next)];
+  const before = archiveOf(mount);
+  const after = archiveOf(next);
   if (before === after) return undefined;
   const backlog = backlogOf(tree, mount);
   if (after === undefined && backlog !== undefined) {
@@ -200,7 +202,8 @@ function archivedMountOf(tree: Tree, inode: Inode): MountRow | undefined {
 
 /** The copies of files at or below `path`, oldest first. */
 function copiesOf(tree: Tree, mount: MountRow, inode: Inode, path: Path): CopyEntry[] {
-  const [queue, key] = [tree.archives.of(mount.id), keyOf(mount, path)];
+  const queue = tree.archives.of(mount.id);
+  const key = keyOf(mount, path);
   if (!inode.isDirectory) return queue.copiesAt(key);
   if (inode.childCount === 0) return [];
   return [...queue.entries()].filter((entry) => entry.kind === "copy").filter((entry) => isKeyWithin(entry.key, key));

@@ -31,7 +31,8 @@ export function applyBeginWrite(tree: Tree, command: CommandOf<"begin-write">): 
   }
   // Released gateways return metadata only if the id has the file's content version. This is the one it will likely get.
   const contentVersion = tree.state.nextContentVersion(tree.resolve(path));
-  const [id, key] = [fileVersionId(tree.state.newInodeId(), contentVersion), keyOf(mount, path)];
+  const id = fileVersionId(tree.state.newInodeId(), contentVersion);
+  const key = keyOf(mount, path);
   tree.writes.set({ id, path, mountId, key, ...(handle === undefined ? {} : { handle }), state: "open" });
   return { ok: true, id, key };
 }

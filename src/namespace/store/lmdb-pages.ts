@@ -129,7 +129,8 @@ export function eraser(
         if ((flags & overflowFlag) !== 0) {
           headerFrom = page + view.getUint32(at + 20, true);
         } else if (flags === leafFlag || flags === branchFlag) {
-          const [lower, upper] = [view.getUint16(at + 20, true), view.getUint16(at + 22, true)];
+          const lower = view.getUint16(at + 20, true);
+          const upper = view.getUint16(at + 22, true);
           const isValid = lower <= upper && headerBytes + upper <= pageSizeBytes;
           if (isValid) bytes.fill(0, at + headerBytes + lower, at + headerBytes + upper);
         }

@@ -245,7 +245,8 @@ export class LmdbStore implements Store {
     const pageSizeBytes = file.readSync(first, 0) < metaBytes ? undefined : readMeta(first)?.pageSizeBytes;
     const head = Buffer.alloc(2 * (pageSizeBytes ?? 0));
     if (pageSizeBytes !== undefined && file.readSync(head, 0) === head.length) {
-      const [even, odd] = [readMeta(head), readMeta(head.subarray(pageSizeBytes))];
+      const even = readMeta(head);
+      const odd = readMeta(head.subarray(pageSizeBytes));
       if (even !== undefined && odd !== undefined)
         return { head, meta: even.transaction > odd.transaction ? even : odd };
     }

@@ -302,7 +302,8 @@ async function turns(count: number): Promise<void> {
 }
 
 function same(actual: unknown, expected: unknown, what: string): void {
-  const [a, b] = [JSON.stringify(actual), JSON.stringify(expected)];
+  const a = JSON.stringify(actual);
+  const b = JSON.stringify(expected);
   assert(a === b, `${what}: ${a?.slice(0, 500)} instead of ${b?.slice(0, 500)}`);
 }
 

@@ -354,7 +354,8 @@ function encode(text: string): Uint8Array {
 }
 
 function same(actual: unknown, expected: unknown, what: string): void {
-  const [a, b] = [JSON.stringify(actual), JSON.stringify(expected)];
+  const a = JSON.stringify(actual);
+  const b = JSON.stringify(expected);
   assert(a === b, `${what}: ${a}, not ${b}`);
 }
 

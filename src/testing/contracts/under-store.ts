@@ -427,7 +427,8 @@ function holdsStagingContract(harness: StoreHarness, holds: Holds): void {
     for (const size of [1, ...(harness.writeSizes ?? []).slice(-1)]) {
       const bytes = new Random(size).bytes(size);
       const { etag } = await (await stage(store, "old", bytes)).publish();
-      const [key, source] = [`new${size}/a`, { key: "old", etag, sizeBytes: size }];
+      const key = `new${size}/a`;
+      const source = { key: "old", etag, sizeBytes: size };
       const handle = await staging.begin(key);
       await rejectsWith("version-mismatch", staging.stageCopy(key, handle, { ...source, etag: '"other"' }));
       const { receipt } = await staging.stageCopy(key, handle, source);
@@ -447,7 +448,8 @@ function holdsStagingContract(harness: StoreHarness, holds: Holds): void {
   });
 
   holds("the last publish wins, and a repeated one never replaces a newer object", async ({ store }) => {
-    const [first, second] = [await stage(store, "a", "first"), await stage(store, "a", "second")];
+    const first = await stage(store, "a", "first");
+    const second = await stage(store, "a", "second");
     const { etag } = await second.publish({ ifAbsent: true });
     assert.equal((await second.publish({ ifAbsent: true })).etag, etag);
     await first.publish({ ifEtag: etag });

@@ -13,7 +13,8 @@ import type { MasterNode } from "../processes/master-group.ts";
 import { runScenario, Stage, type StageOptions } from "../processes/masters-stage.ts";
 import { findS3Server, type S3Server, startS3Server } from "../processes/s3-server.ts";
 
-const [zookeeperHost, bucketHost] = ["zk", "s3"];
+const zookeeperHost = "zk";
+const bucketHost = "s3";
 const bucket = "journal";
 /** A master waits 5 s for a store before it lets others try. */
 const longMs = 8000;

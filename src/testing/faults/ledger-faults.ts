@@ -58,7 +58,8 @@ async function main(seconds: number, seed: number, directory: string): Promise<v
     return rows.reduce((sum, { from, to, way, bytes }) => sum + (way === "store" || from !== to ? bytes : 0), 0);
   };
   // All loads have ended, and the workers' counts arrive within some seconds.
-  let [ledger, link] = [0, linkBytes()];
+  let ledger = 0;
+  let link = linkBytes();
   await until("a ledger that stands still", timeoutMs, async () => {
     const before = [ledger, link];
     await sleep(8000);

@@ -128,7 +128,8 @@ async function main(): Promise<void> {
   await ok(home, ...policy.split(" "));
   const first = await publish(home, "--wait");
   for (const site of [eu, us]) await until("v1 is ready at a site", () => isReady(site, "v1"));
-  const [euPod, usPod] = [await startPod(eu), await startPod(us)];
+  const euPod = await startPod(eu);
+  const usPod = await startPod(us);
   assert.deepEqual([await euPod(), await usPod()], [first, first]);
   assert.match(await ok(home, "sites"), /eu +\w+ +\/models +1 .*\nus +\w+ +\/models +1 /);
   say("a version published at home is ready at both sites");

@@ -24,7 +24,8 @@ export async function archiveThroughCrashes(cluster: TestMasters, server: S3Serv
   server.makeBucket("archive");
   const stored = (key: string): string => join(server.directory, "archive", key);
   const violations: string[] = [];
-  const [uploading, killed] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+  const uploading = Promise.withResolvers<void>();
+  const killed = Promise.withResolvers<void>();
   await using store = await startSlowStore({
     endpoint: server.endpoint,
     bytesPerSecond: 10e6,

@@ -235,7 +235,8 @@ export class FleetReader {
       const endCount = await life.meter.begin(movement);
       // Some reads break off, but their bytes have still arrived.
       const endBytes = random.chance(0.1) ? random.between(0, blockBytes / chunkBytes) * chunkBytes : blockBytes;
-      let [receivedBytes, readBytes] = [0, 0];
+      let receivedBytes = 0;
+      let readBytes = 0;
       while (readBytes < endBytes && !life.isOver) {
         const nextBytes = Math.min(blockBytes, readBytes + random.between(chunkBytes, unreadBytesMax));
         this.movedBytes += Math.max(0, nextBytes - receivedBytes);

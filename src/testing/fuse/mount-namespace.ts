@@ -72,7 +72,8 @@ export class MountNamespace implements AsyncDisposable {
   start(words: readonly string[], environment: NodeJS.ProcessEnv = {}): Command {
     const [program = "", ...args] = [...this.prefix, ...words];
     const child = spawn(program, args, { env: { ...process.env, LC_ALL: "C", NO_COLOR: "1", ...environment } });
-    let [stdout, stderr] = ["", ""];
+    let stdout = "";
+    let stderr = "";
     child.stdout.on("data", (chunk: Buffer) => (stdout += chunk.toString()));
     child.stderr.on("data", (chunk: Buffer) => (stderr += chunk.toString()));
     child.stdin.on("error", () => {});

@@ -39,7 +39,9 @@ export const smallLayout: StateLayout = {
   growthBytesMin: 2 * KiB,
 };
 
-const [processCount, callsPerProcess, stepsMax] = [6, 12, 20_000];
+const processCount = 6;
+const callsPerProcess = 12;
+const stepsMax = 20_000;
 const lastingNames = Array.from({ length: 9 }, (_, i) => `file-${i}`);
 const temporaryNames = lastingNames.map((name) => `${name}-passing`);
 const root = 1;
@@ -296,7 +298,8 @@ class MountSimulation {
       return this.#readFile(name, versionMin, true);
     }
     const reply = succeeded(opened);
-    const [handle, backingId] = [Number(reply.readBigUInt64LE(0)), reply.readInt32LE(12)];
+    const handle = Number(reply.readBigUInt64LE(0));
+    const backingId = reply.readInt32LE(12);
     assert.ok(backingId === 0 || this.#backings.has(backingId), "the backing file is registered");
     for (const other of this.#handles.values()) if (other.node === node) assert.equal(other.backingId, backingId);
     assert.ok(!this.#handles.has(handle));

@@ -116,7 +116,8 @@ export class SimKernel {
       if (!passes("before-write")) return false;
       const reply = Buffer.from(message);
       assert.equal(reply.readUInt32LE(0), reply.length);
-      const [error, unique] = [-reply.readInt32LE(4), reply.readBigUInt64LE(8)];
+      const error = -reply.readInt32LE(4);
+      const unique = reply.readBigUInt64LE(8);
       const deliver = this.#waiting.get(unique);
       this.#waiting.delete(unique);
       deliver?.(error === 0 ? reply.subarray(16) : error);

@@ -109,9 +109,11 @@ export class SimMount {
   }
 
   async #startServer(): Promise<void> {
-    const [memory, clock] = [memoryOf(this.#state), this.#parts.clock];
+    const memory = memoryOf(this.#state);
+    const clock = this.#parts.clock;
     const { product = { WritableFileSystem, Session } } = this.#parts;
-    let [isDead, isRunning] = [false, false];
+    let isDead = false;
+    let isRunning = false;
     const kill = (): void => {
       // The dead server keeps running, on a private copy of the state.
       this.#state = Buffer.from(this.#state);

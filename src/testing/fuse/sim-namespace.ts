@@ -72,7 +72,8 @@ export class SimNamespace {
         const pieces: Buffer[] = [];
         for await (const piece of body instanceof Uint8Array ? [body] : typeof body === "function" ? body() : body)
           pieces.push(Buffer.from(piece));
-        const [bytes, link] = [Buffer.concat(pieces), `/cache/${++this.#lastId}`];
+        const bytes = Buffer.concat(pieces);
+        const link = `/cache/${++this.#lastId}`;
         if (options.bodyFile !== undefined && this.#random.chance(0.8)) {
           await options.bodyFile.link(link);
           this.linked.set(link, bytes);

@@ -30,7 +30,8 @@ const root = 1;
 const names = ["a", "b", "c"];
 const flags = { readWrite: 2, create: 0o100, exclusive: 0o200, truncate: 0o1000 };
 const nameChanges: readonly number[] = [opcodes.rename, opcodes.unlink, opcodes.rmdir];
-const [owner, stranger] = [7n, 8n];
+const owner = 7n;
+const stranger = 8n;
 
 export class SimWriter {
   /** What the mount may commit now. */
@@ -87,7 +88,8 @@ export class SimWriter {
 
   async #open(name: string, isRetry = false): Promise<OpenFile> {
     const { random } = this.#parts;
-    const [old, node] = [this.#published.get(name), await this.#lookup(name)];
+    const old = this.#published.get(name);
+    const node = await this.#lookup(name);
     assert.equal(node !== undefined, old !== undefined, `${name} exists`);
     if (node === undefined || old === undefined) {
       const mode = random.pick([0o600, 0o644]);
@@ -144,7 +146,8 @@ export class SimWriter {
     await random.pick(steps)();
     assert.deepEqual(await this.#call(opcodes.read, node, words(handle, 0, 65_536, 0, 0)), file.now.bytes);
     const attributes = await this.#call(opcodes.getattr, node, words(0, 0));
-    const [size, mode] = [Number(attributes.readBigUInt64LE(24)), attributes.readUInt32LE(76) & 0o7777];
+    const size = Number(attributes.readBigUInt64LE(24));
+    const mode = attributes.readUInt32LE(76) & 0o7777;
     assert.deepEqual([size, mode], [file.now.bytes.length, file.now.mode]);
     this.#checkCluster();
   }

@@ -14,7 +14,9 @@ import { earlyUploadsMax, SimMount, spoolPath, type WriteFaults } from "./sim-mo
 import { SimNamespace } from "./sim-namespace.ts";
 import { SimWriter } from "./sim-writer.ts";
 
-const [writerCount, filesPerWriter, stepsMax] = [4, 6, 20_000];
+const writerCount = 4;
+const filesPerWriter = 6;
+const stepsMax = 20_000;
 
 /** Throws if an invariant is violated. Returns how many servers were replaced. */
 export function simulateWrites(seed: number, faults: WriteFaults): Promise<number> {
@@ -69,7 +71,8 @@ class WriteSimulation {
   }
 
   async #drive(work: Promise<unknown>): Promise<void> {
-    const [random, { delayed }] = [this.#random, this.#namespace];
+    const random = this.#random;
+    const { delayed } = this.#namespace;
     let isDone = false;
     const finish = (): boolean => (isDone = true);
     void work.then(finish, finish);

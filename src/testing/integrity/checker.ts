@@ -200,7 +200,9 @@ class Run {
 
   /** The loops that run at once. Each prefers the surfaces or faults that have succeeded least in this round. */
   #clients(done: (name: string) => number): Client[] {
-    const [stage, log, workload] = [this.#stage, this.#log, this.#workload];
+    const stage = this.#stage;
+    const log = this.#log;
+    const workload = this.#workload;
     const reader = (among: readonly Surface[], workers: readonly StageWorker[], pauseReads: number): Client[] => {
       const step: Client["step"] = (random, signal) => {
         // A surface that keeps failing must not take all turns.

@@ -38,7 +38,9 @@ export function contentOf({ file, version }: Stamp, { start, end }: ByteRange): 
 /** Decodes the record that begins at `bytes[at]`. Undefined if it is not an intact one. */
 export function recordAt(bytes: Buffer, at: number): (Stamp & { readonly offset: number }) | undefined {
   if (at < 0 || at + recordBytes > bytes.length) return undefined;
-  const [file, version, index] = [bytes.readUInt32LE(at), bytes.readUInt32LE(at + 4), bytes.readUInt32LE(at + 8)];
+  const file = bytes.readUInt32LE(at);
+  const version = bytes.readUInt32LE(at + 4);
+  const index = bytes.readUInt32LE(at + 8);
   if (bytes.readUInt32LE(at + 12) !== checksum(file, version, index)) return undefined;
   return { file, version, offset: index * recordBytes };
 }

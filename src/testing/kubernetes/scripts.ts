@@ -49,7 +49,8 @@ export function runScript(directory: string, name: string, args: readonly string
 export function run(command: string, args: readonly string[], { input, env }: RunOptions = {}): Promise<string> {
   return new Promise((done, failed) => {
     const child = spawn(command, args, { env });
-    let [stdout, stderr] = ["", ""];
+    let stdout = "";
+    let stderr = "";
     child.stdout.setEncoding("utf8").on("data", (text: string) => (stdout += text));
     child.stderr.setEncoding("utf8").on("data", (text: string) => (stderr += text));
     // A program may exit without reading its input.

@@ -119,7 +119,8 @@ function link(a: MemoryPeers, b: MemoryPeers): void {
     return;
   }
   if (a.isLinked(b)) return;
-  const [refusalOfB, refusalOfA] = [a.refusalOf(b), b.refusalOf(a)];
+  const refusalOfB = a.refusalOf(b);
+  const refusalOfA = b.refusalOf(a);
   if (refusalOfB !== undefined) b.later(a, (events) => events.onRefused(a.id, refusalOfB));
   if (refusalOfA !== undefined) a.later(b, (events) => events.onRefused(b.id, refusalOfA));
   if (refusalOfA !== undefined || refusalOfB !== undefined) return;

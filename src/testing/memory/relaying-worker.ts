@@ -20,7 +20,9 @@ export function startRelayingWorker(
   { id = "w1", place = "test/region/zone/host" } = {},
   overrides: Partial<WorkerOptions> = {},
 ): Promise<Worker> {
-  const [network, logger, any] = [new TcpNetwork({ tls }), silentLogger, { host: "127.0.0.1", port: 0 }];
+  const network = new TcpNetwork({ tls });
+  const logger = silentLogger;
+  const any = { host: "127.0.0.1", port: 0 };
   const self = { software: "test", role: "worker", name: id };
   return Worker.start({
     ...{

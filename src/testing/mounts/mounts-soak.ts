@@ -42,7 +42,8 @@ export async function soakMounts(args: readonly string[]): Promise<number> {
   const totals = new Map<string, number>();
   const startMs = performance.now();
   const seconds = (): number => Math.round((performance.now() - startMs) / 1000);
-  let [done, violations] = [0, 0];
+  let done = 0;
+  let violations = 0;
   for (; done < seeds && seconds() < minutes * 60 && !isInterrupted; done++) {
     const seed = first + done;
     const kernel = kernelNames[seed % kernelNames.length] ?? "current";

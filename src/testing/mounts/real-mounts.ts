@@ -39,11 +39,13 @@ const sizesBytes = [20, 9000, 70 * KiB, 300 * KiB];
 /** Runs in a new directory. */
 export async function checkRealMounts(writing: WriteStage, options: RealOptions): Promise<Verdict> {
   const { seed, store, programCount, programs, faultsMax, killsInOutage } = options;
-  const [history, random] = [new History(), new Random(seed)];
+  const history = new History();
+  const random = new Random(seed);
   const stage = new RealStage(writing, await writing.directory(store), store, history);
   const workload = new Workload({ stage, history, random, programs, programCount, sizesBytes });
   const check = async (): Promise<undefined> => {
-    const [ended, choices] = [new AbortController(), new Random(random.uint32())];
+    const ended = new AbortController();
+    const choices = new Random(random.uint32());
     const inject = async (): Promise<void> => {
       for (let count = 0; count < faultsMax; count++) {
         await sleep(choices.between(300, 1500));
@@ -96,7 +98,8 @@ class RealStage implements Stage {
     const command = this.#writing.stage.namespace.start(words);
     return {
       call: async (name, ...args) => {
-        const [began, startMs] = [this.#history.now(), performance.now()];
+        const began = this.#history.now();
+        const startMs = performance.now();
         const reply = JSON.parse(await command.ask(JSON.stringify([name, ...args]))) as {
           value: never;
           errno?: string;

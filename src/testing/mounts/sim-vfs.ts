@@ -168,7 +168,8 @@ export class SimVfs {
   list(caller: Caller, path: string): Promise<string[]> {
     return this.#atPath(caller, `${path}/.`, async (directory) => {
       const handle = (await this.#call(caller, opcodes.opendir, directory, words(0))).readBigUInt64LE(0);
-      const [names, version] = [[] as string[], this.#version];
+      const names = [] as string[];
+      const version = this.#version;
       const reply = await this.#call(caller, opcodes.readdirplus, directory, words(handle, 0, 4096, 0, 0));
       for (let at = 0; at < reply.length; ) {
         const length = reply.readUInt32LE(at + 144);
@@ -211,7 +212,8 @@ export class SimVfs {
   }
 
   async #lookup(caller: Caller, parent: Inode, name: string, isRetry: boolean): Promise<Inode | undefined> {
-    const [cached, version] = [parent.names.get(name), this.#version];
+    const cached = parent.names.get(name);
+    const version = this.#version;
     if (!isRetry && cached !== undefined && this.#clock.monotonicMs() < cached.untilMs) return cached.inode;
     try {
       return this.#link(parent, name, await this.#call(caller, opcodes.lookup, parent, texts(name)), version);

@@ -87,7 +87,8 @@ class Simulation implements Stage {
 
   async run(): Promise<Verdict> {
     const { hasFaults, programs } = this.#options;
-    const [history, random] = [this.#history, this.#random];
+    const history = this.#history;
+    const random = this.#random;
     const workload = new Workload({ stage: this, history, random, programs, sizesBytes: [20, 9000], programCount: 12 });
     const check = async (): Promise<void> => {
       this.#namespace.isCalm = !hasFaults;
@@ -109,7 +110,8 @@ class Simulation implements Stage {
     const id = ++this.#processCount * threadsMax;
     const files = new Map<number, OpenFile>();
     const file = (descriptor: number): OpenFile => files.get(descriptor) ?? assert.fail("it is not open");
-    let [callCount, lastDescriptor] = [0, 2];
+    let callCount = 0;
+    let lastDescriptor = 2;
     const nextCaller = (): Caller => ({ pid: id + (++callCount % threadsMax), owner: BigInt(id) });
     const calls: Calls = {
       open: async (caller, path, flags) => {
@@ -178,7 +180,8 @@ class Simulation implements Stage {
 
   /** False if the work hangs. */
   async #drive(work: Promise<void>): Promise<boolean> {
-    const [random, { delayed }] = [this.#random, this.#namespace];
+    const random = this.#random;
+    const { delayed } = this.#namespace;
     let isDone = false;
     const finish = (): boolean => (isDone = true);
     void work.then(finish, finish);

@@ -33,7 +33,8 @@ const actorCount = 4;
 /** It divides a page, so that the kernel never splits a record. */
 const recordBytes = 64;
 /** Killed writers leave their file in doubt for good, and direct changes excuse errors, so each has a log of its own. */
-const [crashLog, storeLog] = ["crash.log", "store.log"];
+const crashLog = "crash.log";
+const storeLog = "store.log";
 const logs = ["train.log", "train.log", "eval.log", storeLog];
 const states = ["latest", "latest", "state"];
 /** How often a follower reads before it gives up. The pauses add up to many times the attribute cache's timeout. */
@@ -220,7 +221,9 @@ export class Workload {
 
   /** As safetensors does, it may rename the file before it closes it. */
   async #replace(process: RecordedProcess, random: Random, staysOpen: boolean): Promise<void> {
-    const [path, content, temporary] = [random.pick(states), this.#content(random), `tmp-${++this.#serial}`];
+    const path = random.pick(states);
+    const content = this.#content(random);
+    const temporary = `tmp-${++this.#serial}`;
     const file = await this.#writeTemporary(process, temporary, content, path);
     if (!staysOpen) await process.close(file);
     const change = process.begin(path, content);
@@ -229,7 +232,8 @@ export class Workload {
   }
 
   #overwrite(process: RecordedProcess, random: Random): Promise<void> {
-    const [path, content] = [random.pick(states), random.chance(0.2) ? "" : this.#content(random)];
+    const path = random.pick(states);
+    const content = random.chance(0.2) ? "" : this.#content(random);
     return getOrCreate(this.#overwriting, `${process.site} ${path}`, () => new Mutex()).run(async () => {
       const file = await process.open(path, writeOnly | create | truncate, content);
       try {

@@ -30,7 +30,8 @@ export async function makeClusterSecurity(directory: string) {
   };
   const token = `hp_first_${digestHex("sha256", randomUUID())}`;
   const initialTokenFile = await fileOf("admin-token", token);
-  const [tls, workerTls] = [await tlsOf("admin", "client"), await tlsOf("worker", "worker")];
+  const tls = await tlsOf("admin", "client");
+  const workerTls = await tlsOf("worker", "worker");
   const variablesOf = async (name: string, { ca, certificate, key }: typeof tls) => ({
     HEADPOND_TLS_CA: await fileOf("ca.pem", ca),
     HEADPOND_TLS_CERTIFICATE: await fileOf(`${name}.pem`, certificate),

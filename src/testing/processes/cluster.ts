@@ -74,7 +74,8 @@ export async function withCluster<T>(
   const directory = await mkdtemp(join(tmpdir(), "headpond-test-"));
   const launch = () => ({ environment: { ...process.env, ...options.environment }, prefix: options.prefix?.() ?? [] });
   const ports = [...(await freePorts(2 + workerCount * 5))];
-  const [rpc, http] = [options.masterPort ?? ports[0], ports[1]];
+  const rpc = options.masterPort ?? ports[0];
+  const http = ports[1];
   const masterAddress = `127.0.0.1:${rpc}`;
   const security = options.secure === true ? await makeClusterSecurity(directory) : undefined;
   const startMaster = (): Promise<StartedRole> =>

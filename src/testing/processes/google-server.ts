@@ -75,7 +75,8 @@ export async function startGoogleServer(): Promise<GoogleServer | { readonly mis
 
 /** Objects and directories count alike, and the token is the name that comes next. */
 async function turnPage(url: URL, response: http.ServerResponse): Promise<void> {
-  const [limit, from] = [Number(url.searchParams.get("maxResults")), url.searchParams.get("pageToken") ?? ""];
+  const limit = Number(url.searchParams.get("maxResults"));
+  const from = url.searchParams.get("pageToken") ?? "";
   url.searchParams.delete("maxResults");
   url.searchParams.delete("pageToken");
   const whole = await fetch(url);

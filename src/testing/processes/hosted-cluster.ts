@@ -37,7 +37,9 @@ export async function startHostedCluster(
   parent: string,
   settings: object = {},
 ): Promise<HostedCluster> {
-  const [directory, ip, serverName] = [join(parent, host), network.address(host), "headpond.headpond.svc"];
+  const directory = join(parent, host);
+  const ip = network.address(host);
+  const serverName = "headpond.headpond.svc";
   await mkdir(directory);
   const save = async (name: string, text: string): Promise<string> => {
     await writeFile(join(directory, name), text, { mode: 0o600 });
@@ -47,10 +49,13 @@ export async function startHostedCluster(
   const ca = await save("ca.crt", authority.certificate);
   const tlsOf = async (use: "master" | "worker" | "client") => {
     const issued = await issue(authority, { names: [use, serverName], use, nowMs: Date.now(), days: 1 });
-    const [certificate, key] = [await save(`${use}.crt`, issued.certificate), await save(`${use}.key`, issued.key)];
+    const certificate = await save(`${use}.crt`, issued.certificate);
+    const key = await save(`${use}.key`, issued.key);
     return { mode: "require", ca, certificate, key, serverName } as const;
   };
-  const [token, masters, options] = [`hp_first_${randomSecret()}`, [`${ip}:7070`], { prefix: network.prefix(host) }];
+  const token = `hp_first_${randomSecret()}`;
+  const masters = [`${ip}:7070`];
+  const options = { prefix: network.prefix(host) };
   const secretsFile = await save("secrets.key", newSecretKey());
   const master = await startConfiguredRole(
     "master",
@@ -68,7 +73,8 @@ export async function startHostedCluster(
   const workerTls = await tlsOf("worker");
   const pages: string[] = [];
   const startWorker = (id: string) => {
-    const [data, http] = [`${ip}:${7080 + 10 * pages.length}`, `${ip}:${7081 + 10 * pages.length}`];
+    const data = `${ip}:${7080 + 10 * pages.length}`;
+    const http = `${ip}:${7081 + 10 * pages.length}`;
     pages.push(http);
     const dirs = [{ path: join(directory, `cache-${id}`), capacity: "4GiB" }];
     const config = { id, masters, dirs, files: "ready", place: `${host}/region/zone/${id}`, data, http };

@@ -20,7 +20,8 @@ export async function supportedNodeVersions(): Promise<readonly string[]> {
 export async function installNode(version: string): Promise<string> {
   if (version === process.versions.node) return process.execPath;
   const directory = join(cacheDirectory, `node-${version}`);
-  const [node, stamp] = [join(directory, "node_modules/node/bin/node"), join(directory, "complete")];
+  const node = join(directory, "node_modules/node/bin/node");
+  const stamp = join(directory, "complete");
   return madeOnce(
     `node-${version}`,
     () => (existsSync(stamp) ? node : undefined),

@@ -33,7 +33,9 @@ export type FoundS3Server =
   | { readonly name: S3ServerName; readonly binary: string }
   | { readonly name: S3ServerName; readonly missing: string };
 
-const [accessKeyId, secretAccessKey, region] = ["headpond-test", "headpond-test-secret", "us-east-1"];
+const accessKeyId = "headpond-test";
+const secretAccessKey = "headpond-test-secret";
+const region = "us-east-1";
 
 export async function findS3Server(name: S3ServerName = "versitygw"): Promise<FoundS3Server> {
   return { name, ...(await (name === "minio" ? findCondaProgram(name, minio) : findGoProgram(name, versitygw))) };

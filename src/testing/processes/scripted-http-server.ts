@@ -204,7 +204,8 @@ export class ScriptedHttpServer {
     if (fault?.kind === "headers")
       for (const [name, value] of Object.entries(fault.headers)) response.setHeader(name, value ?? "");
     const match = /^bytes=(\d+)-(\d+)$/.exec(headers.range ?? "");
-    let [first, end] = [0, bytes.length];
+    let first = 0;
+    let end = bytes.length;
     if (match !== null && ranges && fault?.kind !== "ignore-range") {
       first = Number(match[1]) + (fault?.kind === "wrong-range" ? 1 : 0);
       end = Math.min(Number(match[2]) + 1, bytes.length);

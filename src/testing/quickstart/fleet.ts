@@ -103,7 +103,8 @@ export async function showResult(
 async function startRoles(directory: string, hub: string | undefined, roles: Role[]): Promise<void> {
   const ports = await freePorts(2 + workerCount * 4);
   const port = (): number => ports.pop() as number;
-  const [rpc, http] = [port(), port()];
+  const rpc = port();
+  const http = port();
   const environment = hub === undefined ? process.env : { ...process.env, HEADPOND_HUB_ENDPOINT: hub };
   const start = async (name: string, role: "master" | "worker", config: object): Promise<void> => {
     roles.push({ name, ...(await startConfiguredRole(name, role, directory, config, { environment })) });

@@ -23,7 +23,8 @@ import type { RolloutCore } from "./rollout-core.ts";
 export const series = "/m" as Path;
 export const tickMs = 5000;
 /** A workload replaces its pods in this many ticks, and misses its deadline after the second number. */
-const [startTicks, deadlineTicks] = [2, 6];
+const startTicks = 2;
+const deadlineTicks = 6;
 /** As in a long series, only the newest versions and those that a name needs are visited. */
 const visitedMax = 4;
 const recordedMax = 50;

@@ -119,7 +119,8 @@ export class SimulatedGateway {
     const { client, process } = this.#options;
     const random = this.#random;
     const content = contentOf(value, random.between(2, 20));
-    const [pauseMs, isBroken] = [random.pick([0, 0, 20, 200, 1500]), random.chance(0.08)];
+    const pauseMs = random.pick([0, 0, 20, 200, 1500]);
+    const isBroken = random.chance(0.08);
     const slowly = async function* (): AsyncGenerator<Uint8Array> {
       yield content.subarray(0, 3);
       await process.clock.sleep(random.between(0, pauseMs));

@@ -70,7 +70,8 @@ export class MemoryUnderStore implements UnderStore {
       return { sizeBytes: bytes.length, receipt: "" };
     },
     publish: async (key, handle, { ifAbsent, ifEtag }) => {
-      const [bytes, current] = [this.staged.get(handle), this.#objects.get(key)?.info];
+      const bytes = this.staged.get(handle);
+      const current = this.#objects.get(key)?.info;
       if (current !== undefined && this.#handles.get(current) === handle) return current;
       if (bytes === undefined) throw stagedObjectGone(key);
       if (ifAbsent === true && current !== undefined) throw new HeadpondError("already-exists", `${key} exists`);

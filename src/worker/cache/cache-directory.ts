@@ -305,7 +305,8 @@ export class CacheDirectory implements Tenant {
       );
       const lacksIdentity = identity === undefined && this.#identity.workerId !== undefined;
       // The other program may have removed again what the last call created, before that call recorded it.
-      const [hasVersions, hasLock] = [isSameInode(versions, before.versions), isSameInode(lock, before.lock)];
+      const hasVersions = isSameInode(versions, before.versions);
+      const hasLock = isSameInode(lock, before.lock);
       if (hasVersions && hasLock && !lacksIdentity) return false;
       this.#logger.warn("another program has emptied or removed the cache directory: setting it up again");
       await this.disk.makeDirectory(this.versionsPath);

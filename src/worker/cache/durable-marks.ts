@@ -185,7 +185,8 @@ export class DurableMarks {
   async #writeOut(batch: readonly BlockIndex[]): Promise<void> {
     const { clock, state, background, isGone, withData } = this.#deps;
     const { blockSizeBytes } = state.descriptor;
-    let [at, stepBytes] = [0, syncStep.bytesMin];
+    let at = 0;
+    let stepBytes = syncStep.bytesMin;
     for (const block of batch.toSorted((a, b) => a - b)) {
       at = Math.max(at, block * blockSizeBytes);
       while (at < (block + 1) * blockSizeBytes && !isGone() && this.deferredCount > 0) {

@@ -136,7 +136,8 @@ export class EvictionOrder<File> {
     if (this.#changed.size === 0) return;
     const states = new Map<File, EvictionState | undefined>();
     for (const file of this.#changed) {
-      const [before, now] = [this.#entries.get(file)?.state, this.#stateOf(file)];
+      const before = this.#entries.get(file)?.state;
+      const now = this.#stateOf(file);
       states.set(file, now);
       if (before?.path === now?.path) continue;
       if (before !== undefined) this.#membership.delete(file, before.path);

@@ -143,7 +143,8 @@ export async function reconcile(
 /** True only if the descriptors prove that the bytes are identical. */
 export function hasSameContent(held: FileDescriptor, reported: FileDescriptor): boolean {
   if (held.sizeBytes !== reported.sizeBytes || held.blockSizeBytes !== reported.blockSizeBytes) return false;
-  const [one, other] = [held.digest, reported.digest];
+  const one = held.digest;
+  const other = reported.digest;
   if (one !== undefined && one.algorithm === other?.algorithm) return one.value === other.value;
   // An etag is only meaningful for one object.
   return held.mountId === reported.mountId && held.key === reported.key && held.etag === reported.etag;

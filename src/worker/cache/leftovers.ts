@@ -89,7 +89,8 @@ export class Leftovers {
    * its users may not read.
    */
   #hasContent({ descriptor: held, digestVerified }: CachedFile, wanted: FileDescriptor): boolean {
-    const [one, other] = [held.digest, wanted.digest];
+    const one = held.digest;
+    const other = wanted.digest;
     const isComparable = one !== undefined && one.algorithm === other?.algorithm;
     if (held.blockSizeBytes !== wanted.blockSizeBytes || (isComparable && one.value !== other.value)) return false;
     if (isSameObject(held, wanted)) return true;

@@ -38,7 +38,8 @@ export class ReadDemand {
     const { rangesMax } = readDemandLimits;
     const demand = this.#demands.get(id) ?? { ranges: [], bytes: 0 };
     this.#demands.set(id, demand);
-    let [from, to] = [range.position, range.position + range.length];
+    let from = range.position;
+    let to = range.position + range.length;
     const ranges: ByteRange[] = [];
     for (const other of demand.ranges) {
       const end = other.position + other.length;

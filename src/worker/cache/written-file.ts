@@ -332,7 +332,8 @@ export class WrittenFile {
     for (let block = 0 as BlockIndex; block < blocks.length; block++) {
       const { position, length } = blockRange(block, this.sizeBytes, this.blockSizeBytes);
       if (position + length > this.#storedBytes) break;
-      const [from, to] = [block * checksumBytes, (block + 1) * checksumBytes];
+      const from = block * checksumBytes;
+      const to = (block + 1) * checksumBytes;
       if (equalBytes(this.#checksums.subarray(from, to), expected.subarray(from, to))) blocks.add(block);
     }
     return blocks;

@@ -148,7 +148,8 @@ function comeBack(
   if (judged.tailedMs !== undefined && !judged.done && participants.size <= tailedMax) {
     // Entering the ring gives a neighbour two followers for the blocks in flight. That pays only if the ring is slower
     // than the tail: one of its members may be slow, which a short ring cannot reveal.
-    const [own, fronts] = [meanRate(judged), meanRate(front)];
+    const own = meanRate(judged);
+    const fronts = meanRate(front);
     const isFaster = own !== undefined && fronts !== undefined && own >= fasterFactor * fronts;
     if (!isFaster || blocksBehind(front, judged) > limits.lagBlocks) return false;
     for (const other of participants.values()) {

@@ -76,7 +76,8 @@ export class OfferedBases {
   }
 
   async #open(base: CachedFile): Promise<OpenBase | undefined> {
-    const [opened, closed] = [Promise.withResolvers<OpenBase["source"]>(), Promise.withResolvers<void>()];
+    const opened = Promise.withResolvers<OpenBase["source"]>();
+    const closed = Promise.withResolvers<void>();
     const close = (): void => {
       closed.resolve();
       base.release();
@@ -125,7 +126,8 @@ export class OfferedBases {
 
   /** Drops a damaged block, and throws. */
   async #verify(base: CachedFile, block: BlockIndex): Promise<void> {
-    const [blockBytes, lengthBytes] = [base.descriptor.blockSizeBytes, base.blockLength(block)];
+    const blockBytes = base.descriptor.blockSizeBytes;
+    const lengthBytes = base.blockLength(block);
     const hash = async (descriptor: number): Promise<Uint8Array[]> => {
       const range = { descriptor, position: block * blockBytes, lengthBytes, blockBytes };
       return (await this.#threads.run(scanBlocks, range)).map(({ checksum }) => checksum);

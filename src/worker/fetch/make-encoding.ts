@@ -47,7 +47,9 @@ export function makeEncoding(
   bases: OfferedBases,
 ) {
   const { clock, logger, cache, threads, sender, prices, descriptors } = context;
-  const [self, limits, metrics] = [locationOfPlace(context.place), context.limits.encoding, context.metrics.encoding];
+  const self = locationOfPlace(context.place);
+  const limits = context.limits.encoding;
+  const metrics = context.metrics.encoding;
   const onDisk = { directories: cache.directories, keptMs: limits.keptMs, clock };
   const encoded = new FrameStore({ ...onDisk, name: "encoded", bytesMax: spareBytes });
   // Frames of other owners stay only until they are sent.

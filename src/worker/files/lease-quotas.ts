@@ -27,7 +27,8 @@ export class LeaseQuotas {
     const { team, path, files } = lease;
     const others = all.filter((other) => other.team === team);
     const held = others.flatMap((other) => other.files);
-    const [heldBytes, totalBytes] = [distinctBytes(held), distinctBytes(held, files)];
+    const heldBytes = distinctBytes(held);
+    const totalBytes = distinctBytes(held, files);
     if (totalBytes === heldBytes) return;
     try {
       this.#limits.set(team, await this.#ask(lease, others));

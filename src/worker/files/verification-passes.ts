@@ -133,7 +133,8 @@ export class VerificationPasses {
 
 /** Counts blocks, so that the text changes with any progress. */
 export function progressOf({ files, sinceMs }: Pick<PassRequest, "files" | "sinceMs">): string {
-  let [verified, total] = [0, 0];
+  let verified = 0;
+  let total = 0;
   for (const file of files) {
     total += file.blockCount;
     for (let block = 0 as BlockIndex; block < file.blockCount; block++) if (file.isVerified(block, sinceMs)) verified++;

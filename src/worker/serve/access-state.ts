@@ -123,7 +123,8 @@ export class AccessState {
   }
 
   #set(record: AccessRecord): void {
-    const [wasOn, version] = [this.isOn, this.version];
+    const wasOn = this.isOn;
+    const version = this.version;
     this.#isAssumedOn = false;
     if (!isSame(this.#record, record)) this.#record = record;
     if (this.#saved !== this.#record && this.#saving.isIdle) void this.#saving.run(() => this.#save());

@@ -282,7 +282,8 @@ export class DataServer {
 function subjectOf(request: HttpRequest, kind: string | undefined, name = ""): TicketSubject | undefined {
   if (kind === "files" || kind === relayRoute || kind === relayDigestsRoute) return { read: name as FileVersionId };
   if (kind !== "objects") return undefined;
-  const [file, key] = [request.query.get("file") ?? "", request.query.get("key") ?? ""];
+  const file = request.query.get("file") ?? "";
+  const key = request.query.get("key") ?? "";
   return { write: file as FileVersionId, mountId: Number(name) as MountId, key };
 }
 

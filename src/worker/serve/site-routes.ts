@@ -105,7 +105,8 @@ export class SiteRoutes {
   /** For the holder of a ticket. `site` is its location, if it is a site. A base that it may not read is ignored. */
   serveBlocks(call: BlockCall, redact: Redact, site: PriceLocation | undefined): Promise<void> {
     return answering(call, redact, async () => {
-      const [wanted, tickets] = [await this.#wanted(call), baseTicketsOf(call)];
+      const wanted = await this.#wanted(call);
+      const tickets = baseTicketsOf(call);
       const bases = wanted.bases?.map((id, i) => (id && this.#deps.admission.mayRead(id, tickets[i]) ? id : undefined));
       await this.#send(call, { ...wanted, bases }, async () => site);
     });
@@ -339,7 +340,8 @@ function wantedOf(call: BlockCall, file: FileDescriptor): Wanted {
   if (from >= lengthOf(first))
     throw new HeadpondError("invalid", `block ${first} of ${call.id} has no bytes from ${from} on`);
   const parts = Array.from({ length: Math.min(run > 1 ? run : 1, count - first) }, (_, index) => {
-    const [block, offset] = [(first + index) as BlockIndex, index === 0 ? from : 0];
+    const block = (first + index) as BlockIndex;
+    const offset = index === 0 ? from : 0;
     return { block, from: offset, plainBytes: lengthOf(block) - offset };
   });
   return { file, block: first, from, parts, priority, takesTail, bases };

@@ -20,7 +20,8 @@ export async function readWithTrial(
 ): Promise<void> {
   const { check } = request;
   const length = trialBlocks * blockSizeBytes;
-  const [sent, repeated] = [streamingDigest("crc32"), streamingDigest("crc32")];
+  const sent = streamingDigest("crc32");
+  const repeated = streamingDigest("crc32");
   const sendTrial = (bytes: Uint8Array): Promise<void> => {
     sent.update(bytes);
     return sink.write(bytes);

@@ -69,7 +69,8 @@ export class BodyHashing {
 
   /** Uses the two halves of `memory` in turn. */
   async *#batches(body: AsyncIterable<Uint8Array>, memory: Uint8Array): AsyncGenerator<Uint8Array> {
-    let [start, filled] = [0, 0];
+    let start = 0;
+    let filled = 0;
     let dueMs = 0;
     for await (const chunk of body) {
       for (let at = 0; at < chunk.length; ) {

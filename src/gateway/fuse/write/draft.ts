@@ -147,7 +147,8 @@ export class Draft {
     const mayGrow = (): boolean =>
       this.handleCount > this.writerCount && !this.takesPrecedence && this.#row.failure === undefined;
     if (!mayGrow()) return undefined;
-    const [{ bytes, base }, { sizeBytes, changeCount }] = [this.#row, this];
+    const { bytes, base } = this.#row;
+    const { sizeBytes, changeCount } = this;
     const grow: OpenContent["grow"] = (opened, then) =>
       this.exclusively(async () => {
         if (!mayGrow() || changeCount !== this.changeCount) return;

@@ -186,7 +186,8 @@ export class Drafts implements LocalChanges {
     const isInDoubt = (): boolean =>
       this.#drafts.get(draft.node) === draft && this.#isShown(draft) && !draft.takesPrecedence;
     while (isInDoubt()) {
-      const [{ base }, path] = [draft.row, this.#pathOf(draft)];
+      const { base } = draft.row;
+      const path = this.#pathOf(draft);
       const now = await this.locks.read(() => path, baseNow);
       if (base === undefined || isUnchanged(base, now)) return;
       // The difference may be the effect of this mount's own publish or rename.
@@ -316,7 +317,8 @@ export class Drafts implements LocalChanges {
   /** Uploads the draft to a path that the caller has locked. Call it within `Draft.exclusively`. */
   async upload(draft: Draft, path: Path, condition: Condition, staged?: StagedPublish): Promise<Published> {
     const { writer, metrics, clock, signal } = this.#parts;
-    const [upload, startMs] = [{ ...draft.upload(), condition }, staged?.startMs ?? clock.monotonicMs()];
+    const upload = { ...draft.upload(), condition };
+    const startMs = staged?.startMs ?? clock.monotonicMs();
     try {
       await this.preserve(path);
       const published = await writer.publish(path, upload, staged);

@@ -93,7 +93,8 @@ export class FileChanges {
     flush: async (request, call) => {
       const { reads, drafts, keeper } = this.#parts;
       if (drafts.handle(request.handle)?.isWriter !== true) return emptyReply();
-      const [draft, { path }] = [drafts.get(request.node), reads.nodes.get(request.node)];
+      const draft = drafts.get(request.node);
+      const { path } = reads.nodes.get(request.node);
       if (await closePublishes(draft, path, request, keeper)) await this.#publish(draft, call, request.handle);
       return emptyReply();
     },
@@ -119,7 +120,8 @@ export class FileChanges {
     const { state, reads, drafts, clock } = this.#parts;
     const { unique, node: parent, name, mode, isExclusive, truncates, pid } = request;
     const make = (): number => {
-      const [path, serial] = [reads.childPath(parent, name), state.nextId()];
+      const path = reads.childPath(parent, name);
+      const serial = state.nextId();
       const identity = {
         kind: "file",
         ino: derivedIno(`${serial} ${path}`),

@@ -122,7 +122,8 @@ export class NameChanges {
   #prepareRename(request: Request<"rename">): NamePreparation | undefined {
     const { drafts, writer } = this.#parts;
     const [from, to] = this.#pathsOf(request);
-    const [draft, uploads] = [drafts.at(from), drafts.uploadsAt(from, to)];
+    const draft = drafts.at(from);
+    const uploads = drafts.uploadsAt(from, to);
     if (draft?.isPending !== true) return waitingFor(uploads);
     let isAbandoned = false;
     const stage = (upload: Upload): StagedPublish => {
@@ -180,7 +181,8 @@ export class NameChanges {
     const { reads, drafts, writer } = this.#parts;
     const current: { draft: Draft; path: Path; sizeBytes: number }[] = [];
     for (const draft of drafts.within(from).filter(({ writerCount }) => writerCount > 0)) {
-      const [{ base }, node] = [draft.row, reads.nodes.find(draft.node)];
+      const { base } = draft.row;
+      const node = reads.nodes.find(draft.node);
       if (typeof base !== "object" || node === undefined || node.detached !== undefined) continue;
       const path = `${to}${node.path.slice(from.length)}` as Path;
       if (isUnchanged(base, await writer.baseAt(node.path))) current.push({ draft, path, sizeBytes: base.sizeBytes });

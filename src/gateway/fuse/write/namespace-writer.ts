@@ -161,7 +161,8 @@ export class NamespaceWriter {
   async writeGrowing(key: number, upload: GrowingUpload): Promise<WrittenFile | undefined> {
     const { root, access } = this.#parts;
     const { body, path: relative, attributes, ...options } = upload;
-    const [path, signal] = [below(root, relative), AbortSignal.any([upload.signal, this.#parts.signal])];
+    const path = below(root, relative);
+    const signal = AbortSignal.any([upload.signal, this.#parts.signal]);
     if ((await this.#storeOf(path, signal))?.uri.startsWith("workers:") !== false) return undefined;
     const metadata = (): ContentMetadata => this.#metadataOf(key, attributes(), upload);
     const { client } = await access.caller();

@@ -62,7 +62,8 @@ export class RestartedCalls<Prepared extends Preparation> {
     prepare: () => Prepared | undefined,
     change: (prepared: Prepared | undefined, draft: number | undefined) => Promise<void>,
   ): Promise<void> {
-    const [key, unique] = [keyOf(request), String(request.unique)];
+    const key = keyOf(request);
+    const unique = String(request.unique);
     const row = this.#rows.rows.get(key);
     if (row === undefined || row.first === unique || (row.second ?? unique) !== unique) {
       const prepared = prepare();

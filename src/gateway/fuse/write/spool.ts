@@ -192,7 +192,8 @@ export class Spool {
   /** Replaces the file by a copy, so that changes do not show under its other names. The cache accounts for those. */
   async detach(signal: AbortSignal): Promise<void> {
     const { disk, space } = this.#directory;
-    const [linked, copyPath] = [this.#file, `${this.#path}${copySuffix}`];
+    const linked = this.#file;
+    const copyPath = `${this.#path}${copySuffix}`;
     let copy: DiskFile | undefined;
     try {
       copy = await disk.open(copyPath, "create");

@@ -181,7 +181,8 @@ export class Authentication {
     const nowMs = this.#clock.wallMs();
     if (timeMs - nowMs > skewMsMax) throw new S3Error("AccessDenied", "Request is not yet valid.");
     requireUnexpired(timeMs + seconds * 1000, nowMs);
-    const [credential, signedHeaders] = [wanted("X-Amz-Credential"), wanted("X-Amz-SignedHeaders")];
+    const credential = wanted("X-Amz-Credential");
+    const signedHeaders = wanted("X-Amz-SignedHeaders");
     return {
       signer: parseSigner(credential, signedHeaders, time, "AuthorizationQueryParametersError"),
       cacheAs: undefined,

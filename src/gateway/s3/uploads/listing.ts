@@ -21,7 +21,8 @@ export async function listUploads(
 ): Promise<string> {
   const { query } = request;
   const prefix = query.get("prefix") ?? "";
-  const [keyMarker, idMarker] = [query.get("key-marker") ?? "", query.get("upload-id-marker") ?? ""];
+  const keyMarker = query.get("key-marker") ?? "";
+  const idMarker = query.get("upload-id-marker") ?? "";
   const max = readCount(query, "max-uploads", pageMax, pageMax);
   type Row = { readonly key: string; readonly id: string; readonly begun: string };
   const rows: Row[] = [];

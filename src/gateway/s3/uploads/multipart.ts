@@ -78,7 +78,8 @@ export class MultipartUploads {
     const { relay, locator, clock, isDraining } = this.#parts;
     if (isDraining() && (await relay.passToAny(request, response))) return;
     const id = locator.newId();
-    const [sums, algorithm] = [checksumTypeOf(request.headers), checksumAlgorithmOf(request.headers)];
+    const sums = checksumTypeOf(request.headers);
+    const algorithm = checksumAlgorithmOf(request.headers);
     const checksum = defined({ sums, algorithm });
     await this.#store.create(id, { bucket, key, notes, startedMs: clock.wallMs(), ...checksum });
     if (algorithm !== undefined) {
@@ -241,7 +242,8 @@ function chosenParts(
   const known = new Map(stored.map((part) => [part.number, part]));
   let last = 0;
   const parts = document.all("Part").map((named) => {
-    const [numberText, etagText] = [named.value("PartNumber"), named.value("ETag")];
+    const numberText = named.value("PartNumber");
+    const etagText = named.value("ETag");
     if (numberText === undefined || etagText === undefined) throw malformed("a Part needs a PartNumber and an ETag");
     const number = Number(numberText);
     if (!Number.isInteger(number) || number < 1) {
