@@ -4,6 +4,7 @@ import { execFile } from "node:child_process";
 import { open, realpath } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { promisify } from "node:util";
+import { findCpuFeatures } from "../../artifacts/gpu.ts";
 import { configurationIn } from "../../artifacts/local-configuration.ts";
 import { wantedSet } from "../../artifacts/shared-sets.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -40,7 +41,8 @@ export async function engineKey(
   );
   const owner = { model: models[0].source.path, commit: models[0].commit };
   const { model } = sharedOwnerOf(context, owner);
-  const inputs = [model, inputsOf(argv, process.env, models), configurations, compilers, process.arch];
+  const cpu = key.gpu === "cpu" ? await findCpuFeatures() : [];
+  const inputs = [model, inputsOf(argv, process.env, models), configurations, compilers, process.arch, cpu];
   return {
     owner,
     key,

@@ -12,8 +12,12 @@ export type CacheRecord = PodCache & {
   /** The pod's token had `write` at the mount. The save comes after its expiry, so the node does it. */
   readonly maySave: boolean;
   readonly restoredBytes: number;
-  /** The set that the pod has restored or saved. It does not expire while the pod exists. */
+  /** The set that the pod has restored, saved, or found saved. It does not expire while the pod exists. */
   readonly set?: { readonly owner: ArtifactOwner; readonly key: ArtifactKey };
+  /** The id of the restored set. */
+  readonly restoredId?: string;
+  /** The engine kept crashing with that set, and has got an empty directory. */
+  readonly isEmptied?: true;
   /** Nothing more will be saved. */
   readonly isFinished?: true;
 };

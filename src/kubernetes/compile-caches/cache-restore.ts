@@ -93,10 +93,9 @@ export class CacheRestore {
   async #authorize(client: HeadpondClient, signal: AbortSignal): Promise<void> {
     const { pod, name } = this.#cache;
     const { isOn, caller, grants } = await client.identify({}, { signal });
-    const ofNamespace = parsePath(`${this.#deps.root}/${pod.namespace}`);
-    const path = parsePath(`${ofNamespace}/${name}`);
+    const path = parsePath(`${this.#deps.root}/${pod.namespace}/${name}`);
     this.maySave = !isOn || mayDo(caller, "write", path, grants);
-    this.grantCommand = `headpond access grant ${caller.name} write ${ofNamespace}`;
+    this.grantCommand = `headpond access grant ${caller.name} write ${path}`;
     if (!isOn || mayDo(caller, "read", path, grants)) return;
     const remedy = `an administrator can allow restoring and saving with: ${this.grantCommand}`;
     throw new HeadpondError("denied", `${caller.name} may not read ${path}: ${remedy}`);

@@ -1,7 +1,7 @@
 /**
  * Saves a pod's compile cache once the pod is ready and its files have stopped changing. The first pod to save a set
- * wins. A set is replaced only if its image has changed under the same tag, or by the pod that saved it, if that has
- * no probe to say when its engine has finished.
+ * wins. A set is replaced if its image has changed under the same tag, if it is too large, if the engine started only
+ * without it, or by the pod that saved it, if that has no probe to say when its engine has finished.
  */
 
 import type { ArtifactKey } from "../../artifacts/artifact-key.ts";
@@ -15,7 +15,7 @@ import { type HeadpondError, ignoring, toHeadpondError } from "../../base/errors
 import type { Mutex } from "../../base/mutex.ts";
 import type { Clock } from "../../io/clock.ts";
 import { digestHex } from "../../io/hash/hash.ts";
-import { type CompileCacheLimits, setLimitsOf } from "./limits.ts";
+import { type CompileCacheLimits, pollMsOf, setLimitsOf } from "./limits.ts";
 import { engineOf, type PodEngine } from "./pod-engine.ts";
 import { type PodCache, type PodKeys, volumeNameOf } from "./pod-keys.ts";
 
@@ -28,12 +28,11 @@ export type SaveDependencies = {
   readonly limits: CompileCacheLimits;
   readonly clock: Clock;
   readonly signal: AbortSignal;
+  /** The id of a set with which the engine did not start. */
+  readonly rejectedId: string | undefined;
   readonly onSaved: (set: FoundSet, leftOut: readonly string[]) => void;
   readonly onFailed: (error: HeadpondError) => void;
 };
-
-/** A pod is polled less often as it ages: at this share of its age. */
-const pollShare = 0.05;
 
 export class CacheSave {
   readonly #cache: PodCache;
@@ -43,20 +42,22 @@ export class CacheSave {
   #readyMs: number | undefined;
   /** Each upload, and each that fails, doubles the pause before the next. */
   #uploads = 0;
+  /** Its last upload won. If another pod replaces that set, this one yields, or the two would take turns. */
+  #hasSaved = false;
 
   constructor(cache: PodCache, dependencies: SaveDependencies) {
     this.#cache = cache;
     this.#deps = dependencies;
   }
 
-  /** Rejects only if the signal fires. */
-  async run(): Promise<void> {
+  /** Returns the set that serves this pod, whoever saved it. Rejects only if the signal fires. */
+  async run(): Promise<FoundSet | undefined> {
     const { clock, limits, signal, onFailed } = this.#deps;
     const startedMs = clock.monotonicMs();
     while (this.#readyMs === undefined || clock.monotonicMs() - this.#readyMs < limits.saveWindowMs) {
-      const pollMs = Math.max(limits.pollMinMs, (clock.monotonicMs() - startedMs) * pollShare);
+      const pollMs = pollMsOf(limits, clock.monotonicMs() - startedMs);
       const backoffMs = exponentialMs(this.#uploads, limits.pollMinMs, limits.unstableMaxMs);
-      await clock.sleep(Math.max(backoffMs, Math.min(pollMs, limits.pollMaxMs)), signal);
+      await clock.sleep(Math.max(backoffMs, pollMs), signal);
       try {
         if ((await this.#step()) === "finished") break;
       } catch (thrown) {
@@ -66,6 +67,7 @@ export class CacheSave {
         if (error.code === "invalid") break;
       }
     }
+    return this.#set;
   }
 
   async #step(): Promise<"finished" | "again"> {
@@ -79,7 +81,7 @@ export class CacheSave {
     // The restore may have been given up before it knew the key.
     const wanted = await keys.wanted(this.#cache, pod, signal);
     const key = await this.#keyFor(wanted, engine);
-    if (this.#isServed(engine)) return "finished";
+    if (this.#isServed(engine) || (this.#hasSaved && this.#set === undefined)) return "finished";
     const tree = await this.#stableTree(engine);
     const isNew = fingerprintOf(tree) !== this.#set?.manifest.facts["files"];
     if (!isNew || !tree.entries.some(({ kind }) => kind === "file")) return "again";
@@ -93,7 +95,11 @@ export class CacheSave {
 
   /** Whether the pod has a set that it will not replace. */
   #isServed({ hasProbe }: PodEngine): boolean {
-    return this.#set !== undefined && (hasProbe || this.#set.manifest.facts["podUid"] !== this.#cache.pod.uid);
+    if (this.#set === undefined) return false;
+    const { rejectedId, limits } = this.#deps;
+    const { id, sizeBytes, facts } = this.#set.manifest;
+    if (id === rejectedId || sizeBytes > setLimitsOf(limits).bytesMax) return false;
+    return hasProbe || facts["podUid"] !== this.#cache.pod.uid;
   }
 
   /** Returns the key under which the pod's set is or belongs, and notes that set. Removes sets that are of no use. */
@@ -108,7 +114,7 @@ export class CacheSave {
         return undefined;
       });
       if (manifest === undefined) return key;
-      if (manifest.facts["image"] !== imageDigests) {
+      if (manifest.facts["image"] !== imageDigests && !this.#hasSaved) {
         await sets.discard(owner, key, manifest.id);
         return key;
       }
@@ -137,6 +143,7 @@ export class CacheSave {
     const { sets, onSaved } = this.#deps;
     const { namespace, name, uid } = this.#cache.pod;
     this.#uploads++;
+    this.#hasSaved = false;
     if (this.#set !== undefined) await sets.discard(owner, key, this.#set.manifest.id);
     const facts = {
       image: engine.imageDigests,
@@ -150,7 +157,9 @@ export class CacheSave {
       facts,
     });
     this.#set = { owner, key, manifest };
-    if (state === "saved") onSaved(this.#set, tree.leftOut);
+    if (state !== "saved") return;
+    this.#hasSaved = true;
+    onSaved(this.#set, tree.leftOut);
   }
 }
 

@@ -15,6 +15,7 @@ import type { PodEvent, PodEvents, PodReference } from "../pod-events.ts";
 import type { CacheRecord, CacheRecords } from "./cache-records.ts";
 import { CacheRestore, type RestoreDependencies } from "./cache-restore.ts";
 import { CacheSave } from "./cache-save.ts";
+import { keepsCrashing } from "./crash-loop.ts";
 import type { CompileCacheMetrics } from "./metrics.ts";
 import type { PodKeys } from "./pod-keys.ts";
 
@@ -42,6 +43,7 @@ export class CacheVolume {
   readonly #deps: CacheVolumeDependencies;
   readonly #stop = new AbortController();
   readonly #sets: ArtifactSets;
+  #emptying: Promise<void> | undefined;
 
   constructor({ target, pod }: CompileCacheRequest | CacheRecord, dependencies: CacheVolumeDependencies) {
     const { node: client, root, clock, keepUnusedMs, limits } = dependencies;
@@ -89,7 +91,12 @@ export class CacheVolume {
         "CompileCacheRestored",
         `Restored ${this.#describe(found)} in ${formatDuration(waitedMs())}`,
       );
-      record = { ...record, restoredBytes: this.restoredBytes, set: { owner: found.owner, key: found.key } };
+      record = {
+        ...record,
+        restoredBytes: this.restoredBytes,
+        restoredId: found.manifest.id,
+        set: { owner: found.owner, key: found.key },
+      };
     }
     await records.save(record);
     this.follow(record);
@@ -105,40 +112,55 @@ export class CacheVolume {
     });
   }
 
-  /** Does not wait for the task, which may need the masters to clean up. */
-  stop(): void {
+  /** Waits for a mount of the background task, but not for the rest, which may need the masters to clean up. */
+  async stop(): Promise<void> {
     this.#stop.abort(new HeadpondError("unavailable", "the volume's preparation was interrupted"));
+    await Promise.allSettled([this.#emptying]);
   }
 
-  async #saveAndRenew(record: CacheRecord, keys: PodKeys): Promise<void> {
+  async #saveAndRenew(mounted: CacheRecord, keys: PodKeys): Promise<void> {
     const { records, keepUnusedMs, limits, clock } = this.#deps;
     const { signal } = this.#stop;
-    let { set } = record;
+    const dependencies = { ...this.#deps, keys, sets: this.#sets, signal };
+    let record = mounted;
+    const use = ({ owner, key }: FoundSet): void => {
+      record = { ...record, set: { owner, key } };
+    };
     const save = async (): Promise<void> => {
-      if (!record.maySave || record.isFinished) return;
+      if (record.isFinished) return;
+      if (record.restoredId !== undefined && !record.isEmptied && (await keepsCrashing(record, dependencies, signal))) {
+        record = { ...record, isEmptied: true };
+        this.#emptying = this.#empty(record);
+        await this.#emptying;
+      }
+      if (!record.maySave) return;
       const onSaved = (saved: FoundSet, leftOut: readonly string[]): void => {
-        set = { owner: saved.owner, key: saved.key };
+        use(saved);
         this.#noteSaved(saved, leftOut);
       };
       const onFailed = (error: HeadpondError): void => this.#noteNotSaved(record, error);
-      await new CacheSave(record, {
-        ...this.#deps,
-        keys,
-        sets: this.#sets,
-        signal,
-        onSaved,
-        onFailed,
-      }).run();
+      const rejectedId = record.isEmptied && record.restoredId;
+      const serving = await new CacheSave(record, { ...dependencies, rejectedId, onSaved, onFailed }).run();
       signal.throwIfAborted();
-      await records.save({ ...record, ...(set && { set }), isFinished: true });
+      if (serving !== undefined) use(serving);
+      await records.save({ ...record, isFinished: true });
     };
     const renew = async (): Promise<void> => {
       for (;;) {
-        if (set !== undefined) await this.#renew(set);
+        if (record.set !== undefined) await this.#renew(record.set);
         await clock.sleep(Math.min(limits.renewMs, keepUnusedMs / renewalsPerTtl || limits.renewMs), signal);
       }
     };
     await Promise.all([save(), renew()]);
+  }
+
+  /** Covers the restored files with a new tmpfs, which the container gets at its next start. */
+  async #empty(record: CacheRecord): Promise<void> {
+    this.#stop.signal.throwIfAborted();
+    await this.#deps.mounts.mountEmpty(record.target);
+    await this.#deps.records.save(record);
+    const why = "the container keeps crashing, and the restored set may be the cause";
+    this.#event("Warning", "CompileCacheEmptied", `Compile cache ${record.name} is empty from the next start: ${why}`);
   }
 
   async #renew({ owner, key }: NonNullable<CacheRecord["set"]>): Promise<void> {

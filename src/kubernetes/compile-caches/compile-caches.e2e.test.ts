@@ -132,6 +132,10 @@ async function startNode(cluster: TestCluster, kubelet: string) {
       const containerStatuses = [{ name: "main", image: "", imageID, ready: true, restartCount: 0 }];
       object.status = { conditions: [{ type: "Ready", status: "True" }], containerStatuses };
     };
+    const crash = (restartCount: number): void => {
+      const status = { name: "main", image: "", imageID: "vllm@sha256:1", ready: false, restartCount };
+      object.status = { containerStatuses: [{ ...status, state: { waiting: { reason: "CrashLoopBackOff" } } }] };
+    };
     const write = (content: string | Buffer): void => {
       fs.mkdirSync(join(target, "vllm"), { recursive: true });
       fs.writeFileSync(join(target, "vllm/kernel"), content);
@@ -154,6 +158,7 @@ async function startNode(cluster: TestCluster, kubelet: string) {
       publish,
       write,
       becomeReady,
+      crash,
       hasEvent,
       save,
       reads: () => podOf(name).reads,
@@ -242,7 +247,9 @@ test("compile cache volumes", { skip: whyNoMounts(), timeout: 300_000 }, async (
         await stranger.hasEvent(/stranger may not read \/artifacts\/team\/chat: .*access grant/);
         assert.equal((await start("chat", { account: "reader" })).kernel, "compiled");
         const reader = await start("grants", { account: "reader" });
-        await reader.hasEvent(/is not saved, which needs: headpond access grant reader write/);
+        await reader.hasEvent(
+          /is not saved, which needs: headpond access grant reader write \/artifacts\/team\/grants$/,
+        );
         reader.write("unwanted");
         reader.becomeReady();
         await (await start("grants")).save("wanted");
@@ -311,6 +318,56 @@ test("compile cache volumes", { skip: whyNoMounts(), timeout: 300_000 }, async (
         await pod.save("compiled");
         assert.equal(stored("chat").length, 2);
       }
+    });
+
+    await t.test("an engine that keeps crashing with a set restarts without it, and then replaces it", async () => {
+      await (await start("crash")).save("fatal");
+      const reader = await start("crash", { account: "reader" });
+      const writer = await start("crash");
+      writer.crash(1);
+      await until("the driver has polled the pod often", () => writer.reads() > 5);
+      assert.ok(fs.existsSync(join(writer.target, "vllm/kernel")));
+      for (const pod of [reader, writer]) {
+        pod.crash(2);
+        await pod.hasEvent(/CompileCacheEmptied/);
+        assert.deepEqual(fs.readdirSync(pod.target), []);
+      }
+      assert.equal((await start("crash")).kernel, "fatal", "the crashes may have another cause");
+      await node.restart();
+      await writer.save("sound");
+      assert.equal((await start("crash")).kernel, "sound");
+      await writer.remove();
+      fs.rmdirSync(writer.target);
+    });
+
+    await t.test("pods with two images under one tag do not replace each other's sets in turns", async () => {
+      const old = await start("turns", { hasProbe: false });
+      const next = await start("turns");
+      await old.save("old");
+      next.becomeReady("vllm@sha256:2");
+      await until("the old pod yields", () => node.finishedCount() === 1);
+      await next.save("new", "vllm@sha256:2");
+      assert.equal((await start("turns")).kernel, "new");
+    });
+
+    await t.test("a pod renews the set that another has saved before it", async () => {
+      await node.restart({ limits: { ...limits, renewMs: 50 } });
+      const late = await start("second");
+      const first = await start("second");
+      await first.save("compiled");
+      await first.remove();
+      late.becomeReady();
+      const expiryMs = async () =>
+        (await admin.stat(dirname(stored("second", "manifest.json")[0] ?? ""))).ttl?.expiresMs ?? assert.fail();
+      const beforeMs = await expiryMs();
+      await until("the TTL is renewed", async () => (await expiryMs()) > beforeMs + 500);
+    });
+
+    await t.test("a set that has become too large to restore is replaced", async () => {
+      await (await start("shrunk")).save("x".repeat(MiB));
+      await node.restart({ limits: { ...limits, volumeBytesMax: MiB } });
+      await (await start("shrunk")).save("small");
+      assert.equal((await start("shrunk")).kernel, "small");
     });
 
     await t.test("a volume, a set and a node's restored sets have limits", async () => {

@@ -61,22 +61,22 @@ export class CompileCaches {
 
   /** Ends all work on the target, if it is a compile cache, so that it can be unmounted. Needs no master. */
   async release(target: string): Promise<void> {
-    this.#volumes.get(target)?.stop();
+    await this.#volumes.get(target)?.stop();
     await this.#mounting.get(target)?.catch(() => {});
     // It may have been added meanwhile.
-    this.#volumes.get(target)?.stop();
+    await this.#volumes.get(target)?.stop();
     if (this.#volumes.delete(target)) await this.#deps.records.remove(target);
   }
 
   /** Leaves all mounts in place. */
   async close(): Promise<void> {
-    for (const volume of this.#volumes.values()) volume.stop();
+    await Promise.all([...this.#volumes.values()].map((volume) => volume.stop()));
     await Promise.allSettled(this.#mounting.values());
   }
 
   #add(source: CompileCacheRequest | CacheRecord): CacheVolume {
     const volume = new CacheVolume(source, this.#deps);
-    this.#volumes.get(source.target)?.stop();
+    void this.#volumes.get(source.target)?.stop();
     this.#volumes.set(source.target, volume);
     return volume;
   }

@@ -27,6 +27,13 @@ export const compileCacheLimits = {
 
 export type CompileCacheLimits = typeof compileCacheLimits;
 
+/** A pod is polled less often as it ages: at this share of its age. */
+const pollShare = 0.05;
+
+export function pollMsOf({ pollMinMs, pollMaxMs }: CompileCacheLimits, ageMs: number): number {
+  return Math.min(Math.max(pollMinMs, ageMs * pollShare), pollMaxMs);
+}
+
 /** Half of a volume, so that a restored set leaves its engine room to compile. */
 export function setLimitsOf({ volumeBytesMax, volumeFilesMax, manifestBytesMax }: CompileCacheLimits): SetLimits {
   return { bytesMax: volumeBytesMax / 2, entriesMax: volumeFilesMax / 2, manifestBytesMax };

@@ -73,6 +73,8 @@ export class PodKeys {
     }
     const engine = engineOf(pod, volumeNameOf(cache.target), [...models.keys()]);
     const hardware = await this.#hardware(signal);
+    // An engine can run on the CPU of a node that has a GPU, if only an integrated one.
+    const cpu = engine.hasDevices && hardware.ids.length > 0 ? [] : await findCpuFeatures();
     const configurations = [...models.values()].map(({ configuration, spec }) => [
       configuration,
       spec.selection,
@@ -82,7 +84,7 @@ export class PodKeys {
     return wantedSet(
       parsePath(`/${cache.pod.namespace}/${cache.name}`),
       artifactKey({ engine: "pod", gpu: hardware.name, layout: `worker${engine.workerIndex}` }),
-      [engine.inputs, configurations, process.arch, hardware.ids],
+      [engine.inputs, configurations, process.arch, hardware.ids, cpu],
       commits.length > 1 ? digestHex("sha256", commits.join()) : commits[0],
     );
   }
@@ -142,7 +144,7 @@ export class PodKeys {
     const listing = api.listNode({ fieldSelector: `metadata.name=${nodeName}` });
     const labels = (await answerOf(`read the Node ${nodeName}`, listing, signal)).items[0]?.metadata?.labels ?? {};
     const product = productLabels.map((label) => labels[label]).find(Boolean);
-    return product === undefined ? { name: "cpu", ids: await findCpuFeatures() } : { name: product, ids: [product] };
+    return product === undefined ? { name: "cpu", ids: [] } : { name: product, ids: [product] };
   }
 }
 
