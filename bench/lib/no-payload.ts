@@ -31,7 +31,7 @@ function replace<T extends object, Args extends unknown[]>(
   const original: unknown = Reflect.get(owner, name);
   if (typeof original !== "function") throw new Error(`there is no method ${name} to replace`);
   Reflect.set(owner, name, function (this: T, ...args: Args) {
-    return replacement.call(this, (...given) => Reflect.apply(original, this, given), ...args);
+    return replacement.call(this, (...given): unknown => Reflect.apply(original, this, given), ...args);
   });
 }
 
