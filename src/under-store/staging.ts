@@ -35,7 +35,8 @@ export type PublishOptions = CallOptions & {
 /** What is known of a write when it begins. A store may choose how to stage it by that. */
 export type BeginOptions = CallOptions & {
   readonly ifAbsent?: boolean | undefined;
-  readonly sizeBytes?: number | undefined;
+  /** No other write of the key is expected, and this one is repeated if another makes it fail. */
+  readonly isSoleWriter?: boolean | undefined;
 };
 
 export interface ObjectStaging {

@@ -60,7 +60,8 @@ export class ArchiveSteps {
     if (entry.writeId !== undefined) await this.#untilIdle(path);
     await this.#refreshObstacle(path, mount);
     signal.throwIfAborted();
-    const { id, mountId, key, handle = "" } = await writes.begin({ path, sizeBytes: entry.sizeBytes }, { signal });
+    const request = { path, sizeBytes: entry.sizeBytes };
+    const { id, mountId, key, handle = "" } = await writes.begin(request, { signal, isSoleWriter: true });
     transfer.write = { id, path };
     signal.throwIfAborted();
     const { sizeBytes, sha256 } = entry;

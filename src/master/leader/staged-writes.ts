@@ -87,7 +87,7 @@ export class StagedWriteService {
   /** Throws `unsupported` if the client must write directly: below the feature level, or for a store without staging. */
   async begin(
     request: Request<"beginWrite">,
-    { signal }: Pick<RequestContext, "signal">,
+    { signal, isSoleWriter }: Pick<RequestContext, "signal"> & { readonly isSoleWriter?: boolean },
   ): Promise<Reply<"beginWrite">> {
     const { leadership, workersWithSpace } = this.#deps;
     const { namespace, proposer } = leadership;
@@ -106,7 +106,7 @@ export class StagedWriteService {
     const { recursive = true, sizeBytes } = request;
     const isRefused = mount.readOnly || path === mount.path;
     const staging = hasNoStore || isRefused ? undefined : await this.#stagingOf(mount);
-    const known = { signal, sizeBytes, ifAbsent: condition.exclusive };
+    const known = { signal, isSoleWriter, ifAbsent: condition.exclusive };
     const handle = await staging?.begin(keyOf(mount, path), known).catch((error: unknown) => {
       if (!isHeadpondError(error, "denied", "read-only")) throw error;
       // The workers may have more rights than the masters, which is enough for a direct write.

@@ -55,7 +55,7 @@ function holdsAgainst(server: AzureServer): void {
     });
   }
 
-  test("az: a new or large blob is staged without a second one, and published once", async () => {
+  test("az: a blob with one writer is staged without a second one, and published once", async () => {
     const container = await newContainer();
     const store = await open(`az://${container}`);
     const staging = store.staging ?? assert.fail("no staging");
@@ -75,9 +75,25 @@ function holdsAgainst(server: AzureServer): void {
       await rejectsWith("already-exists", second());
       assert.partialDeepStrictEqual(await fileAt(store, key), { etag, sizeBytes });
     }
-    const overtaken = await stage("large", 5, { sizeBytes: 100 * MiB });
-    await (await stage("large", 6, { sizeBytes: 100 * MiB }))();
+    const overtaken = await stage("large", 5, { isSoleWriter: true });
+    await (await stage("large", 6, { isSoleWriter: true }))();
     await rejectsWith("not-found", overtaken());
+    await store.close();
+  });
+
+  test("az: overlapping overwrites of a large blob both succeed", async () => {
+    const store = await open(`az://${await newContainer()}`, { partSize: "8MiB" });
+    const staging = store.staging ?? assert.fail("no staging");
+    const stage = async (sizeBytes: number) => {
+      const handle = await staging.begin("large");
+      const body = bodyOf(new Uint8Array(sizeBytes), MiB);
+      const { receipt } = await staging.stage("large", handle, { body, sizeBytes });
+      return () => staging.publish("large", handle, { receipt });
+    };
+    const overtaken = await stage(17 * MiB);
+    await (await stage(5))();
+    await overtaken();
+    assert.equal((await fileAt(store, "large")).sizeBytes, 17 * MiB);
     await store.close();
   });
 

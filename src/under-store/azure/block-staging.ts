@@ -1,11 +1,10 @@
 /**
  * Stages a write as uncommitted blocks of its own blob, so that soft delete and versioning retain no second copy.
- * Azure discards such blocks when another write of that blob commits. Small writes that may overwrite each other are
+ * Azure discards such blocks when another write of that blob commits. Writes that may overwrite each other are
  * therefore staged as hidden blobs (object/copy-staging.ts).
  */
 
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
-import { MiB } from "../../base/units.ts";
 import { conditionFailure } from "../object/copy-staging.ts";
 import type { ObjectProtocol, ProtocolStaging } from "../object/object-store.ts";
 import { maybePublished, stagedName, stagedObjectGone } from "../staging.ts";
@@ -19,15 +18,13 @@ type Dependencies = {
   readonly mayCopy: boolean;
 };
 
-const copiedBytesMax = 16 * MiB;
-
 /** An older worker takes every handle for the name of a hidden blob, so the receipt decides how a write is published. */
 export function blockStaging({ blobs, upload, copying, mayCopy }: Dependencies): ProtocolStaging {
   return {
     ...copying,
     begin: async (objectKey, options) => {
       checkAzureName(objectKey);
-      const isCopied = mayCopy && options.ifAbsent !== true && (options.sizeBytes ?? 0) <= copiedBytesMax;
+      const isCopied = mayCopy && options.ifAbsent !== true && options.isSoleWriter !== true;
       return isCopied ? copying.begin(objectKey, options) : stagedName(`blocks-${crypto.randomUUID()}`);
     },
     stage: async (objectKey, handle, options) => {
