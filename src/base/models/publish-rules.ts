@@ -24,6 +24,9 @@ const loadedName =
   /\.(?:index\.json|py|so|jinja|ya?ml|onnx[._]data|distcp|ckpt|nemo|plan|pb|npy|model)$|(?:^|\/)config_[^/]*\.json$/;
 /** Tables and text, which a run may fill to any size. */
 const recordsName = /\.(?:csv|tsv|jsonl?|txt|out|err|db|sqlite3?)$/;
+/** Documents, plots, tables and results, which describe a model or its run. */
+const reportName =
+  /\.(?:md|rst|pdf|html|png|jpe?g|svg|csv|tsv|jsonl|out|err|db|sqlite3?)$|(?:^|[-_/])(?:results?|metrics|state|progress|history|loss(?:es)?|logs?|stdout|stderr)(?:[-_.][^/]*)?$/i;
 const otherWeightsBytesMin = 64 * MiB;
 
 /** Whether well-known tools keep secrets in a file of this name. */
@@ -59,6 +62,13 @@ export function decisiveAmong(sizes: ReadonlyMap<string, number>): Set<string> {
       (name) => isModelWeights(name) || isConfiguration(name) || loadedName.test(name) || isOtherWeights(name),
     ),
   );
+}
+
+/** The files that an engine may read: all but known logs, reports, training state and earlier checkpoints. */
+export function loadableAmong(names: readonly string[]): Set<string> {
+  const isByProduct = (name: string): boolean =>
+    isInLogFolder(name) || isLogFile(name) || reportName.test(name) || (isWeightsName(name) && !isModelWeights(name));
+  return new Set(essentialAmong(names).filter((name) => !isByProduct(name)));
 }
 
 export type WrongDirectory = {

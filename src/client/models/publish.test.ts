@@ -6,6 +6,7 @@ import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
 import { manifestName, uploadMarker } from "../../base/models/model-files.ts";
+import { SourceFile, shortDigest } from "../../io/disk/source-file.ts";
 import { clusterWithClient, localModel, versionKey, versionPath } from "../../testing/fixtures/published.ts";
 
 const denied = { kind: "error", error: new HeadpondError("denied", "the role may not") } as const;
@@ -109,4 +110,37 @@ test("a refused upload does not use up the name of its version", async (context)
   await assert.rejects(client.publish(directory, "acme/chat"), { code: "denied" });
   allow();
   assert.equal((await client.publish(directory, "acme/chat")).version, "v1");
+});
+
+test("an interrupted upload of 0.9.0, whose fingerprint covers all files, is resumed", async (context) => {
+  const made = await clusterWithClient(context);
+  const { client, store } = made;
+  const { directory } = localModel(context, { "README.md": "card", "train.log": "1" });
+  const rows: unknown[] = [];
+  for (const { name, sizeBytes } of (await client.planPublish(directory, "acme/chat")).manifest) {
+    const source = await SourceFile.at(join(directory, name));
+    rows.push(name === "train.log" ? [name] : [name, sizeBytes, await source.sample()]);
+  }
+  store.inject({ operation: "publish", key: `${versionKey}/${manifestName}`, times: 1, fault: denied });
+  await assert.rejects(client.publish(directory, "acme/chat"));
+  const set = { "publish.manifest": shortDigest(JSON.stringify(rows)) };
+  await client.setAttributes(`${versionPath}/${uploadMarker}`, { set, remove: ["publish.claim", "publish.finishing"] });
+  assert.partialDeepStrictEqual(await client.publish(directory, "acme/chat"), { action: "resume", uploadBytes: 0 });
+  await assertVerifies(context, made);
+});
+
+test("configuration under an unknown name makes a new version, unlike a trainer's records", async (context) => {
+  const { client } = await clusterWithClient(context);
+  const { directory, save } = localModel(context, { "model.onnx": "x", "norm_stats.json": "[1]" });
+  const publish = async () => (await client.publish(directory, "acme/chat")).version;
+  await publish();
+  for (const name of ["README.md", "eval_results.json", "trainer_state.json", "wandb/config.yaml"]) save(name, "{}");
+  assert.equal(await publish(), "v1");
+  save("norm_stats.json", "[2]");
+  await assert.rejects(client.publish(directory, "acme/chat@v1"), { code: "already-exists" });
+  assert.equal(await publish(), "v2");
+  save("bpe.codes", "a b");
+  assert.equal(await publish(), "v3");
+  rmSync(join(directory, "bpe.codes"));
+  assert.equal(await publish(), "v4");
 });

@@ -8,7 +8,7 @@ import { metadataOf } from "../../base/content-metadata.ts";
 import { HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { isModelWeights, manifestName, uploadMarker } from "../../base/models/model-files.ts";
-import { isInLogFolder, isLogFile } from "../../base/models/publish-rules.ts";
+import { isInLogFolder, isLogFile, loadableAmong } from "../../base/models/publish-rules.ts";
 import {
   compareVersionNames,
   isSameVersionName,
@@ -246,7 +246,14 @@ async function reuse(publisher: Publisher, path: Path, marker: FileStatus | unde
     return isBeingClaimed(publisher, marker) ? newVersion(publisher, path) : undefined;
   }
   const difference = await publisher.upload.compareWith(path, marker === undefined);
-  return difference && { path, action: marker === undefined ? "none" : "resume", ...difference, unfinished: [] };
+  if (difference === undefined || (marker === undefined && mayAffectEngines(publisher, difference))) return undefined;
+  return { path, action: marker === undefined ? "none" : "resume", ...difference, unfinished: [] };
+}
+
+/** A finished version cannot take a changed file, so one that may be configuration needs a new version. */
+function mayAffectEngines({ local }: Publisher, { missing, outdated }: Difference): boolean {
+  const loadable = loadableAmong([...local.files.map(({ name }) => name), ...outdated]);
+  return [...missing.map(({ name }) => name), ...outdated].some((name) => loadable.has(name));
 }
 
 async function claimVersion(publisher: Publisher): Promise<Choice> {
@@ -375,7 +382,7 @@ function isBeingClaimed(publisher: Publisher, marker: FileStatus): boolean {
 }
 
 function isOwn({ local }: Publisher, marker: FileStatus): boolean {
-  return marker.attributes[fingerprintAttribute] === local.fingerprint;
+  return [local.fingerprint, local.formerFingerprint].includes(marker.attributes[fingerprintAttribute] ?? "");
 }
 
 /** The names of the version directories, oldest first. Throws `invalid` for a model that is overwritten in place. */
