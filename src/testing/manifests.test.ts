@@ -11,6 +11,7 @@ import { Metrics } from "../io/metrics.ts";
 import { RpcMaster } from "../worker/masters/rpc-master.ts";
 import { clusterWithClient, localModel, modelFiles, versionKey, versionPath, weights } from "./fixtures/published.ts";
 import type { MemoryClusterOptions, MemoryWorkerOptions } from "./memory/cluster.ts";
+import { MemoryDisk } from "./memory/memory-disk.ts";
 
 const key = `${versionKey}/model.onnx`;
 const flip = (atByte = 7) =>
@@ -124,11 +125,14 @@ test("manifests", async (suite) => {
     await suite.test(
       `a file that was replaced by ${sizeBytes} bytes is reported as that, and the remedy works`,
       async (context) => {
-        const { store, put, load, read } = await replica(context, { digests: "local" });
+        const { client, store, put, load, read } = await replica(context, { digests: "local" });
         put("model.onnx", Buffer.alloc(sizeBytes));
         const message = /model.onnx was replaced in the store after it was published/;
         await assert.rejects(read("model.onnx", 0, 10), message);
         assert.match(JSON.stringify(await load().catch(String)), message);
+        const waits = JSON.stringify(await client.why({ path: versionPath }));
+        assert.match(waits, /a published file was replaced/);
+        assert.doesNotMatch(waits, /its checksum|disks/);
         await store.remove(`${versionKey}/${manifestName}`);
         assert.equal((await load()).state, "succeeded");
       },
@@ -205,6 +209,37 @@ test("manifests", async (suite) => {
       assert.ok((await read("model.onnx")).equals(weights));
     },
   );
+
+  await suite.test("a worker that restarts compares the files that it has not verified", async (context) => {
+    const disk = new MemoryDisk();
+    const { cluster, store, put, load, admit, read } = await replica(context, { disk });
+    await store.remove(`${versionKey}/${manifestName}`);
+    store.inject(flip());
+    await load();
+    const stopped = cluster.workers.pop();
+    await stopped?.worker.close();
+    await stopped?.wire.close();
+    put(manifestName, objects[manifestName]);
+    await admit();
+    await cluster.addWorker({ id: "w1", disk });
+    await cluster.until("the wrong block has been replaced", async () =>
+      (await read("model.onnx", 4 * MiB, 20)).equals(weights.subarray(4 * MiB, 4 * MiB + 20)),
+    );
+  });
+
+  await suite.test("the first cold read after an outage of the masters waits for the manifest", async (context) => {
+    const { cluster, store, read } = await replica(context, { capacityBytes: MiB });
+    const { manifestEntries } = RpcMaster.prototype;
+    const leader = context.mock.method(RpcMaster.prototype, "manifestEntries", manifestEntries);
+    leader.mock.mockImplementation(() => Promise.reject(new HeadpondError("unavailable", "election")));
+    await read("model.onnx", 0, 20);
+    leader.mock.mockImplementation(async function (this: RpcMaster, request) {
+      await cluster.master.clock.sleep(1000);
+      return manifestEntries.call(this, request);
+    });
+    store.inject({ ...flip(0), key: `${versionKey}/tokenizer/vocab.txt`, position: 0 });
+    assert.equal(String(await read("tokenizer/vocab.txt", 0, 1)), "a");
+  });
 
   await suite.test("blocks that arrived without a leader are compared before the load ends", async (context) => {
     const { cluster, client, store, load, read } = await replica(context);

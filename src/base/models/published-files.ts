@@ -34,7 +34,9 @@ export function versionsAbove(file: Path, mount: Pick<MountInfo, "path" | "uri">
   return versions;
 }
 
+export const wasReplaced = "was replaced in the store after it was published";
+
 export function describeReplaced(file: string, version: string, evidence: string): string {
   const remedy = `restore it, or publish a new version. To accept the change, remove ${joinPath(version as Path, manifestName)}`;
-  return `${file} was replaced in the store after it was published (${evidence}): ${remedy}`;
+  return `${file} ${wasReplaced} (${evidence}): ${remedy}`;
 }

@@ -9,6 +9,7 @@ import type { WorkerId } from "../../base/ids.ts";
 import type { JobFailure, JobStatus, JobWorkerProgress } from "../../base/jobs.ts";
 import type { ExportProblem } from "../../base/models/export-problems.ts";
 import type { ModelStatus } from "../../base/models/model-status.ts";
+import { wasReplaced } from "../../base/models/published-files.ts";
 import type { Path } from "../../base/path.ts";
 import { shellQuote } from "../../base/quote.ts";
 import { overQuota, quotaRemedy, tooLargeRemedy } from "../../base/status/space-remedies.ts";
@@ -118,6 +119,8 @@ export function explain(cause: Explained, detail: string | undefined): (typeof e
   if (cause === "no-space" && detail?.includes(overQuota) === true) {
     return [`its team ${overQuota}`, quotaRemedy];
   }
+  if (cause === "corrupt" && detail?.includes(wasReplaced) === true)
+    return ["a published file was replaced", "Restore the file in the store, or publish a new version."];
   if (detail === cutOff)
     return ["home does not answer", "Check the link to home. `headpond sites` has its last error."];
   const remedy = cause === "no-space" ? tooLargeRemedy(detail) : undefined;

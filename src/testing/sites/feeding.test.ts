@@ -4,13 +4,16 @@ import assert from "node:assert/strict";
 import { after, before, beforeEach, test } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex } from "../../base/ids.ts";
+import { manifestName, uploadMarker } from "../../base/models/model-files.ts";
 import { parsePath } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
 import { checkCluster } from "../../base/status/checks.ts";
 import { MiB } from "../../base/units.ts";
 import { connect } from "../../client/connect.ts";
 import type { DiskFile } from "../../io/disk/disk.ts";
+import { BlockChecksums } from "../../io/hash/block-checksums.ts";
 import { digestHex } from "../../io/hash/hash.ts";
+import { encodeManifest, manifestBlockBytes } from "../../io/hash/version-manifest.ts";
 import { HttpClient } from "../../io/http/client.ts";
 import { HttpResponse } from "../../io/http/response.ts";
 import { IoThreads } from "../../io/io-threads.ts";
@@ -217,6 +220,26 @@ test("with a relay, a model and its next checkpoint leave home once, even if the
   const delta = await load("shared/v2", [leaf, relay], next, { base: "/m/shared/v1" });
   assertWithin(delta.home, 0.005, 0.08);
   assertWithin(delta.relay, 0.005, 0.03);
+});
+
+test("a published version and its delta pass through a relay, and each site verifies them by the manifest", async () => {
+  const publish = (key: string, bytes: typeof weights, options = {}) => {
+    const blocks = new BlockChecksums(manifestBlockBytes);
+    blocks.add(bytes);
+    const file = { name: "model.safetensors", sizeBytes: bytes.length, sha256: digestHex("sha256", bytes) };
+    store.put(`${key}/${manifestName}`, encodeManifest([{ ...file, checksums: blocks.bytes() }]));
+    store.put(`${key}/${uploadMarker}`, new Uint8Array());
+    return load(key, [leaf, relay], bytes, options);
+  };
+  const cold = await publish("shared/chat/v1", weights);
+  for (const share of [cold.home, cold.relay]) assertWithin(share, 0.6, 0.72);
+  const next = safetensorsFile(afterStep(new Random(1), tensors, 0.02));
+  const delta = await publish("shared/chat/v2", next, { base: "/m/shared/chat/v1" });
+  assertWithin(delta.relay, 0.005, 0.03);
+  for (const { client, metric } of [leaf, relay]) {
+    assert.equal((await client.revision("/m/shared/chat", "v2")).files.length, 1);
+    await until("both are verified", async () => (await metric('digest_checks_total{method="manifest"}')) >= 2);
+  }
 });
 
 test("a relay passes on the frames that it received, whichever of its workers has loaded them", async () => {

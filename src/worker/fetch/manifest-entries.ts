@@ -34,6 +34,8 @@ type Dependencies = {
 
 /** Fetches wait this long for an election, once per outage. */
 const leaderWaitMs = 3000;
+/** After a request has hung, fetches do not wait for the leader for this long. */
+const silentForMs = 10_000;
 const retryMinMs = 50;
 const retryMaxMs = 1000;
 /** The leader's client of the store has retries of its own. */
@@ -47,7 +49,7 @@ export class ManifestEntries {
   readonly #unchecked = new WeakSet<CachedFile>();
   /** Their digest comes from the manifest. */
   readonly #withAdoptedDigest = new WeakSet<CachedFile>();
-  #outage: { readonly sinceMs: number; lastMs: number } | undefined;
+  #outage: { readonly sinceMs: number; readonly lastMs: number; readonly hasHung: boolean } | undefined;
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
@@ -86,8 +88,23 @@ export class ManifestEntries {
 
   /** For a load: a replica may have received the manifest after these files were fetched. Never rejects. */
   async askAgain(files: readonly CachedFile[]): Promise<void> {
-    const unnamed = files.filter((file) => !file.digestVerified && this.#answers.get(file)?.state === "none");
-    if (unnamed.length > 0 && !this.#isLongOutage()) await this.#ask(unnamed, false);
+    const hasMatched = (file: CachedFile): boolean => file.digestVerified && file.descriptor.digest !== undefined;
+    const unnamed = files.filter((file) => !hasMatched(file) && this.#answers.get(file)?.state === "none");
+    if (unnamed.length > 0 && !this.#isLeaderSilent()) await this.#ask(unnamed, false);
+  }
+
+  /** The previous run may have fetched files without their manifest. Waits for a leader, and returns those it compared. */
+  async compareRecovered(files: readonly CachedFile[], signal: AbortSignal): Promise<CachedFile[]> {
+    const isDue = (file: CachedFile): boolean =>
+      !file.isGone && !file.digestVerified && this.#answerOf(file) === undefined;
+    for (let at = 0; at < files.length; at += manifestAnswersMax) {
+      const batch = files.slice(at, at + manifestAnswersMax);
+      for (let attempt = 0; batch.some(isDue); attempt++) {
+        await this.#deps.clock.sleep(exponentialMs(attempt, retryMinMs, retryMaxMs), signal);
+        await untilAborted(this.#ask(batch.filter(isDue), false), signal);
+      }
+    }
+    return files.filter(({ published }) => published !== undefined);
   }
 
   /** Call after `learn`, before a read from the origin. Rejects if that must not happen. */
@@ -111,12 +128,16 @@ export class ManifestEntries {
     const { clock } = this.#deps;
     for (let attempt = 0; ; attempt++) {
       const asking = this.#ask(files, false);
-      // A leader that has come back answers at once, and one that hangs must not delay every block.
-      if (this.#isLongOutage()) return Promise.race([asking, clock.sleep(retryMinMs)]);
+      // A leader that hangs must not delay every block. Without a leader, the request fails at once.
+      if (this.#isLeaderSilent()) return Promise.race([asking, clock.sleep(retryMinMs)]);
       await asking;
-      if (files.every((file) => this.#answers.has(file))) return;
+      if (this.#isLongOutage() || files.every((file) => this.#answers.has(file))) return;
       await clock.sleep(exponentialMs(attempt, retryMinMs, retryMaxMs));
     }
+  }
+
+  #isLeaderSilent(): boolean {
+    return this.#outage?.hasHung === true && this.#deps.clock.monotonicMs() - this.#outage.lastMs < silentForMs;
   }
 
   #isLongOutage(): boolean {
@@ -161,7 +182,10 @@ export class ManifestEntries {
       waits,
     ).catch(() => undefined);
     if (answers !== undefined) this.#outage = undefined;
-    else if (!waits) this.#outage = { sinceMs: this.#outage?.sinceMs ?? beganMs, lastMs: clock.monotonicMs() };
+    else if (!waits) {
+      const lastMs = clock.monotonicMs();
+      this.#outage = { sinceMs: this.#outage?.sinceMs ?? beganMs, lastMs, hasHung: lastMs - beganMs >= leaderWaitMs };
+    }
     for (const [at, file] of files.entries()) {
       this.#asking.delete(file);
       if (answers !== undefined) this.#apply(file, answers[at] ?? notNamed);

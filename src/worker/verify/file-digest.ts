@@ -44,7 +44,10 @@ export type FileDigestDependencies = {
   readonly fetcher: Fetcher;
   readonly damage: DamageRecords;
   readonly peers: PeerDigests;
-  readonly manifests: Pick<ManifestEntries, "covers" | "learn" | "askAgain" | "isUnchecked" | "compareUnchecked">;
+  readonly manifests: Pick<
+    ManifestEntries,
+    "covers" | "learn" | "askAgain" | "isUnchecked" | "compareUnchecked" | "compareRecovered"
+  >;
   readonly onVerified: (file: CachedFile, method: DigestMethod) => void;
   readonly readsThroughCache: (file: CachedFile) => boolean;
   readonly onReadBack: (bytes: number) => void;
@@ -200,6 +203,12 @@ export class FileDigests {
 
   /** Verifies, one at a time, the complete but unverified files of a previous run. Never rejects. */
   async catchUp(files: readonly CachedFile[]): Promise<void> {
+    await this.#verifyEach(files);
+    // A manifest can bring a digest.
+    await this.#verifyEach(await this.#deps.manifests.compareRecovered(files, this.#closing.signal).catch(() => []));
+  }
+
+  async #verifyEach(files: readonly CachedFile[]): Promise<void> {
     for (const file of files) {
       if (this.#closing.signal.aborted) return;
       // `verify` logs and drops a bad file itself.
