@@ -15,6 +15,14 @@ export function showsTags({ uri }: { readonly uri: string }): boolean {
   return uri.startsWith("oci://") && uri.includes("*");
 }
 
+/** Whether the directories in `path` are tags. Listing the files of all of them would download every image. */
+export function isTagsDirectory(
+  path: string,
+  mount: { readonly path: string; readonly uri: string } | undefined,
+): boolean {
+  return mount?.path === path && showsTags(mount);
+}
+
 function repositoryOf(uri: string): string | undefined {
   return /^(?:oci:\/\/[^/]+\/[^:@]+|hf:\/\/[^@]+)/.exec(uri)?.[0];
 }

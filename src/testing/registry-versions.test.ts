@@ -118,6 +118,48 @@ test("a policy rolls out the newest tag, reads no old image, and passes over an 
   );
 });
 
+test("the bare name means the newest tag, and no name downloads the other images", async (context) => {
+  const { registry, client, mount } = await start(context);
+  const push = (tag: string) => pushImage(registry, `acme/chat:${tag}`, [{ "models/model.bin": tag }]);
+  for (const tag of ["v8", "v9"]) push(tag);
+  let bytes = push("v10");
+  await mount({}, "*");
+  assert.equal((await client.resolveModel("acme/chat")).path, `${path}/v10`);
+  bytes += push("v11");
+  assert.equal((await client.resolveModel("acme/chat")).path, `${path}/v11`);
+  for (const revision of ["prod", "v12", "a".repeat(40)])
+    await assert.rejects(client.revision(path, revision), { code: "not-found" });
+  push("2026-12-22");
+  await assert.rejects(load(client, "acme/chat"), /has all tags of a repository: name one/);
+  assert.equal(registry.blobBytes, bytes);
+});
+
+test("a repeated request to mount an image gets the first one's answer", async (context) => {
+  const { registry, client } = await start(context);
+  pushImage(registry, name, [{ "models/config.json": "{}" }]);
+  const request = { update: true, requestId: "once", options: { plainHttp: "true" } };
+  const mount = () => client.mount(path, `oci://${registry.host()}/${name}`, request);
+  assert.equal((await mount()).id, (await mount()).id);
+});
+
+test("a site makes home download no tag that its policy does not keep", async (context) => {
+  const registry = await FakeRegistry.start();
+  const fleet = await FollowingFleet.start([{ name: "far", paths: ["/models/acme" as Path] }]);
+  context.after(() => fleet.close().finally(() => registry.close()));
+  const sizes = [1, 2, 3].map((version) =>
+    pushImage(registry, `acme/chat:v${version}`, [
+      { "models/config.json": "{}", "models/model.safetensors": weights(version) },
+    ]),
+  );
+  await using client = connect({ masters: fleet.home.masters });
+  await client.mount(path, `oci://${registry.host()}/acme/chat:*`, { options: { plainHttp: "true" } });
+  await client.policies.set("chat", { ...policy, match: [`${path}/*`], keep: 1 });
+  const far = await fleet.startSite("far", "/models/acme");
+  await using local = connect({ masters: far.masters });
+  await untilServed(far, local, served, weights(3));
+  assert.equal(registry.blobBytes, sizes.at(-1));
+});
+
 test("before the upgrade is confirmed, a new tag and an image name the remedy", async (context) => {
   const { registry, mount } = await start(context, { featureLevel: 14 });
   for (const version of [1, 2]) registry.push(`acme/chat:v${version}`, files(version));

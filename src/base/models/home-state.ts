@@ -53,6 +53,8 @@ const HomeModel = Type.Object({
   paused: Type.Optional(Type.Array(Type.String())),
   /** Its store keeps earlier commits, so a site can list and load them. Since format 4. */
   keepsCommits: Type.Optional(Type.Boolean()),
+  /** Its versions are a registry's tags, so listing one can make home download it. Since format 4. */
+  hasTags: Type.Optional(Type.Boolean()),
 });
 export type HomeModel = Static<typeof HomeModel>;
 

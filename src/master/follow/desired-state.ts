@@ -7,6 +7,7 @@ import { type HomeEntry, homeStateFormat } from "../../base/models/home-state.ts
 import { isHubMount, parseHubUri } from "../../base/models/hub-uri.ts";
 import { drivesSite, type StoredPolicy } from "../../base/models/policies.ts";
 import { baseName, isWithin, type Path, parentPath, relativePath, rootPath } from "../../base/path.ts";
+import { showsTags } from "../../base/repository-mounts.ts";
 import type { Clock } from "../../io/clock.ts";
 import { registriesLevel } from "../../namespace/feature-level.ts";
 import { etagOf } from "../../under-store/cluster/contents.ts";
@@ -123,6 +124,7 @@ export class DesiredState {
     for (const mount of namespace.mounts()) {
       if (isHubMount(mount) && parseHubUri(mount.uri).repository?.kind === "model")
         modelAt(mount.path).isFromHub = true;
+      if (showsTags(mount)) modelAt(mount.path).hasTags = true;
     }
     await slices.forEach(
       await rollouts.decider.decide(closing, { rules }),
@@ -190,12 +192,12 @@ export class DesiredState {
       const model = isShared(atHome) ? modelForSite(atHome, audience) : undefined;
       if (model === undefined) return;
       // An older site would store the entry's tag without the fields that it does not know.
-      const { paused, keepsCommits, ...rest } = model;
+      const { paused, keepsCommits, hasTags, ...rest } = model;
       const shown = {
         ...rest,
         ...(format >= 2 && { epoch: cluster }),
         ...(format >= 3 && defined({ paused })),
-        ...(format >= 4 && defined({ keepsCommits })),
+        ...(format >= 4 && defined({ keepsCommits, hasTags })),
       };
       entries.push(tagged({ key: entryKeys.model(model.path), model: shown }));
     };

@@ -30,6 +30,7 @@ export type ModelAtHome = {
   main?: { readonly path: Path; readonly isSinceRestore: boolean };
   isFromHub?: true;
   keepsCommits?: true;
+  hasTags?: true;
 };
 
 export type Audience = {
@@ -66,7 +67,7 @@ export function offerOf(
 
 /** Undefined if there is nothing to tell the site. */
 export function modelForSite(model: ModelAtHome, audience: Audience): HomeModel | undefined {
-  const { path, rollouts, isFromHub, keepsCommits } = model;
+  const { path, rollouts, isFromHub, keepsCommits, hasTags } = model;
   const { site, isShared, epoch } = audience;
   const names = model.names.filter((state) => !isUnnamed(state));
   const shown = (state: StoredName): Alias[] => {
@@ -85,7 +86,8 @@ export function modelForSite(model: ModelAtHome, audience: Audience): HomeModel 
   const aliases = names.filter(({ name }) => name !== mainName).flatMap(shown);
   const [mainAlias] = names.filter(({ name }) => name === mainName).flatMap(shown);
   const main = mainAlias?.target.path ?? mainAt(model, site);
-  if (policies.length + aliases.length === 0 && main === undefined && isFromHub !== true) return undefined;
+  if (policies.length + aliases.length === 0 && main === undefined && isFromHub !== true && hasTags !== true)
+    return undefined;
   // The reason may name the pods of another site.
   const rejected = rejectedBy(names).flatMap(({ reason: _reason, ...each }) =>
     isShared(each) ? { ...each, by: "home" } : [],
@@ -102,7 +104,7 @@ export function modelForSite(model: ModelAtHome, audience: Audience): HomeModel 
     policies,
     aliases,
     ...(main !== undefined && parentPath(main) === path && { main: baseName(main) }),
-    ...defined({ isFromHub, mainAlias, keepsCommits }),
+    ...defined({ isFromHub, mainAlias, keepsCommits, hasTags }),
     ...(rejected.length > 0 && { rejected }),
     ...(paused.length > 0 && { paused }),
     ...(epoch !== undefined && { held: heldNames(model, audience) }),

@@ -5,6 +5,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { fileVersionId, type InodeId } from "../../base/ids.ts";
 import { isWithin, type Path } from "../../base/path.ts";
+import { isTagsDirectory } from "../../base/repository-mounts.ts";
 import { revisionFilesMax } from "../../namespace/command.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { keepsCommits } from "../models/commits.ts";
@@ -34,6 +35,11 @@ export class CommitFiles {
     listedSinceMs?: number,
   ): Promise<{ readonly files: FileDescriptor[]; readonly commit?: string } | undefined> {
     const { leadership, revisions } = this.#deps;
+    if (isTagsDirectory(path, leadership.mountOf(path)))
+      throw new HeadpondError(
+        "invalid",
+        `${path} has all tags of a repository: name one that \`headpond fs ls ${path}\` shows, or an alias`,
+      );
     if (!keepsCommits(version?.path ?? path, leadership)) return undefined;
     const root = version?.path ?? path;
     const current = await this.#deps.files.collect(root, max, signal, listedSinceMs).catch((error: unknown) => {

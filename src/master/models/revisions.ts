@@ -9,6 +9,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import { fileVersionId, type InodeId, type MountId } from "../../base/ids.ts";
 import type { Revision } from "../../base/models/model-status.ts";
 import { type Path, relativePath } from "../../base/path.ts";
+import { isTagsDirectory } from "../../base/repository-mounts.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -90,7 +91,10 @@ export class Revisions {
     const isRetained = (): boolean =>
       leadership.namespace.revisions(status.inodeId).some(({ commit }) => commit === revision);
     // A snapshot would list every version in the store.
-    if (!asksForNewest && !isRetained() && (await this.#isLongSeries(path, status.inodeId, signal))) {
+    if (
+      isTagsDirectory(path, leadership.mountOf(path)) ||
+      (!asksForNewest && !isRetained() && (await this.#isLongSeries(path, status.inodeId, signal)))
+    ) {
       throw new HeadpondError(
         "not-found",
         `${path} has no revision ${JSON.stringify(revision)}: see headpond models versions`,

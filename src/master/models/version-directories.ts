@@ -16,6 +16,7 @@ import {
   versionOrder,
 } from "../../base/models/version-names.ts";
 import { joinPath, type Path } from "../../base/path.ts";
+import { isTagsDirectory } from "../../base/repository-mounts.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import { type DirectoryIndex, markerFiles, newestVersions } from "./directory-index.ts";
@@ -25,7 +26,7 @@ import { shortSeriesMax } from "./model-finder.ts";
 const commitsRememberedMax = 10_000;
 
 export type VersionDirectoriesDependencies = {
-  readonly leadership: Pick<Leadership, "namespace" | "statFresh">;
+  readonly leadership: Pick<Leadership, "namespace" | "statFresh" | "mountOf" | "beforeList">;
   readonly servedAsMain: (model: Path) => Path | undefined;
   readonly isRejected: (model: Path, version: Path) => boolean;
   readonly manifests: Pick<Manifests, "isUploading" | "whyUnusable">;
@@ -48,15 +49,30 @@ export class VersionDirectories {
     if (reason !== undefined) throw new HeadpondError("not-found", `${version} is not published: ${reason}`);
   }
 
+  /** Call before `main`, for an answer that is as fresh as the mount's sync policy requires. */
+  async refreshTags(model: Path, signal: AbortSignal): Promise<void> {
+    const { leadership, servedAsMain } = this.#deps;
+    const mount = leadership.mountOf(model);
+    if (mount !== undefined && isTagsDirectory(model, mount) && servedAsMain(model) === undefined)
+      await leadership.beforeList(model, mount, signal);
+  }
+
   /**
    * The version directory that `main` means: the one that a policy has rolled out under that name, or else the one that
    * `headpond publish` has recorded. If that is removed, rejected or among `without`, it is the newest of those before it.
+   * Of a registry's tags it is the newest, if they have one order.
    */
   async main(model: Path, without: readonly Path[] = []): Promise<Path | undefined> {
     const { leadership, directories, slices, servedAsMain, isRejected } = this.#deps;
     const { namespace } = leadership;
     const served = servedAsMain(model);
     if (served !== undefined) return served === model ? undefined : served;
+    if (isTagsDirectory(model, leadership.mountOf(model))) {
+      const [tags, ...others] = [...(await directories.of(model)).versions.values()].filter(({ length }) => length > 0);
+      const isUsable = (version: Path): boolean => !without.includes(version) && !isRejected(model, version);
+      const newest = tags?.findLast((tag) => isUsable(joinPath(model, tag)));
+      return newest === undefined || others.length > 0 ? undefined : joinPath(model, newest);
+    }
     const recorded = namespace.find(model)?.attributes[mainAttribute];
     if (recorded === undefined || !isVersionName(recorded)) return undefined;
     const isComplete = (version: Path): boolean =>

@@ -21,7 +21,7 @@ import {
   relativePath,
   rootPath,
 } from "../../base/path.ts";
-import { showsTags } from "../../base/repository-mounts.ts";
+import { isTagsDirectory } from "../../base/repository-mounts.ts";
 import { selectionsLevel } from "../../namespace/feature-level.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import { isUnusableVersion } from "../../under-store/under-store.ts";
@@ -37,6 +37,7 @@ import { arrangeVersions, compareVersions } from "../rollout/version-order.ts";
 import type { Governing, ModelVersions, Rule, Version } from "../rollout/versions.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { AliasStore } from "./alias-store.ts";
+import type { HomeMirror } from "./home-mirror.ts";
 import { governing, ownedRules } from "./policy-store.ts";
 import type { RevisionTrees } from "./revision-trees.ts";
 import { type PublishedVersion, readyMsFor, type VersionStore } from "./version-store.ts";
@@ -85,6 +86,7 @@ export type PolicyVersionsDependencies = {
   readonly cached: CachedModels;
   readonly leadership: Pick<Leadership, "mountById" | "mountOf" | "mounts" | "namespace">;
   readonly namespace: Pick<Namespace, "find" | "syncedMs">;
+  readonly mirror: Pick<HomeMirror, "model">;
   readonly trees: RevisionTrees;
   readonly versions: VersionStore;
   readonly aliases: Pick<AliasStore, "get" | "of">;
@@ -381,7 +383,7 @@ export class PolicyVersions {
   /** Listing a tag can cost a download of all its layers. */
   #hasTags(directory: Path): boolean {
     const mount = this.#deps.leadership.mountOf(directory);
-    return mount?.path === directory && showsTags(mount);
+    return isTagsDirectory(directory, mount) || this.#deps.mirror.model(directory)?.hasTags === true;
   }
 
   #isPolled(path: Path): boolean {

@@ -164,6 +164,7 @@ async function revision(
     const meant = isNewest && isOverwritten ? (target.commit ?? asked) : asked;
     return handlers.revision({ ...request, path: found.path, revision: meant }, context);
   }
+  if (isNewest) await versionDirectories.refreshTags(path, context.signal);
   const published = isNewest ? await versionDirectories.main(path) : undefined;
   if (published !== undefined) {
     // The listing may reveal that the version was removed from the store. `main` then means another.

@@ -10,7 +10,7 @@ import { quote } from "../../base/quote.ts";
 import { type Command, type CommandOf, type CommandResult, type Origin, requestIdBytesMax } from "../command.ts";
 import { decode } from "../command-codec.ts";
 import { fail } from "../failure.ts";
-import { featureLevelLimit, requireUnderstood } from "../feature-level.ts";
+import { featureLevelLimit, registriesLevel, requireUnderstood } from "../feature-level.ts";
 import { hashBytes, hashHigh, hashLow } from "../hash.ts";
 import { requestIdPrefix, requestTimePrefix, rowKey, textKey } from "../keys.ts";
 import type { Intent } from "../registry.ts";
@@ -73,12 +73,25 @@ export function applyPayload(tree: Tree, payload: Uint8Array, observer?: ApplyOb
   const { origin, requestId } = command;
   if (origin === undefined && requestId === undefined) return perform(tree, command);
   // The kind counts as an argument, the time and the origin do not: they differ between attempts.
-  const body = command.kind === "commit-write" ? commitArguments(command) : payload.subarray(bodyOffset);
+  const body = stableArguments(tree, command) ?? payload.subarray(bodyOffset);
   hashBytes(body, 0, body.length, payload[1] as number);
   const low = hashLow;
   const high = hashHigh;
   if (origin === undefined) return applyWithRequestId(tree, command, requestId as string, low, high);
   return applyInSession(tree, command, origin, low, high);
+}
+
+/** Undefined if all attempts of the command have the same body. */
+function stableArguments(tree: Tree, command: Command): Uint8Array | undefined {
+  if (command.kind === "commit-write") return commitArguments(command);
+  const isRegistry = command.kind === "mount" && command.uri.startsWith("oci://");
+  return isRegistry && tree.state.header.featureLevel >= registriesLevel ? mountArguments(command) : undefined;
+}
+
+/** A request that is repeated while layers are indexed finds its own mount, and perhaps a moved tag. */
+function mountArguments({ path, uri, options, secretOptions }: CommandOf<"mount">): Uint8Array {
+  const names = Object.keys(options).filter((name) => !secretOptions.includes(name));
+  return Buffer.from(JSON.stringify([path, uri, names.sort().map((name) => [name, options[name]])]));
 }
 
 /** A write that is repeated under its request id is staged again, so the id and the receipt differ between attempts. */

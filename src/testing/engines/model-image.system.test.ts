@@ -1,15 +1,19 @@
 /** Model images that `buildah` has built, in a real registry. A proxy counts the bytes that leave it. */
 
 import assert from "node:assert/strict";
-import { cpSync, mkdirSync, readdirSync, readFileSync, truncateSync, writeFileSync } from "node:fs";
+import { cpSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { buffer } from "node:stream/consumers";
+import { pipeline } from "node:stream/promises";
 import { type TestContext, test } from "node:test";
+import { createZstdCompress } from "node:zlib";
 import { formatBytes, GiB, KiB, MiB } from "../../base/units.ts";
 import { safetensors } from "../fixtures/weight-files.ts";
 import { type TestCluster, withCluster } from "../processes/cluster.ts";
 import { findRegistryPrograms, startOciRegistry } from "../processes/oci-registry.ts";
 import { freePorts, ServerProcess } from "../processes/role-process.ts";
 import { releaseOnly } from "../release-check.ts";
+import { tarOf } from "../under-stores/archives.ts";
 import { digestOf, FakeRegistry } from "../under-stores/fake-registry.ts";
 import { engineSettings, until, untilServing } from "./engine-node.ts";
 import { findPythonEngines } from "./install.ts";
@@ -103,20 +107,30 @@ test("an image's second tag is rolled out and back, and an engine on a new worke
   await withCluster(3, onCluster, { ...exporting, secure: true });
 });
 
+/** Without `buildah`, which would copy the file several times. */
+async function pushZeros(registry: FakeRegistry, tag: string, size: number): Promise<void> {
+  const header = tarOf({ "model.bin": { type: "File", size } });
+  const zeros = new Array<Buffer>(size / (16 * MiB)).fill(Buffer.alloc(16 * MiB));
+  const compressor = createZstdCompress();
+  const [bytes] = await Promise.all([buffer(compressor), pipeline([header, ...zeros].values(), compressor)]);
+  const layer = {
+    mediaType: "application/vnd.oci.image.layer.v1.tar+zstd",
+    digest: digestOf(bytes),
+    size: bytes.length,
+  };
+  registry.contents.set(`acme/smol/blobs/${layer.digest}`, bytes);
+  registry.pushManifest(`acme/smol:${tag}`, { layers: [layer] });
+}
+
 test("the memory for a layer does not grow with its size", { timeout, skip: releaseOnly }, async (t) => {
-  if ("missing" in programs) return t.skip(programs.missing);
-  const registry = await startOciRegistry(programs);
-  t.after(registry.close);
+  const registry = await FakeRegistry.start();
+  t.after(() => registry.close());
   await withCluster(1, async (cluster) => {
     const peakAfter = async (tag: string, sizeBytes: number): Promise<number> => {
-      const fill = (models: string): void => {
-        writeFileSync(join(models, "model.bin"), tag);
-        truncateSync(join(models, "model.bin"), sizeBytes);
-      };
-      await registry.build(`acme/smol:${tag}`, buildContext(cluster, tag, "scratch", fill), "zstd");
-      await mount(cluster, registry.host, tag);
+      await pushZeros(registry, tag, sizeBytes);
+      await mount(cluster, registry.host(), tag);
       await must(cluster, "fs", "sync", path);
-      assert.ok((await cluster.json<{ bytesDone: number }>("load", path)).bytesDone > sizeBytes);
+      assert.equal((await cluster.json<{ bytesDone: number }>("load", path)).bytesDone, sizeBytes);
       const peaks = [cluster.master, ...cluster.workers].map(
         ({ process: { pid } }) => Number(/VmHWM:\s*(\d+)/.exec(readFileSync(`/proc/${pid}/status`, "utf8"))?.[1]) * KiB,
       );

@@ -16,7 +16,7 @@ export type OciRegistry = {
   /** Pushes these entries of a directory to `REPOSITORY:TAG`. */
   readonly push: (name: string, directory: string, entries: readonly string[]) => Promise<void>;
   /** Builds the Containerfile of a directory, and pushes the image to `REPOSITORY:TAG`. */
-  readonly build: (name: string, directory: string, compression?: "gzip" | "zstd") => Promise<void>;
+  readonly build: (name: string, directory: string) => Promise<void>;
   readonly close: () => Promise<void>;
 };
 
@@ -48,7 +48,7 @@ export async function startOciRegistry({ registry, oras, buildah }: RegistryProg
       const options = { cwd: directory, env: { HOME: server.directory } };
       await promisify(execFile)(oras, ["push", "--plain-http", `${host}/${name}`, ...entries], options);
     },
-    build: async (name, directory, compression = "gzip") => {
+    build: async (name, directory) => {
       const storage = [
         "--storage-driver=vfs",
         `--root=${server.directory}/images`,
@@ -60,7 +60,7 @@ export async function startOciRegistry({ registry, oras, buildah }: RegistryProg
       await run(
         "push",
         "--tls-verify=false",
-        `--compression-format=${compression}`,
+        "--compression-format=gzip",
         `localhost/${name}`,
         `docker://${host}/${name}`,
       );
