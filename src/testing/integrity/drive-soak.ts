@@ -90,7 +90,9 @@ export async function soakDrives(args: readonly string[]): Promise<number> {
         ({ process: { name, log } }) => `log of ${name}:\n${log.split("\n").slice(-logLinesShown).join("\n")}`,
       );
       const what = error instanceof Violation ? error.message : `the run failed: ${(error as Error).stack}`;
-      return [`VIOLATION in "${current}": ${what}`, ...logs].join("\n");
+      const leases = await client.leases.list({ timeoutMs: 2000 }).catch(() => []);
+      const leased = leases.map(({ kind, directory }) => `${kind} lease on ${directory}`);
+      return [`VIOLATION in "${current}": ${what}`, ...leased, ...logs].join("\n");
     } finally {
       await node.close();
     }

@@ -7,6 +7,7 @@ import {
   fstatSync,
   lstatSync,
   openSync,
+  readdirSync,
   readFileSync,
   realpathSync,
   unlinkSync,
@@ -330,5 +331,54 @@ test("when a failed drive returns, a model that has moved keeps its directory, a
     await cluster.until("it is exported", () => second.files?.shown()[0]?.directory === moved.directory);
     assert.ok(lstatSync(join(moved.directory, "onnx/model.safetensors")).isFile());
     assert.equal(existsSync(former.dataPath), false);
+  });
+});
+
+/** A worker with a lease on a drive that has then failed, and takes no removals. */
+async function withFailedLease(cluster: TestCluster) {
+  const directories = ["a", "b"].map((name) => ({ path: `${cluster.directory}/${name}`, capacityBytes: 2 ** 30 }));
+  const disk = new FaultyDisk({ disk: new NodeDisk(), clock: cluster.clock });
+  const worker = await cluster.startWorker("w1", { ...quick, directories, worker: { disk } });
+  const catalogue = new Catalogue();
+  worker.showModels(catalogue);
+  const model = addModel(cluster, "/models/org/name");
+  const lease = { ...(await exported(cluster, worker, catalogue, model)), kind: "permanent" } as const;
+  await worker.files?.lease(lease);
+  const { directory, dataPath } = worker.cache.get(idsOf(model)[0] ?? assert.fail()) ?? assert.fail();
+  const effect = { kind: "hang", until: new Promise<void>(() => {}) } as const;
+  disk.inject({ operation: "unlink", path: `${directory.path}/leases`, effect });
+  directory.fail(new Error("a test"));
+  return { worker, model, lease, directories, failedPath: directory.path, dataPath };
+}
+
+test("a lease that ends while its drive is out of service does not return with the drive", async () => {
+  await withCluster(async (cluster) => {
+    const { worker, lease, directories } = await withFailedLease(cluster);
+    await worker.files?.leases.release(lease.key);
+    await worker.close();
+    const second = await cluster.addWorker("w1", { ...quick, directories });
+    assert.deepEqual(second.files?.leases.all, []);
+  });
+});
+
+test("while the directory of a returned drive's lease is repaired, no other drive exports that model", async () => {
+  await withCluster(async (cluster) => {
+    const { worker: first, model, lease, directories, failedPath, dataPath } = await withFailedLease(cluster);
+    await first.close();
+    unlinkSync(dataPath);
+    // Its weights no longer fit there.
+    const shrunk = directories.map((each) => (each.path === failedPath ? { ...each, capacityBytes: 65_536 } : each));
+    const { worker, files, catalogue, hang } = await setUp(cluster, { directories: shrunk });
+    const resume = hang("open", `${failedPath}/files/.new`);
+    try {
+      await load(cluster, worker, model);
+      await cluster.until("the repair runs", () => readdirSync(`${failedPath}/files/.new`).length > 0);
+      catalogue.models.push(model);
+      await followed(cluster, catalogue);
+      assert.deepEqual(files.shown(), []);
+    } finally {
+      resume();
+    }
+    await cluster.until("it is exported", () => files.shown()[0]?.directory === lease.directory);
   });
 });

@@ -55,6 +55,8 @@ export class ExportedTrees {
   readonly #onCaughtUp: () => void;
   /** Models for which a start is waiting. */
   readonly #awaited: BoundedMap<Path, true>;
+  /** Trees that are being made, by key. Drives work side by side, and a second tree would never be synced or removed. */
+  readonly #making = new Map<string, Drive>();
 
   constructor(dependencies: ExportedTreesDependencies, leases: LeaseStore, { onChange, onCaughtUp }: Listener) {
     this.#deps = dependencies;
@@ -115,7 +117,7 @@ export class ExportedTrees {
       held.set(id, file);
     }
     // A drive that has returned to service may have a lease on a model that has moved to another.
-    if ((this.all.get(keyOf(record))?.drive ?? drive) !== drive) return undefined;
+    if ((this.all.get(keyOf(record))?.drive ?? this.#making.get(keyOf(record)) ?? drive) !== drive) return undefined;
     if (this.checks?.admit(record, [...held.values()]) !== true) return undefined;
     const isSynced = this.#awaited.get(root) === undefined;
     if (isSynced && hasUnsyncedFiles(held)) return undefined;
@@ -124,6 +126,7 @@ export class ExportedTrees {
       file.acquire();
       file.wasExported = file.hasDataFile;
     }
+    this.#making.set(keyOf(record), drive);
     try {
       // A withdrawn tree has kept its names if a program has it open.
       const former = this.all.get(keyOf(record));
@@ -147,6 +150,7 @@ export class ExportedTrees {
       this.fail(drive, root, error);
       return undefined;
     } finally {
+      this.#making.delete(keyOf(record));
       for (const file of held.values()) file.release();
     }
   }

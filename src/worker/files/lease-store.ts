@@ -19,6 +19,7 @@ import type { Clock, Timer } from "../../io/clock.ts";
 import { type Disk, isFullDisk, readTextFile } from "../../io/disk/disk.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
+import { endedName, readEnded, recordEnded } from "./ended-leases.ts";
 import { LeaseFolder } from "./lease-folder.ts";
 import type { TreeRecord } from "./model-tree.ts";
 
@@ -106,7 +107,9 @@ export class LeaseStore {
   /** Reads the leases of the previous run. Unreadable ones are logged and skipped. */
   static async open(cacheDirectories: readonly Directory[], dependencies: Dependencies): Promise<LeaseStore> {
     const store = new LeaseStore(dependencies);
-    for (const directory of cacheDirectories) await store.#recover(directory);
+    const ended = await readEnded(cacheDirectories);
+    for (const directory of cacheDirectories) await store.#recover(directory, ended);
+    for (const remove of ended.values()) await remove();
     await store.#expire();
     return store;
   }
@@ -289,7 +292,8 @@ export class LeaseStore {
   }
 
   /** Never rejects: a lease on a failed disk must be able to end. */
-  async #erase({ id, cacheDirectory, kind }: Lease): Promise<void> {
+  async #erase(lease: Lease): Promise<void> {
+    const { id, cacheDirectory, kind } = lease;
     const { folder } = this.#folders.get(cacheDirectory) ?? {};
     // It may never answer.
     this.#failedFolders
@@ -297,6 +301,8 @@ export class LeaseStore {
       ?.remove(id, false)
       .catch(() => {});
     try {
+      const [working] = this.#folders.values();
+      if (folder === undefined && working !== undefined) await this.#track(recordEnded(working.directory, lease));
       // A renewed lease that returns after a power cut expires by itself.
       await this.#track(this.#writes.run(id, () => folder?.remove(id, kind !== "renewed")));
     } catch (error) {
@@ -358,7 +364,7 @@ export class LeaseStore {
     await Promise.all(ending);
   }
 
-  async #recover(directory: Directory): Promise<void> {
+  async #recover(directory: Directory, ended: ReadonlyMap<string, unknown>): Promise<void> {
     const { logger } = this.#deps;
     const { disk, path: cacheDirectory } = directory;
     const folder = new LeaseFolder(disk, cacheDirectory);
@@ -375,7 +381,8 @@ export class LeaseStore {
         else {
           const file = parseLeaseFile(text, path);
           const id = idOf(file.keySha256);
-          if (!this.#leases.has(id)) this.#remember({ ...file, id, cacheDirectory });
+          if (ended.has(endedName({ ...file, id }))) await folder.remove(id, true);
+          else if (!this.#leases.has(id)) this.#remember({ ...file, id, cacheDirectory });
         }
       } catch (error) {
         logger.error("could not read a lease: it does not protect its model", { file: path, error });
