@@ -229,7 +229,7 @@ test("manifests", async (suite) => {
 
   await suite.test("the first cold read after an outage of the masters waits for the manifest", async (context) => {
     const { cluster, store, read } = await replica(context, { capacityBytes: MiB });
-    const { manifestEntries } = RpcMaster.prototype;
+    const manifestEntries = Reflect.get(RpcMaster.prototype, "manifestEntries");
     const leader = context.mock.method(RpcMaster.prototype, "manifestEntries", manifestEntries);
     leader.mock.mockImplementation(() => Promise.reject(new HeadpondError("unavailable", "election")));
     await read("model.onnx", 0, 20);
