@@ -72,7 +72,10 @@ async function refuseWrites(node: DriveNode, duration: "briefly" | "for good"): 
   const worker = cluster.workers[0]?.process ?? assert.fail();
   await whileAll(drives, "whileRefusingWrites", async () => {
     await node.start(name);
-    await until("a sync fails", () => /a background write has failed|directory failed/.test(worker.log));
+    const hasFailed = (): boolean => /a background write has failed|directory failed/.test(worker.log);
+    await until("its sync ends", async () => hasFailed() || (await node.isSynced()));
+    // Blocks that the file system has freed in the meantime still take writes.
+    node.parts.count(hasFailed() ? "syncs that were refused" : "syncs that escaped the refusal");
     if (duration === "for good") await node.untilSynced();
   });
   await node.untilSynced();

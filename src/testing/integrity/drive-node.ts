@@ -142,10 +142,14 @@ export class DriveNode {
     }
   }
 
+  async isSynced(): Promise<boolean> {
+    return (await this.#metric("headpond_worker_unsynced_bytes")) === 0;
+  }
+
   /** Waits until the worker has synced or given up all of its files. */
   async untilSynced(): Promise<void> {
     await this.#watched("the background sync", async () => {
-      while ((await this.#metric("headpond_worker_unsynced_bytes")) > 0) await sleep(200);
+      while (!(await this.isSynced())) await sleep(200);
     });
   }
 

@@ -33,7 +33,7 @@ for (const fs of ["ext4", "xfs"] as const) {
     timeout,
     skip: releaseOnly || whyNoRealDrives(fs),
   }, async ({ signal }) => {
-    assert.match(await soak(signal, "--fs", fs), /: no violation$/m);
+    assert.match(await soak(signal, "--fs", fs), /syncs that were refused$.*: no violation$/ms);
   });
 }
 
