@@ -128,6 +128,8 @@ export class Manifests {
     const isListed = directory !== undefined && leadership.namespace.syncedMs(directory.inodeId) > 0;
     const known = this.#manifestOf(version);
     if (known !== undefined || (isListed && !this.#hasMarker(version))) return known;
+    // Some web servers answer every path, and their page would pass for a damaged manifest.
+    if (/^https?:/i.test(leadership.mountOf(version)?.uri ?? "")) return undefined;
     await leadership.statFresh(joinPath(version, manifestName)).catch((error: unknown) => {
       // A store that may not be listed reports an absent object as forbidden.
       if (toHeadpondError(error).retryable) throw error;
