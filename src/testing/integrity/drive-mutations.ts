@@ -40,7 +40,7 @@ export const driveMutations: readonly DriveMutation[] = [
   },
   {
     name: "no watchdog notices a hung drive",
-    edits: [edit("worker/cache/drive-watchdog", "isWaiting && progress", "false && progress")],
+    edits: [edit("worker/cache/drive-watchdog", "isWaiting && advance", "false && advance")],
     faults: "^drive hangs",
     symptom: /has made no progress for 30 s, and doctor/,
   },
