@@ -50,7 +50,7 @@ export class CacheSave {
     this.#deps = dependencies;
   }
 
-  /** Returns the set that serves this pod, whoever saved it. Rejects only if the signal fires. */
+  /** Returns the set that serves this pod, whichever pod saved it. Rejects only if the signal fires. */
   async run(): Promise<FoundSet | undefined> {
     const { clock, limits, signal, onFailed } = this.#deps;
     const startedMs = clock.monotonicMs();

@@ -92,8 +92,8 @@ export const sharedMutations: readonly SharedMutation[] = [
     edits: [
       edit(
         "journal/shared/writer",
-        "const created = await objects.create(",
-        'slot.state = "durable";\n      this.#check();\n      const created = await objects.create(',
+        "const created = await meter.track(",
+        'slot.state = "durable";\n      this.#check();\n      const created = await meter.track(',
       ),
     ],
     profile: { ...calm, killMs: 200, lostRequest: 0.2 },
