@@ -86,7 +86,7 @@ async function run({ size, emit, note }: BenchmarkContext, kind: (typeof kinds)[
   emit({ ...cost, value: middle("cost"), ratio: round(middle("cost") / budgetSecondsPerGb), against: "100 Gbit/s" });
   emit({ ...cost, system: "100 Gbit/s", value: budgetSecondsPerGb });
   emit({ ...common, metric: `${kind}_bytes_per_s`, value: middle("rate"), unit: "B/s" });
-  emit({ ...common, metric: `${kind}_files_at_once`, value: middle("files"), unit: "1" });
+  emit({ ...common, metric: `${kind}_files_at_once`, value: middle("files"), unit: "files" });
 }
 
 async function startWorkerWithoutPayload(directory: string, id: string, master: string) {

@@ -23,7 +23,7 @@ const runBytes = 64 * MiB;
  * A worker's CPU seconds per GB. `all` is `cpu_s_per_gb_tls` of `load-unshaped`. `main` is `ring_main_s_per_gb` of
  * `fast-links`.
  */
-const cost = { main: 0.05, all: 5.36 };
+const cost = { main: 0.059, all: 5.36 };
 /** Buffered writes to one file of ext4, by any number of threads. Measured on Skylake. */
 const fileBytesPerSecond = 2.6e9;
 /** A coordinator's main-thread time for one report. An estimate: an HTTP request, and a reply that lists the ring. */
