@@ -8,6 +8,9 @@ import { root } from "./setup.mjs";
 const suffixes = {
   unit: undefined,
   simulation: ".sim.test.ts",
+  smoke: ".smoke.test.ts",
+  cluster: ".cluster.test.ts",
+  "long-simulation": ".long-sim.test.ts",
   integration: ".integration.test.ts",
   e2e: ".e2e.test.ts",
   system: ".system.test.ts",
@@ -18,13 +21,13 @@ const suffixes = {
 export const testKinds = Object.keys(suffixes);
 
 /** Multi-process tests, which are idle for about half of their time. */
-const waitingFiles = /\.(integration|e2e|system)\.test\.ts$/;
+const waitingFiles = /\.(smoke|integration|e2e|system)\.test\.ts$/;
 /** Small files that run longest; for the others, file size predicts run time. */
-const longFiles = /\.sim\.test\.ts$|(masters-faults|integrity|mixed-workers|mounts|engines|install)\.system\.test\.ts$/;
+const longFiles = /\.(sim|long-sim|smoke)\.test\.ts$|(masters-faults|integrity|mixed-workers|mounts|engines|install)\.system\.test\.ts$/;
 /** Sources that change or measure their process, such as its environment or its memory. */
 const needsOwnProcess = /\bprocess\.(env|memoryUsage|cpuUsage|getActive)|\bliveMemory\(|"node:v8"|\/proc\/self/;
-/** Source bytes of one batch: enough to make loading the product a small part, and few enough to spread over the CPUs. */
-const batchBytesMax = 150_000;
+/** Source bytes of one batch, by kind: enough to make loading the product a small part, and few enough to spread over the CPUs. */
+const batchBytesMax = { unit: 150_000, cluster: 75_000 };
 
 export function kindOf(file) {
   return testKinds.find((kind) => suffixes[kind] !== undefined && file.endsWith(suffixes[kind])) ?? "unit";
@@ -35,13 +38,14 @@ export function planJobs(files) {
   return inOrder(inBatches(files));
 }
 
-/** Batches neighbouring unit test files, which load the same modules. */
+/** Batches neighbouring files of one kind, which load the same modules. */
 function inBatches(files) {
   const jobs = [];
   let batch;
   for (const file of files) {
-    if (kindOf(file) !== "unit" || needsOwnProcess.test(readFileSync(join(root, file), "utf8"))) jobs.push(file);
-    else if (batch !== undefined && sizeOf(batch) < batchBytesMax) batch.push(file);
+    const kind = kindOf(file);
+    if (!(kind in batchBytesMax) || needsOwnProcess.test(readFileSync(join(root, file), "utf8"))) jobs.push(file);
+    else if (batch !== undefined && kindOf(batch[0]) === kind && sizeOf(batch) < batchBytesMax[kind]) batch.push(file);
     else {
       batch = [file];
       jobs.push(batch);

@@ -3,8 +3,8 @@
  * The exit code is 0 only if something passed and nothing failed. CONTRIBUTING.md describes the tiers.
  *
  *   npm run test:quick               static checks and unit tests
- *   npm test                         those, and the simulation, integration and end-to-end tests
- *   npm run test:system              slow suites: a real Kubernetes cluster, faults, third-party clients, the browser
+ *   npm test                         those, short simulations, and the main job with real processes
+ *   npm run test:system              the rest of CI: clusters, long simulations, faults, third-party clients, Kubernetes
  *   npm run test:release             every gate, with all clients and Node versions; a flaky test fails it
  *   npm test -- --static             static checks only
  *   npm test -- --background         beside other work: one test process at a time, and more only while CPUs are idle
@@ -39,8 +39,8 @@ const staticNames = staticGates.map(({ name }) => name);
 const gateNames = [...staticNames, "audit", ...testKinds, "bench"];
 const tiers = {
   quick: [...staticNames, "unit"],
-  main: [...staticNames, "audit", "unit", "simulation", "integration", "e2e"],
-  system: ["system", "browser", "kubernetes"],
+  main: [...staticNames, "audit", "unit", "simulation", "smoke"],
+  system: ["cluster", "long-simulation", "integration", "e2e", "system", "browser", "kubernetes"],
 };
 /** The skip reason of `src/testing/release-check.ts`. */
 const releaseOnly = "release check only";
@@ -61,6 +61,7 @@ const environment = {
 };
 const total = { passed: 0, failures: [], skipped: [], deferred: 0, flaky: [], slowest: [], usages: [] };
 const lines = [];
+let building;
 
 // Installs while the static gates run, which need none of these programs.
 const programs = timed("debian", () => installPrograms(isRelease ? [...wanted, "release"] : wanted));
@@ -70,18 +71,20 @@ for (const { name, command, args } of staticGates) {
 }
 await gate("audit", ["audit"], () => auditPackages({ cwd: root, env: environment }));
 const kindsAtOnce = testKinds.filter((kind) => kind !== "soak" && kind !== "kubernetes");
-// The Kubernetes tests mostly wait, but their bursts would disturb other tests. So they run first, beside the smoke
-// runs and the installations that the system tests would otherwise begin with.
+// The Kubernetes tests mostly wait, but their bursts would disturb the system tests. So they run first, and the lighter
+// kinds, the smoke runs and the installations for the system tests use the CPU time that they leave idle.
+const hasKubernetes = wanted.includes("kubernetes") && testFiles("kubernetes").length > 0;
+const lightKinds = hasKubernetes ? kindsAtOnce.filter((kind) => kind !== "system" && kind !== "browser") : [];
+const otherKinds = kindsAtOnce.filter((kind) => !lightKinds.includes(kind));
+const cpuCount = availableParallelism();
+const whileIdle = { atOnceMin: 1, atOnceMax: Math.min(16, 4 * cpuCount), timeoutMs: 600_000 };
 const endOfBenches = await startBenches();
 const installs = startInstalls();
+const lightTests = testGate("light tests", lightKinds, whileIdle);
 await gate("kubernetes", ["kubernetes"], runOnKubernetes);
-// All kinds share one run, so that CPU-bound files overlap with idle ones.
-const cpuCount = availableParallelism();
-await testGate("tests", kindsAtOnce, {
-  atOnceMin: isBackground ? 1 : Math.min(4, 2 * cpuCount),
-  atOnceMax: Math.min(16, 4 * cpuCount),
-  timeoutMs: 600_000,
-});
+// The kinds share one run, so that CPU-bound files overlap with idle ones.
+await testGate("tests", otherKinds, { ...whileIdle, atOnceMin: isBackground ? 1 : Math.min(4, 2 * cpuCount) });
+await lightTests;
 await testGate("soak", ["soak"], { atOnceMin: 1, atOnceMax: 1, timeoutMs: 600_000 });
 await gate("bench", ["bench"], () => endOfBenches?.());
 await installs;
@@ -155,7 +158,12 @@ function printCpuTimes(usages) {
 }
 
 /** Builds the program once. Tests and benchmarks start the bundle that users get, which starts twice as fast as the sources. */
-async function prepare() {
+function prepare() {
+  building ??= build();
+  return building;
+}
+
+async function build() {
   if (environment.HEADPOND_PROGRAM !== undefined) return;
   await programs;
   try {
