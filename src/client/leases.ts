@@ -42,7 +42,7 @@ export type AcquireLeaseOptions = CallOptions & {
    */
   readonly key?: string;
   /**
-   * The holder of a permanent lease, such as a pod, does not survive a reboot of the worker's machine. The lease is then
+   * The holder, such as a pod or a starting engine, does not survive a reboot of the worker's machine. The lease is then
    * granted without waiting for a sync, as a renewed one is. Default: false, except for a volume's lease by `address`.
    */
   readonly endsWithBoot?: boolean;
@@ -108,7 +108,7 @@ export class Leases {
       throw new HeadpondError("invalid", `a lease cannot last ${durationMs} ms: choose between 1 ms and ${longest}`);
     }
     const holder = options.holder.slice(0, holderLengthMax).toWellFormed();
-    const { endsWithBoot = options.address !== undefined } = options;
+    const { endsWithBoot = kind === "permanent" && options.address !== undefined } = options;
     const contact: Contact = { worker, key };
     // With an address no master is asked, so a retry would lack a ticket too.
     const retrying = { ...options, isRetried: options.address === undefined ? isTemporary : isUnreachable };

@@ -148,7 +148,7 @@ export const workerService = service("headpond.worker", 1, {
       /** For whom a cluster node acts. A client's are in its ticket. Since 0.8.0. */
       owner: Type.Optional(Type.String({ maxLength: 1024 })),
       team: Type.Optional(Type.String({ minLength: 1, maxLength: 1024 })),
-      /** The holder of this permanent lease does not survive a reboot, so it needs no sync. Since after 57fde67c. */
+      /** The holder does not survive a reboot, so the reply waits for no sync. Since after 57fde67c. */
       endsWithBoot: Type.Optional(Type.Boolean()),
     }),
     LeaseStatus,

@@ -35,6 +35,8 @@ import { selectionOfFlags, withSelectionFlags } from "../core/selection-flags.ts
 import { waitWithDeadline } from "../core/wait-deadline.ts";
 import { parseCount } from "../fs/list.ts";
 
+type LeaseTerms = { readonly durationMs: number; readonly endsWithBoot: boolean };
+
 const progressIntervalMs = 200;
 /** Long enough for an engine to start and read its weights. */
 const leaseDefault = "10m";
@@ -79,7 +81,7 @@ export function addLoad({ program, signal }: Commands): void {
       const selected = selectionOfNames([resolved], chosen.selection);
       const wantedModel = { ...resolved, ...selected };
       const wantsPath = flags["path"] === true;
-      const leaseMs = parseLease(flags["lease"] as string | undefined, wantsPath);
+      const leaseTerms = parseLease(flags["lease"] as string | undefined, wantsPath);
       const to = String(flags["to"] ?? (wantsPath ? `worker=${await workerHere(context)}` : "all"));
       const request = { to, priority: parseCount(String(flags["priority"]), "--priority") };
       const base = await baseOfFlag(context, flags["base"]);
@@ -90,7 +92,7 @@ export function addLoad({ program, signal }: Commands): void {
         const present = await modelDirectories(context).find(wantedModel, worker);
         // An alias pins one version, whatever its store has now.
         if (mayHaveAlias(path) && present !== undefined) {
-          await showDirectory(context, wantedModel, present, leaseMs);
+          await showDirectory(context, wantedModel, present, leaseTerms);
           return 0;
         }
       }
@@ -128,7 +130,7 @@ export function addLoad({ program, signal }: Commands): void {
           loadedBy(wantedModel, finished),
           only ?? (await workerHere(context, workers)),
         );
-        await showDirectory(context, wantedModel, shown, leaseMs);
+        await showDirectory(context, wantedModel, shown, leaseTerms);
         return 0;
       }
       if (wantsPath) {
@@ -163,11 +165,12 @@ export function addLoad({ program, signal }: Commands): void {
     });
 }
 
-function parseLease(text: string | undefined, wantsPath: boolean): number {
+/** Without `--lease`, the lease only covers the start of an engine, which a power cut would end too. */
+function parseLease(text: string | undefined, wantsPath: boolean): LeaseTerms {
   if (text !== undefined && !wantsPath)
     throw new HeadpondError("invalid", "--lease needs --path; without it use --pin");
   const durationMs = parseDurationMs(text ?? leaseDefault);
-  if (durationMs <= leaseDurationMaxMs) return durationMs;
+  if (durationMs <= leaseDurationMaxMs) return { durationMs, endsWithBoot: text === undefined };
   throw new HeadpondError(
     "invalid",
     `--lease ${text} exceeds the maximum of ${formatDuration(leaseDurationMaxMs)}: use --pin`,
@@ -179,9 +182,9 @@ async function showDirectory(
   context: Context,
   wanted: ResolvedModel,
   found: ModelDirectory,
-  durationMs: number,
+  { durationMs, endsWithBoot }: LeaseTerms,
 ): Promise<void> {
-  const terms = { kind: "timed", durationMs, holder: holderHere("load --path") } as const;
+  const terms = { kind: "timed", durationMs, endsWithBoot, holder: holderHere("load --path") } as const;
   let shown = found;
   let lease: Lease | undefined;
   try {

@@ -22,6 +22,8 @@ import { Ring, type RingRef } from "./ring.ts";
 type WriteTarget = {
   readonly file: FileRef<"write">;
   readonly position: number;
+  /** The file was opened for direct I/O. */
+  readonly isDirect?: boolean;
   /** The buffer of the file's `OwnWrites`. */
   readonly writes?: SharedArrayBuffer | undefined;
 };
@@ -145,9 +147,10 @@ export class RingWriter {
     const target = present(this.#order.target, "a file for the run");
     const { file, position } = target;
     const at = position + block * ring.ref.blockBytes;
-    // Some kernels serialize direct writes into holes. A failure here shows in the write.
+    // Some kernels serialize direct writes into holes. A failure here shows in the write. Buffered writes leave the
+    // allocation to write-back: it can wait for the drive, and holds the file's lock meanwhile.
     this.#allocated ??= systemCalls().then((calls) => {
-      if (typeof file !== "number") return undefined;
+      if (typeof file !== "number" || target.isDirect !== true) return undefined;
       return asOwn(target, async () => calls?.allocate(file, at, position + ring.ref.lengthBytes - at));
     });
     const write = this.#allocated

@@ -62,6 +62,28 @@ test("a file is complete and verified while its disk syncs nothing", async () =>
   assert.deepEqual([file.isFullyVerified(), file.digestVerified, file.unsyncedBytes], [true, true, fileBytes]);
 });
 
+test("a file is complete and verified while its disk is too busy to free blocks", async (t) => {
+  const { disk, clock, load } = await start(new MemoryDisk());
+  const file = await load(1);
+  const never = new Promise<void>(() => {});
+  const isIndex = (path: string): boolean => path.endsWith(".unsynced");
+  const openFile = disk.open.bind(disk);
+  const unlink = disk.unlink.bind(disk);
+  let isOpen = false;
+  // Blocks are freed by the unlink or by the last close, whichever comes later.
+  t.mock.method(disk, "open", async (...args: Parameters<Disk["open"]>) => {
+    const opened = await openFile(...args);
+    if (!isIndex(args[0])) return opened;
+    isOpen = true;
+    return Object.assign(opened, { close: () => never });
+  });
+  t.mock.method(disk, "unlink", (path: string) => (isIndex(path) && !isOpen ? never : unlink(path)));
+  let isVerified = false;
+  void file.setDigestVerified().then(() => (isVerified = true));
+  await clock.advance(0);
+  assert.ok(isVerified);
+});
+
 test("syncs wait for a pause in the transfers, but not for ever", async () => {
   const { clock, load } = await start(new MemoryDisk());
   const first = await load(1);

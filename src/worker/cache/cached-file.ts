@@ -418,12 +418,14 @@ export class CachedFile {
   /** Lends the handle through which whole, verified blocks are written. `adopt` must follow for each. */
   async withWriteHandle<T>(
     lengthBytes: number,
-    use: (handle: DiskFile, writes: OwnWrites | undefined) => Promise<T>,
+    use: (handle: DiskFile, writes: OwnWrites | undefined, isDirect: boolean) => Promise<T>,
   ): Promise<T> {
     if (this.isGone) throw this.goneError();
     const isDirect =
       !this.#records.beginBuffered(lengthBytes) && this.descriptor.blockSizeBytes % directAlignmentBytes === 0;
-    return this.#handles.lend(({ buffered, direct }, writes) => use(isDirect && direct ? direct : buffered, writes));
+    return this.#handles.lend(({ buffered, direct }, writes) =>
+      isDirect && direct ? use(direct, writes, true) : use(buffered, writes, false),
+    );
   }
 
   /** Makes a block present whose verified bytes have been written. */

@@ -29,7 +29,7 @@ export class UnsyncedIndex {
       try {
         await file.write(bytes, 0);
         // ext4 writes a file to the disk when it is renamed over another, and would queue it behind the model's data.
-        await unlinkIfThere(this.#disk, this.#path);
+        await this.#unlink();
         await this.#disk.rename(next, this.#path);
       } catch (error) {
         await unlinkIfThere(this.#disk, next);
@@ -38,5 +38,15 @@ export class UnsyncedIndex {
         await file.close();
       }
     });
+  }
+
+  /** Freeing a file's blocks can wait for a busy drive. Those of an open file are freed when it is closed. */
+  async #unlink(): Promise<void> {
+    const file = await this.#disk.open(this.#path, "read").catch(() => undefined);
+    try {
+      await unlinkIfThere(this.#disk, this.#path);
+    } finally {
+      file?.close().catch(() => {});
+    }
   }
 }

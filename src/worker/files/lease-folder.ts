@@ -56,6 +56,7 @@ export class LeaseFolder {
   async sync(id: string): Promise<void> {
     try {
       await closeAfter(await this.#disk.open(this.#pathOf(id), "read"), (file) => file.datasync());
+      await Promise.all([this.#disk.syncDirectory(this.path), this.#disk.syncDirectory(this.#cacheDirectory)]);
     } catch (error) {
       if (!isMissingFile(error)) throw error;
     }

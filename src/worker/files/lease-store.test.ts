@@ -119,8 +119,24 @@ test("a lease that ends with the boot waits for no sync, and survives its worker
   const store = await open();
   await add(store, "process", { kind: "renewed" });
   await add(store, "pod", { endsWithBoot: true });
+  await add(store, "start", { kind: "timed", endsWithBoot: true });
   let isGranted = false;
   void add(store, "timed", { kind: "timed" }).then(() => (isGranted = true));
   await clock.advance(1);
-  assert.deepEqual([holders(await open()), isGranted], [["pod", "process"], false]);
+  assert.deepEqual([holders(await open()), isGranted], [["pod", "process", "start"], false]);
+});
+
+test("a lease that waited for no sync survives a power cut soon afterwards", async () => {
+  for (let seed = 1; seed <= 10; seed++) {
+    const clock = new ManualClock();
+    const disk = new MemoryDisk();
+    await disk.makeDirectory("/cache");
+    await disk.syncDirectory("/");
+    const open = () =>
+      LeaseStore.open([{ path: "/cache", disk, writeFailed: () => {} }], { clock, logger: silentLogger });
+    await add(await open(), "start", { kind: "timed", endsWithBoot: true });
+    await clock.advance(1);
+    disk.crash({ random: new Random(seed) });
+    assert.deepEqual(holders(await open()), ["start"], `seed ${seed}`);
+  }
 });

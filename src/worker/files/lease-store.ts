@@ -187,7 +187,7 @@ export class LeaseStore {
     else this.#forget(before);
     this.#remember(lease);
     try {
-      await this.#store(lease, lease.kind === "timed" || (lease.kind === "permanent" && endsWithBoot !== true));
+      await this.#store(lease, lease.kind !== "renewed" && endsWithBoot !== true);
     } catch (error) {
       if (this.#leases.get(lease.id) === lease) {
         this.#forget(lease);

@@ -58,7 +58,12 @@ type Target = {
   readonly close: () => Promise<void>;
 };
 
-type LentFile = { readonly handle: DiskFile; readonly writes: OwnWrites | undefined; giveBack(): Promise<void> };
+type LentFile = {
+  readonly handle: DiskFile;
+  readonly writes: OwnWrites | undefined;
+  readonly isDirect: boolean;
+  giveBack(): Promise<void>;
+};
 
 /** The interval between the progress reports of an I/O thread. */
 const progressMs = 250;
@@ -285,9 +290,12 @@ export class Run {
     }
     return {
       order: (isPosted) => {
-        const file = (isPosted ? lent?.handle.descriptor : undefined) ?? lent?.handle;
-        const target =
-          file === undefined ? undefined : { file, position: this.#ringPosition(), writes: lent?.writes?.buffer };
+        const target = lent && {
+          file: (isPosted ? lent.handle.descriptor : undefined) ?? lent.handle,
+          position: this.#ringPosition(),
+          isDirect: lent.isDirect,
+          writes: lent.writes?.buffer,
+        };
         return { ring: ring.ref, target, knownChecksums, crc: this.#crc, hold };
       },
       close: async () => {
@@ -335,8 +343,8 @@ function borrowFile(file: CachedFile, lengthBytes: number): Promise<LentFile> {
       returned.resolve();
       return lending;
     };
-    const lending = file.withWriteHandle(lengthBytes, (handle, writes) => {
-      resolve({ handle, writes, giveBack });
+    const lending = file.withWriteHandle(lengthBytes, (handle, writes, isDirect) => {
+      resolve({ handle, writes, isDirect, giveBack });
       return returned.promise;
     });
     lending.catch(reject);

@@ -84,6 +84,8 @@ export type LoadRunnerDependencies = {
   readonly limits: LoadRunnerLimits;
   /** Reports to the masters; must not throw. */
   readonly onOutcome: (jobId: JobId, outcome: FileOutcome) => void;
+  /** All ordered files of a job are done, failed or cancelled here. */
+  readonly onEnd: () => void;
 };
 
 type Task = {
@@ -187,7 +189,11 @@ export class LoadRunner {
       files.map(({ id }) => id),
     );
     const tasks: Task[] = [];
-    for (const descriptor of order.files) {
+    // Small files go first. They are synced as they arrive, and a later sync would queue behind the weights.
+    const { small = [], large = [] } = Object.groupBy(files, (descriptor) =>
+      isSmallFile({ descriptor }) ? "small" : "large",
+    );
+    for (const descriptor of [...small, ...large]) {
       const key = keyOf({ jobId, descriptor });
       // A cancelled task that is still ending does not satisfy the new order.
       if (this.#waiting.has(key) || this.#active.get(key)?.end.hasArrived === false) continue;
@@ -459,6 +465,7 @@ export class LoadRunner {
 
   /** All of the job's files are done or failed here; the master announces when it has ended everywhere. */
   #ends(jobId: JobId): void {
+    this.#deps.onEnd();
     this.#stays(jobId);
     const { clock, limits } = this.#deps;
     this.#endings.set(
@@ -510,6 +517,6 @@ function keyOf({ jobId, descriptor }: Pick<Task, "jobId" | "descriptor">): strin
   return `${jobId}/${descriptor.id}`;
 }
 
-function isSmallFile({ descriptor }: Task): boolean {
+function isSmallFile({ descriptor }: Pick<Task, "descriptor">): boolean {
   return descriptor.sizeBytes <= smallBytes;
 }

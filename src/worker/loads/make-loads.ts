@@ -58,11 +58,7 @@ export function makeLoads(context: WorkerContext, parts: Needed) {
     identity,
     clock,
     logger,
-    onReport: () => {
-      links.reportNow();
-      // The client that waited for the load may query its cost next.
-      egressReports.reportNow();
-    },
+    onReport: () => links.reportNow(),
   });
   const spans = context.tracer && new FileSpans(context.tracer, clock);
   const scheduler = new Scheduler<CachedFile>({
@@ -123,6 +119,8 @@ export function makeLoads(context: WorkerContext, parts: Needed) {
       reports.add(jobId, outcome);
       if (outcome.ok) readAhead.add(cache.get(outcome.id));
     },
+    // The client that waited for the load may query its cost next. Not after each file: every report syncs the drive.
+    onEnd: () => egressReports.reportNow(),
   });
   return { claims, scheduler, loads, readerLoads, streams, reports, spans };
 }
