@@ -26,27 +26,18 @@ type Start = {
 const options = `--dtype float32 --max-model-len 64 --max-num-seqs 1 --max-num-batched-tokens 64 --kv-cache-memory-bytes ${16 * MiB}`;
 const comparedTokens = 24;
 const units = { engine_init: "s", first_answer: "s", kernels_compiled: "files" } as const;
-/** By the suffix of their metrics. The CPU back end saves a traced graph that it fails to load, unless that is off. */
-const variants = { "": {}, _without_aot: { VLLM_USE_AOT_COMPILE: "0" } };
 
 export const compileCache: Benchmark = {
   name: "compile-cache",
   description: "vLLM's start on a new node with the previous checkpoint's compile caches, vs. without them",
+  isAlwaysSlow: true,
   run,
 };
 
-async function run(context: BenchmarkContext): Promise<void> {
-  const { only = context.size === "smoke" ? "engine_init" : undefined } = context;
-  for (const [suffix, variables] of Object.entries(variants)) {
-    const isWanted = only === undefined || Object.keys(units).some((metric) => metric + suffix === only);
-    if (isWanted) await compare(context, suffix, variables);
-  }
-}
-
-async function compare({ size, emit, note }: BenchmarkContext, suffix: string, variables: object): Promise<void> {
+async function run({ size, emit, note }: BenchmarkContext): Promise<void> {
   const engines = await findPythonEngines();
   if ("missing" in engines) throw new Error(engines.missing);
-  const settings = { ...engineSettings, ...variables, PATH: `${engines.bin}:${process.env["PATH"]}` };
+  const settings = { ...engineSettings, PATH: `${engines.bin}:${process.env["PATH"]}` };
   const compiled: Start[] = [];
   const restored: Start[] = [];
   for (let round = 0; round < bySize(size, { full: 3, quick: 1, smoke: 1 }); round++) {
@@ -74,7 +65,7 @@ async function compare({ size, emit, note }: BenchmarkContext, suffix: string, v
       ["headpond", restored.map((start) => start[metric])],
       ["no set", compiled.map((start) => start[metric])],
     ]);
-    emitTurns(emit, { metric: metric + suffix, unit: units[metric], conditions }, turns, ["no set"]);
+    emitTurns(emit, { metric, unit: units[metric], conditions }, turns, ["no set"]);
   }
 }
 

@@ -39,7 +39,6 @@ import { runShaped } from "./lib/shaped-process.ts";
 const warmBytes = 60 * MiB;
 /** Above, the machine may have been the limit. */
 const busyMax = 0.8;
-const libtorrent = "libtorrent==2.1.1";
 
 type Scenario = {
   readonly metrics: readonly string[];
@@ -70,6 +69,10 @@ export const distribute: Benchmark = {
   run,
 };
 
+export function findLibtorrent(): ReturnType<typeof pythonClient> {
+  return pythonClient("libtorrent-2.1.1", ["libtorrent==2.1.1"]);
+}
+
 async function run(given: BenchmarkContext): Promise<void> {
   const { size, note, only } = given;
   const results: Result[] = [];
@@ -90,7 +93,7 @@ async function run(given: BenchmarkContext): Promise<void> {
     );
   }
   const python = chosen.some(({ systems }) => systems.includes("bittorrent"))
-    ? await pythonClient("libtorrent-2.1.1", [libtorrent])
+    ? await findLibtorrent()
     : { missing: "not asked for" };
   if ("missing" in python) note(`bittorrent is left out: ${python.missing}`);
   else process.env["SHAPED_PYTHON"] = join(python.bin, "python");

@@ -1,13 +1,14 @@
 /**
  * Benchmark of compression and deltas: the bytes that cross the link between two regions, and the time of the load,
- * beside release 0.4.0 in the same run. `--only` takes `regions`, `site` or `old-peers`.
+ * beside release 0.4.0 in the same run. `--only` takes `regions`, `site` or `old-peers`. `--only checkpoint` loads
+ * just a real model and its next checkpoint, and compares them with a plain transfer at the full rate of the link.
  */
 
 import { copyFile, readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { buildRelease, whyNoRelease } from "../src/testing/processes/earlier-release.ts";
 import { runInNamespaces, whyNoNamespaces } from "../src/testing/processes/network-namespaces.ts";
-import { type Benchmark, type BenchmarkContext, bySize, emitBeside } from "./lib/benchmark.ts";
+import { type Benchmark, type BenchmarkContext, bySize, emitBeside, round } from "./lib/benchmark.ts";
 import { downloadWeights, randomized, readTensors, stepped, syntheticTensors, writeModel } from "./lib/checkpoints.ts";
 import type { EncodingCase, EncodingResult, EncodingRun } from "./lib/encoding-in-namespaces.ts";
 import { withDirectory } from "./lib/processes.ts";
@@ -15,9 +16,11 @@ import { withDirectory } from "./lib/processes.ts";
 export const encoding: Benchmark = {
   name: "encoding",
   description: "compression and deltas: bytes on a link between regions, and load time, vs. release 0.4.0",
-  run: (context) => withDirectory((directory) => run(context, directory)),
+  run: (context) =>
+    withDirectory((directory) => (context.only === "checkpoint" ? runCheckpoint : run)(context, directory)),
 };
 
+export const realModel = "HuggingFaceTB/SmolLM2-135M";
 const reference = { release: "0.4.0", commit: "6f08fd8b" };
 const changedShare = 0.02;
 const cold = "cold, no target beside the store";
@@ -41,7 +44,7 @@ async function run({ size, only, emit, note }: BenchmarkContext, directory: stri
       const conditions = `${name}; ${Math.round(modelBytes / 1e6)} MB, link of ${linkBytesPerSecond / 1e6} MB/s`;
       const about = { system, runs: 1, conditions };
       const beside = (what: string, value: number, unit: string, against: string, other: number | undefined): void => {
-        const metric = `${what}_${name === cold ? "entry_worker" : name.replaceAll(/\W+/g, "_")}`;
+        const metric = metricOf(what, name);
         emitBeside(emit, { ...about, metric, value, unit }, new Map(other === undefined ? [] : [[against, other]]));
       };
       // The reference moves every byte of any model, so its cold load stands for the cases that it does not run.
@@ -65,6 +68,37 @@ async function run({ size, only, emit, note }: BenchmarkContext, directory: stri
   if (wants("old-peers")) await measure("headpond, to workers of 0.4.0", { releases: [[], old], cases: ["cold"] });
 }
 
+async function runCheckpoint({ emit }: BenchmarkContext, directory: string): Promise<void> {
+  const reason = whyNoNamespaces();
+  if (reason !== false) throw new Error(reason);
+  const models = join(directory, "models");
+  await writeRealModel(join(models, "base"), realModel);
+  await writeModel(join(models, "step1"), stepped(await readBase(models), changedShare));
+  const linkBytesPerSecond = 10e6;
+  const given: EncodingRun = {
+    directory: join(directory, "run"),
+    models,
+    workersPerRegion: 3,
+    linkBytesPerSecond,
+    isSite: false,
+    releases: [[], []],
+    cases: [cold, "next checkpoint"],
+  };
+  await runCases(given, ({ name, modelBytes, paidBytes, seconds }) => {
+    const conditions = `${name}; ${realModel}, link of ${linkBytesPerSecond / 1e6} MB/s`;
+    const report = (system: string, what: string, value: number, unit: string): void =>
+      emit({ system, metric: metricOf(what, name), value: round(value), unit, runs: 1, conditions });
+    report("headpond", "paid", paidBytes, "B");
+    report("model size", "paid", modelBytes, "B");
+    report("headpond", "seconds", seconds, "s");
+    report("full link", "seconds", modelBytes / linkBytesPerSecond, "s");
+  });
+}
+
+function metricOf(what: string, name: EncodingCase): string {
+  return `${what}_${name === cold ? "entry_worker" : name.replaceAll(/\W+/g, "_")}`;
+}
+
 async function runCases(given: EncodingRun, onResult: (result: EncodingResult) => void): Promise<void> {
   const script = new URL("lib/encoding-in-namespaces.ts", import.meta.url);
   const onLine = (line: string): void => onResult(JSON.parse(line) as EncodingResult);
@@ -73,14 +107,14 @@ async function runCases(given: EncodingRun, onResult: (result: EncodingResult) =
 }
 
 /** The published files stay as they are. */
+async function writeRealModel(directory: string, repository: string): Promise<void> {
+  await writeModel(directory, []);
+  await copyFile(await downloadWeights(repository), join(directory, "model.safetensors"));
+}
+
 async function writeRealModels(models: string): Promise<void> {
-  for (const [name, suffix] of Object.entries({ base: "", instruct: "-Instruct" })) {
-    await writeModel(join(models, name), []);
-    await copyFile(
-      await downloadWeights(`HuggingFaceTB/SmolLM2-135M${suffix}`),
-      join(models, name, "model.safetensors"),
-    );
-  }
+  await writeRealModel(join(models, "base"), realModel);
+  await writeRealModel(join(models, "instruct"), `${realModel}-Instruct`);
   await writeDerivedModels(models);
 }
 
@@ -92,9 +126,13 @@ async function writeSyntheticModels(models: string, tensorMib: number): Promise<
 }
 
 async function writeDerivedModels(models: string): Promise<void> {
-  const base = readTensors(await readFile(join(models, "base", "model.safetensors")));
+  const base = await readBase(models);
   const step = stepped(base, changedShare);
   await writeModel(join(models, "step1"), step);
   await writeModel(join(models, "step2"), stepped(step, changedShare), 3);
   await writeModel(join(models, "random"), randomized(base));
+}
+
+async function readBase(models: string) {
+  return readTensors(await readFile(join(models, "base", "model.safetensors")));
 }

@@ -8,7 +8,9 @@
  * machines, and a metric names any other number: `--only first_shard_s_200`.
  */
 
+import { readFileSync } from "node:fs";
 import { MiB } from "../src/base/units.ts";
+import { benchmarksPage, measuredRow, numberOf } from "../src/testing/docs/benchmark-tables.ts";
 import { boundMs, eightWorkers } from "../src/testing/fleet/fleet-cases.ts";
 import { type FleetCase, type FleetOutcome, FleetSimulator } from "../src/testing/fleet/fleet-simulator.ts";
 import { whyNoNamespaces } from "../src/testing/processes/network-namespaces.ts";
@@ -19,11 +21,6 @@ import { runShaped } from "./lib/shaped-process.ts";
 
 const gigabytesPerSecond = 1e9;
 const runBytes = 64 * MiB;
-/**
- * A worker's CPU seconds per GB. `all` is `cpu_s_per_gb_tls` of `load-unshaped`. `main` is `ring_main_s_per_gb` of
- * `fast-links`.
- */
-const cost = { main: 0.059, all: 5.36 };
 /** Buffered writes to one file of ext4, by any number of threads. Measured on Skylake. */
 const fileBytesPerSecond = 2.6e9;
 /** A coordinator's main-thread time for one report. An estimate: an HTTP request, and a reply that lists the ring. */
@@ -43,13 +40,9 @@ const fast = {
     originConcurrency: "auto",
     peerConcurrency: "auto",
   }).fetcher.peerReadsMax,
-  cpu: {
-    runMs: (1000 * cost.main * runBytes) / 1e9,
-    reportMs,
-    fileBytesPerSecond,
-    bytesPerSecond: (cores / cost.all) * gigabytesPerSecond,
-  },
 } as const;
+/** Each repetition of `--runs` takes the next seed. */
+let fleetSeed = 0;
 
 export const fleetSim: Benchmark = {
   name: "fleet-sim",
@@ -66,9 +59,25 @@ async function run(context: BenchmarkContext): Promise<void> {
   if (isWhole || only === "model_error") await modelError(context);
 }
 
+/** A worker's published CPU seconds per GB: on its main thread, and on all threads with TLS. */
+function publishedCost(): { main: number; all: number } {
+  const page = readFileSync(benchmarksPage, "utf8");
+  return {
+    main: numberOf(measuredRow(page, "fast-links", "ring_main_s_per_gb").value),
+    all: numberOf(measuredRow(page, "load-unshaped", "cpu_s_per_gb_tls").value),
+  };
+}
+
+function cpuModel(): NonNullable<FleetCase["cpu"]> {
+  const { main, all } = publishedCost();
+  const bytesPerSecond = (cores / all) * gigabytesPerSecond;
+  return { runMs: (1000 * main * runBytes) / 1e9, reportMs, fileBytesPerSecond, bytesPerSecond };
+}
+
 function fleetOf({ size, only }: BenchmarkContext): FleetCase {
   return {
     ...fast,
+    cpu: cpuModel(),
     workers: Number(only?.split("_").at(-1) ?? bySize(size, { full: 1000, quick: 40, smoke: 20 })),
     files: bySize(size, { full: 28, quick: 10, smoke: 2 }),
     blockBytes: runBytes,
@@ -82,7 +91,8 @@ function fleetOf({ size, only }: BenchmarkContext): FleetCase {
 
 async function fleet(context: BenchmarkContext): Promise<void> {
   const { emit } = context;
-  const given = fleetOf(context);
+  const given = { ...fleetOf(context), seed: ++fleetSeed };
+  const cost = publishedCost();
   const { workers, files = 1 } = given;
   const { originBytes, reports, reportBytes, slowestMs, fileDoneMs } = await simulate(context, given);
   const conditions = `simulated: ${workers} workers of 100 Gbit/s and ${cores} cores, origin 100 Gbit/s, ${files} shards of 5 GB, ${cost.all} CPU s/GB with TLS, of which ${cost.main} on the main thread, ${fileBytesPerSecond / 1e9} GB/s per file, ${given.stepMs} ms a hop, seed ${given.seed}`;
@@ -108,6 +118,7 @@ async function objectStore(context: BenchmarkContext): Promise<void> {
   const connection = { bytesPerSecond: 90e6, firstByteMs: 40 };
   const given: FleetCase = {
     ...fast,
+    cpu: cpuModel(),
     originBytesPerSecond: 100 * gigabytesPerSecond,
     originConnection: connection,
     workers: 8,

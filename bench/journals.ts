@@ -1,7 +1,6 @@
 /**
  * Compares the journals (Raft, ZooKeeper with a directory, ZooKeeper with a bucket) and Alluxio's two: throughput,
- * latency, bytes written and sent per operation, failover time and recovery time. `--report FILE` writes a page with
- * charts. With `--quick`, that page has creates and failovers, but no Alluxio, partitions or recovery.
+ * latency, bytes written and sent per operation, failover time and recovery time.
  *
  * Conditions: all masters, servers and clients share this machine. The systems run in sequence, each after a warm-up.
  */
@@ -12,29 +11,45 @@ import { type Fault, HeadpondMasters } from "./lib/headpond-masters.ts";
 import {
   type CatchUp,
   type Load,
+  type LossResult,
   loseDependency,
   measureCatchUp,
   measureLoads,
   medianOf,
   outstandings,
 } from "./lib/journal-measures.ts";
-import { type JournalFigures, type PeerFigures, writeJournalsPage } from "./lib/journals-page.ts";
+import type { LostWrites } from "./lib/lost-writes.ts";
 import { failoverInNamespaces } from "./lib/namespaced-failover.ts";
 import type { FailoverResult, LoadResult } from "./lib/peer.ts";
 import { withEachPeer } from "./lib/peers.ts";
 import { withDirectory } from "./lib/processes.ts";
+import type { StaleReads } from "./lib/stale-reads.ts";
 import { type JournalKind, journalKinds, whyNoJournal, withJournal } from "./lib/two-journals.ts";
+
+type JournalFigures = {
+  readonly kind: JournalKind;
+  readonly conditions: string;
+  readonly loads: readonly Load[];
+  readonly kills: readonly FailoverResult[];
+  readonly pauses: readonly (FailoverResult & { readonly reads: StaleReads; readonly writes: LostWrites })[];
+  readonly closes: readonly FailoverResult[];
+  /** The leader cut off from the other masters, and from ZooKeeper; not from its clients. */
+  readonly partitions: readonly FailoverResult[];
+  readonly losses: readonly LossResult[];
+  readonly catchUps: readonly CatchUp[];
+};
+
+type PeerFigures = { readonly system: string; readonly loads: ReadonlyMap<number, LoadResult> };
 
 export const journals: Benchmark = {
   name: "journals",
-  description: "journal throughput, bytes, failover and recovery, vs. Alluxio (--report FILE writes a page)",
+  description: "journal throughput, bytes, failover and recovery, vs. Alluxio",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 
 async function run(context: BenchmarkContext, directory: string): Promise<void> {
-  const { report, note } = context;
+  const { note } = context;
   const peers = await measurePeers(context, directory);
-  const ours: JournalFigures[] = [];
   for (const kind of journalKinds) {
     // Its creates and failovers are in benchmarks of their own, which run at this size, too.
     if (context.size === "smoke" && kind === "raft") continue;
@@ -45,11 +60,7 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
     }
     const figures = await measureKind(context, kind, join(directory, kind));
     emitKind(context, figures, peers);
-    ours.push(figures);
   }
-  if (report === undefined) return;
-  const written = await writeJournalsPage(report, ours, peers);
-  note(`wrote ${written.join(", ")}`);
 }
 
 async function measurePeers(context: BenchmarkContext, directory: string): Promise<readonly PeerFigures[]> {
@@ -74,27 +85,24 @@ async function measurePeers(context: BenchmarkContext, directory: string): Promi
     const { ms } = await peer.failover();
     const { system, conditions } = peer;
     emit({ system, metric: "kill_ms", value: round(ms), unit: "ms", runs: 1, conditions });
-    results.push({ system, conditions, loads, killMs: ms });
+    results.push({ system, loads });
   });
   return results;
 }
 
 async function measureKind(context: BenchmarkContext, kind: JournalKind, directory: string): Promise<JournalFigures> {
-  const { size, note, only, report } = context;
-  // Published figures are medians of at least three runs.
-  const runsMin = report === undefined ? 1 : 3;
+  const { size, note, only } = context;
   const seconds = bySize(size, { full: 4, quick: 1.5, smoke: 0.3 });
   const warmSeconds = bySize(size, { full: 6, quick: 2, smoke: 0.3 });
-  const runs = Math.max(runsMin, bySize(size, { full: 2, quick: 1, smoke: 1 }));
-  const rounds = Math.max(runsMin, bySize(size, { full: 5, quick: 1, smoke: 1 }));
-  const cuts = bySize(size, { full: 3, quick: report === undefined ? 1 : 0, smoke: 0 });
+  const runs = bySize(size, { full: 2, quick: 1, smoke: 1 });
+  const rounds = bySize(size, { full: 5, quick: 1, smoke: 1 });
+  const cuts = bySize(size, { full: 3, quick: 1, smoke: 0 });
   const awayMs = bySize(size, { full: 3000, quick: 2000, smoke: 1000 });
   // A smoke run only proves that the code still works, with one journal, because starting the others would take most of
-  // its time. A quick run compares creates, and for a report also failovers.
+  // its time. A quick run compares creates.
   const isWhole = size === "full" || (size === "smoke" && kind === "zookeeper-directory");
-  const quickMetrics = report === undefined ? ["creates_per_s"] : ["creates_per_s", "failover"];
   const isWanted = (metric: string): boolean =>
-    only === undefined ? isWhole || quickMetrics.includes(metric) : only.startsWith(metric);
+    only === undefined ? isWhole || metric === "creates_per_s" : only.startsWith(metric);
   let conditions = "";
   let loads: readonly Load[] = [];
   let partitions: readonly FailoverResult[] = [];

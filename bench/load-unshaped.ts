@@ -6,7 +6,7 @@
  * cache, which the relays do not. A second cluster, `no read-ahead`, writes with direct I/O. The three take turns, and
  * ratios are taken round by round, after at least 2 GB of warm-up.
  *
- * `--only METRIC` runs just the part that yields the metric:
+ * `--only METRIC` runs just the part that yields the metric, and no second cluster:
  *
  * - `cpu_s_per_gb`, `main_thread_s_per_gb`, `bytes_per_s`, `read_back`, and `first_load_extra_cpu_s`, by which a worker's
  *   first load after its start exceeds the later ones: shards with SHA-256, as on the Hub. Append `_tls` for TLS on all
@@ -96,7 +96,7 @@ async function run(context: BenchmarkContext): Promise<void> {
 
 /** Emits the costs of one variant, and returns its `cpu_s_per_gb`. */
 function besideRelays(context: BenchmarkContext, variant: string): Promise<number> {
-  const { size, emit, note } = context;
+  const { size, only, emit, note } = context;
   const named = /crc64nvme|crc32c/.exec(variant)?.[0] as Model["digest"];
   const model: Model = {
     shards: bySize(size, { full: 6, quick: 3, smoke: 2 }),
@@ -110,7 +110,7 @@ function besideRelays(context: BenchmarkContext, variant: string): Promise<numbe
     const tls = variant.startsWith("_tls") ? await makeCertificate(rig.directory) : undefined;
     const originPort = await startOrigin(rig, model, tls);
     const systems = new Map<string, () => Promise<Sample>>();
-    for (const readAhead of size === "smoke" ? (["auto"] as const) : (["auto", "off"] as const)) {
+    for (const readAhead of size === "smoke" || only !== undefined ? (["auto"] as const) : (["auto", "off"] as const)) {
       const cluster = await rig.cluster({ workers, threads, tls, readAhead });
       await mountOrigin(cluster, "/origin", model, originPort, tls);
       systems.set(readAhead === "auto" ? "headpond" : noReadAhead, () => measureLoad(cluster, modelPath, bytes));

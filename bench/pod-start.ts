@@ -14,7 +14,7 @@ import { type Benchmark, type BenchmarkContext, bySize, median, round } from "./
 export const podStart: Benchmark = {
   name: "pod-start",
   description: "start of a pod with a cached model as its volume, against one with an emptyDir",
-  needsKubernetes: true,
+  isAlwaysSlow: true,
   run,
 };
 

@@ -1,47 +1,129 @@
 /**
- * `npm run bench -- --publish [NAME...]` runs the commands that the tables of docs/benchmarks.md name, or those of some
- * benchmarks, and writes their results into the page. Each command runs in a process of its own.
+ * `npm run bench -- --publish` runs the commands that the tables of docs/benchmarks.md name, each in a process of its
+ * own, and writes their results into that page and those that depend on it. A command whose results are saved for this
+ * commit runs again only if its benchmark is named. `--commit COMMIT` continues with the results of an earlier commit.
  */
 
-import { spawnSync } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
+import { once } from "node:events";
 import { readFileSync, writeFileSync } from "node:fs";
-import { fileURLToPath } from "node:url";
-import { commandsOf, fillRows } from "../src/testing/docs/benchmark-tables.ts";
-import type { Result } from "./lib/benchmark.ts";
+import { open } from "node:fs/promises";
+import { join } from "node:path";
+import { messageOf } from "../src/base/errors.ts";
+import { benchmarkOf, benchmarksPage, commandsOf, fillRows } from "../src/testing/docs/benchmark-tables.ts";
+import { withGeneratedBlock } from "../src/testing/docs/markdown.ts";
+import { root } from "../src/testing/docs/sources.ts";
+import { missingPrerequisites } from "./lib/prerequisites.ts";
+import { SavedResults, thisMachine } from "./lib/saved-results.ts";
 
-const pageUrl = new URL("../docs/benchmarks.md", import.meta.url);
-const runPath = fileURLToPath(new URL("run.ts", import.meta.url));
+type Options = {
+  readonly known: readonly string[];
+  /** The benchmarks to measure again. If there are none, all that lack results are measured. */
+  readonly names: readonly string[];
+  readonly commit: string;
+};
 
-/** Returns the exit code. The page is saved after each command, so a failure loses no earlier result. */
-export function publish(names: readonly string[]): number {
-  const readPage = (): string => readFileSync(pageUrl, "utf8");
-  const commands = commandsOf(readPage()).filter(
-    (command) => names.length === 0 || names.includes(command.split(" ")[0] as string),
-  );
-  const problems = commands.length === 0 ? [`docs/benchmarks.md has no row of ${names.join(", ")}`] : [];
-  for (const [index, command] of commands.entries()) {
-    process.stderr.write(`[${index + 1}/${commands.length}] ${command}\n`);
-    try {
-      const results = measure(command);
-      writeFileSync(pageUrl, fillRows(readPage(), command, results));
-    } catch (error) {
-      problems.push(`the rows of ${command} keep their old figures: ${(error as Error).message}`);
-    }
+const commandTimeoutMs = 10 * 60_000;
+const productPaths = ["src", "bin", "package-lock.json", "scripts/build.mjs", ":!src/testing", ":!*.test.ts"];
+const stopSignals = ["SIGINT", "SIGTERM", "SIGHUP"] as const;
+
+/** Returns the exit code. */
+export async function publish(options: Options): Promise<number> {
+  const { names } = options;
+  const saved = new SavedResults(git("rev-parse", "--verify", `${options.commit}^{commit}`).slice(0, 8));
+  const commands = commandsOf(readFileSync(benchmarksPage, "utf8"));
+  const due = commands.filter((each) => (names.length === 0 ? !saved.has(each) : names.includes(benchmarkOf(each))));
+  say(`${due.length} of ${commands.length} commands to run; results are saved in ${saved.directory}`);
+  const obstacles = await obstaclesTo(due.map(benchmarkOf), saved, options);
+  if (obstacles.length > 0) return fail(obstacles);
+
+  const failures: string[] = [];
+  for (const [index, command] of due.entries()) {
+    // Also before each command, because `fleet-sim` reads its costs from the page.
+    writePage(saved);
+    const step = `[${index + 1}/${due.length}] ${command}`;
+    const beganSeconds = process.uptime();
+    say(step);
+    let outcome = "done";
+    await saved
+      .save(command, (path) => measure(command, path))
+      .catch((error: unknown) => {
+        outcome = "FAILED";
+        failures.push(`${command}: ${messageOf(error)}`);
+      });
+    const seconds = process.uptime();
+    say(`${step}: ${outcome} after ${Math.round(seconds - beganSeconds)} s, ${(seconds / 60).toFixed(1)} min in all`);
   }
-  for (const problem of problems) process.stderr.write(`${problem}\n`);
-  return problems.length === 0 ? 0 : 1;
+  failures.push(...writePage(saved).map((problem) => `empty row: ${problem}`));
+  if (failures.length > 0) return fail([...failures, `to resume: npm run bench -- --publish --commit ${saved.commit}`]);
+  execFileSync(process.execPath, [join(root, "src/testing/docs/generate.ts")], { stdio: "inherit" });
+  say("wrote docs/benchmarks.md and the pages that depend on it");
+  return 0;
 }
 
-function measure(command: string): Result[] {
-  const args = [...process.execArgv, runPath, ...command.split(" ")];
-  const { status, signal, stdout } = spawnSync(process.execPath, args, {
-    encoding: "utf8",
-    stdio: ["ignore", "pipe", "inherit"],
+async function obstaclesTo(due: readonly string[], saved: SavedResults, { known, names }: Options): Promise<string[]> {
+  const obstacles = [
+    ...names.filter((name) => !due.includes(name)).map((name) => `docs/benchmarks.md has no row of ${name}`),
+    ...due.filter((name) => !known.includes(name)).map((name) => `there is no benchmark ${name}`),
+  ];
+  if (due.length === 0) return obstacles;
+  const changed = git("diff", "--name-only", saved.commit, "--", ...productPaths).split("\n")[0];
+  if (changed !== "")
+    obstacles.push(`${changed} differs from commit ${saved.commit}: restore it, or measure a new commit`);
+  if (saved.machine !== thisMachine())
+    obstacles.push(`the saved results are of ${saved.machine}: remove their directory`);
+  return obstacles.length > 0 ? obstacles : missingPrerequisites(due);
+}
+
+/** Returns the reasons for its empty rows. */
+function writePage(saved: SavedResults): string[] {
+  const { text, problems } = fillRows(readFileSync(benchmarksPage, "utf8"), (command) => saved.of(command));
+  const origin = `All figures are of commit \`${saved.commit}\`, on ${saved.machine}.`;
+  writeFileSync(benchmarksPage, withGeneratedBlock(text, "npm run bench -- --publish", origin));
+  return problems;
+}
+
+/** The command gets a process group, so that the servers of a failed one cannot disturb the next. */
+async function measure(command: string, outputPath: string): Promise<void> {
+  await using output = await open(outputPath, "w");
+  const args = [...process.execArgv, join(import.meta.dirname, "run.ts"), ...command.split(" ")];
+  const child = spawn(process.execPath, args, {
+    stdio: ["ignore", output.fd, "inherit"],
+    detached: true,
+    timeout: commandTimeoutMs,
+    killSignal: "SIGKILL",
   });
-  process.stdout.write(stdout);
-  if (status !== 0) throw new Error(`it ended with ${status ?? signal}`);
-  return stdout
-    .split("\n")
-    .filter((line) => line.startsWith("{"))
-    .map((line) => JSON.parse(line) as Result);
+  const killGroup = (): void => {
+    try {
+      if (child.pid !== undefined) process.kill(-child.pid, "SIGKILL");
+    } catch {
+      // All its processes have ended.
+    }
+  };
+  const interrupt = (): void => {
+    killGroup();
+    process.exit(130);
+  };
+  for (const signal of stopSignals) process.on(signal, interrupt);
+  try {
+    const [code, signal] = await once(child, "exit");
+    if (child.killed) throw new Error(`it took more than ${commandTimeoutMs / 60_000} minutes`);
+    if (code !== 0) throw new Error(`it ended with ${code ?? signal}`);
+  } finally {
+    for (const signal of stopSignals) process.off(signal, interrupt);
+    killGroup();
+  }
+}
+
+function git(...args: readonly string[]): string {
+  return execFileSync("git", args, { cwd: root, encoding: "utf8" }).trim();
+}
+
+function say(text: string): void {
+  process.stderr.write(`publish: ${text}\n`);
+}
+
+function fail(problems: readonly string[]): number {
+  for (const problem of problems) say(problem);
+  return 1;
 }

@@ -1,7 +1,7 @@
 /**
  * Benchmark of a cold read through a worker from a 1 GB/s origin: one reader compared with a direct read, one reader
  * while some connections stall, and 64 concurrent readers. The origin counts its bytes. A warm-up excludes JIT
- * compilation.
+ * compilation. `--only bytes_per_s` ends after the first part.
  */
 
 import { once } from "node:events";
@@ -11,11 +11,13 @@ import { connect } from "../src/client/connect.ts";
 import { HttpClient } from "../src/io/http/client.ts";
 import { NodeClock } from "../src/io/node-clock.ts";
 import { ServerProcess } from "../src/testing/processes/role-process.ts";
+import { polling } from "../src/testing/until.ts";
 import { type Benchmark, type BenchmarkContext, bySize, median, round } from "./lib/benchmark.ts";
 import { cpuSeconds, startMaster, startWorker, withDirectory } from "./lib/processes.ts";
 
 const originBytesPerSecond = 1e9;
 const readers = 64;
+const until = polling({ timeoutMs: 30_000, intervalMs: 20 });
 
 export const readMiss: Benchmark = {
   name: "read-miss",
@@ -24,7 +26,7 @@ export const readMiss: Benchmark = {
 };
 
 async function run(context: BenchmarkContext, directory: string): Promise<void> {
-  const { size, emit, note } = context;
+  const { size, only, emit, note } = context;
   const fileBytes = bySize(size, { full: 1024, quick: 512, smoke: 16 }) * MiB;
   const runs = bySize(size, { full: 5, quick: 2, smoke: 1 });
   const script = fileURLToPath(new URL("lib/limited-origin.ts", import.meta.url));
@@ -42,6 +44,7 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
   const http = new HttpClient({ clock: new NodeClock(), limits: { connectionsPerOriginMax: readers + 1 } });
   try {
     await client.mount("/origin", `${originUrl}/`, { readOnly: true });
+    await until("the worker has registered", async () => (await client.workers()).workers.length > 0);
     const direct: number[] = [];
     const through: number[] = [];
     const cpu: number[] = [];
@@ -80,6 +83,7 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
       runs,
       conditions: `one reader of the origin, ${conditions}`,
     });
+    if (only === "bytes_per_s") return;
 
     note("one reader, and one connection in 40 crawls");
     const late = fileBytes / (await timed(() => readThrough("/origin/late")));

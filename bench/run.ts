@@ -1,7 +1,7 @@
 /**
  * `npm run bench` lists the benchmarks, and `npm run bench NAME [-- --quick]` runs one. Results are JSON lines on
- * stdout; progress goes to stderr. `--only METRIC` runs only the part that yields this metric. `--report FILE` also
- * writes the benchmark's page, if it has one. `--smoke` checks that every benchmark still runs, at its smallest size.
+ * stdout; progress goes to stderr. `--only METRIC` runs only the part that yields this metric.
+ * `--smoke` checks that the benchmarks still run, at their smallest size.
  * `--runs N` repeats it and reports medians. `--publish` writes the tables of docs/benchmarks.md (`publish.ts`).
  */
 
@@ -21,6 +21,7 @@ import { fleetSim } from "./fleet-sim.ts";
 import { fullCache } from "./full-cache.ts";
 import { fuse } from "./fuse.ts";
 import { hub } from "./hub.ts";
+import { journalPeers } from "./journal-peers.ts";
 import { journals } from "./journals.ts";
 import type { Benchmark, BenchmarkContext, BenchmarkSize, Result } from "./lib/benchmark.ts";
 import { repeated } from "./lib/repeated.ts";
@@ -93,6 +94,7 @@ const benchmarks: readonly Benchmark[] = [
   fleetSim,
   hub,
   journals,
+  journalPeers,
   snapshot,
   tlsCost,
   permissionsCost,
@@ -108,21 +110,23 @@ async function main(): Promise<number> {
       publish: { type: "boolean" },
       only: { type: "string" },
       runs: { type: "string", default: "1" },
-      report: { type: "string" },
+      commit: { type: "string", default: "HEAD" },
       help: { type: "boolean", short: "h" },
     },
   });
-  if (values.publish === true && values.help !== true) return publish(positionals);
+  if (values.publish === true && values.help !== true) {
+    return publish({ known: benchmarks.map(({ name }) => name), names: positionals, commit: values.commit });
+  }
   const size: BenchmarkSize = values.smoke === true ? "smoke" : values.quick === true ? "quick" : "full";
   const [name] = positionals;
   if (values.help === true || (name === undefined && size !== "smoke")) {
     for (const benchmark of benchmarks) process.stdout.write(`${benchmark.name.padEnd(18)}${benchmark.description}\n`);
-    process.stdout.write("\nnpm run bench NAME [-- --quick] [--only METRIC] [--runs N] [--report FILE]\n");
-    process.stdout.write("npm run bench -- --publish [NAME...]    writes the tables of docs/benchmarks.md\n");
+    process.stdout.write("\nnpm run bench NAME [-- --quick] [--only METRIC] [--runs N]\n");
+    process.stdout.write("npm run bench -- --publish [NAME...] [--commit COMMIT]    writes docs/benchmarks.md\n");
     return 0;
   }
   const chosen = benchmarks.filter((benchmark) =>
-    name === undefined ? benchmark.needsKubernetes !== true : benchmark.name === name,
+    name === undefined ? benchmark.isAlwaysSlow !== true : benchmark.name === name,
   );
   if (chosen.length === 0) {
     process.stderr.write(
@@ -137,7 +141,7 @@ async function main(): Promise<number> {
   const runEach = async (some: readonly Benchmark[]): Promise<Benchmark[]> => {
     const failed: Benchmark[] = [];
     for (const benchmark of some) {
-      if (!(await succeeds(benchmark, { size, only: values.only, report: values.report }))) failed.push(benchmark);
+      if (!(await succeeds(benchmark, { size, only: values.only }))) failed.push(benchmark);
     }
     return failed;
   };

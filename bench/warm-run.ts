@@ -1,6 +1,6 @@
 /**
  * The time from `headpond run` until its engine starts, for a cached model of a bucket that answers after 40 ms. The
- * reference is release 0.9.0, with a node of its own and the same Node.
+ * reference is release 0.9.0, with a node of its own and the same Node. `--only headpond` leaves it out.
  */
 
 import { join } from "node:path";
@@ -23,12 +23,12 @@ const reference = { name: "0.9.0", commit: "e5cf1761" };
 /** The previous run's helper process ends in this time. */
 const pauseMs = 700;
 
-async function run({ size, emit }: BenchmarkContext, directory: string): Promise<void> {
+async function run({ size, only, emit }: BenchmarkContext, directory: string): Promise<void> {
   await writeShards(join(directory, "model"), 8 * MiB);
   await using started = new AsyncDisposableStack();
   const bucket = started.use(await startBucket(join(directory, "model"), ["none"]));
   const prefixes = new Map<string, readonly string[]>([["headpond", []]]);
-  if (whyNoRelease(reference.commit) === false) {
+  if (only !== "headpond" && whyNoRelease(reference.commit) === false) {
     prefixes.set(reference.name, (await buildRelease(reference.commit, process.execPath)).prefix ?? []);
   }
   const systems = new Map<string, () => Promise<number>>();

@@ -11,7 +11,13 @@ import { setup } from "./setup.mjs";
 const args = process.argv.slice(2);
 const onlyLists = args.length === 0 || args.includes("--help") || args.includes("-h");
 setup();
-if (!onlyLists) await installPrograms(["bench"]);
+const missing = onlyLists ? [] : await installPrograms(["bench"]);
+if (args.includes("--publish") && missing.length > 0) {
+  console.error(`--publish needs ${missing.map((entry) => entry.package).join(", ")}`);
+  process.exit(1);
+}
+// Published figures name a commit, so they must come from a build of it.
+if (args.includes("--publish")) delete process.env.HEADPOND_PROGRAM;
 if (!onlyLists && process.env.HEADPOND_PROGRAM === undefined) {
   const directory = mkdtempSync(join(tmpdir(), "headpond-program-"));
   process.on("exit", () => rmSync(directory, { recursive: true, force: true }));

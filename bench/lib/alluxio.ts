@@ -286,7 +286,7 @@ async function startOwnZooKeeper(home: string): Promise<{ readonly port: number;
 }
 
 /** Fetches the jars and compiles the driver, once. Returns the reason if that is impossible. */
-async function prepareLibrary(note: (text: string) => void): Promise<string | undefined> {
+export async function prepareLibrary(note: (text: string) => void): Promise<string | undefined> {
   if (await exists(join(library, "classes", "Driver.class"))) return undefined;
   const jars = join(library, "jars");
   if (!(await exists(jars))) {

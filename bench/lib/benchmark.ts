@@ -22,8 +22,6 @@ export type BenchmarkContext = {
   readonly size: BenchmarkSize;
   /** The one metric that is asked for; undefined: all. */
   readonly only: string | undefined;
-  /** Output path for the report page that some benchmarks can write. */
-  readonly report?: string | undefined;
   readonly emit: (result: Result) => void;
   /** Progress, for people. */
   readonly note: (text: string) => void;
@@ -32,8 +30,8 @@ export type BenchmarkContext = {
 export type Benchmark = {
   readonly name: string;
   readonly description: string;
-  /** It starts a Kubernetes cluster, so `--smoke` runs it only if it is named. */
-  readonly needsKubernetes?: boolean;
+  /** It takes minutes at any size, so `--smoke` runs it only if it is named. */
+  readonly isAlwaysSlow?: boolean;
   run(context: BenchmarkContext): Promise<void>;
 };
 

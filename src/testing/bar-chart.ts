@@ -3,8 +3,6 @@
 export type BarChart = {
   readonly title: string;
   readonly unit: string;
-  /** Default: logarithmic, for values that differ by orders of magnitude. A linear scale starts at zero. */
-  readonly scale?: "linear" | "logarithmic";
   /** Names of the bars of a group, in order: each has a colour. */
   readonly series: readonly string[];
   /** `undefined`: not measured; its place stays empty. A label may have two lines. */
@@ -20,14 +18,11 @@ const groupGap = 28;
 const text = 'font-family="sans-serif" fill="#777"';
 
 /** Each bar is labelled with its value. */
-export function barChart({ title, unit, scale = "logarithmic", series, groups }: BarChart): string {
+export function barChart({ title, unit, series, groups }: BarChart): string {
   const values = groups.flatMap((group) =>
     group.values.filter((value) => value !== undefined && value > 0),
   ) as number[];
-  const scaled = (value: number): number => (scale === "linear" ? value : Math.log10(value));
-  const low = scale === "linear" ? 0 : Math.floor(scaled(Math.min(...values)) - 0.3);
-  const high = scaled(Math.max(...values));
-  const heightOf = (value: number): number => ((scaled(value) - low) / (high - low || 1)) * plotHeight;
+  const heightOf = (value: number): number => (value / Math.max(...values)) * plotHeight;
   const barWidth = (width - 2 * left - groupGap * (groups.length - 1)) / (groups.length * series.length);
   const parts = [
     `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 ${width} ${top + plotHeight + 60}" role="img" aria-label="${escape(title)}">`,
@@ -60,7 +55,7 @@ export function barChart({ title, unit, scale = "logarithmic", series, groups }:
   }
   parts.push(`<line x1="${left}" y1="${base}" x2="${width - left}" y2="${base}" stroke="#999"/>`);
   parts.push(
-    `<text x="${width - left}" y="${base + 54}" ${text} font-size="11" text-anchor="end">${escape(unit)}, ${scale}</text>`,
+    `<text x="${width - left}" y="${base + 54}" ${text} font-size="11" text-anchor="end">${escape(unit)}</text>`,
   );
   parts.push("</svg>");
   return `${parts.join("\n")}\n`;

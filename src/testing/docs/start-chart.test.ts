@@ -3,16 +3,16 @@ import { test } from "node:test";
 import { startChart } from "./start-chart.ts";
 
 const oneNode = "| One node | 5 s | s5cmd: 4 s | 1.25 | 3 | `start --only files`: `files` |";
-const eightNodes = "| Eight nodes | 10 s | s5cmd: 40 s | 0.25 | 3 | `start --only eight_nodes`: `eight_nodes` |";
+const streamed = "| Streamed | 10 s | s5cmd: 40 s | 0.25 | 3 | `start --only streamed`: `streamed` |";
 
 test("the chart has the starts that the page has, with heights in proportion to their times", () => {
-  assert.doesNotMatch(startChart(oneNode), /8 cold nodes/);
-  const svg = startChart(`${oneNode}\n${eightNodes}`);
-  assert.match(svg, /8 cold nodes/);
+  assert.doesNotMatch(startChart(oneNode), /streamed/);
+  const svg = startChart(`${oneNode}\n${streamed}`);
+  assert.match(svg, /streamed/);
   const heights = Array.from(svg.matchAll(/<rect [^>]*height="([\d.]+)"/g), ([, height]) => Number(height)).slice(2);
   assert.deepEqual(
     heights.map((height) => Math.round((40 * height) / Math.max(...heights))),
-    [10, 40, 5, 4],
+    [5, 4, 10, 40],
   );
 });
 

@@ -1,11 +1,10 @@
 /** Draws the README's chart of start times from the rows of the benchmark `start` in docs/benchmarks.md. */
 
 import { barChart } from "../bar-chart.ts";
-import { rowsOf } from "./benchmark-tables.ts";
+import { benchmarkOf, rowsOf } from "./benchmark-tables.ts";
 
 /** The metrics to show, in order. One that the page lacks is left out. */
 const labels = {
-  eight_nodes: "8 cold nodes at once,\nslow links, small model",
   files: "1 cold node,\nas files",
   streamed: "1 cold node,\nstreamed",
   files_sha256: "1 cold node; only\nHeadpond checks SHA-256",
@@ -13,7 +12,7 @@ const labels = {
 };
 
 export function startChart(page: string): string {
-  const rows = rowsOf(page).filter(({ command }) => command.split(" ")[0] === "start");
+  const rows = rowsOf(page).filter(({ command }) => benchmarkOf(command) === "start");
   const groups = Object.entries(labels).flatMap(([metric, label]) => {
     const row = rows.find((each) => each.metric === metric);
     if (row === undefined) return [];
@@ -23,7 +22,6 @@ export function startChart(page: string): string {
   return barChart({
     title: "Seconds until a program has read the weights (lower is better)",
     unit: "seconds",
-    scale: "linear",
     series: ["With Headpond", "Without: s5cmd from the bucket, or cat from the disk"],
     groups,
   });
