@@ -163,7 +163,7 @@ async function withHeadpond({ kind, digest }: Row, { bucket, s5cmd, prefix, shar
     ...(kind === "ranges" ? anonymousReads : []),
   ]);
   const script = streamScript(kind, { s5cmd, shardBytes }, "models") ?? `${load}; ${readShards("$model")}`;
-  await touchMemory(shardNames.length * shardBytes);
+  await prepareMemory({ s5cmd, shardBytes });
   const cpuBefore = cpuSeconds(node.server);
   const seconds = await timeScript(script, node.environment, prefix);
   return { seconds, cpu: cpuSeconds(node.server) - cpuBefore };
@@ -181,8 +181,14 @@ async function withoutHeadpond(
     await dropPages(directory);
   }
   const read = streamScript(kind, { s5cmd, shardBytes }, digest) ?? readShards(directory);
-  await touchMemory(shardNames.length * shardBytes);
+  await prepareMemory({ s5cmd, shardBytes });
   return timeScript(isAsFiles(kind) ? `${download}; ${read}` : read, environment, prefix);
+}
+
+/** A VM may also drop the pages of idle programs. Reading them back behind a model's write-back takes seconds. */
+async function prepareMemory({ s5cmd, shardBytes }: Pick<Rig, "s5cmd" | "shardBytes">): Promise<void> {
+  await touchMemory(shardNames.length * shardBytes);
+  await timeScript(`cat '${process.execPath}' '${s5cmd}' > /dev/null`, process.env);
 }
 
 /** Undefined if the row reads files. */
