@@ -37,3 +37,10 @@ test("each code has an exit code and a status that indicate failure", () => {
   assert.ok(isHeadpondError(new HeadpondError("denied", "no"), "denied", "invalid"));
   assert.ok(!isHeadpondError(new Error("no")));
 });
+
+test("an undeclared key of the details does not compile, but survives the trip from a newer peer", () => {
+  // @ts-expect-error
+  const error = new HeadpondError("overloaded", "try later", { details: { retryAfterMillis: 500 } });
+  // @ts-expect-error
+  assert.equal(errorFromDocument(error.toJSON()).details?.["retryAfterMillis"], 500);
+});

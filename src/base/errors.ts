@@ -3,6 +3,8 @@
  * translates the code once, into an exit code, an HTTP status or an S3 code, and never inspects the message.
  */
 
+import type { ErrorDetails } from "./error-details.ts";
+
 type ErrorTraits = {
   /** Whether the same request may succeed later. */
   readonly retryable: boolean;
@@ -45,9 +47,6 @@ export type ErrorCode = keyof typeof errorTable;
 
 /** `none`: the operation did not and will not take effect. `unknown`: it may have, or may yet. */
 export type Outcome = "none" | "unknown";
-
-/** Machine-readable facts, e.g. `{ leader: "h1:7070" }` or `{ retryAfterMs: 500 }`. JSON values only. */
-export type ErrorDetails = Readonly<Record<string, string | number | boolean>>;
 
 /** The serialized error in CLI JSON, HTTP bodies and RPC replies. */
 export type ErrorDocument = {

@@ -16,6 +16,8 @@ export const JobFailure = Type.Object({
   worker: Type.String(),
   code: Type.String(),
   message: Type.String(),
+  /** Narrows `code`, e.g. `file-too-large` or `file-replaced`. Older workers and masters omit it. */
+  problem: Type.Optional(Type.String()),
 });
 export type JobFailure = Static<typeof JobFailure>;
 
@@ -157,5 +159,7 @@ export const JobStatus = Type.Object({
   entryWorker: Type.Optional(WorkerIdSchema),
   /** See `LoadPlan.commit`. Since 0.10.0. */
   commit: Type.Optional(Type.String()),
+  /** Narrows `errorCode`, e.g. `over-quota` or `model-too-large`. Older masters omit it. */
+  problem: Type.Optional(Type.String()),
 });
 export type JobStatus = Static<typeof JobStatus>;

@@ -224,7 +224,7 @@ async function compile(project: string): Promise<void> {
   assert.ok(calls.length > 30, "the calls of a client are found");
   await writeFile(
     join(project, "program.mts"),
-    `import { connect, type HeadpondClient, isHeadpondError } from "headpond";
+    `import { connect, type HeadpondClient, HeadpondError, isHeadpondError } from "headpond";
 export async function sizeOf(path: string): Promise<number | undefined> {
   await using client = connect({ masters: ["127.0.0.1:7070"] });
   try {
@@ -234,6 +234,7 @@ export async function sizeOf(path: string): Promise<number | undefined> {
     throw error;
   }
 }
+export const ownDetail = new HeadpondError("invalid", "no", { details: { own: 1 } }).details?.["own"];
 export const inferred = (client: HeadpondClient) => [${calls.map((name) => `client.${name}`).join(", ")}] as const;
 `,
   );

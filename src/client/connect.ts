@@ -39,7 +39,8 @@ export type {
   WorkerStatus,
 } from "../base/cluster.ts";
 export { type ContentMetadata, entityTagOf, metadataOf } from "../base/content-metadata.ts";
-export type { ErrorCode, ErrorDetails, ErrorDocument, HeadpondErrorOptions, Outcome } from "../base/errors.ts";
+export type { ErrorDetails } from "../base/error-details.ts";
+export type { ErrorCode, ErrorDocument, HeadpondErrorOptions, Outcome } from "../base/errors.ts";
 export { HeadpondError, isHeadpondError } from "../base/errors.ts";
 export type {
   Attributes,

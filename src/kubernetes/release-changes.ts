@@ -89,7 +89,8 @@ export async function replaceStuckMasters(
   wanted: WantedMasters,
   { name, set, clock, signal, note }: ReleaseParts,
 ): Promise<boolean> {
-  const [template, replicas = 0] = [await set.template(), await set.replicas()];
+  const template = await set.template();
+  const replicas = (await set.replicas()) ?? 0;
   if (template === undefined) return false;
   const untilMs = clock.monotonicMs() + stuckMs;
   const isOtherClass = template.storageClass !== wanted.storageClass;

@@ -10,6 +10,7 @@ import { HeadpondError, toHeadpondError } from "../base/errors.ts";
 import { faultOf } from "../base/status/master-health.ts";
 import type { Clock } from "../io/clock.ts";
 import type { Logger } from "../io/logger.ts";
+import { timeoutSignal } from "../io/timeout-signal.ts";
 import type { Role } from "../journal/journal.ts";
 import { skippedIdsLevel } from "../namespace/feature-level.ts";
 import type { MasterMethods } from "../rpc/master-service.ts";
@@ -138,18 +139,13 @@ export class Master {
     if (cluster.members().filter(({ voter }) => voter).length < 2) return;
     const { handOverMs } = this.#limits;
     const startMs = this.#clock.monotonicMs();
-    const timeout = new AbortController();
-    const timer = this.#clock.timer(handOverMs, () => {
-      timeout.abort(new HeadpondError("timeout", `no master took over within ${handOverMs} ms`));
-    });
+    using deadline = timeoutSignal(this.#clock, handOverMs, { message: `no master took over within ${handOverMs} ms` });
     try {
-      await cluster.transferLeadership(undefined, timeout.signal);
+      await cluster.transferLeadership(undefined, deadline.signal);
       const durationMs = Math.round(this.#clock.monotonicMs() - startMs);
       this.#logger.info("handed over before stopping", { durationMs });
     } catch (error) {
       this.#logger.warn("stopping without a leadership transfer", { error: toHeadpondError(error).message });
-    } finally {
-      timer.clear();
     }
   }
 
@@ -274,7 +270,7 @@ export class Master {
       this.#logFault();
       if (!this.#isLeading()) this.#parts.declarations.follow();
       this.#parts.activity.tick(this.#isLeading());
-      this.#parts.waits.tick(this.#isLeading());
+      this.#parts.waits.tick();
       void this.#parts.access.refresh();
       this.#followTime(tick % clocksEveryTicks === 0);
       // Events trigger most refreshes; this catches a term change without one.

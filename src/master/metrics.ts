@@ -244,7 +244,7 @@ function addEgressMetrics({ metrics, lifecycle: life }: MasterContext, { egress 
     () =>
       life.isLeading()
         ? egress.budgets
-            .statuses()
+            .checkAndNotify()
             .map(({ name, spent, limit }) => ({ labels: { budget: name }, value: spent / limit }))
         : [],
   );

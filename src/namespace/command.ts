@@ -355,7 +355,7 @@ export type ChangeAccess = Stamp & {
 };
 
 /** A meter's reservation of a budget, in the budget's unit. It counts as spent until the meter reports it. */
-export type SetAside = {
+export type BudgetReservation = {
   readonly budget: string;
   readonly meter: string;
   /** The beginning of the budget's period. */
@@ -374,7 +374,7 @@ export type RecordEgress = Stamp & {
   readonly reports: readonly (readonly [meter: string, sequence: number])[];
   /** At most `egressRowsMax`. */
   readonly rows: readonly EgressRow[];
-  readonly aside?: readonly SetAside[];
+  readonly aside?: readonly BudgetReservation[];
 };
 
 export type Command =
@@ -533,7 +533,7 @@ export type CommandResult = CommandResults[CommandKind] | Failed | { readonly ok
 export const syncRowsMax = 1000;
 export const egressReportsMax = 2000;
 export const egressRowsMax = 2000;
-export const egressAsideMax = 20_000;
+export const egressReservationsMax = 20_000;
 export const revisionsKeptMax = 8;
 export const revisionFilesMax = 20_000;
 export const requestIdBytesMax = 128;

@@ -83,7 +83,8 @@ export function descriptorOf(status: FileStatus, mount: Place["mount"] | undefin
 export function describeFiles(tree: Tree, content: ContentKey): FileDescriptor[] {
   const { inodeId, contentVersion } = content;
   const id = fileVersionId(inodeId, contentVersion);
-  const [present, past]: [FileDescriptor[], FileDescriptor[]] = [[], []];
+  const present: FileDescriptor[] = [];
+  const past: FileDescriptor[] = [];
   for (const inode of tree.contents.names(content)) {
     const place = tree.placeOf(inode);
     const file = place === undefined ? undefined : descriptorOf(statusOf(tree, inode, place.path), place.mount);

@@ -1,6 +1,7 @@
 /** Command failures as plain data, so that the state can store them and replay them to retries. */
 
-import { type ErrorCode, type ErrorDetails, errorTable } from "../base/errors.ts";
+import type { ErrorDetails } from "../base/error-details.ts";
+import { type ErrorCode, errorTable } from "../base/errors.ts";
 import { nameBytesMax, type Path, pathBytesMax } from "../base/path.ts";
 import { quote } from "../base/quote.ts";
 import type { Failed } from "./command.ts";

@@ -125,8 +125,8 @@ test("a reservation stays until it is replaced", async () => {
   const harness = await NamespaceHarness.open("memory");
   const aside = { budget: "b", meter: "m", periodMs: startMs, amount: 7 };
   ok(harness.run("record-egress", { reports: [], rows: [], aside: [aside] }));
-  assert.deepEqual(harness.namespace.ledger.aside(), [aside]);
+  assert.deepEqual(harness.namespace.ledger.reservations(), [aside]);
   ok(harness.run("record-egress", { reports: [], rows: [], aside: [{ ...aside, amount: 0 }] }));
-  assert.deepEqual(harness.namespace.ledger.aside(), []);
+  assert.deepEqual(harness.namespace.ledger.reservations(), []);
   await harness.close();
 });

@@ -5,7 +5,7 @@
 
 import { type EgressAmounts, type EgressSubject, egressSubjectNames } from "../base/egress/egress.ts";
 import { type PeriodKind, periodAt, periodStartMs } from "../base/egress/periods.ts";
-import type { SetAside } from "./command.ts";
+import type { BudgetReservation } from "./command.ts";
 import { hashBytes, hashHigh, hashLow } from "./hash.ts";
 import { egressPrefix } from "./keys.ts";
 import type { RowTable } from "./row-table.ts";
@@ -26,7 +26,7 @@ export type MeterRow = { readonly sequence: number; readonly heardMs: number };
 
 const letters = { hour: "h", day: "d", month: "m" } as const;
 export const meterPrefix = part("r");
-export const asidePrefix = part("a");
+export const reservationPrefix = part("a");
 export const ledgerIndexKey = part("i");
 const periodBytes = 6;
 
@@ -38,8 +38,8 @@ export function meterKey(meter: string): Buffer {
   return Buffer.concat([meterPrefix, Buffer.from(meter)]);
 }
 
-export function asideKey({ budget, meter }: Pick<SetAside, "budget" | "meter">): Buffer {
-  return Buffer.concat([asidePrefix, Buffer.from(`${budget}\0${meter}`)]);
+export function reservationKey({ budget, meter }: Pick<BudgetReservation, "budget" | "meter">): Buffer {
+  return Buffer.concat([reservationPrefix, Buffer.from(`${budget}\0${meter}`)]);
 }
 
 export function periodKey(kind: PeriodKind, period: number): Buffer {
@@ -95,10 +95,10 @@ export class Ledger {
   }
 
   /** The meters' reservations of budgets. */
-  aside(): SetAside[] {
+  reservations(): BudgetReservation[] {
     return this.#rows
-      .list(asidePrefix, Number.POSITIVE_INFINITY)
-      .map(({ value }) => JSON.parse(value.toString("utf8")) as SetAside);
+      .list(reservationPrefix, Number.POSITIVE_INFINITY)
+      .map(({ value }) => JSON.parse(value.toString("utf8")) as BudgetReservation);
   }
 }
 

@@ -1,6 +1,5 @@
 /** Gives the master's JSON API the SDK's model layer: for each request a client that acts as the HTTP caller. */
 
-import { HeadpondError } from "../base/errors.ts";
 import { untilAborted } from "../base/until-aborted.ts";
 import { connectThrough, type HeadpondClient } from "../client/connect.ts";
 import type { CallOptions, MasterCalls } from "../client/master-calls.ts";
@@ -8,6 +7,7 @@ import { pathOfName, patternOfName, selectionOfNames } from "../client/models/na
 import { loadablePath } from "../client/models/resolve-name.ts";
 import type { Clock } from "../io/clock.ts";
 import type { Network } from "../io/network.ts";
+import { timeoutSignal } from "../io/timeout-signal.ts";
 import type { ModelCaller, ModelLayer, OpenModelLayer } from "../master/http/model-layer.ts";
 import type { AnyMethod } from "../rpc/method.ts";
 
@@ -53,16 +53,11 @@ export function modelLayerOf({ clock, network }: { readonly clock: Clock; readon
 function localCalls({ invoke }: ModelCaller, clock: Clock): MasterCalls {
   const call = async (method: AnyMethod, request: unknown, options: CallOptions = {}): Promise<unknown> => {
     const { signal, timeoutMs = timeoutMsDefault } = options;
-    const late = new AbortController();
-    const timer = clock.timer(timeoutMs, () =>
-      late.abort(new HeadpondError("timeout", `${method.name} took longer than ${timeoutMs} ms`)),
-    );
-    const ended = signal === undefined ? late.signal : AbortSignal.any([signal, late.signal]);
-    try {
-      return await untilAborted(Promise.resolve(invoke(method, request, ended)), ended);
-    } finally {
-      timer.clear();
-    }
+    using deadline = timeoutSignal(clock, timeoutMs, {
+      signal,
+      message: `${method.name} took longer than ${timeoutMs} ms`,
+    });
+    return await untilAborted(Promise.resolve(invoke(method, request, deadline.signal)), deadline.signal);
   };
   return {
     call: call as MasterCalls["call"],

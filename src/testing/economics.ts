@@ -106,10 +106,8 @@ function linkTable(): string {
 
 function priceTable(): string {
   const rows = priceLists.map(({ cloud, page: address, readIn = "", readOn, note, links }) => {
-    const [least, most] = [
-      Math.min(...links.map((it) => it.dollarsPerGb)),
-      Math.max(...links.map((it) => it.dollarsPerGb)),
-    ];
+    const least = Math.min(...links.map((it) => it.dollarsPerGb));
+    const most = Math.max(...links.map((it) => it.dollarsPerGb));
     const range = least === most ? formatDollars(least) : `${formatDollars(least)} to ${formatDollars(most)}`;
     const copies = readIn
       .split("; ")

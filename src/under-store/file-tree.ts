@@ -103,7 +103,8 @@ export function treePage(
 
 /** Index of the first entry that is not before `order`. */
 function firstFrom(entries: readonly TreeEntry[], order: string): number {
-  let [low, high] = [0, entries.length];
+  let low = 0;
+  let high = entries.length;
   while (low < high) {
     const middle = (low + high) >> 1;
     if (compareCodePoints(orderName(entries[middle] as TreeEntry), order) < 0) low = middle + 1;

@@ -232,6 +232,8 @@ export type UnderStoreTraits = {
   readonly streamsRanges?: boolean;
   /** The mount's idle timeout for reads, if it has one. */
   readonly silenceMsMax?: number;
+  /** `head` may find a file for a key that does not exist, as on a web server with a fallback page. */
+  readonly mayAnswerAnyKey?: boolean;
 };
 
 /**

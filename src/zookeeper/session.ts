@@ -13,6 +13,7 @@ import type { Random } from "../base/random.ts";
 import type { Clock, Timer } from "../io/clock.ts";
 import type { Logger } from "../io/logger.ts";
 import type { Connection, Network } from "../io/network.ts";
+import { timeoutSignal } from "../io/timeout-signal.ts";
 import { ServerConnection, type ServerReply, type Welcome } from "./connection.ts";
 import type { DigestMd5 } from "./digest-md5.ts";
 import { type JuteReader, JuteWriter } from "./jute.ts";
@@ -221,16 +222,13 @@ export class Session {
   async #connectTo(server: Address, leftMs: number): Promise<boolean> {
     const { network, clock } = this.#options;
     const connectMs = Math.min(leftMs, this.#connectMs);
-    const deadline = new AbortController();
-    const timer = clock.timer(connectMs, () => deadline.abort(new Error(`no connection within ${connectMs} ms`)));
     let connection: Connection;
     try {
-      connection = await network.connect(server, AbortSignal.any([deadline.signal, this.#closing.signal]));
+      using deadline = timeoutSignal(clock, connectMs, { signal: this.#closing.signal });
+      connection = await network.connect(server, deadline.signal);
     } catch (error) {
       this.#logger.debug("a server cannot be reached", { server: formatAddress(server), error });
       return false;
-    } finally {
-      timer.clear();
     }
     if (this.#isOver) {
       connection.destroy();

@@ -7,6 +7,7 @@
  * quotas and read-only servers are not supported.
  */
 
+import type { ErrorDetails } from "../base/error-details.ts";
 import { HeadpondError } from "../base/errors.ts";
 import type { JuteReader, JuteWriter } from "./jute.ts";
 import {
@@ -324,7 +325,7 @@ function readResults(
   const failed = operations[position];
   if (failed !== undefined) {
     const cause = zookeeperError(errors[position] as number, `${failed.kind} ${failed.path} in ${what}`);
-    const details = { ...cause.details, operation: position };
+    const details: ErrorDetails = { ...cause.details, operation: position };
     throw new HeadpondError(cause.code, cause.message, { details });
   }
   throwIf(error, what);

@@ -107,11 +107,11 @@ export function formatAmount({ unit }: Pick<EgressBudget, "unit">, amount: numbe
 /** `budget eu: $99.50 of $100.00 are spent in 2026-12; ...`. `needed` is the size of the refused request. */
 export function budgetRefusal(
   budget: EgressBudget,
-  { spent, aside, needed }: { readonly spent: number; readonly aside: number; readonly needed: number },
+  { spent, reserved, needed }: { readonly spent: number; readonly reserved: number; readonly needed: number },
   nowMs: number,
 ): string {
   const { sinceMs, untilMs } = budgetPeriod(budget, nowMs);
-  const set = aside > 0 ? `, and ${formatAmount(budget, aside)} are reserved for running reads` : "";
+  const set = reserved > 0 ? `, and ${formatAmount(budget, reserved)} are reserved for running reads` : "";
   return (
     `budget ${budget.name}: ${formatAmount(budget, spent)} of ${formatAmount(budget, budget.limit)} are spent in ` +
     `${periodName(budget.per, sinceMs)}${set}, the next read may take ${formatAmount(budget, needed)}; it resets at ${new Date(untilMs).toISOString().slice(0, 16)}Z. To continue ` +

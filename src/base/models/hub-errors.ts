@@ -1,6 +1,7 @@
 /** Classifies errors that carry a response of the Hub, in the details `hubStatus`, `hubError` and `hubMessage`. */
 
-import { type ErrorDetails, type HeadpondError, isHeadpondError } from "../errors.ts";
+import type { ErrorDetails } from "../error-details.ts";
+import { type HeadpondError, isHeadpondError } from "../errors.ts";
 
 /** Whether the Hub itself refused the caller or reported something missing. */
 export function isHubRefusal(error: unknown): error is HeadpondError {

@@ -14,6 +14,8 @@ export type ManifestAnswer = {
   /** Empty unless the state is `refused` or `unreadable`. */
   readonly reason: string;
   readonly published?: PublishedFile;
+  /** The `ProblemCode` of a refusal, if it has one. */
+  readonly problem?: string;
 };
 
 export const notNamed: ManifestAnswer = { state: "none", reason: "" };

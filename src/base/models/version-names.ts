@@ -150,7 +150,8 @@ function compare(a: Parsed, b: Parsed): { readonly order: number; readonly isCer
   if (a.scheme !== b.scheme) return { order: compareValues(a.scheme, b.scheme), isCertain: false };
   const none: Segment = { label: "none", numbers: [] };
   for (let i = 0; i < Math.max(a.segments.length, b.segments.length); i++) {
-    const [left = none, right = none] = [a.segments[i], b.segments[i]];
+    const left = a.segments[i] ?? none;
+    const right = b.segments[i] ?? none;
     if (i > 0 && left.label !== right.label) {
       const order = stageOf(left) - stageOf(right);
       const isKnown = [left, right].every(({ label }) => stages.includes(label) || counters.has(label));

@@ -16,10 +16,10 @@ import { checkDeclaredCopies } from "./declared-copies.ts";
 import { checkLoops } from "./loops.ts";
 import { checkProgress, storesEntries } from "./master-health.ts";
 import { describeHidden, describePod, isBlocked, type KubernetesStatus, podLimits } from "./pods.ts";
+import { knownProblems } from "./problem-codes.ts";
 import { checkRollouts, type RolloutList } from "./rollouts.ts";
 import { checkSiteMembership, type SiteMembership } from "./site-membership.ts";
 import { checkSiteReports, type SiteReports } from "./site-reports.ts";
-import { quotaRemedy } from "./space-remedies.ts";
 import { describeMissingFeature } from "./store-features.ts";
 import type { MountHealth } from "./store-requests.ts";
 import { isStopped, type Wait, waitLimits } from "./waits.ts";
@@ -257,7 +257,9 @@ function checkMount({ path, lookups, reads, stalledMs }: MountHealth): Finding[]
 function checkQuota({ team, worker, protectedBytes, limitBytes }: QuotaStatus): Finding[] {
   if (limitBytes === undefined || protectedBytes < quotaFullRatio * limitBytes) return [];
   const message = `protects ${formatBytes(protectedBytes)} on worker ${worker}, and its quota there is ${formatBytes(limitBytes)}`;
-  return [{ code: "quota", check: `team ${team}`, state: "warning", message, remedy: quotaRemedy }];
+  return [
+    { code: "quota", check: `team ${team}`, state: "warning", message, remedy: knownProblems["over-quota"].remedy },
+  ];
 }
 
 function checkBudget(budget: BudgetStatus): Finding {

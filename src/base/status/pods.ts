@@ -2,7 +2,7 @@
 
 import { Count, type Static, TimeMs, Type } from "../schema.ts";
 import { formatCount } from "../units.ts";
-import { overQuota, quotaRemedy } from "./space-remedies.ts";
+import { knownProblems, overQuota } from "./problem-codes.ts";
 
 export const PendingPod = Type.Object({
   /** `namespace/name` */
@@ -76,6 +76,6 @@ export function isBlocked({ cause }: Pick<PendingPod, "cause">): boolean {
 export function describePod(pod: PendingPod): { readonly message: string; readonly remedy: string | undefined } {
   const verb = isBlocked(pod) ? "cannot mount" : "waits for";
   const usual = Object.hasOwn(podCauses, pod.cause) ? podCauses[pod.cause] : podCauses["error"];
-  const remedy = pod.detail?.includes(overQuota) === true ? quotaRemedy : usual;
+  const remedy = pod.detail?.includes(overQuota) === true ? knownProblems["over-quota"].remedy : usual;
   return { message: `pod ${pod.pod} on ${pod.node} ${verb} ${pod.model}`, remedy };
 }

@@ -63,6 +63,8 @@ export const ReadCause = Type.Object({
   /** The slow peer. */
   peer: Type.Optional(WorkerIdSchema),
   budget: Type.Optional(Type.String()),
+  /** The error's `details.problem`. Older workers omit it. */
+  problem: Type.Optional(Type.String()),
 });
 export type ReadCause = Static<typeof ReadCause>;
 
@@ -139,6 +141,8 @@ export const Wait = Type.Object({
   site: Type.Optional(Type.String()),
   /** The cause stops a load or reader that has not given up. Since 0.9.0. */
   isBlocked: Type.Optional(Type.Boolean()),
+  /** The `problem` of a load's failure. Older masters omit it. */
+  problem: Type.Optional(Type.String()),
 });
 export type Wait = Static<typeof Wait>;
 

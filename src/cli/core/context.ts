@@ -9,6 +9,7 @@ import { type LoadedConfig, loadConfig } from "../../base/config-loader.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { isInProgress } from "../../base/in-progress.ts";
+import { stallTimeoutMsDefault } from "../../base/progress-deadline.ts";
 import { decodeTextFile } from "../../base/text-file.ts";
 import { formatDuration, parseDurationMs } from "../../base/units.ts";
 import { type ConnectOptions, connect, type HeadpondClient, type TlsOptions } from "../../client/connect.ts";
@@ -61,6 +62,7 @@ export class Context {
   #client: HeadpondClient | undefined;
   #progressNotedMs = Number.NEGATIVE_INFINITY;
   #hasNotedWait = false;
+  #retryingScopes = 0;
   #loaded: LoadedConfig | undefined;
   /** The configuration file that was read, if there is one. */
   #configPath: string | undefined;
@@ -160,6 +162,24 @@ export class Context {
     this.#hasNotedWait = true;
   }
 
+  /**
+   * Declare it with `using` around work that repeats failed requests until a `ProgressDeadline`. The note of a wait then
+   * states that deadline instead of the request's.
+   */
+  retryingOutages(): Disposable {
+    // An earlier note has stated another deadline.
+    if (this.#retryingScopes++ === 0) this.#hasNotedWait = false;
+    return { [Symbol.dispose]: () => void this.#retryingScopes-- };
+  }
+
+  #describeDeadline(requestRemainingMs: number): string {
+    // `--timeout` sets both deadlines.
+    if (this.#retryingScopes === 0 || this.flags.timeout !== undefined)
+      return `for ${formatDuration(requestRemainingMs)} at most`;
+    // The request that is running at the deadline may finish.
+    return `for about ${formatDuration(stallTimeoutMsDefault)}`;
+  }
+
   #noteProgress(text: string): void {
     const nowMs = this.clock.monotonicMs();
     if (nowMs - this.#progressNotedMs < progressNoteMs) return;
@@ -176,7 +196,7 @@ export class Context {
         const { message } = reason;
         if (isInProgress(reason)) return this.#noteProgress(message);
         if (this.#isOneOfMany || this.clock.monotonicMs() - startMs < silenceMsMax) return;
-        this.noteWait(`waiting for the masters, for ${formatDuration(remainingMs)} at most: ${message}`);
+        this.noteWait(`waiting for the masters, ${this.#describeDeadline(remainingMs)}: ${message}`);
       },
     });
     return this.#client;

@@ -20,7 +20,7 @@ import { formatBytes, formatCount, formatDuration, parseDurationMs } from "../..
 import type { ModelDirectory } from "../../client/connect.ts";
 import { throughOutages } from "../../client/job.ts";
 import type { Lease } from "../../client/leases.ts";
-import { loadedBy } from "../../client/models/directory.ts";
+import { loadedBy, type WantedModel } from "../../client/models/directory.ts";
 import { selectionOfNames } from "../../client/models/name-paths.ts";
 import type { ResolvedModel } from "../../client/models/resolve-name.ts";
 import { loadablePath } from "../../client/models/resolve-name.ts";
@@ -126,10 +126,8 @@ export function addLoad({ program, signal }: Commands): void {
       if (wantsPath && code === 0) {
         const workers = finished.workers.map(({ worker }) => worker);
         const only = workers.length === 1 ? workers[0] : undefined;
-        const shown = await modelDirectories(context).wait(
-          loadedBy(wantedModel, finished),
-          only ?? (await workerHere(context, workers)),
-        );
+        const worker = only ?? (await workerHere(context, workers));
+        const shown = await awaitDirectory(context, loadedBy(wantedModel, finished), worker);
         await showDirectory(context, wantedModel, shown, leaseTerms);
         return 0;
       }
@@ -177,6 +175,11 @@ function parseLease(text: string | undefined, wantsPath: boolean): LeaseTerms {
   );
 }
 
+async function awaitDirectory(context: Context, wanted: WantedModel, worker: WorkerId): Promise<ModelDirectory> {
+  using _retrying = context.retryingOutages();
+  return await modelDirectories(context).wait(wanted, worker);
+}
+
 /** Prints the directory only once it is leased. */
 async function showDirectory(
   context: Context,
@@ -205,6 +208,7 @@ async function showDirectory(
 export async function follow(context: Context, job: JobStatus): Promise<JobStatus> {
   const bar = new ProgressBar(context.output, () => context.clock.monotonicMs());
   const { clock, flags } = context;
+  using _retrying = context.retryingOutages();
   const commands = `\`headpond jobs watch ${job.id}\` shows it, \`headpond jobs cancel ${job.id}\` stops it`;
   const subject = { what: `job ${job.id}`, remedy: `the job continues: ${commands}` };
   try {

@@ -132,6 +132,7 @@ async function upload(
   let skippedCount = 0;
   let claimed: string | undefined;
   try {
+    using scope = new DisposableStack();
     const published = await waitWithDeadline(context, subject, (signal, onProgress) =>
       context.client().publish(directory, model, {
         ...choice,
@@ -140,6 +141,7 @@ async function upload(
         onPlan: (plan) => {
           bar.clear();
           explain(context, plan);
+          scope.use(context.retryingOutages());
           skippedCount = plan.skipped.length;
           claimed = modelLabel(plan.path);
           beganMs = clock.monotonicMs();

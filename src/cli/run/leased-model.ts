@@ -37,12 +37,17 @@ export async function loadAndLease(context: Context, model: ResolvedModel, wante
   if (wanted.selection !== undefined) await noteSkipped(context, model, wanted.selection).catch(() => {});
   const key = randomUUID();
   const holder = holderHere(wanted.holder);
+  using scope = new DisposableStack();
   const acquired = await context.client().acquireModel(model, {
     ...waitOptions(context),
     ...wanted,
     holder,
     key,
-    follow: (job) => followLoad(context, job),
+    follow: (job) => {
+      // The wait for the directory, which follows the load, outlasts outages too.
+      scope.use(context.retryingOutages());
+      return followLoad(context, job);
+    },
     onNote: (message) => context.output.note(`headpond: ${message}`),
   });
   const { worker, path, commit, directory, lease } = acquired;

@@ -107,3 +107,18 @@ test("the worker's answer ends a start, before the masters know the directory", 
   const found = await new ModelDirectories({ client, clock }).wait({ path } as WantedModel, worker);
   assert.deepEqual(found, { worker, path, commit: "1", directory: "/1/s" });
 });
+
+test("the first unanswered request counts toward the timeout of a wait", async (context) => {
+  const clock = new RunningClock();
+  context.after(() => clock.stop());
+  let requests = 0;
+  const models = async () => {
+    requests++;
+    await clock.sleep(10_000);
+    throw new HeadpondError("unavailable", "no master answers");
+  };
+  const client = { stat, models } as unknown as DirectoryClient;
+  const directories = new ModelDirectories({ client, clock, timeoutMs: 10_000 });
+  await assert.rejects(directories.wait({ path } as WantedModel, worker), { code: "unavailable" });
+  assert.equal(requests, 1);
+});

@@ -163,12 +163,13 @@ export class ModelDirectories {
 
   /** A load of hours must not fail at its end because the masters restart. */
   async #throughOutages<T>(deadline: Deadline, ask: () => Promise<T>): Promise<T> {
+    const sinceMs = this.#parts.clock.monotonicMs();
     for (;;) {
       try {
         return await ask();
       } catch (error) {
         if (!isOutage(error)) throw error;
-        deadline.noteProgress("waiting for the masters");
+        deadline.noteProgress("waiting for the masters", sinceMs);
         if (deadline.isOver) throw error;
       }
       await this.#parts.clock.sleep(outagePollMs, this.#parts.signal);
@@ -289,12 +290,12 @@ class Deadline {
     return this.#deadline.remainingMs(this.#parts.clock.monotonicMs()) === 0;
   }
 
-  noteProgress(progress: string): void {
+  noteProgress(progress: string, sinceMs?: number): void {
     const { clock, timeoutMs, onNote } = this.#parts;
     if (progress === this.#progress) return;
     const nowMs = clock.monotonicMs();
     this.#progress = progress;
-    this.#deadline = new ProgressDeadline(nowMs, timeoutMs);
+    this.#deadline = new ProgressDeadline(sinceMs ?? nowMs, timeoutMs);
     if (nowMs - this.#notedMs < progressNoteMs) return;
     this.#notedMs = nowMs;
     onNote?.(progress);

@@ -4,6 +4,7 @@
  * namespace, so the masters query the Hub once for the whole cluster.
  */
 
+import type { ErrorDetails } from "../../base/error-details.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus, MountInfo } from "../../base/file.ts";
 import { directoryOfRepository, refPath, snapshotOf, snapshotPath } from "../../base/models/hub-layout.ts";
@@ -103,7 +104,7 @@ export class HubMount {
     const { name } = repository;
     const exists = (await statIfExists(this.#client, this.directory(repository), this.#call)) !== undefined;
     if (exists) throw revisionNotFound(name, revision);
-    const details = { hubStatus: 404, hubError: "RepoNotFound" };
+    const details: ErrorDetails = { hubStatus: 404, hubError: "RepoNotFound" };
     throw new HeadpondError("not-found", `Repository not found: ${name}`, { details });
   }
 
@@ -157,7 +158,7 @@ export class HubMount {
 
 /** Its details are the Hub's own answer, which the mirror passes on. */
 export function revisionNotFound(name: string, revision: string): HeadpondError {
-  const details = { hubStatus: 404, hubError: "RevisionNotFound" };
+  const details: ErrorDetails = { hubStatus: 404, hubError: "RevisionNotFound" };
   return new HeadpondError("not-found", `Revision not found: ${revision} of ${name}`, { details });
 }
 

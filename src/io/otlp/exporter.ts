@@ -17,6 +17,7 @@ import type { Clock, Timer } from "../clock.ts";
 import { HttpClient } from "../http/client.ts";
 import type { Logger } from "../logger.ts";
 import { type OutboundSettings, withAuthority } from "../outbound/settings.ts";
+import { timeoutSignal } from "../timeout-signal.ts";
 import type { SpanContext } from "../tracing/context.ts";
 import type { TraceSettings } from "../tracing/settings.ts";
 import type { FinishedSpan } from "../tracing/span.ts";
@@ -136,19 +137,13 @@ export class OtlpExporter implements SpanExporter {
   async #send(batch: readonly FinishedSpan[]): Promise<number> {
     const { isCompressed, protocol, timeoutMs } = this.#options.settings;
     const encoded = this.#encoder.encode(batch);
-    const late = new AbortController();
-    const timer = this.#options.clock.timer(timeoutMs, () => {
-      late.abort(new HeadpondError("timeout", `the collector did not respond within ${timeoutMs} ms`));
+    using deadline = timeoutSignal(this.#options.clock, timeoutMs, {
+      signal: this.#givenUp.signal,
+      message: `the collector did not respond within ${timeoutMs} ms`,
     });
-    try {
-      const body = isCompressed ? await promisify(gzip)(encoded) : encoded;
-      const signal = AbortSignal.any([late.signal, this.#givenUp.signal]);
-      return this.#encoder.rejectedIn(
-        await (protocol === "grpc" ? this.#call(body, signal) : this.#post(body, signal)),
-      );
-    } finally {
-      timer.clear();
-    }
+    const body = isCompressed ? await promisify(gzip)(encoded) : encoded;
+    const { signal } = deadline;
+    return this.#encoder.rejectedIn(await (protocol === "grpc" ? this.#call(body, signal) : this.#post(body, signal)));
   }
 
   #call(message: Uint8Array, signal: AbortSignal): Promise<Uint8Array> {

@@ -3,6 +3,7 @@
 import { joinBytes } from "../../base/bytes.ts";
 import { basePositionOf, decodeFrame, frameBytesMax, frameHeadBytes, parseFrameHead } from "../../base/codec/frames.ts";
 import { malformed } from "../../base/codec/streams.ts";
+import type { ErrorDetails } from "../../base/error-details.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { KiB } from "../../base/units.ts";
 import { readFully } from "../disk/disk.ts";
@@ -109,7 +110,7 @@ export class FrameReader {
     const count = await read.promise;
     clearTimeout(timer);
     if (count === length && decodeFrame("delta", payload, plain, frameTools)) return;
-    const details = { unusableBase: index, position, length };
+    const details: ErrorDetails = { unusableBase: index, position, length };
     throw new HeadpondError("cancelled", "a base cannot be read, or differs from the sender's", { details });
   }
 }

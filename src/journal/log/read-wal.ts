@@ -6,6 +6,7 @@
  */
 
 import { defined } from "../../base/defined.ts";
+import type { ErrorDetails } from "../../base/error-details.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
@@ -83,7 +84,7 @@ export function throwFinding(finding: Finding): void {
 
 export function corruption(damage: Omit<Finding, "severity">): HeadpondError {
   const { file, offset, index } = damage;
-  const details = { file, offset, ...defined({ index }) };
+  const details: ErrorDetails = { file, offset, ...defined({ index }) };
   return new HeadpondError("corrupt", describeFinding(damage), { details });
 }
 

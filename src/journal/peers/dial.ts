@@ -4,6 +4,7 @@ import type { Address } from "../../base/address.ts";
 import { defined } from "../../base/defined.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Connection, Network } from "../../io/network.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 import { PeerConnection } from "./connection.ts";
 import { frameKind, handshakeFrameLimits, peerFrameLimits } from "./frame.ts";
 import { type ChannelKind, helloDocument, readRefusal, readWelcome, refusalOfIdentity } from "./hello.ts";
@@ -36,17 +37,12 @@ export type DialEnd = {
 /** Resolves when the connection is over, or could not be made. Never rejects. */
 export async function dialPeer(options: DialOptions, signal: AbortSignal): Promise<DialEnd> {
   const { clock, connectTimeoutMs, address } = options;
-  const deadline = new AbortController();
-  const timer = clock.timer(connectTimeoutMs, () =>
-    deadline.abort(new Error(`no answer within ${connectTimeoutMs} ms`)),
-  );
   let connection: Connection;
   try {
-    connection = await options.network.connect(address, AbortSignal.any([signal, deadline.signal]));
+    using deadline = timeoutSignal(clock, connectTimeoutMs, { signal });
+    connection = await options.network.connect(address, deadline.signal);
   } catch (error) {
     return { wasOpen: false, reason: (error as Error).message };
-  } finally {
-    timer.clear();
   }
   return greet(options, connection, signal);
 }

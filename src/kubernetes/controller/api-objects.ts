@@ -15,9 +15,9 @@ import {
   type V1Pod,
   type V1StatefulSet,
 } from "@kubernetes/client-node";
-import { HeadpondError } from "../../base/errors.ts";
 import type { PendingPod } from "../../base/status/pods.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 import { kubernetesError } from "../api.ts";
 import { Informer, type InformerParts } from "../informer.ts";
 import { ApiPodEvents, type PodEvent } from "../pod-events.ts";
@@ -247,16 +247,11 @@ export class ApiObjects implements ControlledObjects {
   }
 
   async #call<T>(action: string, request: Promise<T>): Promise<T> {
-    const deadline = new AbortController();
-    const timer = this.#options.clock.timer(requestMsMax, () =>
-      deadline.abort(new HeadpondError("timeout", "the API server did not respond")),
-    );
+    using deadline = timeoutSignal(this.#options.clock, requestMsMax, { message: "the API server did not respond" });
     try {
       return await untilAborted(request, deadline.signal);
     } catch (error) {
       throw kubernetesError(action, error);
-    } finally {
-      timer.clear();
     }
   }
 }

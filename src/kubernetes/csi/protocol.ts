@@ -71,7 +71,8 @@ function serviceOf(source: string, name: string): ServiceDefinition {
   const decoder = (type: protobuf.Type) => (bytes: Buffer) => type.toObject(type.decode(bytes));
   const service = root.lookupService(name);
   const methods = service.methodsArray.map((method) => {
-    const [request, response] = [service.lookupType(method.requestType), service.lookupType(method.responseType)];
+    const request = service.lookupType(method.requestType);
+    const response = service.lookupType(method.responseType);
     const definition = {
       path: `/${name}/${method.name}`,
       requestStream: false,

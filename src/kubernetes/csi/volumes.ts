@@ -129,7 +129,8 @@ export class Volumes {
     if (this.#volumes.size + this.#removed.size >= volumesLimits.volumesMax) {
       throw new HeadpondError("overloaded", `this node has the maximum of ${volumesLimits.volumesMax} model volumes`);
     }
-    const [id, leaseKey] = [crypto.randomUUID(), crypto.randomUUID()];
+    const id = crypto.randomUUID();
+    const leaseKey = crypto.randomUUID();
     // A volume without a known service account shares no admission.
     const account = pod?.serviceAccount ? [pod.namespace, pod.serviceAccount] : id;
     const model = spec.commit === undefined ? spec.model : [spec.model, spec.commit];

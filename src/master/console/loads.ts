@@ -200,10 +200,8 @@ export function runningLoads({ cluster }: Visit, jobs: readonly JobStatus[], wai
   const items = jobs.slice(0, runningShownMax).map((job) => {
     const bars = [...Map.groupBy(job.workers, ({ worker }) => regions.get(worker) ?? "unknown")].map(
       ([region, workers]) => {
-        const [done, total] = [
-          workers.reduce((sum, { bytesDone }) => sum + bytesDone, 0),
-          workers.reduce((sum, { bytesTotal }) => sum + bytesTotal, 0),
-        ];
+        const done = workers.reduce((sum, { bytesDone }) => sum + bytesDone, 0);
+        const total = workers.reduce((sum, { bytesTotal }) => sum + bytesTotal, 0);
         const ready = workers.filter((worker) => worker.ready).length;
         return html`<span>${region}</span>${bar(total, [[done, ready === workers.length ? "good" : "busy"]], `${percent(done, total)}, ${ready}/${workers.length} ready`)}`;
       },

@@ -5,7 +5,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { NodeClock } from "../../io/node-clock.ts";
-import { type Command, egressAsideMax, type SetAside } from "../../namespace/command.ts";
+import { type BudgetReservation, type Command, egressReservationsMax } from "../../namespace/command.ts";
 import { encodeCommand } from "../../namespace/command-codec.ts";
 import { Namespace } from "../../namespace/namespace.ts";
 import { leadingTerms } from "../../testing/fixtures/terms.ts";
@@ -27,12 +27,12 @@ test("reservations of thousands of workers from a past month are removed in batc
     assert.deepEqual(result, { ok: true });
   };
   let nowMs = Date.UTC(2026, 2, 31);
-  const record = (aside: readonly SetAside[]): void =>
+  const record = (aside: readonly BudgetReservation[]): void =>
     apply({ kind: "record-egress", reports: [], rows: [], aside, timeMs: nowMs });
   apply({ kind: "set-setting", key: "budget/eu", value: JSON.stringify(eu), timeMs: nowMs });
   const march = { budget: "eu", periodMs: Date.UTC(2026, 2), amount: 5 };
   for (const half of ["a", "b"]) {
-    record(Array.from({ length: (3 * egressAsideMax) / 4 }, (_, i) => ({ ...march, meter: `${half}${i}` })));
+    record(Array.from({ length: (3 * egressReservationsMax) / 4 }, (_, i) => ({ ...march, meter: `${half}${i}` })));
   }
   nowMs = Date.UTC(2026, 3, 1, 1);
   const budgets = new EgressBudgets({
@@ -42,20 +42,20 @@ test("reservations of thousands of workers from a past month are removed in batc
   });
   const demands = [{ budget: "eu", least: 100, wanted: 100 }];
   const settle = (meter?: string): number => {
-    const { aside, commit } = budgets.settle(meter === undefined ? [] : [{ meter, counts: [], demands }]);
-    if (aside.length > 0) record(aside);
+    const { reserved, commit } = budgets.settle(meter === undefined ? [] : [{ meter, counts: [], demands }]);
+    if (reserved.length > 0) record(reserved);
     commit();
-    return aside.length;
+    return reserved.length;
   };
   // The last of those that still have something of the month before.
-  settle(`b${(3 * egressAsideMax) / 4 - 1}`);
+  settle(`b${(3 * egressReservationsMax) / 4 - 1}`);
   let steps = 0;
   while (settle() > 0) assert.ok(++steps < 100, "it never ends");
   assert.deepEqual(
-    namespace.ledger.aside().map(({ periodMs, amount }) => [periodMs, amount]),
+    namespace.ledger.reservations().map(({ periodMs, amount }) => [periodMs, amount]),
     [[Date.UTC(2026, 3), 100]],
   );
-  assert.equal(budgets.statuses()[0]?.aside, 100);
+  assert.equal(budgets.checkAndNotify()[0]?.aside, 100);
 });
 
 test("a report that comes while the state is being closed is refused, and nothing else happens", async () => {

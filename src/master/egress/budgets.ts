@@ -1,6 +1,6 @@
 /**
  * Tracks spending against egress budgets and grants allowances to workers. Under a hard budget a worker reads only what
- * was reserved for it (`aside`). Reservations are journaled with the reports and count as spent until the worker
+ * was reserved for it (`reserved`). Reservations are journaled with the reports and count as spent until the worker
  * reports their use, so neither a worker crash nor a leader crash can exceed the budget.
  *
  * `#statusOf` is the only source of a budget's state, for commands, job reasons, webhooks and metrics.
@@ -24,7 +24,7 @@ import type { EgressCount } from "../../base/egress/egress.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
-import { egressAsideMax, type SetAside } from "../../namespace/command.ts";
+import { type BudgetReservation, egressReservationsMax } from "../../namespace/command.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Notices } from "../state/notices.ts";
 import type { Terms } from "../state/term.ts";
@@ -55,7 +55,7 @@ type Spending = {
   readonly budget: EgressBudget;
   readonly sinceMs: number;
   spent: number;
-  readonly aside: Map<string, number>;
+  readonly reserved: Map<string, number>;
 };
 /** Events since the budget's period began or its terms changed. */
 type History = {
@@ -74,9 +74,9 @@ export type MeterUsage = {
   readonly demands: readonly BudgetDemand[];
 };
 
-/** The result of a batch of updates. Journal `aside` first, then call `commit`. */
+/** The result of a batch of updates. Journal `reserved` first, then call `commit`. */
 export type Settlement = {
-  readonly aside: readonly SetAside[];
+  readonly reserved: readonly BudgetReservation[];
   readonly allowances: ReadonlyMap<string, readonly BudgetAllowance[]>;
   readonly commit: () => void;
 };
@@ -84,7 +84,7 @@ export type Settlement = {
 class TermState {
   readonly known = new Map<string, Spending>();
   /** Reservations of past periods or removed budgets, to be deleted from the state. */
-  outdated: readonly SetAside[] = [];
+  outdated: readonly BudgetReservation[] = [];
   /** Monotonic time of each budget's last refusal. */
   readonly refusedMs = new Map<string, number>();
   readonly histories = new Map<string, History>();
@@ -106,7 +106,7 @@ export class EgressBudgets {
   }
 
   /** Notifies any state that is new, so that no command shows a state before the webhooks report it. */
-  statuses(): BudgetStatus[] {
+  checkAndNotify(): BudgetStatus[] {
     return this.#spendings(this.#deps.nowMs()).map((spending) => this.#notify(spending));
   }
 
@@ -122,7 +122,7 @@ export class EgressBudgets {
     if (this.#state().refusedMs.size === 0) return undefined;
     const covers = ({ name, path: own }: BudgetStatus): boolean =>
       this.#state().refusedMs.has(name) && (isWithin(path, own) || isWithin(own, path));
-    return this.statuses().find((status) => status.reason !== undefined && covers(status));
+    return this.checkAndNotify().find((status) => status.reason !== undefined && covers(status));
   }
 
   /** Drops the cache after a failed proposal, because it may differ from the journal. */
@@ -135,38 +135,38 @@ export class EgressBudgets {
   /** The largest batch whose reservations fit into one command. */
   get updatesMax(): number {
     const { length } = this.all().filter(({ hard }) => hard);
-    return Math.max(1, Math.floor((egressAsideMax - outdatedAtOnce) / Math.max(1, length)));
+    return Math.max(1, Math.floor((egressReservationsMax - outdatedAtOnce) / Math.max(1, length)));
   }
 
   settle(updates: readonly MeterUsage[]): Settlement {
     const nowMs = this.#deps.nowMs();
     const next: Spending[] = [];
-    const aside: SetAside[] = [];
+    const reserved: BudgetReservation[] = [];
     const allowances = new Map<string, BudgetAllowance[]>(updates.map(({ meter }) => [meter, []]));
     for (const before of this.#spendings(nowMs)) {
       const { budget } = before;
-      const after = { ...before, aside: new Map(before.aside) };
+      const after = { ...before, reserved: new Map(before.reserved) };
       next.push(after);
       for (const { meter, counts } of updates) {
         const spent = spentIn(budget, counts, before.sinceMs);
         after.spent += spent;
-        const own = after.aside.get(meter);
-        if (own !== undefined) after.aside.set(meter, Math.max(0, own - spent));
+        const own = after.reserved.get(meter);
+        if (own !== undefined) after.reserved.set(meter, Math.max(0, own - spent));
       }
       for (const { meter, demands } of budget.hard ? updates : []) {
         const demand = demands.find(({ budget: name }) => name === budget.name);
         if (demand !== undefined) allowances.get(meter)?.push(this.#allow(after, meter, demand, nowMs));
       }
-      for (const [meter, amount] of after.aside) {
-        if (amount !== (before.aside.get(meter) ?? 0))
-          aside.push({ budget: budget.name, meter, periodMs: before.sinceMs, amount });
-        if (amount === 0) after.aside.delete(meter);
+      for (const [meter, amount] of after.reserved) {
+        if (amount !== (before.reserved.get(meter) ?? 0))
+          reserved.push({ budget: budget.name, meter, periodMs: before.sinceMs, amount });
+        if (amount === 0) after.reserved.delete(meter);
       }
     }
-    const asideOf = new Map(next.map(({ budget, aside: own }) => [budget.name, own]));
+    const reservedOf = new Map(next.map(({ budget, reserved: own }) => [budget.name, own]));
     const outdated = new Set(this.#state().outdated.slice(0, outdatedAtOnce));
     // A reservation of the same worker in the current period has already replaced it.
-    for (const old of outdated) if (asideOf.get(old.budget)?.has(old.meter) !== true) aside.push(old);
+    for (const old of outdated) if (reservedOf.get(old.budget)?.has(old.meter) !== true) reserved.push(old);
     const commit = (): void => {
       this.#state().outdated = this.#state().outdated.filter((old) => !outdated.has(old));
       this.#state().known.clear();
@@ -175,22 +175,22 @@ export class EgressBudgets {
         this.#notify(spending);
       }
     };
-    return { aside, allowances, commit };
+    return { reserved, allowances, commit };
   }
 
-  /** Updates `spending.aside`. Grants shrink as a budget runs out, so idle workers do not tie up the remainder. */
+  /** Updates `spending.reserved`. Grants shrink as a budget runs out, so idle workers do not tie up the remainder. */
   #allow(spending: Spending, meter: string, { least, wanted }: BudgetDemand, nowMs: number): BudgetAllowance {
-    const { budget, spent, aside } = spending;
-    const own = aside.get(meter) ?? 0;
-    const all = sum(aside);
+    const { budget, spent, reserved } = spending;
+    const own = reserved.get(meter) ?? 0;
+    const all = sum(reserved);
     const free = budget.limit - spent - all;
-    const sharers = aside.size + (aside.has(meter) ? 0 : 1);
+    const sharers = reserved.size + (reserved.has(meter) ? 0 : 1);
     const part = Math.floor((budget.limit - spent) / (2 * sharers));
     const target = Math.max(Math.min(wanted, part), least);
     const possible = own + Math.max(0, Math.min(target - own, free));
     // A smaller request returns the surplus. A refused worker keeps its reservation and gets no partial grant.
     const amount = wanted < own ? wanted : possible >= least ? possible : own;
-    aside.set(meter, amount);
+    reserved.set(meter, amount);
     const { untilMs } = budgetPeriod(budget, nowMs);
     const allowance = { budget: budget.name, amount, untilMs };
     const history = this.#historyOf(spending);
@@ -202,7 +202,7 @@ export class EgressBudgets {
     }
     this.#state().refusedMs.set(budget.name, this.#deps.clock.monotonicMs());
     this.#record(budget, { ...history, refused: { meter, needed: least } });
-    const { reason = budgetRefusal(budget, { spent, aside: all, needed: least }, nowMs) } = this.#notify(spending);
+    const { reason = budgetRefusal(budget, { spent, reserved: all, needed: least }, nowMs) } = this.#notify(spending);
     return { ...allowance, refusal: reason };
   }
 
@@ -219,12 +219,12 @@ export class EgressBudgets {
     if (current.every((spending) => spending !== undefined) && this.#state().known.size === budgets.length)
       return current;
     const { ledger } = this.#deps.namespace;
-    const aside = ledger.aside();
+    const reserved = ledger.reservations();
     const spendings = budgets.map((budget, at): Spending => {
       const { sinceMs } = budgetPeriod(budget, nowMs);
-      const own = aside.filter(({ budget: name, periodMs }) => name === budget.name && periodMs === sinceMs);
+      const own = reserved.filter(({ budget: name, periodMs }) => name === budget.name && periodMs === sinceMs);
       const amounts = new Map(own.map(({ meter, amount }) => [meter, amount]));
-      return current[at] ?? { budget, sinceMs, spent: 0, aside: amounts };
+      return current[at] ?? { budget, sinceMs, spent: 0, reserved: amounts };
     });
     const unknown = spendings.filter((_, at) => current[at] === undefined);
     const firstMs = Math.min(nowMs, ...unknown.map(({ sinceMs }) => sinceMs));
@@ -234,22 +234,22 @@ export class EgressBudgets {
         if (counts) spending.spent += amountOf(spending.budget, row);
       }
     }
-    const isOver = ({ budget, periodMs }: SetAside): boolean =>
+    const isOver = ({ budget, periodMs }: BudgetReservation): boolean =>
       !spendings.some(({ budget: { name }, sinceMs }) => name === budget && sinceMs === periodMs);
-    this.#state().outdated = aside.filter(isOver).map((old) => ({ ...old, amount: 0 }));
+    this.#state().outdated = reserved.filter(isOver).map((old) => ({ ...old, amount: 0 }));
     this.#state().known.clear();
     for (const spending of spendings) this.#state().known.set(spending.budget.name, spending);
     return spendings;
   }
 
   #statusOf(spending: Spending): BudgetStatus {
-    const { budget, spent, aside } = spending;
+    const { budget, spent, reserved } = spending;
     const nowMs = this.#deps.nowMs();
     const { meter = "", needed = 0 } = this.#historyOf(spending).refused ?? {};
-    const all = sum(aside);
-    const isRefusing = needed > 0 && needed > Math.max(0, budget.limit - spent - all) + (aside.get(meter) ?? 0);
+    const all = sum(reserved);
+    const isRefusing = needed > 0 && needed > Math.max(0, budget.limit - spent - all) + (reserved.get(meter) ?? 0);
     const state = isRefusing || spent >= budget.limit ? "over" : spent >= budget.limit * nearPart ? "near" : "ok";
-    const reason = isRefusing ? { reason: budgetRefusal(budget, { spent, aside: all, needed }, nowMs) } : {};
+    const reason = isRefusing ? { reason: budgetRefusal(budget, { spent, reserved: all, needed }, nowMs) } : {};
     return { ...budget, spent, aside: all, state, ...reason, ...budgetPeriod(budget, nowMs) };
   }
 

@@ -26,7 +26,7 @@ export function makeEgress(parts: Parts) {
     notices,
     logger,
   });
-  addBudgetMetrics(metrics, () => (lifecycle.isLeading() ? budgets.statuses() : []));
+  addBudgetMetrics(metrics, () => (lifecycle.isLeading() ? budgets.checkAndNotify() : []));
   const totals = new EgressTotals();
   const recorder = new EgressRecorder({
     namespace,
@@ -52,7 +52,7 @@ export function makeEgress(parts: Parts) {
   return { prices, budgets, totals, recorder };
 }
 
-export function addBudgetMetrics(metrics: Metrics, statuses: EgressBudgets["statuses"]): void {
+export function addBudgetMetrics(metrics: Metrics, statuses: EgressBudgets["checkAndNotify"]): void {
   metrics.gaugeVector(
     "headpond_master_egress_budget_state",
     "State of a budget: 0 ok, 1 near, 2 over (leader only)",

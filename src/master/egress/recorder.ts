@@ -139,17 +139,17 @@ export class EgressRecorder {
       const counted = reports.flatMap(({ counts }) => counts);
       const rows = await this.#sum(counted);
       const countsOf = new Map(reports.map(({ meter, counts }) => [meter, counts]));
-      const { aside, allowances, commit } = budgets.settle(
+      const { reserved, allowances, commit } = budgets.settle(
         Array.from(byMeter.values(), ({ meter, demands = [] }) => ({
           meter,
           demands,
           counts: countsOf.get(meter) ?? [],
         })),
       );
-      if (reports.length === 0 && aside.length === 0) return allowances;
+      if (reports.length === 0 && reserved.length === 0) return allowances;
       const sequences = reports.map(({ meter, sequence }) => [meter, sequence] as const);
       const stored = namespace.featureLevel >= encodingSavingsLevel ? rows : rows.map(withoutSavings);
-      const fields = { reports: sequences, rows: stored, ...(aside.length === 0 ? {} : { aside }) };
+      const fields = { reports: sequences, rows: stored, ...(reserved.length === 0 ? {} : { aside: reserved }) };
       try {
         await proposer.propose({ kind: "record-egress", timeMs: proposer.nowMs(), ...fields });
       } catch (error) {

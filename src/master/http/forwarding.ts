@@ -101,7 +101,8 @@ export class Forwarding {
   /** Undefined if the request cannot be forwarded. */
   #connect({ peer }: RequestContext): (Disposable & { readonly client: RpcClient }) | undefined {
     const { id, version, leaderAddress, isAccessOn, network, clock, logger } = this.#parts;
-    const [address, token = isAccessOn() ? undefined : noToken] = [leaderAddress(), peer.token];
+    const address = leaderAddress();
+    const token = peer.token ?? (isAccessOn() ? undefined : noToken);
     if (address === undefined || token === undefined) return undefined;
     const key = `${address} ${token}`;
     if (!this.#connections.has(key)) {

@@ -18,8 +18,8 @@ export type Retrier = Charged & { readonly mayRead?: (path: Path) => boolean };
 /** Set by the master itself, for an alias or a demand. */
 export type AtCommit = { readonly version?: LoadedCommit | undefined };
 
-/** `wish` names a policy's demand. */
-export type JobRequest = LoadRequest & Charged & AtCommit & { readonly wish?: string | undefined };
+/** `demand` names a policy's demand. Job documents store it as `wish`. */
+export type JobRequest = LoadRequest & Charged & AtCommit & { readonly demand?: string | undefined };
 
 export const priorityDefault = 5;
 
@@ -35,7 +35,7 @@ export function seedOf(request: JobRequest): JobSeed {
     to: request.to,
     priority: request.priority ?? priorityDefault,
     pin: request.pin ?? false,
-    ...defined({ wish: request.wish, selection, version: request.version }),
+    ...defined({ wish: request.demand, selection, version: request.version }),
     ...baseOf(request),
     ...defined({ team: request.team }),
     state: "planning",

@@ -4,7 +4,7 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { UnusedBase } from "../../base/models/planned-base.ts";
 import { indexBytesMax, type ShardIndexes } from "../../base/models/shard-indexes.ts";
@@ -13,6 +13,7 @@ import { type Path, relativePath } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 import type { BaseModel } from "../state/job-document.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import { type ModelFiles, matchBaseFiles } from "./base-files.ts";
@@ -61,24 +62,17 @@ export class EncodingSurvey {
 
   /** Rejects only with the reason of `abort`. */
   async of({ path, files, base }: Surveyed, abort: AbortSignal | undefined): Promise<Survey> {
-    const late = new AbortController();
-    const timer = this.#deps.clock.timer(readTimeoutMs, () =>
-      late.abort(new HeadpondError("timeout", `no answer within ${readTimeoutMs} ms`)),
-    );
-    const signal = abort === undefined ? late.signal : AbortSignal.any([abort, late.signal]);
-    try {
-      const [sampledRatio, bases] = await Promise.all([
-        this.#sampledRatio(files, signal),
-        base === undefined ? undefined : this.#bases(path, files, base, signal),
-      ]);
-      abort?.throwIfAborted();
-      const ratio = modelRatio(files, sampledRatio);
-      return typeof bases === "string"
-        ? { ratio, bases: new Map(), unused: bases }
-        : { ratio, bases: bases ?? new Map() };
-    } finally {
-      timer.clear();
-    }
+    using deadline = timeoutSignal(this.#deps.clock, readTimeoutMs, { signal: abort });
+    const { signal } = deadline;
+    const [sampledRatio, bases] = await Promise.all([
+      this.#sampledRatio(files, signal),
+      base === undefined ? undefined : this.#bases(path, files, base, signal),
+    ]);
+    abort?.throwIfAborted();
+    const ratio = modelRatio(files, sampledRatio);
+    return typeof bases === "string"
+      ? { ratio, bases: new Map(), unused: bases }
+      : { ratio, bases: bases ?? new Map() };
   }
 
   /** The largest safetensors file stands for all. */

@@ -58,6 +58,17 @@ describe("load jobs", () => {
     );
   });
 
+  it("keeps the problem code of a worker's report, and of a refused plan", async () => {
+    await begin();
+    const verdict = { ok: false, code: "corrupt", message: "in other words", problem: "file-replaced" } as const;
+    await attach({ id: "w1", onLoad: () => verdict });
+    assert.equal((await ended(await load())).failed[0]?.problem, "file-replaced");
+    await attach({ id: "w2", capacityBytes: 10 });
+    await assert.rejects(load(), { code: "no-space", details: { problem: "model-too-large" } });
+    const { jobs } = await test.client.call(methods.jobs, {});
+    assert.equal(jobs[0]?.problem, "model-too-large");
+  });
+
   it("is partial, with each failed file's reason and worker, when one worker cannot fetch one file", async () => {
     await begin();
     await attach({ id: "w1" });

@@ -91,7 +91,7 @@ export const jobLimits: JobLimits = {
 export type Mutation = { readonly origin?: Origin; readonly requestId?: string };
 
 type Planning = {
-  readonly wish: string | undefined;
+  readonly demand: string | undefined;
   readonly status: JobStatus;
   readonly document: Promise<JobDocument>;
   readonly cancelling: AbortController;
@@ -237,12 +237,12 @@ export class Jobs {
   }
 
   /** Active loads that a policy or alias started. */
-  demanded(): { readonly id: JobId; readonly wish: string }[] {
+  demanded(): { readonly id: JobId; readonly demand: string }[] {
     const all = [
-      ...Array.from(this.#state().planning, ([id, { wish }]) => ({ id, wish })),
-      ...Array.from(this.#running().values(), ({ run }) => ({ id: run.id, wish: run.document.wish })),
+      ...Array.from(this.#state().planning, ([id, { demand }]) => ({ id, demand })),
+      ...Array.from(this.#running().values(), ({ run }) => ({ id: run.id, demand: run.document.wish })),
     ];
-    return all.flatMap(({ id, wish }) => (wish === undefined ? [] : [{ id, wish }]));
+    return all.flatMap(({ id, demand }) => (demand === undefined ? [] : [{ id, demand }]));
   }
 
   /** The bytes of partly received blocks in the loads for these demands. */
@@ -489,7 +489,7 @@ export class Jobs {
         this.spans.abandon(this.#deps.clock.monotonicMs(), id);
     });
     document.catch(() => {});
-    this.#state().planning.set(id, { wish: seed.wish, status, document, cancelling });
+    this.#state().planning.set(id, { demand: seed.wish, status, document, cancelling });
     return document;
   }
 

@@ -18,7 +18,7 @@ import type { LoadPlan } from "../../base/jobs.ts";
 import type { Labels } from "../../base/labels.ts";
 import type { Path } from "../../base/path.ts";
 import { matchesPlace, type Place, parsePlaceSelector } from "../../base/place.ts";
-import { tooLarge } from "../../base/status/space-remedies.ts";
+import { type ProblemCode, problemCodes, tooLarge } from "../../base/status/problem-codes.ts";
 import { formatBytes } from "../../base/units.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
 import type { Survey } from "./encoding-survey.ts";
@@ -67,6 +67,8 @@ export type LoadRates = {
 /** Problems that the error of a refused load spells out. There can be one for each worker. */
 const problemsNamedMax = 3;
 
+type SpaceProblem = { readonly reason: string; readonly code?: ProblemCode };
+
 const freeOfCharge: LoadPrices = { prices: new Prices(defaultTable), storeOf: () => ownNetwork };
 /** The default rate: 10 Gbit/s. */
 export const assumedBytesPerSecond = 1.25e9;
@@ -95,6 +97,7 @@ export class LoadPlanner {
   #largest: FileDescriptor | undefined;
   #blocks = 0;
   #obstacle: ErrorCode | undefined;
+  readonly #problemCodes = new Set<ProblemCode>();
   /** Workers are live, but none matches the selector. Not retryable, because the location is probably mistyped. */
   #isElsewhere = false;
 
@@ -190,7 +193,8 @@ export class LoadPlanner {
       const lack = this.#spaceProblem(worker);
       if (lack === undefined) continue;
       this.#obstacle ??= "no-space";
-      problems.push(lack);
+      problems.push(lack.reason);
+      if (lack.code !== undefined) this.#problemCodes.add(lack.code);
     }
     const domains = [...new Set(chosen.map(({ place }) => this.#domainOf(place)))];
     const originMax = Math.max(
@@ -242,7 +246,7 @@ export class LoadPlanner {
         domain,
         missingBytes: this.#bytes - this.#cachedOn(worker),
         domainMissingBytes: this.#bytes - (this.#domains.get(domain)?.cachedBytes ?? 0),
-        problem: this.#spaceProblem(worker),
+        problem: this.#spaceProblem(worker)?.reason,
       };
     });
   }
@@ -257,7 +261,9 @@ export class LoadPlanner {
   /** Call after `finish`. Throws `not-found`, `unavailable` (workers) or `no-space` if the plan has problems. */
   refuseProblems({ problems, path }: LoadPlan): void {
     if (this.#obstacle === undefined) return;
-    const options = this.#isElsewhere ? { retryable: false } : {};
+    const problem =
+      this.#obstacle === "no-space" ? problemCodes.find((code) => this.#problemCodes.has(code)) : undefined;
+    const options = { retryable: this.#isElsewhere ? false : undefined, details: problem && { problem } };
     const named = problems.slice(0, problemsNamedMax);
     const left = problems.length - named.length;
     if (left > 0) named.push(`and ${left} more, which \`headpond load --plan\` lists`);
@@ -322,20 +328,20 @@ export class LoadPlanner {
   }
 
   /** The reason why the load does not fit, if any. Its cached bytes may be part of `keptBytes`. */
-  #spaceProblem(worker: PlannedWorker): string | undefined {
+  #spaceProblem(worker: PlannedWorker): SpaceProblem | undefined {
     const { id, capacityBytes, keptBytes = 0, fileBytesMax = Number.POSITIVE_INFINITY } = worker;
     // The capacity shrinks when other programs fill the disk, but what is cached needs no space.
-    if (this.#cachedOn(worker) >= this.#bytes) return worker.quotaProblem?.();
+    if (this.#cachedOn(worker) >= this.#bytes) return quotaProblemOf(worker);
     if (this.#largest !== undefined && this.#largest.sizeBytes > fileBytesMax) {
       const { path, sizeBytes } = this.#largest;
-      return (
+      const reason =
         `${path} has ${formatBytes(sizeBytes)} (${sizeBytes} B), and the largest cache directory of worker ${id} ` +
-        `${formatBytes(fileBytesMax)} (${fileBytesMax} B): ${tooLarge.file}`
-      );
+        `${formatBytes(fileBytesMax)} (${fileBytesMax} B): ${tooLarge.file}`;
+      return { reason, code: "file-too-large" };
     }
     const promisedBytes = worker.promisedBytes?.(this.#versions) ?? 0;
     const othersBytes = Math.max(0, keptBytes - this.#cachedOn(worker));
-    const quotaProblem = this.#bytes > capacityBytes ? undefined : worker.quotaProblem?.();
+    const quotaProblem = this.#bytes > capacityBytes ? undefined : quotaProblemOf(worker);
     if (quotaProblem !== undefined) return quotaProblem;
     if (this.#bytes + othersBytes + promisedBytes <= capacityBytes) return undefined;
     const excess = this.#bytes > capacityBytes ? `, ${tooLarge.model}` : "";
@@ -344,12 +350,12 @@ export class LoadPlanner {
       ...(othersBytes === 0 ? [] : [`${formatBytes(othersBytes)} are pinned or in use`]),
       ...(promisedBytes === 0 ? [] : [`${formatBytes(promisedBytes)} are reserved by running jobs`]),
     ];
-    return (
+    const reason =
       `worker ${id} has a cache of ${formatBytes(capacityBytes)} (${capacityBytes} B), ` +
       `${taken.length === 0 ? "" : `of which ${taken.join(" and ")}, `}the load takes ` +
       `${formatBytes(this.#bytes)} (${this.#bytes} B)${excess}: enlarge the cache, or choose other workers` +
-      (owners === undefined ? "" : ` (${owners})`)
-    );
+      (owners === undefined ? "" : ` (${owners})`);
+    return this.#bytes > capacityBytes ? { reason, code: "model-too-large" } : { reason };
   }
 
   #cachedOn({ id }: PlannedWorker): number {
@@ -377,4 +383,9 @@ function availableBytes({ capacityBytes, keptBytes = 0 }: PlannedWorker): number
 function pickRate(configured: number | undefined): { readonly rate: number; readonly source: string } {
   if (configured !== undefined && configured > 0) return { rate: configured, source: "configured" };
   return { rate: assumedBytesPerSecond, source: "assumed" };
+}
+
+function quotaProblemOf(worker: PlannedWorker): SpaceProblem | undefined {
+  const reason = worker.quotaProblem?.();
+  return reason === undefined ? undefined : { reason, code: "over-quota" };
 }

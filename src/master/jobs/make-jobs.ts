@@ -62,6 +62,6 @@ function loadPrices(leadership: Leadership, { prices, budgets }: EgressParts): L
     prices: prices.current,
     storeOf: (mountId) => stores.get(mountId) ?? ownNetwork,
     isCluster: (mountId) => clusters.has(mountId),
-    budgets: budgets.statuses(),
+    budgets: budgets.checkAndNotify(),
   };
 }

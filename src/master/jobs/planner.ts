@@ -255,7 +255,7 @@ export class JobPlanner {
         state: cancelling.aborted ? "cancelled" : "failed",
         finishedMs: timeMs,
         reason: message,
-        planError: { code, message, retryable },
+        planError: { code, message, retryable, ...defined({ problem: error.details?.problem }) },
       };
       await proposer.propose({ kind: "put-job", jobId: id, document: writeJobDocument(document), timeMs });
       return { ok: false, document, error };

@@ -69,7 +69,15 @@ export function workerView(
 }
 
 /** Workers before 0.9.0 do not say whether an error is `retryable`. */
-export type FileVerdict = Readonly<{ ok: boolean; code?: string; message?: string; retryable?: boolean }>;
+export type FileVerdict = Readonly<{
+  ok: boolean;
+  code?: string;
+  message?: string;
+  retryable?: boolean;
+  problem?: string;
+}>;
+
+type FileError = Omit<JobFailure, "path" | "worker">;
 
 export type LoadOrder = { readonly worker: WorkerId; readonly files: readonly FileDescriptor[] };
 
@@ -107,7 +115,7 @@ type WorkerProgress = {
   readonly failed: SlotSet;
   readonly retries: LoadRetries;
   /** The last error of a file that is being tried again. */
-  retry?: { readonly index: number; readonly code: string; readonly message: string } | undefined;
+  retry?: { readonly index: number; readonly error: FileError } | undefined;
   /** Due times of files to order or reorder. */
   readonly due: Map<number, number>;
   live: boolean;
@@ -341,14 +349,15 @@ export class JobRun {
     }
     const code = isErrorCode(verdict.code) ? verdict.code : "internal";
     const { message = "the worker gave no reason", retryable = errorTable[code].retryable } = verdict;
+    const error = { code, message, ...defined({ problem: verdict.problem }) };
     // The worker has already waited for free space.
-    if (!retryable || code === "no-space") return this.#fail(part, index, code, message);
+    if (!retryable || code === "no-space") return this.#fail(part, index, error);
     const retryAtMs = part.retries.failed(nowMs, this.#approaches);
     if (retryAtMs === undefined) {
       const stall = `no progress for ${formatDuration(this.#limits.stallTimeoutMs)}; what has arrived stays cached`;
-      return this.#fail(part, index, code, `${message} (${stall})`);
+      return this.#fail(part, index, { ...error, message: `${message} (${stall})` });
     }
-    part.retry = { index, code, message };
+    part.retry = { index, error };
     part.due.set(index, retryAtMs);
   }
 
@@ -356,7 +365,7 @@ export class JobRun {
   fileGone(index: number, code: string, message: string): void {
     for (const part of this.#parts.values()) {
       part.done.delete(index);
-      if (!part.failed.has(index)) this.#fail(part, index, code, message);
+      if (!part.failed.has(index)) this.#fail(part, index, { code, message });
     }
     this.changes++;
   }
@@ -419,7 +428,7 @@ export class JobRun {
       for (let index = 0; index < this.files.length; index++) {
         if (part.failed.has(index)) continue;
         part.done.delete(index);
-        this.#fail(part, index, "unavailable", message);
+        this.#fail(part, index, { code: "unavailable", message });
       }
       part.lostSinceMs = undefined;
     }
@@ -472,7 +481,7 @@ export class JobRun {
     return [...this.#parts.values()].flatMap(({ id, retry, ok, failed }) => {
       if (retry === undefined || ok.has(retry.index) || failed.has(retry.index)) return [];
       const { path } = present(this.files[retry.index], "a retried file exists");
-      return { path, worker: id, code: retry.code, message: retry.message };
+      return { path, worker: id, ...retry.error };
     });
   }
 
@@ -558,12 +567,12 @@ export class JobRun {
     else part.readyAtMs ??= nowMs;
   }
 
-  #fail(part: WorkerProgress, index: number, code: string, message: string): void {
+  #fail(part: WorkerProgress, index: number, error: FileError): void {
     part.failed.add(index);
     part.due.delete(index);
     this.#failedCount++;
     if (this.#failures.length >= jobFailuresMax) return;
     const file = present(this.files[index], "a failed file exists");
-    this.#failures.push({ path: file.path, worker: part.id, code, message });
+    this.#failures.push({ path: file.path, worker: part.id, ...error });
   }
 }

@@ -54,7 +54,7 @@ export function jobStatus(
       ? {}
       : { plannedDollars: plan.egress.dollars, copiesDollars: plan.egress.copiesDollars }),
     ...defined({ selection: document.selection }),
-    ...(document.planError === undefined ? {} : { errorCode: document.planError.code }),
+    ...defined({ errorCode: document.planError?.code, problem: document.planError?.problem }),
     ...(traffic === undefined || traffic.wireBytes === traffic.plainBytes ? {} : { encoding: traffic }),
     ...defined({ entryWorker, commit: plan.commit }),
   };

@@ -47,7 +47,7 @@ export function makeModels(
   const held = new RetainedVersions(terms);
   const files = new TreeFiles({ leadership, blockMap, slices, contents, held });
   const reader = new ManifestReader({ reader: new FileReader(parts), slices, logger, closing: lifecycle.closing });
-  const manifests = new Manifests({ leadership, files, reader, slices });
+  const manifests = new Manifests({ leadership, files, reader, stores, slices });
   const { changes } = events;
   const directories = new DirectoryIndex({ namespace, changes, slices });
   const finder = new ModelFinder({

@@ -18,10 +18,12 @@ import {
 } from "../../base/models/published-files.ts";
 import { essentialAmong, missingShard } from "../../base/models/uploads.ts";
 import { joinPath, type Path, relativePath } from "../../base/path.ts";
+import type { ProblemCode } from "../../base/status/problem-codes.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { type ManifestEntry, manifestBlockBytes } from "../../io/hash/version-manifest.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
+import type { UnderStores } from "../state/under-stores.ts";
 import { isDamagedManifest, type ManifestReader } from "./manifest-reader.ts";
 import type { TreeFiles } from "./tree-files.ts";
 
@@ -29,6 +31,7 @@ type Dependencies = {
   readonly leadership: Leadership;
   readonly files: Pick<TreeFiles, "describe" | "ensureListed" | "known">;
   readonly reader: ManifestReader;
+  readonly stores: Pick<UnderStores, "of">;
   readonly slices: Pick<TimeSlices, "forEach">;
 };
 
@@ -108,7 +111,8 @@ export class Manifests {
         const entry = (await reader.entriesOf(manifest))?.get(relativePath(file.path, version));
         if (entry === undefined) continue;
         const replaced = whyReplaced(file, version, entry);
-        if (replaced !== undefined) return { state: "refused", reason: replaced };
+        if (replaced !== undefined)
+          return { state: "refused", reason: replaced, problem: "file-replaced" satisfies ProblemCode };
         const checksums = await reader.checksumsOf(manifest, entry);
         return { state: "published", reason: "", published: { version, sha256: entry.sha256, checksums } };
       } catch (error) {
@@ -128,13 +132,19 @@ export class Manifests {
     const isListed = directory !== undefined && leadership.namespace.syncedMs(directory.inodeId) > 0;
     const known = this.#manifestOf(version);
     if (known !== undefined || (isListed && !this.#hasMarker(version))) return known;
-    // Some web servers answer every path, and their page would pass for a damaged manifest.
-    if (/^https?:/i.test(leadership.mountOf(version)?.uri ?? "")) return undefined;
-    await leadership.statFresh(joinPath(version, manifestName)).catch((error: unknown) => {
+    await this.#probe(version).catch((error: unknown) => {
       // A store that may not be listed reports an absent object as forbidden.
       if (toHeadpondError(error).retryable) throw error;
     });
     return this.#manifestOf(version);
+  }
+
+  async #probe(version: Path): Promise<void> {
+    const { leadership, stores } = this.#deps;
+    const mount = leadership.mountOf(version);
+    // Such a store's page for a missing file would pass for a damaged manifest.
+    if (mount !== undefined && (await stores.of(mount)).traits.mayAnswerAnyKey === true) return;
+    await leadership.statFresh(joinPath(version, manifestName));
   }
 
   async #firstDifference(version: Path, entries: ReadonlyMap<string, ManifestEntry>): Promise<string | undefined> {

@@ -163,7 +163,8 @@ export class ModelFinder {
 
   /** Undefined if `path` is above the units. `shapes` holds those of the directories that were passed before. */
   async #ofUnitAbove(path: Path, shapes: Map<Path, Shape>): Promise<readonly Model[] | undefined> {
-    let [directory, above]: [Path, Shape] = [rootPath, "plain"];
+    let directory: Path = rootPath;
+    let above: Shape = "plain";
     for (const name of pathNames(path)) {
       directory = joinPath(directory, name);
       const shape: Shape = shapes.get(directory) ?? (await this.#shapeOf(directory, above));

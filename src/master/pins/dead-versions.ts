@@ -53,7 +53,8 @@ export class DeadVersions {
   /** Scans the next slice. Workers may evict the versions just `found`. The grace period of the `expired` is over. */
   step(): Record<"found" | "expired", FileVersionId[]> {
     const nowMs = this.#clock.monotonicMs();
-    const [found, expired]: [FileVersionId[], FileVersionId[]] = [[], []];
+    const found: FileVersionId[] = [];
+    const expired: FileVersionId[] = [];
     const { versions, next } = this.#blockMap.slice(this.#cursor, this.#limits.sliceVersions);
     this.#cursor = next;
     for (const version of versions) {

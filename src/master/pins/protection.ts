@@ -134,7 +134,9 @@ export class Protection {
 
   copiesOf(version: VersionKey): Copies {
     const { blockMap, registry } = this.#deps;
-    const [pinned, cached, draining]: [WorkerId[], WorkerId[], WorkerId[]] = [[], [], []];
+    const pinned: WorkerId[] = [];
+    const cached: WorkerId[] = [];
+    const draining: WorkerId[] = [];
     blockMap.forEachHolder(version.inodeId, version.contentVersion, (id, { complete }) => {
       const worker = complete ? registry.get(id) : undefined;
       if (worker?.state === "draining") draining.push(id);

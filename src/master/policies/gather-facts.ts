@@ -81,7 +81,7 @@ export function gatherFacts(sources: FactSources): RolloutFacts {
       return workers.length > 0 && workers.every(({ state }) => state === "live");
     },
     readyOn: (version) => readiness.readyOn(version),
-    isLoading: (version) => [...sources.jobs.demanded()].some(({ wish }) => wish === nameOf(version)),
+    isLoading: (version) => [...sources.jobs.demanded()].some(({ demand }) => demand === nameOf(version)),
     progressOf: (loads) => sources.progress.of(loads),
     loadProblemOf: (version) => problems.of(version),
     lacksSpace: (version) => problems.lacksSpace(version),

@@ -3,7 +3,7 @@
 import type { WorkerId } from "../../base/ids.ts";
 import type { JobStatus } from "../../base/jobs.ts";
 import type { Path } from "../../base/path.ts";
-import { tooLarge } from "../../base/status/space-remedies.ts";
+import { tooLarge } from "../../base/status/problem-codes.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
 import { sizeOf } from "../models/subsets.ts";
 import type { CopyTask, PolicyDemand } from "../replication/demand.ts";
@@ -69,11 +69,11 @@ export class LoadProblems {
       const small = targets.filter(({ capacityBytes }) => capacityBytes < bytes).length;
       const isTooLarge = small > 0 && targets.length - small < demand.copies;
       const excess = isTooLarge ? `, ${tooLarge.model} of ${formatCount(small, "worker")}` : "";
-      this.#fail(
-        demand.name,
-        "room",
-        `no worker has room for ${copies} of ${path}, which take ${formatBytes(bytes)} each${excess}`,
-      );
+      this.#fail(demand.name, {
+        cause: "room",
+        reason: `no worker has room for ${copies} of ${path}, which take ${formatBytes(bytes)} each${excess}`,
+        ...(isTooLarge && { code: "model-too-large" }),
+      });
     }
     const { lacking: now } = this.#state();
     return before.size !== now.size || [...now].some((name) => !before.has(name));
@@ -86,7 +86,10 @@ export class LoadProblems {
     if (failed.length > 0 && remaining.length === 0) return;
     const [first] = remaining;
     const why = first === undefined ? (reason ?? state) : `${first.path} on ${first.worker}: ${first.message}`;
-    this.#fail(name, "load", `a load ${state === "partial" ? "succeeded only in part" : state}: ${why}`);
+    this.#fail(name, {
+      cause: "load",
+      reason: `a load ${state === "partial" ? "succeeded only in part" : state}: ${why}`,
+    });
   }
 
   /** Whether freeing other versions could help. It cannot if the version is larger than every cache. */
@@ -97,10 +100,11 @@ export class LoadProblems {
   }
 
   /** Notifies once per cause. */
-  #fail(name: string, cause: "room" | "load", reason: string): void {
+  #fail(name: string, problem: LoadProblem): void {
+    const { cause, reason } = problem;
     const isKnown = this.#state().problems.get(name)?.cause === cause;
     if (this.#state().problems.size >= remembersMax) this.#state().problems.clear();
-    this.#state().problems.set(name, { cause, reason });
+    this.#state().problems.set(name, problem);
     // The load is retried every minute, with a slightly different error each time.
     if (isKnown) return;
     this.failedCount++;

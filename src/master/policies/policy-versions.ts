@@ -151,7 +151,8 @@ export class PolicyVersions {
   /** The lines of one version that policies do not visit. Lists it in its store, if that was never done. */
   async unvisited(path: Path, { rules, aliases, waits, signal }: Scope): Promise<ModelVersions[]> {
     const { files, finder } = this.#deps;
-    const [series = rootPath, name] = [parentPath(path), baseName(path)];
+    const series = parentPath(path) ?? rootPath;
+    const name = baseName(path);
     if (!rules.some(({ patterns }) => patterns.some((pattern) => pattern.matches(path)))) return [];
     await files.ensureListed(path, signal);
     const model = await finder.version(series, name, signal);

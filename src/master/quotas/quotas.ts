@@ -19,6 +19,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
+import { problemDetails } from "../../base/status/problem-codes.ts";
 import { formatBytes } from "../../base/units.ts";
 import type { Rollouts } from "../policies/make-rollouts.ts";
 import type { Decision } from "../rollout/decisions.ts";
@@ -83,7 +84,10 @@ export class Quotas implements TeamSpace {
   reservePin(team: string, path: Path, files: readonly SizedFile[]): Disposable {
     const workers = this.#deps.registry.live().map(({ id }) => id);
     const refusal = this.#usageOf(team, this.#claims()).refusalOnAny(workers, () => files);
-    if (refusal !== undefined) throw new HeadpondError("no-space", `cannot pin ${path} on every worker: ${refusal}`);
+    if (refusal !== undefined)
+      throw new HeadpondError("no-space", `cannot pin ${path} on every worker: ${refusal}`, {
+        details: problemDetails("over-quota"),
+      });
     const reservation = this.reserve({ team, kind: "pin", path, filesOn: () => files });
     const release = (): void => reservation[Symbol.dispose]();
     // The reservation lasts until the list of pins has this one.
@@ -110,7 +114,10 @@ export class Quotas implements TeamSpace {
     if (limitBytes === undefined) return undefined;
     const claims = [...this.#claims({ leases: false }), ...others.map((other) => leaseClaim(worker, other))];
     const refusal = this.#usageOf(team, claims).refusal(worker, files);
-    if (refusal !== undefined) throw new HeadpondError("no-space", `cannot lease ${path}: ${refusal}`);
+    if (refusal !== undefined)
+      throw new HeadpondError("no-space", `cannot lease ${path}: ${refusal}`, {
+        details: problemDetails("over-quota"),
+      });
     return limitBytes;
   }
 

@@ -3,7 +3,7 @@
 import { distinctBytes, exceedsQuota, type Protection, type SizedFile } from "../../base/auth/quotas.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { appendTo, getOrCreate } from "../../base/maps.ts";
-import { overQuota } from "../../base/status/space-remedies.ts";
+import { overQuota } from "../../base/status/problem-codes.ts";
 import { formatBytes } from "../../base/units.ts";
 import type { Claim } from "../state/team-space.ts";
 

@@ -344,9 +344,9 @@ export class ReplicationManager {
   async #applyPolicies(): Promise<void> {
     const { demands: policies, jobs, logger } = this.#deps;
     await this.#reapLoads(({ name }) => name !== undefined);
-    for (const { id, wish } of jobs.demanded()) {
-      if (policies.pass?.names.has(wish) !== false) continue;
-      logger.info("cancelling a load that no policy or alias needs", { jobId: id, wish });
+    for (const { id, demand } of jobs.demanded()) {
+      if (policies.pass?.names.has(demand) !== false) continue;
+      logger.info("cancelling a load that no policy or alias needs", { jobId: id, demand });
       await jobs.cancel(id);
     }
     const { open = [] } = policies.pass ?? {};
@@ -520,7 +520,7 @@ export class ReplicationManager {
         path,
         to,
         priority,
-        wish: name,
+        demand: name,
         version,
         ...defined({ selection }),
         ...baseFields(base),

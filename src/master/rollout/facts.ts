@@ -11,10 +11,16 @@ import type { RolloutRow } from "../../base/models/rollouts.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { WorkloadReportRow } from "../../base/models/workload-report.ts";
 import type { Path } from "../../base/path.ts";
+import type { ProblemCode } from "../../base/status/problem-codes.ts";
 import type { NameState } from "./state.ts";
 import type { Rule, Version } from "./versions.ts";
 
-export type LoadProblem = { readonly cause: "room" | "load" | "budget"; readonly reason: string };
+export type LoadProblem = {
+  readonly cause: "room" | "load" | "budget";
+  readonly reason: string;
+  /** Narrows a lack of room. */
+  readonly code?: ProblemCode;
+};
 
 export type MeasuredLoad = {
   readonly version: Version;

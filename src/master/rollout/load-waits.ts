@@ -15,8 +15,12 @@ export function checkWait(version: Version, facts: RolloutFacts): Cause {
   if (failure !== undefined)
     return { cause: "checking", problem: "unreadable", reason: `its files could not be checked: ${failure}` };
   // Its load begins before the last check.
-  const { cause: problem, reason = "its files are being checked" } = facts.loadProblemOf(version) ?? {};
-  return { cause: "checking", reason, ...(problem && { problem }) };
+  const problem = facts.loadProblemOf(version);
+  return { cause: "checking", reason: "its files are being checked", ...(problem && asWait(problem)) };
+}
+
+function asWait({ cause, ...rest }: LoadProblem): Omit<Cause, "cause"> {
+  return { problem: cause, ...rest };
 }
 
 /** Only for loads that are not complete. */
@@ -35,17 +39,17 @@ export function loadWait(loads: readonly NameLoad[], facts: RolloutFacts): LoadW
     if (problem?.cause === "room" && isMakingRoom(load, facts))
       return {
         cause: "loading",
-        problem: "room",
+        ...asWait(problem),
         reason: `${problem.reason}, until the previous version is freed`,
         isIdle: true,
       };
     if (problem !== undefined && (idleMs >= problemMs || !facts.isLoading(version)))
-      return { cause: "failed", problem: problem.cause, reason: problem.reason };
+      return { cause: "failed", ...asWait(problem) };
     passing ??= problem;
   }
   if (idleMs >= rolloutLimits.stalledMs)
     return { cause: "failed", reason: `no byte of it has arrived for ${formatDuration(rolloutLimits.stalledMs)}` };
-  if (passing !== undefined) return { cause: "loading", problem: passing.cause, reason: passing.reason };
+  if (passing !== undefined) return { cause: "loading", ...asWait(passing) };
   const { ready, wanted } = copiesOf(loads, facts);
   return { cause: "loading", reason: `it is READY on ${ready} of ${wanted} target workers` };
 }
@@ -65,7 +69,7 @@ export function isMakingRoom({ decision, version }: View, facts: RolloutFacts): 
 
 export function problemOf({ decision, version }: View, facts: RolloutFacts): LoadProblem | undefined {
   const reason = decision.overQuota?.get(version);
-  return reason === undefined ? facts.loadProblemOf(version) : { cause: "room", reason };
+  return reason === undefined ? facts.loadProblemOf(version) : { cause: "room", reason, code: "over-quota" };
 }
 
 export function copiesOf(loads: readonly NameLoad[], facts: RolloutFacts): { ready: number; wanted: number } {

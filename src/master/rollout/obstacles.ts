@@ -3,6 +3,7 @@
 import { isSameVersion } from "../../base/models/aliases.ts";
 import { isTemporaryName } from "../../base/models/version-names.ts";
 import { baseName } from "../../base/path.ts";
+import type { ProblemCode } from "../../base/status/problem-codes.ts";
 import type { Decision } from "./decisions.ts";
 import { isManual, isNewer } from "./holds.ts";
 import { checkWait, loadWait, problemOf } from "./load-waits.ts";
@@ -15,6 +16,8 @@ import { type Cause, meanings, type Step, type VersionCause } from "./waits.ts";
 export type Problem = {
   readonly cause: VersionCause;
   readonly reason: string;
+  /** Narrows a lack of room. */
+  readonly code?: ProblemCode;
   /** The wait behind it. Absent for a version that no name is to move to. */
   readonly wait?: Cause["cause"];
   /** The name leads to the version, and the rollout has not ended. */
@@ -48,8 +51,8 @@ export function obstaclesOf(decision: Decision, name: Step, loads: NameLoads): O
   return obstacles;
 }
 
-function fromWait({ cause, problem, reason }: Cause): Problem {
-  return { cause: problem ?? meanings[cause].version, reason, wait: cause };
+function fromWait({ cause, problem, reason, code }: Cause): Problem {
+  return { cause: problem ?? meanings[cause].version, reason, wait: cause, ...(code && { code }) };
 }
 
 /** Without waves or `--wait-for-sites`, sites without workloads follow at their own pace, and report their own obstacles. */

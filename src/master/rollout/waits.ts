@@ -2,6 +2,7 @@
 
 import type { ModelVersion } from "../../base/models/aliases.ts";
 import type { RolloutRow, RolloutStatus } from "../../base/models/rollouts.ts";
+import type { ProblemCode } from "../../base/status/problem-codes.ts";
 import { labelOf, type NameState } from "./state.ts";
 
 /** The values of `cause` in `models versions` and the metrics that need an operator, or at least a trainer. */
@@ -48,6 +49,8 @@ export type Wait = {
   readonly reason: string;
   /** What is wrong with the version's check or load. It replaces the table's `version`. */
   readonly problem?: VersionCause;
+  /** Narrows a lack of room. */
+  readonly code?: ProblemCode;
   /** Names a workload and its pod, which not every reader of the model may see. */
   readonly detail?: string;
   /** A workload has missed its progress deadline on `to`. */

@@ -63,7 +63,7 @@ export class EgressService {
 
   async budgets(): Promise<ReplyOf<MasterMethods["egressBudgets"]>> {
     await this.#deps.leadership.barrier({});
-    return { budgets: this.#deps.budgets.statuses() };
+    return { budgets: this.#deps.budgets.checkAndNotify() };
   }
 
   /** Throws `invalid`, `not-found`. */
@@ -76,7 +76,7 @@ export class EgressService {
     }
     await this.#store(request, budget.name, JSON.stringify(budget));
     onBudgets();
-    const status = budgets.statuses().find(({ name }) => name === budget.name);
+    const status = budgets.checkAndNotify().find(({ name }) => name === budget.name);
     if (status === undefined) throw new HeadpondError("not-found", `budget ${budget.name} was removed concurrently`);
     await leadership.barrier({});
     return status;

@@ -307,6 +307,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     clock,
   });
   const waits = new Waits({
+    terms: parts.state.terms,
     jobs,
     registry,
     budgets,

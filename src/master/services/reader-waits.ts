@@ -72,7 +72,7 @@ export function readerWaits(
   return Array.from(groups.values(), (group): Wait => {
     const oldestFirst = group.toSorted((a, b) => sinceOf(a) - sinceOf(b));
     const oldest = oldestFirst[0] as ReportedReader;
-    const { cause, detail, peer, budget } = oldest.reader.why;
+    const { cause, detail, peer, budget, problem } = oldest.reader.why;
     const path = pathOf(oldest.reader);
     const model = modelOf(oldest.reader.path);
     const workers = new Set(oldestFirst.map(({ worker }) => worker));
@@ -81,7 +81,7 @@ export function readerWaits(
     const bytesDone = model?.places.reduce((sum, { worker, bytes }) => sum + (ids.has(worker) ? bytes : 0), 0);
     const rate = [...workers].reduce((sum, { originRate, peerRate }) => sum + originRate + peerRate, 0);
     const isMeasured = bytesDone !== undefined && bytesTotal !== undefined;
-    const [why, advice] = explain(cause, detail);
+    const [why, advice] = explain(cause, detail, problem);
     const who = group.length === 1 ? "a reader" : `${group.length} readers`;
     const failed = group.every(({ reader }) => reader.reads === 0) ? " failed" : "";
     const where = ids.size === 1 ? oldest.worker.id : formatCount(ids.size, "worker");

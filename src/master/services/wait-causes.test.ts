@@ -132,3 +132,16 @@ test("a load that stalls at a site without a link names home, and one that its p
   assert.match(`${message}. ${remedy}`, /: home does not answer\. Check the link/);
   assert.deepEqual(only({ isCutOff: true }), only({}));
 });
+
+test("a problem code chooses the remedy, and the message does only for an older peer", () => {
+  const failed = (fields: object) => only({ job: { failed: [{ ...failure("no-space")[0], ...fields }] } });
+  const coded = failed({ problem: "file-too-large" });
+  const message = "a file must fit in one directory";
+  assert.match(coded.remedy ?? "", /larger than this file/);
+  assert.equal(failed({ message }).remedy, coded.remedy);
+  assert.equal(failed({ message, problem: "of-a-later-release" }).remedy, failed({}).remedy);
+  assert.match(only({ job: { ...scenes["no-space"].job, problem: "over-quota" } }).remedy ?? "", /quota set/);
+  const obstacle = { reason: "", version: { path, publishedMs: 1 } };
+  assert.equal(rolloutWait({ ...obstacle, cause: "load" }, coded).remedy, coded.remedy);
+  assert.match(rolloutWait({ ...obstacle, cause: "room", code: "over-quota" }, undefined).remedy ?? "", /quota set/);
+});

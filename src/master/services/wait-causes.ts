@@ -9,10 +9,9 @@ import type { WorkerId } from "../../base/ids.ts";
 import type { JobFailure, JobStatus, JobWorkerProgress } from "../../base/jobs.ts";
 import type { ExportProblem } from "../../base/models/export-problems.ts";
 import type { ModelStatus } from "../../base/models/model-status.ts";
-import { wasReplaced } from "../../base/models/published-files.ts";
 import type { Path } from "../../base/path.ts";
 import { shellQuote } from "../../base/quote.ts";
-import { overQuota, quotaRemedy, tooLargeRemedy } from "../../base/status/space-remedies.ts";
+import { knownProblems, recognizeProblem } from "../../base/status/problem-codes.ts";
 import {
   errorCauses,
   type LoadCause,
@@ -114,17 +113,17 @@ const explanations: Readonly<Record<Explained, readonly [why: string, remedy?: s
 
 const cutOff = "this site has no connection to home";
 
-/** The usual explanation of a cause, unless its `detail` calls for another remedy. */
-export function explain(cause: Explained, detail: string | undefined): (typeof explanations)[Explained] {
-  if (cause === "no-space" && detail?.includes(overQuota) === true) {
-    return [`its team ${overQuota}`, quotaRemedy];
-  }
-  if (cause === "corrupt" && detail?.includes(wasReplaced) === true)
-    return ["a published file was replaced", "Restore the file in the store, or publish a new version."];
+/** The usual explanation of a cause, unless its `problem` or `detail` calls for another remedy. */
+export function explain(
+  cause: Explained,
+  detail: string | undefined,
+  problem: string | undefined,
+): (typeof explanations)[Explained] {
   if (detail === cutOff)
     return ["home does not answer", "Check the link to home. `headpond sites` has its last error."];
-  const remedy = cause === "no-space" ? tooLargeRemedy(detail) : undefined;
-  return remedy === undefined ? explanations[cause] : ["it is too large for the cache", remedy];
+  const code = recognizeProblem(problem, detail);
+  const known = code && knownProblems[code];
+  return known?.cause === cause ? [known.why, known.remedy] : explanations[cause];
 }
 
 const statusRemedy = "`headpond rollout status` names the workload and its pod.";
@@ -174,15 +173,22 @@ export function loadWaits(facts: LoadFacts): Wait[] {
   const { id, path, state, finishedMs } = job;
   if (state === "succeeded" || state === "cancelled") return [];
   const hasEnded = state === "failed" || state === "partial";
-  const waitOf = (cause: LoadCause, where: string, detail: string | undefined): Wait => {
-    const [why, advice] = explain(cause, detail);
+  const waitOf = (cause: LoadCause, where: string, detail: string | undefined, problem?: string): Wait => {
+    const [why, advice] = explain(cause, detail, problem);
     const remedy = hasEnded ? `${advice} Then run \`headpond jobs retry ${id}\`.` : advice;
     const message = `load ${id} of ${path}${hasEnded ? " failed" : ""}${where}: ${why}`;
-    return { kind: "load", path, cause, message, job: id, ...defined({ detail, remedy, sinceMs: finishedMs }) };
+    return {
+      kind: "load",
+      path,
+      cause,
+      message,
+      job: id,
+      ...defined({ detail, problem, remedy, sinceMs: finishedMs }),
+    };
   };
   if (state === "planning") return [{ ...waitOf("planning", "", undefined), ...naming(pods) }];
   if (job.workers.length === 0)
-    return hasEnded ? [{ ...waitOf(causeOfError(job.errorCode), "", job.reason), ...naming(pods) }] : [];
+    return hasEnded ? [{ ...waitOf(causeOfError(job.errorCode), "", job.reason, job.problem), ...naming(pods) }] : [];
   const errors = new Map([...job.failed, ...facts.retries].toReversed().map((error) => [error.worker, error]));
   // A job lists a limited number of failures.
   const errorOf = (worker: WorkerId) => errors.get(worker) ?? (hasEnded ? job.failed[0] : undefined);
@@ -204,12 +210,13 @@ export function loadWaits(facts: LoadFacts): Wait[] {
     const where = ` on ${who}, at ${formatBytes(bytesDone)} of ${formatBytes(bytesTotal)}`;
     const stopping = cause === "budget" ? budget : undefined;
     const peer = cause === "peer-slow" ? facts.worker(parts[0]?.worker as WorkerId).slowPeer : undefined;
+    const failure = workers.map(errorOf).find((error) => error !== undefined);
     const detail =
       stopping?.reason ??
       (cause === "stalled" && facts.isCutOff === true ? cutOff : undefined) ??
       (cause === "origin-slow" ? facts.worker(parts[0]?.worker as WorkerId).slowRelay : undefined) ??
       (peer && `the slow peer is ${peer}`) ??
-      workers.map(errorOf).find((error) => error !== undefined)?.message;
+      failure?.message;
     const resetSeconds = stopping && Math.max(0, stopping.untilMs - nowMs) / 1000;
     const etaSeconds = advancing.includes(cause) ? job.etaSeconds : resetSeconds;
     const here = new Set(parts.map(({ worker }) => worker));
@@ -220,7 +227,11 @@ export function loadWaits(facts: LoadFacts): Wait[] {
       bytesTotal,
       ...naming(pods.filter(({ worker }) => here.has(worker))),
     };
-    return { ...waitOf(cause, where, detail), ...numbers, ...defined({ etaSeconds, budget: stopping?.name, peer }) };
+    return {
+      ...waitOf(cause, where, detail, failure?.problem),
+      ...numbers,
+      ...defined({ etaSeconds, budget: stopping?.name, peer }),
+    };
   });
 }
 
@@ -278,7 +289,7 @@ export function rolloutWait(
   const cause = isChecking
     ? "verifying"
     : ((followed?.cause as LoadCause | undefined) ?? obstacleCauses[obstacle.cause]);
-  const [why, remedy] = explain(cause, followed?.detail ?? obstacle.reason);
+  const [why, remedy] = explain(cause, followed?.detail ?? obstacle.reason, followed?.problem ?? obstacle.code);
   const rest = defined({ remedy, job: followed?.job, etaSeconds: followed?.etaSeconds });
   return { kind: "rollout", path, cause, message: `rollout of ${path}: ${why}`, detail: obstacle.reason, ...rest };
 }

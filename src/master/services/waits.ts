@@ -24,6 +24,7 @@ import type { Jobs } from "../jobs/jobs.ts";
 import type { Models } from "../models/models.ts";
 import type { OriginRateLimits } from "../origin/rate-limits.ts";
 import type { RolloutReports } from "../policies/rollout-reports.ts";
+import type { Terms } from "../state/term.ts";
 import { isServing, type RegisteredWorker, type WorkerRegistry } from "../workers/worker-registry.ts";
 import { isClientNamed, type ReportedReader, readerWaits, reportedReaders } from "./reader-waits.ts";
 import { idleModel, loadWaits, noLeader, rolloutWait, verificationWaits, waitCauseLimits } from "./wait-causes.ts";
@@ -42,6 +43,7 @@ type WhyRequest = RequestOf<MasterMethods["why"]>;
 type WaitingPod = NamedReader & { readonly job: JobId };
 
 export type WaitsDependencies = {
+  readonly terms: Terms;
   readonly jobs: Pick<Jobs, "active" | "ended" | "status" | "retries" | "isQueued" | "spans">;
   readonly registry: Pick<WorkerRegistry, "all" | "get">;
   readonly budgets: Pick<EgressBudgets, "refusing">;
@@ -63,41 +65,42 @@ export type WaitsDependencies = {
 type Progress = { readonly bytes: number; readonly changedMs: number; readonly hasMoved: boolean };
 type Rollout = { readonly wait: Wait; readonly series: Path };
 
+class TermState {
+  progress = new Map<JobId, ReadonlyMap<WorkerId, Progress>>();
+  /** The highest priority among the loads for which each worker receives data. */
+  busy = new Map<WorkerId, number>();
+  loads: readonly Wait[] = [];
+  /** When each current cause was first seen, by `keyOf`. */
+  readonly since = { load: new Map<string, number>(), rollout: new Map<string, number>() };
+  readonly sampledMs = { load: Number.NEGATIVE_INFINITY, rollout: Number.NEGATIVE_INFINITY };
+}
+
 export class Waits {
   readonly #deps: WaitsDependencies;
-  #progress = new Map<JobId, ReadonlyMap<WorkerId, Progress>>();
-  /** The highest priority among the loads for which each worker receives data. */
-  #busy = new Map<WorkerId, number>();
-  #loads: readonly Wait[] = [];
-  /** When each current cause was first seen, by `keyOf`. */
-  #since = { load: new Map<string, number>(), rollout: new Map<string, number>() };
-  #sampledMs = { load: Number.NEGATIVE_INFINITY, rollout: Number.NEGATIVE_INFINITY };
+  readonly #state: () => TermState;
   #leaderlessSinceMs: number | undefined;
   readonly #pods: BoundedMap<string, WaitingPod>;
 
   constructor(dependencies: WaitsDependencies) {
     this.#deps = dependencies;
+    this.#state = dependencies.terms.local(() => new TermState());
     const expiry = { afterMs: waitingPodMs, nowMs: () => dependencies.clock.monotonicMs() };
     this.#pods = new BoundedMap({ entriesMax: waitingPodsMax, expiry });
   }
 
   /** The waits of the active loads, as of the last sample. */
   get loads(): readonly Wait[] {
-    return this.#loads;
+    return this.#state().loads;
   }
 
-  tick(isLeading: boolean): void {
+  tick(): void {
     if (this.#deps.knowsLeader()) this.#leaderlessSinceMs = undefined;
     else this.#leaderlessSinceMs ??= Math.round(this.#deps.clock.wallMs());
-    if (!isLeading) {
-      this.#loads = [];
-      for (const map of [this.#progress, this.#since.load, this.#since.rollout]) map.clear();
-      return;
-    }
+    if (!this.#deps.terms.isLeading) return;
     const nowMs = this.#deps.clock.monotonicMs();
     try {
-      if (nowMs - this.#sampledMs.load >= loadSampleMs) this.#sampleLoads();
-      if (nowMs - this.#sampledMs.rollout >= rolloutSampleMs) this.#sampleRollouts(this.#failures());
+      if (nowMs - this.#state().sampledMs.load >= loadSampleMs) this.#sampleLoads();
+      if (nowMs - this.#state().sampledMs.rollout >= rolloutSampleMs) this.#sampleRollouts(this.#failures());
     } catch (error) {
       // The caller's loop also tracks the liveness of workers, and must continue.
       this.#deps.logger.warn("could not sample the causes of waits", { error });
@@ -176,18 +179,18 @@ export class Waits {
       const model = await models.holding(path);
       if (model !== undefined) known.set(path, models.statusOf(model));
     }
-    const isLoading = (model: Path): boolean => this.#loads.some(({ path }) => overlaps(path, model));
+    const isLoading = (model: Path): boolean => this.#state().loads.some(({ path }) => overlaps(path, model));
     return readerWaits(readers, (path) => known.get(path), isLoading);
   }
 
   /** Returns the active loads. */
   #sampleLoads(): JobStatus[] {
     const nowMs = this.#deps.clock.monotonicMs();
-    this.#sampledMs.load = nowMs;
+    this.#state().sampledMs.load = nowMs;
     const active = this.#deps.jobs.active();
-    const before = this.#progress;
-    this.#progress = new Map();
-    this.#busy = new Map();
+    const before = this.#state().progress;
+    this.#state().progress = new Map();
+    this.#state().busy = new Map();
     for (const { id, workers, priority } of active) {
       const own = new Map<WorkerId, Progress>();
       for (const { worker, bytesDone: bytes, ready } of workers) {
@@ -196,22 +199,23 @@ export class Waits {
         const progress = last?.bytes === bytes ? last : { bytes, changedMs: nowMs, hasMoved: last !== undefined };
         own.set(worker, progress);
         if (progress.hasMoved && nowMs - progress.changedMs < waitCauseLimits.stalledMs) {
-          this.#busy.set(worker, Math.max(priority, this.#busy.get(worker) ?? 0));
+          this.#state().busy.set(worker, Math.max(priority, this.#state().busy.get(worker) ?? 0));
         }
       }
-      this.#progress.set(id, own);
+      this.#state().progress.set(id, own);
     }
-    this.#loads = active.flatMap((job) => this.#waitsOf(job));
-    this.#remember("load", this.#loads);
-    this.#deps.jobs.spans.observe(this.#loads, nowMs);
+    this.#state().loads = active.flatMap((job) => this.#waitsOf(job));
+    this.#remember("load", this.#state().loads);
+    this.#deps.jobs.spans.observe(this.#state().loads, nowMs);
     return active;
   }
 
   #sampleRollouts(failed: readonly JobStatus[]): Rollout[] {
     const { rollouts: reports, clock } = this.#deps;
-    this.#sampledMs.rollout = clock.monotonicMs();
+    this.#state().sampledMs.rollout = clock.monotonicMs();
     const { obstacles } = reports;
-    const loads = obstacles.length === 0 ? [] : [...this.#loads, ...failed.flatMap((job) => this.#waitsOf(job))];
+    const loads =
+      obstacles.length === 0 ? [] : [...this.#state().loads, ...failed.flatMap((job) => this.#waitsOf(job))];
     const loadsOf = Map.groupBy(loads.sort(bySeverity), ({ path }) => path);
     const rollouts = obstacles.map((obstacle) => {
       const { path, series } = obstacle.version;
@@ -225,11 +229,11 @@ export class Waits {
   }
 
   #remember(kind: "load" | "rollout", waits: readonly Wait[]): void {
-    this.#since[kind] = new Map(waits.map((wait) => [keyOf(wait), this.#dated(kind, wait).sinceMs]));
+    this.#state().since[kind] = new Map(waits.map((wait) => [keyOf(wait), this.#dated(kind, wait).sinceMs]));
   }
 
   #dated(kind: "load" | "rollout", wait: Wait): Wait & { readonly sinceMs: number } {
-    const sinceMs = wait.sinceMs ?? this.#since[kind].get(keyOf(wait)) ?? Math.round(this.#deps.clock.wallMs());
+    const sinceMs = wait.sinceMs ?? this.#state().since[kind].get(keyOf(wait)) ?? Math.round(this.#deps.clock.wallMs());
     return { ...wait, sinceMs };
   }
 
@@ -258,8 +262,8 @@ export class Waits {
             ({ reason, path }) => reason === "relay-slow" && path !== undefined && isWithin(path as Path, job.path),
           )?.detail,
           hasProblems: (worker?.problems.length ?? 0) > 0,
-          idleMs: nowMs - (this.#progress.get(job.id)?.get(id)?.changedMs ?? nowMs),
-          isBusy: (this.#busy.get(id) ?? -1) >= job.priority,
+          idleMs: nowMs - (this.#state().progress.get(job.id)?.get(id)?.changedMs ?? nowMs),
+          isBusy: (this.#state().busy.get(id) ?? -1) >= job.priority,
         };
       },
       nowMs: clock.wallMs(),

@@ -78,7 +78,14 @@ export const JobDocument = Type.Object({
   finishedMs: Type.Optional(TimeMs),
   reason: Type.Optional(Type.String()),
   /** The error that prevented planning. */
-  planError: Type.Optional(Type.Object({ code: Type.String(), message: Type.String(), retryable: Type.Boolean() })),
+  planError: Type.Optional(
+    Type.Object({
+      code: Type.String(),
+      message: Type.String(),
+      retryable: Type.Boolean(),
+      problem: Type.Optional(Type.String()),
+    }),
+  ),
   plan: LoadPlan,
   /** `packVersions`. */
   versions: Type.String(),
@@ -152,8 +159,11 @@ export function readJobDocument(id: JobId, text: string): JobDocument {
 /** Throws the planning error, if there was one. */
 export function planOf({ plan, planError }: JobDocument): LoadPlan {
   if (planError === undefined) return plan;
-  const { code, message, retryable } = planError;
-  throw new HeadpondError(isErrorCode(code) ? code : "internal", message, { retryable });
+  const { code, message, retryable, problem } = planError;
+  throw new HeadpondError(isErrorCode(code) ? code : "internal", message, {
+    retryable,
+    details: problem === undefined ? undefined : { problem },
+  });
 }
 
 /** An unreadable mark is ignored, because it only affects statistics. */

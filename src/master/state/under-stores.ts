@@ -15,6 +15,7 @@ import { showsTags } from "../../base/repository-mounts.ts";
 import { formatCount } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 import type { MountRow } from "../../namespace/registry.ts";
 import { type ArchiveIndexes, type ReadOptions, type UnderStore } from "../../under-store/under-store.ts";
 import { storeOptions } from "./mount-options.ts";
@@ -165,18 +166,14 @@ export class UnderStores {
    */
   async check(path: Path, source: StoreSource, self: ClusterLink, signal?: AbortSignal): Promise<MountedFacts> {
     let store: UnderStore | undefined;
-    const timeout = new AbortController();
-    const timer = this.#deps.clock.timer(checkTimeoutMs, () => {
-      timeout.abort(new HeadpondError("timeout", `no answer within ${checkTimeoutMs} ms`));
-    });
-    const both = signal === undefined ? timeout.signal : AbortSignal.any([signal, timeout.signal]);
+    using deadline = timeoutSignal(this.#deps.clock, checkTimeoutMs, { signal });
     try {
       store = await this.#deps.open(source.uri, storeOptions(source.options));
-      const root = await store.currentRoot?.(both);
-      const reached = await reach(store, root ?? "", both);
-      await checkChain(store, self, both);
+      const root = await store.currentRoot?.(deadline.signal);
+      const reached = await reach(store, root ?? "", deadline.signal);
+      await checkChain(store, self, deadline.signal);
       const { repositoryDepth = 0 } = store.traits;
-      const warning = await skippedNamesWarning(store, root ?? "", both);
+      const warning = await skippedNamesWarning(store, root ?? "", deadline.signal);
       return {
         ...(repositoryDepth === 0 ? {} : { repositoryDepth }),
         ...reached,
@@ -195,7 +192,6 @@ export class UnderStores {
         },
       );
     } finally {
-      timer.clear();
       await store?.close();
     }
   }

@@ -6,13 +6,14 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { type FileVersionId, type MountId, parseFileVersionId } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 import { type ShareContents, syncRowsMax } from "../../namespace/command.ts";
 import type { KnownContent, Repository } from "../../namespace/contents.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -174,16 +175,11 @@ export class SharedContents {
 
   async #ask(store: UnderStore, { path, key, etag }: FileDescriptor): Promise<boolean> {
     const { clock, digestTimeoutMs: timeoutMs } = this.#deps;
-    const late = new AbortController();
-    const timer = clock.timer(timeoutMs, () => {
-      late.abort(new HeadpondError("timeout", `${path}: the under store did not respond within ${timeoutMs} ms`));
+    using deadline = timeoutSignal(clock, timeoutMs, {
+      message: `${path}: the under store did not respond within ${timeoutMs} ms`,
     });
-    try {
-      const asked = store.confirm?.(key, etag, late.signal) ?? Promise.resolve(true);
-      return await untilAborted(asked, late.signal);
-    } finally {
-      timer.clear();
-    }
+    const asked = store.confirm?.(key, etag, deadline.signal) ?? Promise.resolve(true);
+    return await untilAborted(asked, deadline.signal);
   }
 }
 

@@ -20,15 +20,14 @@ import { quote } from "../../base/quote.ts";
 import { dayMs } from "../../base/units.ts";
 import {
   type CommandOf,
-  egressAsideMax,
   egressReportsMax,
+  egressReservationsMax,
   egressRowsMax,
   type Failed,
   type ResultOf,
 } from "../command.ts";
 import { fail } from "../failure.ts";
 import {
-  asideKey,
   type LedgerIndex,
   ledgerIndexKey,
   ledgerKey,
@@ -38,6 +37,7 @@ import {
   periodKey,
   readIndex,
   readMeter,
+  reservationKey,
 } from "../ledger.ts";
 import type { RowTable } from "../row-table.ts";
 import type { State } from "../state.ts";
@@ -70,8 +70,11 @@ export function applyRecordEgress(state: State, command: CommandOf<"record-egres
     const { kind, period } = homeOf(row.hourMs, header.nowMs);
     add(rows, index, kind, period, row);
   }
-  for (const aside of command.aside ?? []) {
-    rows.set(asideKey(aside), aside.amount === 0 ? undefined : Buffer.from(JSON.stringify(aside)));
+  for (const reservation of command.aside ?? []) {
+    rows.set(
+      reservationKey(reservation),
+      reservation.amount === 0 ? undefined : Buffer.from(JSON.stringify(reservation)),
+    );
   }
   fold(rows, index, header.nowMs);
   rows.set(ledgerIndexKey, Buffer.from(JSON.stringify(index)));
@@ -79,7 +82,7 @@ export function applyRecordEgress(state: State, command: CommandOf<"record-egres
 }
 
 function problemOf({ reports, rows, aside = [] }: CommandOf<"record-egress">): Failed | undefined {
-  if (reports.length > egressReportsMax || rows.length > egressRowsMax || aside.length > egressAsideMax) {
+  if (reports.length > egressReportsMax || rows.length > egressRowsMax || aside.length > egressReservationsMax) {
     return fail("invalid", `${reports.length} reports with ${rows.length} rows are more than one command takes`);
   }
   const isValid =

@@ -87,6 +87,8 @@ export const locationMethods = {
           state: oneOf("none", "published", "refused", "unreadable"),
           reason: Type.String(),
           published: Type.Optional(Type.Object({ version: Type.String(), sha256: Type.String(), checksums: bytes() })),
+          /** The `ProblemCode` of a refusal. Older masters omit it. */
+          problem: Type.Optional(Type.String()),
         }),
       ),
     }),

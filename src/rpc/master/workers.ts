@@ -212,6 +212,8 @@ export const workerMethods = {
           message: Type.Optional(Type.String()),
           /** Whether the error may pass. Since 0.9.0. */
           retryable: Type.Optional(Type.Boolean()),
+          /** The error's `details.problem`. Older workers omit it. */
+          problem: Type.Optional(Type.String()),
         }),
         { maxItems: 1000 },
       ),

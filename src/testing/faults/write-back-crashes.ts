@@ -51,10 +51,8 @@ export async function archiveThroughCrashes(cluster: TestMasters, server: S3Serv
   const random = new Random(1);
   const acknowledged = new Map<string, Buffer>();
   const put = async (worker: number, key: string, sizeBytes: number): Promise<void> => {
-    const [endpoint = "", body] = [
-      cluster.workers[worker]?.ready.endpoints["s3"],
-      Buffer.from(random.bytes(sizeBytes)),
-    ];
+    const endpoint = cluster.workers[worker]?.ready.endpoints["s3"] ?? "";
+    const body = Buffer.from(random.bytes(sizeBytes));
     const { headers } = signHead("PUT", endpoint, `/saves/${key}`, { body, headers: {} });
     const response = await fetch(`${endpoint}/saves/${key}`, { method: "PUT", headers, body });
     assert.equal(response.status, 200, await response.text());

@@ -177,11 +177,9 @@ export class FakeSite {
       );
     } else if (route === "xet-read-token" && this.#settings.xet) {
       if (!passes(answer, repository)) return;
-      const [casUrl, accessToken, exp] = [
-        `${this.#settings.endpoint}/cas`,
-        "xet-token",
-        Math.floor(Date.now() / 1000) + 900,
-      ];
+      const casUrl = `${this.#settings.endpoint}/cas`;
+      const accessToken = "xet-token";
+      const exp = Math.floor(Date.now() / 1000) + 900;
       const headers = {
         "x-xet-cas-url": casUrl,
         "x-xet-access-token": accessToken,

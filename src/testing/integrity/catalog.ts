@@ -22,11 +22,9 @@ export const hubRepository = "hub/e";
 export const workerStorageMount = "/runs";
 
 /** Packed with others, one block, and two blocks. */
-const [tiny, small, large] = [
-  { bytesMin: 200, bytesMax: 40 * KiB },
-  { bytesMin: 100 * KiB, bytesMax: 600 * KiB },
-  { bytesMin: 4 * MiB + 1, bytesMax: 5 * MiB },
-];
+const tiny = { bytesMin: 200, bytesMax: 40 * KiB };
+const small = { bytesMin: 100 * KiB, bytesMax: 600 * KiB };
+const large = { bytesMin: 4 * MiB + 1, bytesMax: 5 * MiB };
 
 const models = ["signed/a", "signed/b", "signed/c", hubRepository, `${bucketWithoutDigests}/d`].map(
   (name) => `/models/${name}`,

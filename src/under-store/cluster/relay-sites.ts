@@ -119,7 +119,8 @@ export class RelaySites {
     const { clock } = this.#parts;
     const enoughBytes = speed.beginTrial(clock.monotonicMs());
     if (enoughBytes === undefined) return false;
-    const [meter, ending] = [new ByteMeter(), new AbortController()];
+    const meter = new ByteMeter();
+    const ending = new AbortController();
     let result: Parameters<RelaySpeed["endTrial"]>[0];
     let timer: Timer | undefined;
     let beganMs: number | undefined;
@@ -220,7 +221,8 @@ export class RelaySites {
   }
 
   #clientOf(relay: SiteRelay): HttpClient {
-    const [known, trust] = [this.#clients.get(relay.name), `${relay.serverName} ${relay.ca}`];
+    const known = this.#clients.get(relay.name);
+    const trust = `${relay.serverName} ${relay.ca}`;
     if (known?.trust === trust) return known.http;
     // Anything but PEM text would be taken for the name of a local file.
     if (!relay.ca.startsWith("-----BEGIN CERTIFICATE-----")) throw new HeadpondError("invalid", "its CA is not valid");

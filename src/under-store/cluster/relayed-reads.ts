@@ -68,7 +68,8 @@ export class RelayedReads {
     const idleTimeoutMs = Math.min(quietMs, requestTimeoutMs / 4);
     let progressMs = clock.monotonicMs();
     for (let failures = 0; ; failures++) {
-      const [before, ticket] = [doneBytes(), this.#ticket(id)];
+      const before = doneBytes();
+      const ticket = this.#ticket(id);
       try {
         const { ticket: text } = await untilAborted(ticket.permit, signal);
         const headers = text === undefined ? {} : { [ticketHeader]: text };

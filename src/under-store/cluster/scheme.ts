@@ -23,7 +23,8 @@ async function openHeadpond(opening: Opening): Promise<UnderStore> {
   const place = parseClusterUri(uri);
   // By default, assume that the other cluster uses TLS if this one does, with a CA that both trust.
   const isLikeHere = options.oneOf("tls", ["on", "off"], "on") === "on";
-  const [ca, serverName] = [await options.authority(), options.text("serverName")];
+  const ca = await options.authority();
+  const serverName = options.text("serverName");
   if (ca === undefined ? serverName !== undefined : !isLikeHere) {
     throw new HeadpondError("invalid", "option serverName needs option ca, and ca cannot be used with tls=off");
   }

@@ -5,6 +5,7 @@
  */
 
 import { defined } from "../../base/defined.ts";
+import type { ErrorDetails } from "../../base/error-details.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { HubRepository } from "../../base/models/hub-uri.ts";
 import { retryAfterMs } from "../requests/http-headers.ts";
@@ -31,7 +32,7 @@ export function hubError(refusal: HubRefusal): HeadpondError {
   const option = isOfMount ? " (option token)" : "";
   const code = /^[A-Za-z]{1,64}$/.exec(headers["x-error-code"] ?? "")?.[0];
   const message = shownMessage(headers["x-error-message"] ?? "");
-  const details = {
+  const details: ErrorDetails = {
     hubStatus: status,
     ...defined({ hubError: code }),
     ...(message === "" ? {} : { hubMessage: message }),

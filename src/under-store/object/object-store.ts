@@ -319,7 +319,8 @@ export class ObjectUnderStore implements UnderStore {
     hasMarker: boolean,
     { signal, fence }: RenameOptions,
   ): Promise<void> {
-    const [source, target] = [this.#directory(from), this.#directory(to)];
+    const source = this.#directory(from);
+    const target = this.#directory(to);
     const targetOf = (key: string): string => target + key.slice(source.length);
     if (hasMarker && from !== to) await this.#protocol.makeDirectory(target, signal);
     let wasThere = hasMarker;

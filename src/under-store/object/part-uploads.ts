@@ -27,7 +27,8 @@ export const partLimits = {
 /** S3's minimum. */
 const partBytesMin = 5 * MiB;
 /** Parts come from pools of powers of two in this range. Unused pages of a buffer take no memory. */
-const [pooledBytesMin, pooledBytesMax] = [16 * MiB, 256 * MiB];
+const pooledBytesMin = 16 * MiB;
+const pooledBytesMax = 256 * MiB;
 const buffersPerPool = 128;
 /** Shared memory is never unmapped, so the pools outlive the stores that use them. */
 const pools = new WeakMap<IoThreads, Map<number, BufferPool>>();

@@ -55,7 +55,9 @@ function rankOf(key: string, { registry, repository }: OciReference): number | u
     .filter(Boolean);
   if (path[0] === "v1" || path[0] === "v2") path.shift();
   const labelsOf = (name: string): string[] => normalRegistry(name.replace(/:443$/, "")).split(/\.|(?=:)/);
-  const [pattern, labels, names] = [labelsOf(host), labelsOf(registry), repository.split("/")];
+  const pattern = labelsOf(host);
+  const labels = labelsOf(registry);
+  const names = repository.split("/");
   const isMatch =
     pattern.length === labels.length &&
     labels.every((label, i) =>

@@ -7,6 +7,7 @@
  */
 
 import { exponentialMs } from "../../base/backoff.ts";
+import type { ErrorDetails } from "../../base/error-details.ts";
 import { HeadpondError, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
 import type { RangeProgress } from "../../base/progress-deadline.ts";
 import type { Random } from "../../base/random.ts";
@@ -123,7 +124,7 @@ export class RequestGate {
     if (attemptNumber >= attemptsMax || waitMs > pauseMaxMs) {
       const text = `${failure.message} (tried ${attemptNumber} times)`;
       const throttling = isThrottled ? { retryAfterMs: Math.ceil(waitMs) } : {};
-      const details = { ...failure.details, ...throttling, attempts: attemptNumber };
+      const details: ErrorDetails = { ...failure.details, ...throttling, attempts: attemptNumber };
       throw new HeadpondError(failure.code, text, { cause: failure, details });
     }
     // All requests wait out the pause; added jitter keeps them from resuming at the same instant.

@@ -19,7 +19,8 @@ export type ContentRange = { readonly first: number; readonly last: number; read
 export function parseContentRange(value: string | undefined): ContentRange | undefined {
   const match = /^bytes\s+(\d{1,16})-(\d{1,16})\/(\d{1,16}|\*)$/i.exec(value?.trim() ?? "");
   if (match === null) return undefined;
-  const [first, last] = [Number(match[1]), Number(match[2])];
+  const first = Number(match[1]);
+  const last = Number(match[2]);
   const totalBytes = match[3] === "*" ? undefined : Number(match[3]);
   return last < first || (totalBytes !== undefined && last >= totalBytes) ? undefined : { first, last, totalBytes };
 }

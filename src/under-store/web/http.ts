@@ -75,6 +75,7 @@ export class HttpUnderStore extends ReadOnlyStore implements UnderStore {
       rename: "none",
       digestsByHead: false,
       streamsRanges: true,
+      mayAnswerAnyKey: true,
       silenceMsMax: dependencies.requestTimeoutMs,
     };
   }

@@ -174,3 +174,13 @@ test("a file that was to be freed when its reader had left stays if it was loade
     assert.equal(worker.cache.get(file.id), held);
   });
 });
+
+test("the report of a file that is larger than the cache has a problem code", async () => {
+  await withCluster(async (cluster) => {
+    await cluster.addWorker("w1", { capacityBytes: 10 * testBlockBytes });
+    const { file } = cluster.addFile(20 * testBlockBytes);
+    cluster.master.push({ kind: "load", jobId: first, priority: 5, files: [file] });
+    await cluster.until("it is reported", () => cluster.master.loadReports.length > 0);
+    assert.equal(cluster.master.loadReports[0]?.files[0]?.problem, "file-too-large");
+  });
+});

@@ -191,7 +191,9 @@ export class PassThroughBlocks<File> {
   #victim(waitedMs: number): Slot<File> | undefined {
     const { passThroughLagMs, passThroughStallMs, passThroughAheadBlocks, passThroughWaitMsMax } = this.#limits;
     const nowMs = this.#clock.monotonicMs();
-    let [unfinished, stalled, trailing]: (Slot<File> | undefined)[] = [];
+    let unfinished: Slot<File> | undefined;
+    let stalled: Slot<File> | undefined;
+    let trailing: Slot<File> | undefined;
     for (const slot of this.#slots) {
       const readers = this.#readersOf(slot);
       const active = readers.filter((cursor) => nowMs - cursor.movedMs < passThroughStallMs);

@@ -10,7 +10,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { repositoryOf } from "../../base/models/model-roots.ts";
 import { type Path, parentPath } from "../../base/path.ts";
-import { tooLarge } from "../../base/status/space-remedies.ts";
+import { problemDetails, tooLarge } from "../../base/status/problem-codes.ts";
 import { formatBytes, KiB, MiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -284,7 +284,9 @@ export class CacheSpace {
     const largestBytes = Math.max(0, ...this.#deps.directories.map(({ capacityBytes }) => capacityBytes));
     if (directories.length > 0 && needed > largestBytes) {
       const sizes = `${formatBytes(needed)}, and the largest cache directory has ${formatBytes(largestBytes)}`;
-      return new HeadpondError("no-space", `${path} needs ${sizes}: ${tooLarge.file}`);
+      return new HeadpondError("no-space", `${path} needs ${sizes}: ${tooLarge.file}`, {
+        details: problemDetails("file-too-large"),
+      });
     }
     const why =
       directories.length === 0

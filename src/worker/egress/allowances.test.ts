@@ -44,7 +44,7 @@ test("the reservation of a failed read is released at once, also while other rea
   await enter(allowances, {}, 50);
   const tooMuch = enter(allowances, {}, 1);
   await Promise.resolve();
-  assert.deepEqual(allowances.demands(), [{ budget: "all", least: 91, wanted: 91 }]);
+  assert.deepEqual(allowances.releaseIdleAndDemand(), [{ budget: "all", least: 91, wanted: 91 }]);
   allowances.setBudgets([]);
   await tooMuch;
 });
@@ -59,7 +59,7 @@ test("a completed read leaves the reservations of other reads of its file", asyn
   leave();
   const tooMuch = enter(allowances, {}, 21);
   await Promise.resolve();
-  assert.deepEqual(allowances.demands(), [{ budget: "all", least: 61, wanted: 168 }]);
+  assert.deepEqual(allowances.releaseIdleAndDemand(), [{ budget: "all", least: 61, wanted: 168 }]);
   allowances.setBudgets([]);
   await tooMuch;
 });
@@ -67,14 +67,14 @@ test("a completed read leaves the reservations of other reads of its file", asyn
 test("an unused allowance is returned until a master has confirmed it", async () => {
   const { clock, allowances } = begin();
   allowances.allowed([{ budget: "all", amount: 100, untilMs: Number.MAX_SAFE_INTEGER }]);
-  assert.deepEqual(allowances.demands(), []);
+  assert.deepEqual(allowances.releaseIdleAndDemand(), []);
   await clock.advance(allowanceLimits.idleMs + 1);
   const nothing = [{ budget: "all", least: 0, wanted: 0 }];
-  assert.deepEqual(allowances.demands(), nothing);
+  assert.deepEqual(allowances.releaseIdleAndDemand(), nothing);
   // The report was lost.
   assert.equal(allowances.isDue, true);
-  assert.deepEqual(allowances.demands(), nothing);
+  assert.deepEqual(allowances.releaseIdleAndDemand(), nothing);
   allowances.allowed([{ budget: "all", amount: 0, untilMs: Number.MAX_SAFE_INTEGER }]);
   assert.equal(allowances.isDue, false);
-  assert.deepEqual(allowances.demands(), []);
+  assert.deepEqual(allowances.releaseIdleAndDemand(), []);
 });

@@ -17,6 +17,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 import { type Priority, readerPriority } from "../slots.ts";
 
 type CountedFile = Pick<FileDescriptor, "mountId" | "path">;
@@ -147,13 +148,13 @@ export class Allowances {
     }
   }
 
-  /** A report was closed: allowances granted from now on cover what moves after it. */
-  cut(): void {
+  /** Allowances granted from now on cover what moves after the report. */
+  noteReportClosed(): void {
     for (const account of this.#accounts) account.movedSince = 0;
   }
 
   /** The allowances to request from the masters. Unused ones are returned. */
-  demands(): BudgetDemand[] {
+  releaseIdleAndDemand(): BudgetDemand[] {
     const { clock, limits } = this.#deps;
     return this.#accounts.flatMap((account) => {
       const { least, left, reserved, reads, isGivenBack, usedMs, budget } = account;
@@ -220,11 +221,8 @@ export class Allowances {
       }
       for (const account of short) account.least = Math.max(account.least, this.#amount(account, from, to, bytes));
       onDemand();
-      const late = new AbortController();
-      const timer = clock.timer(deadlineMs - nowMs, () => late.abort());
-      await untilAborted(this.#update.promise, AbortSignal.any([signal, late.signal]))
-        .catch(nothing)
-        .finally(() => timer.clear());
+      using deadline = timeoutSignal(clock, deadlineMs - nowMs, { signal });
+      await untilAborted(this.#update.promise, deadline.signal).catch(nothing);
       signal.throwIfAborted();
     }
   }
@@ -274,10 +272,8 @@ export class Allowances {
   /** The most that a read can cost, whether `from` is a store or a worker. */
   #amount(account: Account, from: PriceLocation, to: PriceLocation, bytes: number): number {
     const { prices } = this.#deps;
-    const [store, peer] = [
-      prices.current.dollarsPerGb(from, to, "store"),
-      prices.current.dollarsPerGb(from, to, "region"),
-    ];
+    const store = prices.current.dollarsPerGb(from, to, "store");
+    const peer = prices.current.dollarsPerGb(from, to, "region");
     return charge(account, bytes, Math.max(store, peer));
   }
 

@@ -32,7 +32,7 @@ class Life {
     const timer: Clock["timer"] = (durationMs, callback) => this.clock.timer(durationMs, callback);
     const clock = { wallMs: () => Life.wallMs, timer } as Clock;
     const stores = { locationOf: () => store, mount: () => ({ path: "/m", uri: "s3://b" }) };
-    const allowances = { moved: () => {}, cut: () => {} };
+    const allowances = { moved: () => {}, noteReportClosed: () => {} };
     this.meter = new EgressMeter({ allowances, egressStore, clock, prices: { current: prices }, self, stores, name });
   }
 

@@ -67,7 +67,7 @@ export type MeterDependencies = {
   };
   /** The meter's name, if the store is new. */
   readonly name: string;
-  readonly allowances: Pick<Allowances, "moved" | "cut">;
+  readonly allowances: Pick<Allowances, "moved" | "noteReportClosed">;
   readonly limits?: Partial<MeterLimits>;
   /** There is something to report. */
   readonly onUpdate?: () => void;
@@ -248,7 +248,7 @@ export class EgressMeter {
     if (this.#closed === undefined) {
       const rows = [...this.#rows.values()].filter(hasCounts);
       if (rows.length === 0) return undefined;
-      this.#deps.allowances.cut();
+      this.#deps.allowances.noteReportClosed();
       this.#closed = { meter: this.#name, sequence: ++this.#sequence, counts: rows.map(countOf) };
       for (const [key, row] of this.#rows) {
         if (row.openBytes === 0 && (!hasCounts(row) || row.hourMs !== this.#hourMs)) this.#rows.delete(key);

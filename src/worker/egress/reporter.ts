@@ -117,7 +117,7 @@ export class EgressReporter {
   async #report(): Promise<number> {
     const { meter, send, logger, limits } = this.#options;
     const report = await meter.report();
-    const demands = this.#options.allowances.demands();
+    const demands = this.#options.allowances.releaseIdleAndDemand();
     if (report === undefined && demands.length === 0) return 0;
     const update = { ...defined({ report }), ...(demands.length === 0 ? {} : { demands }) };
     try {

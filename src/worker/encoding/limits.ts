@@ -1,7 +1,7 @@
 /** Limits of encoding and decoding blocks. */
 
-import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 
 export type EncodingLimits = {
   /** Blocks that are encoded or hashed at once, and likewise received from their owners. */
@@ -35,13 +35,8 @@ export async function withDeadline<T>(
   work: (signal: AbortSignal) => Promise<T>,
   timeoutMs = limits.baseWaitMs,
 ): Promise<T> {
-  const late = new AbortController();
-  const timer = clock.timer(timeoutMs, () =>
-    late.abort(new HeadpondError("timeout", `the bytes to encode or decode did not arrive within ${timeoutMs} ms`)),
-  );
-  try {
-    return await work(late.signal);
-  } finally {
-    timer.clear();
-  }
+  using deadline = timeoutSignal(clock, timeoutMs, {
+    message: `the bytes to encode or decode did not arrive within ${timeoutMs} ms`,
+  });
+  return await work(deadline.signal);
 }

@@ -9,6 +9,7 @@
  */
 
 import { exponentialMs } from "../../base/backoff.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { type ManifestAnswer, manifestAnswersMax, notNamed, versionsAbove } from "../../base/models/published-files.ts";
@@ -147,8 +148,8 @@ export class ManifestEntries {
   async #require(file: CachedFile): Promise<void> {
     for (let attempt = 1; ; attempt++) {
       await this.#ask([file], true);
-      const { state, reason } = this.#answers.get(file) ?? notNamed;
-      if (state === "refused") throw notAsPublished(reason);
+      const { state, reason, problem } = this.#answers.get(file) ?? notNamed;
+      if (state === "refused") throw notAsPublished(reason, problem);
       if (state !== "unreadable") return;
       if (attempt === unreadableAttemptsMax) throw withOriginFailures(new HeadpondError("under-store", reason), 1);
     }
@@ -201,7 +202,7 @@ export class ManifestEntries {
     const before = file.published;
     // A copy, because the bytes lie in the connection's buffer.
     const entry = published && { ...published, checksums: Uint8Array.from(published.checksums) };
-    this.#answers.set(file, { state, reason: answer.reason });
+    this.#answers.set(file, { state, reason: answer.reason, ...defined({ problem: answer.problem }) });
     if (state === "unreadable" || file.isGone) return;
     const isRefused = this.#unchecked.delete(file) && state === "refused" && !stores.hasNoUnderStore(file);
     file.published = entry;

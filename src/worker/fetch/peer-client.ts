@@ -18,6 +18,7 @@ import type { HttpClient, HttpClientRequest } from "../../io/http/client.ts";
 import { HttpClientConnection } from "../../io/http/client-connection.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import type { ReceiveOrder } from "../../io/ring/receive-run.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 import { traceHeaders } from "../../io/tracing/span.ts";
 import {
   basesParameter,
@@ -422,13 +423,12 @@ export class PeerClient {
     if (await this.isAlive(address)) return "answers";
     const { hostname, port } = new URL(`http://${address}`);
     const origin = { secure: false, host: hostname.replace(/^\[|\]$/g, ""), port: Number(port) };
-    const late = new AbortController();
-    const timer = this.#clock.timer(this.#limits.probeTimeoutMs, () => late.abort());
+    using deadline = timeoutSignal(this.#clock, this.#limits.probeTimeoutMs);
     try {
       const connection = await HttpClientConnection.open(origin, {
         readBufferBytes: 4096,
         tls: {},
-        signal: late.signal,
+        signal: deadline.signal,
       });
       connection.destroy();
       return "accepts";
@@ -436,8 +436,6 @@ export class PeerClient {
       const cause = error instanceof HeadpondError ? error.cause : undefined;
       const isRefused = cause instanceof Error && "code" in cause && cause.code === "ECONNREFUSED";
       return isRefused ? "refuses" : "silent";
-    } finally {
-      timer.clear();
     }
   }
 

@@ -6,7 +6,7 @@
 import { distinctBytes, exceedsQuota, type TeamLease } from "../../base/auth/quotas.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
-import { overQuota } from "../../base/status/space-remedies.ts";
+import { overQuota, problemDetails } from "../../base/status/problem-codes.ts";
 import { formatBytes } from "../../base/units.ts";
 
 const teamsRememberedMax = 10_000;
@@ -39,6 +39,7 @@ export class LeaseQuotas {
       throw new HeadpondError(
         "no-space",
         `cannot lease ${path}: team ${team} ${overQuota} of ${formatBytes(limitBytes ?? 0)} on this worker, where it leases ${formatBytes(heldBytes)}: release some of that`,
+        { details: problemDetails("over-quota") },
       );
     }
   }

@@ -4,6 +4,7 @@
  * failure. Orders are idempotent: cached files are reported again, and running ones continue.
  */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, JobId, MountId } from "../../base/ids.ts";
@@ -65,6 +66,7 @@ export type FileOutcome = {
   readonly code?: string;
   readonly message?: string;
   readonly retryable?: boolean;
+  readonly problem?: string;
 };
 
 export type LoadRunnerDependencies = {
@@ -398,6 +400,7 @@ export class LoadRunner {
             code: error.code,
             message: error.message,
             retryable: error.retryable,
+            ...defined({ problem: error.details?.problem }),
           });
           return;
         }

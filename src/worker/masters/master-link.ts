@@ -247,10 +247,8 @@ export class MasterLink {
       }
       if (clock.monotonicMs() - startedMs > 5000) failures = 0;
       const fleetBackoffMs = fleetSize() * backoffMsPerWorker;
-      const [minMs, maxMs] = [
-        Math.max(limits.backoffMinMs, fleetBackoffMs / 8),
-        Math.max(limits.backoffMaxMs, fleetBackoffMs),
-      ];
+      const minMs = Math.max(limits.backoffMinMs, fleetBackoffMs / 8);
+      const maxMs = Math.max(limits.backoffMaxMs, fleetBackoffMs);
       const waitMs = backoffMs(failures++, minMs, maxMs, random);
       const woken = AbortSignal.any([this.#closing.signal, this.#reattach.signal]);
       await clock.sleep(waitMs, woken).catch(() => {});

@@ -4,6 +4,7 @@
  * when the region is back.
  */
 
+import type { ErrorDetails } from "../../base/error-details.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -57,6 +58,6 @@ export function absentBlock(
   // Another worker of this region would fail in the same way.
   const silent = hasMaster ? {} : { storeSilent: true };
   // The network may be at fault instead of the origin, so loads keep trying.
-  const details = { ...cause.details, ...silent, originFailures: 0 };
+  const details: ErrorDetails = { ...cause.details, ...silent, originFailures: 0 };
   return new HeadpondError(cause.code, message, { cause, details, retryable: cause.retryable });
 }

@@ -3,9 +3,11 @@
  * so the same wrong bytes again and again show that a published file has been replaced in its store.
  */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { describeReplaced } from "../../base/models/published-files.ts";
 import { withOriginFailures } from "../../base/origin-failures.ts";
+import type { ProblemCode } from "../../base/status/problem-codes.ts";
 import { BlockDiffers } from "../cache/block-differs.ts";
 import type { DamageRecords } from "../cache/damage-records.ts";
 import type { Fill } from "../fill/fill.ts";
@@ -38,14 +40,17 @@ export class DifferingBlocks {
     if (this.#damage.nextSource(file.id).kind !== "peers") return;
     if (file.published === undefined) throw new BlockDiffers(file, block);
     const evidence = `${equalTransfersMax} transfers of a block had the same bytes, but not those in the manifest`;
-    throw notAsPublished(describeReplaced(file.descriptor.path, file.published.version, evidence));
+    throw notAsPublished(
+      describeReplaced(file.descriptor.path, file.published.version, evidence),
+      "file-replaced" satisfies ProblemCode,
+    );
   }
 }
 
 /** Every worker would fail alike, so loads do not retry, and clients do not continue elsewhere. */
-export function notAsPublished(message: string): HeadpondError {
+export function notAsPublished(message: string, problem: string | undefined): HeadpondError {
   return new HeadpondError("corrupt", message, {
     retryable: false,
-    details: { digestMismatch: true, originFailures: 1 },
+    details: { digestMismatch: true, originFailures: 1, ...defined({ problem }) },
   });
 }

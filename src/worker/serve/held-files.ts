@@ -10,6 +10,7 @@ import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { IoThreads } from "../../io/io-threads.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
@@ -203,10 +204,8 @@ class HeldFile {
     if (!guard.allowsPassthrough(file)) return undefined;
     await file.inspect();
     if (!guard.mayExpose(file)) {
-      const late = new AbortController();
-      const timer = clock.timer(heldFileLimits.verifyMsMax, () => late.abort());
-      await guard.verifyWhole(file, late.signal).catch(() => {});
-      timer.clear();
+      using deadline = timeoutSignal(clock, heldFileLimits.verifyMsMax);
+      await guard.verifyWhole(file, deadline.signal).catch(() => {});
     }
     return file.withSource(async ({ descriptor }) =>
       descriptor !== undefined && guard.mayExpose(file) ? use(descriptor) : undefined,

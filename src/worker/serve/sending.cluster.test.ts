@@ -9,6 +9,8 @@ import { silentLogger } from "../../io/logger.ts";
 import { FileSender } from "../../io/sendfile/file-sender.ts";
 import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
+import { FileDigests } from "../verify/file-digest.ts";
+import { ReadGuard } from "../verify/read-guard.ts";
 import type { Worker } from "../worker.ts";
 
 const probe = await FileSender.open(IoThreads.none);
@@ -58,16 +60,29 @@ test("a cached file is sent with sendfile, whole and in ranges, and a pending di
   await withCluster(async (cluster) => {
     const { sender, sentBytes } = await countingSender(context);
     const worker = await cluster.addWorker("w1", { sender, limits });
-    const { file, bytes } = cluster.addFile(30 * testBlockBytes + 77, { digest: true });
+    const { file, bytes } = cluster.addFile(32 * testBlockBytes + 77, { digest: true });
     await settle(cluster, worker, file.id);
+    await cluster.until("the earlier streams have ended", () => worker.status().openStreams === 0);
     const before = sentBytes();
-    assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes));
+    const digest = Promise.withResolvers<void>();
+    context.mock.method(FileDigests.prototype, "isPending", ({ id }: CachedFile) => id === file.id);
+    const wait = context.mock.method(ReadGuard.prototype, "wait", () => digest.promise.then(() => "matched"));
+    const whole = cluster.getBytes(worker, file.id);
+    await cluster.until(
+      "the read waits or is over",
+      () => wait.mock.callCount() > 0 || sentBytes() - before === bytes.length,
+    );
+    const sentWhilePending = sentBytes() - before;
+    context.mock.restoreAll();
+    digest.resolve();
+    assert.ok((await whole).equals(bytes));
+    assert.equal(sentWhilePending, 32 * testBlockBytes);
     await cluster.until("all of it went that way", () => sentBytes() - before === bytes.length);
     for (const [from, to] of [
       [0, 0],
       [5, 3 * testBlockBytes],
       [testBlockBytes - 1, testBlockBytes],
-      [29 * testBlockBytes + 1, 30 * testBlockBytes + 76],
+      [31 * testBlockBytes + 1, 32 * testBlockBytes + 76],
     ] as const) {
       const part = await cluster.getBytes(worker, file.id, { range: `bytes=${from}-${to}` });
       assert.ok(part.equals(bytes.subarray(from, to + 1)), `${from}-${to}`);

@@ -7,6 +7,7 @@
 import { Compile } from "typebox/schema";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { WorkerLimit } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { type BlockIndex, type FileVersionId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
 import { errorCauses, isKnownCause, limitCauses, ReadCause, waitLimits } from "../../base/status/waits.ts";
@@ -214,7 +215,7 @@ function causeOfError(thrown: unknown): ReadCause | undefined {
   const budget = details?.["budget"];
   if (typeof budget === "string") return { cause: "budget", detail, budget };
   const cause = code === "compacted" ? "changed" : errorCauses[code];
-  return cause === undefined ? undefined : { cause, detail };
+  return cause === undefined ? undefined : { cause, detail, ...defined({ problem: details?.problem }) };
 }
 
 function expiring<Value>(clock: Clock, afterMs: number): BoundedMap<FileVersionId, Value> {

@@ -158,10 +158,8 @@ export class Draft {
         });
         await this.#release()?.remove();
       });
-    const [opened, older] = [
-      typeof bytes === "object" ? bytes : undefined,
-      typeof base === "object" ? base.content : undefined,
-    ];
+    const opened = typeof bytes === "object" ? bytes : undefined;
+    const older = typeof base === "object" ? base.content : undefined;
     return { owner: this, sizeBytes, opened, older, read: (...range) => this.read(...range), grow };
   }
 

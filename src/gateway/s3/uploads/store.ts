@@ -4,6 +4,7 @@
  * to a limit. Uploads that are idle for a day are removed.
  */
 
+import type { ErrorDetails } from "../../../base/error-details.ts";
 import { HeadpondError, isHeadpondError } from "../../../base/errors.ts";
 import { formatBytes } from "../../../base/units.ts";
 import type { Clock, Timer } from "../../../io/clock.ts";
@@ -291,7 +292,7 @@ export class UploadStore {
     return part;
   }
 
-  async #reserve(bytes: number, details: Readonly<Record<string, number>> = {}): Promise<void> {
+  async #reserve(bytes: number, details: ErrorDetails = {}): Promise<void> {
     const { capacityBytes, space } = this.#options;
     if (bytes === 0) return;
     if (this.#usedBytes + bytes > capacityBytes) {
