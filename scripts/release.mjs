@@ -17,7 +17,7 @@ const steps = {
   image: buildImage,
   chart: () => run(findHelm(), "package", chart, "--destination", outputDirectory("chart")),
   tag: addTag,
-  upgrades: extendUpgradeTests,
+  upgrades: recordTaggedCommit,
 };
 const stepNames = Object.keys(steps);
 const chart = "deploy/helm/headpond";
@@ -104,13 +104,16 @@ function addTag() {
   if (taggedCommit() === undefined) git("tag", "--annotate", "--message", `Headpond ${version}`, tag);
 }
 
-/** Lists the commit instead of the tag, because not every clone has tags. */
-function extendUpgradeTests() {
+/** Names the commit for the upgrade tests and in the changelog, because not every clone has tags. */
+function recordTaggedCommit() {
   const tagged = taggedCommit();
   if (tagged === undefined) throw new Error(`there is no tag ${tag}; run the step "tag" first`);
-  const releases = { ...JSON.parse(read(releasesPath)), [version]: tagged.slice(0, 8) };
+  const hash = tagged.slice(0, 8);
+  const releases = { ...JSON.parse(read(releasesPath)), [version]: hash };
   writeFileSync(releasesPath, `${JSON.stringify(releases, undefined, 2)}\n`);
-  commit(`Test upgrades from ${version}`);
+  const afterDate = new RegExp(`(?<=^## ${version.replaceAll(".", "\\.")} \\([\\d-]{10}).*`, "m");
+  replaceIn("CHANGELOG.md", afterDate, `, commit ${hash})`);
+  commit(`Record the commit of ${version}`);
 }
 
 function findBuilder() {

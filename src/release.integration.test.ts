@@ -50,11 +50,13 @@ test("a release sets the version everywhere, stops at a failed check, and can be
   assert.match(read("CHANGELOG.md"), /^## 99\.0\.0 \(\d{4}-\d\d-\d\d\)\n/);
   assert.equal(read("docs/format.md"), `Since ${current}.`);
 
+  const dated = read("CHANGELOG.md");
   const released = git("rev-parse", "HEAD");
   release(0, "99.0.0", "--from", "tag");
   release(0, "99.0.0", "--from", "upgrades");
   assert.deepEqual([git("rev-parse", "v99.0.0^{commit}"), git("rev-parse", "HEAD~")], [released, released]);
   assert.deepEqual(Object.entries(JSON.parse(read(releasesPath)) as object).at(-1), ["99.0.0", released.slice(0, 8)]);
+  assert.equal(read("CHANGELOG.md"), dated.replace(")", `, commit ${released.slice(0, 8)})`));
   assert.match(release(1, "99.0.0", "--only", "package"), /v99\.0\.0 names another commit/);
 });
 
