@@ -1,3 +1,4 @@
+import { testSeed } from "../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
@@ -35,6 +36,6 @@ test("it behaves like a Map for any keys", () => {
       assert.deepEqual(inOrder(sequence.values()), inOrder(map.values()));
       for (const [key, value] of map) assert.equal(sequence.get(key), value);
     }),
-    { numRuns: 2000 },
+    { seed: testSeed(), numRuns: 2000 },
   );
 });

@@ -1,3 +1,4 @@
+import { testSeed } from "../testing/seed.ts";
 import assert from "node:assert/strict";
 import {
   lstatSync,
@@ -69,7 +70,7 @@ test("links are followed as the kernel follows them", async (context) => {
       }
       assert.equal(actual, expected);
     }),
-    { numRuns: 500 },
+    { seed: testSeed(), numRuns: 500 },
   );
   assert.ok(found > 20, `only ${found} paths led anywhere`);
 });

@@ -1,3 +1,4 @@
+import { testSeed } from "../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
@@ -53,7 +54,7 @@ test("worker.labels reads valid labels from a variable, and names an invalid one
       ),
       { ...labels },
     );
-  fc.assert(fc.property(fc.dictionary(key, value), survives), { seed: 36, numRuns: 50 });
+  fc.assert(fc.property(fc.dictionary(key, value), survives), { seed: testSeed(36), numRuns: 50 });
   for (const text of ["gpu=H 100", "-gpu=a", "a/b/c=d", `gpu=${"a".repeat(64)}`])
     assert.throws(() => parse(text), /not a valid label/);
 });

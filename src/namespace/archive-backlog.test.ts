@@ -1,5 +1,6 @@
 /** The rules of the archive backlog in the state machine. The tests play the leader and the store. */
 
+import { testSeed } from "../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Path } from "../base/path.ts";
@@ -12,7 +13,7 @@ import { archiveLevel, featureLevelMax, rotationLevel } from "./feature-level.ts
 import { archivedFilePrefix, archiveEntryPrefix } from "./keys.ts";
 import { rowsTable } from "./store/store.ts";
 
-const seed = Number(process.env["SEED"] ?? 906458752);
+const seed = testSeed(906458752);
 const shardBytes = 10_000_000;
 
 /** `/runs` is archived to `/bucket`. A content is a number. */

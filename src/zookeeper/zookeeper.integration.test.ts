@@ -1,5 +1,6 @@
 /** The client against three real servers: operations, and what happens when servers die, hang, or lose replies. */
 
+import { testSeed } from "../testing/seed.ts";
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -65,7 +66,7 @@ describe("with a real ensemble", { skip: available ? false : "zookeeper (Debian)
     } = {},
   ): ZooKeeper => {
     const network = new TcpNetwork();
-    const random = new Random(Date.now());
+    const random = new Random(testSeed());
     const servers = ensemble.servers;
     return new ZooKeeper({ network, clock, logger: silentLogger, random, servers, sessionTimeoutMs: 2000, ...options });
   };

@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
@@ -29,7 +30,7 @@ test("a URL's password is removed, whatever it contains", () => {
     fc.property(fc.constantFrom("https", "s3"), punctuation, punctuation, (scheme, before, after) => {
       assert.doesNotMatch(redactor.text(`at ${scheme}://ann:${before}PLANTED${after}@host/a`), /PLANTED/);
     }),
-    { seed: 1 },
+    { seed: testSeed(1) },
   );
 });
 

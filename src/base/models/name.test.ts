@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
@@ -15,7 +16,7 @@ import {
 import { formatModelName, parseModelName } from "./name.ts";
 
 const commit = "ab".repeat(20);
-const runs = { seed: 44, numRuns: 500 };
+const runs = { seed: testSeed(44), numRuns: 500 };
 const part = fc.stringMatching(/^[A-Za-z0-9]([._-]?[A-Za-z0-9]){0,5}$/);
 const name = fc.tuple(part, part).map((parts) => parts.join("/"));
 

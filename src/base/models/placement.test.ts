@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
@@ -66,5 +67,5 @@ test("a label term survives formatting and parsing", () => {
   const term = fc.record({ key, values, isNegated: fc.boolean() }, { requiredKeys: ["key", "isNegated"] });
   const survives = (each: LabelTerm): void =>
     assert.deepEqual(parseSpread(formatLabelTerm(each)).labels, [{ ...each }]);
-  fc.assert(fc.property(term, survives), { seed: 36, numRuns: 50 });
+  fc.assert(fc.property(term, survives), { seed: testSeed(36), numRuns: 50 });
 });

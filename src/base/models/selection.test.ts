@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
@@ -158,7 +159,7 @@ test("any text is refused or has a stable normal form", () => {
     }
   };
   fc.assert(fc.property(fc.record({ include: fc.array(text, { maxLength: 2 }), weights }), check), {
-    seed: 35,
+    seed: testSeed(35),
     numRuns: 1000,
   });
 });
@@ -170,5 +171,5 @@ test("auto leaves any model some weights, whatever the order of its files", () =
     assert.equal(selected.some(isModelWeights), paths.some(isModelWeights));
     assert.deepEqual(selected.toSorted(), select(paths.toSorted(), { weights: "auto" }));
   };
-  fc.assert(fc.property(fc.shuffledSubarray(all, { maxLength: 8 }), check), { seed: 35, numRuns: 2000 });
+  fc.assert(fc.property(fc.shuffledSubarray(all, { maxLength: 8 }), check), { seed: testSeed(35), numRuns: 2000 });
 });

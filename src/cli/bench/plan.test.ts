@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
@@ -36,6 +37,6 @@ test("origin ranges stay within their files and the byte limit, and never overla
         assert.ok(end <= sizeBytes);
       }
     }),
-    { seed: 34 },
+    { seed: testSeed(34) },
   );
 });

@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
@@ -31,5 +32,5 @@ test("any text is a companion, or is refused as invalid", () => {
       if (!isHeadpondError(error, "invalid")) throw error;
     }
   };
-  fc.assert(fc.property(fc.array(parts), check), { seed: 44, numRuns: 1000 });
+  fc.assert(fc.property(fc.array(parts), check), { seed: testSeed(44), numRuns: 1000 });
 });

@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
@@ -25,7 +26,7 @@ test("the next server finds every row, also across compactions and in tables tha
     const next = new StateTables(memory, smallLayout);
     assert.deepEqual([next.table("rows").rows, next.table("later").rows.get("key")], [expected, 1]);
   };
-  fc.assert(fc.property(fc.array(change, { minLength: 100, maxLength: 200 }), check), { seed: 37, numRuns: 20 });
+  fc.assert(fc.property(fc.array(change, { minLength: 100, maxLength: 200 }), check), { seed: testSeed(37), numRuns: 20 });
 });
 
 test("the next server sees all changes of a transaction, or none", () => {

@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
@@ -39,5 +40,5 @@ test("any text is parsed or refused as invalid", () => {
       assert.ok(isHeadpondError(error, "invalid"), String(error));
     }
   };
-  fc.assert(fc.property(fc.array(word, { maxLength: 4 }), check), { seed: 37, numRuns: 500 });
+  fc.assert(fc.property(fc.array(word, { maxLength: 4 }), check), { seed: testSeed(37), numRuns: 500 });
 });

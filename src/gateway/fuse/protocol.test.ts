@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { constants } from "node:fs";
 import { test } from "node:test";
@@ -6,7 +7,7 @@ import { encodeRequest, opcodes, pair, texts, words, writeBody } from "../../tes
 import { parseRequest, type Request, transferBytesMax } from "./protocol.ts";
 import { initReply } from "./replies.ts";
 
-const runs = { seed: 37, numRuns: 1000 };
+const runs = { seed: testSeed(37), numRuns: 1000 };
 const unique = fc.bigInt(0n, 2n ** 64n - 1n);
 const safe = fc.maxSafeNat();
 const parse = (opcode: number, body: Uint8Array) => parseRequest(encodeRequest(opcode, 2n, 1, body));

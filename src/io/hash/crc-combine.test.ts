@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
@@ -20,7 +21,7 @@ test("the combined CRCs of pieces equal the CRC of the whole", () => {
       }
       assert.equal(combined.hex(), whole.hex());
     }),
-    { seed: 34 },
+    { seed: testSeed(34) },
   );
 });
 
@@ -37,6 +38,6 @@ test("both implementations of CRC-32C agree with the published vector and each o
       const portable = all.reduce((previous, piece) => portableCrc32c(piece, previous), 0);
       assert.equal(Number.parseInt(crc.hex(), 16), portable);
     }),
-    { seed: 34 },
+    { seed: testSeed(34) },
   );
 });

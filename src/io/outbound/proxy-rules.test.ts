@@ -1,5 +1,6 @@
 /** Only decisions are tested here: nothing connects. */
 
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
@@ -67,5 +68,5 @@ test("no text in NO_PROXY fails or disables the entries after it", () => {
   const property = fc.property(junk, fc.constantFrom("a.test", "192.0.2.1", "[2001:db8::1]"), (text, host) => {
     assert.equal(proxyOf(`https://${host}`, { ...both, NO_PROXY: `${text},${host}` }), undefined);
   });
-  fc.assert(property, { seed: 35, numRuns: 500 });
+  fc.assert(property, { seed: testSeed(35), numRuns: 500 });
 });

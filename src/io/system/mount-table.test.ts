@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
@@ -20,6 +21,6 @@ test("paths in the mount table are read back whatever characters they have", () 
         mounts.map((mount) => ({ ...mount, device: "98:0", type: "ext4", options: ["ro", "rw"] })),
       );
     }),
-    { seed: 36 },
+    { seed: testSeed(36) },
   );
 });

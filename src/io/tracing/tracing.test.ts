@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
@@ -11,7 +12,7 @@ import { operationLogLimits, Tracer } from "./tracer.ts";
 
 const header = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 const remote = { traceId: "4bf92f3577b34da6a3ce929d0e0e4736", spanId: "00f067aa0ba902b7", isSampled: true };
-const seed = 38;
+const seed = testSeed(38);
 
 function setUp(isExporting: boolean) {
   const spans: FinishedSpan[] = [];

@@ -1,5 +1,6 @@
 /** Elections among in-process masters with a real ensemble: which master leads, when, and at what cost. */
 
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -18,6 +19,8 @@ import { creatorAcl, openAcl, permission } from "../../zookeeper/protocol.ts";
 import { ZooKeeper } from "../../zookeeper/zookeeper.ts";
 import type { ElectionView } from "./election.ts";
 import { ZooKeeperElection, type ZooKeeperElectionLimits } from "./zookeeper-election.ts";
+
+let nextSeed = testSeed();
 
 const until = polling({ timeoutMs: 40_000, intervalMs: 10 });
 
@@ -84,7 +87,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
       this.#connections = connections;
       this.#epoch = options.nextEpoch;
       this.incarnation = options.incarnation ?? randomUUID();
-      const random = new Random(randomSeed());
+      const random = new Random(nextSeed++);
       this.election = new ZooKeeperElection({
         connect: () => {
           const { network } = this;
@@ -371,7 +374,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
           network: new TcpNetwork(),
           clock,
           logger: silentLogger,
-          random: new Random(randomSeed()),
+          random: new Random(nextSeed++),
           sessionTimeoutMs,
         },
         servers: ensemble.servers,
@@ -437,7 +440,3 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
       { limits: { pollEveryMs: 60_000 } },
     ));
 });
-
-function randomSeed(): number {
-  return Math.floor(Math.random() * 2 ** 32);
-}

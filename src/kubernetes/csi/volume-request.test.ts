@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
@@ -84,6 +85,6 @@ test("any attributes give a volume or the error invalid", () => {
         return isHeadpondError(error, "invalid");
       }
     }),
-    { seed: 36, numRuns: 300 },
+    { seed: testSeed(36), numRuns: 300 },
   );
 });

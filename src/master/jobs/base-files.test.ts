@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
@@ -60,7 +61,7 @@ test("a malformed index falls back to names, and a malformed header predicts a r
     const ratio = await safetensorsRatio(file.length, async (at, length) => file.subarray(at, at + length));
     assert.ok(ratio >= 0.67 && ratio <= 1, String(ratio));
   });
-  await fc.assert(property, { seed: 1, numRuns: 100 });
+  await fc.assert(property, { seed: testSeed(1), numRuns: 100 });
 });
 
 test("weights whose header is too large or was not read are still expected to shrink", async () => {

@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
@@ -171,6 +172,6 @@ test("a load never costs more than every node reading the origin", () => {
       const { dollars = 0, copiesDollars = 0 } = plan(fleet).egress ?? {};
       assert.ok(dollars <= copiesDollars + 0.001, `$${dollars} > $${copiesDollars}`);
     }),
-    { numRuns: 60, seed: 35 },
+    { numRuns: 60, seed: testSeed(35) },
   );
 });

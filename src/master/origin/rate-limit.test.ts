@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import type { MountId, WorkerId } from "../../base/ids.ts";
@@ -5,7 +6,7 @@ import { type OriginDemand, type OriginLease, type OriginRates, originRateNames 
 import { Random } from "../../base/random.ts";
 import { OriginRateLimit } from "./rate-limit.ts";
 
-const seed = Number(process.env["SEED"] ?? 8);
+const seed = testSeed(8);
 after(() => console.log(`origin-budget: seed ${seed}`));
 
 const configured = { bytesPerSecond: 1e9, requests: 300, requestsPerSecond: 500 };

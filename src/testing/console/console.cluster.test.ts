@@ -1,3 +1,4 @@
+import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import fc from "fast-check";
@@ -63,7 +64,7 @@ test("any text stays text in the template and in addresses", () => {
       assert.equal(unescaped(rendered), text);
       assert.equal(new URL(address("model", { path: text }), "http://h/prefix/").searchParams.get("path"), text);
     }),
-    { seed: 38 },
+    { seed: testSeed(38) },
   );
 });
 

@@ -3,6 +3,7 @@
  * byte twice.
  */
 
+import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type FleetTrouble, randomFleet } from "./fleet-cases.ts";
@@ -10,7 +11,7 @@ import { FleetSimulator } from "./fleet-simulator.ts";
 
 const roundsEach = 40;
 /** Fixed: about one random case of 200 with every kind of trouble still breaks a bound (docs/internals/distribution.md). `SEED=` runs others. */
-const first = Number(process.env["SEED"] ?? 1000);
+const first = testSeed(1000);
 
 /** Blocks that may leave the origin twice in one case, the mean over all cases, and how long no byte may move. */
 const allowed: Readonly<Record<FleetTrouble, { blocks: number; mean: number; stillMs: number }>> = {

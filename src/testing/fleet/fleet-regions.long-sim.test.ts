@@ -3,6 +3,7 @@
  * enters a region twice.
  */
 
+import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { boundMs, type RegionTrouble, randomRegions, threeRegions } from "./fleet-cases.ts";
@@ -10,7 +11,7 @@ import { FleetSimulator } from "./fleet-simulator.ts";
 
 const roundsEach = 12;
 /** `SEED=` runs others. */
-const first = Number(process.env["SEED"] ?? 1000);
+const first = testSeed(1000);
 
 /** Blocks that come into a region twice, and that the origin gives twice: at most in one case, and the latter in the mean; how long no byte may move. */
 const allowed: Readonly<Record<RegionTrouble, { into: number; origin: number; mean: number; stillMs: number }>> = {

@@ -1,3 +1,4 @@
+import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import { Random } from "../../base/random.ts";
@@ -5,7 +6,7 @@ import { MiB } from "../../base/units.ts";
 import { originBudgetLimits } from "../../master/origin/rate-limit.ts";
 import { chunkBytes, OriginFleet } from "./origin-fleet.ts";
 
-const seed = Number(process.env["SEED"] ?? 41);
+const seed = testSeed(41);
 after(() => console.log(`origin-fleet: seed ${seed}`));
 
 const MB = 1e6;

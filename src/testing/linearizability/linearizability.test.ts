@@ -1,5 +1,5 @@
+import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
-import { randomInt } from "node:crypto";
 import { readFile } from "node:fs/promises";
 import { test } from "node:test";
 import { Random } from "../../base/random.ts";
@@ -65,7 +65,7 @@ test("there are enough scripted histories of both kinds", async () => {
   assert.ok(all.length >= 60 && all.filter(({ right }) => right).length >= 20, `${all.length}`);
 });
 
-const seedOfRun = Number(process.env["SEED"] ?? randomInt(1, 2 ** 31));
+const seedOfRun = testSeed();
 
 function optionsOf(seed: number): GeneratorOptions {
   const random = new Random(seed);

@@ -1,5 +1,6 @@
 /** Short runs of the mount checker with real mounts, and of reads and writes with the capabilities of older kernels. */
 
+import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { readFile } from "node:fs/promises";
@@ -14,7 +15,7 @@ import { sha256 } from "../processes/cluster.ts";
 import { checkRealMounts } from "./real-mounts.ts";
 
 const step = { timeout: 400_000 };
-const seed = Number(process.env["SEED"] ?? 1);
+const seed = testSeed(1);
 
 test(`the mounts' consistency (seed ${seed})`, { skip: whyNoFuse(), timeout: 1_800_000 }, (t) =>
   WriteStage.with({}, async (first) => {

@@ -1,9 +1,10 @@
+import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { simulateMasters } from "./master-simulator.ts";
 import { sicknessesOf } from "./master-simulator-sickness.ts";
 
-const seed = Number(process.env["SEED"] ?? 1);
+const seed = testSeed(1);
 /** Few clients, because the time goes into the length of the fault. The soak has busier ones. */
 const profile = { size: 3, clients: 1, concurrency: 1, thinkMs: 400, changeMs: Number.POSITIVE_INFINITY };
 

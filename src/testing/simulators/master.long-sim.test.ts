@@ -1,5 +1,4 @@
 import assert from "node:assert/strict";
-import { randomInt } from "node:crypto";
 import { test } from "node:test";
 import { testSeed } from "../seed.ts";
 import { type MasterSimulationResult, simulateMasters } from "./master-simulator.ts";
@@ -48,7 +47,7 @@ test("40 fixed seeds violate no invariant of the masters", async (t) => {
 });
 
 test("12 random seeds violate no invariant of the masters", async (t) => {
-  const first = randomInt(1_000_000, 1_000_000_000);
+  const first = testSeed();
   t.diagnostic(`seeds ${first}-${first + 11}`);
   await runSeeds(first, 12);
 });
@@ -61,8 +60,8 @@ test("masters that crash and lose disks while they bootstrap a cluster still com
     { seed: 3_000_174, size: 3, downMs: 50, powerMs: 800, wipeMs: 300, comesBackUnderItsName: 0.5 },
     { seed: 3_000_296, size: 4, downMs: 400, powerMs: 300 },
   ];
-  const others = Array.from({ length: 12 }, () => ({
-    seed: testSeed(),
+  const others = Array.from({ length: 12 }, (_, i) => ({
+    seed: testSeed() + i,
     size: 3,
     downMs: 400,
     powerMs: 300,

@@ -1,5 +1,5 @@
+import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
-import { randomInt } from "node:crypto";
 import { test } from "node:test";
 import { findPlantedBug } from "./find-planted-bug.ts";
 import { mutations, plant } from "./raft-core-mutations.ts";
@@ -30,7 +30,7 @@ test("200 fixed seeds violate no invariant of the consensus core", (t) => {
 });
 
 test("150 random seeds violate no invariant of the consensus core", (t) => {
-  const first = randomInt(1_000_000, 1_000_000_000);
+  const first = testSeed();
   t.diagnostic(`seeds ${first}-${first + 149}`);
   runSeeds(first, 150);
 });

@@ -1,5 +1,5 @@
+import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
-import { randomInt } from "node:crypto";
 import { test } from "node:test";
 import { type MasterSimulationResult, simulateMasters } from "./master-simulator.ts";
 
@@ -29,7 +29,7 @@ test("12 fixed seeds violate no invariant of masters over shared storage", async
 });
 
 test("4 random seeds violate no invariant of masters over shared storage", async (t) => {
-  const first = randomInt(1_000_000, 1_000_000_000);
+  const first = testSeed();
   t.diagnostic(`seeds ${first}-${first + 3}`);
   await runSeeds(first, 4);
 });

@@ -1,5 +1,5 @@
+import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
-import { randomInt } from "node:crypto";
 import { test } from "node:test";
 import { type SharedSimulationResult, simulateShared } from "./shared-simulator.ts";
 
@@ -29,7 +29,7 @@ test("24 fixed seeds violate no invariant of the shared journal", async (t) => {
 });
 
 test("8 random seeds violate no invariant of the shared journal", async (t) => {
-  const first = randomInt(1_000_000, 1_000_000_000);
+  const first = testSeed();
   t.diagnostic(`seeds ${first}-${first + 7}`);
   await runSeeds(first, 8);
 });

@@ -1,12 +1,12 @@
+import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
-import { randomInt } from "node:crypto";
 import { test } from "node:test";
 import { findPlantedBug } from "./find-planted-bug.ts";
 import { simulateWrites } from "./write-simulator.ts";
 import { plantInWrites, writeMutations } from "./write-simulator-mutations.ts";
 
 test("object contents are linearizable in 8 fixed histories and a random one, and no space leaks", async (t) => {
-  const first = randomInt(1_000_000, 1_000_000_000);
+  const first = testSeed();
   const totals = new Map<string, number>();
   for (const seed of [...Array.from({ length: 8 }, (_, i) => i + 1), first]) {
     const { violation, lines, counts } = await simulateWrites({ seed, ticks: 5000 });

@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import fs from "node:fs";
 import os from "node:os";
@@ -18,6 +19,8 @@ import {
 import { entryOrderKey } from "../under-store.ts";
 import { LocalUnderStore } from "./local.ts";
 
+let nextSeed = testSeed();
+
 type Opened = { store: LocalUnderStore; root: string; close: () => Promise<void> };
 
 async function open(options: { readonly links?: "inside" | "all" } = {}): Promise<Opened> {
@@ -27,7 +30,7 @@ async function open(options: { readonly links?: "inside" | "all" } = {}): Promis
   const dependencies = {
     root,
     disk: new NodeDisk(),
-    random: new Random(Date.now()),
+    random: new Random(nextSeed++),
     logger: silentLogger,
     changeTimeSinceMs: 0,
     ...options,

@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
@@ -27,5 +28,6 @@ test("parts add up to the body, although source and consumer reuse their buffers
       assert.deepEqual(Buffer.concat(sent), Buffer.concat(body));
       assert.ok(sent.every(({ length }, i) => length === partSizeBytes || (i === sent.length - 1 && length > 0)));
     }),
+    { seed: testSeed() },
   );
 });

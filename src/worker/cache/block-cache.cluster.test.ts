@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { blockRange } from "../../base/blocks.ts";
@@ -21,7 +22,7 @@ import { BlockCache } from "./block-cache.ts";
 import { CacheDirectory } from "./cache-directory.ts";
 import type { CachedFile } from "./cached-file.ts";
 
-const seed = Number(process.env["SEED"] ?? 11);
+const seed = testSeed(11);
 const clock = new PausingClock();
 const blockBytes = 8192;
 

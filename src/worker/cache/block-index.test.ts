@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
@@ -6,7 +7,7 @@ import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
 import { checksumOf, decodeIndex, emptyIndexState, IndexEncoder, type IndexState } from "./block-index.ts";
 
-const seed = Number(process.env["SEED"] ?? 7);
+const seed = testSeed(7);
 
 function descriptor(blocks: number): FileDescriptor {
   return {

@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { modelOf, modelRoots } from "../../base/models/model-roots.ts";
@@ -5,7 +6,7 @@ import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
 import { EvictionOrder, type EvictionScope, type EvictionState } from "./eviction.ts";
 
-const seed = Number(process.env["SEED"] ?? 5);
+const seed = testSeed(5);
 const [disk, otherDisk] = [{}, {}];
 
 /** Files by path, each of 10 bytes. */

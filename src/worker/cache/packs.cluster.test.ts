@@ -1,3 +1,4 @@
+import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
@@ -14,7 +15,7 @@ import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import { BlockCache } from "./block-cache.ts";
 import type { CachedFile } from "./cached-file.ts";
 
-const seed = Number(process.env["SEED"] ?? 5);
+const seed = testSeed(5);
 const clock = new PausingClock();
 const only = 0 as BlockIndex;
 const packPath = "/c/packs/1.pack";
