@@ -2,6 +2,7 @@
  * Membership changes: joining, replacing, removing, and directories of other journal types. Real processes on loopback.
  */
 
+import { releaseOnly } from "../testing/release-check.ts";
 import assert from "node:assert/strict";
 import { mkdtemp, readdir, rename, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -117,6 +118,7 @@ test("masters join, are replaced and removed, each by one command", { timeout: 2
 });
 
 test("a join that is killed at any moment resumes when the command is repeated", {
+  skip: releaseOnly,
   timeout: 240_000,
 }, async () => {
   const seed = testSeed();

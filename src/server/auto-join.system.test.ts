@@ -1,5 +1,6 @@
 /** `master --auto-join` with real processes, each started with the same command line every time, as in a StatefulSet. */
 
+import { releaseOnly } from "../testing/release-check.ts";
 import assert from "node:assert/strict";
 import { existsSync, readdirSync, writeFileSync } from "node:fs";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -143,7 +144,7 @@ test("an empty majority neither bootstraps nor joins beside a survivor, until th
   assert.equal((await set.client.stat("/kept")).kind, "directory");
 });
 
-test("after the loss of all disks, the old cluster id is never used again, and a restore gives one cluster", async (context) => {
+test("after the loss of all disks, the old cluster id is never used again, and a restore gives one cluster", { skip: releaseOnly }, async (context) => {
   const set = await statefulSet(context);
   const series = join(set.home, "backups");
   const backUp = () => runCli(["journal", "backup", series, "--keep", "1", "--masters", set.masters.join()], set.home);

@@ -383,7 +383,7 @@ for (const passthrough of ["on", "off"]) {
 test("eight ranks on each of eight mounts that map a cold model cost the store one copy", options, (t) =>
   MountStage.with(4, {}, async (stage) => {
     for (const passthrough of ["on", "off"]) {
-      await t.test(`passthrough ${passthrough}`, step, async () => {
+      await t.test(`passthrough ${passthrough}`, { ...step, skip: passthrough === "off" && releaseOnly }, async () => {
         const model = stage.putModel(`acme/${passthrough}`, 3, 12 * MiB);
         const mounts = await Promise.all(
           [0, 1, 2, 3, 0, 1, 2, 3].map((index) => {

@@ -107,7 +107,7 @@ test("writable mounts", options, (t) =>
       writing.run("rename_directory", remote, 20),
     );
 
-    await t.test("memory stays bounded for 2,000 files, also when the store refuses", step, (t) =>
+    await t.test("memory stays bounded for 2,000 files, also when the store refuses", slowStep, (t) =>
       withSmallDisk(1, async (full) => {
         await writeFile(join(full, "filling"), Buffer.alloc(MiB));
         await client.mount("/data/full", `file://${full}`);

@@ -1,3 +1,4 @@
+import { releaseOnly } from "../release-check.ts";
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
@@ -35,7 +36,7 @@ test("real programs write to a mount", { skip: whyNoFuse(), timeout: 3_600_000 }
 
     await t.test(
       "torchrun on two mounts is killed during a save, and resumes from its last checkpoint",
-      step,
+      { ...step, skip: releaseOnly },
       async (t) => {
         if ("missing" in engines) return t.skip(engines.missing);
         const tensorBoard = await findTensorBoard(engines.bin);

@@ -68,7 +68,7 @@ async function assertAnswers(t: TestContext, bin: string, directory: string, hom
   assert.match(await (await untilServing(engine, `http://127.0.0.1:${port}`)).complete(directory), /Paris/);
 }
 
-test("an image's second tag is rolled out and back, and an engine on a new worker answers from the first", {
+test("an image's second tag is rolled out and back, and a new worker gets the first", {
   timeout,
 }, async (t) => {
   if ("missing" in programs) return t.skip(programs.missing);
@@ -102,7 +102,9 @@ test("an image's second tag is rolled out and back, and an engine on a new worke
     const ratio = proxy.blobBytes / (await layerBytes(registry.host, ["v1", "v2"]));
     t.diagnostic(`fetched ${ratio.toFixed(4)} times the layers' bytes`);
     assert.ok(ratio >= 1 && ratio <= 1.05, String(ratio));
-    await assertAnswers(t, bin, directory, cluster.directory);
+    const weightsIn = (parent: string): Buffer => readFileSync(join(parent, "model.safetensors"));
+    assert.ok(weightsIn(directory).equals(weightsIn(model)), "the weights are those of the first tag");
+    await t.test("an engine answers from it", { skip: releaseOnly }, () => assertAnswers(t, bin, directory, cluster.directory));
   };
   await withCluster(3, onCluster, { ...exporting, secure: true });
 });

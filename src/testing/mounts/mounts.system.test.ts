@@ -1,5 +1,6 @@
 /** Short runs of the mount checker with real mounts, and of reads and writes with the capabilities of older kernels. */
 
+import { releaseOnly } from "../release-check.ts";
 import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -50,6 +51,10 @@ test(`the mounts' consistency (seed ${seed})`, { skip: whyNoFuse(), timeout: 1_8
 
     for (const [index, kernel] of kernelNames.entries()) {
       const isDefault = kernel === defaultKernel();
+      if (!isDefault && kernel !== "5.15" && releaseOnly) {
+        await t.test(`kernel ${kernel}`, { skip: releaseOnly });
+        continue;
+      }
       const writing = isDefault ? first : await first.withKernel(kernel);
       const store = writing.stores[index % writing.stores.length] ?? "disk";
 

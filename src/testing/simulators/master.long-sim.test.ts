@@ -1,3 +1,4 @@
+import { releaseOnly } from "../release-check.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { testSeed } from "../seed.ts";
@@ -46,7 +47,7 @@ test("40 fixed seeds violate no invariant of the masters", async (t) => {
   }
 });
 
-test("12 random seeds violate no invariant of the masters", async (t) => {
+test("12 random seeds violate no invariant of the masters", { skip: releaseOnly }, async (t) => {
   const first = testSeed();
   t.diagnostic(`seeds ${first}-${first + 11}`);
   await runSeeds(first, 12);

@@ -1,3 +1,4 @@
+import { isReleaseCheck } from "../release-check.ts";
 import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -29,10 +30,11 @@ test("200 fixed seeds violate no invariant of the consensus core", (t) => {
   }
 });
 
-test("150 random seeds violate no invariant of the consensus core", (t) => {
+test("random seeds violate no invariant of the consensus core", (t) => {
   const first = testSeed();
-  t.diagnostic(`seeds ${first}-${first + 149}`);
-  runSeeds(first, 150);
+  const count = isReleaseCheck ? 150 : 30;
+  t.diagnostic(`seeds ${first}-${first + count - 1}`);
+  runSeeds(first, count);
 });
 
 test("a seed determines the history", () => {
