@@ -8,7 +8,11 @@ import { testEnvironment } from "./test-environment.mjs";
 import { kindOf } from "./test-plan.mjs";
 
 const folder = relative(root, resolve(root, process.argv[2] ?? "src"));
-const [first, ...others] = findFiles(root, folder, (file) => file.endsWith(".test.ts") && ["unit", "cluster"].includes(kindOf(file)));
+const [first, ...others] = findFiles(
+  root,
+  folder,
+  (file) => file.endsWith(".test.ts") && ["unit", "cluster"].includes(kindOf(file)),
+);
 if (first === undefined) {
   console.error(`${folder} is not a folder with unit tests. Example: npm run coverage -- src/raft`);
   process.exit(2);

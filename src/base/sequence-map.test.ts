@@ -1,7 +1,7 @@
-import { testSeed } from "../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { testSeed } from "../testing/seed.ts";
 import { SequenceMap } from "./sequence-map.ts";
 
 /** Keys in sequence, keys that share all their low bits, and some of each. */

@@ -2,7 +2,6 @@
  * Membership changes: joining, replacing, removing, and directories of other journal types. Real processes on loopback.
  */
 
-import { releaseOnly } from "../testing/release-check.ts";
 import assert from "node:assert/strict";
 import { mkdtemp, readdir, rename, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -14,6 +13,7 @@ import { Random } from "../base/random.ts";
 import { runCli, withMasters } from "../testing/processes/cluster.ts";
 import type { MasterNode } from "../testing/processes/master-group.ts";
 import { freePorts, startRole } from "../testing/processes/role-process.ts";
+import { releaseOnly } from "../testing/release-check.ts";
 import { testSeed } from "../testing/seed.ts";
 import { polling } from "../testing/until.ts";
 

@@ -140,7 +140,10 @@ test("writers lose and repeat nothing while leaders are stopped and thawed", {
   });
 });
 
-test("no request fails and nothing is lost or repeated while leaders hand over", { timeout: 300_000, skip: releaseOnly }, async (t) => {
+test("no request fails and nothing is lost or repeated while leaders hand over", {
+  timeout: 300_000,
+  skip: releaseOnly,
+}, async (t) => {
   await withWriters(async (cluster, writers) => {
     await using operator = connect({ masters: cluster.masters.addresses });
     for (let round = 0; round < 6; round++) {

@@ -1,4 +1,3 @@
-import { testSeed } from "../testing/seed.ts";
 import assert from "node:assert/strict";
 import {
   lstatSync,
@@ -17,6 +16,7 @@ import fc from "fast-check";
 import { type ErrorCode, HeadpondError } from "../base/errors.ts";
 import type { FileStatus } from "../base/file.ts";
 import { type Path, pathNames } from "../base/path.ts";
+import { testSeed } from "../testing/seed.ts";
 import { followLinks } from "./links.ts";
 
 const codes: Readonly<Record<string, ErrorCode>> = {

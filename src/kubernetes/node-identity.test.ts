@@ -1,10 +1,10 @@
-import { testSeed } from "../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import { loadConfig } from "../base/config-loader.ts";
 import { checkLabels, labelsMax } from "../base/labels.ts";
 import { parsePlace } from "../base/place.ts";
+import { testSeed } from "../testing/seed.ts";
 import { isInitialized, labelsOfNode, placeOfNode } from "./node-identity.ts";
 
 const fallback = parsePlace("lab/basement/rack1/unknown");

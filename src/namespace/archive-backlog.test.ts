@@ -1,12 +1,12 @@
 /** The rules of the archive backlog in the state machine. The tests play the leader and the store. */
 
-import { testSeed } from "../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Path } from "../base/path.ts";
 import { Random } from "../base/random.ts";
 import { workersUri } from "../base/worker-storage.ts";
 import { code, NamespaceHarness, ok, Shell, type StoreKind } from "../testing/namespace-harness.ts";
+import { testSeed } from "../testing/seed.ts";
 import { verifyStore } from "../testing/verify-store.ts";
 import type { CopyEntry } from "./archive-backlog.ts";
 import { archiveLevel, featureLevelMax, rotationLevel } from "./feature-level.ts";

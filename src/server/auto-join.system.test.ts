@@ -1,6 +1,5 @@
 /** `master --auto-join` with real processes, each started with the same command line every time, as in a StatefulSet. */
 
-import { releaseOnly } from "../testing/release-check.ts";
 import assert from "node:assert/strict";
 import { existsSync, readdirSync, writeFileSync } from "node:fs";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -10,6 +9,7 @@ import { type TestContext, test } from "node:test";
 import { connect } from "../client/connect.ts";
 import { runCli } from "../testing/processes/cluster.ts";
 import { freePorts, headpondBin, ServerProcess } from "../testing/processes/role-process.ts";
+import { releaseOnly } from "../testing/release-check.ts";
 import { polling } from "../testing/until.ts";
 
 const all = [0, 1, 2];
@@ -144,7 +144,9 @@ test("an empty majority neither bootstraps nor joins beside a survivor, until th
   assert.equal((await set.client.stat("/kept")).kind, "directory");
 });
 
-test("after the loss of all disks, the old cluster id is never used again, and a restore gives one cluster", { skip: releaseOnly }, async (context) => {
+test("after the loss of all disks, the old cluster id is never used again, and a restore gives one cluster", {
+  skip: releaseOnly,
+}, async (context) => {
   const set = await statefulSet(context);
   const series = join(set.home, "backups");
   const backUp = () => runCli(["journal", "backup", series, "--keep", "1", "--masters", set.masters.join()], set.home);

@@ -1,6 +1,5 @@
 /** The client against three real servers: operations, and what happens when servers die, hang, or lose replies. */
 
-import { testSeed } from "../testing/seed.ts";
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -17,6 +16,7 @@ import { NodeClock } from "../io/node-clock.ts";
 import { TcpNetwork } from "../io/tcp-network.ts";
 import { CuttableNetwork } from "../testing/memory/cuttable-network.ts";
 import { hasZooKeeper, withZooKeeper, type ZooKeeperEnsemble } from "../testing/processes/zookeeper-ensemble.ts";
+import { testSeed } from "../testing/seed.ts";
 import { polling } from "../testing/until.ts";
 import { DigestMd5 } from "./digest-md5.ts";
 import { creatorAcl } from "./protocol.ts";

@@ -1,7 +1,7 @@
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { testSeed } from "../../testing/seed.ts";
 import { SecretRedactor, secretsIn } from "./secret-redaction.ts";
 
 const redactor = new SecretRedactor([]);

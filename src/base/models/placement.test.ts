@@ -1,7 +1,7 @@
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { testSeed } from "../../testing/seed.ts";
 import type { HeadpondError } from "../errors.ts";
 import type { WorkerId } from "../ids.ts";
 import { formatLabelTerm, type Labels, type LabelTerm } from "../labels.ts";

@@ -1,10 +1,10 @@
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { Place } from "../../base/place.ts";
 import { GiB } from "../../base/units.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { rangeBytes, ringLinks, shareRanges, sum } from "./plan.ts";
 
 test("links form a ring in each region, and only those between priced zones are capped and charged", () => {

@@ -1,9 +1,9 @@
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import { isHeadpondError } from "../../base/errors.ts";
 import { selectFiles } from "../../base/models/selection.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { companionSelection, parseCompanion } from "./companion.ts";
 
 const files = ["config.json", "tokenizer.model", "model.safetensors", "pytorch_model.bin", "onnx/model.onnx"];

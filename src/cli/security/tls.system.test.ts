@@ -320,7 +320,9 @@ test("three masters replicate over TLS, and survive the loss of one", async (con
   });
 });
 
-test("a cluster goes from plain text to TLS and back by rolling restarts, and no read of a running program fails", { skip: releaseOnly }, async (context) => {
+test("a cluster goes from plain text to TLS and back by rolling restarts, and no read of a running program fails", {
+  skip: releaseOnly,
+}, async (context) => {
   context.after(clearEnvironment);
   const tls = await readyMade("rolling");
   const environment: Record<string, string> = {};

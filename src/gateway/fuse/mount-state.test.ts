@@ -1,9 +1,9 @@
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import { memoryOf, smallLayout } from "../../testing/fuse/mount-simulator.ts";
 import { opcodes, SimKernel, texts, words, writeBody } from "../../testing/fuse/sim-kernel.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { decodeHeader, encodeHeader, type MountRecord, StateTables, stateBytes } from "./mount-state.ts";
 import { errno, parseRequest, type Request, transferBytesMax } from "./protocol.ts";
 import { emptyReply, seal } from "./replies.ts";
@@ -26,7 +26,10 @@ test("the next server finds every row, also across compactions and in tables tha
     const next = new StateTables(memory, smallLayout);
     assert.deepEqual([next.table("rows").rows, next.table("later").rows.get("key")], [expected, 1]);
   };
-  fc.assert(fc.property(fc.array(change, { minLength: 100, maxLength: 200 }), check), { seed: testSeed(37), numRuns: 20 });
+  fc.assert(fc.property(fc.array(change, { minLength: 100, maxLength: 200 }), check), {
+    seed: testSeed(37),
+    numRuns: 20,
+  });
 });
 
 test("the next server sees all changes of a transaction, or none", () => {

@@ -1,8 +1,8 @@
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import { isHeadpondError } from "../../base/errors.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { defaultOptions, parseMountOptions } from "./options.ts";
 
 test("case, spaces and empty parts do not matter, and later options win", () => {

@@ -1,9 +1,9 @@
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { constants } from "node:fs";
 import { test } from "node:test";
 import fc from "fast-check";
 import { encodeRequest, opcodes, pair, texts, words, writeBody } from "../../testing/fuse/sim-kernel.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { parseRequest, type Request, transferBytesMax } from "./protocol.ts";
 import { initReply } from "./replies.ts";
 

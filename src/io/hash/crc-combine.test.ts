@@ -1,7 +1,7 @@
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { testSeed } from "../../testing/seed.ts";
 import { CombinedCrc } from "./crc-combine.ts";
 import { Crc32c, portableCrc32c } from "./crc32c.ts";
 import { streamingDigest } from "./streaming-digest.ts";

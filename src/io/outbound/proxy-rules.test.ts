@@ -1,10 +1,10 @@
 /** Only decisions are tested here: nothing connects. */
 
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import { isHeadpondError } from "../../base/errors.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { originOf, type ProxyServer, proxyFor, readProxySettings } from "./proxy-rules.ts";
 
 function proxyOf(url: string, environment: Readonly<Record<string, string>>): ProxyServer | undefined {

@@ -1,7 +1,7 @@
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { testSeed } from "../../testing/seed.ts";
 import { parseMountInfo } from "./mount-table.ts";
 
 test("paths in the mount table are read back whatever characters they have", () => {

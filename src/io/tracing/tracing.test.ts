@@ -1,9 +1,9 @@
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import { HeadpondError } from "../../base/errors.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { createLogger } from "../pino-logger.ts";
 import { formatTraceparent, parseTraceparent } from "./context.ts";
 import { readTraceSettings } from "./settings.ts";

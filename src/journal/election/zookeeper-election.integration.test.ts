@@ -1,6 +1,5 @@
 /** Elections among in-process masters with a real ensemble: which master leads, when, and at what cost. */
 
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -14,6 +13,7 @@ import { NodeClock } from "../../io/node-clock.ts";
 import { TcpNetwork } from "../../io/tcp-network.ts";
 import { CuttableNetwork } from "../../testing/memory/cuttable-network.ts";
 import { hasZooKeeper, withZooKeeper, type ZooKeeperEnsemble } from "../../testing/processes/zookeeper-ensemble.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { polling } from "../../testing/until.ts";
 import { creatorAcl, openAcl, permission } from "../../zookeeper/protocol.ts";
 import { ZooKeeper } from "../../zookeeper/zookeeper.ts";

@@ -1,8 +1,8 @@
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import { isHeadpondError } from "../../base/errors.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { parsePublishRequest } from "./volume-request.ts";
 
 const tokensKey = "csi.storage.k8s.io/serviceAccount.tokens";

@@ -1,10 +1,10 @@
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
 import { u64 } from "../../testing/fixtures/weight-files.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { type ModelFiles, matchBaseFiles } from "./base-files.ts";
 import { modelRatio, safetensorsRatio } from "./compression-ratio.ts";
 

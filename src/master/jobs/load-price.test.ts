@@ -1,4 +1,3 @@
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
@@ -8,6 +7,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, InodeId, WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { BlockMap } from "../workers/block-map.ts";
 import { LoadPlanner } from "./load-planner.ts";
 

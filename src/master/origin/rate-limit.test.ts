@@ -1,9 +1,9 @@
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import type { MountId, WorkerId } from "../../base/ids.ts";
 import { type OriginDemand, type OriginLease, type OriginRates, originRateNames } from "../../base/origin-lease.ts";
 import { Random } from "../../base/random.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { OriginRateLimit } from "./rate-limit.ts";
 
 const seed = testSeed(8);

@@ -1,4 +1,3 @@
-import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import fc from "fast-check";
@@ -6,6 +5,7 @@ import type { ClusterStatus } from "../../base/cluster.ts";
 import { checkCluster, worstFindings } from "../../base/status/checks.ts";
 import { throughputChart } from "../../master/console/chart.ts";
 import { address, html } from "../../master/console/html.ts";
+import { testSeed } from "../seed.ts";
 import { hostilePath, type Showcase, startShowcase, tokens, viewAddresses } from "./showcase.ts";
 
 let show: Showcase;

@@ -1,4 +1,3 @@
-import { releaseOnly } from "../release-check.ts";
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
@@ -7,6 +6,7 @@ import { MiB } from "../../base/units.ts";
 import { whyNoFuse } from "../fuse/mount-namespace.ts";
 import { WriteStage } from "../fuse/write-stage.ts";
 import { clientEnvironment, pythonClient, sha256 } from "../processes/hf-clients.ts";
+import { releaseOnly } from "../release-check.ts";
 import { findPythonEngines, findTensorBoard, pythonSettings } from "./install.ts";
 
 const step = { timeout: 600_000 };

@@ -104,7 +104,9 @@ test("an image's second tag is rolled out and back, and a new worker gets the fi
     assert.ok(ratio >= 1 && ratio <= 1.05, String(ratio));
     const weightsIn = (parent: string): Buffer => readFileSync(join(parent, "model.safetensors"));
     assert.ok(weightsIn(directory).equals(weightsIn(model)), "the weights are those of the first tag");
-    await t.test("an engine answers from it", { skip: releaseOnly }, () => assertAnswers(t, bin, directory, cluster.directory));
+    await t.test("an engine answers from it", { skip: releaseOnly }, () =>
+      assertAnswers(t, bin, directory, cluster.directory),
+    );
   };
   await withCluster(3, onCluster, { ...exporting, secure: true });
 });

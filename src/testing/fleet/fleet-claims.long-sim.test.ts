@@ -3,9 +3,9 @@
  * byte twice.
  */
 
-import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { testSeed } from "../seed.ts";
 import { type FleetTrouble, randomFleet } from "./fleet-cases.ts";
 import { FleetSimulator } from "./fleet-simulator.ts";
 

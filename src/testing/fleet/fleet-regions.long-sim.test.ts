@@ -3,9 +3,9 @@
  * enters a region twice.
  */
 
-import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { testSeed } from "../seed.ts";
 import { boundMs, type RegionTrouble, randomRegions, threeRegions } from "./fleet-cases.ts";
 import { FleetSimulator } from "./fleet-simulator.ts";
 

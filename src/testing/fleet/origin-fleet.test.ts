@@ -1,9 +1,9 @@
-import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import { originBudgetLimits } from "../../master/origin/rate-limit.ts";
+import { testSeed } from "../seed.ts";
 import { chunkBytes, OriginFleet } from "./origin-fleet.ts";
 
 const seed = testSeed(41);

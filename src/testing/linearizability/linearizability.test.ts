@@ -1,8 +1,8 @@
-import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
 import { test } from "node:test";
 import { Random } from "../../base/random.ts";
+import { testSeed } from "../seed.ts";
 import { type Corruption, countCorruptions, pathCorruptions } from "./corruptions.ts";
 import { countHistory, type GeneratorOptions, pathHistory } from "./generator.ts";
 import { checkLinearizable, type Verdict } from "./linearizability.ts";

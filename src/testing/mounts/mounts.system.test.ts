@@ -1,7 +1,5 @@
 /** Short runs of the mount checker with real mounts, and of reads and writes with the capabilities of older kernels. */
 
-import { releaseOnly } from "../release-check.ts";
-import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { readFile } from "node:fs/promises";
@@ -13,6 +11,8 @@ import { whyNoFuse } from "../fuse/mount-namespace.ts";
 import { until } from "../fuse/mount-stage.ts";
 import { servedBy, WriteStage } from "../fuse/write-stage.ts";
 import { sha256 } from "../processes/cluster.ts";
+import { releaseOnly } from "../release-check.ts";
+import { testSeed } from "../seed.ts";
 import { checkRealMounts } from "./real-mounts.ts";
 
 const step = { timeout: 400_000 };

@@ -1,6 +1,6 @@
-import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { testSeed } from "../seed.ts";
 import { simulateMasters } from "./master-simulator.ts";
 import { sicknessesOf } from "./master-simulator-sickness.ts";
 

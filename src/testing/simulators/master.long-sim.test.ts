@@ -1,6 +1,6 @@
-import { releaseOnly } from "../release-check.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { releaseOnly } from "../release-check.ts";
 import { testSeed } from "../seed.ts";
 import { type MasterSimulationResult, simulateMasters } from "./master-simulator.ts";
 import type { Profile } from "./master-simulator-profile.ts";

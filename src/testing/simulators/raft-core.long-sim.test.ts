@@ -1,7 +1,7 @@
-import { isReleaseCheck } from "../release-check.ts";
-import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { isReleaseCheck } from "../release-check.ts";
+import { testSeed } from "../seed.ts";
 import { findPlantedBug } from "./find-planted-bug.ts";
 import { mutations, plant } from "./raft-core-mutations.ts";
 import { type SimulationResult, simulate } from "./raft-core-simulator.ts";

@@ -1,6 +1,6 @@
-import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { testSeed } from "../seed.ts";
 import { type SharedSimulationResult, simulateShared } from "./shared-simulator.ts";
 
 const ticks = 3000;

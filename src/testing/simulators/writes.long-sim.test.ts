@@ -1,6 +1,6 @@
-import { testSeed } from "../seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { testSeed } from "../seed.ts";
 import { findPlantedBug } from "./find-planted-bug.ts";
 import { simulateWrites } from "./write-simulator.ts";
 import { plantInWrites, writeMutations } from "./write-simulator-mutations.ts";

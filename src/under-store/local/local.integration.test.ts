@@ -1,4 +1,3 @@
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import fs from "node:fs";
 import os from "node:os";
@@ -16,6 +15,7 @@ import {
   readBytes,
   rejectsWith,
 } from "../../testing/contracts/under-store.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { entryOrderKey } from "../under-store.ts";
 import { LocalUnderStore } from "./local.ts";
 

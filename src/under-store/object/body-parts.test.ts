@@ -1,8 +1,8 @@
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import { copy } from "../../io/hash/upload-operations.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { inParts } from "./body-parts.ts";
 
 test("parts add up to the body, although source and consumer reuse their buffers", async () => {

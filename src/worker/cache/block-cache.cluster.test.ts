@@ -1,4 +1,3 @@
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { blockRange } from "../../base/blocks.ts";
@@ -18,6 +17,7 @@ import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { PausingClock } from "../../testing/memory/pausing-clock.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { BlockCache } from "./block-cache.ts";
 import { CacheDirectory } from "./cache-directory.ts";
 import type { CachedFile } from "./cached-file.ts";

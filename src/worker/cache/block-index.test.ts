@@ -1,10 +1,10 @@
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId, InodeId, MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { checksumOf, decodeIndex, emptyIndexState, IndexEncoder, type IndexState } from "./block-index.ts";
 
 const seed = testSeed(7);

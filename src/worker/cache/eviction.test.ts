@@ -1,9 +1,9 @@
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { modelOf, modelRoots } from "../../base/models/model-roots.ts";
 import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { EvictionOrder, type EvictionScope, type EvictionState } from "./eviction.ts";
 
 const seed = testSeed(5);

@@ -1,4 +1,3 @@
-import { testSeed } from "../../testing/seed.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
@@ -12,6 +11,7 @@ import { askNobody, RecordingLogger } from "../../testing/fixtures/workers.ts";
 import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { PausingClock } from "../../testing/memory/pausing-clock.ts";
+import { testSeed } from "../../testing/seed.ts";
 import { BlockCache } from "./block-cache.ts";
 import type { CachedFile } from "./cached-file.ts";
 
