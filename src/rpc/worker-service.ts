@@ -81,7 +81,7 @@ export const tailHeader = "x-headpond-tail";
 export const tailBytes = 8;
 /** Number of consecutive blocks requested (parameter) and sent (header), each followed by its checksum. */
 export const runParameter = "run";
-/** The xxh64 of the first block, from a cluster that has received other bytes for it. Since after 57fde67c. */
+/** The xxh64 of the first block, from a cluster that has received other bytes for it. Since 0.10.0. */
 export const expectedParameter = "expected";
 export const runHeader = "x-headpond-run";
 /** For a peer in another region: the regions waiting for the block, its own first. None may be the source. */
@@ -148,7 +148,7 @@ export const workerService = service("headpond.worker", 1, {
       /** For whom a cluster node acts. A client's are in its ticket. Since 0.8.0. */
       owner: Type.Optional(Type.String({ maxLength: 1024 })),
       team: Type.Optional(Type.String({ minLength: 1, maxLength: 1024 })),
-      /** The holder does not survive a reboot, so the reply waits for no sync. Since after 57fde67c. */
+      /** The holder does not survive a reboot, so the reply waits for no sync. Since 0.10.0. */
       endsWithBoot: Type.Optional(Type.Boolean()),
     }),
     LeaseStatus,
@@ -164,7 +164,7 @@ export const workerService = service("headpond.worker", 1, {
       path: PathSchema,
       tag: Type.String({ maxLength: 64 }),
       ticket: Type.Optional(Type.String({ maxLength: 4096 })),
-      /** The wanted `ModelStatus.version` and `subset`. The reply has their directory, if there is one. Since after 0b15910a. */
+      /** The wanted `ModelStatus.version` and `subset`. The reply has their directory, if there is one. Since 0.10.0. */
       version: Type.Optional(Type.String({ maxLength: 64 })),
       subset: Type.Optional(Type.String({ maxLength: 64 })),
       /** Exports this commit too, although the model may have moved on. Since 0.10.0. */

@@ -29,7 +29,7 @@ const baseFields = {
   /** The commit of `base`, if its directory has been overwritten since. */
   baseCommit: Type.Optional(Type.String({ maxLength: 64 })),
 };
-/** A listing of the store that began at most this long ago is not repeated. Since after 0b15910a. */
+/** A listing of the store that began at most this long ago is not repeated. Since 0.10.0. */
 const maxListingAgeMs = Type.Optional(Count);
 export const LoadRequest = Type.Object({ ...firstLoadFields, selection, ...baseFields, maxListingAgeMs });
 export type LoadRequest = Static<typeof LoadRequest>;

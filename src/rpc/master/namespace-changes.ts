@@ -65,7 +65,7 @@ export const namespaceChangeMethods = {
     Type.Object({ sessionId: SessionIdSchema, acknowledged: Count }),
     Type.Object({ expiresAfterMs: Count }),
   ),
-  /** With `background` (since after 0b15910a), the reply does not wait for the journal. If that fails, the session expires. */
+  /** With `background` (since 0.10.0), the reply does not wait for the journal. If that fails, the session expires. */
   closeSession: unary(
     "closeSession",
     Type.Object({ sessionId: SessionIdSchema, background: Type.Optional(Type.Boolean()) }),
