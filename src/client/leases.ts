@@ -72,6 +72,11 @@ export type LeaseKey = {
 /** An acquired lease. Disposing of it releases it. */
 export type Lease = LeaseStatus &
   AsyncDisposable & {
+    /**
+     * The worker's data port, for `LeaseKey.address`.
+     * @internal
+     */
+    readonly address?: string;
     /** Ends the lease. Needs no master, and does nothing if the lease has ended. */
     release(options?: CallOptions): Promise<void>;
   };
@@ -122,7 +127,7 @@ export class Leases {
     this.#stopRenewing(key);
     if (kind === "renewed") this.#renewEvery(durationMs / renewalsPerDuration, contact, options.onLost);
     const release = (call: CallOptions = {}): Promise<void> => this.#release(contact, call);
-    return { ...status, release, [Symbol.asyncDispose]: () => release() };
+    return { ...status, ...defined({ address: contact.address }), release, [Symbol.asyncDispose]: () => release() };
   }
 
   /**

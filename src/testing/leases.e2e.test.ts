@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { existsSync } from "node:fs";
+import { existsSync, readdirSync } from "node:fs";
 import { mkdtempDisposable, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -8,7 +8,8 @@ import type { WorkerId } from "../base/ids.ts";
 import type { LeaseStatus } from "../base/models/leases.ts";
 import { MiB } from "../base/units.ts";
 import { connect } from "../client/connect.ts";
-import { type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
+import { runCli, type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
+import { untilRegistered } from "./processes/registration.ts";
 import { polling } from "./until.ts";
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 50 });
@@ -36,6 +37,10 @@ function withModels(use: (cluster: TestCluster) => Promise<void>, environment = 
     },
     { worker: settings, environment },
   );
+}
+
+function leaseFiles({ directory }: TestCluster): string[] {
+  return readdirSync(join(directory, "cache/leases"));
 }
 
 test("a printed path stays through another load, free and a killed worker, until its leases end", async () => {
@@ -113,4 +118,37 @@ test("a lease needs read, a permanent one load, and only its owner or an adminis
     },
     { HEADPOND_ACCESS_TOKEN_FILE: join(secrets.path, "node") },
   );
+});
+
+test("load --path waits for the sync of its lease only with --lease", async () => {
+  await using control = await mkdtempDisposable(join(tmpdir(), "headpond-leases-"));
+  const delayFile = join(control.path, "delay");
+  const environment = {};
+  await withModels(async (cluster) => {
+    const preload = new URL("./processes/slow-flushes.ts", import.meta.url).href;
+    Object.assign(environment, { NODE_OPTIONS: `--import=${preload}`, FLUSH_DELAY_FILE: delayFile });
+    await cluster.restartWorker(0);
+    await untilRegistered([cluster.master], cluster.workers);
+    assert.equal((await cluster.run("load", path, "--path", "--lease", "0")).code, 0);
+    await writeFile(delayFile, "600000");
+    const durable = cluster.run("load", path, "--path", "--lease", "10m");
+    await until("its lease is being written", () => leaseFiles(cluster).length > 0);
+    assert.equal((await cluster.run("load", path, "--path")).code, 0);
+    assert.equal(await Promise.race([durable, "waiting"]), "waiting");
+    await writeFile(delayFile, "0");
+    assert.equal((await durable).code, 0);
+  }, environment);
+});
+
+test("run keeps control of its lease if the master dies as the engine starts", async () => {
+  await withModels(async (cluster) => {
+    const { directory, master, masterAddress } = cluster;
+    const engine = ["sh", "-c", `kill -9 ${master.process.pid}`];
+    const flags = ["--masters", masterAddress, "--no-artifacts"];
+    const environment = { XDG_CACHE_HOME: directory, HF_HUB_OFFLINE: "1" };
+    // It returns when the helper has closed its pipes too.
+    const { code, stderr } = await runCli(["run", path, ...flags, "--", ...engine], directory, undefined, environment);
+    assert.deepEqual([code, leaseFiles(cluster)], [0, []], stderr);
+    assert.doesNotMatch(stderr, /cannot renew/);
+  });
 });

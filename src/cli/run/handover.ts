@@ -10,7 +10,7 @@ import { join } from "node:path";
 import type { Readable } from "node:stream";
 import { text } from "node:stream/consumers";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
-import type { AcquireLeaseOptions } from "../../client/leases.ts";
+import type { AcquireLeaseOptions, LeaseKey } from "../../client/leases.ts";
 import { socketDescriptor } from "../../io/system/node-internals.ts";
 import { boundAddress, listenOn } from "../../io/tcp-network.ts";
 import { startHelper } from "../artifacts/engine-process.ts";
@@ -19,7 +19,7 @@ import { hubModeOf } from "./engine-environment.ts";
 import type { MirrorListener, MirrorPlan } from "./run-mirror.ts";
 
 /** A lease that `run` has acquired. Acquiring it again with its key takes it over. */
-export type HandedLease = Required<Pick<AcquireLeaseOptions, "worker" | "path" | "directory" | "holder" | "key">>;
+export type HandedLease = LeaseKey & Pick<AcquireLeaseOptions, "path" | "directory" | "holder">;
 
 type Parts = {
   /** It is in the environment of the engine's processes. */

@@ -66,12 +66,18 @@ async function hold(context: Context, handed: HandedLease, isEngineRunning: () =
   const { leases } = context.client();
   const call = { timeoutMs: requestTimeoutMs };
   const onLost = ({ message }: Error): void => output.note(`headpond: ${handed.path} may now be evicted: ${message}`);
+  const { address: _, ...terms } = handed;
   let lease: Lease | undefined;
   let attemptMs = 0;
   while (isEngineRunning()) {
     if (lease === undefined && clock.monotonicMs() >= attemptMs) {
-      lease = await leases.acquire({ ...handed, ...call, kind: "renewed", onLost }).catch((error: unknown) => {
-        if (attemptMs === 0)
+      lease = await leases.acquire({ ...terms, ...call, kind: "renewed", onLost }).catch(async (error: unknown) => {
+        // Taking the lease over needs a master, but renewing it does not.
+        const isRenewed = await leases.renew(handed, call).then(
+          () => true,
+          () => false,
+        );
+        if (!isRenewed && attemptMs === 0)
           output.note(`headpond: cannot renew the lease on ${handed.path} yet: ${toHeadpondError(error).message}`);
         attemptMs = clock.monotonicMs() + retryMs;
         return undefined;

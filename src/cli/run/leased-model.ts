@@ -2,6 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 import { access } from "node:fs/promises";
+import { defined } from "../../base/defined.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { JobStatus } from "../../base/jobs.ts";
@@ -60,7 +61,14 @@ export async function loadAndLease(context: Context, model: ResolvedModel, wante
     path,
     commit,
     directory,
-    lease: lease && { worker, path: lease.path, directory, holder: lease.holder, key },
+    lease: lease && {
+      worker,
+      path: lease.path,
+      directory,
+      holder: lease.holder,
+      key,
+      ...defined({ address: lease.address }),
+    },
   };
 }
 

@@ -113,6 +113,8 @@ export type JobsDependencies = JobPlannerDependencies &
 
 class TermState {
   readonly planning = new Map<JobId, Planning>();
+  /** The journal writes that ticks have begun, at most one of progress and one end per job. They never reject. */
+  readonly writes = new Set<Promise<void>>();
   loop: ReturnType<Term["loop"]> | undefined;
 }
 
@@ -263,6 +265,8 @@ export class Jobs {
     for (const worker of this.#deps.registry.serving()) this.#history().cancelOn(worker);
     const isDue = (): boolean => this.#running().size > 0;
     this.#state().loop = term.loop("loads", { everyMs: this.#limits.tickMs, isDue }, (signal) => this.#tick(signal));
+    const { writes } = this.#state();
+    term.onEnd(() => Promise.all(writes));
     term.onEnd(() => this.spans.abandon(this.#deps.clock.monotonicMs()));
   }
 
@@ -566,7 +570,7 @@ export class Jobs {
   }
 
   async #tick(signal: AbortSignal): Promise<void> {
-    const { clock, proposer } = this.#deps;
+    const { clock, proposer, logger } = this.#deps;
     const nowMs = clock.monotonicMs();
     const over: RunningJob[] = [];
     const changed: RunningJob[] = [];
@@ -582,17 +586,26 @@ export class Jobs {
       } else if (nowMs - markedAtMs >= this.#limits.markIntervalMs && markedChanges !== run.changes) changed.push(job);
     }
     const mark = (job: RunningJob): Promise<unknown> => {
-      job.markedAtMs = nowMs;
+      job.markedAtMs = Number.POSITIVE_INFINITY;
       job.markedChanges = job.run.changes;
       const progress = JSON.stringify(job.run.mark);
-      return proposer.propose({ kind: "job-progress", jobId: job.run.id, progress, timeMs: proposer.nowMs() });
+      return proposer
+        .propose({ kind: "job-progress", jobId: job.run.id, progress, timeMs: proposer.nowMs() })
+        .finally(() => {
+          job.markedAtMs = nowMs;
+        });
     };
-    // Together, so that a thousand starts do not wait for a thousand commits in turn.
-    const results = await Promise.allSettled([
+    // In the background: a sync can queue behind a model's data, and the next tick may have a start to end.
+    const { writes } = this.#state();
+    const writing: Promise<void> = Promise.allSettled([
       ...over.filter(({ run }) => run.isOver).map((job) => this.#end(job, job.run.verdict)),
       ...changed.filter(({ ending }) => !ending).map(mark),
-    ]);
-    for (const result of results) if (result.status === "rejected") throw result.reason;
+    ]).then((results) => {
+      writes.delete(writing);
+      const failure = results.find((result) => result.status === "rejected");
+      if (failure !== undefined && !signal.aborted) logger.warn("could not journal a load", { error: failure.reason });
+    });
+    writes.add(writing);
   }
 
   /** Of one job, or of all. */

@@ -25,6 +25,7 @@ export type RunningJob = {
   ending: boolean;
   /** It waits for an egress budget, perhaps for weeks, so no job queues behind it. */
   isBlocked: boolean;
+  /** When its progress was last journaled. Infinite during that write, so that no other is due. */
   markedAtMs: number;
   markedChanges: number;
   /** Fires when the job has ended. */

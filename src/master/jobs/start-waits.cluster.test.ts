@@ -2,8 +2,11 @@
 
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
+import { HeadpondError } from "../../base/errors.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
+import { jobLimits } from "./jobs.ts";
 
 const { methods } = masterService;
 const path = "/m/model";
@@ -26,7 +29,14 @@ async function begin(t: TestContext) {
   };
   const requests = (): number => master.store.requests("list") + master.store.requests("head");
   const plan = (maxListingAgeMs = 0) => master.client.call(methods.planLoad, { path, to: "all", maxListingAgeMs });
-  return { master, lastByte, stallJournal, requests, plan };
+  return { master, worker, lastByte, stallJournal, requests, plan };
+}
+
+async function untilSucceeded(master: TestMaster, { id }: JobStatus): Promise<void> {
+  await master.until(
+    `job ${id} succeeds`,
+    async () => (await master.client.call(methods.job, { id })).state === "succeeded",
+  );
 }
 
 test("a start reuses the listing that resolved its name, and otherwise makes one request", async (t) => {
@@ -67,7 +77,7 @@ test("a start ends, and a cached model is checked in its store, while the journa
   const { job } = await client.call(methods.load, { path, to: "all" });
   stallJournal();
   lastByte.resolve({ ok: true });
-  await master.until("it ends", async () => (await client.call(methods.job, { id: job.id })).state === "succeeded");
+  await untilSucceeded(master, job);
   const { models } = await client.call(methods.models, { path });
   const { files } = await client.call(methods.revision, { path, revision: models[0]?.version ?? "" });
   assert.equal(files.length, 1);
@@ -93,4 +103,42 @@ test("a name whose listing has expired is resolved without a wait for the journa
   stallJournal();
   const waited = master.clock.sleep(1000).then(() => "waits for the journal");
   assert.equal(await Promise.race([resolve().then(() => "resolved"), waited]), "resolved");
+});
+
+test("a start ends while the end of another job waits for the journal", async (t) => {
+  const { master, lastByte, stallJournal } = await begin(t);
+  const laterByte = Promise.withResolvers<{ ok: boolean }>();
+  const other = await FakeWorker.attach(master, { id: "w2", onLoad: () => laterByte.promise });
+  const first = await master.client.call(methods.load, { path, to: "worker=w1" });
+  const second = await master.client.call(methods.load, { path, to: "worker=w2" });
+  stallJournal();
+  lastByte.resolve({ ok: true });
+  await untilSucceeded(master, first.job);
+  laterByte.resolve({ ok: true });
+  await untilSucceeded(master, second.job).finally(() => other.close());
+});
+
+test("a start ends while the record of its progress waits for the journal", async (t) => {
+  const { master, lastByte, stallJournal } = await begin(t);
+  const other = await FakeWorker.attach(master, { id: "w2", onLoad: async () => ({ ok: true, originBytes: 100 }) });
+  const { job } = await master.client.call(methods.load, { path, to: "all" });
+  stallJournal();
+  const propose = t.mock.method(master.journal, "propose");
+  await master.clock.sleep(jobLimits.markIntervalMs + 1000);
+  assert.ok(propose.mock.callCount() > 0);
+  lastByte.resolve({ ok: true });
+  await untilSucceeded(master, job).finally(() => other.close());
+});
+
+test("a job whose reported success never reached the journal succeeds again under the next leader", async (t) => {
+  const { master, worker, lastByte } = await begin(t);
+  const { job } = await master.client.call(methods.load, { path, to: "all" });
+  master.journal.propose = () => Promise.reject(new HeadpondError("not-leader", "deposed"));
+  lastByte.resolve({ ok: true });
+  await untilSucceeded(master, job);
+  await master.restart();
+  assert.equal((await master.client.call(methods.job, { id: job.id })).state, "running");
+  await worker.reattach();
+  await untilSucceeded(master, job);
+  assert.equal((await master.client.call(methods.jobs, {})).jobs.length, 1);
 });

@@ -50,3 +50,20 @@ test("the load ends when any one worker dies with claims in many files", async (
     assert.ok(amplification <= 1.05, `worker ${worker}: ${amplification}`);
   }
 });
+
+test("a window that is spread over several shards carries over to the later ones", async () => {
+  const store: FleetCase = {
+    ...fast,
+    workers: 3,
+    fileBytes: 5e8,
+    blockBytes: 4 * MiB,
+    linkBytesPerSecond: 3e9,
+    // The nine connections of a new window give a quarter of the link.
+    originConnection: { bytesPerSecond: 9e7, firstByteMs: 40 },
+    limits: {},
+  };
+  // Shards end in groups, so the rate is that of the time which further shards add.
+  const endMs = async (files: number) => Math.max(...(await simulate({ ...store, files })).fileDoneMs);
+  const rate = (16 * store.fileBytes * 1000) / ((await endMs(32)) - (await endMs(16)));
+  assert.ok(rate >= 0.8 * store.linkBytesPerSecond, `${rate} bytes/s`);
+});

@@ -36,6 +36,7 @@ type Run = { readonly name: string; readonly finish: () => void; readonly fail: 
 function setUp(directFilesMax = 1) {
   const clock = new ManualClock();
   const open: Run[] = [];
+  const cancelled: TestFile[] = [];
   const scheduler = new Scheduler<TestFile>({
     clock,
     limits: {
@@ -49,6 +50,7 @@ function setUp(directFilesMax = 1) {
     claims: { areFor: () => false, regionSize: () => 1, begin: () => assert.fail(), end: () => assert.fail() },
     fetcher: {
       hasNoPeers: true,
+      cancel: (file) => void cancelled.push(file),
       inFlight: () => [],
       isOriginAhead: () => undefined,
       startRun: (file, blocks) => {
@@ -68,7 +70,7 @@ function setUp(directFilesMax = 1) {
     await clock.advance(0);
     return open.map(({ name }) => name);
   };
-  return { clock, open, fetch, names };
+  return { clock, open, fetch, names, scheduler, cancelled };
 }
 
 test("runs are requested in file order, and the next file starts while the last run of one is in flight", async () => {
@@ -151,4 +153,23 @@ test("a lone worker shares a load's runs among its first files, but gives them a
     for (const name of "abcd") void fetch(new TestFile(name, 40), { isForReaders });
     assert.equal((await names()).map((name) => name[0]).join(""), isForReaders ? "aaa" : "abc");
   }
+});
+
+test("the runs of a cancelled load end when the reader that kept them leaves", async () => {
+  const { fetch, names, scheduler, cancelled } = setUp();
+  const file = new TestFile("a", 100);
+  const load = new AbortController();
+  const reader = new AbortController();
+  const ended = Promise.allSettled([
+    fetch(file, { signal: load.signal }),
+    fetch(file, { signal: reader.signal, isForReaders: true }),
+  ]);
+  await names();
+  load.abort();
+  scheduler.cancel(file);
+  await names();
+  assert.equal(cancelled.length, 0);
+  reader.abort();
+  await ended;
+  assert.equal(cancelled.length, 1);
 });

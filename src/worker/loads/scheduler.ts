@@ -116,9 +116,10 @@ export class Scheduler<F extends ScheduledFile> {
     return getOrCreate(this.#queues, file.descriptor.mountId, () => new MountQueue(this.#deps)).fetch(file, request);
   }
 
-  /** Ends the file's runs, unless it has a request. */
+  /** Ends the file's runs, as soon as it has no request. */
   cancel(file: F): void {
-    if (!this.has(file)) this.#deps.fetcher.cancel?.(file);
+    if (this.has(file)) this.#queues.get(file.descriptor.mountId)?.cancelLater(file);
+    else this.#deps.fetcher.cancel?.(file);
   }
 
   /** Whether the file has a request. */
@@ -136,6 +137,8 @@ class Entry<F extends ScheduledFile> {
   readonly planned: BlockBitmap;
   readonly pending: (readonly BlockIndex[])[] = [];
   running = 0;
+  /** A load of it was cancelled, so its runs end if the other requests are aborted too. */
+  isCancelled = false;
   session: ClaimSession | undefined;
   /** Claims of the session that have been planned. */
   claimsSeen = 0;
@@ -196,6 +199,10 @@ class MountQueue<F extends ScheduledFile> {
     );
   }
 
+  cancelLater(file: F): void {
+    for (const entry of this.#entries) if (entry.file === file) entry.isCancelled = true;
+  }
+
   async fetch(file: F, request: FileRequest): Promise<void> {
     const { clock, claims } = this.#deps;
     if (this.#entries.length === 0) {
@@ -217,6 +224,7 @@ class MountQueue<F extends ScheduledFile> {
       if (entry.requests.size === 0) {
         this.#entries = this.#entries.filter((other) => other !== entry);
         if (this.#entries.length === 0) this.#ticks?.stop();
+        if (entry.isCancelled && request.signal.aborted) this.#deps.fetcher.cancel?.(file);
         const ending = entry.session === undefined ? undefined : claims.end(file);
         this.#advance();
         await ending;
