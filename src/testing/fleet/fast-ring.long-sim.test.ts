@@ -58,8 +58,8 @@ test("a window that is spread over several shards carries over to the later ones
     fileBytes: 5e8,
     blockBytes: 4 * MiB,
     linkBytesPerSecond: 3e9,
-    // The nine connections of a new window give a quarter of the link.
-    originConnection: { bytesPerSecond: 9e7, firstByteMs: 40 },
+    // The nine connections of a new window give an eighth of the link.
+    originConnection: { bytesPerSecond: 4e7, firstByteMs: 40 },
     limits: {},
   };
   // Shards end in groups, so the rate is that of the time which further shards add.
