@@ -4,8 +4,9 @@
  */
 
 import { join } from "node:path";
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
+import { isFullDisk } from "../../io/disk/disk.ts";
 import { enginesDirectory, prepareCompileCaches, withCacheFlags } from "../artifacts/compile-caches.ts";
 import { type Environment, execEngine, findProgram } from "../artifacts/engine-process.ts";
 import type { Flags } from "../artifacts/key-flags.ts";
@@ -31,6 +32,7 @@ import { findWorker } from "./find-worker.ts";
 import { startLeaseHolder } from "./handover.ts";
 import { ownHubCache, sharedHubCache } from "./hub-cache.ts";
 import { installedKernels } from "./installed-kernels.ts";
+import { RunDirectory } from "./run-directory.ts";
 
 export function addRun(commands: Commands): void {
   const { program, signal } = commands;
@@ -70,18 +72,19 @@ export function addRun(commands: Commands): void {
       leases: [],
     };
     const runVariable = newRunVariable();
+    const files = new RunDirectory(enginesDirectory(flags), (message) => context.output.note(message));
     let models: [EngineModel, ...EngineModel[]];
     let hub: Awaited<ReturnType<typeof prepareHub>> | undefined;
     let endpoint: string | undefined;
     try {
       models = [await provideMain(start, word)];
       for (const companion of companions) models.push(await provideCompanion(start, companion));
-      hub = await prepareHub(start, models);
+      hub = await files.write((directory) => prepareHub(start, models, directory));
     } finally {
       // It also releases the leases if this process fails.
       const handover = { runVariable, leases: start.leases, mirror: hub?.mirror };
       if (start.leases.length > 0 || hub?.mirror !== undefined)
-        endpoint = await startLeaseHolder(context, enginesDirectory(flags), handover);
+        endpoint = await files.write((directory) => startLeaseHolder(context, directory, handover));
     }
     const [{ directory }] = models;
     const caches = flags["artifacts"] === false ? {} : await compileCaches(context, flags, executable, argv, models);
@@ -93,8 +96,8 @@ export function addRun(commands: Commands): void {
 }
 
 /** Builds the cache of links, and plans the mirror unless the engine is to stay offline. */
-async function prepareHub({ flags, worker, holder }: Start, models: readonly EngineModel[]) {
-  const root = join(enginesDirectory(flags), "models");
+async function prepareHub({ worker, holder }: Start, models: readonly EngineModel[], directory: string) {
+  const root = join(directory, "models");
   const kernels = await installedKernels(process.env);
   // The `kernels` library looks in one cache, and named kernels are in the run's.
   const kernelsCache = models.some(({ kind }) => kind === "kernel") ? undefined : kernels?.cache;
@@ -120,8 +123,9 @@ async function compileCaches(
     await context.client().stat(root, { signal: context.signal });
     return await prepareCompileCaches(context, flags, argv, async () => wanted);
   } catch (error) {
-    if (!(error instanceof HeadpondError) || context.signal.aborted) throw error;
-    const why = error.code === "not-found" ? `mount a writable store at ${root}` : error.message;
+    if (!(error instanceof HeadpondError || isFullDisk(error)) || context.signal.aborted) throw error;
+    const { code, message } = toHeadpondError(error);
+    const why = code === "not-found" ? `mount a writable store at ${root}` : message;
     context.output.note(`headpond: compile caches are not shared: ${why}`);
     return {};
   }
