@@ -79,7 +79,7 @@ function obstacleOf(row: VersionStatus, versions: readonly VersionStatus[]): Rol
   if (isRejected === true)
     return blocked(
       "held",
-      `${row.reason ?? "it was rejected"}: publish a newer version, or choose it with headpond alias set`,
+      `${row.reason ?? "it was rejected"}: publish a newer version, or choose it with headpond alias set (headpond rollout status says why it was rejected)`,
     );
   const hasAlias = (names: readonly string[]): boolean => policyAlias === undefined || names.includes(policyAlias);
   const hasMoved = policyAlias === undefined ? readyMs !== undefined : hasAlias(aliases);
