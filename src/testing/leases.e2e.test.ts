@@ -134,7 +134,7 @@ test("load --path waits for the sync of its lease only with --lease", async () =
     const durable = cluster.run("load", path, "--path", "--lease", "10m");
     await until("its lease is being written", () => leaseFiles(cluster).length > 0);
     assert.equal((await cluster.run("load", path, "--path")).code, 0);
-    assert.equal(await Promise.race([durable, "waiting"]), "waiting");
+    assert.equal(await Promise.race([durable, Promise.resolve("waiting")]), "waiting");
     await writeFile(delayFile, "0");
     assert.equal((await durable).code, 0);
   }, environment);

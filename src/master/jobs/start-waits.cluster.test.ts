@@ -115,7 +115,11 @@ test("a start ends while the end of another job waits for the journal", async (t
   lastByte.resolve({ ok: true });
   await untilSucceeded(master, first.job);
   laterByte.resolve({ ok: true });
-  await untilSucceeded(master, second.job).finally(() => other.close());
+  try {
+    await untilSucceeded(master, second.job);
+  } finally {
+    await other.close();
+  }
 });
 
 test("a start ends while the record of its progress waits for the journal", async (t) => {
@@ -127,7 +131,11 @@ test("a start ends while the record of its progress waits for the journal", asyn
   await master.clock.sleep(jobLimits.markIntervalMs + 1000);
   assert.ok(propose.mock.callCount() > 0);
   lastByte.resolve({ ok: true });
-  await untilSucceeded(master, job).finally(() => other.close());
+  try {
+    await untilSucceeded(master, job);
+  } finally {
+    await other.close();
+  }
 });
 
 test("a job whose reported success never reached the journal succeeds again under the next leader", async (t) => {
