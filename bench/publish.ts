@@ -25,11 +25,13 @@ type Options = {
 
 const commandTimeoutMs = 10 * 60_000;
 const productPaths = ["src", "bin", "package-lock.json", "scripts/build.mjs", ":!src/testing", ":!*.test.ts"];
+/** `fleet-sim` uses their results, so it is repeated with them. */
+const simulatorInputs = ["load-unshaped", "fast-links"];
 const stopSignals = ["SIGINT", "SIGTERM", "SIGHUP"] as const;
 
 /** Returns the exit code. */
 export async function publish(options: Options): Promise<number> {
-  const { names } = options;
+  const names = options.names.flatMap((name) => (simulatorInputs.includes(name) ? [name, "fleet-sim"] : name));
   const saved = new SavedResults(git("rev-parse", "--verify", `${options.commit}^{commit}`).slice(0, 8));
   const commands = commandsOf(readFileSync(benchmarksPage, "utf8"));
   const due = commands.filter((each) => (names.length === 0 ? !saved.has(each) : names.includes(benchmarkOf(each))));
@@ -55,7 +57,8 @@ export async function publish(options: Options): Promise<number> {
     say(`${step}: ${outcome} after ${Math.round(seconds - beganSeconds)} s, ${(seconds / 60).toFixed(1)} min in all`);
   }
   failures.push(...writePage(saved).map((problem) => `empty row: ${problem}`));
-  if (failures.length > 0) return fail([...failures, `to resume: npm run bench -- --publish --commit ${saved.commit}`]);
+  const remedy = `to resume: npm run bench -- --publish --commit ${saved.commit} (add a name to repeat a finished benchmark)`;
+  if (failures.length > 0) return fail([...failures, remedy]);
   execFileSync(process.execPath, [join(root, "src/testing/docs/generate.ts")], { stdio: "inherit" });
   say("wrote docs/benchmarks.md and the pages that depend on it");
   return 0;

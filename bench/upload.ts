@@ -80,9 +80,10 @@ async function compare(
       note(`${model.description}: ${system}`);
       const name = `${system}/${metric}-${turn}`;
       const beganMs = performance.now();
-      const { stderr } = await (system === "s5cmd" ? s5cmd(name) : cluster.run("publish", model.directory, name));
+      const { code, stderr } = await (system === "s5cmd" ? s5cmd(name) : cluster.run("publish", model.directory, name));
       seconds.get(system)?.push((performance.now() - beganMs) / 1000);
-      if (bucket.storedBytes(name) < bytes) throw new Error(`${system} has not stored the model: ${stderr}`);
+      if (code !== 0 || bucket.storedBytes(name) < bytes)
+        throw new Error(`${system} has not stored the model: ${stderr}`);
     }
   }
   const conditions = `${model.description}; ${bytesPerSecond / 1e6} MB/s per connection, ${latencyMs} ms; one worker; default settings`;

@@ -69,6 +69,7 @@ async function hold(context: Context, handed: HandedLease, isEngineRunning: () =
   const { address: _, ...terms } = handed;
   let lease: Lease | undefined;
   let attemptMs = 0;
+  let hasWarned = false;
   while (isEngineRunning()) {
     if (lease === undefined && clock.monotonicMs() >= attemptMs) {
       lease = await leases.acquire({ ...terms, ...call, kind: "renewed", onLost }).catch(async (error: unknown) => {
@@ -77,8 +78,9 @@ async function hold(context: Context, handed: HandedLease, isEngineRunning: () =
           () => true,
           () => false,
         );
-        if (!isRenewed && attemptMs === 0)
+        if (!isRenewed && !hasWarned)
           output.note(`headpond: cannot renew the lease on ${handed.path} yet: ${toHeadpondError(error).message}`);
+        hasWarned ||= !isRenewed;
         attemptMs = clock.monotonicMs() + retryMs;
         return undefined;
       });

@@ -115,6 +115,8 @@ class TermState {
   readonly planning = new Map<JobId, Planning>();
   /** The journal writes that ticks have begun, at most one of progress and one end per job. They never reject. */
   readonly writes = new Set<Promise<void>>();
+  /** Those that have failed since the last tick. The next one throws, so that the loop reports it. */
+  readonly failures: PromiseRejectedResult[] = [];
   loop: ReturnType<Term["loop"]> | undefined;
 }
 
@@ -570,7 +572,7 @@ export class Jobs {
   }
 
   async #tick(signal: AbortSignal): Promise<void> {
-    const { clock, proposer, logger } = this.#deps;
+    const { clock, proposer } = this.#deps;
     const nowMs = clock.monotonicMs();
     const over: RunningJob[] = [];
     const changed: RunningJob[] = [];
@@ -596,16 +598,17 @@ export class Jobs {
         });
     };
     // In the background: a sync can queue behind a model's data, and the next tick may have a start to end.
-    const { writes } = this.#state();
+    const { writes, failures } = this.#state();
     const writing: Promise<void> = Promise.allSettled([
       ...over.filter(({ run }) => run.isOver).map((job) => this.#end(job, job.run.verdict)),
       ...changed.filter(({ ending }) => !ending).map(mark),
     ]).then((results) => {
       writes.delete(writing);
-      const failure = results.find((result) => result.status === "rejected");
-      if (failure !== undefined && !signal.aborted) logger.warn("could not journal a load", { error: failure.reason });
+      failures.push(...results.filter((result) => result.status === "rejected"));
     });
     writes.add(writing);
+    const [failure] = failures.splice(0);
+    if (failure !== undefined) throw failure.reason;
   }
 
   /** Of one job, or of all. */

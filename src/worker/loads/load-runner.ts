@@ -191,11 +191,7 @@ export class LoadRunner {
       files.map(({ id }) => id),
     );
     const tasks: Task[] = [];
-    // Small files go first. They are synced as they arrive, and a later sync would queue behind the weights.
-    const { small = [], large = [] } = Object.groupBy(files, (descriptor) =>
-      isSmallFile({ descriptor }) ? "small" : "large",
-    );
-    for (const descriptor of [...small, ...large]) {
+    for (const descriptor of inFetchOrder(files, this.#deps.limits)) {
       const key = keyOf({ jobId, descriptor });
       // A cancelled task that is still ending does not satisfy the new order.
       if (this.#waiting.has(key) || this.#active.get(key)?.end.hasArrived === false) continue;
@@ -514,6 +510,19 @@ export class LoadRunner {
     for (const task of this.#active.values()) if (task.jobId === jobId) return true;
     return false;
   }
+}
+
+/**
+ * Small files are synced as they arrive, and a late sync would queue behind the weights. So they go first, unless there
+ * are so many that the weights would wait for them.
+ */
+function inFetchOrder(
+  files: readonly FileDescriptor[],
+  { groupFilesMax }: LoadRunnerLimits,
+): readonly FileDescriptor[] {
+  const small = files.filter((descriptor) => isSmallFile({ descriptor }));
+  if (small.length > groupFilesMax) return files;
+  return [...small, ...files.filter((descriptor) => !isSmallFile({ descriptor }))];
 }
 
 function keyOf({ jobId, descriptor }: Pick<Task, "jobId" | "descriptor">): string {
