@@ -12,7 +12,7 @@ test("a worker that stops does not wait for a master that hangs", async () => {
   const report = { meter: "m", sequence: 1, counts: [] };
   const reporter = new EgressReporter({
     meter: { name: "m", hasUpdate: true, report: async () => report } as unknown as EgressMeter,
-    allowances: { isDue: false, demands: () => [] } as unknown as Allowances,
+    allowances: { isDue: false, releaseIdleAndDemand: () => [] } as unknown as Allowances,
     send: () => {
       asked++;
       return new Promise(() => {});
@@ -39,7 +39,7 @@ test("reports go at the masters' interval, however many files end, and at once w
       report: async () => ({ meter: "m", sequence: ++sequence, counts: [] }),
     } as unknown as EgressMeter,
     allowances: {
-      ...{ isDue: false, demands: () => [], learnTime: () => {}, allowed: () => {} },
+      ...{ isDue: false, releaseIdleAndDemand: () => [], learnTime: () => {}, allowed: () => {} },
     } as unknown as Allowances,
     send: async () => {
       reportedMs.push(clock.monotonicMs());
