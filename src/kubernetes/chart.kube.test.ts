@@ -317,11 +317,11 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
       'jsonpath={.items[?(@.status.phase=="Available")].metadata.name}',
     );
     if (spare !== "") await cluster.kubectl("delete", "pv", ...spare.split(" "));
-    await cluster.kubectl("delete", "pvc/data-headpond-master-1", "pod/headpond-master-1", "-n", "headpond");
+    await cluster.deleteRecreated("pvc/data-headpond-master-1", "pod/headpond-master-1", "-n", "headpond");
     await assert.rejects(release.upgrade({ masters: { podLabels: { a: "b" } } }), /majority without headpond-master-1/);
     await release.addMasterVolumes(1);
     const unscheduled = "--field-selector=metadata.name=headpond-master-1,spec.nodeName=";
-    await cluster.kubectl("delete", "pods", unscheduled, "-n", "headpond");
+    await cluster.deleteRecreated("pods", unscheduled, "-n", "headpond");
     const ids = await eventually("there are three voters, one of them new", async () => {
       const voters = (await status()).masters.filter(({ voter, reachable }) => voter && reachable).map(({ id }) => id);
       return voters.length === 3 && voters.every((id) => id !== "headpond-master-1") && voters;

@@ -129,7 +129,7 @@ describe("a first installation", { skip: whyNoCluster() ?? false }, () => {
       const { items: claims } = await cluster.get<{ items: unknown[] }>("pvc", ...inRelease);
       assert.equal(claims.length, 1, "the masters have no claims of their own");
 
-      await cluster.kubectl("delete", ...masterPods, "--grace-period=0", "--force");
+      await cluster.kubectl("delete", ...masterPods, "--grace-period=0", "--force", "--wait=false");
       assert.equal(await read("before"), "before\n");
       assert.equal((await status()).clusterId, clusterId);
       await release.untilWorkersLive();

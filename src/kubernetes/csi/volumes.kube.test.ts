@@ -221,7 +221,7 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
     await killContainers(worker, 2);
     const { masters } = await release.json<ClusterStatus>("cluster", "status");
     const leader = masters.find(({ role }) => role === "leader")?.address.replace(/\..*/, "") ?? "";
-    await cluster.kubectl("delete", "pod", leader, "-n", "headpond", "--force", "--grace-period=0");
+    await cluster.kubectl("delete", "pod", leader, "-n", "headpond", "--force", "--grace-period=0", "--wait=false");
     await release.upgrade({ config: { log: { level: "warn" } } });
     assert.notEqual(await release.workerPod(2), worker);
     await pressure("after");

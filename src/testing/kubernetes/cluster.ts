@@ -137,6 +137,16 @@ export class TestCluster {
     return run(this.#path("bin/kubectl"), args);
   }
 
+  /** Deletes objects that return under their names, as those of a StatefulSet do. kubectl's own wait can miss that, and hang. */
+  async deleteRecreated(...selection: readonly string[]): Promise<void> {
+    const output = ["--ignore-not-found", "--no-headers", "--output=custom-columns=:.metadata.uid"];
+    const uids = async (): Promise<string[]> =>
+      (await this.kubectl("get", ...selection, ...output)).match(/\S+/g) ?? [];
+    const deleted = await uids();
+    await this.kubectl("delete", ...selection, "--wait=false");
+    await eventually("the deleted objects are gone", async () => !(await uids()).some((uid) => deleted.includes(uid)));
+  }
+
   /** `input` is the standard input, e.g. for `--values -`. */
   helm(args: readonly string[], input = ""): Promise<string> {
     return run(this.#path("bin/helm"), args, { input });

@@ -89,7 +89,7 @@ export class Release {
     const names = [0, 1, 2].map((i) => `${releaseName}-master-${i}`);
     await this.addMasterVolumes(names.length);
     const lost = names.flatMap((name) => [`pvc/data-${name}`, `pod/${name}`]);
-    await this.#cluster.kubectl("delete", ...lost, "--namespace", releaseName);
+    await this.#cluster.deleteRecreated(...lost, "--namespace", releaseName);
   }
 
   /** Runs the CLI as an administrator, in a master's pod. */
