@@ -221,7 +221,7 @@ export const masterMutations: readonly MasterMutation[] = [
   },
   {
     name: "a configuration must be committed before it admits a disk",
-    firstSeed: 5,
+    firstSeed: 80,
     edits: [
       edit(
         "journal/raft/wiring",
