@@ -292,7 +292,8 @@ for (const { what, code, complaints } of threadFaults) {
     const use = async (cluster: TestCluster): Promise<void> => {
       await loadModel(cluster);
       await using client = connect({ masters: cluster.masterAddress, tls, timeoutMs: 60_000 });
-      for (let i = 0; i < 8; i++) {
+      // Each read opens a connection, and each of the four threads survives six.
+      for (let i = 0; i < (code === dies ? 4 * 6 + 1 : 8); i++) {
         assert.ok(Buffer.from(await readModel({ masters: cluster.masterAddress, tls })).equals(weights));
       }
       const logs = cluster.workers.map(({ process }) => process.log).join("\n");
