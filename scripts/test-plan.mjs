@@ -24,7 +24,7 @@ export const testKinds = Object.keys(suffixes);
 const waitingFiles = /\.(smoke|integration|e2e|system)\.test\.ts$/;
 /** Small files that run longest; for the others, file size predicts run time. */
 const longFiles =
-  /\.(sim|long-sim|smoke)\.test\.ts$|(masters-faults|integrity|mixed-workers|mounts|engines|install)\.system\.test\.ts$/;
+  /\.(sim|long-sim|smoke)\.test\.ts$|(masters-faults|integrity|drives|mixed-workers|mounts|engines|install)\.system\.test\.ts$/;
 /** Sources that change or measure their process, such as its environment or its memory. */
 const needsOwnProcess = /\bprocess\.(env|memoryUsage|cpuUsage|getActive)|\bliveMemory\(|"node:v8"|\/proc\/self/;
 /** Source bytes of one batch, by kind: enough to make loading the product a small part, and few enough to spread over the CPUs. */
