@@ -65,12 +65,11 @@ async function compare(
   await using model = await writeModel(rig, files, bytes);
   bucket.bytesPerSecond = bytesPerSecond;
   const program = await nativeS5cmd(tools.bin);
-  const s5cmd = (name: string) =>
-    runS3Client(
-      program,
-      ["--endpoint-url", bucket.endpoint, "cp", `${model.directory}/`, `s3://bucket/${name}/`],
-      bucket.endpoint,
-    );
+  const s5cmd = async (name: string): Promise<void> => {
+    const args = ["--endpoint-url", bucket.endpoint, "cp", `${model.directory}/`, `s3://bucket/${name}/`];
+    const { exitCode, stderr } = await runS3Client(program, args, bucket.endpoint);
+    if (exitCode !== 0) throw new Error(`s5cmd has failed: ${stderr}`);
+  };
   const seconds = new Map<string, number[]>([
     ["headpond", []],
     ["s5cmd", []],
@@ -80,10 +79,9 @@ async function compare(
       note(`${model.description}: ${system}`);
       const name = `${system}/${metric}-${turn}`;
       const beganMs = performance.now();
-      const { code, stderr } = await (system === "s5cmd" ? s5cmd(name) : cluster.run("publish", model.directory, name));
+      await (system === "s5cmd" ? s5cmd(name) : cluster.json("publish", model.directory, name));
       seconds.get(system)?.push((performance.now() - beganMs) / 1000);
-      if (code !== 0 || bucket.storedBytes(name) < bytes)
-        throw new Error(`${system} has not stored the model: ${stderr}`);
+      if (bucket.storedBytes(name) < bytes) throw new Error(`${system} has not stored the model`);
     }
   }
   const conditions = `${model.description}; ${bytesPerSecond / 1e6} MB/s per connection, ${latencyMs} ms; one worker; default settings`;
