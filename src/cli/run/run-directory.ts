@@ -1,4 +1,4 @@
-/** Where `run` writes the links and small files of a start. A cached model must also start on a full disk. */
+/** The directory for the links and small files of `run`. A cached model must also start on a full disk. */
 
 import { lstat, mkdir } from "node:fs/promises";
 import { HeadpondError } from "../../base/errors.ts";
