@@ -4,7 +4,7 @@
  */
 
 import type { V1Pod } from "@kubernetes/client-node";
-import { ignoring, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { type WorkloadReport, type WorkloadReportRow, workloadLimits } from "../../base/models/workload-report.ts";
 import type { Path } from "../../base/path.ts";
@@ -38,6 +38,8 @@ const problemAnnotation = "headpond.dev/follow-error";
 /** The pause before a pod of the same name is deleted again, in case its StatefulSet creates it as it was. */
 const deleteAgainMs = 60_000;
 const rejectionsMs = 5000;
+/** The same commits are written this often. */
+const patchesMax = 3;
 
 export interface WorkloadObjects {
   /** Those that follow a name. Undefined until they are known. */
@@ -67,6 +69,7 @@ type Memory = {
   readonly commits: Map<string, string>;
   /** By pod name and wanted commit: monotonic times. */
   readonly deletedMs: Map<string, number>;
+  patched?: { readonly commits: string; readonly count: number };
 };
 
 /** The shared state of one pass. */
@@ -98,6 +101,11 @@ export class WorkloadFollower {
   /** Does what it can, and then throws the first error that may pass. */
   async follow(workload: Workload, pass: WorkloadPass): Promise<void> {
     const { objects, clock } = this.#deps;
+    const owner = workload.metadata.ownerReferences?.find(({ controller }) => controller);
+    if (owner !== undefined) {
+      pass.incomplete.delete(workloadName(workload));
+      throw new HeadpondError("unsupported", `${workloadName(workload)} cannot follow: a ${owner.kind} owns it`);
+    }
     const uses = modelUses(workload.spec.template);
     const resolved = await Promise.all(
       uses.map(async (use) => ({ use, target: await pass.names.targetOf(workload, use) })),
@@ -149,7 +157,13 @@ export class WorkloadFollower {
     const annotations = Object.fromEntries(changed.map(([key, value]) => [key, value ?? null]));
     const template = templatePatch(stale.map(({ use, target }) => ({ ...use, commit: target.commit })));
     const patch = { metadata: { resourceVersion, annotations }, ...(stale.length > 0 && { spec: { template } }) };
+    const memory = this.#memoryOf(workload);
+    const commits = stale.map(({ target }) => target.commit).join();
+    const count = memory.patched?.commits === commits ? memory.patched.count : 0;
+    if (count >= patchesMax)
+      throw new HeadpondError("invalid", `another program has reverted its commit ${count} times`);
     await this.#deps.objects.patchWorkload(workload, patch);
+    if (stale.length > 0) memory.patched = { commits, count: count + 1 };
     if (stale.length > 0)
       this.#deps.logger.info("changed a workload that follows a model", { workload: workloadName(workload), patch });
     return undefined;

@@ -430,6 +430,21 @@ test("a rollback deletes a StatefulSet's crashed pod, and an undone template get
   );
 });
 
+test("an owned workload is never patched, and one whose patch is reverted only three times", async (context) => {
+  const { objects, controller, v1 } = await startFollowing(context);
+  const plain = workloadOf("Deployment", pinned(v1));
+  const ownerReferences = [{ apiVersion: "v1", kind: "Operator", name: "chat", uid: "1", controller: true }];
+  const writesAfter = async (workload: Workload) => {
+    for (let i = 0; i < 5; i++) {
+      objects.workloads = [workload];
+      await controller.reconcile();
+    }
+    return objects.writes;
+  };
+  assert.equal(await writesAfter({ ...plain, metadata: { ...plain.metadata, ownerReferences } }), 0);
+  assert.equal(await writesAfter(plain), 3);
+});
+
 test("only an administrator reports workloads, and the journal follows the reports", async (context) => {
   const { master, client, objects, pass, v2 } = await startFollowing(context);
   objects.workloads = [workloadOf("Deployment", pinned(v2))];
