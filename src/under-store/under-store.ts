@@ -221,8 +221,8 @@ export type UnderStoreTraits = {
   readonly writable: boolean;
   /** `atomic`: one step. `copy`: a crash may leave both names. `none`: not supported. */
   readonly rename: "atomic" | "copy" | "none";
-  /** Whether `head` may return a digest that `list` omits. */
-  readonly digestsByHead: boolean;
+  /** `list` and `head` read the same source. Absent: a file that is listed without a digest is asked for by `head`. */
+  readonly listsAllMetadata?: boolean;
   /**
    * Number of leading key components that identify a repository. A digest listed by one repository is not trusted for
    * another. Absent: the whole store is one repository.

@@ -15,7 +15,7 @@ export class WorkersUnderStore implements UnderStore {
   readonly traits: UnderStoreTraits = {
     writable: true,
     rename: "atomic",
-    digestsByHead: false,
+    listsAllMetadata: true,
   };
   readonly #clock: Pick<Clock, "wallMs">;
 

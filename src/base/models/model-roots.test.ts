@@ -78,3 +78,32 @@ test("trainer output beside complete versions does not merge them", () => {
   assert.deepEqual(roots(...withFinal), [chat]);
   assert.deepEqual([...modelRoots(withFinal, undefined, (path) => path === chat)], [`${chat}/v1`]);
 });
+
+test("whole models in a repository that differ only in a final number are its versions", () => {
+  const actor = "/models/acme/actor";
+  const whole = (...names: string[]) =>
+    names.flatMap((name) => [`${actor}/${name}/config.json`, `${actor}/${name}/model.safetensors`]);
+  for (const names of [["weight_v000001"], ["policy-10", "policy-9"], ["latest", "qwen3-8b-sft1", "qwen3-8b-sft2"]]) {
+    assert.deepEqual(
+      roots(...whole(...names)),
+      names.map((name) => `${actor}/${name}`),
+    );
+  }
+  assert.equal(roots(...whole("sft1", "sft2"), `${actor}/sft3/model.safetensors`).length, 3);
+  assert.equal(seriesOf(`${actor}/policy-9` as Path), actor);
+  for (const names of [
+    "llama3",
+    "fp8 fp16",
+    "awq-int4 awq-int8",
+    "tp1 tp2",
+    "Q4_0 Q8_0",
+    "expert_00 expert_01",
+    "sft1 dpo2",
+    "unet1 unet2 vae",
+  ]) {
+    assert.deepEqual(roots(...whole(...names.split(" "))), [actor], names);
+  }
+  assert.deepEqual(roots(...whole("head1", "head2"), `${actor}/config.json`), [actor]);
+  assert.deepEqual(roots(`${actor}/piece01/a.bin`, `${actor}/piece02/a.bin`), [actor]);
+  for (const model of ["/models/acme/llama-3", "/data/acme/all/llama-3"]) assert.equal(seriesOf(model as Path), model);
+});

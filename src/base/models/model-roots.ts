@@ -3,7 +3,8 @@
  * contents, since weights may be only in subfolders (as in diffusers). Each snapshot in a Hub client cache is a model.
  * Elsewhere a model is the topmost directory that directly contains weights, except `/`: a stray file there would
  * absorb all others. If such a directory holds version directories (version-names.ts), each subdirectory with weights
- * is a model instead, whatever else trainers leave beside them.
+ * is a model instead, whatever else trainers leave beside them. In a repository, whole models whose names differ only
+ * in a final number are versions too. Elsewhere such names are models of their own, as `llama-2` and `llama-3` are.
  *
  * A series is all versions of one model, either side by side or overwriting each other at one path.
  *
@@ -14,7 +15,7 @@
 import { baseName, isWithin, joinPath, type Path, parentPath, relativePath } from "../path.ts";
 import { snapshotOf } from "./hub-layout.ts";
 import { belongsToModel, isConfiguration, isModelWeights, isWeightsName } from "./model-files.ts";
-import { isStrayName, isTemporaryName, isVersionName } from "./version-names.ts";
+import { isOrderedName, isStrayName, isTemporaryName, isVersionName, stemOf } from "./version-names.ts";
 
 /** Default directory whose `org/name` children are Hub models. */
 export const hubRootDefault = "/models" as Path;
@@ -71,7 +72,10 @@ export function modelRoots(
   for (const [root, parts] of candidates) {
     // A version or a Hub commit is never split further.
     const isSplit =
-      parts.size > 0 && seriesOf(root, hubRoot) === root && hasVersions(root, [...parts], namesIn, isSeries);
+      parts.size > 0 &&
+      seriesOf(root, hubRoot) === root &&
+      (hasVersions(root, [...parts], namesIn, isSeries) ||
+        hasNumberedVersions(root, [...parts], namesIn, isSeries, hubRoot));
     for (const path of isSplit ? parts : [root]) roots.add(path);
   }
   return roots;
@@ -97,6 +101,37 @@ function hasVersions(
   return others.length === 0 && !namesIn(directory).some(isConfiguration);
 }
 
+function hasNumberedVersions(
+  directory: Path,
+  parts: readonly Path[],
+  namesIn: (directory: Path) => readonly string[],
+  isSeries: IsSeries,
+  hubRoot: Path,
+): boolean {
+  const versions = parts.filter((part) => !isStrayName(baseName(part)));
+  if (!versions.every((part) => isNumberedDirectory(part, hubRoot))) return false;
+  if (new Set(versions.map((part) => stemOf(baseName(part)))).size !== 1) return false;
+  if (isSeries(directory)) return true;
+  if (namesIn(directory).some((name) => isModelWeights(name) || isConfiguration(name))) return false;
+  // The newest may still be uploading. A padded number shows a counter before it has a sibling.
+  const whole = versions.filter((part) => namesIn(part).some(isConfiguration));
+  return whole.length > 1 || whole.some((part) => /\D0\d+$/.test(part));
+}
+
+/** Whether the directory's name and place make it a version, provided that its siblings are like it. */
+export function isNumberedDirectory(directory: Path, hubRoot: Path = hubRootDefault): boolean {
+  return (
+    stemOf(baseName(directory)) !== undefined &&
+    snapshotOf(directory) === undefined &&
+    repositoryOf(directory, hubRoot) === parentPath(directory)
+  );
+}
+
+/** Whether a model at this path is a version of its parent. */
+export function isVersionPath(root: Path, hubRoot: Path = hubRootDefault): boolean {
+  return isVersionName(baseName(root)) || isNumberedDirectory(root, hubRoot);
+}
+
 /** The version directory of a known series that contains this path, if any. */
 export function versionAbove(path: Path, isSeries: IsSeries): Path | undefined {
   for (let at = parentPath(path); at !== undefined; at = parentPath(at)) {
@@ -116,7 +151,7 @@ export function seriesOf(root: Path, hubRoot: Path = hubRootDefault): Path {
   const snapshot = snapshotOf(root);
   if (snapshot !== undefined) return snapshot.repository as Path;
   const parent = parentPath(root);
-  if (parent === undefined || parent === "/" || !isVersionName(baseName(root))) return root;
+  if (parent === undefined || parent === "/" || !isVersionPath(root, hubRoot)) return root;
   const isRepository = isWithin(root, hubRoot) && relativePath(root, hubRoot).split("/").length <= 2;
   return isRepository ? root : parent;
 }
@@ -144,7 +179,7 @@ export function repositoryName(
   if (root === hubRoot || !isWithin(root, hubRoot)) return undefined;
   const name = relativePath(root, hubRoot);
   const { length } = name.split("/");
-  return length <= 2 || (length === 3 && isVersionName(baseName(root))) ? { name } : undefined;
+  return length <= 2 || (length === 3 && isOrderedName(baseName(root))) ? { name } : undefined;
 }
 
 /** `_local/NAME`: the name under which an engine finds a model that has no `repositoryName`. It is not unique. */

@@ -27,3 +27,11 @@ test("a mix of old and new weights belongs to no version", () => {
   for (const ids of ["bbb", "aaa"]) assert.equal(halfReplaced(files(ids), files("aaa")), undefined);
   assert.equal(halfReplaced([...files("aaa"), { path: "config.json", id: "new" }], files("aaa")), undefined);
 });
+
+test("consolidated weights are whole beside the index of omitted shards, but not beside some of the shards", () => {
+  const index = { weight_map: { ...shards } };
+  const missing = (...names: string[]) => missingFromIndex("model.safetensors.index.json", index, new Set(names));
+  assert.equal(missing("consolidated.safetensors", "params.json"), undefined);
+  assert.match(missing("consolidated.safetensors", ...shards.slice(1)) ?? "", /00001-of-00003/);
+  assert.match(missing("adapter_model.safetensors") ?? "", /00001-of-00003/);
+});

@@ -78,6 +78,9 @@ export function missingFromIndex(name: string, index: unknown, paths: ReadonlySe
   const beside = [...paths].filter((path) => folderOf(path) === folder && isModelWeights(path));
   const ending = missing.slice(missing.lastIndexOf("."));
   if (beside.length > 0 && !beside.some((path) => path.endsWith(ending)) && ending !== ".safetensors") return undefined;
+  // Mistral's own format needs no shards. Once one of them is there, the others are expected.
+  const isConsolidated = paths.has(`${folder}consolidated.safetensors`);
+  if (isConsolidated && !indexEntries(index).some(([, file]) => paths.has(folder + file))) return undefined;
   return `${folder}${missing}, which ${name} names, is missing`;
 }
 

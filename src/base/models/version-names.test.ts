@@ -67,3 +67,10 @@ test("an order that the names do not give is not guessed", () => {
     assert.equal(compareVersionNames(a, b), -compareVersionNames(b, a));
   }
 });
+
+test("numbered names have an order only within their stem", () => {
+  assert.equal(versionOrder("qwen3-8b-sft9", "qwen3-8b-sft10"), -1);
+  assert.equal(versionOrder("weight_v000010", "weight_v000009"), 1);
+  assert.equal(versionOrder("actor-1", "critic-2"), undefined);
+  assert.equal(versionOrder("weight_v1", "v2"), undefined);
+});

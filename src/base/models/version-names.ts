@@ -41,6 +41,12 @@ const temporaryPattern =
 const bystanderPattern =
   /^(?:(?:checkpoint|ckpt|model)[-_])?(?:latest|last|final|best|current)(?:[-_](?:checkpoint|ckpt|model))?$|^(?:runs|logs?|wandb|tensorboard|mlruns|lightning_logs)$/i;
 
+/** `weight_v000012`, `actor-7`, `chat-1.2`. */
+const numberedPattern = /^([a-z0-9](?:.*[a-z])?)[-_.]?(\d+(?:[-_.]\d+)*)$/;
+/** Words before a number that gives a precision, a piece of a model, or one of several that are used together. */
+const variantPattern =
+  /(?:^|[^a-z])(?:(?:mx|nv|b)?fp?|nf|u?int|b?float|[it]?q|w\d+a|e\dm|bits?|bpw|gs?|[tpedm]p|sm|gpu|rank|shard|part|stage|layer|block|expert|(?:en|de)coder|transformer|fold|seed)$/;
+
 type Segment = { readonly label: string; readonly numbers: bigint[] };
 type Parsed = { readonly scheme: string; readonly segments: readonly Segment[] };
 
@@ -55,6 +61,22 @@ export function isVersionName(name: string): boolean {
     // No leading or trailing separator.
     /^[a-z0-9](?:.*[a-z0-9])?$/i.test(name)
   );
+}
+
+/**
+ * What precedes the final number of a name that is no version name by itself: `weight_v` of `weight_v000012`. Such a
+ * directory is a version only among siblings with the same stem (model-roots.ts).
+ */
+export function stemOf(name: string): string | undefined {
+  const stem = numberedPattern.exec(name.toLowerCase())?.[1];
+  return stem === undefined || isVersionName(name) || variantPattern.test(stem) || isTemporaryName(name)
+    ? undefined
+    : stem;
+}
+
+/** Whether a directory that is known to be in a series has a place in its order. */
+export function isOrderedName(name: string): boolean {
+  return isVersionName(name) || stemOf(name) !== undefined;
 }
 
 /** `tmp-checkpoint-300`, `v3.partial`, `.ipynb_checkpoints`. */
@@ -109,7 +131,10 @@ export function inVersionOrder<Row extends { readonly model: string; readonly pa
   rows: readonly Row[],
 ): Row[] {
   return [...Map.groupBy(rows, ({ model, policy = "" }) => `${policy} ${model}`).values()].flatMap((group) => {
-    const named = Map.groupBy(group, ({ model, path }) => isVersionName(path.slice(model.length + 1)));
+    const named = Map.groupBy(group, ({ model, path }) => {
+      const name = path.slice(model.length + 1);
+      return !name.includes("/") && isOrderedName(name);
+    });
     const keyed = (named.get(true) ?? []).map((row) => ({
       row,
       key: versionKey(row.path.slice(row.model.length + 1)),
@@ -173,6 +198,8 @@ function stageOf({ label }: Segment): number {
 
 function parse(name: string): Parsed {
   const text = name.toLowerCase();
+  const stem = stemOf(name);
+  if (stem !== undefined) return { scheme: `${stem}*`, segments: segmentsOf(text.slice(stem.length), false) };
   // The number in `step-20261200` is a count.
   const isPlain = /^[-_]*(?:[a-z]+[-_]*)?/.exec(text)?.[0].match(/step|iter|global|epoch/) === null;
   const date = isPlain ? datePattern.exec(text) : null;

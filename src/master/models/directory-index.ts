@@ -10,9 +10,10 @@ import type { FileStatus } from "../../base/file.ts";
 import type { InodeId } from "../../base/ids.ts";
 import { appendTo } from "../../base/maps.ts";
 import { belongsToModel } from "../../base/models/model-files.ts";
-import { roleOf } from "../../base/models/model-roots.ts";
+import { isNumberedDirectory, roleOf } from "../../base/models/model-roots.ts";
 import {
   compareVersionKeys,
+  isOrderedName,
   isVersionName,
   positionOfVersion,
   schemeOf,
@@ -26,7 +27,10 @@ import type { ChangedPaths } from "../state/changed-paths.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 
 export type Listing = {
-  /** The names of the version directories by their scheme (version-names.ts), oldest first. Never modified. */
+  /**
+   * The names of the version directories by their scheme (version-names.ts), oldest first. Never modified. Numbered
+   * directories (model-roots.ts) count only while none has a version name.
+   */
   readonly versions: ReadonlyMap<string, readonly string[]>;
   readonly versionCount: number;
   /** The other subdirectories. */
@@ -55,6 +59,7 @@ export type DirectoryIndexDependencies = {
   readonly namespace: Pick<Namespace, "find" | "children">;
   readonly changes: Pick<ChangedPaths, "index" | "since">;
   readonly slices: Pick<TimeSlices, "forEach" | "sorted">;
+  readonly hubRoot?: Path | undefined;
 };
 
 export class DirectoryIndex {
@@ -83,8 +88,12 @@ export class DirectoryIndex {
       if (changed?.size === 0) return entry.listing;
       entry.changed = new Set();
       try {
-        if (changed === undefined) entry.listing = await this.#read(directory);
-        else await this.#deps.slices.forEach(changed, (name) => this.#update(entry, joinPath(directory, name)));
+        const wasNamed = hasVersionNames(entry.listing);
+        await this.#deps.slices.forEach(changed ?? [], (name) =>
+          this.#update(entry, joinPath(directory, name), wasNamed),
+        );
+        if (changed === undefined || wasNamed !== hasVersionNames(entry.listing))
+          entry.listing = await this.#read(directory);
       } catch (error) {
         entry.changed = undefined;
         if (isHeadpondError(error, "not-found", "not-a-directory")) return emptyListing();
@@ -129,21 +138,27 @@ export class DirectoryIndex {
       if (isVersion(child)) keys.push(versionKey(baseName(child.path)));
       else addOther(listing, child);
     });
+    await slices.forEach(keys.length === 0 ? listing.others : [], (name) => {
+      if (!isNumberedDirectory(joinPath(directory, name), this.#deps.hubRoot)) return;
+      listing.others.delete(name);
+      keys.push(versionKey(name));
+    });
     const versions = new Map<string, string[]>();
     const sorted = await slices.sorted(keys, compareVersionKeys);
     await slices.forEach(sorted, ({ name, scheme }) => appendTo(versions, scheme, name));
     return { ...listing, versions, versionCount: keys.length };
   }
 
-  #update(entry: Entry, path: Path): void {
+  #update(entry: Entry, path: Path, isNamed: boolean): void {
     const { listing } = entry;
     const name = baseName(path);
     const child = this.#deps.namespace.find(path);
-    const isPresent = child !== undefined && isVersion(child);
+    const isPresent =
+      child?.kind === "directory" && (isVersion(child) || (!isNamed && isNumberedDirectory(path, this.#deps.hubRoot)));
     listing.others.delete(name);
     listing.files.get(roleOf(path))?.delete(name);
     if (child !== undefined && !isPresent) addOther(listing, child);
-    if (!isVersionName(name)) return;
+    if (!isOrderedName(name)) return;
     const scheme = schemeOf(name);
     const names = listing.versions.get(scheme) ?? [];
     const at = positionOfVersion(names, name);
@@ -167,6 +182,10 @@ export function newestVersions({ versions }: Listing, count: number): string[] {
 /** One file of each role. They stand for all of the directory's files in `modelRoots`. */
 export function markerFiles({ files }: Listing): string[] {
   return [...files.values()].flatMap(([first]) => first ?? []);
+}
+
+function hasVersionNames(listing: Listing): boolean {
+  return newestVersions(listing, 1).some(isVersionName);
 }
 
 function emptyListing(): Entry["listing"] {

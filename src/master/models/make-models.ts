@@ -49,7 +49,7 @@ export function makeModels(
   const reader = new ManifestReader({ reader: new FileReader(parts), slices, logger, closing: lifecycle.closing });
   const manifests = new Manifests({ leadership, files, reader, stores, slices });
   const { changes } = events;
-  const directories = new DirectoryIndex({ namespace, changes, slices });
+  const directories = new DirectoryIndex({ namespace, changes, slices, hubRoot });
   const finder = new ModelFinder({
     manifests,
     files,
@@ -81,7 +81,7 @@ export function makeModels(
     finder,
     cached,
     shardIndexes: new ShardIndexes(parseOffThread),
-    versionDirectories: new VersionDirectories({ leadership, manifests, directories, slices, ...rules }),
+    versionDirectories: new VersionDirectories({ leadership, manifests, directories, slices, hubRoot, ...rules }),
     models: new Models({ finder, cached, blockMap, registry, slices, hubRoot, ...rules }),
   };
 }

@@ -7,8 +7,10 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import { compareCodePoints } from "../../base/compare.ts";
 import { HeadpondError, ignoring } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
+import { isVersionPath } from "../../base/models/model-roots.ts";
 import { commitPattern } from "../../base/models/name.ts";
 import {
+  isOrderedName,
   isVersionName,
   mainAttribute,
   positionOfVersion,
@@ -30,6 +32,7 @@ export type VersionDirectoriesDependencies = {
   readonly servedAsMain: (model: Path) => Path | undefined;
   readonly isRejected: (model: Path, version: Path) => boolean;
   readonly manifests: Pick<Manifests, "isUploading" | "whyUnusable">;
+  readonly hubRoot: Path | undefined;
   readonly directories: DirectoryIndex;
   readonly slices: Pick<TimeSlices, "pauseIfDue">;
 };
@@ -100,8 +103,9 @@ export class VersionDirectories {
       const path = (await this.byCommit(model, revision)).get(revision);
       return path && { path, revision };
     }
-    if (!isVersionName(revision)) return undefined;
+    if (revision.includes("/") || !isOrderedName(revision)) return undefined;
     const path = joinPath(model, revision);
+    if (!isVersionPath(path, this.#deps.hubRoot)) return undefined;
     if ((await leadership.statFresh(model)).kind !== "directory") return undefined;
     const status = await leadership.statFresh(path).catch(ignoring("not-found"));
     return status?.kind === "directory" ? { path, revision: "main" } : undefined;

@@ -7,7 +7,13 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
 import { type Alias, isSameVersion, type ModelVersion, versionBefore } from "../../base/models/aliases.ts";
 import { refPath } from "../../base/models/hub-layout.ts";
-import { hubRootDefault, repositoryOf, seriesOf } from "../../base/models/model-roots.ts";
+import {
+  hubRootDefault,
+  isNumberedDirectory,
+  isVersionPath,
+  repositoryOf,
+  seriesOf,
+} from "../../base/models/model-roots.ts";
 import { homeOwner } from "../../base/models/policies.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { isStrayName, isTemporaryName, isVersionName } from "../../base/models/version-names.ts";
@@ -129,7 +135,7 @@ export class PolicyVersions {
   isSeries(directory: Path): boolean {
     const { versions, aliases } = this.#deps;
     const isInside = ({ path }: ModelVersion): boolean =>
-      parentPath(path) === directory && isVersionName(baseName(path));
+      parentPath(path) === directory && isVersionPath(path, this.#hubRoot);
     return versions.of(directory).some(isInside) || aliases.of(directory).some(({ target }) => isInside(target));
   }
 
@@ -225,6 +231,7 @@ export class PolicyVersions {
     if (files[0]?.path === path) return true;
     const name = baseName(path);
     const parent = parentPath(path);
+    if (isNumberedDirectory(path, this.#hubRoot)) return versioned.has(parent);
     if (seriesOf(path, this.#hubRoot) !== path || parent === undefined) return false;
     if (repositoryOf(path, this.#hubRoot) === parent) return true;
     if (isWithin(path, this.#hubRoot) && relativePath(path, this.#hubRoot).split("/").length <= 2) return false;

@@ -7,7 +7,7 @@ import { ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { Inspection } from "../../base/models/inspection.ts";
 import { seriesOf } from "../../base/models/model-roots.ts";
 import { missingRequirement, requirementsOf } from "../../base/models/uploads.ts";
-import { isVersionName, mainAttribute, positionOfVersion, schemeOf } from "../../base/models/version-names.ts";
+import { isOrderedName, mainAttribute, positionOfVersion, schemeOf } from "../../base/models/version-names.ts";
 import { baseName, joinPath, type Path, parentPath } from "../../base/path.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { DirectoryIndex } from "../models/directory-index.ts";
@@ -104,7 +104,7 @@ export class VersionCheck {
     const { directories, files, finder } = this.#deps;
     const series = parentPath(path);
     const name = baseName(path);
-    if (series === undefined || !isVersionName(name) || this.#isAccepted(series, path)) return undefined;
+    if (series === undefined || !isOrderedName(name) || this.#isAccepted(series, path)) return undefined;
     const names = (await directories.of(series)).versions.get(schemeOf(name)) ?? [];
     const end = positionOfVersion(names, name);
     let previous: Expectations["previous"];

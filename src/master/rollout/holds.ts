@@ -6,7 +6,7 @@
 import type { FileDescriptor } from "../../base/file.ts";
 import { hasChangeTime, isSameFile } from "../../base/file-system-etag.ts";
 import { type AliasSwitch, isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
-import { isVersionName, versionOrder } from "../../base/models/version-names.ts";
+import { isOrderedName, versionOrder } from "../../base/models/version-names.ts";
 import { baseName, type Path } from "../../base/path.ts";
 
 export function isManual({ by }: AliasSwitch): boolean {
@@ -16,7 +16,7 @@ export function isManual({ by }: AliasSwitch): boolean {
 /** Whether both are version directories, and the first is certainly the newer one. */
 export function isNewer(a: ModelVersion, b: ModelVersion, series: Path): boolean {
   const [first = "", second = ""] = [a, b].map(({ path }) => (path === series ? "" : baseName(path)));
-  return isVersionName(first) && isVersionName(second) && (versionOrder(first, second) ?? 0) > 0;
+  return isOrderedName(first) && isOrderedName(second) && (versionOrder(first, second) ?? 0) > 0;
 }
 
 /** Whether nothing but change times tells two commits apart, as after `chmod` or a backup that makes hard links. */

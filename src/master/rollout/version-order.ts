@@ -4,8 +4,8 @@
  */
 
 import { requirementsOf } from "../../base/models/uploads.ts";
-import { compareVersionNames, isVersionName, schemeOf, versionOrder } from "../../base/models/version-names.ts";
-import { baseName, type Path, relativePath } from "../../base/path.ts";
+import { compareVersionNames, isOrderedName, schemeOf, stemOf, versionOrder } from "../../base/models/version-names.ts";
+import { baseName, type Path, parentPath, relativePath } from "../../base/path.ts";
 import { whyIncomplete } from "./completeness.ts";
 import type { Version } from "./versions.ts";
 
@@ -43,7 +43,7 @@ export function namesOf({ path, files }: Pick<Version, "path" | "files">): strin
 }
 
 function isNamed({ path, series }: Version): boolean {
-  return path !== series && isVersionName(baseName(path));
+  return parentPath(path) === series && isOrderedName(baseName(path));
 }
 
 /** Published versions that cannot be compared with the current one count as older. Unpublished ones are ignored. */
@@ -82,11 +82,14 @@ function place(sorted: readonly Version[], aliased: Path | undefined): readonly 
 function requireFiles(ordered: readonly Version[], { marker, required }: OrderContext): Version[] {
   const lastPublished = ordered.findLastIndex(({ publishedMs }) => publishedMs !== undefined);
   let before = ordered[lastPublished];
+  // The parent of numbered versions is one model until it has a second one. Its folders are then no requirements.
+  const stems = new Set(ordered.filter(isNamed).flatMap(({ path }) => stemOf(baseName(path)) ?? []));
+  const recorded = required.filter((name) => !stems.has(stemOf(name.split("/", 1)[0] ?? "") ?? ""));
   return ordered.map((version, i) => {
     if (i <= lastPublished || version.waits !== undefined) return version;
     const previous = {
       name: before !== undefined && isNamed(before) ? baseName(before.path) : "the previous version",
-      required: before === undefined ? required : requirementsOf(namesOf(before)),
+      required: before === undefined ? recorded : requirementsOf(namesOf(before)),
     };
     const waits = version.isAliased ? undefined : whyIncomplete({ names: namesOf(version) }, { marker, previous });
     if (waits === undefined) before = version;

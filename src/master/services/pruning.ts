@@ -10,7 +10,7 @@ import { seriesOf } from "../../base/models/model-roots.ts";
 import { type OldVersion, pruneLimits, type VersionNeed } from "../../base/models/pruning.ts";
 import {
   compareVersionNames,
-  isVersionName,
+  isOrderedName,
   positionOfVersion,
   schemeOf,
   versionOrder,
@@ -100,7 +100,7 @@ export class Pruning {
     const { aliases, leadership, begun, onRemoved, logger } = this.#deps;
     const { signal } = context;
     const series = await this.#open(request.path, signal);
-    const strange = request.versions.find((name) => !isVersionName(name));
+    const strange = request.versions.find((name) => !isOrderedName(name));
     if (strange !== undefined) throw new HeadpondError("invalid", `${JSON.stringify(strange)} is not a version name`);
     const cuts = await this.#cuts(series, 1, signal);
     const models = await this.#candidates(series, [...new Set(request.versions)], signal);

@@ -5,7 +5,7 @@
 
 import { leavingLabel } from "../../base/labels.ts";
 import { leaseDurationMaxMs } from "../../base/models/leases.ts";
-import { isVersionName } from "../../base/models/version-names.ts";
+import { isOrderedName } from "../../base/models/version-names.ts";
 import { rootPath } from "../../base/path.ts";
 import type { SiteView } from "../../base/status/site-reports.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -117,7 +117,7 @@ export class RecordedUses {
 
   /** Returns `known` if it says the same. */
   #updated(known: RecordedUse | undefined, name: string, used: readonly string[]): RecordedUse {
-    const all = [...new Set(used)].filter((path) => path.split("/").some(isVersionName)).sort();
+    const all = [...new Set(used)].filter((path) => path.split("/").some(isOrderedName)).sort();
     const paths = Buffer.byteLength(JSON.stringify(all)) > pathsBytesMax ? undefined : all;
     const isSame = known !== undefined && known.isAway !== true && known.paths?.join("\0") === paths?.join("\0");
     return isSame ? known : { name, ...(paths && { paths }), timeMs: this.#workers.nowMs };

@@ -1,5 +1,5 @@
 /**
- * Fetches file digests from under stores that return them per object but not in listings (S3, another cluster). Each
+ * Fetches the digests that listings omit, as those of S3 do, and those of Google for customer-managed keys. Each
  * file is queried once, before it is opened, loaded or shown in a revision, and does not proceed without an answer.
  *
  * A fully cached file was queried before it was fetched, though perhaps by another leader. It is queried again, but
@@ -87,7 +87,7 @@ export class ListedDigests {
 
   async #askAll(files: readonly FileDescriptor[], mount: SyncedMount, signal: AbortSignal | undefined): Promise<void> {
     const store = await untilAborted(this.#deps.storeOf(mount), signal);
-    if (!store.traits.digestsByHead) return void this.#complete.add(mount);
+    if (store.traits.listsAllMetadata === true) return void this.#complete.add(mount);
     const queue = [...files];
     const askNext = async (): Promise<void> => {
       for (let file = queue.pop(); file !== undefined; file = queue.pop()) {
@@ -131,9 +131,9 @@ export class ListedDigests {
   }
 }
 
-/** Whether listings of this kind of store omit digests. For a standby, which does not open under stores. */
+/** Whether listings of this kind of store may omit digests. For a standby, which does not open under stores. */
 export function omitsDigests({ uri }: Pick<SyncedMount, "uri">): boolean {
-  return /^(s3|headpond):/.test(uri);
+  return /^(s3|gs|az|headpond):/.test(uri);
 }
 
 function nameOf(mountId: MountId, { key, etag }: StoredObject): string {

@@ -511,7 +511,7 @@ export class MetadataSync {
       await this.#deps.absentNames?.add(path, mount);
       return true;
     }
-    if (entry.kind === "file" && store.traits.digestsByHead) {
+    if (entry.kind === "file" && store.traits.listsAllMetadata !== true) {
       this.digests.noteAnswer(mount.id, entry.info, entry.info.digest !== undefined);
     }
     try {

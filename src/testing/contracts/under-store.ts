@@ -94,7 +94,8 @@ export function holdsUnderStoreContract(harness: StoreHarness): void {
     assert.deepEqual(entries.map(entryOrderKey), ["one/file.bin", "one/two/"]);
     for (const entry of entries) {
       const key = entry.kind === "file" ? entry.info.key : entry.key;
-      assert.deepEqual(withoutDigest(await store.head(key)), withoutDigest(entry));
+      const comparable = store.traits.listsAllMetadata === true ? (same: ListEntry | undefined) => same : withoutDigest;
+      assert.deepEqual(comparable(await store.head(key)), comparable(entry));
     }
   });
 

@@ -110,7 +110,7 @@ export class MemoryUnderStore implements UnderStore {
     this.traits = {
       writable: true,
       rename: "atomic",
-      digestsByHead,
+      listsAllMetadata: !digestsByHead,
       ...(repositoryDepth === undefined ? {} : { repositoryDepth }),
     };
   }
@@ -162,7 +162,7 @@ export class MemoryUnderStore implements UnderStore {
     const object = this.#objects.get(key);
     if (object !== undefined) {
       const digest = { algorithm: "sha256" as const, value: digestHex("sha256", object.bytes) };
-      return { kind: "file", info: this.traits.digestsByHead ? { ...object.info, digest } : object.info };
+      return { kind: "file", info: this.traits.listsAllMetadata ? object.info : { ...object.info, digest } };
     }
     return this.#directories.has(key) ? { kind: "directory", key } : undefined;
   }

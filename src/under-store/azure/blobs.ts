@@ -46,7 +46,6 @@ const copyPollMinMs = 100;
 const copyPollMaxMs = 5000;
 
 export class AzureBlobs implements ObjectProtocol {
-  readonly digestsByHead = false;
   readonly #settings: AzureSettings;
   readonly #requests: ObjectRequests;
   readonly #clock: Clock;

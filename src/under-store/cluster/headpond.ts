@@ -132,7 +132,6 @@ export class HeadpondUnderStore implements UnderStore {
       // The remote under store may rename by copying.
       rename: "copy",
       // The remote masters fetch the digest when a file larger than one block is opened.
-      digestsByHead: true,
       repositoryDepth,
       silenceMsMax: requestTimeoutMs,
     };

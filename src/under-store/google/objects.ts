@@ -55,7 +55,6 @@ type Page = {
 const foldersMark = "folders:";
 
 export class GoogleObjects implements ObjectProtocol {
-  readonly digestsByHead = false;
   readonly #settings: GoogleSettings;
   readonly #requests: ObjectRequests;
   readonly #upload: GoogleUpload;

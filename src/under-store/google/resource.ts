@@ -10,7 +10,7 @@ export type GoogleResource = {
   readonly size?: string;
   readonly generation?: string;
   readonly timeCreated?: string;
-  /** Four bytes in base64. Present on every object, including composite ones. */
+  /** Four bytes in base64. Listings omit it for an object with a customer-managed key. */
   readonly crc32c?: string;
   readonly metadata?: Readonly<Record<string, string>>;
 };

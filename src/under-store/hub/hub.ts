@@ -123,7 +123,7 @@ export class HubUnderStore extends ReadOnlyStore implements UnderStore {
     this.traits = {
       writable: false,
       rename: "none",
-      digestsByHead: false,
+      listsAllMetadata: true,
       repositoryDepth: place.repository === undefined ? 1 : 0,
       streamsRanges: true,
       silenceMsMax: requestTimeoutMs,

@@ -52,7 +52,7 @@ export class LocalUnderStore implements UnderStore {
   readonly traits: UnderStoreTraits = {
     writable: true,
     rename: "atomic",
-    digestsByHead: false,
+    listsAllMetadata: true,
     streamsRanges: true,
   };
   readonly staging: LocalStaging;

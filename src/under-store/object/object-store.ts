@@ -88,7 +88,6 @@ export type RangeResponse = {
 
 /** The provider-specific requests. Keys are full object keys; directory keys end with a slash. */
 export interface ObjectProtocol {
-  readonly digestsByHead: boolean;
   /** In key order. */
   list(prefix: string, options: ObjectListOptions): Promise<ObjectPage>;
   head(objectKey: string, signal: AbortSignal | undefined): Promise<StoredObject | "directory" | undefined>;
@@ -154,7 +153,6 @@ export class ObjectUnderStore implements UnderStore {
     this.traits = {
       writable: true,
       rename: "copy",
-      digestsByHead: protocol.digestsByHead,
       streamsRanges: true,
       silenceMsMax: requestTimeoutMs,
     };

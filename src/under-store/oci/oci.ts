@@ -50,7 +50,7 @@ export abstract class OciUnderStore extends ReadOnlyStore implements UnderStore 
     this.traits = {
       writable: false,
       rename: "none",
-      digestsByHead: false,
+      listsAllMetadata: true,
       streamsRanges: true,
       silenceMsMax: dependencies.requestTimeoutMs,
     };

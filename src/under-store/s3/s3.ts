@@ -72,7 +72,6 @@ export class S3UnderStore extends ObjectUnderStore {
 }
 
 class S3Objects implements ObjectProtocol {
-  readonly digestsByHead = true;
   readonly #connection: S3Connection;
   readonly #gate: RequestGate;
   readonly #http: HttpClient;

@@ -73,7 +73,7 @@ export class HttpUnderStore extends ReadOnlyStore implements UnderStore {
     this.traits = {
       writable: false,
       rename: "none",
-      digestsByHead: false,
+      listsAllMetadata: true,
       streamsRanges: true,
       mayAnswerAnyKey: true,
       silenceMsMax: dependencies.requestTimeoutMs,
