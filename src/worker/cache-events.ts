@@ -46,8 +46,8 @@ export function listenToCache(
       }
       digests.noteChange(file, isGone || change.removed !== undefined);
       links.noteChange(file.id, change);
-      // The start that has found the drive failed loads its model again at once.
-      if (isGone && file.directory.state === "failed") links.reportNow();
+      // The start that has found the drive failed or hung loads its model again at once.
+      if (isGone && !file.directory.isUsable) links.reportNow();
       if (!isGone) held.noteCached(file.id);
       if (isGone || change.complete === true) files?.noteChange();
       if (isGone || change.complete !== undefined || change.removed !== undefined) files?.noteFile(file.id);

@@ -285,9 +285,7 @@ type Opened = {
 function openEgressStore({ disk, directories, logger }: WorkerOptions, cache: BlockCache): Promise<EgressStore> {
   const directory = cache.directories.find(({ state }) => state !== "failed");
   const { path } = directory ?? (directories[0] as { path: string });
-  return EgressStore.open(directory?.disk ?? disk, `${path}/headpond-egress`, logger, (error) =>
-    directory?.writeFailed(error),
-  );
+  return EgressStore.open(directory?.disk ?? disk, `${path}/headpond-egress`, logger, directory);
 }
 
 async function openCache(options: WorkerOptions, limits: WorkerLimits): Promise<Pick<Opened, "cache" | "files">> {

@@ -1,14 +1,10 @@
-/** Passes every asynchronous call of a `Disk`, its files and `Links` through a watcher, which may time or abandon it. */
+/** Passes every asynchronous call of a `Disk`, its files and `Links` through a watcher, which times it. */
 
 import type { Disk, DiskFile } from "./disk.ts";
 import type { Links } from "./links.ts";
 
-/**
- * - `sync`: it ends only when the device has answered.
- * - `read`: the kernel may still fill the caller's buffer, so the caller must not be told that it has ended.
- * - `close`: it must be made in any case, and its result does not matter.
- */
-export type CallKind = "sync" | "read" | "close" | "other";
+/** A `sync` ends only when the device has answered. */
+export type CallKind = "sync" | "other";
 
 export type WatchCall = <T>(kind: CallKind, call: () => Promise<T>) => Promise<T>;
 
@@ -68,7 +64,7 @@ class WatchedFile implements DiskFile {
   }
 
   read(buffer: Uint8Array, position: number): Promise<number> {
-    return this.#watch("read", () => this.#file.read(buffer, position));
+    return this.#watch("other", () => this.#file.read(buffer, position));
   }
 
   write(buffer: Uint8Array, position: number): Promise<void> {
@@ -96,6 +92,6 @@ class WatchedFile implements DiskFile {
   }
 
   close(): Promise<void> {
-    return this.#watch("close", () => this.#file.close());
+    return this.#watch("other", () => this.#file.close());
   }
 }

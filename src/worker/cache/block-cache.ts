@@ -24,6 +24,7 @@ import { CacheReads } from "./cache-reads.ts";
 import { CachedFile } from "./cached-file.ts";
 import { type CacheEvents, noListener } from "./events.ts";
 import type { KnowsContent } from "./former-cluster.ts";
+import { type Forgotten, HungDrives } from "./hung-drives.ts";
 import type { IndexFilePosition } from "./index-file.ts";
 import { isLeftover, Leftovers } from "./leftovers.ts";
 import { type BlockCacheLimits, blockCacheLimits } from "./limits.ts";
@@ -32,7 +33,6 @@ import { wholePages } from "./pack-format.ts";
 import type { PackPlace } from "./packs.ts";
 import { PageCacheBudget } from "./page-cache-budget.ts";
 import { latestFirst, recoverFiles } from "./recover-files.ts";
-import type { Reservation } from "./reservation.ts";
 import { saveVerifications } from "./saved-verifications.ts";
 import { ScratchSpace } from "./scratch-space.ts";
 import { SharedSpace } from "./shared-space.ts";
@@ -63,9 +63,6 @@ export type BlockCacheOptions = {
   readonly limits?: Partial<BlockCacheLimits>;
 };
 
-/** A file that has left the cache, and whose bytes are still on disk. */
-type Forgotten = { readonly file: CachedFile; readonly reservation: Reservation | undefined };
-
 export type CacheUsage = {
   readonly capacityBytes: number;
   readonly usedBytes: number;
@@ -80,6 +77,7 @@ export class BlockCache {
   readonly scratch: ScratchSpace;
   readonly reads: CacheReads;
   readonly pageCache: PageCacheBudget;
+  readonly hungDrives: HungDrives;
   readonly #clock: Clock;
   readonly #logger: Logger;
   readonly #directories: readonly CacheDirectory[];
@@ -111,8 +109,6 @@ export class BlockCache {
     );
     for (const directory of this.#directories) {
       directory.onFailed = () => this.#onDirectoryFailed(directory);
-      directory.hasAlternative = () =>
-        this.#directories.some((other) => other.state !== "failed" && !other.watchdog.isStalled);
       directory.onFull = () => this.#scheduleSpaceCheck(0);
     }
     this.#space = new CacheSpace({
@@ -126,6 +122,18 @@ export class BlockCache {
       takesNewFiles: (directory) => !this.#owner.unclaimed.has(directory) || directory.identity.clusterId === undefined,
       evict: (victims, hasModel) => this.#evict(victims, hasModel),
     });
+    this.hungDrives = new HungDrives({
+      ...options,
+      directories: this.#directories,
+      files: this.#files,
+      admission: this.#admission,
+      couldFit: (bytes) => this.#space.couldFit(bytes),
+      hasNoUnderStore: (file) => this.#events.hasNoUnderStore(file),
+      isLinked: (file) => this.#exports?.isLinked(file) === true,
+      forget: (files) => this.#forget(files),
+      relist: (file) => this.#announce(this.#list(file)),
+      erase: (forgotten) => this.#erase(forgotten),
+    });
     this.scratch = new ScratchSpace({ admission: this.#admission, space: this.#space });
     this.uploads = new UploadCacheSpace({
       directories: this.#directories,
@@ -138,7 +146,7 @@ export class BlockCache {
       limits: this.limits,
       admission: this.#admission,
       space: this.#space,
-      isCached: (id) => this.#files.has(id),
+      isCached: (id) => this.#files.has(id) || this.hungDrives.displaced.some((file) => file.id === id),
       add: (directory, state) => this.#addStaged(directory, state),
       remove: (file) => this.#remove([file]),
       onDiscarded: (id) => this.#events.onDiscarded(id),
@@ -165,9 +173,11 @@ export class BlockCache {
       blockSizeBytesMax: this.limits.blockSizeBytesMax,
       known: (descriptor) => this.#known(descriptor),
       promote: async (descriptor) =>
+        this.hungDrives.restore(descriptor.id) ??
         (await this.staging.promote(descriptor)) ??
         (this.#owner.unclaimed.size === 0 ? this.#leftovers.adopt(descriptor) : undefined),
-      add: (directory, descriptor) => this.#add(directory, emptyIndexState(descriptor)),
+      add: (directory, descriptor) =>
+        this.hungDrives.restore(descriptor.id) ?? this.#add(directory, emptyIndexState(descriptor)),
       evict: (files) => this.#evict(files, false),
     });
     this.reads = new CacheReads({
@@ -338,13 +348,15 @@ export class BlockCache {
     this.#isClosed = true;
     this.#spaceCheckTimer?.clear();
     this.reads.close();
+    this.hungDrives.close();
     await this.staging.close();
     for (const [directory, files] of Map.groupBy(this.#files.values(), (file) => file.directory)) {
-      await saveVerifications(directory, files, this.#clock).catch((error: unknown) => {
+      await directory.whileUsable(saveVerifications(directory, files, this.#clock)).catch((error: unknown) => {
         this.#logger.warn("the next start will verify all files again", { directory: directory.path, error });
       });
     }
-    await Promise.all([...this.#files.values()].map((file) => file.directory.untilFailed(file.close())));
+    const files = [...this.#files.values(), ...this.hungDrives.displaced];
+    await Promise.all(files.map((file) => file.directory.whileUsable(file.close())));
     await Promise.all(this.#directories.map((directory) => directory.close()));
     this.#space.close();
   }
@@ -398,7 +410,7 @@ export class BlockCache {
     this.#spaceCheckTimer?.clear();
     if (this.#isClosed) return;
     this.#spaceCheckTimer = this.#clock.timer(delayMs, () => {
-      const checked = Promise.all(this.#directories.map((each) => each.untilFailed(each.refreshCapacity()))).then(() =>
+      const checked = Promise.all(this.#directories.map((each) => each.whileUsable(each.refreshCapacity()))).then(() =>
         this.#admission.run(() => this.#space.shrinkToFit()),
       );
       // A failing disk takes its directory out of service, so the error needs no other handling.
@@ -454,11 +466,21 @@ export class BlockCache {
       indexEnd,
       place,
     );
+    return this.#list(file);
+  }
+
+  #list(file: CachedFile): CachedFile {
     this.#files.set(file.id, file);
     if (isLeftover(file.descriptor)) this.#leftovers.add(file);
     this.#hold(file, file.heldBytes);
     this.#space.add(file);
     return file;
+  }
+
+  /** Reports a file that has returned with its blocks. The first event makes the report a full one. */
+  #announce(file: CachedFile): void {
+    this.#events.onChange(file, { complete: false });
+    if (file.isComplete) this.#events.onChange(file, { complete: true });
   }
 
   #hold({ directory }: CachedFile, bytes: number): void {
@@ -502,7 +524,7 @@ export class BlockCache {
 
   async #erase({ file, reservation }: Forgotten): Promise<void> {
     try {
-      await file.directory.untilFailed(file.remove());
+      await file.directory.removing(file.remove());
     } catch (error) {
       file.directory.fail(error);
     }
@@ -513,10 +535,7 @@ export class BlockCache {
   #onDirectoryFailed(directory: CacheDirectory): void {
     const files = [...this.#files.values()].filter((file) => file.directory === directory);
     this.#exports?.noteFailed(directory);
-    // Nothing will sync or repair them any more.
-    for (const file of files)
-      if (file.wasExported && (file.hasUnsyncedBlocks || !file.isFull)) file.discard(directory.failure());
-    this.#forget(files);
+    for (const { file } of [...this.#forget(files), ...this.hungDrives.takeAll(directory)]) void file.salvage();
   }
 
   #recover(directory: CacheDirectory): Promise<void> {

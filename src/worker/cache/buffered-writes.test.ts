@@ -18,7 +18,7 @@ import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { backgroundSyncLimits } from "./background-sync.ts";
 import { BlockCache } from "./block-cache.ts";
 import type { CachedFile } from "./cached-file.ts";
-import { syncRetries } from "./durable-marks.ts";
+import { refusedSyncsMax } from "./durable-marks.ts";
 
 const blockBytes = 32 * 1024;
 const fileBytes = 4 * blockBytes;
@@ -195,10 +195,20 @@ for (const cause of ["its syncs keep failing", "its pages are gone", "its direct
     disk.inject(failingSync);
     if (cause === "its pages are gone") await reader.write(new Uint8Array(4096), blockBytes);
     if (cause === "its directory fails") file.directory.fail(new Error("a test"));
-    await clock.advance(cause === "its syncs keep failing" ? syncRetries.forMs + 2 * quietMs : quietMs);
+    await clock.advance(cause === "its syncs keep failing" ? (refusedSyncsMax + 1) * quietMs : quietMs);
     assert.deepEqual([get(1), await reader.read(buffer, 0)], [undefined, 0]);
   });
 }
+
+test("a reader keeps an unsynced file whose pages reach the drive, although its directory fails", async () => {
+  const storage = new MemoryDisk();
+  const { clock, load } = await start(storage);
+  const file = await load(1);
+  file.wasExported = true;
+  file.directory.fail(new Error("a test"));
+  await clock.advance(quietMs);
+  assert.equal((await storage.stat(file.dataPath)).sizeBytes, file.descriptor.sizeBytes);
+});
 
 test("verification survives clean restarts for 24 hours, but no change of the file and no crash", async (t) => {
   const path = await mkdtemp(`${tmpdir()}/headpond-verified-`);

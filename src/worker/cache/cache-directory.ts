@@ -1,7 +1,8 @@
 /**
- * One cache directory, with its capacity, lock, identity and state. In state `failed` (a disk error or a hang) its files,
- * exports and leases are out of service and it takes no new ones, but the worker keeps running. In state `full` (ENOSPC below the capacity) fills
- * stop until there is space again, and reads continue. The capacity follows the free space (shared-space.ts).
+ * One cache directory, with its capacity, lock, identity and state. In state `failed` (a disk error) its files, exports
+ * and leases are out of service and it takes no new ones, but the worker keeps running. In state `full` (ENOSPC below
+ * the capacity) fills stop until there is space again, and reads continue. A drive that only hangs has not failed
+ * (hung-drives.ts). The capacity follows the free space (shared-space.ts).
  *
  * Layout: `headpond-cache.json` (identity), `lock`, `versions/<fileVersionId>.data` and `.index`,
  * `packs/<number>.pack`.
@@ -63,10 +64,8 @@ export class CacheDirectory implements Tenant {
   scratchBytes = 0;
   readonly path: string;
   readonly givenBytes: number | undefined;
-  /** Its calls count for the watchdog, and fail once the drive is given up as hung. */
+  /** Its calls count for the watchdog. */
   readonly disk: Disk;
-  /** For last changes to a failed drive, which nothing waits for. */
-  readonly unwatchedDisk: Disk;
   readonly watchdog: DriveWatchdog;
   /** Its small files. */
   readonly packs: Packs;
@@ -76,9 +75,12 @@ export class CacheDirectory implements Tenant {
   onFailed: (directory: CacheDirectory) => void = () => {};
   /** Called when a write found the file system full. */
   onFull: () => void = () => {};
-  /** Whether another directory can take its models. If not, a hung drive stays in service, because it may recover. */
-  hasAlternative: () => boolean = () => false;
-  readonly #failureWaiters = new Set<() => void>();
+  /** Called every second while its drive hangs. */
+  onHung: () => void = () => {};
+  readonly #unwatchedDisk: Disk;
+  readonly #waiters = new Set<() => void>();
+  #isBypassed = false;
+  #removalCount = 0;
   readonly #sharedSpace: SharedSpace;
   readonly #buffersWrites: boolean;
   readonly #clock: Clock;
@@ -121,9 +123,9 @@ export class CacheDirectory implements Tenant {
     this.path = options.path;
     this.givenBytes = options.capacityBytes;
     this.#capacityBytes = options.capacityBytes ?? 0;
-    this.watchdog = new DriveWatchdog(clock, { onHung: (idleMs) => this.#onHung(idleMs), probe: () => this.#probe() });
+    this.watchdog = new DriveWatchdog(clock, { onHung: () => this.onHung(), probe: () => this.#probe() });
     this.disk = watchedDisk(disk, this.watchdog.watch);
-    this.unwatchedDisk = disk;
+    this.#unwatchedDisk = disk;
     this.boot = boot;
     this.#buffersWrites = buffersWrites && boot !== undefined;
     this.backgroundSync = new BackgroundSync(clock);
@@ -155,6 +157,11 @@ export class CacheDirectory implements Tenant {
   get state(): CacheDirectoryState {
     if (this.#failure !== undefined) return "failed";
     return this.#full === undefined ? "healthy" : "full";
+  }
+
+  /** It has not failed, and is not bypassed because its drive hangs. */
+  get isUsable(): boolean {
+    return this.#failure === undefined && !this.#isBypassed;
   }
 
   get problem(): string | undefined {
@@ -240,7 +247,7 @@ export class CacheDirectory implements Tenant {
 
   /** Recomputes the capacity from the free space. Leaves it unchanged if the file system does not report any. */
   async refreshCapacity(): Promise<void> {
-    if (this.#failure !== undefined) return;
+    if (!this.isUsable) return;
     await this.#sharedSpace.rebalance(this).catch(() => {});
     await this.checkSetAside();
     this.#left = [0, this.#left[0]];
@@ -270,7 +277,7 @@ export class CacheDirectory implements Tenant {
   async open(): Promise<void> {
     try {
       await this.disk.makeDirectory(this.versionsPath);
-      this.watchdog.useCounters(await this.unwatchedDisk.driveCounters?.(this.path));
+      this.watchdog.useCounters(await this.#unwatchedDisk.driveCounters?.(this.path));
       // A durable file is of no use if the entry of its directory is lost.
       await this.disk.syncDirectory(this.path);
       const parent = this.path.slice(0, this.path.lastIndexOf("/"));
@@ -432,17 +439,32 @@ export class CacheDirectory implements Tenant {
     this.#sharedSpace.leave(this);
     this.#logger.error("the cache directory failed: its files are out of service", { error: String(error) });
     this.onFailed(this);
-    for (const wake of this.#failureWaiters) wake();
+    for (const wake of this.#waiters) wake();
   }
 
-  /** Resolves with undefined as soon as the directory has failed: work on a hung drive may never end. */
-  untilFailed<T>(work: Promise<T>): Promise<T | undefined> {
+  setBypassed(isBypassed: boolean): void {
+    this.#isBypassed = isBypassed;
+    if (isBypassed) for (const wake of this.#waiters) wake();
+  }
+
+  /** Resolves with undefined as soon as the directory is not usable. The work goes on, and may never end. */
+  whileUsable<T>(work: Promise<T>): Promise<T | undefined> {
     const { promise, resolve, reject } = Promise.withResolvers<T | undefined>();
     const wake = (): void => resolve(undefined);
-    if (this.state === "failed") wake();
-    else this.#failureWaiters.add(wake);
-    work.finally(() => this.#failureWaiters.delete(wake)).then(resolve, reject);
+    if (this.isUsable) this.#waiters.add(wake);
+    else wake();
+    work.finally(() => this.#waiters.delete(wake)).then(resolve, reject);
     return promise;
+  }
+
+  /** `whileUsable` for the removal of files. No file of the same name may be created while `isRemoving`. */
+  async removing(removal: Promise<void>): Promise<void> {
+    this.#removalCount++;
+    await this.whileUsable(removal.finally(() => this.#removalCount--));
+  }
+
+  get isRemoving(): boolean {
+    return this.#removalCount > 0;
   }
 
   #probe(): void {
@@ -450,13 +472,6 @@ export class CacheDirectory implements Tenant {
     replaceFile(this.disk, path, Uint8Array.of(0))
       .then(() => this.disk.unlink(path))
       .catch((error: unknown) => this.writeFailed(error));
-  }
-
-  #onHung(idleMs: number): void {
-    if (this.state !== "failed" && !this.hasAlternative()) return;
-    const why = noProgress(idleMs);
-    this.fail(new HeadpondError("timeout", why));
-    this.watchdog.abandon(Object.assign(new Error(`${this.path}: ${why}`), { code: "EIO" }));
   }
 
   /** The error for users of a failed directory. */

@@ -16,6 +16,7 @@ import { HeadpondError, isMissingFile } from "../../base/errors.ts";
 import type { ContentDigest, FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import type { PublishedFile } from "../../base/models/published-files.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import type { DiskFile, FileStat } from "../../io/disk/disk.ts";
 import type { OwnWrites } from "../../io/disk/own-writes.ts";
 import { directAlignmentBytes } from "../../io/system/aligned-buffer.ts";
@@ -66,6 +67,7 @@ export class CachedFile {
   #openCount = 0;
   #protectCount = 0;
   #removed = false;
+  #displacement: AbortController | undefined;
   #discarded: DiscardedData | undefined;
 
   constructor(
@@ -362,6 +364,24 @@ export class CachedFile {
     this.#deps.onUnusable(this, error);
   }
 
+  /** Throws a retryable error as soon as the file is displaced from a hung drive, where the work may never end. */
+  unlessDisplaced<T>(work: Promise<T>): Promise<T> {
+    return untilAborted(work, (this.#displacement ??= new AbortController()).signal);
+  }
+
+  /** See hung-drives.ts. A file that has never been complete does not return. */
+  noteDisplaced(): void {
+    this.#removed ||= !this.wasComplete;
+    this.#displacement?.abort(this.goneError());
+    this.#displacement = undefined;
+  }
+
+  /** Its directory has failed, so nothing will repair it. It stays as it is unless it has lost pages. Never rejects. */
+  async salvage(): Promise<void> {
+    if (this.wasExported && !this.isFull) this.discard(this.directory.failure());
+    else await this.#records.salvage();
+  }
+
   /** See `discard`. */
   get isDiscarded(): boolean {
     return this.#discarded !== undefined;
@@ -460,7 +480,7 @@ export class CachedFile {
 
   /** Marks a staged or empty file complete; no block commit would do so. */
   completeWhole(): Promise<void> {
-    return this.#records.completeWhole();
+    return this.isFull && !this.isComplete ? this.unlessDisplaced(this.#records.completeWhole()) : Promise.resolve();
   }
 
   /** Drops a block whose bytes, or whose file's content, cannot be trusted. */

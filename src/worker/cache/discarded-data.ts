@@ -14,7 +14,7 @@ export class DiscardedData {
   #file: DiskFile | undefined;
   #isFinished = false;
 
-  constructor({ unwatchedDisk: disk }: CacheDirectory, path: string, logger: Logger) {
+  constructor({ disk }: CacheDirectory, path: string, logger: Logger) {
     const truncate = async (): Promise<void> => {
       this.#file = await disk.open(path, "write");
       await this.#file.truncate(0);

@@ -29,13 +29,16 @@ async function stuck(paths: readonly string[]) {
   return { cache, clock, counters, directory, synced, resume };
 }
 
-test("a hung drive is reported, gets no new file, and then goes out of service with its waiting calls", async () => {
-  const { cache, clock, directory, synced } = await stuck(["/a", "/b"]);
+test("a hung drive is reported, gets no new file, and serves again when it answers", async () => {
+  const { cache, clock, directory, synced, resume } = await stuck(["/a", "/b"]);
   await clock.advance(stalledMs + 2 * checkMs);
   assert.match(cache.problems().join(), /^\/a: its drive has completed no request for \d+ s/);
   assert.equal((await cache.open(describeFile(1, 8192, 4096))).directory.path, "/b");
-  await clock.advance(hungMs - stalledMs);
-  assert.deepEqual([directory.state, await synced], ["failed", "EIO"]);
+  await clock.advance(10 * hungMs);
+  assert.deepEqual([directory.state, directory.isUsable], ["healthy", false]);
+  resume();
+  await clock.advance(3 * checkMs);
+  assert.deepEqual([await synced, directory.isUsable, cache.problems()], ["synced", true, []]);
   await cache.close();
 });
 
@@ -58,7 +61,7 @@ test("a drive that completes only reads while a sync waits is hung", async () =>
     counters.reads++;
     await clock.advance(checkMs);
   }
-  assert.equal(directory.state, "failed");
+  assert.ok(directory.watchdog.isHung);
   await cache.close();
 });
 
@@ -77,13 +80,13 @@ test("without device counters, a drive that completes slow reads is not hung, bu
   let isHung = false;
   const watchdog = new DriveWatchdog(clock, { onHung: () => (isHung = true), probe: () => {} });
   for (let ms = 0; ms < 2 * hungWithoutCountersMs; ms += checkMs) {
-    void watchdog.watch("read", () => clock.sleep(5 * checkMs));
+    void watchdog.watch("other", () => clock.sleep(5 * checkMs));
     await clock.advance(checkMs);
     assert.equal(watchdog.isStalled, false, `after ${ms} ms`);
   }
   void watchdog.watch("other", () => new Promise(() => {}));
   for (let ms = 0; ms < 2 * hungWithoutCountersMs; ms += checkMs) {
-    void watchdog.watch("read", () => clock.sleep(checkMs));
+    void watchdog.watch("other", () => clock.sleep(checkMs));
     await clock.advance(checkMs);
   }
   assert.ok(isHung);

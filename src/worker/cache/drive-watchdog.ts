@@ -14,7 +14,7 @@ export const driveLimits = {
   probeMs: 5000,
   /** After this long without progress, a drive is reported and takes no new files. */
   stalledMs: 15_000,
-  /** After this long it counts as hung. */
+  /** After this long it counts as hung, and work that waits for it may move to another drive. */
   hungMs: 25_000,
   /** The same for a file system without device counters, where a long sync looks like a hang. */
   hungWithoutCountersMs: 120_000,
@@ -22,12 +22,12 @@ export const driveLimits = {
 
 type Listener = {
   /** Called at every check while the drive counts as hung. */
-  readonly onHung: (idleMs: number) => void;
+  readonly onHung: () => void;
   /** Makes a request of the drive. Some drivers count requests as in flight that have long ended. */
   readonly probe: () => void;
 };
 
-type Call = { readonly kind: CallKind; readonly check: number; readonly abandon: (error: Error) => void };
+type Call = { readonly kind: CallKind; readonly check: number };
 
 export class DriveWatchdog {
   readonly #clock: Clock;
@@ -44,7 +44,7 @@ export class DriveWatchdog {
   /** A sum of intervals, so that time in which this process did not run does not count. */
   #idleMs = 0;
   #timer: Timer | undefined;
-  #abandoned: Error | undefined;
+  #isHung = false;
   #isStopped = false;
 
   constructor(clock: Clock, listener: Listener) {
@@ -66,38 +66,28 @@ export class DriveWatchdog {
     return this.#idleMs >= driveLimits.stalledMs;
   }
 
+  get isHung(): boolean {
+    return this.#isHung;
+  }
+
   useCounters(counters: (() => DriveCounters | undefined) | undefined): void {
     this.#counters = counters;
     this.#schedule();
   }
 
   readonly watch: WatchCall = <T>(kind: CallKind, start: () => Promise<T>): Promise<T> => {
-    if (this.#abandoned !== undefined) {
-      if (kind !== "close") return Promise.reject(this.#abandoned);
-      start().catch(() => {});
-      return Promise.resolve(undefined as T);
-    }
-    return new Promise<T>((resolve, reject) => {
-      const started = start();
-      const call = { kind, check: this.#checks, abandon: kind === "close" ? () => resolve(undefined as T) : reject };
-      const end = (): void => {
-        this.#calls.delete(call);
-        if (kind === "sync") this.#syncs++;
-        if (this.#checks - call.check >= 2) this.#slowCalls++;
-      };
-      this.#calls.add(call);
-      this.#schedule();
-      started.then(end, end);
-      started.then(resolve, reject);
-    });
+    const started = start();
+    const call = { kind, check: this.#checks };
+    const end = (): void => {
+      this.#calls.delete(call);
+      if (kind === "sync") this.#syncs++;
+      if (this.#checks - call.check >= 2) this.#slowCalls++;
+    };
+    this.#calls.add(call);
+    this.#schedule();
+    started.then(end, end);
+    return started;
   };
-
-  /** Fails the waiting calls and all later ones, so that their callers release their locks. */
-  abandon(error: Error): void {
-    this.#abandoned = error;
-    for (const call of this.#calls) if (call.kind !== "read") call.abandon(error);
-    this.stop();
-  }
 
   stop(): void {
     this.#isStopped = true;
@@ -128,7 +118,8 @@ export class DriveWatchdog {
     this.#timer = undefined;
     this.#schedule();
     const hungMs = counters === undefined ? driveLimits.hungWithoutCountersMs : driveLimits.hungMs;
-    if (this.#idleMs >= hungMs) this.#listener.onHung(this.#idleMs);
-    else if (this.#idleMs > 0 && this.#idleMs % driveLimits.probeMs === 0 && !isCallWaiting) this.#listener.probe();
+    this.#isHung = this.#idleMs >= hungMs;
+    if (this.#isHung) this.#listener.onHung();
+    if (this.#idleMs > 0 && this.#idleMs % driveLimits.probeMs === 0 && !isCallWaiting) this.#listener.probe();
   }
 }

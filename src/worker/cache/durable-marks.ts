@@ -53,8 +53,8 @@ const syncStep = { ms: 50, bytesMin: 256 * KiB, bytesMax: 32 * MiB };
 /** Blocks that may arrive during those steps, and still be left to the final `fdatasync`. */
 const lateBlocksMax = 2;
 
-/** A file is given up when its syncs have failed this often, and for this long. */
-export const syncRetries = { failuresMin: 3, forMs: 20_000 } as const;
+/** Pages count as lost when the drive has refused them this often in a row. A sync that only waits is no refusal. */
+export const refusedSyncsMax = 20;
 
 export class DurableMarks {
   readonly #deps: DurableMarksDependencies;
@@ -65,7 +65,7 @@ export class DurableMarks {
   #timer: Timer | undefined;
   #isDeferred = false;
   /** Since the last successful sync. */
-  #failures: { count: number; readonly sinceMs: number } | undefined;
+  #failures = 0;
   /** The error of a sync whose pages have not been written again. No sync proves anything until then. */
   #unwritten: { readonly error: unknown } | undefined;
   #unsyncedIndex: UnsyncedIndex | undefined;
@@ -125,7 +125,9 @@ export class DurableMarks {
 
   /** Call after the file's state has changed. False if the disk has refused it. */
   async updateUnsyncedIndex(): Promise<boolean> {
-    const { state, blocks, isGone } = this.#deps;
+    const { state, blocks, directory, isGone } = this.#deps;
+    // Without it, a recovery would punch the unsynced blocks out of a file that an engine reads.
+    if (directory.state === "failed") return false;
     const index = this.#unsyncedIndex;
     // The version may be cached again under the same name.
     if (isGone()) this.#unsyncedIndex = undefined;
@@ -182,6 +184,13 @@ export class DurableMarks {
     if (!isGone()) this.noteActivity();
   }
 
+  /** For a failed directory, after its running syncs. Throws unless the drive has taken all deferred blocks. */
+  async syncLast(): Promise<void> {
+    if (this.#failures === 0 && this.#unwritten === undefined) await this.#deps.withData((data) => data.datasync());
+    // The kernel reports a failed write to only one sync.
+    if (this.#failures > 0 || this.#unwritten !== undefined) throw new Error("the drive has refused its pages");
+  }
+
   async #writeOut(batch: readonly BlockIndex[]): Promise<void> {
     const { clock, state, background, isGone, withData } = this.#deps;
     const { blockSizeBytes } = state.descriptor;
@@ -216,7 +225,7 @@ export class DurableMarks {
       await this.#writeAgain(batch, this.#unwritten.error);
       return [];
     }
-    this.#failures = undefined;
+    this.#failures = 0;
     const blocks = batch.filter((block) => states.present.has(block));
     for (const block of blocks) state.durable.add(block);
     const checksums = new Uint8Array(blocks.length * 8);
@@ -228,14 +237,11 @@ export class DurableMarks {
 
   /** The kernel reports a failed write once, and then treats its pages as clean: another sync would prove nothing. */
   async #writeAgain(batch: readonly BlockIndex[], error: unknown): Promise<void> {
-    const { clock, directory, rewrite, onUnwritable } = this.#deps;
+    const { directory, rewrite, onUnwritable } = this.#deps;
     directory.backgroundSync.failures++;
     this.#unwritten = undefined;
     this.#unmarked = [...batch, ...this.#unmarked];
-    const failures = (this.#failures ??= { count: 0, sinceMs: clock.monotonicMs() });
-    const isLasting =
-      ++failures.count >= syncRetries.failuresMin && clock.monotonicMs() - failures.sinceMs >= syncRetries.forMs;
-    if (isLasting) onUnwritable(error);
+    if (++this.#failures >= refusedSyncsMax) onUnwritable(error);
     else if (await rewrite([...this.#unmarked], error)) this.noteActivity();
   }
 }

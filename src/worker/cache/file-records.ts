@@ -202,6 +202,13 @@ export class FileRecords<File extends Owner> {
     await this.#file.closeHandles();
   }
 
+  async salvage(): Promise<void> {
+    this.#durableMarks?.stop();
+    if (!this.#file.hasUnsyncedBlocks) return;
+    await this.#file.background.paused(() => this.index.settle());
+    await this.#marks.syncLast().catch((error: unknown) => this.#file.discard(error));
+  }
+
   async remove(): Promise<void> {
     this.#durableMarks?.stop();
     await this.index.settle();

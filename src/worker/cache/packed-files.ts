@@ -22,6 +22,7 @@ type Packable = {
   readBlock(block: BlockIndex, buffer: Uint8Array): Promise<Uint8Array>;
   enterPack(place: PackPlace, checksum: Uint8Array): boolean;
   moveToPack(place: PackPlace): Promise<void>;
+  unlessDisplaced<T>(work: Promise<T>): Promise<T>;
 };
 
 /** The verified content of a small file, with its xxh64. */
@@ -40,7 +41,9 @@ export async function commitTogether<Content extends SmallContent<Packable>>(
       return place !== undefined && file.enterPack(place, checksum);
     });
   });
-  return (await Promise.all(stored)).flat();
+  // A directory's first file stands for its group.
+  const firsts = Array.from(byDirectory.values(), ([first]) => first?.file);
+  return (await Promise.all(stored.map((storing, i) => firsts[i]?.unlessDisplaced(storing) ?? storing))).flat();
 }
 
 /** Rewrites packed files under the cluster that their directory now stores for. Throws disk errors. */

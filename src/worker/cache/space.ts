@@ -45,6 +45,8 @@ export interface CacheExports {
   isHeld(id: FileVersionId): boolean;
   /** Whether a lease covers the version. It is then also held. */
   isLeased(id: FileVersionId): boolean;
+  /** Whether an export links to this very copy of a version. */
+  isLinked(file: CachedFile): boolean;
   /** The directory has gone out of service, and its files are about to leave the cache. */
   noteFailed(directory: CacheDirectory): void;
   /**
@@ -318,7 +320,7 @@ export class CacheSpace {
   /** Evicts the excess, as far as possible, after other programs filled the disk or the capacity was lowered. */
   async shrinkToFit(): Promise<void> {
     for (const directory of this.#deps.directories) {
-      if (directory.state === "failed" || directory.excessBytes === 0) continue;
+      if (!directory.isUsable || directory.excessBytes === 0) continue;
       const bytes = Math.min(directory.excessBytes, this.#order.evictableBytes(directory) + directory.scratchBytes);
       if (bytes <= 0) continue;
       this.#deps.logger.warn("the cache exceeds its capacity: evicting files", {
@@ -335,8 +337,10 @@ export class CacheSpace {
   async #evict(directory: CacheDirectory, shortage: () => number, evicts: Evicts): Promise<boolean> {
     for (;;) {
       if (evicts === "models" && directory.scratchBytes > 0)
-        await this.#deps.reclaim(directory, () => shortage() <= this.#order.evictableBytes(directory));
-      const needed = directory.state === "failed" ? undefined : this.#victims(directory, shortage(), evicts);
+        await directory.removing(
+          this.#deps.reclaim(directory, () => shortage() <= this.#order.evictableBytes(directory)),
+        );
+      const needed = directory.isUsable ? this.#victims(directory, shortage(), evicts) : undefined;
       if (needed === undefined) return false;
       if (needed.length === 0) return true;
       const victims = this.#batchOf(needed, directory, shortage()) ?? needed;
@@ -346,7 +350,7 @@ export class CacheSpace {
       // A reader may have opened one meanwhile.
       const evicted = victims.filter((file) => !this.#isInUse(file) && kept?.has(file.id) !== true);
       await this.#deps.evict(evicted, hasModel);
-      if (evicted.length === victims.length) return true;
+      if (evicted.length === victims.length) return directory.isUsable;
       for (const file of victims) this.#order.noteChange(file);
       this.noteExports();
     }
@@ -376,7 +380,9 @@ export class CacheSpace {
   }
 
   #healthy(): readonly CacheDirectory[] {
-    const healthy = this.#deps.directories.filter((each) => each.state === "healthy" && this.#deps.takesNewFiles(each));
+    const healthy = this.#deps.directories.filter(
+      (each) => each.state === "healthy" && each.isUsable && this.#deps.takesNewFiles(each),
+    );
     const responsive = healthy.filter(({ watchdog }) => !watchdog.isStalled);
     return responsive.length > 0 ? responsive : healthy;
   }

@@ -234,7 +234,7 @@ export class Staging {
   async promote(descriptor: FileDescriptor): Promise<CachedFile | undefined> {
     const written = this.#written.get(descriptor.id);
     if (written === undefined) return undefined;
-    const state = await written.seal(descriptor);
+    const state = await written.directory.whileUsable(written.seal(descriptor));
     if (state === undefined) {
       await this.#drop(written);
       return undefined;
@@ -253,6 +253,6 @@ export class Staging {
   async #drop(written: WrittenFile): Promise<void> {
     this.#written.delete(written.id);
     this.#deps.onDiscarded(written.id);
-    await written.drop();
+    await written.directory.removing(written.drop());
   }
 }

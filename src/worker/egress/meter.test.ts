@@ -37,7 +37,8 @@ class Life {
   }
 
   static async begin(disk: Disk, name = "life", onFailed?: (error: unknown) => void): Promise<Life> {
-    return new Life(await EgressStore.open(disk, "/egress", silentLogger, onFailed), name);
+    const directory = { writeFailed: (error: unknown) => onFailed?.(error), whileUsable: <T>(work: T): T => work };
+    return new Life(await EgressStore.open(disk, "/egress", silentLogger, directory), name);
   }
 
   read(path: string, bytes: number): void {

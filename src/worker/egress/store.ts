@@ -16,35 +16,33 @@ const headerBytes = 18;
 const checkedFrom = 12;
 const magic = 0x48504547;
 
+/** The cache directory that has the file. Transfers wait for writes, which must not wait for a hung drive. */
+type Directory = {
+  writeFailed(error: unknown): unknown;
+  whileUsable<T>(work: Promise<T>): Promise<T | undefined>;
+};
+
 export class EgressStore {
   readonly #file: DiskFile | undefined;
   readonly #logger: Logger;
-  readonly #onFailed: (error: unknown) => void;
+  readonly #directory: Directory | undefined;
   /** Text of the newest valid copy at startup, if any. */
   readonly found: string | undefined;
   #writes: number;
   #isBroken = false;
+  #writing: Promise<void> | undefined;
+  #syncing: Promise<void> | undefined;
 
-  private constructor(
-    file: DiskFile | undefined,
-    found: Copy | undefined,
-    logger: Logger,
-    onFailed: (error: unknown) => void = () => {},
-  ) {
+  private constructor(file: DiskFile | undefined, found: Copy | undefined, logger: Logger, directory?: Directory) {
     this.#file = file;
     this.#logger = logger;
-    this.#onFailed = onFailed;
+    this.#directory = directory;
     this.found = found?.text;
     this.#writes = found === undefined ? 0 : found.number + 1;
   }
 
-  /** Never rejects: without a file, the counts stay in memory. `onFailed` receives write errors. */
-  static async open(
-    disk: Disk,
-    path: string,
-    logger: Logger,
-    onFailed?: (error: unknown) => void,
-  ): Promise<EgressStore> {
+  /** Never rejects: without a file, the counts stay in memory. */
+  static async open(disk: Disk, path: string, logger: Logger, directory?: Directory): Promise<EgressStore> {
     try {
       const file = await disk.open(path, "open-or-create");
       const { sizeBytes } = await file.stat();
@@ -53,7 +51,7 @@ export class EgressStore {
         await disk.syncDirectory(path.slice(0, Math.max(1, path.lastIndexOf("/"))));
       }
       const copies = [await readCopy(file, 0), await readCopy(file, 1)].filter((copy) => copy !== undefined);
-      return new EgressStore(file, copies.sort((a, b) => b.number - a.number)[0], logger, onFailed);
+      return new EgressStore(file, copies.sort((a, b) => b.number - a.number)[0], logger, directory);
     } catch (error) {
       logger.error("egress is counted in memory only: a crash would lose the count", {
         path,
@@ -63,13 +61,20 @@ export class EgressStore {
     }
   }
 
-  /** The last write failed, so the counts are only in memory until one succeeds. */
+  /** The last write has failed or hangs, so the counts are only in memory until one succeeds. */
   get isBroken(): boolean {
     return this.#isBroken;
   }
 
   /** Replaces the content; calls must not overlap. Survives `kill -9` unless `isBroken`. Never rejects. */
   async write(text: string): Promise<void> {
+    if (this.#writing !== undefined) return;
+    this.#writing = this.#write(text).finally(() => (this.#writing = undefined));
+    await (this.#directory?.whileUsable(this.#writing) ?? this.#writing);
+    this.#isBroken ||= this.#writing !== undefined;
+  }
+
+  async #write(text: string): Promise<void> {
     const body = Buffer.from(text);
     if (body.length > storeCopyBytes - headerBytes) return;
     const copy = Buffer.alloc(headerBytes + body.length);
@@ -86,12 +91,17 @@ export class EgressStore {
     } catch (error) {
       if (!this.#isBroken) this.#logger.error("the egress count could not be written", { error });
       this.#isBroken = true;
-      this.#onFailed(error);
+      this.#directory?.writeFailed(error);
     }
   }
 
   /** Flushes to disk. Never rejects. */
   async sync(): Promise<void> {
+    this.#syncing ??= this.#sync().finally(() => (this.#syncing = undefined));
+    await (this.#directory?.whileUsable(this.#syncing) ?? this.#syncing);
+  }
+
+  async #sync(): Promise<void> {
     await this.#file?.datasync().catch((error: unknown) => {
       this.#logger.warn("the egress count could not be synced and may not survive a power loss", { error });
     });

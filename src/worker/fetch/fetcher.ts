@@ -354,7 +354,7 @@ export class Fetcher {
 
   /** The file has left the cache. Fills on a hung drive would never end, so they fail and give back their slots. */
   noteGone(file: CachedFile): void {
-    if (file.directory.state !== "failed" || !file.directory.watchdog.isStalled) return;
+    if (file.directory.isUsable || !file.directory.watchdog.isStalled) return;
     for (const [fill, { resources }] of [...this.#ends]) {
       if (fill.file !== file) continue;
       // The kernel may still be using the buffer.

@@ -29,7 +29,7 @@ export class DriveQueue {
   /** Resolves with undefined if the directory has failed, or fails meanwhile. */
   run<T>(task: () => Promise<T>): Promise<T | undefined> {
     const directory = this.#directory;
-    return directory.untilFailed(this.#tasks.run(() => (directory.state === "failed" ? undefined : task())));
+    return directory.whileUsable(this.#tasks.run(() => (directory.state === "failed" ? undefined : task())));
   }
 
   /** Also resolves with undefined if the drive is behind. The task then ends later, or is left out. */
@@ -51,6 +51,6 @@ export class DriveQueue {
   }
 
   async drained(): Promise<void> {
-    await this.#directory.untilFailed(this.#tasks.drained());
+    await this.#directory.whileUsable(this.#tasks.drained());
   }
 }

@@ -142,7 +142,7 @@ export class ExportChecks {
       return files?.every((file) => this.#deps.guard.mayExpose(file)) === true && isLinked(tree, files);
     };
     const { directory, queue } = tree.drive;
-    const isCurrent = tree.state === "offered" && (await directory.untilFailed(isIntact().catch(() => false)));
+    const isCurrent = tree.state === "offered" && (await directory.whileUsable(isIntact().catch(() => false)));
     if (isCurrent !== true || tree.isRemoving) await queue.run(() => this.#check(tree));
   }
 

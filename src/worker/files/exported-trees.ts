@@ -290,7 +290,7 @@ export class ExportedTrees {
   }
 
   /** Forgets the trees of a failed directory, so that their models are exported elsewhere. */
-  noteFailed({ path, unwatchedDisk: disk }: CacheDirectory): void {
+  noteFailed({ path, disk }: CacheDirectory): void {
     const drive = this.drives.get(path);
     this.drives.delete(path);
     this.problems.delete(path);

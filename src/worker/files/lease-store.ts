@@ -71,7 +71,6 @@ export type LeaseTotals = Record<"acquired" | "released" | "expired" | "revoked"
 type Directory = {
   readonly path: string;
   readonly disk: Disk;
-  readonly unwatchedDisk?: Disk;
   writeFailed(error: unknown): unknown;
 };
 
@@ -160,7 +159,7 @@ export class LeaseStore {
   /** The leases of a failed cache directory stay listed until they end, but no longer protect any file. */
   noteFailed(cacheDirectory: string): void {
     for (const lease of this.all) if (lease.cacheDirectory === cacheDirectory) this.#count(lease, -1);
-    const disk = this.#folders.get(cacheDirectory)?.directory.unwatchedDisk;
+    const disk = this.#folders.get(cacheDirectory)?.directory.disk;
     if (disk !== undefined) this.#failedFolders.set(cacheDirectory, new LeaseFolder(disk, cacheDirectory));
     this.#folders.delete(cacheDirectory);
     this.#ofTeams = undefined;

@@ -343,6 +343,10 @@ export class ModelFiles implements CacheExports {
     return this.leases.hasFile(id);
   }
 
+  isLinked(file: CachedFile): boolean {
+    return [...this.#exports.treesOf(file.id)].some(({ held }) => held.get(file.id) === file);
+  }
+
   isHeld(id: FileVersionId): boolean {
     if (this.isLeased(id) || this.#linkedElsewhere.has(id)) return true;
     for (const { use } of this.#exports.treesOf(id)) if (use !== undefined) return true;

@@ -420,9 +420,9 @@ export class LoadRunner {
     await scheduler.fetch(file, { priority, signal, order: task.order });
     task.isFetched = true;
     this.#startMore();
-    await digests.verify(file, signal);
-    if (file.isSuspect) await this.#deps.guard.verifyWhole(file, signal);
-    await file.flush();
+    await file.unlessDisplaced(digests.verify(file, signal));
+    if (file.isSuspect) await file.unlessDisplaced(this.#deps.guard.verifyWhole(file, signal));
+    await file.unlessDisplaced(file.flush());
     if (!file.isComplete) {
       throw new HeadpondError("unavailable", `${descriptor.path}: blocks were lost while it was loaded`);
     }

@@ -75,7 +75,7 @@ export class DiskWatch {
     while (!signal.aborted) {
       try {
         await clock.sleep(limits.intervalMs, signal);
-        for (const directory of cache.directories) await this.#checkDirectory(directory);
+        for (const directory of cache.directories) await directory.whileUsable(this.#checkDirectory(directory));
         const reported = [...this.#reported];
         this.#reported.clear();
         await this.#inspect(reported);
@@ -104,7 +104,7 @@ export class DiskWatch {
 
   async #checkDirectory(directory: CacheDirectory): Promise<void> {
     const { cache, onRestored } = this.#deps;
-    if (directory.state === "failed") return;
+    if (!directory.isUsable) return;
     const own = (): CachedFile[] => [...cache.list()].filter((file) => file.directory === directory);
     if (await directory.restoreLayout()) {
       this.#watch(directory);
@@ -142,10 +142,10 @@ export class DiskWatch {
   /** Never rejects: a failing disk takes its directory out of service by itself. */
   async #inspect(files: readonly CachedFile[]): Promise<void> {
     const { cache } = this.#deps;
-    const inspected = files.filter((file) => file.hasDataFile);
+    const inspected = files.filter((file) => file.hasDataFile && file.directory.isUsable);
     for (let at = 0; at < inspected.length && !this.#closing.signal.aborted; at += batchFiles) {
       const batch = inspected.slice(at, at + batchFiles).filter((file) => cache.get(file.id) === file);
-      await Promise.all(batch.map((file) => file.inspect().catch(() => {})));
+      await Promise.all(batch.map((file) => file.directory.whileUsable(file.inspect().catch(() => {}))));
     }
   }
 
