@@ -22,6 +22,7 @@ import {
 import { basename, dirname, join } from "node:path";
 import { promisify } from "node:util";
 import { errnoOf, HeadpondError } from "../base/errors.ts";
+import { forEachConcurrently } from "../base/for-each-concurrently.ts";
 import { KiB, MiB } from "../base/units.ts";
 import type { HeadpondFile } from "../client/connect.ts";
 import {
@@ -86,7 +87,7 @@ export async function install(options: InstallOptions): Promise<"installed" | "t
       );
     }
     await makeDirectories(options, stages);
-    await eachAtOnce(batchesOf(manifest, stages), async (batch) => {
+    await forEachConcurrently(batchesOf(manifest, stages), batchesAtOnce, async (batch) => {
       signal.throwIfAborted();
       await fetchBatch(content, batch, options);
     });
@@ -286,18 +287,4 @@ async function removeAbandoned(directory: string): Promise<void> {
       await rm(join(parent, name), { recursive: true, force: true });
     }
   }
-}
-
-/** Rejects only after all tasks have stopped, so that the caller can clean up safely. */
-async function eachAtOnce<T>(items: readonly T[], run: (item: T) => Promise<void>): Promise<void> {
-  const left = items.values();
-  const failures: unknown[] = [];
-  const runRemaining = async (): Promise<void> => {
-    for (const item of left) {
-      if (failures.length > 0) return;
-      await run(item).catch((error: unknown) => failures.push(error));
-    }
-  };
-  await Promise.all(Array.from({ length: batchesAtOnce }, runRemaining));
-  if (failures.length > 0) throw failures[0];
 }

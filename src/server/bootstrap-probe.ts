@@ -5,6 +5,7 @@
 
 import { type ClusterId, parseClusterId } from "../base/ids.ts";
 import type { Address, Connection, Listener } from "../io/network.ts";
+import { timeoutSignal } from "../io/timeout-signal.ts";
 import { mastersOnly } from "../io/tls/masters-only.ts";
 import type { Runtime } from "./serve.ts";
 
@@ -39,7 +40,8 @@ export function answerProbes(parts: Parts, address: Address, state: () => Waitin
 export async function probe(parts: Parts, address: Address, withReason = false): Promise<WaitingMaster | undefined> {
   let connection: Connection | undefined;
   try {
-    connection = await mastersOnly(parts.network).connect(address, AbortSignal.timeout(probeTimeoutMs));
+    using timeout = timeoutSignal(parts.clock, probeTimeoutMs);
+    connection = await mastersOnly(parts.network).connect(address, timeout.signal);
     const response = readLine(parts, connection);
     connection.write(Buffer.from(withReason ? reasonRequest : request));
     const { waiting, clusterId, reason } = JSON.parse(await response) as {

@@ -2,11 +2,11 @@
 
 import { type FileHandle, open, rm } from "node:fs/promises";
 import { gzipSync } from "node:zlib";
+import { Header } from "tar";
 import { assert } from "../../base/assert.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 
 const blockBytes = 512;
-const nameBytesMax = 100;
 
 export class Archive {
   readonly #path: string;
@@ -57,23 +57,9 @@ export class Archive {
 }
 
 function header(name: string, sizeBytes: number): Buffer {
-  assert(Buffer.byteLength(name) <= nameBytesMax, "the name fits a tar header");
   const block = Buffer.alloc(blockBytes);
-  const octal = (value: number, offset: number, length: number): void =>
-    void block.write(value.toString(8).padStart(length - 1, "0"), offset);
-  block.write(name);
-  octal(0o600, 100, 8);
-  // Owner and group.
-  octal(0, 108, 8);
-  octal(0, 116, 8);
-  octal(sizeBytes, 124, 12);
-  octal(Math.floor(Date.now() / 1000), 136, 12);
-  // A regular file.
-  block.write("0", 156);
-  block.write("ustar\u000000", 257);
-  // The checksum counts its own field as spaces.
-  block.fill(" ", 148, 156);
-  const sum = block.reduce((total, byte) => total + byte, 0);
-  block.write(`${sum.toString(8).padStart(6, "0")}\u0000`, 148);
+  const fields = { path: name, type: "File", mode: 0o600, uid: 0, gid: 0, size: sizeBytes, mtime: new Date() } as const;
+  const needsPax = new Header(fields).encode(block);
+  assert(!needsPax, "the name fits a tar header");
   return block;
 }

@@ -2,6 +2,7 @@
 
 import type { ClusterStatus, MasterStatus, WorkerStatus } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import { isNodeNamed, isWorkerNamed } from "../../base/status/node-names.ts";
 import type { DiagnosedNode } from "../../client/diagnostics.ts";
 import type { CallOptions } from "../../client/master-calls.ts";
@@ -93,19 +94,15 @@ export async function askNodes<T>(
     ...nodes.workers.map((worker) => ({ id: worker.id, role: "worker" as const, run: () => askWorker(worker) })),
   ];
   const answers: Answer<T>[] = [];
-  const waiting = tasks.entries();
   let done = 0;
-  const work = async (): Promise<void> => {
-    for (const [i, { run, ...name }] of waiting) {
-      if (signal.aborted) return;
-      answers[i] = await run().then(
-        (value) => ({ ...name, value }),
-        (error: unknown) => ({ ...name, error: explained(error) }),
-      );
-      if (output.interactive) output.transient(`\r\u001b[2Kasked ${++done} of ${tasks.length} nodes`);
-    }
-  };
-  await Promise.all(Array.from({ length: nodesAskedAtOnce }, work));
+  await forEachConcurrently(tasks.entries(), nodesAskedAtOnce, async ([i, { run, ...name }]) => {
+    if (signal.aborted) return;
+    answers[i] = await run().then(
+      (value) => ({ ...name, value }),
+      (error: unknown) => ({ ...name, error: explained(error) }),
+    );
+    if (output.interactive) output.transient(`\r\u001b[2Kasked ${++done} of ${tasks.length} nodes`);
+  });
   if (output.interactive) output.transient("\r\u001b[2K");
   if (signal.aborted) throw new HeadpondError("cancelled", "interrupted before all nodes had answered");
   return answers;

@@ -5,6 +5,7 @@ import { defined } from "../../base/defined.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { WorkerList } from "../../base/worker-messages.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 import type { FileLocation } from "../../rpc/master/locations.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { HeadpondFile } from "../file.ts";
@@ -221,7 +222,8 @@ export abstract class FilesApi extends NamespaceApi {
 
   /** The file may have changed in its under store: makes the masters sync it now instead of at the next interval. */
   async #resync(path: string): Promise<void> {
-    const signal = AbortSignal.timeout(locateTimeoutMs);
+    using timeout = timeoutSignal(this.#core.parts.clock, locateTimeoutMs);
+    const { signal } = timeout;
     try {
       for await (const _ of this.sync(path, { timeoutMs: locateTimeoutMs, signal }));
     } catch (error) {

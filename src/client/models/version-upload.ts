@@ -7,6 +7,7 @@
 import { metadataOf } from "../../base/content-metadata.ts";
 import { HeadpondError, ignoring, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
+import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import { markerRank } from "../../base/marker-files.ts";
 import { belongsToModel, isWeightsName } from "../../base/models/model-files.ts";
 import { decisiveAmong } from "../../base/models/publish-rules.ts";
@@ -183,11 +184,10 @@ export class VersionUpload {
     const ranks = Map.groupBy(files, ({ name }) => markerRank(name.slice(name.lastIndexOf("/") + 1)));
     for (const [, ofRank] of [...ranks].sort(([a], [b]) => a - b)) {
       // The largest first, so that no large file is left to be sent alone.
-      const queue = ofRank.sort((a, b) => b.source.sizeBytes - a.source.sizeBytes).values();
-      const work = async (): Promise<void> => {
-        for (const file of queue) if (!signal.aborted) await this.#sendCurrent(path, file, advance, signal);
-      };
-      await Promise.all(Array.from({ length }, () => work().catch((error) => failed.abort(error))));
+      const queue = ofRank.sort((a, b) => b.source.sizeBytes - a.source.sizeBytes);
+      await forEachConcurrently(queue, length, async (file) => {
+        if (!signal.aborted) await this.#sendCurrent(path, file, advance, signal).catch((error) => failed.abort(error));
+      });
       signal.throwIfAborted();
     }
   }

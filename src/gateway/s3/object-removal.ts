@@ -4,6 +4,7 @@
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
+import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import { isWithin, type Path, parentPath } from "../../base/path.ts";
 import type { XmlNode } from "../../base/xml.ts";
 import type { GatewayClient } from "../gateway-client.ts";
@@ -37,21 +38,17 @@ export async function removeObjects(client: GatewayClient, bucket: Path, documen
   const isQuiet = request.value("Quiet")?.trim() === "true";
   const results: string[] = new Array(objects.length);
   const removed: Path[] = [];
-  const remaining = objects.entries();
-  const removeRemaining = async (): Promise<void> => {
-    for (const [index, object] of remaining) {
-      const key = xmlText("Key", object.value("Key"));
-      try {
-        const path = await removeKey(client, bucket, readRemoval(object));
-        if (path !== undefined) removed.push(path);
-        results[index] = isQuiet ? "" : xmlElement("Deleted", key);
-      } catch (thrown) {
-        const { code, message } = toS3Error(thrown);
-        results[index] = xmlElement("Error", key, xmlText("Code", code), xmlText("Message", message));
-      }
+  await forEachConcurrently(objects.entries(), concurrency, async ([index, object]) => {
+    const key = xmlText("Key", object.value("Key"));
+    try {
+      const path = await removeKey(client, bucket, readRemoval(object));
+      if (path !== undefined) removed.push(path);
+      results[index] = isQuiet ? "" : xmlElement("Deleted", key);
+    } catch (thrown) {
+      const { code, message } = toS3Error(thrown);
+      results[index] = xmlElement("Error", key, xmlText("Code", code), xmlText("Message", message));
     }
-  };
-  await Promise.all(Array.from({ length: Math.min(concurrency, objects.length) }, removeRemaining));
+  });
   await removeEmptyParents(client, bucket, removed);
   return xmlDocument("DeleteResult", ...results);
 }

@@ -17,6 +17,7 @@ import { SingleFlight } from "../../base/single-flight.ts";
 import { decodeTextFile } from "../../base/text-file.ts";
 import type { Clock } from "../clock.ts";
 import { digestHex } from "../hash/hash.ts";
+import { timeoutSignal } from "../timeout-signal.ts";
 import type { HttpClientRequest } from "./client.ts";
 import type { HttpClientResponse } from "./client-response.ts";
 
@@ -170,7 +171,8 @@ export class TokenIssuers {
     const { tokenFile } = issuer;
     // Read each time, because the kubelet replaces the token.
     const login = tokenFile === undefined ? {} : { authorization: `Bearer ${await readText(tokenFile)}` };
-    const signal = AbortSignal.timeout(requestTimeoutMs);
+    using timeout = timeoutSignal(this.#clock, requestTimeoutMs);
+    const { signal } = timeout;
     const response = await this.#httpFor(issuer).request({ method: "GET", url, headers: { accept, ...login }, signal });
     const text = await response.text(documentBytesMax);
     if (response.status === 200) return text;

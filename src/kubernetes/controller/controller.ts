@@ -9,6 +9,7 @@ import type { V1Node } from "@kubernetes/client-node";
 import type { WorkerStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, ignoring, isHeadpondError, isOutage, toHeadpondError } from "../../base/errors.ts";
+import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import { workloadLimits } from "../../base/models/workload-report.ts";
 import { type PendingPod, podLimits } from "../../base/status/pods.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
@@ -264,11 +265,9 @@ export class Controller {
   }
 
   async #forEach<T>(items: readonly T[], step: (item: T) => Promise<void>): Promise<void> {
-    const queue = items.values();
-    const work = async (): Promise<void> => {
-      for (const item of queue) await this.#attempt(step(item));
-    };
-    await Promise.all(Array.from({ length: controllerLimits.writesAtOnce }, work));
+    await forEachConcurrently(items, controllerLimits.writesAtOnce, async (item) => {
+      await this.#attempt(step(item));
+    });
   }
 
   async #attempt<T>(step: Promise<T>): Promise<T | undefined> {

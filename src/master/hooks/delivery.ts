@@ -9,6 +9,7 @@ import type { Random } from "../../base/random.ts";
 import type { Clock } from "../../io/clock.ts";
 import { webhookHeaders } from "../../io/http/webhook-signature.ts";
 import type { Logger } from "../../io/logger.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 import type { OutgoingHook, Receiver } from "./hook-store.ts";
 import type { Outside } from "./outbound-client.ts";
 import { type DeliveryState, type Outbox, type OutboxMessage, outboxMessagesMax } from "./outbox.ts";
@@ -155,8 +156,8 @@ export class Delivery {
         "user-agent": "headpond",
         ...webhookHeaders(secret, { id, timestampSeconds, body }),
       };
-      const until = AbortSignal.any([signal, AbortSignal.timeout(timeoutMs)]);
-      const response = await outside.request({ method: "POST", url, headers, body, signal: until });
+      using timeout = timeoutSignal(this.#deps.clock, timeoutMs, { signal });
+      const response = await outside.request({ method: "POST", url, headers, body, signal: timeout.signal });
       const { status } = response;
       // Read the body so that the connection can be reused.
       await response.text(responseBytesMax).catch(() => response.destroy());

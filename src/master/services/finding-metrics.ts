@@ -3,6 +3,7 @@
 import { checkCluster, type Finding } from "../../base/status/checks.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Metrics } from "../../io/metrics.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 import { collectFacts } from "../../rpc/cluster-facts.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
@@ -22,8 +23,9 @@ export function addFindingMetrics(
   let nextMs = 0;
   const check = async (): Promise<void> => {
     const deadlineMs = clock.monotonicMs() + checksTimeoutMs;
+    using timeout = timeoutSignal(clock, checksTimeoutMs);
     const context: RequestContext = {
-      signal: AbortSignal.timeout(checksTimeoutMs),
+      signal: timeout.signal,
       deadlineMs,
       remainingMs: () => deadlineMs - clock.monotonicMs(),
       remote: "",

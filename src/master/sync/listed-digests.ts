@@ -9,6 +9,7 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
+import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import type { MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
@@ -88,14 +89,10 @@ export class ListedDigests {
   async #askAll(files: readonly FileDescriptor[], mount: SyncedMount, signal: AbortSignal | undefined): Promise<void> {
     const store = await untilAborted(this.#deps.storeOf(mount), signal);
     if (store.traits.listsAllMetadata === true) return void this.#complete.add(mount);
-    const queue = [...files];
-    const askNext = async (): Promise<void> => {
-      for (let file = queue.pop(); file !== undefined; file = queue.pop()) {
-        signal?.throwIfAborted();
-        await untilAborted(this.#askOne(file, mount), signal);
-      }
-    };
-    await Promise.all(Array.from({ length: requestsAtOnce }, askNext)).finally(() => (queue.length = 0));
+    await forEachConcurrently(files.toReversed(), requestsAtOnce, async (file) => {
+      signal?.throwIfAborted();
+      await untilAborted(this.#askOne(file, mount), signal);
+    });
   }
 
   async #askOne(file: FileDescriptor, mount: SyncedMount): Promise<void> {

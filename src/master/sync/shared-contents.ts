@@ -8,6 +8,7 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
+import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import { type FileVersionId, type MountId, parseFileVersionId } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
@@ -69,15 +70,11 @@ export class SharedContents {
     await this.#deps.slices.forEach(files, findTwin, signal);
     if (twins.length === 0) return false;
     const shared: ShareContents["files"][number][] = [];
-    const queue = twins.values();
-    const askAll = async (): Promise<void> => {
-      for (const twin of queue) {
-        signal?.throwIfAborted();
-        if (await this.#isVouchedFor(twin, signal))
-          shared.push({ path: twin.file.path, id: twin.file.id, as: twin.other.id });
-      }
-    };
-    await Promise.all(Array.from({ length: requestsAtOnce }, askAll));
+    await forEachConcurrently(twins, requestsAtOnce, async (twin) => {
+      signal?.throwIfAborted();
+      if (await this.#isVouchedFor(twin, signal))
+        shared.push({ path: twin.file.path, id: twin.file.id, as: twin.other.id });
+    });
     return this.#share(shared);
   }
 

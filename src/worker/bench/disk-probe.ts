@@ -4,6 +4,7 @@
  */
 
 import { toHeadpondError } from "../../base/errors.ts";
+import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import { Random } from "../../base/random.ts";
 import { formatBytes, MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -68,12 +69,10 @@ async function timed(
   const beganMs = clock.monotonicMs();
   let bytes = 0;
   const hasTime = (): boolean => bytes === 0 || clock.monotonicMs() - beganMs < durationMs;
-  const queue = async (): Promise<void> => {
-    while (bytes < sizeBytes && hasTime() && !signal.aborted) await transfer((bytes += blockBytes) - blockBytes);
-  };
-  // The file must not be closed while a request is in flight.
-  const ended = await Promise.allSettled(Array.from({ length: queueDepth }, queue));
-  for (const result of ended) if (result.status === "rejected") throw result.reason;
+  function* positions(): Generator<number> {
+    while (bytes < sizeBytes && hasTime() && !signal.aborted) yield (bytes += blockBytes) - blockBytes;
+  }
+  await forEachConcurrently(positions(), queueDepth, transfer);
   await finish?.();
   return { bytes, seconds: (clock.monotonicMs() - beganMs) / 1000 };
 }

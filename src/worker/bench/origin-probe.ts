@@ -5,6 +5,7 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
+import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import { cpuTimes } from "../../io/system/cpu-times.ts";
@@ -67,11 +68,9 @@ export async function probeOrigin(
     }
     bytes += count;
   };
-  const pieces = split(parts, readsMax);
-  const connection = async (): Promise<void> => {
-    for (const piece of pieces) await readPiece(deps, piece, signal, onBytes);
-  };
-  await Promise.all(Array.from({ length: readsMax }, () => connection().catch((error: unknown) => stop.abort(error))));
+  await forEachConcurrently(split(parts, readsMax), readsMax, async (piece) => {
+    if (!signal.aborted) await readPiece(deps, piece, signal, onBytes).catch((error: unknown) => stop.abort(error));
+  });
   timer.clear();
   if (signal.reason !== timeIsUp) signal.throwIfAborted();
   const ended = cpuTimes();

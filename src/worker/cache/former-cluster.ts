@@ -7,6 +7,7 @@
 import { shareLineage } from "../../base/cluster-lineage.ts";
 import { errnoOf } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
+import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { formatBytes } from "../../base/units.ts";
 import { replaceFile, unlinkIfThere } from "../../io/disk/disk.ts";
@@ -106,11 +107,9 @@ export async function reconcile(
 ): Promise<void> {
   const { logger, withdraw, keep, drop } = dependencies;
   const unknown: CachedFile[] = [];
-  const left = files.values();
-  const ask = async (): Promise<void> => {
-    for (const file of left) if (!(await knows(file))) unknown.push(file);
-  };
-  await Promise.all(Array.from({ length: requestsAtOnce }, ask));
+  await forEachConcurrently(files, requestsAtOnce, async (file) => {
+    if (!(await knows(file))) unknown.push(file);
+  });
   const counts = { confirmed: files.length - unknown.length, unknown: unknown.length };
   logger.info("joining another cluster: cached files are served once its masters confirm their content", counts);
   const asidePaths = new Map<CachedFile, string>();
@@ -125,19 +124,15 @@ export async function reconcile(
       asidePaths.set(file, asidePath);
     }
   }
-  const waiting = unknown.values();
   let packedCount = 0;
-  const convert = async (): Promise<void> => {
-    for (const file of waiting) {
-      if (file.isComplete && file.blockCount > 0 && (file.hasDataFile || ++packedCount <= packedLeftoversMax)) {
-        await keep(file, asidePaths.get(file)).catch((error: unknown) => {
-          logger.warn("could not keep a cached file: it will be fetched again", { path: file.descriptor.path, error });
-        });
-      }
-      await drop(file);
+  await forEachConcurrently(unknown, requestsAtOnce, async (file) => {
+    if (file.isComplete && file.blockCount > 0 && (file.hasDataFile || ++packedCount <= packedLeftoversMax)) {
+      await keep(file, asidePaths.get(file)).catch((error: unknown) => {
+        logger.warn("could not keep a cached file: it will be fetched again", { path: file.descriptor.path, error });
+      });
     }
-  };
-  await Promise.all(Array.from({ length: requestsAtOnce }, convert));
+    await drop(file);
+  });
 }
 
 /** True only if the descriptors prove that the bytes are identical. */

@@ -7,6 +7,7 @@
 
 import { blockRange } from "../../base/blocks.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { type FileVersionId, parseFileVersionId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
@@ -70,14 +71,10 @@ export async function recoverDirectory(directory: CacheDirectory): Promise<Recov
     indexes.delete(id);
     datas.delete(id);
   }
-  const work = [...indexes];
-  const run = async (): Promise<void> => {
-    for (let id = work.pop(); id !== undefined; id = work.pop()) {
-      const found = await recoverFile(directory, id as FileVersionId, datas.has(id), findings);
-      if (found !== undefined) files.push(found);
-    }
-  };
-  await Promise.all(Array.from({ length: parallelMax }, run));
+  await forEachConcurrently([...indexes].reverse(), parallelMax, async (id) => {
+    const found = await recoverFile(directory, id as FileVersionId, datas.has(id), findings);
+    if (found !== undefined) files.push(found);
+  });
   for (const id of datas) {
     if (indexes.has(id)) continue;
     // Left by a fill that was interrupted before its first mark: not damage, but not trusted either.

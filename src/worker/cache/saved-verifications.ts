@@ -4,6 +4,7 @@
  */
 
 import { Compile } from "typebox/schema";
+import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import { Type } from "../../base/schema.ts";
 import type { Clock } from "../../io/clock.ts";
 import { type FileStat, readTextFile, replaceFile } from "../../io/disk/disk.ts";
@@ -53,18 +54,14 @@ export async function restoreVerifications(
   await disk.syncDirectory(directory.path);
   const record: unknown = JSON.parse(text);
   if (!checkRecord.Check(record)) return;
-  const entries = record.files.values();
-  const restoreNext = async (): Promise<void> => {
-    for (const { id, checkedMs, attributes } of entries) {
-      const file = files.get(id);
-      const ageMs = clock.wallMs() - checkedMs;
-      const atMs = clock.monotonicMs() - ageMs;
-      if (file?.directory !== directory || !file.isComplete || !file.hasDataFile || ageMs < 0) continue;
-      const stat = await disk.stat(file.dataPath).catch(() => undefined);
-      if (stat !== undefined && attributesOf(stat) === attributes) file.restoreVerification({ atMs, stat });
-    }
-  };
-  await Promise.all(Array.from({ length: parallelMax }, restoreNext));
+  await forEachConcurrently(record.files, parallelMax, async ({ id, checkedMs, attributes }) => {
+    const file = files.get(id);
+    const ageMs = clock.wallMs() - checkedMs;
+    const atMs = clock.monotonicMs() - ageMs;
+    if (file?.directory !== directory || !file.isComplete || !file.hasDataFile || ageMs < 0) return;
+    const stat = await disk.stat(file.dataPath).catch(() => undefined);
+    if (stat !== undefined && attributesOf(stat) === attributes) file.restoreVerification({ atMs, stat });
+  });
 }
 
 function attributesOf({ inode, sizeBytes, modifiedMs, changedMs }: FileStat): string {

@@ -19,6 +19,7 @@
 
 import { equalBytes } from "../../base/bytes.ts";
 import { errnoOf, HeadpondError, isMissingFile } from "../../base/errors.ts";
+import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import {
@@ -144,13 +145,10 @@ export class ModelTrees {
     files: ReadonlyMap<FileVersionId, CachedFile>,
     path = this.pathOf(record),
   ): Promise<void> {
-    const copies = record.files.filter(([, id]) => files.get(id)?.blockCount === 1).values();
-    const syncNext = async (): Promise<void> => {
-      for (const [name] of copies) {
-        await closeAfter(await this.#disk.open(`${path}/${name}`, "read"), (file) => file.datasync());
-      }
-    };
-    await Promise.all(Array.from({ length: parallelMax }, syncNext));
+    const copies = record.files.filter(([, id]) => files.get(id)?.blockCount === 1);
+    await forEachConcurrently(copies, parallelMax, async ([name]) => {
+      await closeAfter(await this.#disk.open(`${path}/${name}`, "read"), (file) => file.datasync());
+    });
   }
 
   /** Removes the parts of all other trees. Call after all cache directories are recovered. */
@@ -192,16 +190,11 @@ export class ModelTrees {
     await this.#disk.makeDirectory(staged);
     try {
       for (const folder of folders) await this.#disk.makeDirectory(folder);
-      const waiting = [...record.files];
-      const run = async (): Promise<void> => {
-        for (let next = waiting.pop(); next !== undefined; next = waiting.pop()) {
-          const [name, id] = next;
-          const file = files.get(id);
-          if (file === undefined) throw new HeadpondError("internal", `${name} of ${record.root} is not in the cache`);
-          await this.#add(file, `${staged}/${name}`, partOf(record, file, name));
-        }
-      };
-      await Promise.all(Array.from({ length: parallelMax }, run));
+      await forEachConcurrently(record.files, parallelMax, async ([name, id]) => {
+        const file = files.get(id);
+        if (file === undefined) throw new HeadpondError("internal", `${name} of ${record.root} is not in the cache`);
+        await this.#add(file, `${staged}/${name}`, partOf(record, file, name));
+      });
       if (isSynced) await this.sync(record, files, staged);
       await this.#writeRecord(record);
       if (isInPlace && (await this.#links.lstat(path))?.kind === "directory")

@@ -4,6 +4,7 @@
  */
 
 import { toHeadpondError } from "../../base/errors.ts";
+import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { type ExportProblem, verifyingProblem } from "../../base/models/export-problems.ts";
 import type { Path } from "../../base/path.ts";
@@ -114,16 +115,12 @@ export class VerificationPasses {
   async #run(pass: Pass): Promise<void> {
     const { guard, clock, limits, onEnded } = this.#deps;
     const { signal } = this.#closing;
-    const files = pass.files.values();
-    const verifyNext = async (): Promise<void> => {
-      for (const file of files) {
-        if (signal.aborted) return;
-        await guard.verifyWhole(file, signal, pass.sinceMs).catch((error: unknown) => {
-          if (!file.isGone) pass.error = toHeadpondError(error).message;
-        });
-      }
-    };
-    await Promise.all(Array.from({ length: limits.verifiedAtOnce }, verifyNext));
+    await forEachConcurrently(pass.files, limits.verifiedAtOnce, async (file) => {
+      if (signal.aborted) return;
+      await guard.verifyWhole(file, signal, pass.sinceMs).catch((error: unknown) => {
+        if (!file.isGone) pass.error = toHeadpondError(error).message;
+      });
+    });
     if (this.#turn?.pass === pass) this.#nextTurn();
     if (pass.error !== undefined) await clock.sleep(limits.retryMs, signal).catch(() => {});
     this.#passes.delete(pass.key);

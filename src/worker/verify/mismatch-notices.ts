@@ -5,6 +5,7 @@
 
 import { Compile } from "typebox/schema";
 import { HeadpondError } from "../../base/errors.ts";
+import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { readerIdLengthMax } from "../../base/reader-id.ts";
 import { Count, Type } from "../../base/schema.ts";
@@ -47,17 +48,14 @@ export function sendWrongBlock(peers: Peers, { id, block, expected }: WrongBlock
 }
 
 async function postToPeers({ members, http }: Peers, target: string, body: Buffer): Promise<void> {
-  const queue = [...members.peers()].flatMap((peer) => members.address(peer) ?? []).values();
-  const sendAll = async (): Promise<void> => {
-    for (const address of queue) {
-      const timeouts = { connectTimeoutMs: requestTimeoutMs, idleTimeoutMs: requestTimeoutMs };
-      await http
-        .request({ method: "POST", url: `http://${address}/v1/digests/${target}`, body, ...timeouts })
-        .then((response) => response.destroy())
-        .catch(() => {});
-    }
-  };
-  await Promise.all(Array.from({ length: requestsAtOnce }, sendAll));
+  const addresses = [...members.peers()].flatMap((peer) => members.address(peer) ?? []);
+  await forEachConcurrently(addresses, requestsAtOnce, async (address) => {
+    const timeouts = { connectTimeoutMs: requestTimeoutMs, idleTimeoutMs: requestTimeoutMs };
+    await http
+      .request({ method: "POST", url: `http://${address}/v1/digests/${target}`, body, ...timeouts })
+      .then((response) => response.destroy())
+      .catch(() => {});
+  });
 }
 
 /** Throws `invalid`. */

@@ -13,6 +13,7 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
+import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import { type BlockIndex, type FileVersionId, type MountId, parseFileVersionId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { isDigestMismatch, isHandleReader } from "../../base/reader-id.ts";
@@ -367,14 +368,10 @@ export class ReadGuard {
   }
 
   async #fetchMissing(file: CachedFile, signal: AbortSignal | undefined): Promise<void> {
-    let next = 0;
-    const fetchNext = async (): Promise<void> => {
-      while (next < file.blockCount && !file.isGone) {
-        const block = next++ as BlockIndex;
-        if (!file.has(block)) await this.#fill(file, block, signal);
-      }
-    };
-    await Promise.all(Array.from({ length: repairsAtOnce }, fetchNext));
+    const blocks = Array.from({ length: file.blockCount }, (_, block) => block as BlockIndex);
+    await forEachConcurrently(blocks, repairsAtOnce, async (block) => {
+      if (!file.isGone && !file.has(block)) await this.#fill(file, block, signal);
+    });
   }
 
   /** A fill verifies a present block, and fetches a missing or damaged one. */
