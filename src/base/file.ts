@@ -1,6 +1,7 @@
 /** Schemas of files: `FileStatus` for clients and `FileDescriptor` for the caches. */
 
 import type { Static } from "typebox";
+import { isSameFile } from "./file-system-etag.ts";
 import { type InodeId, parseFileVersionId } from "./ids.ts";
 import {
   Count,
@@ -75,6 +76,8 @@ export const FileStatus = withHeldPosition(
     cachedAs: Type.Optional(FileVersionIdSchema),
     /** Present if this is a symbolic link: the text that it points to. A link has no content. Since 0.4.0. */
     linkTarget: Type.Optional(Type.String()),
+    /** As in `FileDescriptor`. */
+    sameAs: Type.Optional(Type.String()),
   }),
   20,
   { number: "childCount", string: "cachedAs" },
@@ -107,8 +110,21 @@ export const FileDescriptor = Type.Object({
   modifiedMs: TimeMs,
   digest: Type.Optional(ContentDigest),
   pinned: Type.Boolean(),
+  /** If the file reuses the cached content of another version: that content's SHA-256, or else its etag. Since 0.11.0. */
+  sameAs: Type.Optional(Type.String()),
 });
 export type FileDescriptor = Static<typeof FileDescriptor>;
+
+export function sha256Of({ digest }: Pick<FileDescriptor, "digest">): string | undefined {
+  return digest?.algorithm === "sha256" ? digest.value : undefined;
+}
+
+/** Whether one of two descriptors with the same id reuses the content of the other, or both that of a third. */
+export function isReusedContent(one: FileDescriptor, other: FileDescriptor): boolean {
+  const reuses = ({ sameAs }: FileDescriptor, first: FileDescriptor): boolean =>
+    sameAs !== undefined && (sameAs === first.sameAs || sameAs === sha256Of(first) || isSameFile(sameAs, first.etag));
+  return reuses(one, other) || reuses(other, one);
+}
 
 /** Whether descriptors of different clusters, whose ids mean nothing to each other, have the same content at one path. */
 export function isSameObject(one: FileDescriptor, other: FileDescriptor): boolean {

@@ -52,6 +52,38 @@ export async function writeFile(
   return writeDirectly(parts, path, source, options);
 }
 
+/** A file of the target's mount, whose content the caller knows. `timeoutMs` limits the store's work. */
+export type CopiedFile = {
+  readonly from: string;
+  readonly etag: string;
+  readonly sha256: string;
+  readonly timeoutMs: number;
+};
+
+/** Writes a file without sending it. Throws `unsupported` if the masters or the store cannot copy. */
+export async function copyInStore(
+  parts: WriterParts,
+  path: string,
+  { from, etag, sha256, timeoutMs }: CopiedFile,
+  options: WriteOptions,
+): Promise<WrittenFile> {
+  const write = await StagedWrite.begin(parts, path, undefined, options);
+  if (write === undefined) throw new HeadpondError("unsupported", `${path}: its store cannot stage a copy`);
+  try {
+    const request = { path, id: write.begun.id, from, etag };
+    const staged = await parts.masters.call(methods.copyWrite, request, {
+      ...callOptions(options),
+      timeoutMs,
+      isLong: true,
+      readOnly: true,
+    });
+    // The store gives the etag and the time when it publishes the object.
+    return await write.commit({ ...staged, etag: "", modifiedMs: 0, digest: { algorithm: "sha256", value: sha256 } });
+  } finally {
+    await write.end(undefined);
+  }
+}
+
 /** Undefined: staged writes are not available, and the body is unread. */
 async function writeStaged(
   parts: WriterParts,
@@ -64,7 +96,7 @@ async function writeStaged(
   let hasOldWorker = false;
   // Each worker gets a write of its own, so that the remains of a failed attempt cannot mix with the next.
   do {
-    const write = await StagedWrite.begin(parts, path, source, options);
+    const write = await StagedWrite.begin(parts, path, source.sizeBytes, options);
     if (write === undefined) return undefined;
     let failure: HeadpondError | undefined;
     try {
@@ -75,7 +107,7 @@ async function writeStaged(
         break;
       }
       const { readCount } = source;
-      const staged = await write.stage(worker).catch((thrown: unknown) => {
+      const staged = await write.stage(worker, source).catch((thrown: unknown) => {
         const error = asUnwritten(path, toHeadpondError(thrown));
         failure = error;
         // A worker of an older release does not know the route.
@@ -97,7 +129,6 @@ class StagedWrite {
   readonly begun: Begun;
   readonly #parts: WriterParts;
   readonly #path: string;
-  readonly #source: WriteSource;
   readonly #options: WriteOptions;
   /** Fires when the leader has aborted the write. */
   readonly #expired = new AbortController();
@@ -106,11 +137,10 @@ class StagedWrite {
   /** Set during a commit that may take long. The leader reports its progress with each renewal. */
   #commitDeadline: ProgressDeadline | undefined;
 
-  private constructor(parts: WriterParts, path: string, source: WriteSource, options: WriteOptions, begun: Begun) {
+  private constructor(parts: WriterParts, path: string, options: WriteOptions, begun: Begun) {
     this.begun = begun;
     this.#parts = parts;
     this.#path = path;
-    this.#source = source;
     this.#options = options;
     this.#renewLater();
   }
@@ -119,10 +149,9 @@ class StagedWrite {
   static async begin(
     parts: WriterParts,
     path: string,
-    source: WriteSource,
+    sizeBytes: number | undefined,
     options: WriteOptions,
   ): Promise<StagedWrite | undefined> {
-    const { sizeBytes } = source;
     // The first attempt of a repeated request may itself have made the conditions false.
     const { recursive } = options;
     const target = targetOf(path, options.requestId === undefined ? options : { recursive: recursive ?? true });
@@ -130,14 +159,14 @@ class StagedWrite {
     try {
       // `readOnly`: a write that is begun and never committed changes nothing.
       const begun = await parts.masters.call(methods.beginWrite, request, { ...callOptions(options), readOnly: true });
-      return new StagedWrite(parts, path, source, options, begun);
+      return new StagedWrite(parts, path, options, begun);
     } catch (error) {
       if (isHeadpondError(error, "unsupported")) return undefined;
       throw error;
     }
   }
 
-  stage(worker: WorkerAddress): Promise<WrittenObject> {
+  stage(worker: WorkerAddress, source: WriteSource): Promise<WrittenObject> {
     const { id, mountId, key, handle, ticket } = this.begun;
     const signals = [this.#expired.signal, this.#options.signal].filter((signal) => signal !== undefined);
     return this.#parts.dataPort.put({
@@ -148,8 +177,8 @@ class StagedWrite {
       ticket,
       file: id,
       ifAbsent: false,
-      body: this.#source.chunks(),
-      sizeBytes: this.#source.sizeBytes,
+      body: source.chunks(),
+      sizeBytes: source.sizeBytes,
       bodyFile: this.#options.bodyFile,
       cache: this.#options.cache,
       signal: AbortSignal.any(signals),

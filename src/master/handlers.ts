@@ -44,6 +44,7 @@ import type { RolloutService } from "./services/rollouts.ts";
 import type { SecretService } from "./services/secrets.ts";
 import type { SessionService } from "./services/sessions.ts";
 import type { StatusService } from "./services/status.ts";
+import type { StoreCopies } from "./services/store-copies.ts";
 import { jobsListedDefault } from "./services/truncation-middleware.ts";
 import type { UpgradeService } from "./services/upgrade.ts";
 import type { Waits } from "./services/waits.ts";
@@ -59,6 +60,7 @@ export type Services = {
   readonly leadership: Leadership;
   readonly changes: NamespaceChanges;
   readonly reads: NamespaceReads;
+  readonly storeCopies: StoreCopies;
   readonly writes: StagedWriteService;
   readonly data: DataService;
   readonly mounts: MountService;
@@ -148,6 +150,8 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     abandon: leader((request) => changes.abandon(request)),
     beginWrite: leader((request, context) => services.writes.begin(request, context)),
     renewWrite: leader((request) => services.writes.renew(request)),
+    copyWrite: leader((request, context) => services.storeCopies.copy(request, context)),
+    storedObject: leader((request, context) => services.storeCopies.describe(request, context)),
     commitWrite: leader((request, context) => services.writes.commit(request, context)),
     abortWrite: leader((request) => services.writes.abort(request)),
     mkdir: leader((request, context) => changes.mkdir(request, context)),

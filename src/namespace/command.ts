@@ -303,6 +303,7 @@ export type RevisionFile = {
   readonly etag: string;
   readonly modifiedMs: number;
   readonly digest?: ContentDigest;
+  readonly sameAs?: string;
 };
 
 /** Records a directory's files under a commit. The last `revisionsKeptMax` per directory are retained. */
@@ -322,8 +323,13 @@ export type RecordRevision = Stamp & {
  */
 export type ShareContents = Stamp & {
   readonly kind: "share-contents";
-  /** At most `syncRowsMax`. */
-  readonly files: readonly { readonly path: Path; readonly id: FileVersionId; readonly as: FileVersionId }[];
+  /** At most `syncRowsMax`. With `sameAs` (base/file.ts), the files need no common digest. */
+  readonly files: readonly {
+    readonly path: Path;
+    readonly id: FileVersionId;
+    readonly as: FileVersionId;
+    readonly sameAs?: string;
+  }[];
 };
 
 /** A small document by name (policies, hooks, cluster members ...); `null` removes it. */

@@ -7,7 +7,7 @@ import type { FileVersionId, InodeId, MountId } from "../base/ids.ts";
 import type { Path } from "../base/path.ts";
 import { code, NamespaceHarness, ok, Shell } from "../testing/namespace-harness.ts";
 import { verifyStore } from "../testing/verify-store.ts";
-import { contentsLevel } from "./feature-level.ts";
+import { contentsLevel, reuseLevel } from "./feature-level.ts";
 
 const sha256 = (letter: string) => ({ algorithm: "sha256" as const, value: letter.repeat(64) });
 
@@ -268,3 +268,24 @@ describe("files with the same bytes", () => {
     await test.close();
   });
 });
+
+for (const letter of ["", "a"]) {
+  it(`a reused content ${letter === "" ? "without" : "with"} a digest outlives its first file, and no digest leads to it`, async () => {
+    const contents = await TestContents.open({ level: reuseLevel });
+    const sameAs = letter === "" ? "etag" : sha256(letter).value;
+    const reuse = (path: string, as: FileVersionId): number =>
+      ok(contents.harness.run("share-contents", { files: [{ path: path as Path, id: contents.id(path), as, sameAs }] }))
+        .shared;
+    contents.list("/a", { first: letter, second: "", third: "" });
+    const id = contents.id("/a/first");
+    assert.equal(reuse("/a/second", id), 1);
+    contents.list("/a", { stranger: "a" });
+    assert.notEqual(contents.id("/a/stranger"), id);
+    contents.gone("/a", "first");
+    assert.partialDeepStrictEqual(contents.namespace.describe(id), { path: "/a/second", sameAs });
+    contents.list("/a", { second: "" }, { etag: "replaced" });
+    assert.notEqual(contents.id("/a/second"), id);
+    assert.equal(reuse("/a/third", id), 0);
+    await contents.close();
+  });
+}

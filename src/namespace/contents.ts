@@ -5,6 +5,7 @@
  * A digest is only as trustworthy as its source, so only the leader joins files of different repositories
  * (`share-contents`), after asking their stores. It also joins files that may already be cached under their own id. A
  * mount is one repository, unless its store has several (`repositoryDepth`).
+ * The SHA-256 of a manifest is never a file's digest. On such evidence a file only *reuses* one given content.
  */
 
 import type { ContentDigest } from "../base/file.ts";
@@ -51,7 +52,7 @@ export class Contents {
 
   /** Like `join`, for a content that may already be cached under the file's own id, which it keeps. */
   note(inode: Inode): void {
-    this.#found(inode, true);
+    if (this.sameAs(inode) === undefined) this.#found(inode, true);
   }
 
   /** Like `note`, for a committed write: workers cache the content under the id of the write. */
@@ -71,9 +72,34 @@ export class Contents {
     return true;
   }
 
+  /**
+   * Like `share`, without a common digest. Workers may now fetch the content from this file, so no digest leads to it
+   * any more: the files of other models must not come to depend on this one.
+   */
+  reuse(inode: Inode, version: FileVersionId, sameAs: string): boolean {
+    const { rows } = this.#state;
+    const id = parseFileVersionId(version);
+    const isKept = rows.list(rowKey(keptVersionPrefix, id.inodeId, id.contentVersion), 1).length > 0;
+    const isOwn = id.inodeId === inode.id && id.contentVersion === inode.contentVersion;
+    if (isOwn || !(isKept || this.#isNamed(id, inode))) return false;
+    this.leave(inode);
+    this.#point(inode, id);
+    rows.set(nameKey(id, inode), Buffer.from(sameAs));
+    const digest = { algorithm: "sha256", value: sameAs } as const;
+    const indexed = isShareable(digest, inode.sizeBytes) ? this.#rowsOf(digest, inode.sizeBytes, id) : [];
+    for (const { key, value } of indexed) rows.replace(key, value, undefined);
+    return true;
+  }
+
+  /** Undefined unless the file reuses a content. */
+  sameAs(inode: Inode): string | undefined {
+    if (inode.cachedInodeId === 0) return undefined;
+    return this.#state.rows.get(nameKey(idOf(inode), inode))?.toString() || undefined;
+  }
+
   /** Must be called before a file's content is changed or removed. */
   leave(inode: Inode): void {
-    if (this.#isCounted(inode)) this.#leave(inode);
+    if (inode.cachedInodeId !== 0 || this.#isCounted(inode)) this.#leave(inode);
   }
 
   /** Records that a retained revision names this version. */
@@ -158,7 +184,7 @@ export class Contents {
       inode.cachedInodeId = 0;
       inode.cachedVersion = 0;
     }
-    this.#forgetUnnamed(inode.digest as ContentDigest, inode.sizeBytes, id, inode);
+    if (this.#isCounted(inode)) this.#forgetUnnamed(inode.digest as ContentDigest, inode.sizeBytes, id, inode);
   }
 
   /** Most contents only ever have one file, which saves the search for others. */

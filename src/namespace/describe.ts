@@ -43,6 +43,8 @@ export function statusOf(tree: Tree, inode: Inode, path: Path): FileStatus {
   if (inode.digest !== undefined) status.digest = inode.digest;
   if (inode.cachedInodeId !== 0) {
     status.cachedAs = fileVersionId(inode.cachedInodeId as InodeId, inode.cachedVersion);
+    const sameAs = tree.contents.sameAs(inode);
+    if (sameAs !== undefined) status.sameAs = sameAs;
   }
   if (inode.ttlExpiresMs !== 0) status.ttl = { expiresMs: inode.ttlExpiresMs, action: inode.ttlAction };
   if (mountId !== 0) {
@@ -76,6 +78,7 @@ export function descriptorOf(status: FileStatus, mount: Place["mount"] | undefin
     pinned,
   };
   if (digest !== undefined) descriptor.digest = digest;
+  if (status.sameAs !== undefined) descriptor.sameAs = status.sameAs;
   return descriptor;
 }
 
@@ -119,6 +122,7 @@ export function describeKept(tree: Tree, { inodeId, contentVersion }: ContentKey
     pinned: pinIdBelow(tree, directory) !== 0,
   };
   if (digest !== undefined) descriptor.digest = digest;
+  if (file.sameAs !== undefined) descriptor.sameAs = file.sameAs;
   return descriptor;
 }
 

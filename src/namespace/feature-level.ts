@@ -76,6 +76,9 @@ export const workloadsLevel = 14;
 /** From this level on, a mount can change its tag, archives in registries are indexed, and a load may name a commit. */
 export const registriesLevel = 15;
 
+/** From this level on, a file may reuse the cached content of another version without a common digest. */
+export const reuseLevel = 16;
+
 /** The level that introduced each kind after the first release. New fields of old kinds are checked per command. */
 const levelsOfKinds: Partial<Record<CommandKind, number>> = {
   "share-contents": contentsLevel,
@@ -116,6 +119,7 @@ export function featureLevelOf(command: Command): number {
   )
     return wavesLevel;
   if (command.kind === "record-revision" && command.files.some(({ inodeId }) => inodeId === 0)) return registriesLevel;
+  if (command.kind === "share-contents" && command.files.some(({ sameAs }) => sameAs !== undefined)) return reuseLevel;
   if (setsSiteRoute(command)) return siteRoutesLevel;
   if (concernsSites(command)) return sitesLevel;
   if (command.kind === "record-egress" && command.rows.some((row) => encodingAmountNames.some((name) => name in row)))

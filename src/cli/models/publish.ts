@@ -32,6 +32,7 @@ export function addPublish({ program, signal }: Commands): void {
     .option("--include <pattern>", "Publish only matching files, e.g. '*.json' (repeatable)", collectPatterns)
     .option("--exclude <pattern>", "Skip matching files, e.g. 'checkpoint-*' (repeatable)", collectPatterns)
     .option("--dry-run", "Show the version and its files, check the permissions, and upload nothing")
+    .option("--upload-all", "Also upload the files that the store could copy from an earlier version")
     .option("--force", "Publish even if a shard is missing, a file looks damaged or there are only checkpoints")
     .run(signal, async (context, flags, word: string, model: string) => {
       const directory = localPath(word);
@@ -44,7 +45,12 @@ export function addPublish({ program, signal }: Commands): void {
         );
         return 0;
       }
-      const published = await upload(context, directory, model, choice);
+      const published = await upload(context, directory, model, {
+        ...choice,
+        copyUnchanged: flags["uploadAll"] !== true,
+      });
+      if (published.copiedBytes > 0)
+        context.output.note(`${formatBytes(published.copiedBytes)} of unchanged files were copied inside the store`);
       const { manifest: _, ...document } = published;
       const summary = `${published.action === "none" ? "already published as" : "published"} ${describe(published)}, commit ${published.commit.slice(0, 7)}`;
       if (flags["wait"] !== true) {
@@ -122,7 +128,7 @@ async function upload(
   context: Context,
   directory: string,
   model: string,
-  choice: ManifestOptions,
+  choice: ManifestOptions & { readonly copyUnchanged: boolean },
 ): Promise<PublishedModel> {
   const { clock, output, flags, timeoutMs } = context;
   const bar = new ProgressBar(output, () => clock.monotonicMs());

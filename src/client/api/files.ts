@@ -15,8 +15,8 @@ import { probe, type ReadCurrentOptions, readCurrent } from "../read-current.ts"
 import { type ReadOptions, readFields, reportReadInfo } from "../read-options.ts";
 import { chooseWorkers } from "../worker-choice.ts";
 import { WorkerHealth } from "../worker-health.ts";
-import type { WriteBody, WriteOptions, WrittenFile } from "../write-request.ts";
-import { writeFile } from "../writer.ts";
+import type { WriteBody, WriteOptions, WriterParts, WrittenFile } from "../write-request.ts";
+import { type CopiedFile, copyInStore, writeFile } from "../writer.ts";
 import { type ClientCore, isMarkedImmutable, type Opened } from "./core.ts";
 import { NamespaceApi } from "./namespace.ts";
 
@@ -170,9 +170,29 @@ export abstract class FilesApi extends NamespaceApi {
    * await client.write("/models/acme/new/config.json", Buffer.from("{}"));
    */
   write(path: string, body: WriteBody, options: WriteOptions = {}): Promise<WrittenFile> {
+    return writeFile(this.#writerParts(), path, body, options);
+  }
+
+  /**
+   * Like `write`, with the bytes of a file that the under store copies itself.
+   * @internal
+   */
+  copyInStore(path: string, source: CopiedFile, options: WriteOptions): Promise<WrittenFile> {
+    return copyInStore(this.#writerParts(), path, source, options);
+  }
+
+  /**
+   * Identifies a file's object in its under store. Older masters throw `unsupported`.
+   * @internal
+   */
+  storedObject(path: string, options: CallOptions): Promise<{ etag: string; sha256?: string; storeDigest?: string }> {
+    return this.#core.masters.call(methods.storedObject, { path }, { ...options, readOnly: true });
+  }
+
+  #writerParts(): WriterParts {
     const { masters, dataPort, clock, logger } = this.#core.parts;
     const parts = { masters, dataPort, clock, logger, session: this.#core.session, health: this.#health };
-    return writeFile({ ...parts, workers: (...given) => this.#workersFor(...given) }, path, body, options);
+    return { ...parts, workers: (...given) => this.#workersFor(...given) };
   }
 
   /**

@@ -14,7 +14,17 @@ import { statIfExists } from "./hub-mount.ts";
 
 export type PublisherClient = Pick<
   ModelsApi,
-  "stat" | "list" | "write" | "remove" | "setAttributes" | "revision" | "open" | "sync" | "checkManifest"
+  | "stat"
+  | "list"
+  | "write"
+  | "remove"
+  | "setAttributes"
+  | "revision"
+  | "open"
+  | "sync"
+  | "checkManifest"
+  | "copyInStore"
+  | "storedObject"
 > & {
   serverInfo(options: CallOptions): Promise<ServerInfo>;
 };

@@ -69,6 +69,8 @@ export type PublishPlan = {
 /** The result of `publish`. */
 export type PublishedModel = PublishPlan & {
   readonly commit: string;
+  /** The part of `uploadBytes` that the store has copied from other versions. */
+  readonly copiedBytes: number;
   /** Whether the model's `main` now means this version. False if a newer one was published. */
   readonly isMain: boolean;
 };
@@ -128,7 +130,13 @@ export async function publishModel(
     const { commit } = await client.revision(path, "main", call);
     await recordNewest(client, model, version, call);
     const main = await client.revision(model, "main", call);
-    return { ...plan, skipped: [...plan.skipped, ...lost], commit, isMain: main.path === path };
+    return {
+      ...plan,
+      skipped: [...plan.skipped, ...lost],
+      commit,
+      copiedBytes: upload.copiedBytes,
+      isMain: main.path === path,
+    };
   });
 }
 

@@ -6,20 +6,26 @@
 
 import { metadataOf } from "../../base/content-metadata.ts";
 import { HeadpondError, ignoring, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
-import type { FileStatus } from "../../base/file.ts";
+import { type FileStatus, sha256Of } from "../../base/file.ts";
 import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import { markerRank } from "../../base/marker-files.ts";
 import { belongsToModel, isWeightsName } from "../../base/models/model-files.ts";
 import { decisiveAmong } from "../../base/models/publish-rules.ts";
 import { type Path, parsePath, relativePath } from "../../base/path.ts";
 import { ProgressDeadline } from "../../base/progress-deadline.ts";
-import { formatDuration } from "../../base/units.ts";
+import { formatDuration, MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { SourceFile } from "../../io/disk/source-file.ts";
 import { BlockChecksums } from "../../io/hash/block-checksums.ts";
 import { Digest } from "../../io/hash/hash.ts";
-import { type ManifestFile, manifestBlockBytes } from "../../io/hash/version-manifest.ts";
+import {
+  type ManifestFile,
+  manifestBlockBytes,
+  type ObjectIdentity,
+  reusedBytesMin,
+} from "../../io/hash/version-manifest.ts";
 import type { CallOptions } from "../master-calls.ts";
+import { earlierFiles } from "./earlier-files.ts";
 import { type LocalFile, type LocalVersion, sourceIfPresent } from "./local-version.ts";
 import { childrenOf, type PublisherClient } from "./publish-target.ts";
 
@@ -37,6 +43,8 @@ export type PublishProgress = {
 export type UploadOptions = CallOptions & {
   /** Failed files are retried until the upload has made no progress for this long. Default: five minutes. */
   readonly stallTimeoutMs?: number;
+  /** Have the store copy the files that a recent version has too, instead of uploading them. Default true. */
+  readonly copyUnchanged?: boolean;
   readonly onProgress?: (progress: PublishProgress) => void;
   /** Called before the pause that follows a failed attempt. */
   readonly onRetry?: (error: HeadpondError) => void;
@@ -48,6 +56,9 @@ const sourceRecord = "publish.source";
 const filesAtOnceMin = 4;
 const filesAtOnceMax = 8;
 const changingAttemptsMax = 4;
+/** A store shows no progress of a copy. One that is slower than this is given up for an upload. */
+const copyBytesPerMsMin = (10 * MiB) / 1000;
+const identitiesAtOnce = 16;
 
 /**
  * How a directory differs from the local one, although it has no other weights or configuration.
@@ -59,8 +70,16 @@ export type Difference = {
   readonly outdated: readonly string[];
 };
 
+/** A local file, and the stored one that has its bytes. */
+type Unchanged = ManifestFile & { readonly from: Path; readonly etag: string };
+
 /** @internal */
 export class VersionUpload {
+  /** The size of the files that the store has copied from other versions. */
+  copiedBytes = 0;
+  /** False once the store has failed to copy a file. */
+  #mayCopy = true;
+  #earlier: ReadonlyMap<string, readonly FileStatus[]> = new Map();
   readonly #client: PublisherClient;
   readonly #clock: Clock;
   readonly #local: LocalVersion;
@@ -68,7 +87,7 @@ export class VersionUpload {
   readonly #call: CallOptions;
   readonly #deadline: ProgressDeadline;
   /** The files that this upload has committed. A sync drops their digests if the store changes their etags, as `chown` does. */
-  readonly #committed = new Map<string, BlockChecksums>();
+  readonly #committed = new Map<string, Pick<ManifestFile, "sizeBytes" | "checksums">>();
   /** Local files that have been read to compare them. */
   readonly #hashed = new Map<string, ManifestFile>();
 
@@ -106,7 +125,22 @@ export class VersionUpload {
     const advance = this.#progress("comparing", path, unread);
     const files: ManifestFile[] = [];
     for (const [name, status] of stored) files.push(await this.#describeFile(name, status, sources.get(name), advance));
-    return files;
+    const identified: ManifestFile[] = [];
+    await forEachConcurrently(files, identitiesAtOnce, async (file) => {
+      const identity = await this.#identify(file, stored.get(file.name));
+      identified.push({ ...file, ...identity });
+    });
+    return identified;
+  }
+
+  /** Names the object only if the masters know it by this SHA-256, which they forget when its etag changes. */
+  async #identify({ sha256, sizeBytes }: ManifestFile, status: FileStatus | undefined): Promise<ObjectIdentity> {
+    if (sizeBytes < reusedBytesMin || status?.etag === undefined || sha256Of(status) !== sha256) return {};
+    const { etag } = status;
+    const object = await this.#client.storedObject(status.path, this.#call).catch(() => undefined);
+    return object?.etag === etag && object.storeDigest !== undefined
+      ? { etag, storeDigest: object.storeDigest }
+      : { etag };
   }
 
   /** Reads what an earlier attempt has stored: from `source` if that still has the same bytes, or else from the cluster. */
@@ -120,7 +154,7 @@ export class VersionUpload {
     const sha256 = digest?.algorithm === "sha256" ? digest.value : undefined;
     const sent = this.#committed.get(name);
     if (sent?.sizeBytes === sizeBytes && sha256 !== undefined)
-      return { name, sizeBytes, sha256, checksums: sent.bytes() };
+      return { name, sizeBytes, sha256, checksums: sent.checksums };
     const local =
       source &&
       (this.#hashed.get(name) ??
@@ -180,6 +214,8 @@ export class VersionUpload {
     const signal = AbortSignal.any([failed.signal, this.#call.signal].filter((each) => each !== undefined));
     const advance = this.#progress("uploading", path, files);
     advance(0);
+    if (this.#options.copyUnchanged !== false && files.some(({ source }) => source.sizeBytes >= reusedBytesMin))
+      this.#earlier = await this.retrying(() => earlierFiles(this.#client, path, this.#call));
     const length = Math.min(filesAtOnceMax, Math.max(filesAtOnceMin, Math.floor(files.length / 4)));
     const ranks = Map.groupBy(files, ({ name }) => markerRank(name.slice(name.lastIndexOf("/") + 1)));
     for (const [, ofRank] of [...ranks].sort(([a], [b]) => a - b)) {
@@ -226,10 +262,21 @@ export class VersionUpload {
       furthest += bytes;
       advance(bytes);
     };
+    const stillWorking = (): void => {
+      signal.throwIfAborted();
+      advance(0);
+    };
+    const unchanged = await this.#findUnchanged(file, stillWorking, signal);
+    if (unchanged !== undefined && this.#mayCopy) {
+      if (await this.#copy(path, file, unchanged, signal)) return reach(file.source.sizeBytes);
+      stillWorking();
+    }
+    // A file that is cached by its upload would not share the earlier version's copy.
+    const cache = !file.isTrainingState && unchanged === undefined;
     let source: SourceFile | undefined = file.source;
     for (let attempt = 1; source !== undefined; attempt++) {
       try {
-        await this.#sendFile(path, { ...file, source }, reach, signal);
+        await this.#sendFile(path, { ...file, source }, cache, reach, signal);
         break;
       } catch (error) {
         if (file.isDecisive || !isHeadpondError(error, "version-mismatch")) throw error;
@@ -241,13 +288,55 @@ export class VersionUpload {
     reach(file.source.sizeBytes);
   }
 
+  /** A file of an earlier version with the same bytes. The upload reports any failure that matters. */
+  async #findUnchanged(file: LocalFile, onRead: () => void, signal: AbortSignal): Promise<Unchanged | undefined> {
+    const { name, source, sample } = file;
+    if (source.sizeBytes < reusedBytesMin || source.mayGrow) return undefined;
+    let hashed: ManifestFile | undefined;
+    for (const status of this.#earlier.get(name) ?? []) {
+      const isSameSource = compare(file, status) === "same";
+      // Without a sample, every new optimizer state would be read twice.
+      if (!isSameSource && (sample === "" || differsAtSight(file, status))) continue;
+      const object = await this.#client.storedObject(status.path, { ...this.#call, signal }).catch(() => undefined);
+      if (object?.sha256 === undefined || object.etag !== status.etag) continue;
+      const known = isSameSource ? object.sha256 : undefined;
+      hashed ??= await hashFile(name, source.chunks(), onRead, known).catch(ignoring("version-mismatch"));
+      if (hashed?.sha256 === object.sha256) return { ...hashed, from: status.path, etag: object.etag };
+    }
+    return undefined;
+  }
+
+  /** False if the file must be uploaded. */
+  async #copy(path: Path, file: LocalFile, unchanged: Unchanged, signal: AbortSignal): Promise<boolean> {
+    const { name, sizeBytes, from } = unchanged;
+    const { stallTimeoutMs, onRetry } = this.#options;
+    // The upload must still be able to begin within the caller's limit.
+    const timeoutMs = Math.ceil(
+      stallTimeoutMs === undefined ? this.#deadline.timeoutMs + sizeBytes / copyBytesPerMsMin : stallTimeoutMs / 2,
+    );
+    try {
+      await this.#client.copyInStore(`${path}/${name}`, { ...unchanged, timeoutMs }, writeOptions(path, file, signal));
+    } catch (thrown) {
+      signal.throwIfAborted();
+      if (!this.#mayCopy || isHeadpondError(thrown, "version-mismatch", "not-found", "already-exists")) return false;
+      this.#mayCopy = false;
+      const { code, message } = toHeadpondError(thrown);
+      onRetry?.(new HeadpondError(code, `the store did not copy ${from}, so unchanged files are uploaded: ${message}`));
+      return false;
+    }
+    this.#committed.set(name, unchanged);
+    this.copiedBytes += sizeBytes;
+    return true;
+  }
+
   async #sendFile(
     path: Path,
-    { name, source, sample, isTrainingState }: LocalFile,
+    file: LocalFile,
+    cache: boolean,
     reach: (position: number) => void,
     signal: AbortSignal,
   ): Promise<void> {
-    const { sizeBytes, identity } = source;
+    const { name, source } = file;
     let checksums = new BlockChecksums(manifestBlockBytes);
     const body = async function* (): AsyncGenerator<Uint8Array> {
       const own = new BlockChecksums(manifestBlockBytes);
@@ -258,12 +347,12 @@ export class VersionUpload {
       }
       checksums = own;
     };
-    const metadata = { [sourceRecord]: { identity, sample } };
-    const options = { signal, sizeBytes, metadata, exclusive: true, within: path, cache: !isTrainingState };
+    const options = { ...writeOptions(path, file, signal), cache };
     const write = () => this.#client.write(parsePath(`${path}/${name}`), body, options);
     // An earlier attempt or another publisher may have stored it. `compareWith` finds out whether it is the same.
     const written = await this.retrying(write, signal).catch(ignoring("already-exists"));
-    if (written !== undefined) this.#committed.set(name, checksums);
+    if (written !== undefined)
+      this.#committed.set(name, { sizeBytes: checksums.sizeBytes, checksums: checksums.bytes() });
   }
 
   #progress(step: PublishProgress["step"], path: Path, files: readonly LocalFile[]): (bytes: number) => void {
@@ -278,13 +367,22 @@ export class VersionUpload {
   }
 }
 
+function writeOptions(version: Path, { source: { sizeBytes, identity }, sample }: LocalFile, signal: AbortSignal) {
+  return { signal, sizeBytes, metadata: { [sourceRecord]: { identity, sample } }, exclusive: true, within: version };
+}
+
 /** `unknown`: only the SHA-256 of the local file can tell. */
-function compare({ source, sample }: LocalFile, stored: FileStatus): "same" | "different" | "unknown" {
-  const record = metadataOf(stored, sourceRecord);
-  if (stored.sizeBytes !== source.sizeBytes || (sample !== "" && (record["sample"] ?? sample) !== sample))
-    return "different";
-  if (record["identity"] === source.identity) return "same";
+function compare(file: LocalFile, stored: FileStatus): "same" | "different" | "unknown" {
+  if (differsAtSight(file, stored)) return "different";
+  if (metadataOf(stored, sourceRecord)["identity"] === file.source.identity) return "same";
   return stored.digest?.algorithm === "sha256" ? "unknown" : "different";
+}
+
+function differsAtSight({ source, sample }: LocalFile, stored: FileStatus): boolean {
+  return (
+    stored.sizeBytes !== source.sizeBytes ||
+    (sample !== "" && (metadataOf(stored, sourceRecord)["sample"] ?? sample) !== sample)
+  );
 }
 
 /** Computes the SHA-256 only if it is not `known`. */

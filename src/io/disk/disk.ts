@@ -106,6 +106,8 @@ export interface Disk {
   rename(from: string, to: string): Promise<void>;
   /** Hard link; `EEXIST` if `to` exists: exclusive and atomic. */
   link(from: string, to: string): Promise<void>;
+  /** Clones the file or has its server copy it, where the file system can. `EEXIST` if `to` exists. Not durable yet. */
+  copy?(from: string, to: string): Promise<void>;
   unlink(path: string): Promise<void>;
   /** An empty directory. */
   removeDirectory(path: string): Promise<void>;

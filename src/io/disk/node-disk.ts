@@ -131,6 +131,10 @@ export class NodeDisk implements Disk {
     return fs.promises.link(from, to);
   }
 
+  copy(from: string, to: string): Promise<void> {
+    return fs.promises.copyFile(from, to, fs.constants.COPYFILE_EXCL | fs.constants.COPYFILE_FICLONE);
+  }
+
   unlink(path: string): Promise<void> {
     return fs.promises.unlink(path);
   }

@@ -12,11 +12,15 @@ const manifestBytesMax = 128 * MiB;
 const indexBytesMax = 32 * MiB;
 const lineBytesMax = 32 * KiB;
 export const manifestBlockBytes = 4 * MiB;
+/** A smaller file is cheaper to transfer than to reuse, so it has no `ObjectIdentity`. */
+export const reusedBytesMin = 256 * KiB;
 
 type NamedSize = { readonly name: string; readonly sizeBytes: number };
+/** The stored object that had the file's bytes when it was published. `storeDigest` is `ALGORITHM:HEX`. */
+export type ObjectIdentity = { readonly etag?: string; readonly storeDigest?: string };
 /** `checksums` has the xxh64 of each block, 8 bytes each. */
-export type ManifestFile = NamedSize & { readonly sha256: string; readonly checksums: Uint8Array };
-type IndexLine = NamedSize & { readonly sha256: string; readonly blocksCrc32: number };
+export type ManifestFile = NamedSize & ObjectIdentity & { readonly sha256: string; readonly checksums: Uint8Array };
+type IndexLine = NamedSize & ObjectIdentity & { readonly sha256: string; readonly blocksCrc32: number };
 /** `position` and `length` locate the file's block checksums in the manifest. */
 export type ManifestEntry = IndexLine & { readonly position: number; readonly length: number };
 export type ManifestHeader = { readonly indexStart: number; readonly indexEnd: number; readonly indexCrc32: number };
@@ -29,6 +33,12 @@ const framingBytes = 3;
 
 /** Equal files give equal bytes, in any order. */
 export function encodeManifest(files: readonly ManifestFile[]): Uint8Array {
+  // `requireManifestFits` cannot know the identities, and a manifest is valid without them.
+  const whole = encode(files);
+  return whole.length <= indexBytesMax ? whole : encode(files.map(({ etag: _, storeDigest: __, ...file }) => file));
+}
+
+function encode(files: readonly ManifestFile[]): Uint8Array {
   const sorted = files.toSorted((a, b) => (a.name < b.name ? -1 : 1));
   const index = Buffer.from(sorted.map((file) => indexLine({ ...file, blocksCrc32: crc32(file.checksums) })).join(""));
   const header = JSON.stringify({ format, version: formatVersion, indexBytes: index.length, indexCrc32: crc32(index) });
@@ -73,7 +83,7 @@ export function* manifestEntries(
     if (!isIndexLine(fields)) throw damaged(`its entry at byte ${at} is not valid`);
     const { name, sizeBytes, sha256, blocksCrc32 } = fields;
     const length = digitsOf(fields);
-    yield { name, sizeBytes, sha256, blocksCrc32, position: position + 1, length };
+    yield { name, sizeBytes, sha256, blocksCrc32, position: position + 1, length, ...identityIn(fields) };
     crc = crc32(start.subarray(at, end), crc);
     position += length + framingBytes;
     at = end;
@@ -89,8 +99,12 @@ export function parseBlockChecksums(digits: Uint8Array, entry: ManifestEntry): U
   throw damaged(`the line of ${entry.name} does not match its checksum`);
 }
 
-function indexLine({ name, sizeBytes, sha256, blocksCrc32 }: IndexLine): string {
-  return `${JSON.stringify({ name, sizeBytes, sha256, blocksCrc32 })}\n`;
+function indexLine({ name, sizeBytes, sha256, blocksCrc32, etag, storeDigest }: IndexLine): string {
+  return `${JSON.stringify({ name, sizeBytes, sha256, blocksCrc32, etag, storeDigest })}\n`;
+}
+
+function identityIn({ etag, storeDigest }: Record<string, unknown>): ObjectIdentity {
+  return { ...(typeof etag === "string" && { etag }), ...(typeof storeDigest === "string" && { storeDigest }) };
 }
 
 function isIndexLine(fields: Record<string, unknown>): fields is IndexLine {

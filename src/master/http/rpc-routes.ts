@@ -22,6 +22,8 @@ const summaries: Readonly<Record<keyof MasterMethods, string | typeof notOverHtt
   complete: "Completes a direct write.",
   abandon: "Undoes the beginning of a direct write.",
   beginWrite: "Begins a staged write of a file's content.",
+  copyWrite: "Stages a write as a copy that the under store makes.",
+  storedObject: "Returns the etag and the digests of a file's object in its under store.",
   renewWrite: "Keeps a staged write from expiring.",
   commitWrite: "Atomically replaces a file's content with that of a staged write.",
   abortWrite: "Discards a staged write.",

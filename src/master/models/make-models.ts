@@ -18,6 +18,7 @@ import { Models, type ModelsDependencies } from "./models.ts";
 import { RetainedVersions } from "./retained-versions.ts";
 import { Revisions } from "./revisions.ts";
 import { TreeFiles } from "./tree-files.ts";
+import { UnchangedWeights } from "./unchanged-weights.ts";
 import { VersionDirectories, type VersionDirectoriesDependencies } from "./version-directories.ts";
 
 export type ModelParts = ReturnType<typeof makeModels>;
@@ -33,23 +34,35 @@ export function makeModels(
 ) {
   const { namespace, hubRoot, clock, logger, limits, lifecycle, proposer, stores, slices, events } = parts;
   const { terms, leadership, blockMap, registry, rules } = parts;
+  const reader = new ManifestReader({ reader: new FileReader(parts), slices, logger, closing: lifecycle.closing });
+  const { changes } = events;
+  const directories = new DirectoryIndex({ namespace, changes, slices, hubRoot });
+  const digestTimeoutMs = limits.sync.digestTimeoutMs ?? syncLimits.digestTimeoutMs;
+  const unchanged = new UnchangedWeights({
+    leadership,
+    blockMap,
+    directories,
+    manifests: reader,
+    reader: new FileReader(parts),
+    slices,
+    timeoutMs: digestTimeoutMs,
+    logger,
+  });
   const contents = new SharedContents({
+    unchanged,
     namespace,
     blockMap,
     proposer,
     mountOf: (mountId) => leadership.mountById(mountId),
     storeOf: (mount) => stores.of(mount),
-    digestTimeoutMs: limits.sync.digestTimeoutMs ?? syncLimits.digestTimeoutMs,
+    digestTimeoutMs,
     slices,
     clock,
     logger,
   });
   const held = new RetainedVersions(terms);
   const files = new TreeFiles({ leadership, blockMap, slices, contents, held });
-  const reader = new ManifestReader({ reader: new FileReader(parts), slices, logger, closing: lifecycle.closing });
   const manifests = new Manifests({ leadership, files, reader, stores, slices });
-  const { changes } = events;
-  const directories = new DirectoryIndex({ namespace, changes, slices, hubRoot });
   const finder = new ModelFinder({
     manifests,
     files,
@@ -73,6 +86,8 @@ export function makeModels(
     closing: lifecycle.closing,
   });
   return {
+    contents,
+    unchanged,
     held,
     manifests,
     files,

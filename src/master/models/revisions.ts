@@ -173,8 +173,8 @@ export class Revisions {
       namespace.revisions(directory).flatMap(({ files }) => files.map((file) => [contentOf(file), file] as const)),
     );
     const files = listed.map((file) => {
-      const { inodeId = 0 as InodeId, contentVersion = 0 } = known.get(contentOf(file)) ?? {};
-      return { ...file, inodeId, contentVersion };
+      const { inodeId = 0 as InodeId, contentVersion = 0, sameAs } = known.get(contentOf(file)) ?? {};
+      return { ...file, inodeId, contentVersion, ...(sameAs === undefined ? {} : { sameAs }) };
     });
     await this.#saveHeld(directory);
     await this.#recordAgain(directory, { commit, files, metadata: "{}" });
@@ -299,6 +299,7 @@ export class Revisions {
           etag: file.etag,
           modifiedMs: file.modifiedMs,
           ...(file.digest === undefined ? {} : { digest: file.digest }),
+          ...(file.sameAs === undefined ? {} : { sameAs: file.sameAs }),
         })),
         metadata: "{}",
         timeMs: proposer.nowMs(),

@@ -131,6 +131,7 @@ export class RevisionTrees {
       etag,
       ...(mount === undefined ? {} : { mount: mount.path }),
       ...(digest === undefined ? {} : { digest }),
+      ...(file.sameAs === undefined ? {} : { sameAs: file.sameAs }),
     };
   }
 }

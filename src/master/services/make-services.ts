@@ -81,6 +81,7 @@ import { addRolloutStateMetrics, RolloutService } from "./rollouts.ts";
 import { SecretService } from "./secrets.ts";
 import { SessionService } from "./sessions.ts";
 import { StatusService } from "./status.ts";
+import { addReuseMetrics, StoreCopies } from "./store-copies.ts";
 import { StuckWrites, withStuckWrites } from "./stuck-writes.ts";
 import { markTruncated } from "./truncation-middleware.ts";
 import { UpgradeService } from "./upgrade.ts";
@@ -151,6 +152,8 @@ export function makeServices(context: MasterContext, parts: Components) {
     logger,
     limits: limits.writes,
   });
+  const storeCopies = new StoreCopies({ leadership, stores, unchanged: parts.models.unchanged });
+  addReuseMetrics(context.metrics, storeCopies, parts.models.contents);
   const archiver = makeArchiver({ ...context, terms, leadership, writes, stores, registry, blockMap, orders });
   const records = new HubRecords({ terms, namespace, proposer });
   const hubAccess = new HubAccess({
@@ -402,6 +405,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     changes: namespaceChanges,
     reads: new NamespaceReads({ leadership, versionDirectories, blockMap, blockSizeBytes: blockSizeBytesDefault }),
     writes,
+    storeCopies,
     data,
     mounts,
     sessions: new SessionService({ leadership, timeoutMs }),

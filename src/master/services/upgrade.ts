@@ -47,6 +47,11 @@ export const featureLevels: readonly { readonly level: number; readonly release:
       enables:
         "images, tar layers and tags as versions on oci:// mounts, changing the tag of a mount, loading earlier commits",
     },
+    {
+      level: 16,
+      release: "0.11.0",
+      enables: "caching the unchanged weights of published versions once in every cluster",
+    },
   ];
 
 /** Maximum nodes named in one message. */

@@ -37,6 +37,8 @@ const pathsMax = 1000;
 export type SharedContentsDependencies = {
   readonly namespace: Pick<Namespace, "contentsLike" | "places" | "repositoryOf">;
   readonly blockMap: Pick<BlockMap, "cachedBytes">;
+  /** Finds twins without a common digest. */
+  readonly unchanged: { twinsOf(files: readonly FileDescriptor[], signal: AbortSignal | undefined): Promise<Twin[]> };
   readonly proposer: Proposer;
   readonly mountOf: (id: MountId) => SyncedMount | undefined;
   readonly storeOf: (mount: SyncedMount) => Promise<UnderStore>;
@@ -47,10 +49,15 @@ export type SharedContentsDependencies = {
   readonly logger: Logger;
 };
 
-/** A file whose content is more fully cached under another id. */
-type Twin = { readonly file: FileDescriptor; readonly other: KnownContent };
+/** A file whose content may be more fully cached under another id. `confirm` asks the stores. */
+export type Twin = {
+  readonly file: FileDescriptor;
+  confirm(): Promise<Pick<ShareContents["files"][number], "as" | "sameAs"> | undefined>;
+};
 
 export class SharedContents {
+  /** Files that have got the id of a cached content since this master started. */
+  sharedCount = 0;
   readonly #deps: SharedContentsDependencies;
   /** By mount, key and etag. */
   readonly #confirmations = new BoundedMap<string, boolean>({ entriesMax: confirmationsMax });
@@ -60,20 +67,26 @@ export class SharedContents {
     this.#deps = dependencies;
   }
 
-  /** Call before files are loaded or listed. Returns whether any of them now has another id. */
+  /** Call before files are loaded or listed. Returns whether any of them may now have another id. */
   async join(files: readonly FileDescriptor[], signal: AbortSignal | undefined): Promise<boolean> {
     const twins: Twin[] = [];
+    const rest: FileDescriptor[] = [];
     const findTwin = (file: FileDescriptor): void => {
-      const twin = file.digest === undefined ? undefined : this.#twinOf(file);
-      if (twin !== undefined) twins.push(twin);
+      const other = file.digest === undefined ? undefined : this.#twinOf(file);
+      if (other === undefined) return void rest.push(file);
+      twins.push({
+        file,
+        confirm: async () => ((await this.#isVouchedFor(file, other, signal)) ? { as: other.id } : undefined),
+      });
     };
     await this.#deps.slices.forEach(files, findTwin, signal);
+    for (const twin of await this.#deps.unchanged.twinsOf(rest, signal)) twins.push(twin);
     if (twins.length === 0) return false;
     const shared: ShareContents["files"][number][] = [];
     await forEachConcurrently(twins, requestsAtOnce, async (twin) => {
       signal?.throwIfAborted();
-      if (await this.#isVouchedFor(twin, signal))
-        shared.push({ path: twin.file.path, id: twin.file.id, as: twin.other.id });
+      const found = await twin.confirm();
+      if (found !== undefined) shared.push({ path: twin.file.path, id: twin.file.id, ...found });
     });
     return this.#share(shared);
   }
@@ -86,7 +99,9 @@ export class SharedContents {
       for (let at = 0; at < files.length; at += syncRowsMax) {
         const part = files.slice(at, at + syncRowsMax);
         const done = await proposer.propose({ kind: "share-contents", files: part, timeMs: proposer.nowMs() });
-        isChanged ||= done.shared > 0;
+        this.sharedCount += done.shared;
+        // A concurrent caller may have shared them first.
+        isChanged = true;
       }
     } catch (error) {
       if (!isHeadpondError(error)) throw error;
@@ -95,15 +110,10 @@ export class SharedContents {
     return isChanged;
   }
 
-  #twinOf(file: FileDescriptor): Twin | undefined {
-    // A `workers://` file keeps its own id, because workers pin it by that id.
-    // So does a file of a mount with `verify=before-read`, because workers find that option by the id's mount.
-    const keepsOwnIds = (id: MountId): boolean => {
-      const mount = this.#deps.mountOf(id);
-      return isWorkerStorage(mount) || verifiesBeforeRead(mount?.options ?? {});
-    };
-    if (keepsOwnIds(file.mountId)) return undefined;
-    const known = this.#deps.namespace.contentsLike(file).filter(({ mountId }) => !keepsOwnIds(mountId));
+  #twinOf(file: FileDescriptor): KnownContent | undefined {
+    const { mountOf } = this.#deps;
+    if (keepsOwnIds(mountOf(file.mountId))) return undefined;
+    const known = this.#deps.namespace.contentsLike(file).filter(({ mountId }) => !keepsOwnIds(mountOf(mountId)));
     if (known.every(({ id }) => id === file.id)) return undefined;
     const heldBytes = (id: FileVersionId): number => {
       const { inodeId, contentVersion } = parseFileVersionId(id);
@@ -113,18 +123,18 @@ export class SharedContents {
     const own = namespace.repositoryOf(file);
     let best: KnownContent | undefined;
     let bestBytes = heldBytes(file.id);
-    for (const other of known) {
+    // Among equals, the file's own repository needs no confirmation, and is likelier to be cached on the same workers.
+    const rank = (other: KnownContent): number => (own !== undefined && isSame(own, other) ? 0 : 1);
+    for (const other of known.sort((a, b) => rank(a) - rank(b))) {
       const bytes = other.id === file.id || bestBytes === file.sizeBytes ? 0 : heldBytes(other.id);
-      // Several repositories may have the same id. Prefer the file's own, which needs no confirmation.
-      const isNearer = best?.id === other.id && own !== undefined && isSame(own, other);
-      if (bytes <= bestBytes && !isNearer) continue;
+      if (bytes <= bestBytes) continue;
       best = other;
       bestBytes = bytes;
     }
-    return best === undefined ? undefined : { file, other: best };
+    return best;
   }
 
-  async #isVouchedFor({ file, other }: Twin, signal: AbortSignal | undefined): Promise<boolean> {
+  async #isVouchedFor(file: FileDescriptor, other: KnownContent, signal: AbortSignal | undefined): Promise<boolean> {
     const { namespace } = this.#deps;
     const own = namespace.repositoryOf(file);
     if (own === undefined) return false;
@@ -178,6 +188,11 @@ export class SharedContents {
     const asked = store.confirm?.(key, etag, deadline.signal) ?? Promise.resolve(true);
     return await untilAborted(asked, deadline.signal);
   }
+}
+
+/** Workers pin a `workers://` file by its id, and find the option `verify=before-read` by the mount of an id. */
+export function keepsOwnIds(mount: SyncedMount | undefined): boolean {
+  return isWorkerStorage(mount) || verifiesBeforeRead(mount?.options ?? {});
 }
 
 function isSame(a: Repository, b: Repository): boolean {

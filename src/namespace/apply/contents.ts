@@ -11,12 +11,12 @@ import type { Tree } from "../tree.ts";
 export function applyShareContents(tree: Tree, { files }: CommandOf<"share-contents">): ResultOf<"share-contents"> {
   if (files.length > syncRowsMax) return fail("invalid", `${files.length} files at once, more than ${syncRowsMax}`);
   let shared = 0;
-  for (const { path, id, as } of files) {
+  for (const { path, id, as, sameAs } of files) {
     const inode = tree.resolve(path);
     if (inode === undefined || inode.isDirectory || !inode.complete) continue;
     const { inodeId, contentVersion } = idOf(inode);
     if (fileVersionId(inodeId, contentVersion) !== id) continue;
-    if (tree.contents.share(inode, as)) shared++;
+    if (sameAs === undefined ? tree.contents.share(inode, as) : tree.contents.reuse(inode, as, sameAs)) shared++;
   }
   return { ok: true, shared };
 }

@@ -137,6 +137,25 @@ export const namespaceChangeMethods = {
       isPublishing: Type.Optional(Type.Boolean()),
     }),
   ),
+  /**
+   * Stages a begun write as a copy of a file of the same mount, which its store makes. Throws `version-mismatch` unless
+   * the source has this etag, and `unsupported` if the store cannot copy. Since 0.11.0.
+   */
+  copyWrite: unary(
+    "copyWrite",
+    Type.Object({ path: PathText, id: FileVersionIdSchema, from: PathText, etag: Type.String({ maxLength: 1024 }) }),
+    Type.Object({ sizeBytes: Count, receipt: Type.String() }),
+  ),
+  /** Asks the store about a file's object. `sha256` is set if the object is known to have it. Since 0.11.0. */
+  storedObject: unary(
+    "storedObject",
+    Type.Object({ path: PathText }),
+    Type.Object({
+      etag: Type.String(),
+      sha256: Type.Optional(Type.String()),
+      storeDigest: Type.Optional(Type.String()),
+    }),
+  ),
   /** Atomically evaluates the conditions and replaces the content. Repeats the fields of the worker's response. */
   commitWrite: unary(
     "commitWrite",

@@ -430,11 +430,13 @@ function holdsStagingContract(harness: StoreHarness, holds: Holds): void {
       const { etag } = await (await stage(store, "old", bytes)).publish();
       const key = `new${size}/a`;
       const source = { key: "old", etag, sizeBytes: size };
-      const handle = await staging.begin(key);
+      // `publish` creates its files exclusively, which some stores stage in another way.
+      const ifAbsent = size > 1;
+      const handle = await staging.begin(key, { ifAbsent });
       await rejectsWith("version-mismatch", staging.stageCopy(key, handle, { ...source, etag: '"other"' }));
       const { receipt } = await staging.stageCopy(key, handle, source);
       assert.equal(await store.head(key), undefined);
-      await staging.publish(key, handle, { receipt });
+      await staging.publish(key, handle, { receipt, ifAbsent });
       assert.ok((await contentOf(store, key)).equals(bytes) && (await contentOf(store, "old")).equals(bytes));
     }
   });

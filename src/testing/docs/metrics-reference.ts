@@ -29,6 +29,7 @@ import { addHealthMetrics } from "../../master/services/health-metrics.ts";
 import { addAccessMetrics } from "../../master/services/make-services.ts";
 import { addPruningMetrics } from "../../master/services/pruning.ts";
 import { addRolloutStateMetrics } from "../../master/services/rollouts.ts";
+import { addReuseMetrics } from "../../master/services/store-copies.ts";
 import { addWaitMetrics } from "../../master/services/waits.ts";
 import { addSiteMetrics } from "../../master/sites/make-sites.ts";
 import { rpcServerMetrics } from "../../rpc/server-metrics.ts";
@@ -58,6 +59,7 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
     addRolloutStateMetrics(metrics, inert()),
     addPinMetrics(metrics, inert()),
     addPruningMetrics(metrics, inert()),
+    addReuseMetrics(metrics, inert(), inert()),
     addWaitMetrics(metrics, inert()),
     addQuotaMetrics(metrics, inert()),
     tunnelRoute(inert({ metrics })),

@@ -131,7 +131,7 @@ export class LocalReads {
 }
 
 /** A read checks the change time if its etag has one, because workers do not know from when on the masters use it. */
-function checkEtag(stat: FileStat, key: string, etag: string): FileVersion {
+export function checkEtag(stat: FileStat, key: string, etag: string): FileVersion {
   const isStrict = hasChangeTime(etag);
   const found = fileSystemEtag(stat, isStrict ? Number.NEGATIVE_INFINITY : never);
   if (found !== etag) throw new HeadpondError("version-mismatch", `${key} is ${found}, not ${etag}`);

@@ -3,8 +3,10 @@
 import { HeadpondError, throwIfCancelled } from "../../base/errors.ts";
 import { fileSystemEtag, isSameFile } from "../../base/file-system-etag.ts";
 import type { Random } from "../../base/random.ts";
-import { type Disk, type DiskFile, type FileStat, unlinkIfThere } from "../../io/disk/disk.ts";
+import { Slots } from "../../base/slots.ts";
+import { closeAfter, type Disk, type DiskFile, type FileStat, unlinkIfThere } from "../../io/disk/disk.ts";
 import {
+  type CopySource,
   checkNotReserved,
   checkStagedName,
   maybePublished,
@@ -25,6 +27,7 @@ import {
 } from "../under-store.ts";
 import { ignoreAbsence } from "./errors.ts";
 import { isTemporaryName } from "./listings.ts";
+import { checkEtag } from "./reads.ts";
 import { LocalRoot, never } from "./root.ts";
 
 type Dependencies = {
@@ -34,7 +37,12 @@ type Dependencies = {
   readonly head: (key: string) => Promise<ListEntry | undefined>;
 };
 
+/** A copy may hold one of the store's few concurrent calls for minutes, and lookups need the others. */
+const copiesAtOnce = 4;
+
 export class LocalStaging implements ObjectStaging {
+  readonly stageCopy?: NonNullable<ObjectStaging["stageCopy"]>;
+  readonly #copies = new Slots({ name: "copies", limit: copiesAtOnce });
   readonly #root: LocalRoot;
   readonly #disk: Disk;
   readonly #random: Random;
@@ -46,6 +54,9 @@ export class LocalStaging implements ObjectStaging {
     this.#disk = disk;
     this.#random = random;
     this.#head = head;
+    if (disk.copy === undefined) return;
+    this.stageCopy = (key, handle, source, options) =>
+      this.#translated(key, () => this.#stageCopy(key, checkStagedName(handle), source, options?.signal));
   }
 
   begin(key: string): Promise<string> {
@@ -99,6 +110,34 @@ export class LocalStaging implements ObjectStaging {
     } catch (error) {
       await this.discard(key, name).catch(() => {});
       throw error;
+    }
+  }
+
+  /** Not a hard link, with which an edit of one version would change the other. */
+  async #stageCopy(
+    key: string,
+    name: string,
+    source: CopySource,
+    signal: AbortSignal | undefined,
+  ): Promise<StagedObject> {
+    checkFileKey(source.key);
+    const from = await this.#root.resolve(source.key);
+    const [directory = this.#root.path] = await this.#root.existingParents(key);
+    const release = await this.#copies.take({ signal });
+    try {
+      checkEtag(await this.#disk.stat(from), source.key, source.etag);
+      await this.#disk.copy?.(from, `${directory}/${name}`);
+      checkEtag(await this.#disk.stat(from), source.key, source.etag);
+      await closeAfter(await this.#disk.open(`${directory}/${name}`, "read"), (file) => file.datasync());
+      await this.#disk.syncDirectory(directory);
+      const stat = await this.#disk.stat(`${directory}/${name}`);
+      throwIfCancelled(signal);
+      return { sizeBytes: stat.sizeBytes, receipt: fileSystemEtag(stat, never) };
+    } catch (error) {
+      await this.discard(key, name).catch(() => {});
+      throw error;
+    } finally {
+      release();
     }
   }
 

@@ -8,7 +8,7 @@
 
 import { present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import type { FileDescriptor } from "../../base/file.ts";
+import { type FileDescriptor, isReusedContent } from "../../base/file.ts";
 import { isSameFile } from "../../base/file-system-etag.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { Mutex } from "../../base/mutex.ts";
@@ -372,7 +372,7 @@ export class BlockCache {
     if (
       held.sizeBytes !== descriptor.sizeBytes ||
       held.blockSizeBytes !== descriptor.blockSizeBytes ||
-      (!isSameFile(held.etag, descriptor.etag) && !isSameDigest(held, descriptor))
+      (!isSameFile(held.etag, descriptor.etag) && !isSameDigest(held, descriptor) && !isReusedContent(held, descriptor))
     ) {
       throw new HeadpondError(
         "version-mismatch",

@@ -4,7 +4,7 @@
  */
 
 import { HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
-import type { FileDescriptor } from "../../base/file.ts";
+import { type FileDescriptor, isReusedContent } from "../../base/file.ts";
 import { isSameFile } from "../../base/file-system-etag.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
@@ -250,5 +250,9 @@ class HeldFile {
 }
 
 function isSameContent(a: FileDescriptor, b: FileDescriptor): boolean {
-  return isSameFile(a.etag, b.etag) || (b.digest?.algorithm === "sha256" && a.digest?.value === b.digest.value);
+  return (
+    isSameFile(a.etag, b.etag) ||
+    isReusedContent(a, b) ||
+    (b.digest?.algorithm === "sha256" && a.digest?.value === b.digest.value)
+  );
 }
