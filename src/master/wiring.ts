@@ -74,7 +74,7 @@ export function makeMaster(context: MasterContext) {
     rules: {
       isSeries: (directory): boolean => rollouts.isSeries(directory),
       servedAsMain: (series): Path | undefined => aliases.names.get({ series, name: mainName }).serving?.path,
-      isRejected: (series, path): boolean => aliases.isRejected(series, { path }),
+      isRejected: (series, version): boolean => aliases.isRejected(series, version),
       wanted: (): Path[] => [
         ...aliases.byTarget(true).keys(),
         ...(leads() ? [...jobs.active(), ...jobs.ended()] : []).map(({ path }) => path),

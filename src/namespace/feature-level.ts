@@ -79,6 +79,9 @@ export const registriesLevel = 15;
 /** From this level on, a file may reuse the cached content of another version without a common digest. */
 export const reuseLevel = 16;
 
+/** From this level on, a mount may have the option `changes`. Older masters would pass it to the under store. */
+const changesLevel = 16;
+
 /** The level that introduced each kind after the first release. New fields of old kinds are checked per command. */
 const levelsOfKinds: Partial<Record<CommandKind, number>> = {
   "share-contents": contentsLevel,
@@ -125,6 +128,7 @@ export function featureLevelOf(command: Command): number {
   if (command.kind === "record-egress" && command.rows.some((row) => encodingAmountNames.some((name) => name in row)))
     return encodingSavingsLevel;
   if (command.kind === "mount") {
+    if ("changes" in command.options) return changesLevel;
     if (command.uri.startsWith("oci://")) {
       const hasNewOption = ["directory", "platform", "identity", "verifyTar"].some((name) => name in command.options);
       return hasNewOption || showsTags(command) ? registriesLevel : ociLevel;

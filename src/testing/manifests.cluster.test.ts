@@ -121,23 +121,74 @@ test("manifests", async (suite) => {
     assert.equal(await count("digest_read_bytes_total"), 0);
   });
 
-  for (const sizeBytes of [weights.length, 100]) {
-    await suite.test(
-      `a file that was replaced by ${sizeBytes} bytes is reported as that, and the remedy works`,
-      async (context) => {
-        const { client, store, put, load, read } = await replica(context, { digests: "local" });
-        put("model.onnx", Buffer.alloc(sizeBytes));
-        const message = /model.onnx was replaced in the store after it was published/;
-        await assert.rejects(read("model.onnx", 0, 10), message);
-        assert.match(JSON.stringify(await load().catch(String)), message);
-        const waits = JSON.stringify(await client.why({ path: versionPath }));
-        assert.match(waits, /a published file was replaced/);
-        assert.doesNotMatch(waits, /its checksum|disks/);
-        await store.remove(`${versionKey}/${manifestName}`);
-        assert.equal((await load()).state, "succeeded");
-      },
-    );
+  const retrained = Buffer.from(weights.map((byte) => byte ^ 1));
+  const damaged = [/model.onnx is damaged in the store/, /a published file is damaged/] as const;
+  const replaced = [
+    /model.onnx was replaced in the store after it was published/,
+    /a published file was replaced/,
+  ] as const;
+  const refusals = {
+    "a lone wrong block": [Buffer.concat([retrained.subarray(0, 1), weights.subarray(1)]), "accept", ...damaged],
+    "a truncated file": [weights.subarray(0, 5 * MiB), "accept", ...damaged],
+    "other weights": [retrained, "refuse", ...replaced],
+    "other weights of another size": [retrained.subarray(1), "refuse", ...replaced],
+  } as const;
+  for (const [what, [bytes, changes, message, why]] of Object.entries(refusals)) {
+    await suite.test(`changes=${changes} reports ${what}, and the remedy works`, async (context) => {
+      const { client, store, put, load, read } = await replica(context, { digests: "local" }, { mounts: [] });
+      await client.mount("/models", "memory://models", { options: { changes, sync: "always" } });
+      put("model.onnx", bytes);
+      await assert.rejects(read("model.onnx", 0, 10), message);
+      assert.match(JSON.stringify(await load().catch(String)), message);
+      const waits = JSON.stringify(await client.why({ path: versionPath }));
+      assert.match(waits, why);
+      assert.doesNotMatch(waits, /its checksum|disks/);
+      await store.remove(`${versionKey}/${manifestName}`);
+      assert.equal((await load()).state, "succeeded");
+    });
   }
+
+  for (const worker of [{}, { digests: "local" }, { capacityBytes: MiB }] as const) {
+    await suite.test(`changed files are served, with a warning (${JSON.stringify(worker)})`, async (context) => {
+      const { client, put, read } = await replica(context, worker);
+      put("model.onnx", retrained);
+      put("tokenizer/vocab.txt", "a c");
+      assert.ok((await read("model.onnx")).equals(retrained));
+      assert.equal(String(await read("tokenizer/vocab.txt")), "a c");
+      assert.match(
+        (await client.resolveModel("acme/chat@v1")).warning ?? "",
+        /model.onnx, tokenizer\/vocab.txt changed/,
+      );
+    });
+  }
+
+  await suite.test("a new leader takes no changed file from a worker, and lets it spread", async (context) => {
+    const metrics = new Metrics();
+    const { cluster, client, put, load, read } = await replica(context, { metrics });
+    const fetched = async () =>
+      (await metrics.text()).match(/^headpond_worker_origin_bytes_total.*/gm) ?? assert.fail();
+    put("model.onnx", retrained);
+    assert.equal((await load()).state, "succeeded");
+    const before = await fetched();
+    await cluster.master.restart({ samePort: true });
+    await cluster.addWorker();
+    assert.equal((await (await client.load(versionPath, { to: "all" })).done()).state, "succeeded");
+    assert.ok((await read("model.onnx")).equals(retrained));
+    assert.deepEqual(await fetched(), before);
+  });
+
+  await suite.test("a commit stays loadable through more housekeeping than commits are retained", async (context) => {
+    const { client, put } = await replica(context);
+    const { commit } = await client.revision(versionPath);
+    for (let edit = 0; edit < 10; edit++) {
+      put("README.md", `edit ${edit}`);
+      assert.equal((await client.resolveModel("acme/chat@v1")).equivalents?.[0], commit);
+    }
+    const { path } = await client.resolveModel(`acme/chat@${commit}`);
+    assert.equal((await (await client.load(path)).done()).state, "succeeded");
+    put("config.json", "{ }");
+    assert.equal((await client.resolveModel("acme/chat@v1")).equivalents, undefined);
+  });
 
   const strict: Record<string, readonly [MemoryWorkerOptions, Record<string, string>]> = {
     "worker.digests: local": [{ digests: "local" }, {}],

@@ -3,10 +3,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Path } from "../base/path.ts";
+import { Random } from "../base/random.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { type Site } from "../master/follow/desired-state.ts";
 import { safetensors } from "./fixtures/weight-files.ts";
 import { startFakeHub } from "./hub/fake-hub.ts";
+import { testSeed } from "./seed.ts";
 import { FollowingFleet } from "./sites/following-fleet.ts";
 import { pushImage } from "./under-stores/archives.ts";
 import { digestOf, FakeRegistry } from "./under-stores/fake-registry.ts";
@@ -132,6 +134,55 @@ test("the bare name means the newest tag, and no name downloads the other images
   push("2026-12-22");
   await assert.rejects(load(client, "acme/chat"), /has all tags of a repository: name one/);
   assert.equal(registry.blobBytes, bytes);
+});
+
+test("further tags of an image neither hold up its rollout nor survive its rollback", async (context) => {
+  const random = new Random(testSeed());
+  const { registry, cluster, client, mount } = await start(context);
+  const push = (tag: string, version: number) => registry.push(`acme/chat:${tag}`, files(version));
+  push("1.1.0", 1);
+  await mount({}, "*");
+  await client.policies.set("chat", policy);
+  await untilServed(cluster, client, served, weights(1));
+  const settled = async () => (await client.rollouts.list({ path: `${path}@prod` }))[0];
+  for (const version of [2, 3]) {
+    const groups = [[`1.${version}.0`, `1.${version}`], [`1.${version}.0-rc1`], [`1.${version}.1`]];
+    for (const tags of random.shuffle(groups)) {
+      for (const tag of tags) push(tag, version);
+      await untilServed(cluster, client, served, weights(version));
+    }
+    await cluster.until(
+      "prod has the newest tag",
+      async () => (await settled())?.serving?.path === `${path}/1.${version}.1`,
+    );
+    assert.deepEqual((await client.policies.list())[0]?.problems, []);
+  }
+  await client.aliases.set(`${path}@prod`, (await settled())?.previous?.path ?? "", { rollback: true });
+  push("1.4.0", 3);
+  assert.ok(
+    (await read(client, `${(await client.resolveModel("acme/chat")).path}/model.safetensors`)).equals(weights(2)),
+  );
+  await cluster.until("the new tag is rejected", async () =>
+    /rejected/.test(String((await client.policies.list())[0]?.problems)),
+  );
+  assert.ok((await read(client, served)).equals(weights(2)));
+});
+
+test("the bare name passes over a tag until its registry allows it, and says why", async (context) => {
+  const { registry, client, mount } = await start(context);
+  for (const version of [1, 2]) registry.push(`acme/chat:v${version}`, files(version));
+  const refuse = (tags: RegExp): void => {
+    const errors = [{ code: "PROJECTPOLICYVIOLATION", message: "the image has no signature" }];
+    registry.intercept = ({ url }, response) =>
+      tags.test(String(url)) && !!response.writeHead(412).end(JSON.stringify({ errors }));
+  };
+  refuse(/manifests\/v/);
+  await mount({}, "*");
+  await assert.rejects(client.resolveModel("acme/chat"), /no signature/);
+  refuse(/manifests\/v2/);
+  assert.match((await client.resolveModel("acme/chat")).warning ?? "", /means v1, because v2 .*no signature/);
+  registry.intercept = () => false;
+  assert.equal((await client.resolveModel("acme/chat")).path, `${path}/v2`);
 });
 
 test("a repeated request to mount an image gets the first one's answer", async (context) => {

@@ -8,12 +8,17 @@ import { HeadpondError } from "../errors.ts";
 import { baseName, isWithin, joinPath, type Path, parentPath, parsePath, relativePath } from "../path.ts";
 import { Count, PathSchema, TimeMs, Type } from "../schema.ts";
 
-/** The target of an alias. */
-export const ModelVersion = Type.Object({
+export const versionProperties = {
   path: PathSchema,
-  /** For side-by-side versions only the path counts, and this records its commit at the time of the switch. */
+  /** For a version directory, this only records its commit at the time of the switch. */
   commit: Type.Optional(Type.String({ maxLength: 64 })),
-});
+};
+
+/** A digest of the files that engines need. Absent: whatever the directory has. Since 0.11.0. */
+export const Contents = Type.Optional(Type.String({ maxLength: 64 }));
+
+/** The target of an alias. */
+export const ModelVersion = Type.Object({ ...versionProperties, contents: Contents });
 export type ModelVersion = Static<typeof ModelVersion>;
 
 /** One switch of an alias. */
@@ -34,13 +39,15 @@ export const Alias = Type.Object({
   /** Incremented by every switch. */
   version: Count,
   /** The pending target, which takes effect once it is READY, and its requester. */
-  next: Type.Optional(Type.Object({ ...ModelVersion.properties, by: Type.String() })),
+  next: Type.Optional(Type.Object({ ...versionProperties, by: Type.String(), contents: Contents })),
   /** The newest version at the time of the last manual switch. Policies move the alias only to newer ones. */
   heldAt: Type.Optional(ModelVersion),
   /** The newest last. */
   history: Type.Array(AliasSwitch),
   /** At a site: home created it. Home changes and removes only these. */
   isFromHome: Type.Optional(Type.Boolean()),
+  /** In listings: the commit that it stays on, while its version directory has other contents. Since 0.11.0. */
+  servedCommit: Type.Optional(Type.String({ maxLength: 64 })),
 });
 export type Alias = Static<typeof Alias>;
 
@@ -92,7 +99,35 @@ export function movedPath(path: Path, from: Path, to: Path): Path {
   return path === from || !isWithin(path, from) ? to : joinPath(to, relativePath(path, from));
 }
 
+/** Housekeeping gives a version directory another commit, but leaves it the same version. */
 export function isSameVersion(a: ModelVersion | undefined, b: ModelVersion | undefined, series: Path): boolean {
+  const mayBeEqual = a?.contents === undefined || b?.contents === undefined || hasSameContents(a, b);
+  return mayBeEqual && isSameOrChanged(a, b, series);
+}
+
+/** Under any two names. */
+export function hasSameContents(a: ModelVersion, b: ModelVersion): boolean {
+  return (Boolean(a.commit) && a.commit === b.commit) || (a.contents !== undefined && a.contents === b.contents);
+}
+
+/** A rejection applies to its contents under every name, and to its directory unless it rejects only a change to that. */
+export function isRejectedIn(
+  rejections: readonly (ModelVersion & { readonly isChange?: boolean })[],
+  version: ModelVersion | undefined,
+  series: Path,
+): boolean {
+  if (version === undefined) return false;
+  return rejections.some(
+    (each) => hasSameContents(each, version) || (each.isChange !== true && isSameOrChanged(each, version, series)),
+  );
+}
+
+export function withoutContents({ contents: _, ...version }: ModelVersion): ModelVersion {
+  return version;
+}
+
+/** Like `isSameVersion`, but a version directory may have other contents. */
+export function isSameOrChanged(a: ModelVersion | undefined, b: ModelVersion | undefined, series: Path): boolean {
   if (a === undefined || b === undefined) return a === b;
   return a.path === b.path && (a.path !== series || a.commit === b.commit);
 }
@@ -105,28 +140,32 @@ export function versionBefore({
 }: Pick<Alias, "path" | "target" | "history">): ModelVersion | undefined {
   const { series } = splitAlias(path);
   const way = versionsServed(history, series);
-  return way[way.findLastIndex((version) => isSameVersion(version, target, series)) - 1];
+  return way[way.findLastIndex((version) => isSameOrChanged(version, target, series)) - 1];
 }
 
-/** The versions of a history, oldest first, without those that a return to an earlier one has undone. */
+/**
+ * The versions of a history, oldest first, without those that a return to an earlier one has undone. Each
+ * directory appears once, and so do equal contents that followed each other.
+ */
 export function versionsServed(history: readonly AliasSwitch[], series: Path): ModelVersion[] {
   const way: ModelVersion[] = [];
   for (const { from, to } of history) {
     if (way.length === 0 && from !== undefined) way.push(from);
-    const known = way.findIndex((version) => isSameVersion(version, to, series));
+    const known = way.findIndex((version) => isSameOrChanged(version, to, series));
     if (known >= 0) way.length = known;
+    if (way.slice(-1).some((last) => hasSameContents(last, to))) way.pop();
     way.push(to);
   }
   return way;
 }
 
-/** Names one commit of a model like an alias that never moves. It exists only where the store keeps earlier commits. */
+/** Names one commit of a model like an alias that never moves. It exists while the masters retain the commit. */
 export function commitPath(model: Path, commit: string): Path {
   return `${model}@${commit}` as Path;
 }
 
 /** The model and the commit of a path at or below a `commitPath`. */
-export function splitCommitPath(path: Path): Required<ModelVersion> | undefined {
+export function splitCommitPath(path: Path): { readonly path: Path; readonly commit: string } | undefined {
   const [, model, commit] = /^(.*?[^/])@([0-9a-f]{40})(?:\/|$)/s.exec(path) ?? [];
   return model === undefined || commit === undefined ? undefined : { path: model as Path, commit };
 }

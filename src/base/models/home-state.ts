@@ -4,7 +4,7 @@
  */
 
 import { Count, PathSchema, type Static, Type } from "../schema.ts";
-import { Alias } from "./aliases.ts";
+import { Alias, Contents } from "./aliases.ts";
 import { StoredPolicy } from "./policies.ts";
 import { Rejection } from "./rollouts.ts";
 
@@ -18,7 +18,7 @@ export const homeStateLimits = {
 } as const;
 
 /** The entries that a site asks for. Their tags differ between formats, so an upgraded site gets them again. */
-export const homeStateFormat = 4;
+export const homeStateFormat = 5;
 
 const Commit = Type.String({ maxLength: 64 });
 const Tag = Type.String({ maxLength: 40 });
@@ -28,6 +28,10 @@ const HomeVersion = Type.Object({
   commit: Commit,
   /** The digest of the files as a site lists them. It differs from `commit` if that is a Hub's. */
   listing: Commit,
+  /** Since format 5, like the following. */
+  contents: Contents,
+  /** Its version directory has other contents now, and home serves these from its caches. */
+  isOverwritten: Type.Optional(Type.Boolean()),
 });
 export type HomeVersion = Static<typeof HomeVersion>;
 

@@ -85,6 +85,12 @@ export const Revision = Type.Object({
   files: Type.Array(Type.Object({ path: Type.String(), file: FileDescriptor })),
 });
 export type Revision = Static<typeof Revision> & {
-  /** It is not current, but its store still has it. */
+  /** It is not current, but it can still be loaded: from its store, or from the workers that cache it. */
   isInStore?: boolean;
+  /** The directory's commits that differ from it only in files that no engine needs, oldest first and including itself. */
+  equivalents?: string[];
+  /** Why no engine may have the version that a name leads to. */
+  defect?: string;
+  /** For the user: files have changed since they were published, or a newer version was passed over. */
+  warning?: string;
 };

@@ -27,6 +27,9 @@ const recordsName = /\.(?:csv|tsv|jsonl?|txt|out|err|db|sqlite3?)$/;
 /** Documents, plots, tables and results, which describe a model or its run. */
 const reportName =
   /\.(?:md|rst|pdf|html|png|jpe?g|svg|csv|tsv|jsonl|out|err|db|sqlite3?)$|(?:^|[-_/])(?:results?|metrics|state|progress|history|loss(?:es)?|logs?|stdout|stderr)(?:[-_.][^/]*)?$/i;
+/** Texts for people, markers for tools, and the copies that editors leave. */
+const noticeName =
+  /(?:^|\/)(?:readme|licen[cs]e|notice|copying|changelog|citation|notes?|use_policy|_success|sha\d+sums)(?:[-_.][^/]*)?$|(?:\.(?:bak|orig|md5|sha256|sig|gif|mp4|ipynb)|~)$/i;
 const otherWeightsBytesMin = 64 * MiB;
 
 /** Whether well-known tools keep secrets in a file of this name. */
@@ -69,6 +72,12 @@ export function loadableAmong(names: readonly string[]): Set<string> {
   const isByProduct = (name: string): boolean =>
     isInLogFolder(name) || isLogFile(name) || reportName.test(name) || (isWeightsName(name) && !isModelWeights(name));
   return new Set(essentialAmong(names).filter((name) => !isByProduct(name)));
+}
+
+/** The files whose change makes another version. All others are housekeeping: no engine needs them. */
+export function neededAmong(sizes: ReadonlyMap<string, number>): Set<string> {
+  const loadable = [...loadableAmong([...sizes.keys()])].filter((name) => !noticeName.test(name));
+  return new Set([...decisiveAmong(sizes), ...loadable]);
 }
 
 export type WrongDirectory = {

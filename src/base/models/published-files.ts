@@ -1,17 +1,19 @@
 /** Relates a file to the manifest of its version (docs/formats/manifest.md). Pure. */
 
+import { HeadpondError } from "../errors.ts";
 import type { MountInfo } from "../file.ts";
 import { baseName, isWithin, joinPath, type Path, parentPath } from "../path.ts";
-import { manifestName } from "./model-files.ts";
+import { manifestName, uploadMarker } from "./model-files.ts";
+import { type Revision } from "./model-status.ts";
 import { isVersionName } from "./version-names.ts";
 
 /** A file's entry in a manifest. `version` is the manifest's directory, and `checksums` has 8 bytes per block. */
 export type PublishedFile = { readonly version: string; readonly sha256: string; readonly checksums: Uint8Array };
 
-/** The leader's answer about one file. `none`: no manifest names it. `unreadable`: the store may answer later. */
+/** The leader's answer about one file. `none`: no manifest names it, or it has been changed since. `unreadable`: the store may answer later. */
 export type ManifestAnswer = {
   readonly state: "none" | "published" | "refused" | "unreadable";
-  /** Empty unless the state is `refused` or `unreadable`. */
+  /** Why it is `refused` or `unreadable`, or how the store's copy of a suspected block is damaged. Otherwise empty. */
   readonly reason: string;
   readonly published?: PublishedFile;
   /** The `ProblemCode` of a refusal, if it has one. */
@@ -36,9 +38,37 @@ export function versionsAbove(file: Path, mount: Pick<MountInfo, "path" | "uri">
   return versions;
 }
 
+const namesShownMax = 3;
+export const isDamaged = "is damaged in the store";
 export const wasReplaced = "was replaced in the store after it was published";
 
 export function describeReplaced(file: string, version: string, evidence: string): string {
-  const remedy = `restore it, or publish a new version. To accept the change, remove ${joinPath(version as Path, manifestName)}`;
-  return `${file} ${wasReplaced} (${evidence}): ${remedy}`;
+  return `${file} ${wasReplaced} (${evidence}): ${remedyFor(version)}`;
+}
+
+/** `evidence` completes "FILE ...". */
+export function describeDamaged(file: string, version: string, evidence: string): string {
+  return `${file} ${isDamaged} (it ${evidence}): ${remedyFor(version)}`;
+}
+
+export function describeChanged(names: readonly string[]): string {
+  const more = names.length > namesShownMax ? ` and ${names.length - namesShownMax} more` : "";
+  return `${names.slice(0, namesShownMax).join(", ")}${more} changed in the store`;
+}
+
+export function remedyFor(version: string): string {
+  const manifest = joinPath(version as Path, manifestName);
+  return `restore it, or publish it as a new version with --upload-all. If the change is intended, remove ${manifest}, and any ${uploadMarker} beside it`;
+}
+
+/** The refusal of every interface. Hub clients show its message. */
+export function unusableVersion(version: Path, defect: string): HeadpondError {
+  const details = { unfinished: version, hubStatus: 404, hubError: "RevisionNotFound" };
+  return new HeadpondError("not-found", `${version} is not published: ${defect}`, { details });
+}
+
+/** Call before a revision's files go to an engine. */
+export function usable<Found extends Pick<Revision, "path" | "defect">>(revision: Found): Found {
+  if (revision.defect !== undefined) throw unusableVersion(revision.path, revision.defect);
+  return revision;
 }

@@ -4,7 +4,7 @@ import { HeadpondError } from "../errors.ts";
 import { type Path, relativePath } from "../path.ts";
 import { Count, oneOf, PathSchema, type Static, TimeMs, Type } from "../schema.ts";
 import { formatCount, formatDuration, parseDurationMs } from "../units.ts";
-import { ModelVersion, splitAlias } from "./aliases.ts";
+import { Contents, ModelVersion, splitAlias, versionProperties } from "./aliases.ts";
 import { snapshotOf } from "./hub-layout.ts";
 import { versionLabel } from "./model-label.ts";
 
@@ -34,13 +34,16 @@ export type Wave = Static<typeof Wave>;
 
 /** A version that was rolled back. */
 export const Rejection = Type.Object({
-  ...ModelVersion.properties,
+  ...versionProperties,
   by: Type.String(),
   timeMs: TimeMs,
   /** Its rollout was aborted. Since 0.10.0, like the following. */
   isAbort: Type.Optional(Type.Boolean()),
   /** Why a policy has aborted it. Absent unless the caller administers the model. */
   reason: Type.Optional(Type.String()),
+  contents: Contents,
+  /** The name has stayed on earlier contents of the same directory. Since 0.11.0. */
+  isChange: Type.Optional(Type.Boolean()),
 });
 export type Rejection = Static<typeof Rejection>;
 
@@ -140,6 +143,10 @@ export const RolloutStatus = Type.Object({
   idleMs: Type.Optional(Count),
   /** The served version's weights or configuration have changed since it passed the waves. */
   isOverwritten: Type.Optional(Type.Boolean()),
+  /** The name's version is damaged in its store, or the name has gone back for that reason. Since 0.11.0. */
+  defect: Type.Optional(Type.String()),
+  /** Names the files of its version that were changed in the store. Since 0.11.0. */
+  warning: Type.Optional(Type.String()),
 });
 export type RolloutStatus = Static<typeof RolloutStatus>;
 
@@ -190,7 +197,15 @@ export function describeAbort(alias: Path, { by, reason, ...version }: Rejection
   return `${by} aborted the rollout of ${versionText(alias, version)}${reason === undefined ? "" : `: ${reason}`}`;
 }
 
-export function describeOverwrite({ path, serving }: RolloutStatus): string {
+/** Undefined unless the served version has changed in its store. A leader of 0.10.0 sets only `isOverwritten`. */
+export function describeOverwrite({
+  path,
+  serving,
+  isOverwritten,
+  warning,
+  defect,
+}: RolloutStatus): string | undefined {
+  if (isOverwritten !== true || (defect ?? warning) !== undefined) return defect ?? warning;
   const version = serving === undefined ? "its version" : versionText(path, serving);
   return `${version} was overwritten after its rollout, so every site gets files that have passed no wave`;
 }

@@ -4,7 +4,7 @@
  */
 
 import type { ErrorDetails } from "../error-details.ts";
-import { wasReplaced } from "../models/published-files.ts";
+import { isDamaged, wasReplaced } from "../models/published-files.ts";
 
 /** Older peers and the kubelet's events carry only a message, so these phrases in it must not change. */
 export const overQuota = "would exceed its quota";
@@ -37,6 +37,12 @@ export const knownProblems = {
     cause: "corrupt",
     phrase: wasReplaced,
     why: "a published file was replaced",
+    remedy: "Restore the file in the store, or publish a new version.",
+  },
+  "file-damaged": {
+    cause: "corrupt",
+    phrase: isDamaged,
+    why: "a published file is damaged",
     remedy: "Restore the file in the store, or publish a new version.",
   },
 } as const;

@@ -29,7 +29,7 @@ export function checkRollouts({ rollouts, isRestored }: RolloutList): RolloutFin
   // The names of a model share their rejected versions and its leases.
   const said = new Set<string>();
   const findings = rollouts.flatMap((rollout): RolloutFinding[] => {
-    const { path, state, aborted, isOverwritten } = rollout;
+    const { path, state, aborted, defect } = rollout;
     const reason = describeState(rollout) ?? "";
     const about = { check: `rollout ${path}`, state: "warning" } as const;
     const uses = describeRejectedUses(rollout).filter((message) => {
@@ -42,6 +42,12 @@ export function checkRollouts({ rollouts, isRestored }: RolloutList): RolloutFin
       code: "rollout-overwritten",
       remedy: "Publish changes as a new version. To accept these files, repeat `headpond alias set`.",
     };
+    const damaged = {
+      code: "version-damaged",
+      state: "problem",
+      remedy: "Restore the file in the store, or publish a new version.",
+    } as const;
+    const change = describeOverwrite(rollout);
     return [
       ...stopped(rollout).map((finding) => ({ ...about, ...finding })),
       ...(aborted?.reason === undefined
@@ -54,7 +60,9 @@ export function checkRollouts({ rollouts, isRestored }: RolloutList): RolloutFin
               remedy: "Publish a corrected version.",
             },
           ]),
-      ...(isOverwritten === true ? [{ ...about, ...overwritten, message: describeOverwrite(rollout) }] : []),
+      ...(change === undefined
+        ? []
+        : [{ ...about, ...(defect === undefined ? overwritten : damaged), message: change }]),
       ...uses.map((message) => ({ ...about, code: "rejected-in-use", message, remedy })),
       ...(isHeld ? [{ ...about, code: "rollout-held", message: reason }] : []),
     ];
@@ -70,7 +78,7 @@ function stopped(rollout: RolloutStatus): Omit<RolloutFinding, "check">[] {
   const { state, cause, idleMs = 0, rows } = rollout;
   const message = describeState(rollout) ?? "";
   // A pool that is scaled to zero has no workers on purpose, and its policy says so.
-  if (state === "failed" && cause !== "no-workers") {
+  if (state === "failed" && cause !== "no-workers" && cause !== "damaged") {
     const remedy = "Repair the cause, publish a newer version, or run `headpond rollout abort` or `headpond rollback`.";
     return [{ code: "rollout-failed", state: "problem", message, remedy }];
   }

@@ -1,6 +1,7 @@
 /** A site's report to its home, the view of it that home offers, and the checks of both. A report is untrusted input. */
 
 import { EgressSums } from "../egress/egress.ts";
+import { Contents } from "../models/aliases.ts";
 import { RolloutRow, rolloutLimits } from "../models/rollouts.ts";
 import { Count, oneOf, PathSchema, type Static, Type } from "../schema.ts";
 import { formatCount, formatDuration } from "../units.ts";
@@ -35,6 +36,7 @@ export const ReportedVersion = Type.Object({
   isUnused: Type.Optional(Type.Boolean()),
   /** Why it is `blocked`, as in `VersionStatus`. Since 0.10.0. */
   cause: Type.Optional(Word),
+  contents: Contents,
 });
 export type ReportedVersion = Static<typeof ReportedVersion>;
 

@@ -32,7 +32,9 @@ export function localHubSettings(context: Context): Partial<HubSettings> {
 export async function resolveModel(context: Context, word: string, { offline = false } = {}): Promise<ResolvedModel> {
   // A path needs no configuration.
   if (word.startsWith("/")) return { path: parsePath(word), source: "cluster" };
-  return context.client().resolveModel(word, resolveOptions(context, offline));
+  const model = await context.client().resolveModel(word, resolveOptions(context, offline));
+  if (model.warning !== undefined && !offline) context.output.note(`warning: ${model.warning}`);
+  return model;
 }
 
 export async function modelPath(context: Context, word: string): Promise<Path> {

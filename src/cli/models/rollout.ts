@@ -205,13 +205,14 @@ function showRollouts({ output }: Context, rollouts: readonly RolloutStatus[]): 
     "there are no rollouts: see headpond policy set --help",
   );
   for (const rollout of rollouts) {
-    const { path, state, wave, waves, aborted, isOverwritten, rows: own } = rollout;
+    const { path, state, wave, waves, aborted, cause, rows: own } = rollout;
     const reason = describeState(rollout) ?? "";
     output.line(
       `${versionLabel(path)}: ${state}${wave === undefined ? "" : `, wave ${wave} of ${waves}`}${reason && `: ${reason}`}`,
     );
     if (aborted !== undefined) output.line(`  ${describeAbort(path, aborted)}`);
-    if (isOverwritten === true) output.line(`  ${describeOverwrite(rollout)}`);
+    const change = cause === "damaged" ? undefined : describeOverwrite(rollout);
+    if (change !== undefined) output.line(`  ${change}`);
     for (const { site, outdated, workloads = [], ...row } of own) {
       const isNews =
         row.reason !== undefined && !reason.includes(row.reason) && row.state !== "loading" && row.state !== "waiting";

@@ -339,9 +339,13 @@ export abstract class ModelsApi extends FilesApi {
       key: `revision ${revision} ${JSON.stringify(selection)} ${path}`,
       subject: `revision ${revision} of ${path}`,
       ask: async (last) => {
-        const request = { path, revision, ...defined({ known: last?.commit, selection }) };
+        const request = {
+          path,
+          revision,
+          ...defined({ known: last?.current === true ? last.commit : undefined, selection }),
+        };
         const { unchanged, ...answer } = await this.#core.read(methods.revision, request, options);
-        return unchanged === true && last !== undefined ? last : answer;
+        return unchanged === true && last !== undefined ? { ...answer, files: last.files } : answer;
       },
       // A commit id is a digest of the files, in every store.
       staysValid: (reply) => reply.commit === revision || isMarkedImmutable(reply),

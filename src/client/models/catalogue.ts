@@ -2,6 +2,7 @@
  * The master queries that a worker needs to expose READY models as files: the models, their files, aliases and Hub refs.
  */
 
+import { defined } from "../../base/defined.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
@@ -40,9 +41,9 @@ export function modelCatalogue(client: ModelsApi, worker: WorkerId): ModelCatalo
         throw error;
       });
       await onRejected(rejected);
-      return aliases.map(({ path: name, target: { path, commit } }) => {
+      return aliases.map(({ path: name, target: { path, commit }, servedCommit }) => {
         const isOverwritten = commit !== undefined && splitAlias(name).series === path;
-        return { name, path, ...(isOverwritten ? { commit } : {}) };
+        return { name, path, ...defined({ commit: isOverwritten ? commit : servedCommit }) };
       });
     },
     refs: async (path) => {

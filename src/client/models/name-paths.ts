@@ -4,7 +4,7 @@
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
-import { isAliasName, mainName, mayHaveAlias, splitCommitPath } from "../../base/models/aliases.ts";
+import { commitPath, isAliasName, mainName, mayHaveAlias, splitCommitPath } from "../../base/models/aliases.ts";
 import { directoryOfRepository } from "../../base/models/hub-layout.ts";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { type NameUse, splitSpelledRevision } from "../../base/models/name.ts";
@@ -88,7 +88,8 @@ export async function currentPath(
   if (model.version !== undefined && !mayHaveAlias(path)) return path;
   try {
     const found = await client.revision(path, "main", call);
-    return path.startsWith(`${found.path}@`) ? path : found.path;
+    if (path.startsWith(`${found.path}@`)) return path;
+    return found.current ? found.path : commitPath(found.path, found.commit);
   } catch (error) {
     // A cached model is usable while its store is down.
     if (isHeadpondError(error, "under-store") && (model.source === "hub" || !mayHaveAlias(path))) return path;

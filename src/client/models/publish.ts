@@ -253,9 +253,17 @@ async function reuse(publisher: Publisher, path: Path, marker: FileStatus | unde
   if (marker !== undefined && !isOwn(publisher, marker)) {
     return isBeingClaimed(publisher, marker) ? newVersion(publisher, path) : undefined;
   }
+  if (marker === undefined && (await defectOf(publisher, path)) !== undefined) return undefined;
   const difference = await publisher.upload.compareWith(path, marker === undefined);
   if (difference === undefined || (marker === undefined && mayAffectEngines(publisher, difference))) return undefined;
   return { path, action: marker === undefined ? "none" : "resume", ...difference, unfinished: [] };
+}
+
+/** Asks what a start asks, about what the store has now. */
+async function defectOf(publisher: Publisher, path: Path): Promise<string | undefined> {
+  const { client, call } = publisher;
+  await syncPath(publisher, path).catch(ignoring("denied", "not-found"));
+  return client.checkManifest(path, call).catch(ignoring("unsupported"));
 }
 
 /** A finished version cannot take a changed file, so one that may be configuration needs a new version. */
@@ -382,7 +390,7 @@ async function markerOf({ client, call }: Publisher, path: Path): Promise<FileSt
 }
 
 async function syncPath({ client, call }: Publisher, path: Path): Promise<void> {
-  for await (const _ of client.sync(path, call));
+  for await (const _ of client.sync(path, { ...call, recursive: true }));
 }
 
 function isBeingClaimed(publisher: Publisher, marker: FileStatus): boolean {

@@ -58,6 +58,10 @@ export type ResolvedModel = {
   readonly problem?: "missing" | "overwritten";
   /** The directory of a revision that is `missing` because its upload has not finished. */
   readonly unfinished?: Path;
+  /** The commits that differ from `version` only in files that no engine needs, oldest first. Absent if there are none. */
+  readonly equivalents?: readonly string[];
+  /** For the user: files have changed since they were published, or a newer version was passed over. */
+  readonly warning?: string;
   /** The files that the name chooses: `org/name:Q4_K_M` is `{ weights: "gguf:Q4_K_M" }`. */
   readonly selection?: FileSelection;
 };
@@ -227,6 +231,7 @@ async function locateInCluster(
   } catch (error) {
     if (hasAskedHub || call.signal?.aborted === true) throw error;
     if (storeError !== undefined) throw storeError;
+    if (!offline && isHeadpondError(error) && error.details?.["unusableVersion"] === true) throw error;
     // A directory that the caller may not see still takes the name from the Hub.
     if (status !== undefined || isHeadpondError(error, "denied")) return asWritten;
     // Not an error yet: the name may be that of an alias which is about to be set.
@@ -244,7 +249,11 @@ async function locateInCluster(
 
 function located({ listed, isOverwritten, ...found }: FoundRevision, asWritten: Path): Located {
   if (listed === undefined) return found;
-  const model = { ...found, version: listed.commit };
+  const model = {
+    ...found,
+    version: listed.commit,
+    ...defined({ warning: listed.warning, equivalents: listed.equivalents }),
+  };
   return isOverwritten === true ? { ...model, path: asWritten, problem: "overwritten" } : model;
 }
 

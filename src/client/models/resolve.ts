@@ -18,6 +18,7 @@ import { directoryOfRepository, isCachedRepository } from "../../base/models/hub
 import { formatHubUri, type HubRepository } from "../../base/models/hub-uri.ts";
 import type { Revision } from "../../base/models/model-status.ts";
 import { commitPattern, normalRevision, splitSpelledRevision } from "../../base/models/name.ts";
+import { usable } from "../../base/models/published-files.ts";
 import { joinPath, type Path, parsePath } from "../../base/path.ts";
 import type { ModelsApi } from "../api/models.ts";
 import type { CallOptions } from "../master-calls.ts";
@@ -113,7 +114,7 @@ export class ModelResolver {
     if (found === undefined) return undefined;
     const listed = found.listed ?? (await this.#list(found.path, "main"));
     if (listed === undefined) throw revisionNotFound(repository.name, revision);
-    return { ...listed, commit: found.commit };
+    return { ...usable(listed), commit: found.commit };
   }
 
   /** Throws the same `refusal` for a directory that the caller may not read, and for a name that means nothing. */
@@ -226,8 +227,10 @@ export class ModelResolver {
   }
 }
 
+/** A version that exists but cannot be used is not absent, and its error says why. */
 export function isAbsent(error: unknown): boolean {
-  return isHeadpondError(error, "not-found", "not-a-directory", "is-a-directory", "compacted");
+  const isMissing = isHeadpondError(error, "not-found", "not-a-directory", "is-a-directory", "compacted");
+  return isMissing && error.details?.["unfinished"] === undefined;
 }
 
 function foundOnHub(repository: Path, { directory, commit }: HubSnapshot): FoundRevision {

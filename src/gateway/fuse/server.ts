@@ -2,6 +2,7 @@
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { hubRootDefault, marksModel } from "../../base/models/model-roots.ts";
+import { usable } from "../../base/models/published-files.ts";
 import { baseName, isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
 import { loadablePath } from "../../client/models/resolve-name.ts";
 import { Channel, closeAll } from "../../io/fuse/channel.ts";
@@ -137,7 +138,9 @@ export class FuseServer {
     }
     if (!isModel) return { kind: "tree", path: named, hubRoot };
     caller.require("read", target ?? named);
-    const { path, commit } = await client.revision(named, model.revision === undefined ? undefined : model.version);
+    const { path, commit } = usable(
+      await client.revision(named, model.revision === undefined ? undefined : model.version),
+    );
     return { kind: "commit", path, commit };
   }
 

@@ -19,6 +19,7 @@ import {
 } from "../../base/models/hub-layout.ts";
 import { marksModel, repositoryName } from "../../base/models/model-roots.ts";
 import { commitPattern } from "../../base/models/name.ts";
+import { usable } from "../../base/models/published-files.ts";
 import {
   baseName,
   isWithin,
@@ -245,7 +246,7 @@ export class VersionedTree implements Tree {
       const found = await access.client.revision(status.path, revision).catch((error: unknown) => {
         if (named === undefined || revision === "main" || !isHeadpondError(error, "not-found")) throw error;
       });
-      if (found !== undefined) return { ...found, key: keyOf(found.path, found.commit) };
+      if (found !== undefined) return { ...usable(found), key: keyOf(found.path, found.commit) };
     }
     const found =
       named && (await this.#hubModels.find(named.name, revision === "main" ? (named.revision ?? revision) : revision));

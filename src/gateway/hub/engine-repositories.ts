@@ -11,6 +11,7 @@ import { isOnRejectedList, snapshotOf } from "../../base/models/hub-layout.ts";
 import { type HubSettings, hubRootsDefault, hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { formatHubUri, type HubRepository, isRepositoryNamePart } from "../../base/models/hub-uri.ts";
 import { normalRevision } from "../../base/models/name.ts";
+import { usable } from "../../base/models/published-files.ts";
 import { selectFiles } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { type Path, parsePath } from "../../base/path.ts";
@@ -173,7 +174,7 @@ export class EngineRepositories {
       const found = await this.#find(repository, revision, access);
       if (found === undefined) throw repositoryNotFound(repository.name);
       const { listed = await access.client.revision(found.path, "main", call), ...located } = found;
-      const commit = new HubCommit({ ...listed, commit: found.commit }, found.source === "hub");
+      const commit = new HubCommit({ ...usable(listed), commit: found.commit }, found.source === "hub");
       const answer = { commit, resolved: { ...located, version: listed.commit } };
       this.#announced.set(keyOf(repository, found.commit), answer);
       const earlier = this.#last.get(key)?.filter(({ resolved }) => resolved.commit !== found.commit) ?? [];

@@ -73,13 +73,13 @@ export const rollouts: View = async (visit) => {
 };
 
 function summaryOf(rollout: RolloutStatus): Content {
-  const { path, startedMs, pauseLeftMs, aborted, isOverwritten } = rollout;
+  const { path, startedMs, pauseLeftMs, aborted, cause } = rollout;
   const sentences = [
     describeState(rollout),
     startedMs === undefined ? undefined : `it started at ${timeText(startedMs)}`,
     pauseLeftMs === undefined ? undefined : `${formatDuration(pauseLeftMs)} of this wave are left`,
     aborted && describeAbort(path, aborted),
-    isOverwritten === true ? describeOverwrite(rollout) : undefined,
+    cause === "damaged" ? undefined : describeOverwrite(rollout),
   ].filter((text) => text !== undefined);
   return sentences.length > 0 && html`<p>${withCode(sentences.map(sentence).join(" "))}</p>`;
 }

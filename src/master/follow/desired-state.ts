@@ -13,7 +13,9 @@ import { registriesLevel } from "../../namespace/feature-level.ts";
 import { etagOf } from "../../under-store/cluster/contents.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { digestOf } from "../models/commits.ts";
+import { committedFiles } from "../models/committed-files.ts";
 import type { ModelFinder } from "../models/model-finder.ts";
+import { contentsOf } from "../models/needed-files.ts";
 import type { VersionDirectories } from "../models/version-directories.ts";
 import type { AliasStore } from "../policies/alias-store.ts";
 import { entryKeys } from "../policies/home-mirror.ts";
@@ -115,10 +117,19 @@ export class DesiredState {
     const modelAt = (series: Path): ModelAtHome =>
       getOrCreate(models, series, () => ({ path: series, versions: new Map(), rollouts: [], names: [] }));
     const rooted = new Set(namespace.mounts().flatMap(({ path, root }) => (root === undefined ? [] : path)));
-    const add = (series: Path, version: Files): void => {
+    const add = (series: Path, version: Files & { readonly isCurrent?: boolean; readonly contents?: string }): void => {
       const { path, commit } = version;
+      const isOverwritten = version.isCurrent === false && path !== series;
       if (rooted.has(series) && namespace.featureLevel >= registriesLevel) modelAt(series).keepsCommits = true;
-      modelAt(series).versions.set(`${commit} ${path}`, { path, commit, listing: this.#listingOf(version) });
+      modelAt(series).versions.set(`${commit} ${path}`, {
+        path,
+        commit,
+        listing: this.#listingOf(
+          isOverwritten ? { ...version, files: committedFiles(namespace, path, commit) } : version,
+        ),
+        contents: version.contents ?? contentsOf(version),
+        ...(isOverwritten && { isOverwritten }),
+      });
     };
     for (const state of names) modelAt(state.series).names.push(state);
     for (const mount of namespace.mounts()) {
@@ -197,6 +208,9 @@ export class DesiredState {
         ...rest,
         ...(format >= 2 && { epoch: cluster }),
         ...(format >= 3 && defined({ paused })),
+        ...(format < 5 && {
+          versions: model.versions.flatMap(({ contents: _, isOverwritten, ...each }) => (isOverwritten ? [] : each)),
+        }),
         ...(format >= 4 && defined({ keepsCommits, hasTags })),
       };
       entries.push(tagged({ key: entryKeys.model(model.path), model: shown }));

@@ -208,7 +208,11 @@ export class MirrorApplier {
   }
 
   /** Lists the version at home now, unless the site knows its commit, and records it as published. */
-  async #publish(model: HomeModel, { path, commit }: HomeVersion, signal: AbortSignal): Promise<void> {
+  async #publish(
+    model: HomeModel,
+    { path, commit, isOverwritten = false }: HomeVersion,
+    signal: AbortSignal,
+  ): Promise<void> {
     const { rollouts, refresh, revisions, leadership } = this.#deps;
     const { namespace } = leadership;
     this.#requireServed(path);
@@ -219,19 +223,20 @@ export class MirrorApplier {
     }
     const directory = namespace.find(path);
     const known = directory === undefined ? [] : namespace.revisions(directory.inodeId);
-    const recent = path === model.path ? known : known.slice(-1);
+    const recent = path === model.path || isOverwritten ? known : known.slice(-1);
     if (!recent.some((revision) => revision.commit === commit)) {
       // In the Hub's layout, a file beside the commits says what `main` means.
       const refs = snapshotOf(path) ? [{ path: refPath(model.path, "main") as Path, isTree: false }] : [];
       await refresh.refresh([{ path, isTree: true }, ...refs]);
-      if ((await revisions.find(path, "main", signal)).commit !== commit) await this.#listEarlier(path, commit, signal);
+      if ((await revisions.find(path, "main", signal)).commit !== commit)
+        await this.#listEarlier(path, commit, isOverwritten, signal);
     }
     await rollouts.versions.published(model.path, path, commit);
   }
 
-  async #listEarlier(path: Path, commit: string, signal: AbortSignal): Promise<void> {
+  async #listEarlier(path: Path, commit: string, isOffered: boolean, signal: AbortSignal): Promise<void> {
     const { leadership, stores, revisions } = this.#deps;
-    const mount = keepsCommits(path, leadership) ? leadership.mountOf(path) : undefined;
+    const mount = isOffered || keepsCommits(path, leadership) ? leadership.mountOf(path) : undefined;
     const listed = mount && (await (await stores.of(mount)).listCommit?.(keyOf(mount, path), commit, { signal }));
     if (mount === undefined || listed === undefined) {
       const why = "it was overwritten at home before this site could list it";

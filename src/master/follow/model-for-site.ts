@@ -1,7 +1,7 @@
 /** Projects home's state of one model onto one site: each name has the version of that site's wave. Pure. */
 
 import { defined } from "../../base/defined.ts";
-import { type Alias, type ModelVersion, mainName } from "../../base/models/aliases.ts";
+import { type Alias, isRejectedIn, type ModelVersion, mainName } from "../../base/models/aliases.ts";
 import type { HomeModel, HomeVersion } from "../../base/models/home-state.ts";
 import { drivesSite, type StoredPolicy } from "../../base/models/policies.ts";
 import { baseName, type Path, parentPath } from "../../base/path.ts";
@@ -125,7 +125,7 @@ function mainAt(model: ModelAtHome, site: string): Path | undefined {
   let reached: ModelVersion | undefined = main;
   for (const state of limitsOfMain(model, site)) {
     const limit = targetAt(state, site);
-    if (limit === undefined || reached === undefined || isAmong(rejectedBy(names), limit, series)) continue;
+    if (limit === undefined || reached === undefined || isRejectedIn(rejectedBy(names), limit, series)) continue;
     if (parentPath(limit.path) === series && isNewer(reached, limit, series)) reached = limit;
   }
   return reached?.path;

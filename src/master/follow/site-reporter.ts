@@ -1,7 +1,7 @@
 /** Builds a site's report for its home, within the limits of the schema. */
 
 import { compareText } from "../../base/compare.ts";
-import { isSameVersion, splitAlias } from "../../base/models/aliases.ts";
+import { splitAlias } from "../../base/models/aliases.ts";
 import { baseName, type Path, parentPath } from "../../base/path.ts";
 import { checkCluster, worstFindings } from "../../base/status/checks.ts";
 import {
@@ -32,7 +32,7 @@ export type CheckedHealth = Omit<SiteHealth, "pendingModels" | "workers">;
 
 export type SiteReporterDependencies = {
   readonly mirror: HomeMirror;
-  readonly rollouts: Pick<Rollouts, "reports" | "readiness" | "decider">;
+  readonly rollouts: Pick<Rollouts, "earlier" | "reports" | "readiness" | "decider">;
   readonly aliases: Pick<AliasStore, "all" | "byTarget">;
   readonly registry: Pick<WorkerRegistry, "serving" | "all">;
   readonly models: Pick<Models, "cached">;
@@ -172,9 +172,9 @@ export class SiteReporter {
 
   #aliasesOf(version: Pick<ReportedVersion, "path" | "commit">): string[] {
     const aliases = this.#deps.aliases.byTarget(false).get(version.path) ?? [];
-    return aliases.slice(0, listedMax).flatMap(({ path, target }) => {
-      const { series, name } = splitAlias(path);
-      return isSameVersion(target, version, series) ? name : [];
-    });
+    return aliases
+      .slice(0, listedMax)
+      .filter((alias) => (this.#deps.rollouts.earlier.servedBy(alias) ?? version.commit) === version.commit)
+      .map(({ path }) => splitAlias(path).name);
   }
 }

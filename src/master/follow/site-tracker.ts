@@ -5,7 +5,7 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { defined } from "../../base/defined.ts";
-import { isSameVersion, type ModelVersion, mainName } from "../../base/models/aliases.ts";
+import { hasSameContents, isSameVersion, type ModelVersion, mainName } from "../../base/models/aliases.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
 import { drivesSite, type SiteRollout, type StoredPolicy, waitForSitesMsDefault } from "../../base/models/policies.ts";
 import { type RolloutRow, rolloutLimits } from "../../base/models/rollouts.ts";
@@ -114,8 +114,10 @@ export class SiteTracker {
         .map((row) => ({ ...withCleanTexts(row), aliases: row.aliases.map(reportedText) }));
       tracked.versions = Map.groupBy(rows, ({ path }) => path);
       tracked.served = new Map(
-        rows.flatMap(({ path, commit, aliases }) =>
-          aliases.map((name) => [pathOf({ series: modelOf(path), name }), { path, commit }] as const),
+        rows.flatMap(({ path, commit, contents, aliases }) =>
+          aliases.map(
+            (name) => [pathOf({ series: modelOf(path), name }), { path, commit, ...defined({ contents }) }] as const,
+          ),
         ),
       );
     }
@@ -147,12 +149,16 @@ export class SiteTracker {
   }
 
   /** The state of a version at each site that the policy drives. */
-  rolloutsOf({ path, commit }: ModelVersion, policy: StoredPolicy): SiteRollout[] {
+  rolloutsOf(version: ModelVersion, policy: StoredPolicy): SiteRollout[] {
+    const { path, commit } = version;
+    // Housekeeping in a version directory reaches the sites a little later.
+    const isIt = (each: ModelVersion): boolean =>
+      isVersionName(baseName(path)) ? hasSameContents(each, version) : each.commit === commit;
     const driven = this.#deps.sites().filter((site) => drivesSite(policy, site.name) && covers(site, path));
     return driven.map(({ name: site }) => {
       const tracked = this.#of(site);
       const view = this.#stateOf(tracked);
-      const row = tracked.versions.get(path)?.find((each) => each.commit === commit && each.policy === policy.name);
+      const row = tracked.versions.get(path)?.find((each) => isIt(each) && each.policy === policy.name);
       const silence = describeSilence(view);
       // A site that refuses to switch, or cannot, stops its wave, so that a newer version can replace this one.
       const held = tracked.health?.names?.find(
@@ -160,7 +166,7 @@ export class SiteTracker {
           each.path.endsWith(`@${policy.alias}`) &&
           (each.row.state === "held" || (each.row.state === "blocked" && (row?.state ?? "loading") === "loading")) &&
           each.row.next?.path === path &&
-          each.row.next.commit === commit,
+          isIt(each.row.next),
       )?.row;
       const state = held === undefined ? (row?.state ?? "absent") : "blocked";
       const reason = silence ?? held?.reason ?? (row === undefined ? "has not taken up this version" : row.reason);

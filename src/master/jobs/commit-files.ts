@@ -1,4 +1,4 @@
-/** The files of a load in a store that keeps earlier commits. Such a load stays on its commit when the tag or branch moves. */
+/** The files of a load that stays on one commit, although its tag moves or its directory changes. */
 
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -10,6 +10,7 @@ import { revisionFilesMax } from "../../namespace/command.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { keepsCommits } from "../models/commits.ts";
 import { committedFiles } from "../models/committed-files.ts";
+import { type EarlierCommits } from "../models/earlier-commits.ts";
 import type { Revisions } from "../models/revisions.ts";
 import type { JobFiles } from "../models/tree-files.ts";
 import type { LoadedCommit } from "../state/job-document.ts";
@@ -18,6 +19,7 @@ type Dependencies = {
   readonly leadership: Pick<Leadership, "mountOf" | "namespace">;
   readonly revisions: Pick<Revisions, "find" | "retain">;
   readonly files: JobFiles;
+  readonly earlier: Pick<EarlierCommits, "remainsOf">;
 };
 
 export class CommitFiles {
@@ -27,7 +29,7 @@ export class CommitFiles {
     this.#deps = dependencies;
   }
 
-  /** Like `JobFiles.collect`, for `version` or else the current commit. Undefined if the store keeps no earlier ones. */
+  /** Like `JobFiles.collect`, for `version` or else the current commit. Undefined if the load follows its directory. */
   async collect(
     { path, version }: { readonly path: Path; readonly version?: LoadedCommit | undefined },
     max: number,
@@ -40,7 +42,7 @@ export class CommitFiles {
         "invalid",
         `${path} has all tags of a repository: name one that \`headpond fs ls ${path}\` shows, or an alias`,
       );
-    if (!keepsCommits(version?.path ?? path, leadership)) return undefined;
+    if (version === undefined && !keepsCommits(path, leadership)) return undefined;
     const root = version?.path ?? path;
     const current = await this.#deps.files.collect(root, max, signal, listedSinceMs).catch((error: unknown) => {
       // An earlier commit does not depend on what the tag means now.
@@ -52,7 +54,9 @@ export class CommitFiles {
     const isCurrent =
       commit === version.commit ||
       (current.length > revisionFilesMax && (await revisions.find(root, version.commit, signal)).current);
-    const all = isCurrent ? current : committedFiles(leadership.namespace, root, version.commit);
+    const all = isCurrent
+      ? current
+      : this.#deps.earlier.remainsOf(root, committedFiles(leadership.namespace, root, version.commit)).files;
     if (all.length === 0)
       throw new HeadpondError(
         "not-found",

@@ -1,6 +1,6 @@
 /** Builds the components that view directory trees as models and revisions. */
 
-import { blockSizeBytesDefault } from "../../base/blocks.ts";
+import { Inspection } from "../../base/models/inspection.ts";
 import { ShardIndexes } from "../../base/models/shard-indexes.ts";
 import { parseOffThread } from "../../io/model-json.ts";
 import { type LeaderParts } from "../leader/make-leadership.ts";
@@ -10,6 +10,7 @@ import { syncLimits } from "../sync/sync.ts";
 import { type WorkerParts } from "../workers/make-workers.ts";
 import { CachedModels } from "./cached-models.ts";
 import { DirectoryIndex } from "./directory-index.ts";
+import { EarlierCommits } from "./earlier-commits.ts";
 import { FileReader, type FileReaderDependencies } from "./file-reader.ts";
 import { ManifestReader } from "./manifest-reader.ts";
 import { Manifests } from "./manifests.ts";
@@ -17,6 +18,7 @@ import { ModelFinder } from "./model-finder.ts";
 import { Models, type ModelsDependencies } from "./models.ts";
 import { RetainedVersions } from "./retained-versions.ts";
 import { Revisions } from "./revisions.ts";
+import { StoredFiles } from "./stored-files.ts";
 import { TreeFiles } from "./tree-files.ts";
 import { UnchangedWeights } from "./unchanged-weights.ts";
 import { VersionDirectories, type VersionDirectoriesDependencies } from "./version-directories.ts";
@@ -34,7 +36,9 @@ export function makeModels(
 ) {
   const { namespace, hubRoot, clock, logger, limits, lifecycle, proposer, stores, slices, events } = parts;
   const { terms, leadership, blockMap, registry, rules } = parts;
-  const reader = new ManifestReader({ reader: new FileReader(parts), slices, logger, closing: lifecycle.closing });
+  const { closing } = lifecycle;
+  const fileReader = new FileReader(parts);
+  const reader = new ManifestReader({ reader: fileReader, slices, logger, closing });
   const { changes } = events;
   const directories = new DirectoryIndex({ namespace, changes, slices, hubRoot });
   const digestTimeoutMs = limits.sync.digestTimeoutMs ?? syncLimits.digestTimeoutMs;
@@ -43,7 +47,7 @@ export function makeModels(
     blockMap,
     directories,
     manifests: reader,
-    reader: new FileReader(parts),
+    reader: fileReader,
     slices,
     timeoutMs: digestTimeoutMs,
     logger,
@@ -62,7 +66,10 @@ export function makeModels(
   });
   const held = new RetainedVersions(terms);
   const files = new TreeFiles({ leadership, blockMap, slices, contents, held });
-  const manifests = new Manifests({ leadership, files, reader, stores, slices });
+  const shardIndexes = new ShardIndexes(parseOffThread);
+  const inspection = new Inspection(fileReader, shardIndexes);
+  const stored = new StoredFiles({ contents: fileReader, reader, logger, metrics: parts.metrics, closing });
+  const manifests = new Manifests({ leadership, files, reader, stored, inspection, stores, slices });
   const finder = new ModelFinder({
     manifests,
     files,
@@ -74,16 +81,16 @@ export function makeModels(
     isSeries: rules.isSeries,
   });
   const cached = new CachedModels({ namespace, files, changes, blockMap, slices });
+  const earlier = new EarlierCommits({ leadership, files, changes, hubRoot });
   const revisions = new Revisions({
     leadership,
     files,
-    blockMap,
+    earlier,
     changes,
     finder,
     logger,
     held,
-    blockSizeBytes: blockSizeBytesDefault,
-    closing: lifecycle.closing,
+    closing,
   });
   return {
     contents,
@@ -92,11 +99,23 @@ export function makeModels(
     manifests,
     files,
     revisions,
+    earlier,
     directories,
     finder,
     cached,
-    shardIndexes: new ShardIndexes(parseOffThread),
-    versionDirectories: new VersionDirectories({ leadership, manifests, directories, slices, hubRoot, ...rules }),
+    shardIndexes,
+    inspection,
+    versionDirectories: new VersionDirectories({
+      leadership,
+      earlier,
+      files,
+      inspection,
+      manifests,
+      directories,
+      slices,
+      hubRoot,
+      ...rules,
+    }),
     models: new Models({ finder, cached, blockMap, registry, slices, hubRoot, ...rules }),
   };
 }

@@ -1,19 +1,24 @@
 /**
- * Compares versions with their manifests (docs/formats/manifest.md): decides whether `publish` has finished a version,
- * and gives workers the checksums of its files. Cached models must start while their store is down, so most callers
- * wait only briefly for a manifest.
+ * Compares versions with their manifests (docs/formats/manifest.md): decides whether engines may have a version, and gives
+ * workers the checksums of its files. manifest-differences.ts tells changes from damage. Cached models must start while
+ * their store is down, so most callers wait only briefly.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError, messageOf, toHeadpondError } from "../../base/errors.ts";
-import type { FileDescriptor, FileStatus } from "../../base/file.ts";
+import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, MountId } from "../../base/ids.ts";
-import { belongsToModel, manifestName, uploadMarker } from "../../base/models/model-files.ts";
+import { getOrCreate } from "../../base/maps.ts";
+import { type Inspection } from "../../base/models/inspection.ts";
+import { belongsToModel, isModelWeights, manifestName, uploadMarker } from "../../base/models/model-files.ts";
+import { neededAmong } from "../../base/models/publish-rules.ts";
 import {
+  describeDamaged,
   describeReplaced,
   isVersionDirectory,
   type ManifestAnswer,
   notNamed,
+  remedyFor,
   versionsAbove,
 } from "../../base/models/published-files.ts";
 import { essentialAmong, missingShard } from "../../base/models/uploads.ts";
@@ -22,27 +27,38 @@ import type { ProblemCode } from "../../base/status/problem-codes.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { type ManifestEntry, manifestBlockBytes } from "../../io/hash/version-manifest.ts";
 import type { Leadership } from "../leader/leadership.ts";
+import { refusesChanges } from "../state/mount-options.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { UnderStores } from "../state/under-stores.ts";
+import { lackedFiles } from "./manifest-differences.ts";
 import { isDamagedManifest, type ManifestReader } from "./manifest-reader.ts";
+import { type StoredFile, type StoredFiles } from "./stored-files.ts";
 import type { TreeFiles } from "./tree-files.ts";
 
 type Dependencies = {
   readonly leadership: Leadership;
-  readonly files: Pick<TreeFiles, "describe" | "ensureListed" | "known">;
+  readonly files: Pick<TreeFiles, "describe" | "ensureListed" | "known" | "follow">;
   readonly reader: ManifestReader;
+  readonly stored: StoredFiles;
+  readonly inspection: Pick<Inspection, "defectOf">;
   readonly stores: Pick<UnderStores, "of">;
   readonly slices: Pick<TimeSlices, "forEach">;
 };
 
+/** `changed` has the needed files that are known to differ from the manifest, and are not damaged. */
+export type Comparison = { readonly defect?: string | undefined; readonly changed?: readonly string[] };
+type Entries = ReadonlyMap<string, ManifestEntry>;
+
 export const stillUploading = `\`headpond publish\` is still uploading it or was cut off, as ${uploadMarker} shows`;
 
 const briefWaitMs = 2000;
+const defectAgeMsMax = 2000;
 /** After a store has exceeded `briefWaitMs`, the shorter wait applies for a while. */
 const slowStore = { waitMs: 100, forMs: 30_000, countMax: 1000 };
 
 export class Manifests {
   readonly #deps: Dependencies;
+  readonly #needed = new WeakMap<Entries, ReadonlySet<string>>();
   readonly #slowMounts: BoundedMap<MountId, true>;
 
   constructor(dependencies: Dependencies) {
@@ -56,42 +72,46 @@ export class Manifests {
     return this.#hasMarker(version) && this.#manifestOf(version) === undefined;
   }
 
-  /** Undefined if all files of the manifest are there, or without a manifest, if there is no marker. Throws if the store fails. */
-  async whyIncomplete(version: Path, signal: AbortSignal): Promise<string | undefined> {
-    const { reader, files } = this.#deps;
-    const manifest = this.#manifestOf(version);
-    try {
-      const entries = manifest && (await untilAborted(reader.entriesOf(manifest), signal));
-      if (entries === undefined) return this.#hasMarker(version) ? stillUploading : undefined;
-      if ((await this.#firstDifference(version, entries)) === undefined) return undefined;
-      await files.ensureListed(version, signal);
-      return await this.#firstDifference(version, entries);
-    } catch (error) {
-      if (isDamagedManifest(error)) return error.message;
-      throw error;
-    }
+  /** Without a manifest, only the upload marker is a defect. Throws if the store fails. */
+  async compare(version: Path, signal: AbortSignal): Promise<Comparison> {
+    const first = await untilAborted(this.#compare(version, signal), signal);
+    if (first.defect === undefined || first.defect === stillUploading) return first;
+    await this.#deps.files.ensureListed(version, signal);
+    return untilAborted(this.#compare(version, signal), signal);
   }
 
-  /** Like `whyIncomplete`, for a start. If the manifest cannot be read soon, the names of the shards decide. */
-  async whyUnusable(version: Path, signal: AbortSignal): Promise<string | undefined> {
+  /** Like `compare`, for a start. If the manifest cannot be read soon, the names of the shards decide. */
+  async compareBriefly(version: Path, signal: AbortSignal): Promise<Comparison> {
     const { leadership, files } = this.#deps;
     const manifest = this.#manifestOf(version);
-    if (manifest === undefined) return this.whyIncomplete(version, signal);
+    if (manifest === undefined) return this.compare(version, signal);
     leadership.requireLeader();
     try {
-      return await this.#briefly(manifest.mountId, this.whyIncomplete(version, signal));
+      return await this.#briefly(manifest.mountId, this.compare(version, signal));
     } catch {
       const known = await files.known(version, Number.POSITIVE_INFINITY, signal, belongsToModel);
-      return missingShard(essentialAmong(known.map(({ path }) => relativePath(path, version))));
+      return { defect: missingShard(essentialAmong(known.map(({ path }) => relativePath(path, version)))) };
     }
   }
 
-  /** `waits`: the worker is about to read the store itself, so it waits as long as the store takes. */
-  async answer(id: FileVersionId, waits: boolean): Promise<ManifestAnswer> {
+  /** Call before a version is refused, so that its repair need not wait for the mount's sync. Never rejects. */
+  async relist(version: Path, signal: AbortSignal): Promise<void> {
+    const { leadership, files } = this.#deps;
+    const mount = leadership.mountOf(version);
+    if (mount !== undefined)
+      await this.#briefly(mount.id, files.follow(version, signal, { maxAgeMs: defectAgeMsMax })).catch(() => {});
+  }
+
+  /**
+   * `waits`: the worker is about to read the store itself, so it waits as long as the store takes. `suspect`: a block that
+   * it has found to differ from the manifest.
+   */
+  async answer(id: FileVersionId, waits: boolean, suspect?: number): Promise<ManifestAnswer> {
     const file = this.#deps.leadership.namespace.current(id);
     if (file === undefined || file.blockSizeBytes !== manifestBlockBytes || !belongsToModel(file.path)) return notNamed;
     try {
-      return await (waits ? this.#answer(file) : this.#briefly(file.mountId, this.#answer(file)));
+      const answer = this.#answer(file, suspect);
+      return await (waits ? answer : this.#briefly(file.mountId, answer));
     } catch (error) {
       if (isDamagedManifest(error)) return { state: "refused", reason: error.message };
       return {
@@ -101,20 +121,22 @@ export class Manifests {
     }
   }
 
-  async #answer(file: FileDescriptor): Promise<ManifestAnswer> {
+  async #answer(file: FileDescriptor, suspect: number | undefined): Promise<ManifestAnswer> {
     const { leadership, reader } = this.#deps;
     const mount = leadership.mountById(file.mountId);
     for (const version of mount === undefined ? [] : versionsAbove(file.path, mount)) {
       const manifest = await this.#lookUp(version);
       if (manifest === undefined || mount === undefined) continue;
       try {
-        const entry = (await reader.entriesOf(manifest))?.get(relativePath(file.path, version));
-        if (entry === undefined) continue;
-        const replaced = whyReplaced(file, version, entry);
-        if (replaced !== undefined)
-          return { state: "refused", reason: replaced, problem: "file-replaced" satisfies ProblemCode };
-        const checksums = await reader.checksumsOf(manifest, entry);
-        return { state: "published", reason: "", published: { version, sha256: entry.sha256, checksums } };
+        const entries = await reader.entriesOf(manifest);
+        const entry = entries?.get(relativePath(file.path, version));
+        if (entries === undefined || entry === undefined) continue;
+        const own = { file, manifest, entry, isNeeded: this.#neededOf(entries).has(entry.name) };
+        const others = () =>
+          [...entries.values()].flatMap((each) =>
+            each === entry ? [] : (this.#find(version, manifest, entries, each) ?? []),
+          );
+        return await this.#answerFor(version, own, suspect, others);
       } catch (error) {
         // The worker's next attempt finds the manifest that the store has now.
         if (isHeadpondError(error, "not-found", "version-mismatch"))
@@ -123,6 +145,34 @@ export class Manifests {
       }
     }
     return notNamed;
+  }
+
+  async #answerFor(
+    version: Path,
+    own: StoredFile,
+    suspect: number | undefined,
+    others: () => readonly StoredFile[],
+  ): Promise<ManifestAnswer> {
+    const { reader, stored } = this.#deps;
+    const { file, manifest, entry } = own;
+    const isStrict = this.#isStrict(manifest);
+    const replaced = isStrict ? whyReplaced(own, version) : undefined;
+    if (replaced !== undefined)
+      return { state: "refused", reason: replaced, problem: "file-replaced" satisfies ProblemCode };
+    const listed = isStrict ? undefined : await stored.verdictOf(own);
+    const verdict =
+      listed?.kind === "same" && suspect !== undefined ? await stored.verdictAt(own, suspect, others) : listed;
+    if (verdict?.kind === "changed") return notNamed;
+    const damage =
+      verdict?.kind === "damaged"
+        ? {
+            reason: describeDamaged(file.path, version, verdict.evidence),
+            problem: "file-damaged" satisfies ProblemCode,
+          }
+        : { reason: "" };
+    if (listed?.kind === "damaged") return { state: "refused", ...damage };
+    const checksums = await reader.checksumsOf(manifest, entry);
+    return { state: "published", ...damage, published: { version, sha256: entry.sha256, checksums } };
   }
 
   /** A reader of one file may never have listed its directory, or only during the upload. */
@@ -147,17 +197,64 @@ export class Manifests {
     await leadership.statFresh(joinPath(version, manifestName));
   }
 
-  async #firstDifference(version: Path, entries: ReadonlyMap<string, ManifestEntry>): Promise<string | undefined> {
-    const { leadership, slices } = this.#deps;
-    const missing: string[] = [];
-    let replaced: string | undefined;
-    await slices.forEach(entries.values(), (entry) => {
-      const status = leadership.namespace.find(joinPath(version, entry.name));
-      if (status?.kind !== "file" || !status.complete) missing.push(entry.name);
-      else replaced ??= whyReplaced(status, version, entry);
-    });
-    if (missing.length === 0) return replaced;
-    return `it lacks ${missing.length} of the ${entries.size} files in its manifest, such as ${missing[0]}: wait for the copy or replication to finish, or restore them`;
+  async #compare(version: Path, signal: AbortSignal): Promise<Comparison> {
+    const { reader, slices } = this.#deps;
+    const manifest = this.#manifestOf(version);
+    try {
+      const entries = manifest && (await reader.entriesOf(manifest));
+      if (manifest === undefined || entries === undefined)
+        return this.#hasMarker(version) ? { defect: stillUploading } : {};
+      const present: StoredFile[] = [];
+      const missing: string[] = [];
+      await slices.forEach(entries.values(), (entry) => {
+        const found = this.#find(version, manifest, entries, entry);
+        if (found === undefined) missing.push(entry.name);
+        else present.push(found);
+      });
+      if (!this.#isStrict(manifest)) return await this.#judge(version, { entries, present, missing }, signal);
+      const replaced = present.map((each) => whyReplaced(each, version));
+      return { defect: describeMissing(missing, version, entries) ?? replaced.find(Boolean) };
+    } catch (error) {
+      if (isDamagedManifest(error)) return { defect: error.message };
+      throw error;
+    }
+  }
+
+  /** A version whose needed files have changed gets the checks of an upload. */
+  async #judge(
+    version: Path,
+    { entries, present, missing }: { entries: Entries; present: readonly StoredFile[]; missing: readonly string[] },
+    signal: AbortSignal,
+  ): Promise<Comparison> {
+    const { stored, files, inspection } = this.#deps;
+    const changed = missing.filter((name) => this.#neededOf(entries).has(name));
+    for (const each of present.filter(({ isNeeded }) => isNeeded)) {
+      const verdict = await stored.verdictOf(each);
+      if (verdict.kind === "damaged") return { defect: describeDamaged(each.file.path, version, verdict.evidence) };
+      if (verdict.kind === "changed") changed.push(each.entry.name);
+    }
+    if (changed.length === 0) return {};
+    const known = await files.known(version, Number.POSITIVE_INFINITY, signal, belongsToModel);
+    const names = known.map(({ path }) => relativePath(path, version));
+    const lacked = lackedFiles(sizesOf(entries), new Set(names));
+    if (lacked.length > 0 && !(await stored.hasOtherWeights(present)))
+      return { defect: describeMissing(lacked, version, entries) };
+    const defect = missingShard(essentialAmong(names)) ?? (await inspection.defectOf(version, known, signal));
+    return { defect: defect && (describeMissing(lacked.filter(isModelWeights), version, entries) ?? defect), changed };
+  }
+
+  #find(version: Path, manifest: FileDescriptor, entries: Entries, entry: ManifestEntry): StoredFile | undefined {
+    const status = this.#deps.leadership.namespace.find(joinPath(version, entry.name));
+    const file = status && this.#deps.files.describe(status);
+    return file && { file, manifest, entry, isNeeded: this.#neededOf(entries).has(entry.name) };
+  }
+
+  #neededOf(entries: Entries): ReadonlySet<string> {
+    return getOrCreate(this.#needed, entries, () => neededAmong(sizesOf(entries)));
+  }
+
+  #isStrict({ mountId }: FileDescriptor): boolean {
+    return refusesChanges(this.#deps.leadership.mountById(mountId)?.options ?? {});
   }
 
   #manifestOf(version: Path): FileDescriptor | undefined {
@@ -183,11 +280,17 @@ export class Manifests {
   }
 }
 
-function whyReplaced(
-  { path, sizeBytes, digest }: Pick<FileStatus, "path" | "sizeBytes" | "digest">,
-  version: Path,
-  entry: ManifestEntry,
-): string | undefined {
+function sizesOf(entries: Entries): Map<string, number> {
+  return new Map(Array.from(entries, ([name, { sizeBytes }]) => [name, sizeBytes]));
+}
+
+function describeMissing(names: readonly string[], version: Path, entries: Entries): string | undefined {
+  if (names.length === 0) return undefined;
+  return `it lacks ${names.length} of the ${entries.size} files in its manifest, such as ${names[0]}: wait for the copy or replication to finish, ${remedyFor(version)}`;
+}
+
+/** For a mount with `changes=refuse`. */
+function whyReplaced({ file: { path, sizeBytes, digest }, entry }: StoredFile, version: Path): string | undefined {
   if (sizeBytes !== entry.sizeBytes)
     return describeReplaced(path, version, `it has ${sizeBytes} bytes, not ${entry.sizeBytes}`);
   const differs = digest?.algorithm === "sha256" && digest.value !== entry.sha256;

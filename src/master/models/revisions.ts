@@ -6,7 +6,7 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import { fileVersionId, type InodeId, type MountId } from "../../base/ids.ts";
+import { type InodeId, type MountId } from "../../base/ids.ts";
 import type { Revision } from "../../base/models/model-status.ts";
 import { type Path, relativePath } from "../../base/path.ts";
 import { isTagsDirectory } from "../../base/repository-mounts.ts";
@@ -16,10 +16,11 @@ import type { Logger } from "../../io/logger.ts";
 import { type RevisionFile, revisionFilesMax, revisionsKeptMax } from "../../namespace/command.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { ChangedPaths } from "../state/changed-paths.ts";
-import type { BlockMap } from "../workers/block-map.ts";
-import { commitOf, keepsCommits } from "./commits.ts";
+import { commitOf } from "./commits.ts";
 import { committedFile, committedFiles } from "./committed-files.ts";
+import { commitsOf, type EarlierCommits } from "./earlier-commits.ts";
 import type { ModelFinder } from "./model-finder.ts";
+import { contentsOf, neededFiles } from "./needed-files.ts";
 import type { RetainedVersions } from "./retained-versions.ts";
 import type { TreeFiles } from "./tree-files.ts";
 
@@ -30,6 +31,7 @@ type Snapshot = {
   readonly index: number;
   readonly commit: string;
   readonly files: Revision["files"];
+  readonly equivalents: Pick<Revision, "equivalents">;
   /** The longest time that listing and reading the tree has taken. */
   readonly costMs: number;
   /** Monotonic time until which readers wait for home to name the commit. 0 if it is final. */
@@ -55,8 +57,7 @@ type RevisionsDependencies = {
   readonly leadership: Leadership;
   readonly files: TreeFiles;
   readonly logger: Logger;
-  readonly blockMap: BlockMap;
-  readonly blockSizeBytes: number;
+  readonly earlier: EarlierCommits;
   readonly changes: Pick<ChangedPaths, "isUnchanged">;
   readonly finder: Pick<ModelFinder, "isLongSeries">;
   readonly held: Pick<RetainedVersions, "has">;
@@ -103,7 +104,7 @@ export class Revisions {
     let now = await this.#snapshot(path, signal);
     if (asksForNewest) {
       // Uncached files must come from the under store, which has only the newest content.
-      const isHeld = now.files.every(({ file }) => this.#isCached(file));
+      const isHeld = now.files.every(({ file }) => this.#deps.files.isCached(file));
       const coldMs = isHeld ? Number.POSITIVE_INFINITY : Math.min(coldAgeMs, now.costMs * coldAgePerCost);
       const maxAgeMs = Math.min(coldMs, this.#deps.files.maxAgeMs(path));
       if (Math.max(0, askedMs - now.listedMs) >= maxAgeMs) {
@@ -117,27 +118,38 @@ export class Revisions {
       now = await this.#snapshot(path, signal);
     }
     if (asksForNewest || revision === now.commit) {
-      const recording = this.#record(status.inodeId, now);
+      const recording = this.#record(path, status.inodeId, now);
       // After a failure, the next request records it.
       if (isReader && !asksForNewest) recording.catch(() => {});
       else await recording;
-      return { path, commit: now.commit, current: true, files: now.files };
+      return { path, commit: now.commit, current: true, files: now.files, ...now.equivalents };
     }
-    const retained = leadership.namespace.revisions(status.inodeId).findLast(({ commit }) => commit === revision);
+    const all = leadership.namespace.revisions(status.inodeId);
+    const retained = all.findLast(({ commit }) => commit === revision);
     if (retained === undefined) {
+      const equivalent = all.findLast((each) => commitsOf(each).includes(revision));
+      if (equivalent !== undefined) return this.find(path, equivalent.commit, signal, { isReader });
       throw new HeadpondError(
         "not-found",
         `${path} has no revision ${JSON.stringify(revision)}: its commit now is ${now.commit}`,
       );
     }
-    const files = retained.files.map((file) => ({ path: file.path, file: committedFile(path, file) }));
+    const committed = retained.files.map((file) => committedFile(path, file));
+    const { files, isLoadable } = this.#deps.earlier.remainsOf(path, committed);
     return {
       path,
       commit: retained.commit,
       current: false,
-      files,
-      ...(keepsCommits(path, leadership) && { isInStore: true }),
+      files: files.map((file) => ({ path: relativePath(file.path, path), file })),
+      ...(isLoadable && { isInStore: true }),
+      ...this.#equivalentsOf(path, retained.commit, committed),
     };
+  }
+
+  #equivalentsOf(path: Path, commit: string, files: readonly FileDescriptor[]): Pick<Revision, "equivalents"> {
+    if (files.length > revisionFilesMax) return {};
+    const equivalents = [...new Set([...this.#deps.earlier.equivalents(path, contentsOf({ path, files })), commit])];
+    return equivalents.length > 1 ? { equivalents } : {};
   }
 
   /** Retains the commit of a directory with these files, without a request to its store. Undefined if it cannot. */
@@ -155,7 +167,7 @@ export class Revisions {
       return retained.length > 0 && retained.every(({ id }) => ids.has(id));
     };
     if (files.length > 0 && !isRetained())
-      await this.#retaining.run(`${commit} ${path}`, () => this.#store(directory.inodeId, commit, files));
+      await this.#retaining.run(`${commit} ${path}`, () => this.#store(path, directory.inodeId, commit, files));
     return isRetained() ? commit : undefined;
   }
 
@@ -176,7 +188,7 @@ export class Revisions {
       const { inodeId = 0 as InodeId, contentVersion = 0, sameAs } = known.get(contentOf(file)) ?? {};
       return { ...file, inodeId, contentVersion, ...(sameAs === undefined ? {} : { sameAs }) };
     });
-    await this.#saveHeld(directory);
+    await this.#saveHeld(path, directory);
     await this.#recordAgain(directory, { commit, files, metadata: "{}" });
   }
 
@@ -210,12 +222,14 @@ export class Revisions {
   }
 
   /** A new commit evicts the oldest, so first renew those that policies and aliases retain. */
-  async #saveHeld(directoryInodeId: InodeId): Promise<void> {
+  async #saveHeld(path: Path, directoryInodeId: InodeId): Promise<void> {
     const { leadership, held } = this.#deps;
     const retained = leadership.namespace.revisions(directoryInodeId);
     if (retained.length < revisionsKeptMax) return;
     const isHeld = ({ files }: RetainedRevision): boolean =>
-      files.every(({ inodeId, contentVersion }) => held.has(fileVersionId(inodeId as InodeId, contentVersion)));
+      [...neededFiles({ path, files: files.map((file) => committedFile(path, file)) }).values()].every(({ id }) =>
+        held.has(id),
+      );
     const oldest = retained.findIndex((revision) => !isHeld(revision));
     for (const revision of retained.slice(0, Math.max(0, oldest))) await this.#recordAgain(directoryInodeId, revision);
   }
@@ -226,12 +240,8 @@ export class Revisions {
     return (
       current ||
       isInStore === true ||
-      files.every(({ file }) => this.#isCached(file) || isRooted(file.mountId as MountId))
+      files.every(({ file }) => this.#deps.files.isCached(file) || isRooted(file.mountId as MountId))
     );
-  }
-
-  #isCached({ inodeId, contentVersion, sizeBytes }: FileDescriptor): boolean {
-    return this.#deps.blockMap.cachedBytes(inodeId, contentVersion, sizeBytes, this.#deps.blockSizeBytes) === sizeBytes;
   }
 
   async #snapshot(path: Path, signal: AbortSignal): Promise<Snapshot> {
@@ -263,27 +273,35 @@ export class Revisions {
     const provisionalUntilMs = isProvisional === true ? clock.monotonicMs() + homeCommitWaitMs : 0;
     const isRecorded = last?.isRecorded === true && last.commit === commit;
     const costMs = Math.max(last?.costMs ?? 0, clock.monotonicMs() - beganMs);
-    const snapshot = { index, commit, files: relative, costMs, provisionalUntilMs, listedMs, isRecorded };
+    const equivalents = this.#equivalentsOf(path, commit, files);
+    const snapshot = { index, commit, equivalents, files: relative, costMs, provisionalUntilMs, listedMs, isRecorded };
     this.#cache.set(path, snapshot);
     return snapshot;
   }
 
   /** A commit with too many files to retain is readable only while it is current. */
-  async #record(directoryInodeId: InodeId, snapshot: Snapshot): Promise<void> {
+  async #record(path: Path, directoryInodeId: InodeId, snapshot: Snapshot): Promise<void> {
     const { leadership } = this.#deps;
     const { commit, files } = snapshot;
     const { namespace } = leadership;
     if (snapshot.isRecorded || !leadership.leads || files.length === 0 || files.length > revisionFilesMax) return;
     if (namespace.revisions(directoryInodeId).at(-1)?.commit !== commit)
-      await this.#store(directoryInodeId, commit, files);
+      await this.#store(path, directoryInodeId, commit, files);
     snapshot.isRecorded = true;
   }
 
-  async #store(directoryInodeId: InodeId, commit: string, files: Revision["files"]): Promise<void> {
+  async #store(root: Path, directoryInodeId: InodeId, commit: string, files: Revision["files"]): Promise<void> {
     const { leadership, logger } = this.#deps;
     const { proposer, namespace } = leadership;
     const isKnown = namespace.revisions(directoryInodeId).some((each) => each.commit === commit);
-    await this.#saveHeld(directoryInodeId);
+    const metadata = JSON.stringify(
+      this.#equivalentsOf(
+        root,
+        commit,
+        files.map(({ file }) => file),
+      ),
+    );
+    await this.#saveHeld(root, directoryInodeId);
     try {
       await proposer.propose({
         kind: "record-revision",
@@ -301,7 +319,7 @@ export class Revisions {
           ...(file.digest === undefined ? {} : { digest: file.digest }),
           ...(file.sameAs === undefined ? {} : { sameAs: file.sameAs }),
         })),
-        metadata: "{}",
+        metadata,
         timeMs: proposer.nowMs(),
       });
       if (isKnown) this.replacedCount++;

@@ -220,7 +220,7 @@ export class TreeFiles implements JobFiles {
     const mayShare = !isRelaxed && leadership.leads && file.sizeBytes > file.blockSizeBytes;
     const lacksDigest =
       file.digest === undefined && leadership.sync.digests.isOpen(file, leadership.mountOfStatus(status));
-    if (!mayShare && (!lacksDigest || (isRelaxed && this.#isCached(file)))) return file;
+    if (!mayShare && (!lacksDigest || (isRelaxed && this.isCached(file)))) return file;
     const known = async (): Promise<FileDescriptor[]> => {
       const now = this.#leadership.namespace.get(status.inodeId);
       return [(now === undefined ? undefined : this.describe(now)) ?? file];
@@ -242,7 +242,7 @@ export class TreeFiles implements JobFiles {
     const leadership = this.#leadership;
     const { digests } = leadership.sync;
     const mountOf = (id: MountId) => leadership.mountById(id);
-    const isCached = (file: FileDescriptor): boolean => this.#isCached(file);
+    const isCached = (file: FileDescriptor): boolean => this.isCached(file);
     const isOpen = (file: FileDescriptor): boolean => digests.isOpen(file, mountOf(file.mountId)) && !isCached(file);
     let files = await known();
     if (!leadership.leads) {
@@ -264,7 +264,7 @@ export class TreeFiles implements JobFiles {
     return files;
   }
 
-  #isCached({ inodeId, contentVersion, sizeBytes, blockSizeBytes }: FileDescriptor): boolean {
+  isCached({ inodeId, contentVersion, sizeBytes, blockSizeBytes }: FileDescriptor): boolean {
     return this.#blockMap.cachedBytes(inodeId, contentVersion, sizeBytes, blockSizeBytes) === sizeBytes;
   }
 }

@@ -5,10 +5,16 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { compareCodePoints } from "../../base/compare.ts";
-import { HeadpondError, ignoring } from "../../base/errors.ts";
+import { defined } from "../../base/defined.ts";
+import { ignoring, isHeadpondError, messageOf } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
+import { type ModelVersion } from "../../base/models/aliases.ts";
+import { type Inspection } from "../../base/models/inspection.ts";
+import { belongsToModel, isModelWeights } from "../../base/models/model-files.ts";
 import { isVersionPath } from "../../base/models/model-roots.ts";
+import { type Revision } from "../../base/models/model-status.ts";
 import { commitPattern } from "../../base/models/name.ts";
+import { missingFile } from "../../base/models/uploads.ts";
 import {
   isOrderedName,
   isVersionName,
@@ -17,21 +23,30 @@ import {
   schemeOf,
   versionOrder,
 } from "../../base/models/version-names.ts";
-import { joinPath, type Path } from "../../base/path.ts";
+import { baseName, joinPath, type Path, relativePath } from "../../base/path.ts";
 import { isTagsDirectory } from "../../base/repository-mounts.ts";
+import { isUnusableVersion } from "../../under-store/under-store.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import { type DirectoryIndex, markerFiles, newestVersions } from "./directory-index.ts";
+import { commitsOf, type EarlierCommits } from "./earlier-commits.ts";
 import type { Manifests } from "./manifests.ts";
 import { shortSeriesMax } from "./model-finder.ts";
+import { type TreeFiles } from "./tree-files.ts";
 
+/** Tags that `main` passes over. */
+const passedMax = 8;
+const placeholderBytesMax = 1024;
 const commitsRememberedMax = 10_000;
 
 export type VersionDirectoriesDependencies = {
   readonly leadership: Pick<Leadership, "namespace" | "statFresh" | "mountOf" | "beforeList">;
   readonly servedAsMain: (model: Path) => Path | undefined;
-  readonly isRejected: (model: Path, version: Path) => boolean;
-  readonly manifests: Pick<Manifests, "isUploading" | "whyUnusable">;
+  readonly isRejected: (model: Path, version: ModelVersion) => boolean;
+  readonly earlier: Pick<EarlierCommits, "contentsOf">;
+  readonly files: Pick<TreeFiles, "known">;
+  readonly inspection: Pick<Inspection, "defectOf">;
+  readonly manifests: Pick<Manifests, "isUploading">;
   readonly hubRoot: Path | undefined;
   readonly directories: DirectoryIndex;
   readonly slices: Pick<TimeSlices, "pauseIfDue">;
@@ -46,18 +61,49 @@ export class VersionDirectories {
     this.#deps = dependencies;
   }
 
-  /** Throws `not-found` if `headpond publish` has not finished the version, or it no longer matches its manifest. */
-  async requirePublished(version: Path, signal: AbortSignal): Promise<void> {
-    const reason = await this.#deps.manifests.whyUnusable(version, signal);
-    if (reason !== undefined) throw new HeadpondError("not-found", `${version} is not published: ${reason}`);
+  /**
+   * Lists the version that `main` means, as fresh as the mount's sync policy requires. It passes over tags that their
+   * registry refuses or that have no whole model, and says so in `warning`. Undefined if `main` is no version directory.
+   */
+  async listMain<Listed extends Revision>(
+    model: Path,
+    list: (version: Path) => Promise<Listed>,
+    signal: AbortSignal,
+  ): Promise<Listed | undefined> {
+    const { leadership } = this.#deps;
+    const mount = leadership.mountOf(model);
+    const hasTags = mount !== undefined && isTagsDirectory(model, mount);
+    if (hasTags) await leadership.beforeList(model, mount, signal);
+    const passed = new Map<Path, string>();
+    const next = () => this.main(model, [...passed.keys()]);
+    for (let version = await next(); version !== undefined && passed.size < passedMax; version = await next()) {
+      try {
+        const listed = await list(version);
+        // The listing may reveal that the version was removed, or that it has rejected contents.
+        if ((await next()) !== version) continue;
+        const defect = hasTags ? await this.#defectOfTag(version, signal) : undefined;
+        const [newer] = passed;
+        const warning =
+          newer && `${model} means ${baseName(version)}, because ${baseName(newer[0])} cannot be used: ${newer[1]}`;
+        if (defect === undefined) return { ...listed, ...defined({ warning }) };
+        passed.set(version, defect);
+      } catch (error) {
+        if (isUnusableVersion(error)) passed.set(version, messageOf(error));
+        else if (!isHeadpondError(error, "not-found") || (await next()) === version) throw error;
+      }
+    }
+    // If none is better, the newest speaks for itself.
+    const [newest] = passed.keys();
+    return newest && list(newest);
   }
 
-  /** Call before `main`, for an answer that is as fresh as the mount's sync policy requires. */
-  async refreshTags(model: Path, signal: AbortSignal): Promise<void> {
-    const { leadership, servedAsMain } = this.#deps;
-    const mount = leadership.mountOf(model);
-    if (mount !== undefined && isTagsDirectory(model, mount) && servedAsMain(model) === undefined)
-      await leadership.beforeList(model, mount, signal);
+  /** Reads only weights that are small enough to be a placeholder, because any read may cost a whole layer. */
+  async #defectOfTag(version: Path, signal: AbortSignal): Promise<string | undefined> {
+    const { files, inspection } = this.#deps;
+    const known = await files.known(version, Number.POSITIVE_INFINITY, signal, belongsToModel);
+    const small = known.filter(({ path, sizeBytes }) => isModelWeights(path) && sizeBytes <= placeholderBytesMax);
+    const names = known.map(({ path }) => relativePath(path, version));
+    return missingFile(names) ?? inspection.defectOf(version, small, signal).catch(() => undefined);
   }
 
   /**
@@ -66,7 +112,9 @@ export class VersionDirectories {
    * Of a registry's tags it is the newest, if they have one order.
    */
   async main(model: Path, without: readonly Path[] = []): Promise<Path | undefined> {
-    const { leadership, directories, slices, servedAsMain, isRejected } = this.#deps;
+    const { leadership, directories, slices, servedAsMain, earlier } = this.#deps;
+    const isRejected = (series: Path, path: Path): boolean =>
+      this.#deps.isRejected(series, { path, ...defined({ contents: earlier.contentsOf(path) }) });
     const { namespace } = leadership;
     const served = servedAsMain(model);
     if (served !== undefined) return served === model ? undefined : served;
@@ -160,6 +208,6 @@ export class VersionDirectories {
   #commitsOf(directory: Path): string[] {
     const { namespace } = this.#deps.leadership;
     const status = namespace.find(directory);
-    return status === undefined ? [] : namespace.revisions(status.inodeId).map(({ commit }) => commit);
+    return status === undefined ? [] : namespace.revisions(status.inodeId).flatMap(commitsOf);
   }
 }

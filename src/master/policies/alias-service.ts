@@ -1,7 +1,15 @@
 /** RPC handlers that list, switch and remove aliases. The target of an alias must exist. */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
-import { type Alias, isSameVersion, type ModelVersion, mainName, splitAlias } from "../../base/models/aliases.ts";
+import {
+  type Alias,
+  isSameVersion,
+  type ModelVersion,
+  mainName,
+  splitAlias,
+  withoutContents,
+} from "../../base/models/aliases.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
 import type { Revision } from "../../base/models/model-status.ts";
 import { rolloutLimits } from "../../base/models/rollouts.ts";
@@ -37,7 +45,7 @@ export type AliasServiceDependencies = {
   /** Resolves when workers have reported their caches. */
   readonly settled: () => Promise<void>;
   readonly access: Pick<Access, "policy" | "requesterOf" | "nameOf">;
-  readonly rollouts: Pick<Rollouts, "decider" | "check" | "restore">;
+  readonly rollouts: Pick<Rollouts, "decider" | "check" | "restore" | "earlier">;
   readonly finder: Pick<ModelFinder, "holding">;
   readonly mirror: Pick<HomeMirror, "isOwnStore">;
   readonly files: Pick<TreeFiles, "follow">;
@@ -60,7 +68,11 @@ export class AliasService {
     const { historyMax = Number.POSITIVE_INFINITY } = request;
     const rejected = request.path === undefined ? aliases.rejected() : [];
     return {
-      aliases: found.map((alias) => ({ ...alias, history: alias.history.toReversed().slice(0, historyMax).reverse() })),
+      aliases: found.map((alias) => ({
+        ...alias,
+        ...defined({ servedCommit: this.#deps.rollouts.earlier.overwritten(alias.target) }),
+        history: alias.history.toReversed().slice(0, historyMax).reverse(),
+      })),
       ...(rejected.length > 0 && { rejected }),
     };
   }
@@ -77,20 +89,27 @@ export class AliasService {
     if (!isAtSite && leadership.namespace.find(path) !== undefined) {
       throw new HeadpondError("already-exists", `${path} already exists: an alias would hide it`);
     }
-    const to = await this.#version(series, request, context.signal);
-    this.#requirePermission(to, context);
+    const named = await this.#version(series, request, context.signal);
+    this.#requirePermission(named, context);
+    // A rollback to the served directory takes back a change to it that is in its waves.
+    const { target } = aliases.get(path) ?? {};
+    const staying = request.rollback === true && named.path !== series && named.path === target?.path && target;
+    const isOnEarlier = staying !== false && rollouts.earlier.overwritten(staying) !== undefined;
     // A site may be cut off, and its workers verify what they have.
-    if (request.check !== false && !isAtSite)
-      await this.#requireValid(path, to, request.check === true, context.signal);
+    if (request.check !== false && !isAtSite && !isOnEarlier)
+      await this.#requireValid(path, named, request.check === true, context.signal);
     const loads = await rollouts.decider.loadsOf(series, context.signal);
     const driving = loads.driving(name);
+    const contents = named.contents ?? rollouts.earlier.contentsOf(named.path, named.commit);
+    const chosen = driving.length > 0 ? { ...named, ...defined({ contents }) } : withoutContents(named);
+    const to = isOnEarlier ? staying : chosen;
     const operator = {
       by: access.nameOf(context),
       nowMs: leadership.proposer.nowMs(),
       epoch: rollouts.restore.epoch,
     };
     if (name.name === mainName && driving.length === 0 && aliases.get(path) === undefined) {
-      return this.#setLatestUpload(series, to, request.rollback === true, operator);
+      return this.#setLatestUpload(series, { ...to, ...defined({ contents }) }, request.rollback === true, operator);
     }
     if (isAtSite && request.whenReady === true && !loads.isCached(to, series)) {
       const remedy = "roll back at home, or add --now to read it from there";
@@ -103,13 +122,13 @@ export class AliasService {
         isSameVersion(now.serving, to, series) || (whenReady && isSameVersion(aliasOf(now)?.next, to, series));
       if (!isRepeat) checkVersion(path, aliasOf(now), request.ifVersion);
       const isRollback = request.rollback ?? (driving.length > 0 && goesBack(now, to));
-      const chosen = choose(
+      const after = choose(
         now,
         { to, isRollback, whenReady, heldAt: newest && { path: newest.path, commit: newest.commit } },
         operator,
       );
       // After a site has left, home may take its aliases back, unless they have since been set in another store.
-      return mirror.isOwnStore(to.path) ? { ...chosen, isFromHome: undefined } : chosen;
+      return mirror.isOwnStore(to.path) ? { ...after, isFromHome: undefined } : after;
     });
     // An alias that no policy drives may point to a rejected version, to examine it.
     if (driving.length > 0) await aliases.accept(series, to);
@@ -151,7 +170,10 @@ export class AliasService {
       throw new HeadpondError("invalid", `main is reserved for the latest upload that is not rejected: ${remedy}`);
     }
     await aliases.accept(series, to);
-    const rejected = later.map((path) => ({ path }));
+    const rejected = later.map((path) => {
+      const contents = this.#deps.rollouts.earlier.contentsOf(path);
+      return { path, ...(contents !== undefined && contents !== to.contents && { contents }) };
+    });
     await aliases.names.change(name, (now) => chooseUpload(now, to, rejected, operator));
     return { path: pathOf(name), target: to, version: 0, history: [] };
   }

@@ -6,6 +6,7 @@
 import { HeadpondError } from "../../base/errors.ts";
 import {
   type Alias,
+  isRejectedIn,
   type ModelVersion,
   mainName,
   mayHaveAlias,
@@ -15,7 +16,6 @@ import {
 import { isWithin, joinPath, type Path, pathNames, rootPath } from "../../base/path.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { accept, mayHaveRejected } from "../rollout/commands.ts";
-import { isAmong, pathOf } from "../rollout/state.ts";
 import type { HomeMirror } from "./home-mirror.ts";
 import { aliasOf, NameStore, type NameStoreParts } from "./name-store.ts";
 
@@ -87,14 +87,16 @@ export class AliasStore {
       .flatMap(({ series, rejected }) =>
         rejected
           .filter(({ path }) => isWithin(path, series))
-          .map(({ path, commit = "" }) => (path === series ? { path, commit } : { path })),
+          .map(({ path, commit = "", isChange }) =>
+            path === series || isChange === true ? { path, commit } : { path },
+          ),
       );
   }
 
   isRejected(series: Path, version: ModelVersion): boolean {
     return this.names
       .of(series)
-      .some((state) => isAmong(state.rejected, version, series) || mayHaveRejected(state, version));
+      .some((state) => isRejectedIn(state.rejected, version, series) || mayHaveRejected(state, version));
   }
 
   /** Lifts the rejection of a version under every name of its model. */
@@ -126,10 +128,8 @@ export class AliasStore {
     return undefined;
   }
 
-  /** Resolves a client's revision: an alias name, or a commit that an alias points to or once pointed to. */
-  named(series: Path, revision: string): ModelVersion | undefined {
-    const alias = this.get(pathOf({ series, name: revision }));
-    if (alias !== undefined) return alias.target;
+  /** The version with this commit that an alias points to or once pointed to. */
+  withCommit(series: Path, revision: string): ModelVersion | undefined {
     for (const { target, history } of this.of(series)) {
       const known = [target, ...history.map(({ to }) => to)].find(({ commit }) => commit === revision);
       if (known !== undefined) return known;

@@ -2,7 +2,6 @@
 
 import { Inspection } from "../../base/models/inspection.ts";
 import { homeOwner } from "../../base/models/policies.ts";
-import type { ShardIndexes } from "../../base/models/shard-indexes.ts";
 import { type Path, rootPath } from "../../base/path.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import { FileReader, type FileReaderDependencies } from "../models/file-reader.ts";
@@ -33,6 +32,7 @@ const measuredModelsMax = 200;
 
 type Made =
   | "trees"
+  | "reader"
   | "versions"
   | "lines"
   | "publishing"
@@ -67,22 +67,21 @@ type Parts = Omit<RolloutControllerDependencies, Made> &
     readonly namespace: ConstructorParameters<typeof RevisionTrees>[0]["namespace"];
     readonly blockMap: ConstructorParameters<typeof RevisionTrees>[0]["blockMap"];
     readonly revisions: ConstructorParameters<typeof RevisionTrees>[0]["revisions"];
-    readonly shardIndexes: ShardIndexes;
+    readonly inspection: Pick<Inspection, "defectOf">;
     readonly clusterId: string;
     readonly metrics: Metrics;
     readonly hubRoot: Path | undefined;
     readonly publishingLimits: PublishingDependencies["limits"];
   };
 
-export function makeRollouts(parts: Parts & { readonly manifests: Pick<Manifests, "whyIncomplete"> }) {
+export function makeRollouts(parts: Parts & { readonly manifests: Pick<Manifests, "compare"> }) {
   const { namespace, terms, clock, publishingLimits: limits = {} } = parts;
   const versions = new VersionStore({ ...parts, isThere: (path) => namespace.find(path) !== undefined });
   const trees = new RevisionTrees(parts);
   const reader = new FileReader(parts);
-  const contents = new Inspection(reader, parts.shardIndexes);
   const inspection: Pick<Inspection, "defectOf"> = {
     defectOf: async (root, files, signal) =>
-      (await parts.manifests.whyIncomplete(root, signal)) ?? contents.defectOf(root, files, signal),
+      (await parts.manifests.compare(root, signal)).defect ?? parts.inspection.defectOf(root, files, signal),
   };
   const policies = new PolicyStore(parts);
   const hasNamesFrom = (timeMs: number): boolean =>
@@ -92,7 +91,7 @@ export function makeRollouts(parts: Parts & { readonly manifests: Pick<Manifests
       .some(({ policy }) => (policy.alias !== undefined || policy.owner === homeOwner) && policy.changedMs <= timeMs);
   const restore = new RestoreHold({ ...parts, hasNamesFrom });
   const lines = new PolicyVersions({ ...parts, trees, versions });
-  const publishing = new Publishing({ ...parts, inspection, trees, versions, limits });
+  const publishing = new Publishing({ ...parts, inspection, reader, trees, versions, limits });
   const ready = new ReadyNotices({ ...parts, quietMs: limits.quietMs ?? limitsDefault.quietMs });
   const readiness = new Readiness(parts);
   const reports = new RolloutReports({ terms, readiness });
@@ -119,6 +118,7 @@ export function makeRollouts(parts: Parts & { readonly manifests: Pick<Manifests
   return {
     controller: new RolloutController({ ...all, decider }),
     check: new VersionCheck({ ...all, inspection }),
+    earlier: parts.earlier,
     decider,
     policies,
     versions,

@@ -7,7 +7,7 @@
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
-import { type Alias, isSameVersion, mainName, splitAlias } from "../../base/models/aliases.ts";
+import { type Alias, isSameVersion, mainName, splitAlias, withoutContents } from "../../base/models/aliases.ts";
 import { Mutex } from "../../base/mutex.ts";
 import type { Path } from "../../base/path.ts";
 import { eventsOf } from "../rollout/events.ts";
@@ -21,7 +21,7 @@ const otherNamesMax = 200_000;
 /** `version` counts the changes that `Alias` shows. */
 export type StoredName = NameState & { readonly version?: number };
 type AliasDocument = Alias & {
-  readonly rollout?: Pick<NameState, "next" | "finishing" | "rejected" | "sites" | "pausedBy" | "epoch">;
+  readonly rollout?: Pick<NameState, "next" | "finishing" | "rejected" | "sites" | "pausedBy" | "epoch" | "notice">;
 };
 
 export type NameStoreParts = StoredDocumentsParts & {
@@ -77,7 +77,8 @@ export class NameStore {
       const before = this.get(name);
       const after = step(before);
       if (after === before || textOf(after) === textOf(before)) return before;
-      const shown = (state: NameState): string => JSON.stringify([state.serving, pendingOf(state)]);
+      const shown = (state: NameState): string =>
+        JSON.stringify([state.serving && withoutContents(state.serving), pendingOf(state)]);
       const version = after.serving === undefined ? 0 : (before.version ?? 0) + Number(shown(after) !== shown(before));
       this.#requirePossible(before, after);
       await this.#announce(before, after);
@@ -121,12 +122,13 @@ export class NameStore {
   /** If both documents exist, the alias's counts. So the order of the two commands makes a move between them atomic. */
   async #write(state: StoredName): Promise<void> {
     const path = pathOf(state);
-    const { next, finishing, rejected, sites, pausedBy, epoch, serving } = state;
+    const { next, finishing, rejected, sites, pausedBy, epoch, notice, serving } = state;
     const alias = isAlias(state) ? aliasOf(state) : undefined;
-    const isPlain = (next ?? finishing ?? pausedBy ?? epoch) === undefined && rejected.length + sites.length === 0;
+    const isPlain =
+      (next ?? finishing ?? pausedBy ?? epoch ?? notice) === undefined && rejected.length + sites.length === 0;
     if (alias !== undefined) {
       await this.#aliases.change(path, () =>
-        isPlain ? alias : { ...alias, rollout: { next, finishing, rejected, sites, pausedBy, epoch } },
+        isPlain ? alias : { ...alias, rollout: { next, finishing, rejected, sites, pausedBy, epoch, notice } },
       );
     }
     await this.#others.change(path, () =>
@@ -175,6 +177,17 @@ function pendingOf({ next }: NameState): Alias["next"] {
   return next === undefined || next.kind === "policy" ? undefined : { ...next.to, by: next.by };
 }
 
-function textOf({ serving, next, finishing, rejected, sites, heldAt, pausedBy, epoch, isFromHome }: NameState): string {
-  return JSON.stringify([serving, next, finishing, rejected, sites, heldAt, pausedBy, epoch, isFromHome]);
+function textOf({
+  serving,
+  next,
+  finishing,
+  rejected,
+  sites,
+  heldAt,
+  pausedBy,
+  epoch,
+  isFromHome,
+  notice,
+}: NameState): string {
+  return JSON.stringify([serving, next, finishing, rejected, sites, heldAt, pausedBy, epoch, isFromHome, notice]);
 }

@@ -113,7 +113,7 @@ export class PolicyDecider {
       rules,
       aliases: aliases.all(),
       rolledOut: [...aliases.names.all().flatMap(neededByRollout), ...ofHome].map(({ path }) => path),
-      waits: (model, series, rule) => publishing.waits(model, series, rule),
+      waits: (model, series, rule, served) => publishing.waits(model, series, rule, served),
       signal,
     };
   }

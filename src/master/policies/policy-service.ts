@@ -324,9 +324,8 @@ export class PolicyService {
     return models.map((model) => {
       const policy = (governing(model.path, rules)?.rule ?? ownedRules(model.path, rules)[0])?.policy.name;
       const names = (named.get(model.path) ?? [])
-        .map(({ path, target }) => ({ ...splitAlias(path), target }))
-        .filter(({ series, target }) => isSameVersion(target, { path: model.path, commit: model.version }, series))
-        .map(({ name }) => name);
+        .filter((alias) => (rollouts.earlier.servedBy(alias) ?? model.version) === model.version)
+        .map(({ path }) => splitAlias(path).name);
       return {
         ...model,
         ...(names.length === 0 ? {} : { aliases: names }),

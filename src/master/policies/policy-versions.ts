@@ -5,7 +5,13 @@
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
-import { type Alias, isSameVersion, type ModelVersion, versionBefore } from "../../base/models/aliases.ts";
+import {
+  type Alias,
+  isSameOrChanged,
+  isSameVersion,
+  type ModelVersion,
+  versionBefore,
+} from "../../base/models/aliases.ts";
 import { refPath } from "../../base/models/hub-layout.ts";
 import {
   hubRootDefault,
@@ -34,13 +40,18 @@ import { isUnusableVersion } from "../../under-store/under-store.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { CachedModels } from "../models/cached-models.ts";
 import { isInWholeHub, keepsCommits } from "../models/commits.ts";
+import { committedFiles } from "../models/committed-files.ts";
 import type { DirectoryIndex, Listing } from "../models/directory-index.ts";
+import { type EarlierCommits } from "../models/earlier-commits.ts";
 import { type ModelFinder, shortSeriesMax } from "../models/model-finder.ts";
+import { contentsOf } from "../models/needed-files.ts";
 import { defaultSelection, subsetOf } from "../models/subsets.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { Model } from "../models/unit-scan.ts";
+import { neededByRollout, withoutNext } from "../rollout/state.ts";
 import { arrangeVersions, compareVersions } from "../rollout/version-order.ts";
-import type { Governing, ModelVersions, Rule, Version } from "../rollout/versions.ts";
+import { type Governing, isInStore, type ModelVersions, type Rule, type Version } from "../rollout/versions.ts";
+import { refusesChanges } from "../state/mount-options.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { AliasStore } from "./alias-store.ts";
 import type { HomeMirror } from "./home-mirror.ts";
@@ -49,8 +60,8 @@ import type { RevisionTrees } from "./revision-trees.ts";
 import { type PublishedVersion, readyMsFor, type VersionStore } from "./version-store.ts";
 import { neededByAlias, visitedVersions } from "./visited-versions.ts";
 
-/** Returns the reason why an unpublished version is incomplete. */
-type Waits = (model: Model, series: Path, rule: Rule | undefined) => string | undefined;
+/** Returns the reason why an unpublished version is incomplete. `served`: earlier contents of it that a name can stay on. */
+type Waits = (model: Model, series: Path, rule: Rule | undefined, served?: Version) => string | undefined;
 /** A series of which only some versions were visited. */
 export type LongSeries = { readonly series: Path; readonly listing: Listing; readonly visited: ReadonlySet<string> };
 export type Scope = {
@@ -71,6 +82,8 @@ type Context = {
   /** The versions that are visited for the aliases. */
   readonly needed: readonly Path[];
   readonly leading: ReadonlyMap<Path, readonly ModelVersion[]>;
+  /** Also what sites serve, and what an abort returns to. */
+  readonly served: ReadonlyMap<Path, readonly ModelVersion[]>;
   readonly rollbacks: ReadonlyMap<Path, readonly ModelVersion[]>;
   readonly left: ReadonlyMap<Path, readonly (ModelVersion & { readonly timeMs: number })[]>;
 };
@@ -95,7 +108,8 @@ export type PolicyVersionsDependencies = {
   readonly mirror: Pick<HomeMirror, "model">;
   readonly trees: RevisionTrees;
   readonly versions: VersionStore;
-  readonly aliases: Pick<AliasStore, "get" | "of">;
+  readonly aliases: Pick<AliasStore, "get" | "of" | "names">;
+  readonly earlier: EarlierCommits;
   readonly slices: Pick<TimeSlices, "forEach">;
   readonly hubRoot?: Path | undefined;
 };
@@ -264,7 +278,10 @@ export class PolicyVersions {
       aliases.flatMap((alias) => versionBefore(alias) ?? []),
       byPath,
     );
+    const states = aliases.flatMap(({ path }) => this.#deps.aliases.names.find(path) ?? []);
+    const served = [...leading, ...states.flatMap((state) => neededByRollout(withoutNext(state)))];
     this.#context = {
+      served: Map.groupBy(served, byPath),
       rules,
       aliases,
       needed: aliases.flatMap(neededByAlias),
@@ -283,13 +300,15 @@ export class PolicyVersions {
     if (last?.context === context && last.entries === entries) return last;
     const found = governing(model.path, context.rules);
     // A version is published once for all policies, so the governing policy's marker applies to the owners too.
-    const versions = this.#versionsOf(model, series, entries, context, () => waits(model, series, found?.rule));
+    const versions = this.#versionsOf(model, series, entries, context, (served) =>
+      waits(model, series, found?.rule, served),
+    );
     const level = this.#deps.leadership.namespace.featureLevel;
     const views = [
       { found, versions: versions.map((version) => withSelection(version, found?.rule.policy.selection, level)) },
       ...ownedRules(model.path, context.rules).map((rule) => ({
         found: { rule, rivals: [] },
-        versions: versions.map((version) => forOwner(version, rule, entries, level)),
+        versions: versions.map((version) => forOwner(version, rule, this.#entryOf(version), level)),
       })),
     ];
     const seen = { context, entries, series, views };
@@ -302,8 +321,8 @@ export class PolicyVersions {
     { path, commit, files }: Model,
     series: Path,
     all: readonly PublishedVersion[],
-    { leading, rollbacks, left }: Context,
-    waits: () => string | undefined,
+    { leading, served, rollbacks, left }: Context,
+    waits: (served: Version | undefined) => string | undefined,
   ): Version[] {
     const { trees } = this.#deps;
     const isSame = (other: ModelVersion, version: ModelVersion): boolean => isSameVersion(other, version, series);
@@ -311,26 +330,31 @@ export class PolicyVersions {
       const times = (left.get(path) ?? []).filter((from) => isSame(from, version)).map(({ timeMs }) => timeMs);
       return {
         isAliased: leading.get(path)?.some((target) => isSame(target, version)) === true,
-        isRollback: rollbacks.get(path)?.some((target) => isSame(target, version)) === true,
+        isRollback: rollbacks.get(path)?.some((target) => isSameOrChanged(target, version, series)) === true,
         ...(times.length === 0 ? {} : { leftMs: Math.max(...times) }),
       };
     };
     const entries = all.filter((entry) => entry.path === path);
-    const entry = entries.find((candidate) => candidate.commit === commit);
+    const contents = contentsOf({ path, files });
+    const entry = this.#entryOf({ series, path, commit, contents });
+    const changed =
+      path === series ? [] : this.#overwritten(series, { path, commit, contents }, served.get(path) ?? []);
     const kind = path === series && keepsCommits(path, this.#deps.leadership) ? { isImmutable: true } : {};
     const now: Version = {
       series,
       path,
       commit,
+      contents,
       files,
       isCurrent: true,
       publishedMs: entry?.publishedMs,
       readyMs: entry?.readyMs,
-      waits: entry === undefined ? waits() : undefined,
+      waits: entry === undefined ? waits(changed.findLast(isInStore)) : undefined,
       ...kind,
-      ...known({ path, commit }),
+      ...known({ path, commit, contents }),
     };
-    if (path !== series) return [now];
+    // Contents that no worker has any more are as usable as those that have replaced them.
+    if (path !== series) return [...changed.map((old) => (isInStore(old) ? old : { ...old, waits: now.waits })), now];
     const noted = new Map<string, { readonly publishedMs?: number; readonly readyMs?: number }>();
     // An alias may point to a commit that no policy has seen.
     const needed = [...(leading.get(path) ?? []), ...(rollbacks.get(path) ?? [])].flatMap(({ commit }) => commit ?? []);
@@ -344,7 +368,8 @@ export class PolicyVersions {
       try {
         const { publishedMs, readyMs } = old;
         const shared = { series, path, commit: old.commit, isCurrent: false, publishedMs, readyMs, ...kind };
-        return [{ ...shared, files: trees.filesOf(path, old.commit), ...known(old) }];
+        const version = { ...shared, files: trees.filesOf(path, old.commit), ...known(old) };
+        return [{ ...version, contents: contentsOf(version) }];
       } catch (error) {
         // The commit is no longer stored.
         if (!isHeadpondError(error, "not-found")) throw error;
@@ -352,6 +377,29 @@ export class PolicyVersions {
       }
     });
     return [...stored, now];
+  }
+
+  /** The earlier contents of a version directory that names stay on. */
+  #overwritten(series: Path, present: ModelVersion, served: readonly ModelVersion[]): Version[] {
+    const { earlier, leadership } = this.#deps;
+    const { path } = present;
+    const others = served.filter((each) => !isSameVersion(each, present, series));
+    return [...new Set(others.flatMap((each) => earlier.overwritten(each) ?? []))].flatMap((commit) => {
+      const all = committedFiles(leadership.namespace, path, commit);
+      if (all.length === 0) return [];
+      const { files, isLoadable } = earlier.remainsOf(path, all);
+      const version = { series, path, commit, contents: contentsOf({ path, files: all }) };
+      const { publishedMs = 0, readyMs } = this.#entryOf(version) ?? {};
+      return { ...version, files, publishedMs, readyMs, isCurrent: false, isImmutable: isLoadable, isAliased: true };
+    });
+  }
+
+  /** Under `changes=refuse`, housekeeping is checked like any change. */
+  #entryOf(version: Pick<Version, "series" | "path" | "commit" | "contents">): PublishedVersion | undefined {
+    const { versions, leadership } = this.#deps;
+    const entry = versions.of(version.series).find((each) => versions.isEntryOf(each, version));
+    if (entry === undefined || entry.commit === version.commit) return entry;
+    return refusesChanges(leadership.mountOf(version.path)?.options ?? {}) ? undefined : entry;
   }
 
   /** `list` reads a version that was never listed from its store. Without it, the search ends at such a version. */
@@ -434,8 +482,7 @@ export class PolicyVersions {
   }
 }
 
-function forOwner(version: Version, { policy }: Rule, entries: readonly PublishedVersion[], level: number): Version {
-  const entry = entries.find(({ path, commit }) => path === version.path && commit === version.commit);
+function forOwner(version: Version, { policy }: Rule, entry: PublishedVersion | undefined, level: number): Version {
   const readyMs = readyMsFor(entry, policy.name);
   return withSelection({ ...version, ownedPolicy: policy.name, readyMs }, policy.selection, level);
 }

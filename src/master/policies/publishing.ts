@@ -10,17 +10,21 @@ import { toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import type { Inspection } from "../../base/models/inspection.ts";
+import { isModelWeights } from "../../base/models/model-files.ts";
 import { halfReplaced, requirementsOf } from "../../base/models/uploads.ts";
 import { type Path, relativePath } from "../../base/path.ts";
+import { showsTags } from "../../base/repository-mounts.ts";
 import { Slots } from "../../base/slots.ts";
 import { formatDuration } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
+import { type FileReader } from "../models/file-reader.ts";
 import { commitFilesMax, type Revisions } from "../models/revisions.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { Model } from "../models/unit-scan.ts";
 import { whyIncomplete } from "../rollout/completeness.ts";
+import { type RolloutFacts } from "../rollout/facts.ts";
 import { namesOf } from "../rollout/version-order.ts";
 import type { Rule } from "../rollout/versions.ts";
 import type { Notices } from "../state/notices.ts";
@@ -47,6 +51,10 @@ export const publishingLimits: PublishingLimits = {
   checksAtOnce: 8,
 };
 
+/** A repair is noticed within this time, however old the defect is. */
+const restMsMax = 30_000;
+const sampleBytes = 16 * 1024;
+const samplesPerFile = 4;
 const seenMax = 100_000;
 
 type Seen = {
@@ -58,17 +66,30 @@ type Seen = {
   isChecking: boolean;
   /** Undefined until its contents have been read. */
   inspected: { readonly defect: string | undefined } | undefined;
+  /** The earlier commit, while some of its shards have been replaced and others have not. */
+  halfReplaced?: string | undefined;
+  /** The replaced shards seem to have their earlier bytes, as after a repair. */
+  isRestored?: boolean;
+  /** At the last check. */
+  wasDefective?: boolean;
   /** The error of the last check, if that failed. */
   failure: string | undefined;
 };
 
-type Due = { readonly model: Model; readonly series: Path; readonly seen: Seen; readonly signal: AbortSignal };
+type Due = {
+  readonly model: Model;
+  readonly series: Path;
+  readonly seen: Seen;
+  readonly signal: AbortSignal;
+  readonly isDefective: boolean;
+};
 
 export type PublishingDependencies = StoredDocumentsParts & {
   readonly namespace: Pick<Namespace, "mountWithSecrets">;
   readonly files: Pick<TreeFiles, "collect" | "mountsOf">;
   readonly inspection: Pick<Inspection, "defectOf">;
   readonly revisions: Pick<Revisions, "find">;
+  readonly reader: Pick<FileReader, "readCached">;
   readonly trees: RevisionTrees;
   readonly versions: VersionStore;
   readonly notices: Notices;
@@ -101,46 +122,65 @@ export class Publishing {
     this.#checks = new Slots({ name: "checks", limit, reserve: { perStore: 1 }, waitersMax: Number.POSITIVE_INFINITY });
   }
 
-  /** The reason why the version is incomplete; undefined if it appears complete. */
-  waits({ path, commit, files, unfinished }: Model, series: Path, rule: Rule | undefined): string | undefined {
+  /** The reason why the version is incomplete; undefined if it appears complete. `served`: see `Waits`. */
+  waits(
+    { path, commit, files, unfinished }: Model,
+    series: Path,
+    rule: Rule | undefined,
+    served?: { readonly commit: string },
+  ): string | undefined {
     const seen = this.#see(path, commit);
     const names = namesOf({ path, files });
+    seen.halfReplaced = undefined;
     const missing = whyIncomplete({ names, unfinished }, { marker: rule?.policy.marker }) ?? seen.inspected?.defect;
     if (missing !== undefined) return missing;
-    const before =
-      path === series ? this.#deps.versions.of(series).findLast((version) => version.path === path) : undefined;
-    if (before === undefined) return undefined;
-    // A mount's root moves atomically, so its unchanged shards are intended.
-    if (files.every(({ mountId }) => this.#deps.namespace.mountWithSecrets(mountId)?.root !== undefined))
+    const before = path === series ? this.#deps.versions.of(series).findLast((each) => each.path === path) : served;
+    if (before === undefined || seen.isRestored === true) return undefined;
+    // A mount's root or a tag moves atomically, so its unchanged shards are intended.
+    const mounts = files.map(({ mountId }) => this.#deps.namespace.mountWithSecrets(mountId));
+    if (mounts.every((mount) => mount !== undefined && (mount.root !== undefined || showsTags(mount))))
       return undefined;
     const quietMs = this.#deps.clock.monotonicMs() - seen.sinceMs;
     if (quietMs >= this.#limits.halfReplacedMs) return undefined;
     const half = halfReplaced(namedFiles(files, path), this.#filesOf(path, before.commit));
+    seen.halfReplaced = half && before.commit;
     return half === undefined
       ? undefined
       : `${half}: it will be accepted as is after ${formatDuration(this.#limits.halfReplacedMs)}`;
   }
 
   /** Whether the contents of an unpublished version have been read, and with what error if they could not be. */
-  progressOf({ path, commit }: Model): { readonly isInspected: boolean; readonly failure: string | undefined } {
+  progressOf({ path, commit }: Model): ReturnType<RolloutFacts["checkOf"]> {
     const known = this.#state().seen.get(path);
     const seen = known?.commit === commit ? known : undefined;
-    return { isInspected: seen?.inspected !== undefined, failure: seen?.failure };
+    return {
+      isInspected: seen?.inspected !== undefined,
+      failure: seen?.failure,
+      isHalfReplaced: seen?.halfReplaced !== undefined,
+    };
   }
 
-  /** Lists a version with a defect again, ever less often, because its upload may still be running. */
+  /** Lists a version with a defect again, without publishing it. An upload that only lacks files waits for the sync. */
   recheck(model: Model, series: Path, signal: AbortSignal): void {
     const seen = this.#state().seen.get(model.path);
-    if (seen?.commit === model.commit && seen.inspected?.defect !== undefined) this.confirm(model, series, signal);
+    const wasPublished = this.#deps.versions.of(series).some(({ path }) => path === model.path && path !== series);
+    if (seen?.commit === model.commit && (seen.inspected?.defect !== undefined || wasPublished))
+      this.#queue({ model, series, seen, signal, isDefective: true });
   }
 
   /** Checks the version against its under store in the background, then publishes it. */
   confirm(model: Model, series: Path, signal: AbortSignal): void {
     const seen = this.#see(model.path, model.commit);
+    if (seen.wasDefective === true) Object.assign(seen, { nextMs: 0, wasDefective: false });
+    this.#queue({ model, series, seen, signal, isDefective: false });
+  }
+
+  #queue(due: Due): void {
+    const { model, seen } = due;
     if (seen.isChecking || this.#deps.clock.monotonicMs() < seen.nextMs) return;
     const { path } = model;
     const isQueued = this.#state().due.has(path);
-    this.#state().due.set(path, { model, series, seen, signal });
+    this.#state().due.set(path, due);
     if (!isQueued) void this.#checks.run({ store: this.#deps.files.mountsOf(path) }, () => this.#checkDue(path));
   }
 
@@ -149,10 +189,10 @@ export class Publishing {
     const due = this.#state().due.get(path);
     this.#state().due.delete(path);
     if (due === undefined || due.signal.aborted) return;
-    const { model, series, seen, signal } = due;
+    const { seen, signal } = due;
     seen.isChecking = true;
     try {
-      await this.#check(model, series, seen, signal);
+      await this.#check(due);
       seen.failure = undefined;
     } catch (thrown) {
       const error = toHeadpondError(thrown);
@@ -162,13 +202,14 @@ export class Publishing {
     seen.isChecking = false;
   }
 
-  async #check(model: Model, series: Path, seen: Seen, signal: AbortSignal): Promise<void> {
-    const { files, inspection, revisions, versions, notices, clock } = this.#deps;
+  async #check({ model, series, seen, signal, isDefective }: Due): Promise<void> {
+    const { files, inspection, revisions, versions, notices, trees, reader, clock } = this.#deps;
     const { path, commit } = model;
     const { quietMs, retryMs } = this.#limits;
     const nowMs = clock.monotonicMs();
     const isQuiet = nowMs - seen.sinceMs >= quietMs;
-    const restMs = Math.max(retryMs, seen.inspected?.defect === undefined ? 0 : (nowMs - seen.sinceMs) / 2);
+    const restMs = Math.max(retryMs, isDefective ? Math.min(restMsMax, (nowMs - seen.sinceMs) / 2) : 0);
+    seen.wasDefective = isDefective;
     seen.nextMs = isQuiet ? nowMs + restMs : seen.sinceMs + quietMs;
     if (isQuiet) {
       // List the store again: a file that has grown since has a new id.
@@ -181,7 +222,9 @@ export class Publishing {
     } else void this.#starts.record(path, commit, nowMs - seen.sinceMs);
     // A manifest can arrive or be removed without a new commit.
     seen.inspected = { defect: await inspection.defectOf(path, model.files, signal) };
-    if (!isQuiet || seen.inspected.defect !== undefined) return;
+    if (seen.halfReplaced !== undefined && seen.inspected.defect === undefined)
+      seen.isRestored ??= await seemRestored(trees.filesOf(path, seen.halfReplaced), model.files, reader, signal);
+    if (!isQuiet || isDefective || seen.inspected.defect !== undefined) return;
     // This also stores the commit's file list.
     const found = await revisions.find(path, "main", signal);
     if (found.commit !== commit) return;
@@ -215,4 +258,26 @@ function namedFiles(
   root: Path,
 ): readonly { readonly path: string; readonly id: FileVersionId }[] {
   return files.map((file) => ({ path: relativePath(file.path, root), id: file.id }));
+}
+
+/** Compares samples of each replaced weights file with the copy that workers have cached. */
+async function seemRestored(
+  before: readonly FileDescriptor[],
+  now: readonly FileDescriptor[],
+  reader: PublishingDependencies["reader"],
+  signal: AbortSignal,
+): Promise<boolean> {
+  const earlier = new Map(before.map((file) => [file.path, file]));
+  for (const file of now.filter(({ path }) => isModelWeights(path))) {
+    const old = earlier.get(file.path);
+    if (old === undefined || old.id === file.id) continue;
+    if (old.sizeBytes !== file.sizeBytes) return false;
+    for (let sample = 1; sample <= samplesPerFile; sample++) {
+      const position = Math.floor((file.sizeBytes * sample) / (samplesPerFile + 1));
+      const length = Math.min(sampleBytes, file.sizeBytes - position);
+      const read = (each: FileDescriptor) => reader.readCached(each, position, length, signal);
+      if (Buffer.compare(await read(old), await read(file)) !== 0) return false;
+    }
+  }
+  return true;
 }

@@ -94,7 +94,7 @@ class TermState {
   changes = 0;
   readonly fulfilled = new Set<string>();
   fulfilledTag = "";
-  /** Per model: the current commit when its older commits were last renewed. */
+  /** Per model: its commits when the older ones were last renewed. */
   readonly renewedAt = new Map<Path, string>();
 }
 
@@ -220,12 +220,11 @@ export class RolloutController implements PolicyDemands {
   async #apply(verdicts: readonly Verdict[], loads: NameLoads, signal: AbortSignal): Promise<boolean> {
     const { publishing, driver, slices } = this.#deps;
     for (const verdict of verdicts) {
-      const { series, policies, unchecked, arrived } = verdict;
+      const { series, policies, unchecked, defective, arrived } = verdict;
       for (const { decision } of policies) {
         if (decision.versions.some(({ isCurrent }) => !isCurrent)) await this.#renewCommits(decision);
-        const uploading = uploadOf(decision);
-        if (uploading !== undefined) publishing.recheck(uploading, series, signal);
       }
+      for (const version of defective) publishing.recheck(version, series, signal);
       for (const version of unchecked) publishing.confirm(version, series, signal);
       for (const { decision, version } of arrived) await this.#markReady(version, decision.governing?.rule as Rule);
       await driver.apply(verdict, loads, signal);
@@ -317,10 +316,10 @@ export class RolloutController implements PolicyDemands {
 
   async #markReady(version: Version, { policy, spread }: Rule): Promise<void> {
     const { versions, ready, policies } = this.#deps;
-    const { series, path, commit } = version;
+    const { path, commit } = version;
     if (policy.owner === undefined) {
       if (spread !== undefined) await ready.announce({ path, commit, files: wantedFiles(version) });
-      await versions.ready(series, path, commit);
+      await versions.ready(version);
     } else {
       // The retained versions, and one for a rollback.
       const marksMax = (policy.keep ?? 1) + 1;
@@ -333,9 +332,9 @@ export class RolloutController implements PolicyDemands {
 
   /** Only a directory's last few commits are stored, and reads during an upload can record one per file. */
   async #renewCommits({ series, versions, held }: Decision): Promise<void> {
-    const now = versions.at(-1);
+    const now = versions.map(({ commit }) => commit).join();
     const overwritten = versions.filter((each) => !each.isCurrent && (each.isRollback === true || held.includes(each)));
-    if (now === undefined || overwritten.length === 0 || this.#state().renewedAt.get(series) === now.commit) return;
+    if (overwritten.length === 0 || this.#state().renewedAt.get(series) === now) return;
     for (const { path, commit } of overwritten) await this.#deps.revisions.renew(path, commit);
     // The core compares with these.
     for (const { heldAt } of this.#deps.aliases.of(series)) {
@@ -343,25 +342,19 @@ export class RolloutController implements PolicyDemands {
         await this.#deps.revisions.renew(series, heldAt.commit);
     }
     if (this.#state().renewedAt.size >= remembersMax) this.#state().renewedAt.clear();
-    this.#state().renewedAt.set(series, now.commit);
+    this.#state().renewedAt.set(series, now);
   }
 }
 
 /** Whether a model may advance with time, with free space, or with a report of a site or a workload. */
-function isWaiting({ names, policies, unchecked }: Verdict): boolean {
+function isWaiting({ names, policies, unchecked, defective }: Verdict): boolean {
   return (
-    unchecked.length > 0 ||
-    policies.some(({ decision }) => decision.overQuota !== undefined || uploadOf(decision) !== undefined) ||
+    unchecked.length + defective.length > 0 ||
+    policies.some(({ decision }) => decision.overQuota !== undefined) ||
     names.some(
       ({ state }) => state.finishing !== undefined || (state.next !== undefined && state.pausedBy === undefined),
     )
   );
-}
-
-/** The last version, if it is incomplete. */
-function uploadOf({ versions }: Decision): Version | undefined {
-  const last = versions.at(-1);
-  return last?.waits !== undefined && last.ignored === undefined ? last : undefined;
 }
 
 /** The versions that a policy has yet to accept or to bring to all of its targets. Owners' loads are announced like any. */

@@ -145,13 +145,41 @@ for (const mount of ["/models", "/m"]) {
       assert.equal((await rollBackTo(false)).target.path, `${chat}/v1`);
     });
 
-    it("leaves a version that is damaged after its rollout, and returns when it is repaired", async () => {
+    const status = async () => (await test.client.call(methods.rollouts, {})).rollouts[0];
+    const fails = (pattern: RegExp) =>
+      eventually(`the rollout fails: ${pattern}`, async () => {
+        const { state, reason = "" } = (await status()) ?? {};
+        return state === "failed" && pattern.test(reason);
+      });
+    const loseCache = async (): Promise<void> => {
+      await worker.close();
+      worker = await FakeWorker.attach(test, { id: "w1" });
+    };
+
+    it("stays on a damaged version while it is cached, then leaves it loudly, and returns after its repair", async () => {
       await begin({});
       for (const name of ["v1", "v2"]) await publish(name);
       put("v2", { "model.safetensors": sound.subarray(0, 300) });
-      await reaches("v1");
+      await fails(/model.safetensors is truncated.*served from the caches/);
+      const { file } = await test.client.call(methods.open, { path: `${chat}@prod/model.safetensors` });
+      assert.deepEqual([file.sizeBytes, await history()], [sound.length, ["v1", "v2"]]);
+      await loseCache();
+      await fails(/model.safetensors is truncated.*gone back to v1/);
       await blocked("v2", /is truncated/);
       await publish("v2");
+      assert.equal((await status())?.defect, undefined);
+    });
+
+    it("stays when its marker is deleted, and fails after its version is, until an operator agrees", async () => {
+      await begin({ marker: "_SUCCESS" });
+      for (const name of ["v1", "v2"]) await publish(name, { ...model, _SUCCESS: "" });
+      await test.memory.remove("acme/chat/v2/_SUCCESS");
+      await sync();
+      assert.equal((await versions()).find(({ path }) => path === `${chat}/v2`)?.state, "ready");
+      for (const name of Object.keys(model)) await test.memory.remove(`acme/chat/v2/${name}`);
+      await fails(/v2 is no longer in the store.*gone back to v1/);
+      await setAlias("v1");
+      assert.equal((await status())?.state, "complete");
     });
 
     it("waits for every component of a diffusers pipeline", async () => {
@@ -274,6 +302,8 @@ for (const mount of ["/models", "/m"]) {
       await rollBack();
       await publish("v3");
       put("v3", { "model.safetensors": sound.subarray(0, 300) });
+      await fails(/is truncated/);
+      await loseCache();
       await reaches("v1");
       await blocked("v2", /^(?!policy ).* set the alias by hand/);
       for (const name of ["v3", "v4"]) await publish(name);

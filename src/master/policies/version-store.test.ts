@@ -28,7 +28,12 @@ test("when there is no space for another model, those that are gone are forgotte
     },
   } as unknown as StoredDocumentsParts;
   const there = new Set(["/m/a", "/m/b", "/m/c"]);
-  const store = new VersionStore({ ...parts, isThere: (path) => there.has(path), seriesMax: 3 });
+  const store = new VersionStore({
+    ...parts,
+    earlier: { contentsOf: () => undefined },
+    isThere: (path) => there.has(path),
+    seriesMax: 3,
+  });
   const publish = (path: string): Promise<void> => store.published(path as Path, path as Path, "1");
   for (const path of there) await publish(path);
   await assert.rejects(publish("/m/d"), /cannot store more than 3 entries of kind versions/);

@@ -1,21 +1,27 @@
 /**
  * Journals when model versions were published and became READY, so that a new leader resumes without repeating
- * notifications. Side-by-side versions have one entry per directory; overwritten versions have one per commit.
+ * notifications. A version directory has one entry for each of its contents, and a model that is overwritten in place one
+ * for each commit.
  */
 
 import { defined } from "../../base/defined.ts";
 import type { Path } from "../../base/path.ts";
+import { type EarlierCommits } from "../models/earlier-commits.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.ts";
 
 export type PublishedVersion = {
   readonly path: Path;
   readonly commit: string;
+  /** Of a version directory. Absent if a release before 0.11.0 has published it. */
+  readonly contents?: string;
   readonly publishedMs: number;
   /** When it reached all targets of its governing policy. */
   readonly readyMs?: number;
   /** The same for each policy with an owner. */
   readonly readyFor?: readonly { readonly policy: string; readonly timeMs: number }[];
 };
+
+type Identified = Pick<PublishedVersion, "path" | "commit" | "contents"> & { readonly series: Path };
 
 type Series = {
   readonly path: Path;
@@ -43,12 +49,18 @@ export class VersionStore {
   readonly #stored: StoredDocuments<Series>;
 
   readonly #isThere: (path: Path) => boolean;
+  readonly #earlier: Pick<EarlierCommits, "contentsOf">;
   #searchedMs = Number.NEGATIVE_INFINITY;
 
   constructor(
-    parts: StoredDocumentsParts & { readonly isThere: (path: Path) => boolean; readonly seriesMax?: number },
+    parts: StoredDocumentsParts & {
+      readonly isThere: (path: Path) => boolean;
+      readonly earlier: Pick<EarlierCommits, "contentsOf">;
+      readonly seriesMax?: number;
+    },
   ) {
     this.#stored = new StoredDocuments(parts, "versions/", parts.seriesMax ?? seriesMaxDefault);
+    this.#earlier = parts.earlier;
     this.#isThere = parts.isThere;
   }
 
@@ -64,24 +76,36 @@ export class VersionStore {
     return this.of(series).find((version) => version.path === path && version.commit === commit);
   }
 
+  /** Whether an entry is that of a version. Housekeeping in a version directory keeps its entry. */
+  isEntryOf(entry: PublishedVersion, { series, path, commit, contents }: Identified): boolean {
+    if (entry.path !== path || entry.commit === commit) return entry.path === path;
+    if (path === series || contents === undefined) return false;
+    return (entry.contents ?? this.#earlier.contentsOf(path, entry.commit)) === contents;
+  }
+
   async published(series: Path, path: Path, commit: string, required: readonly string[] = []): Promise<void> {
     if (this.of(series).length === 0 && this.#stored.isFull) await this.#forgetGone();
     await this.#change(
       series,
       (versions) => {
         if (versions.some((version) => version.path === path && version.commit === commit)) return versions;
-        // New contents of a version directory do not inherit its READY state.
-        const others = path === series ? versions : versions.filter((version) => version.path !== path);
-        return [...others, { path, commit, publishedMs: this.#stored.nowMs }];
+        const version = {
+          path,
+          commit,
+          ...defined({ contents: path === series ? undefined : this.#earlier.contentsOf(path, commit) }),
+        };
+        const known = versions.find((each) => this.isEntryOf(each, { series, ...version }));
+        if (known !== undefined) return versions.map((each) => (each === known ? { ...each, ...version } : each));
+        return [...versions, { ...version, publishedMs: this.#stored.nowMs }];
       },
       required.slice(0, requiredMax),
     );
   }
 
-  async ready(series: Path, path: Path, commit: string): Promise<void> {
-    await this.#change(series, (versions) =>
+  async ready(ready: Identified): Promise<void> {
+    await this.#change(ready.series, (versions) =>
       versions.map((version) =>
-        version.path === path && version.commit === commit && version.readyMs === undefined
+        this.isEntryOf(version, ready) && version.readyMs === undefined
           ? { ...version, readyMs: this.#stored.nowMs }
           : version,
       ),
@@ -93,15 +117,15 @@ export class VersionStore {
    * those of this policy beyond its last `marksMax` versions.
    */
   async readyFor(
-    { series, path, commit }: { readonly series: Path; readonly path: Path; readonly commit: string },
+    ready: Identified,
     {
       policy,
       marksMax,
       exists,
     }: { readonly policy: string; readonly marksMax: number; readonly exists: (policy: string) => boolean },
   ): Promise<void> {
-    await this.#change(series, (versions) => {
-      const target = versions.find((version) => version.path === path && version.commit === commit);
+    await this.#change(ready.series, (versions) => {
+      const target = versions.find((version) => this.isEntryOf(version, ready));
       if (target === undefined || readyMsFor(target, policy) !== undefined) return versions;
       const marked = versions.filter((version) => readyMsFor(version, policy) !== undefined);
       const outdated = new Set(marked.slice(0, Math.max(0, marked.length + 1 - marksMax)));

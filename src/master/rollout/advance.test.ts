@@ -28,7 +28,7 @@ const facts: Facts = {
 };
 
 function planWith(fields: Partial<Plan>): Plan {
-  const none = { commitOf: () => undefined, needsRoom: () => false, atSites: () => [], sites: [], leftOut: [] };
+  const none = { presentOf: () => undefined, needsRoom: () => false, atSites: () => [], sites: [], leftOut: [] };
   return { ...none, by, newest: v3, fallback: v3, placement: "all", gates: { waves: [] }, ...fields };
 }
 

@@ -1,6 +1,14 @@
 /** Advances a name that this cluster decides: it finishes the running rollout, and then starts one for the newest version. */
 
-import { isSameVersion, type ModelVersion, mainName, versionsServed } from "../../base/models/aliases.ts";
+import {
+  hasSameContents,
+  isSameOrChanged,
+  isSameVersion,
+  type ModelVersion,
+  mainName,
+  versionsServed,
+  withoutContents,
+} from "../../base/models/aliases.ts";
 import { describeState, type RolloutWorkload, versionText } from "../../base/models/rollouts.ts";
 import { abort, returnOf } from "./commands.ts";
 import { finishingWait } from "./finishing.ts";
@@ -119,16 +127,20 @@ function withoutTold(state: NameState, version: ModelVersion): NameState {
   return keepingSites(state, ({ to }) => !isSameVersion(to, version, state.series));
 }
 
-/** Approvals and times vouch for one commit. New content starts at the first wave, and the later waves go back. */
-function restartIfOverwritten(state: NameState, { commitOf, sites }: Plan, startedMs: number): NameState {
-  const { next } = state;
-  const [first] = wavesOf(next);
-  if (first === undefined || next?.gates === undefined) return state;
+/** Approvals and times vouch for the same contents only. New ones start at the first wave, and the later waves go back. */
+function restartIfOverwritten(state: NameState, { presentOf, sites }: Plan, startedMs: number): NameState {
+  const { next, serving, series } = state;
+  const present = next && presentOf(next.to);
+  if (next === undefined || present === undefined) return state;
   const { to, kind, by, gates, epoch } = next;
-  const commit = commitOf(to);
-  if (commit === undefined || commit === to.commit) return state;
-  const rest = keepingSites(state, (each) => each.to.path !== to.path || first.sites.includes(each.site));
-  return { ...rest, next: { to: { ...to, commit }, kind, by, sites, gates, startedMs, epoch } };
+  const [first] = wavesOf(next);
+  if (hasSameContents(to, present))
+    return to.contents === present.contents ? state : { ...state, next: { ...next, to: present } };
+  // The change was undone.
+  if (isSameVersion(present, serving, series)) return withoutNext(withoutTold(state, to));
+  if (first === undefined || gates === undefined) return { ...state, next: { ...next, to: present } };
+  const rest = keepingSites(state, (each) => !isSameVersion(each.to, to, series) || first.sites.includes(each.site));
+  return { ...rest, next: { to: present, kind, by, sites, gates, startedMs, epoch } };
 }
 
 /** Waves may take days, so a name whose version is gone returns to an earlier one while they go on. */
@@ -142,11 +154,23 @@ function returnIfLost(state: NameState, { by, leftOut }: Plan, facts: Facts): Na
   );
   if (to === undefined) return state;
   const sites = [...state.sites.filter(({ site }) => !leftOut.includes(site)), ...staying(state, leftOut, facts)];
-  return { ...switched(state, to, by, nowMs), next, sites };
+  return { ...switched(state, withoutContents(to), by, nowMs), next, sites };
 }
 
 /** The version that the policies would roll out now; undefined if the name should stay. */
-function goalOf(
+function goalOf(state: NameState, plan: Plan, facts: Facts): ModelVersion | undefined {
+  const { serving, series } = state;
+  if (plan.newest === undefined) return undefined;
+  const chosen = choiceOf(state, plan, facts);
+  const version = chosen ?? serving;
+  // A name that is to stay on its directory still takes up the changes to it.
+  const present = version && plan.presentOf(version);
+  const goal = present === undefined || facts.isRejected(present) ? chosen : present;
+  const stays = chosen === undefined || facts.exists(chosen);
+  return isSameVersion(goal, serving, series) && stays ? undefined : goal;
+}
+
+function choiceOf(
   state: NameState,
   { newest, fallback, gates: { waves } }: Plan,
   { exists, isRejected }: Facts,
@@ -168,7 +192,7 @@ function goalOf(
     const isUsable = (each: ModelVersion): boolean => !isNewer(each, goal, series) && exists(each) && !isRejected(each);
     return versionsServed(state.history, series).findLast(isUsable) ?? goal;
   }
-  return goal !== undefined && isSameVersion(goal, serving, series) && exists(goal) ? undefined : goal;
+  return goal;
 }
 
 function obstacleTo(state: NameState, to: ModelVersion, facts: Facts): Wait | undefined {
@@ -243,7 +267,7 @@ function finished(state: NameState, { to, by }: Next, { leftOut }: Plan, facts: 
   const { heldAt, series } = state;
   const sites = staying(state, leftOut, facts);
   const chosen = heldAt && heldTarget(state, heldAt, series, facts.exists);
-  const keepsHold = heldAt !== undefined && (isNewer(to, heldAt, series) || isSameVersion(to, chosen, series));
+  const keepsHold = heldAt !== undefined && (isNewer(to, heldAt, series) || isSameOrChanged(to, chosen, series));
   return { ...switched(state, to, by, facts.nowMs), sites, heldAt: keepsHold ? heldAt : undefined, epoch: facts.epoch };
 }
 

@@ -1,7 +1,15 @@
 /** An operator's commands for the rollout of a name. */
 
 import { HeadpondError } from "../../base/errors.ts";
-import { isSameVersion, type ModelVersion, versionsServed } from "../../base/models/aliases.ts";
+import {
+  hasSameContents,
+  isRejectedIn,
+  isSameOrChanged,
+  isSameVersion,
+  type ModelVersion,
+  versionsServed,
+  withoutContents,
+} from "../../base/models/aliases.ts";
 import { type Rejection, rolloutLimits } from "../../base/models/rollouts.ts";
 import { approveWaves, isFullyPromoted, wavesOf } from "./gates.ts";
 import { isNewer } from "./holds.ts";
@@ -41,13 +49,13 @@ export function choose(
   const { by, nowMs, epoch } = operator;
   const isThere = isSameVersion(serving, to, series);
   const served = versionsServed(before.history, series);
-  const at = served.findIndex((each) => isSameVersion(each, to, series));
+  const at = served.findIndex((each) => isSameOrChanged(each, to, series));
   const inWaves = before.sites.map((each) => each.to).filter((each) => isAhead(before, each));
   const undone = [...(at < 0 ? (serving ? [serving] : []) : served.slice(at + 1)), ...inWaves];
-  const rejecting = isRollback ? reject(before, undone, operator) : keepingSites(before, () => false);
+  const rejecting = isRollback ? reject(before, undone, to, operator) : keepingSites(before, () => false);
   // Choosing the served version again vouches for its present files.
   const confirmed = isThere && to.commit !== undefined && { serving: to };
-  const state = { ...withoutFinishing(accept(rejecting, to)), ...confirmed, epoch };
+  const state = { ...withoutFinishing(accept(rejecting, to)), ...confirmed, notice: undefined, epoch };
   if (isThere && next === undefined && before.epoch === epoch) return state;
   if (whenReady && serving !== undefined && !isThere) {
     const isRunning = next?.kind === "manual" && isSameVersion(next.to, to, series);
@@ -84,7 +92,7 @@ function gateOf({ pausedBy, sites, next }: NameState, { gates }: Plan): string |
 
 /** Whether moving to a version undoes a rollout. */
 export function goesBack({ serving, history, series }: NameState, to: ModelVersion): boolean {
-  if (serving === undefined || isSameVersion(serving, to, series) || isNewer(to, serving, series)) return false;
+  if (serving === undefined || isSameOrChanged(serving, to, series) || isNewer(to, serving, series)) return false;
   return isNewer(serving, to, series) || isAmong(versionsServed(history, series), to, series);
 }
 
@@ -101,9 +109,11 @@ function isAhead({ next, serving, series }: NameState, version: ModelVersion): b
   return isSameVersion(next?.to, version, series) || (serving !== undefined && isNewer(version, serving, series));
 }
 
+/** `staying`: the version that the name serves afterwards. */
 function reject(
   state: NameState,
   versions: readonly ModelVersion[],
+  staying: ModelVersion | undefined,
   { by, nowMs }: Operator,
   why: Pick<Rejection, "isAbort" | "reason"> = {},
 ): NameState {
@@ -111,7 +121,16 @@ function reject(
   const rejected = [...state.rejected];
   for (const version of versions) {
     const own = rejected.filter(({ homeEpoch }) => homeEpoch === undefined);
-    if (!isAmong(own, version, series)) rejected.push({ ...version, by, timeMs: nowMs, ...why });
+    // The history may not have the contents.
+    const known = isSameVersion(version, state.serving, series) ? { ...state.serving, ...version } : version;
+    const isChange = version.path !== series && version.path === staying?.path;
+    // The contents of a further name for what stays are not at fault.
+    const what =
+      staying && !isChange && hasSameContents(known, staying) && version.path !== series
+        ? { path: version.path }
+        : known;
+    if (!isAmong(own, version, series))
+      rejected.push({ ...what, by, timeMs: nowMs, ...why, ...(isChange && { isChange }) });
   }
   const rest = keepingSites(state, ({ to }) => !isAmong(versions, to, series));
   return { ...rest, rejected: rejected.slice(-rolloutLimits.rejectedMax) };
@@ -129,7 +148,9 @@ export function chooseUpload(
 ): NameState {
   const { series } = state;
   const { by, nowMs: timeMs, epoch } = operator;
-  const added = later.filter((each) => !isAmong(state.rejected, each, series)).map((each) => ({ ...each, by, timeMs }));
+  const added = later
+    .filter((each) => !isRejectedIn(state.rejected, each, series))
+    .map((each) => ({ ...each, by, timeMs }));
   const rejected = [...state.rejected, ...added]
     .map((each) => (isNewer(each, to, series) ? { ...each, returnTo: { path: to.path } } : each))
     .sort((a, b) => Number(isNewer(a, b, series)) - Number(isNewer(b, a, series)));
@@ -146,8 +167,8 @@ export function mayHaveRejected({ rejected, serving, series }: NameState, versio
 /** Lifts a rejection. */
 export function accept(state: NameState, version: ModelVersion): NameState {
   const { rejected, series } = state;
-  if (!isAmong(rejected, version, series)) return state;
-  return { ...state, rejected: rejected.filter((each) => !isSameVersion(each, version, series)) };
+  if (!isRejectedIn(rejected, version, series)) return state;
+  return { ...state, rejected: rejected.filter((each) => !isRejectedIn([each], version, series)) };
 }
 
 /** Approves the running wave, or with `isFull` skips all waves. Throws `not-found` or `invalid`. */
@@ -177,25 +198,29 @@ export function abort(state: NameState, { version, reason, isUsable }: Abort, op
   const why = { isAbort: true, ...(reason !== undefined && { reason }) };
   if (finishing === undefined || !isSameVersion(finishing.to, version, series))
     return isSameVersion(next?.to, version, series)
-      ? withoutNext(reject(state, [version], operator, why))
-      : reject(state, [version], operator, why);
+      ? withoutNext(reject(state, [version], state.serving, operator, why))
+      : reject(state, [version], state.serving, operator, why);
   const to = returnOf(state, finishing, isUsable);
   if (to === undefined) {
     const remedy = "publish a version, or choose one with `headpond rollback --to`";
     throw new HeadpondError("not-found", `${labelOf(state)} has no earlier version to return to: ${remedy}`);
   }
   const served = versionsServed(history, series);
-  const undone = served.slice(served.findIndex((each) => isSameVersion(each, to, series)) + 1);
-  return { ...switched(reject(state, undone, operator, why), to, operator.by, operator.nowMs), next };
+  const at = served.findIndex((each) => isSameVersion(each, to, series));
+  const undone = at < 0 ? [finishing.to] : served.slice(at + 1);
+  return { ...switched(reject(state, undone, to, operator, why), to, operator.by, operator.nowMs), next };
 }
 
 /** The version that an abort returns to: the last one whose workloads did not fail, or else one before that. */
 export function returnOf(
   { history, series }: NameState,
-  { from }: Finishing,
+  { from, to }: Finishing,
   isUsable: Abort["isUsable"],
 ): ModelVersion | undefined {
-  const served = versionsServed(history, series);
+  const served = versionsServed(history, series).map(withoutContents);
+  // A change to a directory, or a further name for the same contents, has taken the place of `from` in the history.
+  if (from !== undefined && (isSameOrChanged(from, to, series) || hasSameContents(from, to)))
+    return [...served.slice(0, -1), ...(hasSameContents(from, to) ? [] : [from])].findLast(isUsable);
   return served.slice(0, served.findIndex((each) => isSameVersion(each, from, series)) + 1).findLast(isUsable);
 }
 

@@ -1,7 +1,8 @@
 /** Decides which versions of one model each of its policies loads, retains and frees, given what its names have journaled. */
 
-import { isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
+import { isRejectedIn, isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
 import { homeOwner, type StoredPolicy } from "../../base/models/policies.ts";
+import { contentsOf, neededFiles } from "../models/needed-files.ts";
 import { type Decision, decide, type NameUse } from "./decisions.ts";
 import type { HomeFacts, RolloutFacts } from "./facts.ts";
 import { isCleared } from "./gates.ts";
@@ -51,13 +52,16 @@ export function restrictToHome(line: ModelVersions, home: HomeFacts): ModelVersi
   return { ...line, versions };
 }
 
-/** `chmod` and hard links give a model that is overwritten in place a new commit. */
+/** Housekeeping, `chmod` and hard links give a model that is overwritten in place a new commit. */
 export function isSameContent(known: ModelVersion, version: Version, { filesOf }: RolloutFacts): boolean {
   const { series } = version;
   if (isSameVersion(known, version, series)) return true;
   if (known.path !== series || version.path !== series || known.commit === undefined) return false;
   const files = filesOf(series, known.commit);
-  return files !== undefined && differInChangeTimes(files, version.files);
+  if (files === undefined) return false;
+  const before = { path: series, files };
+  const [old = [], now = []] = [before, version].map((each) => [...neededFiles(each).values()]);
+  return contentsOf(before) === version.contents || differInChangeTimes(old, now);
 }
 
 function withRollout(line: ModelVersions, names: readonly NameState[], facts: RolloutFacts): ModelVersions {
@@ -67,9 +71,11 @@ function withRollout(line: ModelVersions, names: readonly NameState[], facts: Ro
   const next = own?.next?.kind === "policy" ? own.next.to : undefined;
   if (rejected.length === 0) return next === undefined ? line : { ...line, next };
   const versions = line.versions.map((version) => {
-    const rejection = rejected.find((each) => isSameContent(each, version, facts));
+    const rejection = rejected.find(
+      (each) => isRejectedIn([each], version, series) || isSameContent(each, version, facts),
+    );
     // A change of times alone may also have made the version that a rollback has returned to.
-    const isChosen = version.isAliased && !isAmong(rejected, version, series);
+    const isChosen = version.isAliased && !isRejectedIn(rejected, version, series);
     return rejection === undefined || isChosen ? version : { ...version, rejection };
   });
   return { ...line, versions, next };

@@ -4,6 +4,7 @@
  * applies it (policies/rollout-controller.ts), every status only formats it, and the simulator runs the same code.
  */
 
+import { defined } from "../../base/defined.ts";
 import { isSameVersion } from "../../base/models/aliases.ts";
 import type { Path } from "../../base/path.ts";
 import type { Decision } from "./decisions.ts";
@@ -12,6 +13,7 @@ import type { NameLoads, View } from "./name-loads.ts";
 import { placementOf, stepOf } from "./names.ts";
 import { type Obstacle, obstaclesOf } from "./obstacles.ts";
 import { emptyName, type NameState, nameOfPolicy, pathOf } from "./state.ts";
+import { changedVersions } from "./store-changes.ts";
 import { hasLoaded } from "./targets.ts";
 import { stageOf, type Version } from "./versions.ts";
 import type { Step, Wait } from "./waits.ts";
@@ -35,6 +37,8 @@ export type Verdict = {
   readonly policies: readonly PolicyVerdict[];
   /** To be checked in their store, and then published. */
   readonly unchecked: readonly Version[];
+  /** To be listed again, because their upload may go on or their defect be repaired. */
+  readonly defective: readonly Version[];
   /** To be journaled as READY. */
   readonly arrived: readonly View[];
 };
@@ -48,6 +52,7 @@ export function evaluate(series: Path, stored: readonly NameState[], loads: Name
   const names = states.map((state) => verdictOf(state, stepOf(state, states, loads), loads));
   const nameOf = ({ governing }: Decision): NameVerdict | undefined =>
     governing && names.find(({ state }) => state.name === nameOfPolicy(governing.rule.policy));
+  const changed = stored.flatMap((state) => (state.isFromHome === true ? [] : changedVersions(state, loads)));
   return {
     series,
     names,
@@ -55,11 +60,17 @@ export function evaluate(series: Path, stored: readonly NameState[], loads: Name
       const name = nameOf(decision);
       return { decision, obstacles: name === undefined ? [] : obstaclesOf(decision, name, loads) };
     }),
-    unchecked: decisions
-      .flatMap(({ candidate, latest, newest }) =>
-        [...new Set([candidate, latest, newest])].flatMap((each) => each ?? []),
-      )
-      .filter(({ publishedMs, isCurrent }) => publishedMs === undefined && isCurrent),
+    unchecked: [
+      ...new Set([
+        ...decisions.flatMap(({ candidate, latest, newest }) =>
+          [candidate, latest, newest].flatMap((each) => each ?? []),
+        ),
+        ...changed.filter(({ waits }) => waits === undefined),
+      ]),
+    ].filter(({ publishedMs, isCurrent }) => publishedMs === undefined && isCurrent),
+    defective: [...decisions.flatMap(({ versions }) => versions.slice(-1)), ...changed].filter(
+      ({ waits, ignored }) => waits !== undefined && ignored === undefined,
+    ),
     arrived: decisions.flatMap((decision) => arrivalOf(decision, nameOf(decision)?.state, loads) ?? []),
   };
 }
@@ -82,7 +93,10 @@ function verdictOf(state: NameState, { state: due, wait, ending }: Step, loads: 
     .driving(state)
     .find(({ candidate }) => candidate !== undefined && candidate.publishedMs === undefined)?.candidate;
   return waiting(
-    unchecked && { to: { path: unchecked.path, commit: unchecked.commit }, ...checkWait(unchecked, loads.facts) },
+    unchecked && {
+      to: { path: unchecked.path, commit: unchecked.commit, ...defined({ contents: unchecked.contents }) },
+      ...checkWait(unchecked, loads.facts),
+    },
   );
 }
 

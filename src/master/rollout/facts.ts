@@ -73,7 +73,11 @@ export type RolloutFacts = {
   readonly filesOf: (path: Path, commit: string) => readonly FileDescriptor[] | undefined;
   readonly publishedOf: (series: Path) => readonly ModelVersion[];
   /** Whether the contents of an unpublished version have been read, and with what error if they could not be. */
-  readonly checkOf: (version: Version) => { readonly isInspected: boolean; readonly failure: string | undefined };
+  readonly checkOf: (version: Version) => {
+    readonly isInspected: boolean;
+    readonly failure: string | undefined;
+    readonly isHalfReplaced?: boolean;
+  };
   /** The selections with which a version has been loaded. */
   readonly selectionsOf: (path: Path) => readonly FileSelection[];
 

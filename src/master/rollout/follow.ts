@@ -1,6 +1,6 @@
 /** Advances a name at a site. Home says what it should serve, and the site decides when it can. */
 
-import { isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
+import { isRejectedIn, isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
 import { rolloutLimits } from "../../base/models/rollouts.ts";
 import { goesBack } from "./commands.ts";
 import { isNewer } from "./holds.ts";
@@ -33,10 +33,12 @@ export function follow(before: NameState, order: Order, facts: SiteFacts): Step 
   const { to } = order;
   // An operator at home may choose what home has rejected, but does not undo the site's own rollback.
   const rejected = [...state.rejected, ...facts.rejected].filter(
-    (each) => each.homeEpoch === undefined || !order.isManual || !isSameVersion(each, to, series),
+    (each) => each.homeEpoch === undefined || !order.isManual || !isRejectedIn([each], to, series),
   );
-  const isRejected = (version: ModelVersion): boolean => isAmong(rejected, version, series);
-  if (isSameVersion(serving, to, series)) return { state: withoutNext(state) };
+  const isRejected = (version: ModelVersion): boolean => isRejectedIn(rejected, version, series);
+  // Home records the contents only while a policy drives the name.
+  if (isSameVersion(serving, to, series))
+    return { state: withoutNext(serving?.contents === to.contents ? state : { ...state, serving: to }) };
   if (order.isRestored && serving !== undefined) {
     const reason = `home was restored from a backup: publish a version there, or run \`headpond rollout resume ${labelOf(state)}\` there`;
     return { state: withoutNext(state), wait: { to, cause: "restored", reason } };
@@ -50,7 +52,10 @@ export function follow(before: NameState, order: Order, facts: SiteFacts): Step 
       return { state: withoutNext(state), wait: restoreWait(state, to) };
     state = { ...state, epoch: facts.epoch };
   }
-  const isRollback = serving !== undefined && isRejected(serving) && goesBack(state, to);
+  const isRollback =
+    serving !== undefined &&
+    isRejected(serving) &&
+    (goesBack(state, to) || (to.path !== series && to.path === serving.path));
   const pause = isRollback ? undefined : pauseWait(state, to);
   if (pause !== undefined) return { state: withoutNext(state), wait: pause };
   // As at home, a pause stops neither an operator's choice nor a return.

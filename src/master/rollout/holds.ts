@@ -5,7 +5,7 @@
 
 import type { FileDescriptor } from "../../base/file.ts";
 import { hasChangeTime, isSameFile } from "../../base/file-system-etag.ts";
-import { type AliasSwitch, isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
+import { type AliasSwitch, isSameOrChanged, type ModelVersion } from "../../base/models/aliases.ts";
 import { isOrderedName, versionOrder } from "../../base/models/version-names.ts";
 import { baseName, type Path } from "../../base/path.ts";
 
@@ -35,7 +35,7 @@ export function heldTarget(
 ): ModelVersion | undefined {
   if (heldAt === undefined) return undefined;
   const chosen = history.findLast((step) => isManual(step) || !isNewer(step.to, heldAt, series))?.to;
-  if (chosen === undefined || isSameVersion(heldAt, newest, series)) return chosen;
+  if (chosen === undefined || isSameOrChanged(heldAt, newest, series)) return chosen;
   if (!isNewer(heldAt, newest, series)) return undefined;
   // An older version may replace a deleted choice, because no rollback has rejected it.
   return exists(chosen) || isNewer(newest, chosen, series) ? chosen : undefined;

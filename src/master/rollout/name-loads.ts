@@ -3,7 +3,7 @@
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
+import { isSameVersion, type ModelVersion, withoutContents } from "../../base/models/aliases.ts";
 import { type Area, areasOf, type PlacedWorker } from "../../base/models/placement.ts";
 import { homeOwner } from "../../base/models/policies.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
@@ -51,7 +51,15 @@ export class NameLoads {
       this.decisions.flatMap((decision) => decision.versions.map((version) => ({ decision, version }))),
       ({ version }) => version.path,
     );
-    return (this.#byPath.get(wanted.path) ?? []).filter(({ version }) => isSameVersion(version, wanted, series));
+    const isPresent = wanted.path !== series && wanted.contents === undefined;
+    return (this.#byPath.get(wanted.path) ?? []).filter(
+      ({ version }) => isSameVersion(version, wanted, series) && (version.isCurrent || !isPresent),
+    );
+  }
+
+  /** What the directory of a version has now. A commit of a model that is overwritten in place stays itself. */
+  presentOf(version: ModelVersion, series: Path): Version | undefined {
+    return this.views(withoutContents(version), series)[0]?.version;
   }
 
   /** Undefined if the policy loads nothing. */

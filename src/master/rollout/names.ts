@@ -1,6 +1,13 @@
 /** Finds the transition that is due for one name: at a site by home's order, and otherwise by its policies. */
 
-import { isSameVersion, type ModelVersion, mainName } from "../../base/models/aliases.ts";
+import {
+  isRejectedIn,
+  isSameOrChanged,
+  isSameVersion,
+  type ModelVersion,
+  mainName,
+  withoutContents,
+} from "../../base/models/aliases.ts";
 import { homeOwner } from "../../base/models/policies.ts";
 import type { RolloutWorkload } from "../../base/models/rollouts.ts";
 import { advance, type Facts } from "./advance.ts";
@@ -10,7 +17,8 @@ import { loadWait } from "./load-waits.ts";
 import type { NameLoad, NameLoads } from "./name-loads.ts";
 import { type Plan, planOf } from "./plan.ts";
 import { loadWaitAtSite, stepAtSite } from "./site-names.ts";
-import { emptyName, isAmong, isUnnamed, type NameState, type Next, rejectedBy, withoutVersion } from "./state.ts";
+import { emptyName, isUnnamed, type NameState, type Next, rejectedBy, withoutVersion } from "./state.ts";
+import { withContents, withNotice } from "./store-changes.ts";
 import type { Placement } from "./targets.ts";
 import { modifiedMsOf } from "./version-order.ts";
 import { isInStore, published, stageOf, type Version } from "./versions.ts";
@@ -31,7 +39,8 @@ export function stepOf(state: NameState, names: readonly NameState[], loads: Nam
   // Rejections outlast their alias, but not their model.
   if (serving === undefined && state.rejected.length > 0 && facts.entriesIn(series) === undefined)
     return { state: emptyName(series, name) };
-  return advance(state, factsOf(state, others, plan, loads));
+  const step = advance(withContents(state, plan), factsOf(state, others, plan, loads));
+  return { ...step, state: withNotice(state, step.state, loads) };
 }
 
 /** Whether a name could serve an earlier version again. `names`: all of the model. */
@@ -90,9 +99,10 @@ function factsOf(state: NameState, others: readonly NameState[], plan: Plan | un
     (governing?.rule.policy.changedMs ?? 0) > (restore?.sinceMs ?? 0);
   const isRejected = (version: ModelVersion): boolean =>
     rejected.length > 0 &&
-    (isAmong(rejected, version, series) || versionsOf(version).some(({ rejection }) => rejection !== undefined));
+    (isRejectedIn(rejected, version, series) || versionsOf(version).some(({ rejection }) => rejection !== undefined));
   const exists = (version: ModelVersion): boolean => {
-    const known = versionsOf(version);
+    const own = versionsOf(version);
+    const known = own.length > 0 ? own : versionsOf(withoutContents(version));
     if (known.length > 0) return known.some(({ waits, ignored }) => waits === undefined || ignored !== undefined);
     return version.path !== series && (facts.entriesIn(version.path) ?? 0) > 0;
   };
@@ -101,7 +111,7 @@ function factsOf(state: NameState, others: readonly NameState[], plan: Plan | un
     if (known.length === 0) return undefined;
     if (next.kind === "manual") return loads.of(state, next).map((load) => placementOf(load, loads));
     // A return to a version that was served before, because its successor is gone, does not wait.
-    const wasServed = state.history.some(({ to }) => isSameVersion(to, next.to, series));
+    const wasServed = state.history.some(({ to }) => isSameOrChanged(to, next.to, series));
     if (wasServed && state.serving !== undefined && !exists(state.serving)) return [];
     if (known.some(({ publishedMs }) => publishedMs === undefined)) return undefined;
     // A version is journaled as READY first, so that the notice precedes the switch.

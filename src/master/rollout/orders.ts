@@ -6,6 +6,7 @@
 import {
   type Alias,
   type AliasSwitch,
+  isRejectedIn,
   isSameVersion,
   type ModelVersion,
   splitAlias,
@@ -14,7 +15,7 @@ import { type HomeModel, homeStateLimits } from "../../base/models/home-state.ts
 import type { Rejection } from "../../base/models/rollouts.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { isManual, isNewer } from "./holds.ts";
-import { isAmong, type NameState, pathOf, targetAt } from "./state.ts";
+import { type NameState, pathOf, targetAt } from "./state.ts";
 
 /** Home's order for one name at one site. */
 export type Order = {
@@ -92,7 +93,7 @@ export function mainTarget(
 ): ModelVersion {
   let furthest: ModelVersion | undefined;
   for (const each of [...reached, serving ?? []].flat()) {
-    if (!isAmong(rejected, each, series) && (furthest === undefined || isNewer(each, furthest, series)))
+    if (!isRejectedIn(rejected, each, series) && (furthest === undefined || isNewer(each, furthest, series)))
       furthest = each;
   }
   const { path, commit } = furthest !== undefined && isNewer(atHome, furthest, series) ? furthest : atHome;

@@ -18,8 +18,8 @@ export type Plan = {
   readonly newest: ModelVersion | undefined;
   /** The newest that is not rejected. */
   readonly fallback: ModelVersion | undefined;
-  /** The published commit that a version's directory has now. */
-  readonly commitOf: (version: ModelVersion) => string | undefined;
+  /** What a version's directory has now, if that is published. */
+  readonly presentOf: (version: ModelVersion) => ModelVersion | undefined;
   /** Changes when the policies choose other workers. */
   readonly placement: string;
   /** For a rollout that starts now. */
@@ -71,7 +71,7 @@ export function planOf(state: NameState, loads: NameLoads): Plan | undefined {
     by: `policy ${policiesOf(driving.filter((each) => each.latest === latest))[0]?.name}`,
     newest: isHeld ? heldAt : published(latest),
     fallback: published(sound.sort(compareVersions).at(-1)),
-    commitOf: (version) => published(loads.views(version, series)[0]?.version)?.commit,
+    presentOf: (version) => published(loads.presentOf(version, series)),
     placement: policies.map(({ to }) => to).join(" "),
     gates: gatesOf(policies),
     needsRoom: (wanted) =>

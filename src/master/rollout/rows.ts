@@ -1,7 +1,7 @@
 /** The rows of `rollout status`: this cluster's own, and one for each site from its last report. */
 
 import { defined } from "../../base/defined.ts";
-import { isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
+import { isRejectedIn, isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
 import type { SiteRollout } from "../../base/models/policies.ts";
 import { type OutdatedUse, type RolloutRow, rolloutLimits } from "../../base/models/rollouts.ts";
 import type { Path } from "../../base/path.ts";
@@ -22,7 +22,7 @@ type IsRejected = (version: ModelVersion) => boolean;
 export function ownRow({ state, wait }: Step, names: readonly NameState[], loads: NameLoads): RolloutRow {
   const { serving, next, series } = state;
   const rejected = rejectedBy(names);
-  const isRejected = (version: ModelVersion): boolean => isAmong(rejected, version, series);
+  const isRejected = (version: ModelVersion): boolean => isRejectedIn(rejected, version, series);
   const { bytesDone, bytesTotal } = next === undefined ? idle : loads.facts.progressOf(loads.of(state, next));
   const workloads = serving === undefined ? [] : workloadsOn(state, serving, loads);
   return {

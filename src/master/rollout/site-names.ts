@@ -82,7 +82,8 @@ function mainOf(
 ): ModelVersion | undefined {
   const { series, serving } = state;
   const directory = model.main === undefined ? undefined : joinPath(series, model.main);
-  const atHome = model.versions.find(({ path }) => path === directory) ?? serving;
+  const atHome =
+    model.versions.find(({ path, isOverwritten }) => path === directory && isOverwritten !== true) ?? serving;
   if (atHome === undefined || !isDrivenByHome(atHome.path, loads.facts.rules())) return undefined;
   const rejected = [...rejectedBy([state, ...others]), ...(model.rejected ?? [])];
   // `main` shares the loads of the policies. A policy may still be loading a version that home has skipped, so the orders

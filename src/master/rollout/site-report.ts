@@ -1,5 +1,6 @@
 /** At a site: formats the verdicts as the parts of its report that home's rollouts depend on. */
 
+import { defined } from "../../base/defined.ts";
 import { isSameVersion } from "../../base/models/aliases.ts";
 import { homeOwner } from "../../base/models/policies.ts";
 import { type RolloutRow, rolloutLimits } from "../../base/models/rollouts.ts";
@@ -31,12 +32,13 @@ export function reportedVersions(
   const policy = loads.facts.home.model(series)?.policies.find(({ name }) => mirroredName(name) === own.name)?.name;
   if (policy === undefined) return [];
   return [...new Set([newest, ...held, ...(latest?.rejection === undefined ? [] : [latest])])].map((version) => {
-    const { path, commit } = version;
+    const { path, commit, contents } = version;
     const { ready, wanted } = copiesOf(loads.ofPolicy({ decision, version }), loads.facts);
     const aliases = names.flatMap(({ state }) => (isSameVersion(state.serving, version, series) ? state.name : []));
     const row = {
       path,
       commit,
+      ...defined({ contents }),
       policy,
       readyWorkers: ready,
       wantedWorkers: wanted,

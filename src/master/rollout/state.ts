@@ -89,6 +89,8 @@ export type NameState = {
   readonly pausedBy?: string | undefined;
   /** The id of the restored cluster in which the name last moved or was resumed. */
   readonly epoch?: string | undefined;
+  /** Why a policy last moved the name, if the cause was in the store. It stays until the name moves or is set. */
+  readonly notice?: { readonly isDefect: boolean; readonly text: string } | undefined;
   readonly isFromHome?: boolean | undefined;
 };
 
@@ -145,6 +147,7 @@ export function switched(state: NameState, to: ModelVersion, by: string, timeMs:
     serving: to,
     next: undefined,
     finishing: undefined,
+    notice: undefined,
     history: [...history, step].slice(-historyMax),
   };
 }

@@ -2,19 +2,15 @@
 
 import { defined } from "../../base/defined.ts";
 import { getOrCreate } from "../../base/maps.ts";
-import type { ModelVersion } from "../../base/models/aliases.ts";
-import { isConfiguration, isModelWeights } from "../../base/models/model-files.ts";
+import { isRejectedIn, type ModelVersion } from "../../base/models/aliases.ts";
 import type { Rejection, RolloutRow, RolloutStatus } from "../../base/models/rollouts.ts";
-import { essentialAmong } from "../../base/models/uploads.ts";
-import { relativePath } from "../../base/path.ts";
 import { previousOf } from "./commands.ts";
 import { timeLeftMs, wavesOf } from "./gates.ts";
-import { differInChangeTimes } from "./holds.ts";
 import type { NameLoads } from "./name-loads.ts";
 import { type Plan, planOf } from "./plan.ts";
 import { ownRow, siteRow } from "./rows.ts";
-import { isAmong, type NameState, pathOf, rejectedBy } from "./state.ts";
-import type { Version } from "./versions.ts";
+import { type NameState, pathOf, rejectedBy } from "./state.ts";
+import { storeFindings } from "./store-changes.ts";
 import { type Cause, isStuck, meanings, type Step } from "./waits.ts";
 import { workloadWait } from "./workloads.ts";
 
@@ -29,7 +25,7 @@ export function statusOf(step: Step, names: readonly NameState[], loads: NameLoa
   const { state, wait, ending } = step;
   const { series, next, finishing, pausedBy } = state;
   const rejected = rejectedBy(names);
-  const isRejected = (version: ModelVersion): boolean => isAmong(rejected, version, series);
+  const isRejected = (version: ModelVersion): boolean => isRejectedIn(rejected, version, series);
   const plan = planOf(state, loads);
   const progress = new Map<ModelVersion, ReturnType<Plan["atSites"]>>();
   const atSites = facts.sites.sharing(series).map((site) => {
@@ -47,9 +43,14 @@ export function statusOf(step: Step, names: readonly NameState[], loads: NameLoa
   const path = pathOf(state);
   const idle = [wait, ending].find((each) => each?.isIdle === true);
   const hasWaves = (plan?.gates.waves.length ?? 0) > 0;
+  const store = storeFindings(step, loads);
   return {
     path,
-    ...summaryOf(step, rows),
+    // A rollout that advances may be the remedy, and its callers wait for it.
+    ...(store.defect !== undefined && wait === undefined
+      ? { state: "failed", cause: "damaged", reason: store.defect }
+      : summaryOf(step, rows)),
+    ...store,
     ...defined({ serving, next: next?.to ?? wait?.to, previous: previousOf(state, isRejected), pausedBy }),
     ...positionOf(state),
     ...defined({
@@ -59,7 +60,7 @@ export function statusOf(step: Step, names: readonly NameState[], loads: NameLoa
       aborted: lastAbortOf(step),
       idleMs: idle && pausedBy === undefined ? facts.waitedMs(path, idle.reason) : undefined,
     }),
-    ...(hasWaves && present && isOverwritten(state, present, loads) && { isOverwritten: true }),
+    ...(hasWaves && present?.isCurrent === false && present.path !== series && { isOverwritten: true }),
     rejected,
     rows,
   };
@@ -115,9 +116,9 @@ function mayServeRejected(
   { rejected, history, series }: NameState,
   { isRejected, serving, next }: RolloutRow,
 ): boolean {
-  if (serving !== undefined) return isRejected || isAmong(rejected, next, series);
+  if (serving !== undefined) return isRejected || isRejectedIn(rejected, next, series);
   const { from, timeMs = 0 } = history.at(-1) ?? {};
-  return isAmong(rejected, from, series) || rejected.some((each) => each.timeMs >= timeMs);
+  return isRejectedIn(rejected, from, series) || rejected.some((each) => each.timeMs >= timeMs);
 }
 
 /** A cluster's wave, and when it was released and approved. */
@@ -145,20 +146,4 @@ function lastAbortOf({ state: { rejected, history, next }, wait }: Step): Reject
     return undefined;
   const { homeEpoch: _epoch, returnTo: _to, ...rejection } = last;
   return rejection;
-}
-
-/** Logs and notes that were added to the directory do not count. */
-function isOverwritten({ serving }: NameState, present: Version, { facts }: NameLoads): boolean {
-  if (serving?.commit === undefined || serving.commit === present.commit) return false;
-  const before = facts.filesOf(serving.path, serving.commit);
-  if (before === undefined) return false;
-  const modelOf = (files: Version["files"]): Version["files"] => {
-    const byName = new Map(files.map((file) => [relativePath(file.path, present.path), file]));
-    const names = essentialAmong([...byName.keys()]).filter((name) => isModelWeights(name) || isConfiguration(name));
-    return names.sort().flatMap((name) => byName.get(name) ?? []);
-  };
-  const old = modelOf(before);
-  const now = modelOf(present.files);
-  const isSame = old.length === now.length && old.every(({ id }, i) => id === now[i]?.id);
-  return !isSame && !differInChangeTimes(old, now);
 }

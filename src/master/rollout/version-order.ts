@@ -3,6 +3,7 @@
  * versions whose names have no certain place in the order, and versions that lack files of the one before. Pure.
  */
 
+import { hasSameContents } from "../../base/models/aliases.ts";
 import { requirementsOf } from "../../base/models/uploads.ts";
 import { compareVersionNames, isOrderedName, schemeOf, stemOf, versionOrder } from "../../base/models/version-names.ts";
 import { baseName, type Path, parentPath, relativePath } from "../../base/path.ts";
@@ -20,7 +21,10 @@ export type OrderContext = {
 /** Ignored versions first, then the others with the newest last. */
 export function arrangeVersions(versions: readonly Version[], context: OrderContext): Version[] {
   const strays = versions.filter(({ ignored }) => ignored !== undefined);
-  const placed = place(versions.filter(({ ignored }) => ignored === undefined).sort(compareVersions), context.aliased);
+  const placed = placeOnce(
+    versions.filter(({ ignored }) => ignored === undefined).sort(compareVersions),
+    context.aliased,
+  );
   const ordered = placed.filter(({ ignored }) => ignored === undefined);
   return [...strays, ...placed.filter(({ ignored }) => ignored !== undefined), ...requireFiles(ordered, context)];
 }
@@ -46,6 +50,33 @@ function isNamed({ path, series }: Version): boolean {
   return parentPath(path) === series && isOrderedName(baseName(path));
 }
 
+/** Of the names without an order, those that only repeat the contents of another version do not compete. */
+function placeOnce(sorted: readonly Version[], aliased: Path | undefined): readonly Version[] {
+  const placed = place(sorted, aliased);
+  if (!placed.some(({ ignored }) => ignored !== undefined)) return placed;
+  const counts = Map.groupBy(sorted, ({ path }) => schemeOf(baseName(path)));
+  const schemeRank = ({ path }: Version): number => {
+    const alike = counts.get(schemeOf(baseName(path))) ?? [];
+    return alike.some((each) => each.path === aliased) ? sorted.length : alike.length;
+  };
+  // Shorter tags, such as `1.2` beside `1.2.0`, are those that move.
+  const preferred = placed.toSorted(
+    (a, b) =>
+      Number(a.ignored !== undefined) - Number(b.ignored !== undefined) ||
+      schemeRank(b) - schemeRank(a) ||
+      b.path.length - a.path.length,
+  );
+  const duplicates = placed.flatMap((version): Version[] => {
+    const twin = version.ignored && preferred.find((each) => each.isCurrent && hasSameContents(each, version));
+    if (twin === undefined || twin === version) return [];
+    return [{ ...version, ignored: "duplicate", waits: `it has the same contents as ${baseName(twin.path)}` }];
+  });
+  const rest = sorted.filter(
+    ({ path, commit }) => !duplicates.some((each) => each.path === path && each.commit === commit),
+  );
+  return [...duplicates, ...place(rest, aliased)];
+}
+
 /** Published versions that cannot be compared with the current one count as older. Unpublished ones are ignored. */
 function place(sorted: readonly Version[], aliased: Path | undefined): readonly Version[] {
   if (sorted.length < 2 || !sorted.every(isNamed)) return sorted;
@@ -57,9 +88,9 @@ function place(sorted: readonly Version[], aliased: Path | undefined): readonly 
   const schemes = [...Map.groupBy(sorted, (version) => schemeOf(nameOf(version))).values()];
   const main = schemes.find((each) => (current === undefined ? schemes.length === 1 : each.includes(current))) ?? [];
   const isTied = (a: Version, b: Version | undefined): boolean =>
-    b !== undefined && versionOrder(nameOf(a), nameOf(b)) === undefined;
+    b !== undefined && a.path !== b.path && versionOrder(nameOf(a), nameOf(b)) === undefined;
   const judged = (version: Version, rival: Version | undefined): Version => {
-    if (rival === undefined || version === current || version.publishedMs !== undefined) return version;
+    if (rival === undefined || version.path === current?.path || version.publishedMs !== undefined) return version;
     const remedy = "rename one of them, or set the alias by hand";
     const waits = `the names do not say whether ${nameOf(version)} is newer than ${nameOf(rival)}: ${remedy}`;
     return { ...version, ignored: "ambiguous", waits: version.waits ?? waits };

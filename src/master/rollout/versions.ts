@@ -1,5 +1,6 @@
 /** The versions of a model, as one policy sees them. */
 
+import { defined } from "../../base/defined.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { ModelVersion } from "../../base/models/aliases.ts";
 import type { Spread } from "../../base/models/placement.ts";
@@ -26,6 +27,8 @@ export type Version = {
   readonly series: Path;
   readonly path: Path;
   readonly commit: string;
+  /** See `ModelVersion`. */
+  readonly contents?: string;
   readonly files: readonly FileDescriptor[];
   /** The files that its policy selects. Absent: all. */
   readonly selected?: readonly FileDescriptor[];
@@ -35,7 +38,7 @@ export type Version = {
   readonly ownedPolicy?: string;
   /** False if its path was overwritten. */
   readonly isCurrent: boolean;
-  /** Set if its store keeps it when its path is overwritten. Any other version then exists only in caches. */
+  /** Set if it can be loaded by its commit after its path is overwritten. */
   readonly isImmutable?: boolean;
   readonly publishedMs?: number | undefined;
   /** When it first reached all of its policy's targets. */
@@ -43,7 +46,7 @@ export type Version = {
   /** The reason why this partly uploaded version is not published yet. */
   readonly waits?: string | undefined;
   /** Set if it has no place in the order of versions, so that policies leave it alone. `waits` has the reason. */
-  readonly ignored?: "stray" | "ambiguous" | "off-main" | undefined;
+  readonly ignored?: "stray" | "ambiguous" | "off-main" | "duplicate" | undefined;
   /** Whether it is the commit of `main` in a Hub repository, and so the newest. */
   readonly isMain?: boolean;
   readonly isAliased: boolean;
@@ -91,5 +94,7 @@ export function isSound(version: Version | undefined): boolean {
 
 /** Undefined unless it is published. */
 export function published(version: Version | undefined): ModelVersion | undefined {
-  return version?.publishedMs === undefined ? undefined : { path: version.path, commit: version.commit };
+  return version?.publishedMs === undefined
+    ? undefined
+    : { path: version.path, commit: version.commit, ...defined({ contents: version.contents }) };
 }

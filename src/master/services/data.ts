@@ -41,7 +41,7 @@ export type DataServiceDependencies = {
   readonly clock: Clock;
   readonly leadership: Leadership;
   readonly files: TreeFiles;
-  readonly manifests: Pick<Manifests, "answer" | "whyUnusable">;
+  readonly manifests: Pick<Manifests, "answer" | "compareBriefly">;
   readonly revisions: Revisions;
   readonly blockMap: BlockMap;
   readonly registry: WorkerRegistry;
@@ -150,12 +150,12 @@ export class DataService {
     return read === undefined ? { held } : { held, read };
   }
 
-  async manifestEntries({ ids, waits }: Request<"manifestEntries">): Promise<Reply<"manifestEntries">> {
-    return { answers: await Promise.all(ids.map((id) => this.#deps.manifests.answer(id, waits))) };
+  async manifestEntries({ ids, waits, suspect }: Request<"manifestEntries">): Promise<Reply<"manifestEntries">> {
+    return { answers: await Promise.all(ids.map((id) => this.#deps.manifests.answer(id, waits, suspect))) };
   }
 
   async checkManifest({ path }: Request<"checkManifest">, { signal }: RequestContext): Promise<Reply<"checkManifest">> {
-    const reason = await this.#deps.manifests.whyUnusable(parsePath(path), signal);
+    const { defect: reason } = await this.#deps.manifests.compareBriefly(parsePath(path), signal);
     return reason === undefined ? {} : { reason };
   }
 
@@ -196,7 +196,8 @@ export class DataService {
     const { leadership, revisions } = this.#deps;
     await leadership.barrier({});
     const found = await revisions.find(parsePath(request.path), request.revision, context.signal, { isReader: true });
-    if (found.commit === request.known) return { ...found, files: [], unchanged: true };
+    // An earlier commit may have lost files that no engine needs.
+    if (found.commit === request.known && found.current) return { ...found, files: [], unchanged: true };
     const selection = normalizeSelection(request.selection);
     if (selection === undefined) return found;
     const selected = new Set(

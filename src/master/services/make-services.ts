@@ -53,7 +53,7 @@ import type { WorkerParts } from "../workers/make-workers.ts";
 import type { WorkloadTable } from "../workloads/workload-table.ts";
 import { Activity } from "./activity.ts";
 import { AdapterBases } from "./adapter-bases.ts";
-import { aliased, pinnedReads } from "./alias-middleware.ts";
+import { aliased } from "./alias-middleware.ts";
 import { requireMounted, withAwaitedMounts } from "./awaited-mounts-middleware.ts";
 import { BackupService } from "./backup.ts";
 import { BegunDeletions } from "./begun-deletions.ts";
@@ -73,6 +73,7 @@ import { mountHealth } from "./mount-health.ts";
 import { MountService } from "./mounts.ts";
 import { NamespaceChanges } from "./namespace-changes.ts";
 import { NamespaceReads } from "./namespace-reads.ts";
+import { pinnedReads } from "./pinned-reads.ts";
 import { PriceService } from "./prices.ts";
 import { addPruningMetrics, Pruning } from "./pruning.ts";
 import { withReadLeases } from "./read-lease-middleware.ts";
@@ -480,6 +481,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     return jobs.status(id).path;
   };
   const where = { inode: (id: InodeId) => leadership.namespace.get(id)?.path, job, owners };
+  const { earlier, manifests } = parts.models;
   const trees = new RevisionTrees({ namespace, blockMap, revisions: parts.models.revisions });
   addFindingMetrics(context, handlers, () => leadership.leads);
   const masters = (): string[] => members.statuses().map((master) => `${master.id} at ${master.address}`);
@@ -491,11 +493,11 @@ export function makeServices(context: MasterContext, parts: Components) {
     (next) => redacted(next, access, where),
     (next) => markImmutable(next, leadership),
     (next) => withReadLeases(next, { leases: readLeases, leadership }),
-    (next) => aliased(next, { aliases, leadership, versionDirectories }),
+    (next) => aliased(next, { aliases, leadership, versionDirectories, earlier, manifests }),
     (next) => guarded(next, { access, where, catchUp: () => leadership.barrier({}) }),
     (next) => declarations.guard(next),
     (next) => withAwaitedMounts(next, awaited),
-    (next) => pinnedReads(next, { trees, leadership, data, models, policies }),
+    (next) => pinnedReads(next, { trees, earlier, leadership, data, models, policies }),
     (next) => withStuckWrites(next, new StuckWrites(context.clock)),
     (next) => withBacklogLimit(next, { archiver, leadership }),
   ];

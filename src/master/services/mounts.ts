@@ -26,7 +26,7 @@ import type { HubAccess } from "../hub/access.ts";
 import { RemoteAccess } from "../hub/remote-access.ts";
 import type { VacantNames } from "../hub/vacant-names.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";
-import { originBudget, storeOptions, syncPolicy, verifiesBeforeRead } from "../state/mount-options.ts";
+import { originBudget, refusesChanges, storeOptions, syncPolicy, verifiesBeforeRead } from "../state/mount-options.ts";
 import type { MountSecrets } from "../state/mount-secrets.ts";
 import type { UnderStores } from "../state/under-stores.ts";
 
@@ -102,6 +102,7 @@ export class MountService {
     const given = request.options ?? {};
     syncPolicy(given);
     verifiesBeforeRead(given);
+    refusesChanges(given);
     originBudget(given);
     const uri = this.#names.normalise(request.uri);
     const updated = request.update === true ? this.#updated(path, uri, given) : undefined;
@@ -356,7 +357,8 @@ export class MountService {
 function refuseStoreOptions(options: Options): void {
   const [name] = Object.keys(options).filter(
     (option) =>
-      !["verify", "archive", "archiveBacklog"].includes(option) && !Object.hasOwn(storeOptions(options), option),
+      !["verify", "changes", "archive", "archiveBacklog"].includes(option) &&
+      !Object.hasOwn(storeOptions(options), option),
   );
   if (name === undefined) return;
   throw new HeadpondError(

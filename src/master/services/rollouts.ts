@@ -75,7 +75,7 @@ export class RolloutService {
         status.state !== "complete" ||
         rejectedCount(status) > 0 ||
         status.aborted !== undefined ||
-        status.isOverwritten === true,
+        (status.defect ?? status.warning) !== undefined,
     );
     if (within === rootPath) this.#unsettled = unsettled;
     return {

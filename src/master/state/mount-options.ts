@@ -41,6 +41,12 @@ export function verifiesBeforeRead({ verify = "on-completion" }: Readonly<Record
   throw new HeadpondError("invalid", `option verify is ${JSON.stringify(verify)}: write on-completion or before-read`);
 }
 
+/** `changes=refuse` or `changes=accept`: whether a published version may differ from its manifest. Throws `invalid`. */
+export function refusesChanges({ changes = "accept" }: Readonly<Record<string, string>>): boolean {
+  if (changes === "accept" || changes === "refuse") return changes === "refuse";
+  throw new HeadpondError("invalid", `option changes is ${JSON.stringify(changes)}: write accept or refuse`);
+}
+
 /** At a lower rate, a model would take days to load. */
 const originRateMin = 64 * 1024;
 const originCountMax = 1_000_000;
@@ -100,6 +106,7 @@ export function storeOptions(options: Readonly<Record<string, string>>): Readonl
   const {
     sync: _sync,
     verify: _verify,
+    changes: _changes,
     place: _place,
     archive: _archive,
     archiveBacklog: _backlog,

@@ -80,7 +80,12 @@ export const locationMethods = {
   /** Leader only. What the manifests of their versions say about files, in the order of `ids`. Since 0.10.0. */
   manifestEntries: unary(
     "manifestEntries",
-    Type.Object({ ids: Type.Array(FileVersionIdSchema, { maxItems: manifestAnswersMax }), waits: Type.Boolean() }),
+    Type.Object({
+      ids: Type.Array(FileVersionIdSchema, { maxItems: manifestAnswersMax }),
+      waits: Type.Boolean(),
+      /** A block that differs from the manifest. The leader reads it, to tell a change from damage. Since 0.11.0. */
+      suspect: Type.Optional(Count),
+    }),
     Type.Object({
       answers: Type.Array(
         Type.Object({
@@ -163,6 +168,10 @@ export const locationMethods = {
       ...immutable,
       /** See `Revision`. Since 0.10.0. */
       isInStore: Type.Optional(Type.Boolean()),
+      /** See `Revision`. Since 0.11.0, like the following. */
+      equivalents: Type.Optional(Type.Array(Type.String())),
+      defect: Type.Optional(Type.String()),
+      warning: Type.Optional(Type.String()),
     }),
   ),
 };

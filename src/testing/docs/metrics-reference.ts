@@ -21,6 +21,7 @@ import { OutgoingHooks } from "../../master/hooks/outgoing.ts";
 import { tunnelRoute } from "../../master/http/tunnels.ts";
 import { addHubMetrics } from "../../master/hub/monitor.ts";
 import { addMasterMetrics } from "../../master/metrics.ts";
+import { differenceCounter } from "../../master/models/stored-files.ts";
 import { addPinMetrics } from "../../master/pins/make-pins.ts";
 import { addRolloutMetrics } from "../../master/policies/make-rollouts.ts";
 import { addQuotaMetrics } from "../../master/quotas/quota-service.ts";
@@ -56,6 +57,7 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
     addMasterMetrics(inert({ metrics }), inert()),
     addAccessMetrics(metrics, inert()),
     addRolloutMetrics(metrics, inert()),
+    differenceCounter(metrics),
     addRolloutStateMetrics(metrics, inert()),
     addPinMetrics(metrics, inert()),
     addPruningMetrics(metrics, inert()),

@@ -6,10 +6,12 @@ import type { Policy } from "../../base/models/policies.ts";
 import type { RolloutAction, RolloutStatus } from "../../base/models/rollouts.ts";
 import type { Path } from "../../base/path.ts";
 import { checkRollouts } from "../../base/status/rollouts.ts";
+import { connect } from "../../client/connect.ts";
 import { rolloutOf } from "../../client/models/rollout.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { safetensors } from "../fixtures/weight-files.ts";
 import type { MemoryCluster } from "../memory/cluster.ts";
+import { read } from "../under-stores/registry-cluster.ts";
 import { FollowingFleet } from "./following-fleet.ts";
 
 const { methods } = masterService;
@@ -175,15 +177,40 @@ describe("a rollout with waves", () => {
     assert.equal((await status(us))?.rejected[0]?.reason, undefined, "another site does not learn the pod");
   });
 
-  it("says that the served version was overwritten, until an operator accepts its files", async () => {
-    const { model, path, put, status } = await begin("changed", { waves });
+  it("takes a change to the served version through its waves, and housekeeping through none", async () => {
+    const { model, path, status, steer } = await begin("changed", { waves });
+    const edit = (top: number) => home.put(`${model}/v1/config.json`, JSON.stringify({ top }));
+    const topAt = async ({ masters }: MemoryCluster): Promise<number> => {
+      await using client = connect({ masters });
+      return Number(JSON.parse(String(await read(client, `${path}/config.json`))).top ?? 0);
+    };
+    const reads = (state: string, tops: string) =>
+      home.until(`it is ${state} at ${tops}`, async () => {
+        const served = await Promise.all([home, eu, us].map((at) => topAt(at).catch(String)));
+        return served.join() === tops && (await status())?.state === state;
+      });
     home.put(`${model}/v1/README.md`, "notes");
     const { commit } = await home.master.client.call(methods.revision, { path: `${model}/v1`, revision: "main" });
-    assert.deepEqual([(await status())?.serving?.commit, (await status())?.isOverwritten], [commit, undefined]);
-    put("v1", 2000);
-    await home.until("it is reported", async () => (await status())?.isOverwritten === true);
+    assert.deepEqual([(await status())?.serving?.commit, (await status())?.warning], [commit, undefined]);
+    edit(1);
+    await reads("awaiting-promotion", "0,1,0");
+    assert.match((await status())?.warning ?? "", /config.json changed/);
+    await steer("abort");
+    await reads("complete", "0,0,0");
+    edit(2);
+    await reads("awaiting-promotion", "0,2,0");
+    await home.master.client.call(methods.setAlias, { path, target: `${model}/v1`, rollback: true });
+    await reads("complete", "0,0,0");
+    edit(3);
+    await reads("awaiting-promotion", "0,3,0");
+    await steer("promote");
+    home.put(`${model}/v1/README.md`, "more notes");
+    await reads("awaiting-promotion", "0,3,3");
+    await steer("promote");
+    await reads("complete", "3,3,3");
+    assert.match((await status())?.warning ?? "", /config.json changed/);
     await home.master.client.call(methods.setAlias, { path, target: `${model}/v1` });
-    assert.equal((await status())?.isOverwritten, undefined);
+    assert.equal((await status())?.warning, undefined);
   });
 
   it("waits for the pods of a site that reads the model on demand, and aborts if they crash", async (t) => {

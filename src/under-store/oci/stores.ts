@@ -68,18 +68,13 @@ export class TagsStore extends OciUnderStore {
       return tag && (await this.artifacts.resolve(tag, signal));
     } catch (error) {
       if (isHeadpondError(error, "not-found")) return undefined;
-      throw asWithdrawn(error);
+      throw asUnusable(asWithdrawn(error));
     }
   }
 
   protected override filesOf(digest: string, signal: AbortSignal | undefined): Promise<Artifact> {
     return super.filesOf(digest, signal).catch((error: unknown) => {
-      if (!isHeadpondError(error) || !(error.code === "unsupported" || error.code === "corrupt" || isWithdrawn(error)))
-        throw error;
-      throw new HeadpondError(error.code, error.message, {
-        cause: error,
-        details: { ...error.details, unusableVersion: true },
-      });
+      throw asUnusable(error);
     });
   }
 
@@ -95,6 +90,18 @@ export class TagsStore extends OciUnderStore {
     }
     return [...names].sort(compareCodePoints).map((name) => ({ kind: "directory", name: name.slice(0, -1) }));
   }
+}
+
+/** Marks a failure that concerns one tag alone. */
+function asUnusable(error: unknown): unknown {
+  if (!isHeadpondError(error)) return error;
+  // Harbor responds with 412 until an image is signed or scanned.
+  const isRefused = isWithdrawn(error) || (error.code === "under-store" && !error.retryable);
+  if (!isRefused && error.code !== "unsupported" && error.code !== "corrupt") return error;
+  return new HeadpondError(error.code, error.message, {
+    cause: error,
+    details: { ...error.details, unusableVersion: true },
+  });
 }
 
 /**

@@ -80,7 +80,7 @@ export type FetcherDependencies = FillDependencies &
   OriginReaderDependencies &
   PeerReaderDependencies & {
     readonly holders: Holders;
-    readonly manifests: Pick<ManifestEntries, "learn" | "beforeFetch" | "isSettled" | "askAgain">;
+    readonly manifests: Pick<ManifestEntries, "learn" | "beforeFetch" | "isSettled" | "askAgain" | "recheck">;
     readonly holdersOf: GroupFetchDependencies["holders"];
     readonly claims: PlannerDependencies["claims"];
     readonly outside: CrossRegionSources;

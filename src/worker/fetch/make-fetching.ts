@@ -56,7 +56,7 @@ export function makeFetching(context: WorkerContext, parts: Needed) {
     stores,
     damage: context.damage,
     hashesEveryFile: context.digests === "local",
-    ask: (ids, waits) => links.manifestEntries(ids, waits),
+    ask: (ids, waits, suspect) => links.manifestEntries(ids, waits, suspect),
     discard: (file, block) => fetcher.discard(file, block),
   });
   const blobs = makeBlobs(context, peering, origin);
@@ -83,7 +83,7 @@ export function makeFetching(context: WorkerContext, parts: Needed) {
     origin: {
       ...originDependencies(context, origin, onFailure),
       beginEncoded,
-      requireManifest: (file, signal) => manifests.require(file, signal),
+      manifests,
       readInOrder: blobs.read,
       onRelayFailed: ({ file }): void => encoding.notices.note("relay-failed", file.descriptor.path),
       onRelaySlow: ({ file }, isLeft, detail): void =>

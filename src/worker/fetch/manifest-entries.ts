@@ -6,6 +6,8 @@
  *     published, none         yes          yes
  *     refused, unreadable     yes          no; the leader is asked again for each read
  *     no leader               yes          yes, but the file is not READY until its blocks have been compared
+ *
+ * The store may have changed since its manifest was written, so the leader judges a differing block before it counts.
  */
 
 import { exponentialMs } from "../../base/backoff.ts";
@@ -29,7 +31,7 @@ type Dependencies = {
   /** `worker.digests: local`. */
   readonly hashesEveryFile: boolean;
   /** Rejects if no leader answers. */
-  readonly ask: (ids: FileVersionId[], waits: boolean) => Promise<readonly ManifestAnswer[]>;
+  readonly ask: (ids: FileVersionId[], waits: boolean, suspect?: BlockIndex) => Promise<readonly ManifestAnswer[]>;
   readonly discard: (file: CachedFile, block: BlockIndex) => void;
 };
 
@@ -117,6 +119,18 @@ export class ManifestEntries {
     return undefined;
   }
 
+  /**
+   * Call after a source has sent a block that differs from the manifest. With `suspect`, the leader reads that block from
+   * the store. Undefined if no leader has judged it.
+   */
+  async recheck(file: CachedFile, suspect?: BlockIndex): Promise<ManifestAnswer | undefined> {
+    if (file.published === undefined) return notNamed;
+    if (this.#isLeaderSilent()) return undefined;
+    const answer = await this.#askAbout(file, suspect);
+    if (answer?.state === "none") this.#apply(file, answer);
+    return answer?.state === "unreadable" ? undefined : answer;
+  }
+
   /** Resolves when the blocks that arrived without a leader have been compared, or the file has left the cache. */
   async compareUnchecked(file: CachedFile, signal: AbortSignal): Promise<void> {
     for (let attempt = 0; this.isUnchecked(file) && !file.isGone; attempt++) {
@@ -181,27 +195,39 @@ export class ManifestEntries {
     const answers = await ask(
       files.map(({ id }) => id),
       waits,
-    ).catch(() => undefined);
+    ).then(
+      (all) => all.map(copied),
+      () => undefined,
+    );
     if (answers !== undefined) this.#outage = undefined;
     else if (!waits) {
       const lastMs = clock.monotonicMs();
       this.#outage = { sinceMs: this.#outage?.sinceMs ?? beganMs, lastMs, hasHung: lastMs - beganMs >= leaderWaitMs };
     }
     for (const [at, file] of files.entries()) {
+      let answer = answers && (answers[at] ?? notNamed);
+      // A new leader does not know that this file has changed, and an engine may be reading it.
+      const suspect = answer?.published && differingBlock(file, answer.published.checksums);
+      if (suspect !== undefined) answer = await this.#askAbout(file, suspect);
       this.#asking.delete(file);
-      if (answers !== undefined) this.#apply(file, answers[at] ?? notNamed);
+      if (answer !== undefined) this.#apply(file, answer);
     }
     // Peers supply blocks meanwhile, which are compared if the store was only slow.
     const late = waits ? [] : files.filter((_, at) => answers?.[at]?.state === "unreadable");
     if (late.length > 0) void this.#ask(late, true);
   }
 
+  #askAbout(file: CachedFile, suspect: BlockIndex | undefined): Promise<ManifestAnswer | undefined> {
+    return this.#deps.ask([file.id], suspect !== undefined, suspect).then(
+      ([answer = notNamed]) => copied(answer),
+      () => undefined,
+    );
+  }
+
   #apply(file: CachedFile, answer: ManifestAnswer): void {
     const { damage, discard, stores } = this.#deps;
-    const { state, published } = answer;
+    const { state, published: entry } = answer;
     const before = file.published;
-    // A copy, because the bytes lie in the connection's buffer.
-    const entry = published && { ...published, checksums: Uint8Array.from(published.checksums) };
     this.#answers.set(file, { state, reason: answer.reason, ...defined({ problem: answer.problem }) });
     if (state === "unreadable" || file.isGone) return;
     const isRefused = this.#unchecked.delete(file) && state === "refused" && !stores.hasNoUnderStore(file);
@@ -224,4 +250,20 @@ export class ManifestEntries {
   #needsSha256({ descriptor }: CachedFile): boolean {
     return this.#deps.hashesEveryFile || this.#deps.stores.verifiesBeforeRead(descriptor.mountId);
   }
+}
+
+/** The checksums lie in the connection's buffer. */
+function copied(answer: ManifestAnswer): ManifestAnswer {
+  const { published } = answer;
+  return published
+    ? { ...answer, published: { ...published, checksums: Uint8Array.from(published.checksums) } }
+    : answer;
+}
+
+function differingBlock(file: CachedFile, checksums: Uint8Array): BlockIndex | undefined {
+  for (let block = 0 as BlockIndex; !file.isGone && block < file.blockCount; block++) {
+    if (file.has(block) && Buffer.compare(file.checksum(block), checksums.subarray(block * 8, block * 8 + 8)) !== 0)
+      return block;
+  }
+  return undefined;
 }

@@ -11,6 +11,7 @@ import { type EncodedRead, type EncodedReads, UnusableBase } from "../encoding/e
 import type { Fill } from "../fill/fill.ts";
 import type { FillCapacity, FillResources } from "../fill/resources.ts";
 import { type OnBlock, type ReceiveOptions, Run } from "../fill/run.ts";
+import { type ManifestChecks } from "../origin/differing-blocks.ts";
 import { beginEgress, type EgressDependencies, enterBudget } from "../origin/reader.ts";
 import type { PeerBandwidth } from "../peers/bandwidth.ts";
 import type { Members } from "../peers/members.ts";
@@ -36,6 +37,7 @@ export type PeerReaderDependencies = EgressDependencies & {
   readonly throughput: ThroughputMonitor;
   readonly bandwidth: PeerBandwidth;
   readonly encodedReads: EncodedReads;
+  readonly manifests?: Pick<ManifestChecks, "recheck">;
   readonly events: {
     /** `domain` is set if the block came from another region. */
     readonly onPeerBlock: (fill: Fill, worker: WorkerId, domain?: PriceLocation) => void;
@@ -139,7 +141,10 @@ export class PeerReader {
     const outcome = await (isEncoded ? encoded.receive(run, response, options) : run.receive(response, options));
     if (outcome === "complete") return;
     const { block, file } = run.current;
-    if (outcome === "mismatch") {
+    // The peer may have learned earlier that the file has changed since its manifest.
+    const wasPublished = outcome === "mismatch" && file.published !== undefined;
+    const hasChanged = wasPublished && (await this.#deps.manifests?.recheck(file))?.state === "none";
+    if (outcome === "mismatch" && !hasChanged) {
       const what = { id: file.id, block, worker };
       logger.error("a peer sent a block that does not match its checksum: fetching it from another source", what);
       events.onChecksumMismatch(run.current, worker);

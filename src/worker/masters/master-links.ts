@@ -6,6 +6,7 @@
 
 import { present } from "../../base/assert.ts";
 import type { TeamLease } from "../../base/auth/quotas.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { ListedWorkers } from "../../base/listed-workers.ts";
@@ -200,10 +201,13 @@ export class MasterLinks {
   }
 
   /** Asks the leader. Empty if it predates manifests. Throws `unavailable` if there is none. */
-  async manifestEntries(ids: FileVersionId[], waits: boolean): Promise<readonly ManifestAnswer[]> {
+  async manifestEntries(ids: FileVersionId[], waits: boolean, suspect?: number): Promise<readonly ManifestAnswer[]> {
     const master = this.inCharge()?.master;
     if (master === undefined) throw new HeadpondError("unavailable", "no leading master can be reached");
-    return (await master.manifestEntries?.({ ids, waits }).catch(ignoring("unsupported")))?.answers ?? [];
+    return (
+      (await master.manifestEntries?.({ ids, waits, ...defined({ suspect }) }).catch(ignoring("unsupported")))
+        ?.answers ?? []
+    );
   }
 
   /** Workers that should cache a version being written through this one. Throws `unavailable` without a leader. */

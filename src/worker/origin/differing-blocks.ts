@@ -1,35 +1,54 @@
 /**
  * Decides what follows when an origin sends a block without its known checksum. Damage in transfer differs each time,
- * so the same wrong bytes again and again show that a published file has been replaced in its store.
+ * so the same wrong bytes twice are the store's own. The leader then says whether the file has changed or is damaged.
  */
 
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { describeReplaced } from "../../base/models/published-files.ts";
+import { describeReplaced, type ManifestAnswer } from "../../base/models/published-files.ts";
 import { withOriginFailures } from "../../base/origin-failures.ts";
 import type { ProblemCode } from "../../base/status/problem-codes.ts";
 import { BlockDiffers } from "../cache/block-differs.ts";
 import type { DamageRecords } from "../cache/damage-records.ts";
 import type { Fill } from "../fill/fill.ts";
 
+/** See fetch/manifest-entries.ts. */
+export type ManifestChecks = {
+  require(file: Fill["file"], signal: AbortSignal): Promise<void> | undefined;
+  recheck(file: Fill["file"], suspect?: Fill["block"]): Promise<ManifestAnswer | undefined>;
+};
+
+/** The leader's description of a file's damage, for later runs. */
+const damageOf = new WeakMap<Fill["file"], ManifestAnswer>();
 const equalTransfersMax = 3;
 const wrongTransfersMax = 8;
 
 /** The wrong transfers of one run. */
 export class DifferingBlocks {
   readonly #damage: DamageRecords;
+  readonly #manifests: ManifestChecks | undefined;
   readonly #wrong: { readonly block: number; readonly checksum: string }[] = [];
 
-  constructor(damage: DamageRecords) {
+  constructor(damage: DamageRecords, manifests: ManifestChecks | undefined) {
+    this.#manifests = manifests;
     this.#damage = damage;
   }
 
-  /** Throws if the block should not be requested again. */
-  note({ file, block, ring, ringBlock }: Fill): void {
+  /** Throws if the block should not be requested again. Calls `onDamage` unless the file has only changed. */
+  async note({ file, block, ring, ringBlock }: Fill, onDamage: () => void): Promise<void> {
     const checksum = ring?.checksumOf(ringBlock).join() ?? "";
     this.#wrong.push({ block, checksum });
     const ofBlock = this.#wrong.filter((each) => each.block === block);
-    const isRepeated = ofBlock.filter((each) => each.checksum === checksum).length >= equalTransfersMax;
+    const equal = ofBlock.filter((each) => each.checksum === checksum).length;
+    const answer = await this.#manifests?.recheck(file, equal > 1 ? block : undefined);
+    if (file.knownChecksum(block) === undefined && ofBlock.length < wrongTransfersMax) return;
+    onDamage();
+    if (answer?.problem !== undefined) damageOf.set(file, answer);
+    const isRepeated = equal >= equalTransfersMax;
+    if (isRepeated && answer === undefined && file.published !== undefined) {
+      const why = "no leader could check whether the file has changed or is damaged: try again";
+      throw new HeadpondError("unavailable", `${file.descriptor.path} differs from its manifest, and ${why}`);
+    }
     // The second note for a block refuses the origin.
     if (file.published === undefined || isRepeated || !this.#damage.hasDiffered(file.id, block))
       this.#damage.note(file.id, { kind: "origin-differs", block });
@@ -39,6 +58,8 @@ export class DifferingBlocks {
   throwIfRefused({ file, block }: Fill): void {
     if (this.#damage.nextSource(file.id).kind !== "peers") return;
     if (file.published === undefined) throw new BlockDiffers(file, block);
+    const { reason, problem } = damageOf.get(file) ?? {};
+    if (reason !== undefined) throw notAsPublished(reason, problem);
     const evidence = `${equalTransfersMax} transfers of a block had the same bytes, but not those in the manifest`;
     throw notAsPublished(
       describeReplaced(file.descriptor.path, file.published.version, evidence),

@@ -24,7 +24,7 @@ import type { Fill } from "../fill/fill.ts";
 import type { Run, RunPart } from "../fill/run.ts";
 import type { FindPlaces } from "./alternate-paths.ts";
 import { receiveBlocks } from "./cluster-blocks.ts";
-import { DifferingBlocks } from "./differing-blocks.ts";
+import { DifferingBlocks, type ManifestChecks } from "./differing-blocks.ts";
 import type { OriginShares } from "./shares.ts";
 import { SlotYielded } from "./stalled-files.ts";
 import { ReadRestarted, type StragglerReads, type TimedRead } from "./straggler-reads.ts";
@@ -77,8 +77,7 @@ export type OriginDependencies = {
   readonly places?: FindPlaces;
   readonly shares: Pick<OriginShares, "of">;
   readonly damage: DamageRecords;
-  /** Rejects if the file must not be read from its origin, because of the manifest of its version. */
-  readonly requireManifest?: (file: Fill["file"], signal: AbortSignal) => Promise<void> | undefined;
+  readonly manifests?: ManifestChecks;
   /** The masters' cached value for `ReadOptions.signpost`. */
   readonly signpost: (file: Pick<FileDescriptor, "mountId" | "key" | "etag">) => Promise<string | undefined>;
   /** `ReadOptions.relay`. Absent: the worker reads only with the mount's own credentials. */
@@ -152,8 +151,8 @@ export async function readOrigin(
   const progress = new RangeProgress(() => run.filledBytes);
   let throttledSinceMs = clock.monotonicMs();
   let restarts = 0;
-  const differing = new DifferingBlocks(damage);
-  const asking = dependencies.requireManifest?.(run.file, signal);
+  const differing = new DifferingBlocks(damage, dependencies.manifests);
+  const asking = dependencies.manifests?.require(run.file, signal);
   if (asking !== undefined) await asking;
   for (let attempts = 0; ; ) {
     differing.throwIfRefused(run.current);
@@ -172,8 +171,10 @@ export async function readOrigin(
         continue;
       }
       if (thrown instanceof BlockDiffers) {
-        dependencies.onFailure?.(run, thrown);
-        differing.note(run.current);
+        await untilAborted(
+          differing.note(run.current, () => dependencies.onFailure?.(run, thrown)),
+          signal,
+        );
         continue;
       }
       const error = toHeadpondError(thrown);

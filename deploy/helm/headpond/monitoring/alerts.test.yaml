@@ -792,3 +792,15 @@ tests:
     input_series:
       - { series: 'headpond_master_findings{code="pod-stuck",state="warning"}', values: "1x70" }
     alert_rule_test: [{ eval_time: 65m, alertname: HeadpondCheckFailing }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_findings{code="version-damaged",state="problem"}', values: "1x70" }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: HeadpondVersionDamaged }
+      - eval_time: 1h
+        alertname: HeadpondVersionDamaged
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: The version of an alias is damaged or deleted in its store. headpond doctor names the file.
+              runbook: docs/operations/troubleshooting.md#an-alias-did-not-move

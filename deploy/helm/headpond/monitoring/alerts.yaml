@@ -132,6 +132,13 @@ groups:
         annotations:
           summary: A policy has aborted a rollout, because its pods did not become available. headpond rollout status says why.
           runbook: docs/operations/troubleshooting.md#an-alias-did-not-move
+      - alert: HeadpondVersionDamaged
+        expr: max(headpond_master_findings{code="version-damaged"}) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: The version of an alias is damaged or deleted in its store. headpond doctor names the file.
+          runbook: docs/operations/troubleshooting.md#an-alias-did-not-move
       - alert: HeadpondRejectedVersionInUse
         expr: max(headpond_master_rejected_versions_in_use) > 0
         for: 15m
@@ -344,7 +351,7 @@ groups:
           runbook: docs/operations/troubleshooting.md#under-stores
       # Every finding that has no rule of its own, and is more than advice.
       - alert: HeadpondCheckFailing
-        expr: max by (code) (headpond_master_findings{code!~"no-leader|master-down|master-slow|master-stalled|states|worker-lost|pod-stuck|controller|wait|policy|budget|archive|quota|mount|site|site-silent|home|unstriped-drives"}) > 0
+        expr: max by (code) (headpond_master_findings{code!~"no-leader|master-down|master-slow|master-stalled|states|worker-lost|pod-stuck|version-damaged|controller|wait|policy|budget|archive|quota|mount|site|site-silent|home|unstriped-drives"}) > 0
         for: 1h
         labels: { severity: warning }
         annotations:

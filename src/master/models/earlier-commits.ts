@@ -1,0 +1,157 @@
+/**
+ * Relates the retained commits of a directory to what its store has now: which of them an alias stays on, which differ
+ * only by housekeeping, and what is left of one in the store and the caches. It reads only the namespace and the block
+ * map, so every master gives the same answer.
+ */
+
+import { BoundedMap } from "../../base/bounded-map.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import type { Alias } from "../../base/models/aliases.ts";
+import { belongsToModel } from "../../base/models/model-files.ts";
+import { seriesOf } from "../../base/models/model-roots.ts";
+import { chooseWeights } from "../../base/models/weight-formats.ts";
+import { type Path, relativePath } from "../../base/path.ts";
+import { revisionFilesMax } from "../../namespace/command.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import type { ChangedPaths } from "../state/changed-paths.ts";
+import { keepsCommits } from "./commits.ts";
+import { committedFile } from "./committed-files.ts";
+import { contentsOf, neededFiles } from "./needed-files.ts";
+import type { TreeFiles } from "./tree-files.ts";
+
+type Retained = ReturnType<Leadership["namespace"]["revisions"]>[number];
+
+type Dependencies = {
+  readonly leadership: Pick<Leadership, "namespace" | "mountOf">;
+  readonly files: Pick<TreeFiles, "describe" | "isCached">;
+  readonly changes: Pick<ChangedPaths, "index" | "isUnchanged">;
+  readonly hubRoot: Path | undefined;
+};
+
+/** An earlier commit as it can still be served. */
+export type Remains = {
+  /** Without those that no engine needs, and that neither the store nor a worker has. */
+  readonly files: readonly FileDescriptor[];
+  /** Whether any worker can get all of `files`. */
+  readonly isLoadable: boolean;
+};
+
+type Present = { index: number; readonly contents: string | undefined; readonly commits: Map<string, string> };
+
+const directoriesMax = 20_000;
+const pageRows = 500;
+/** A commit remembers the first of its equivalents, and this many of the latest. */
+const equivalentsMax = 100;
+
+export class EarlierCommits {
+  readonly #deps: Dependencies;
+  readonly #present = new BoundedMap<Path, Present>({ entriesMax: directoriesMax });
+  readonly #contents = new BoundedMap<string, string>({ entriesMax: directoriesMax });
+
+  constructor(dependencies: Dependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** The commit that an alias serves. Undefined if that is whatever its directory has now. */
+  servedBy({ path: name, target }: Pick<Alias, "path" | "target">): string | undefined {
+    return name.startsWith(`${target.path}@`) ? target.commit : this.overwritten(target);
+  }
+
+  /** The latest commit with these contents, if their directory has others now. */
+  overwritten({ path, contents }: Alias["target"]): string | undefined {
+    if (contents === undefined) return undefined;
+    const present = this.#presentOf(path);
+    if ((present.contents ?? contents) === contents) return undefined;
+    const commit =
+      present.commits.get(contents) ??
+      this.#retained(path).findLast((each) => this.#contentsOf(path, each) === contents)?.commit;
+    if (commit !== undefined) present.commits.set(contents, commit);
+    return commit;
+  }
+
+  /** Of a retained commit, or else of the directory's known files. */
+  contentsOf(path: Path, commit?: string): string | undefined {
+    if (commit === undefined) return this.#presentOf(path).contents;
+    const known = this.#contents.get(`${commit} ${path}`);
+    const retained = known === undefined ? this.#retained(path).find((each) => each.commit === commit) : undefined;
+    return retained === undefined ? known : this.#contentsOf(path, retained);
+  }
+
+  /** The directory's commits with these contents, oldest first. A push to a registry or the Hub is no housekeeping. */
+  equivalents(path: Path, contents: string): string[] {
+    if (keepsCommits(path, this.#deps.leadership)) return [];
+    const same = this.#retained(path).filter((each) => this.#contentsOf(path, each) === contents);
+    const [first, ...rest] = new Set(same.flatMap(commitsOf));
+    return first === undefined ? [] : [first, ...rest.slice(-equivalentsMax)];
+  }
+
+  isVersionDirectory(path: Path): boolean {
+    return seriesOf(path, this.#deps.hubRoot) !== path;
+  }
+
+  /** Of a model that is overwritten in place, only a commit with its present contents is loadable. */
+  remainsOf(path: Path, files: readonly FileDescriptor[]): Remains {
+    const { leadership } = this.#deps;
+    if (keepsCommits(path, leadership)) return { files, isLoadable: true };
+    if (!this.isVersionDirectory(path) && contentsOf({ path, files }) !== this.contentsOf(path))
+      return { files, isLoadable: false };
+    const lost = new Set(files.filter((file) => !this.isReadable(file)));
+    if (lost.size === 0) return { files, isLoadable: true };
+    const needed = neededFiles({ path, files });
+    const chosen = new Set(chooseWeights([...needed.keys()], { format: "auto" }).map((name) => needed.get(name)));
+    const left = files.filter((file) => chosen.has(file) || !lost.has(file));
+    // The other cluster's workers may still have it.
+    const isRemote = leadership.mountOf(path)?.uri.startsWith("headpond://") === true;
+    return { files: left, isLoadable: isRemote || !left.some((file) => lost.has(file)) };
+  }
+
+  isReadable(file: FileDescriptor): boolean {
+    const { leadership, files } = this.#deps;
+    const { namespace } = leadership;
+    const isStored = file.etag !== "" && namespace.find(file.path)?.etag === file.etag;
+    return isStored || namespace.current(file.id) !== undefined || files.isCached(file);
+  }
+
+  #retained(path: Path): Retained[] {
+    const { namespace } = this.#deps.leadership;
+    const directory = namespace.find(path);
+    return directory?.kind === "directory" ? namespace.revisions(directory.inodeId) : [];
+  }
+
+  #contentsOf(path: Path, { commit, files }: Retained): string {
+    const key = `${commit} ${path}`;
+    const contents =
+      this.#contents.get(key) ?? contentsOf({ path, files: files.map((file) => committedFile(path, file)) });
+    this.#contents.set(key, contents);
+    return contents;
+  }
+
+  #presentOf(path: Path): Present {
+    const { changes } = this.#deps;
+    const { index } = changes;
+    const known = this.#present.get(path);
+    if (known !== undefined && changes.isUnchanged(path, known.index)) return Object.assign(known, { index });
+    const files = this.#filesIn(path);
+    const present = { index, contents: files && contentsOf({ path, files }), commits: new Map() };
+    this.#present.set(path, present);
+    return present;
+  }
+
+  /** Undefined if there are none, or more than a retained commit can have. */
+  #filesIn(path: Path): FileDescriptor[] | undefined {
+    const { leadership, files } = this.#deps;
+    if (leadership.namespace.find(path)?.kind !== "directory") return undefined;
+    const found: FileDescriptor[] = [];
+    for (const page of leadership.namespace.walk(path, pageRows)) {
+      const own = page.filter((status) => belongsToModel(relativePath(status.path, path)));
+      if (found.push(...own.flatMap((status) => files.describe(status) ?? [])) > revisionFilesMax) return undefined;
+    }
+    return found.length === 0 ? undefined : found;
+  }
+}
+
+/** A retained commit, after the earlier ones with its contents. It stands in for those that are no longer retained. */
+export function commitsOf({ commit, metadata }: Pick<Retained, "commit" | "metadata">): string[] {
+  const { equivalents = [] } = JSON.parse(metadata) as { equivalents?: string[] };
+  return [...equivalents, commit];
+}

@@ -1,0 +1,172 @@
+/**
+ * Reads from a store what manifest-differences.ts asks for, and remembers its verdicts in memory. A new leader reaches
+ * them again when a worker reports a wrong block.
+ */
+
+import { BoundedMap } from "../../base/bounded-map.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import { defectOf } from "../../base/models/weight-headers.ts";
+import { SingleFlight } from "../../base/single-flight.ts";
+import { Slots } from "../../base/slots.ts";
+import { BlockChecksums } from "../../io/hash/block-checksums.ts";
+import { type ManifestEntry, manifestBlockBytes } from "../../io/hash/version-manifest.ts";
+import type { Logger } from "../../io/logger.ts";
+import type { Metrics } from "../../io/metrics.ts";
+import { provenSha256 } from "./content-evidence.ts";
+import type { FileReader } from "./file-reader.ts";
+import {
+  type BlockState,
+  blockCountOf,
+  type ComparedFile,
+  type FileVerdict,
+  isWeights,
+  judgeBlock,
+  judgeListed,
+} from "./manifest-differences.ts";
+import type { ManifestReader } from "./manifest-reader.ts";
+
+/** A file with its entry in a manifest. */
+export type StoredFile = {
+  readonly file: FileDescriptor;
+  readonly manifest: FileDescriptor;
+  readonly entry: ManifestEntry;
+  readonly isNeeded: boolean;
+};
+
+type Dependencies = {
+  readonly contents: Pick<FileReader, "read">;
+  readonly reader: Pick<ManifestReader, "checksumsOf">;
+  readonly logger: Logger;
+  readonly metrics: Metrics;
+  readonly closing: AbortSignal;
+};
+
+const verdictsMax = 100_000;
+const readsMax = 5;
+/** Each holds one block in memory. */
+const searchesAtOnce = 8;
+const unwrittenBytesMin = 64 * 1024;
+
+export class StoredFiles {
+  readonly #deps: Dependencies;
+  readonly #verdicts = new BoundedMap<string, FileVerdict>({ entriesMax: verdictsMax });
+  readonly #judging = new SingleFlight<string, FileVerdict>();
+  readonly #slots = new Slots({ name: "comparisons", limit: searchesAtOnce, waitersMax: Number.POSITIVE_INFINITY });
+  readonly #count: (kind: "changed" | "damaged") => void;
+
+  constructor(dependencies: Dependencies) {
+    this.#deps = dependencies;
+    this.#count = differenceCounter(dependencies.metrics);
+  }
+
+  /** As far as the listing and earlier reports of workers show. */
+  async verdictOf(stored: StoredFile): Promise<FileVerdict> {
+    const key = keyOf(stored);
+    const verdict = this.#verdicts.get(key) ?? (await judgeListed(this.#compared(stored)));
+    return verdict.kind === "same" ? verdict : this.#remember(key, stored, verdict);
+  }
+
+  /**
+   * Reads a block that differs for a worker. Damage is remembered for that block alone, because other workers may have
+   * the right bytes.
+   */
+  async verdictAt(stored: StoredFile, block: number, others: () => readonly StoredFile[]): Promise<FileVerdict> {
+    const key = keyOf(stored);
+    const ofBlock = `${key} ${block}`;
+    // Many workers report other blocks of a changed file at once, and the first answers them all.
+    for (let running = this.#judging.get(key); running !== undefined; running = this.#judging.get(key)) await running;
+    const judge = async (): Promise<FileVerdict> => {
+      const compared = others().map((each) => this.#compared(each));
+      const verdict = await judgeBlock(this.#compared(stored), block, compared);
+      return this.#remember(verdict.kind === "changed" ? key : ofBlock, stored, verdict);
+    };
+    return (
+      this.#verdicts.get(key) ?? this.#verdicts.get(ofBlock) ?? this.#judging.run(key, () => this.#slots.run({}, judge))
+    );
+  }
+
+  /** Whether the manifest came along with a copy that was then trained further, judging by one block. */
+  async hasOtherWeights(present: readonly StoredFile[]): Promise<boolean> {
+    const [first, ...others] = present.filter((each) => isWeights(this.#compared(each)));
+    if (first === undefined) return false;
+    return (await this.verdictAt(first, blockCountOf(this.#compared(first)) >> 1, () => others)).kind === "changed";
+  }
+
+  #remember(key: string, { file, isNeeded }: StoredFile, verdict: FileVerdict): FileVerdict {
+    if (this.#verdicts.has(key)) return verdict;
+    this.#verdicts.set(key, verdict);
+    if (verdict.kind === "same" || !isNeeded) return verdict;
+    this.#count(verdict.kind);
+    this.#deps.logger.warn("a file differs from the manifest of its version", { path: file.path, ...verdict });
+    return verdict;
+  }
+
+  #compared(stored: StoredFile): ComparedFile {
+    const { file, entry, isNeeded } = stored;
+    const { sizeBytes } = file;
+    const sha256 = provenSha256(stored);
+    const { contents, closing } = this.#deps;
+    const read = (position: number, length: number) => contents.read(file, position, length, closing);
+    return {
+      name: entry.name,
+      sizeBytes,
+      publishedBytes: entry.sizeBytes,
+      isNeeded,
+      hasSameDigest: sha256 === undefined ? undefined : sha256 === entry.sha256,
+      block: (block) => this.#blockState(stored, block),
+      // The header's own transfer may be damaged.
+      defect: async () =>
+        (await defectOf(entry.name, { sizeBytes, read })) && defectOf(entry.name, { sizeBytes, read }),
+    };
+  }
+
+  /** Damage in transfer differs each time, so wrong bytes are the store's only if they come twice. */
+  async #blockState({ file, manifest, entry }: StoredFile, block: number): Promise<BlockState> {
+    const { contents, reader, closing } = this.#deps;
+    const position = block * manifestBlockBytes;
+    if (position >= file.sizeBytes) return "same";
+    const published = (await reader.checksumsOf(manifest, entry)).subarray(block * 8, block * 8 + 8).join();
+    const seen = new Set<string>();
+    while (seen.size < readsMax) {
+      const bytes = await contents.read(
+        file,
+        position,
+        Math.min(manifestBlockBytes, file.sizeBytes - position),
+        closing,
+      );
+      const blocks = new BlockChecksums(manifestBlockBytes);
+      blocks.add(bytes);
+      const checksum = blocks.bytes().join();
+      if (checksum === published) return "same";
+      if (seen.has(checksum)) return isUnwritten(bytes) ? "zeros" : "other";
+      seen.add(checksum);
+    }
+    throw new HeadpondError(
+      "under-store",
+      `${readsMax} transfers of block ${block} of ${file.path} all had other bytes`,
+    );
+  }
+}
+
+export function differenceCounter(metrics: Metrics): (verdict: "changed" | "damaged") => void {
+  const counter = metrics.counter(
+    "headpond_master_manifest_differences_total",
+    "Weights and configuration files that differ from the manifest of their version: `changed` or `damaged`",
+    ["verdict"],
+  );
+  return (verdict) => counter(1, { verdict });
+}
+
+function keyOf({ file, manifest, entry }: StoredFile): string {
+  return `${manifest.id} ${file.id} ${entry.position}`;
+}
+
+/** A short last block may be a tensor of zeros. */
+function isUnwritten(bytes: Uint8Array): boolean {
+  return (
+    bytes.length >= unwrittenBytesMin &&
+    bytes[0] === 0 &&
+    Buffer.compare(bytes.subarray(1), bytes.subarray(0, -1)) === 0
+  );
+}

@@ -1,0 +1,109 @@
+/** Finds the commit that a name means: an alias, `main`, a version directory or a commit. */
+
+import { defined } from "../../base/defined.ts";
+import { type Alias, commitPath, mainName, movedPath, splitCommitPath } from "../../base/models/aliases.ts";
+import { describeChanged, unusableVersion } from "../../base/models/published-files.ts";
+import { type Path, parsePath } from "../../base/path.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
+import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
+import type { Handlers, RequestContext } from "../../rpc/server.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import { keepsCommits } from "../models/commits.ts";
+import { type EarlierCommits } from "../models/earlier-commits.ts";
+import { type Manifests, stillUploading } from "../models/manifests.ts";
+import type { VersionDirectories } from "../models/version-directories.ts";
+import type { AliasStore } from "../policies/alias-store.ts";
+import { pathOf } from "../rollout/state.ts";
+
+export type NameDependencies = {
+  readonly versionDirectories: VersionDirectories;
+  readonly aliases: AliasStore;
+  readonly earlier: EarlierCommits;
+  readonly manifests: Pick<Manifests, "compareBriefly" | "relist">;
+  readonly leadership: Pick<Leadership, "barrier" | "namespace" | "mountOf" | "leads">;
+};
+
+export type Followed = { readonly alias: Pick<Alias, "path" | "target">; readonly path: Path };
+type Request = RequestOf<MasterMethods["revision"]>;
+type Reply = ReplyOf<MasterMethods["revision"]>;
+/** Asks the further handlers, which authorize the caller. */
+type Ask = (path: Path, revision: string) => Promise<Reply>;
+
+/** Undefined if the path contains neither an alias nor a `commitPath`. */
+export function follow(path: Path, { aliases, earlier, leadership }: NameDependencies): Followed | undefined {
+  const target = splitCommitPath(path);
+  if (
+    target === undefined ||
+    !(keepsCommits(target.path, leadership) || earlier.contentsOf(target.path, target.commit))
+  )
+    return aliases.follow(path);
+  const alias = { path: commitPath(target.path, target.commit), target };
+  return leadership.namespace.find(alias.path) === undefined
+    ? { alias, path: movedPath(path, alias.path, target.path) }
+    : undefined;
+}
+
+export async function namedRevision(
+  request: Request,
+  context: RequestContext,
+  handlers: Handlers<MasterMethods>,
+  deps: NameDependencies,
+  isRelisted = false,
+): Promise<Reply> {
+  const { leadership, manifests } = deps;
+  await leadership.barrier({});
+  const ask: Ask = async (path, revision) => handlers.revision({ ...request, path, revision }, context);
+  const { isByVersion, ...reply } = await find(parsePath(request.path), request.revision, ask, context.signal, deps);
+  // An earlier commit is served from caches, whatever has happened to its directory since.
+  if (!reply.current || (reply.path === request.path && reply.commit === request.revision)) return reply;
+  const { defect, changed = [] } = await manifests.compareBriefly(reply.path, context.signal);
+  if (defect !== undefined && defect !== stillUploading && !isRelisted) {
+    await manifests.relist(reply.path, context.signal);
+    return namedRevision(request, context, handlers, deps, true);
+  }
+  if (defect !== undefined && isByVersion === true) throw unusableVersion(reply.path, defect);
+  // A path may be read while it is being uploaded.
+  if (defect === stillUploading) return reply;
+  const warning =
+    changed.length === 0 ? undefined : `in ${reply.path}, ${describeChanged(changed)} after its manifest was written`;
+  return { ...reply, ...defined({ defect, warning }) };
+}
+
+async function find(
+  path: Path,
+  asked: string,
+  ask: Ask,
+  signal: AbortSignal,
+  deps: NameDependencies,
+): Promise<Reply & { readonly isByVersion?: true }> {
+  const { aliases, earlier, versionDirectories } = deps;
+  const isNewest = asked === "main" || asked === "HEAD";
+  const throughAlias = async ({ alias, path: target }: Followed): Promise<Reply> => {
+    const commit = earlier.servedBy(alias);
+    const reply = await ask(target, commit ?? "main");
+    // The listing may have revealed a change.
+    const since = earlier.servedBy(alias);
+    return since === commit ? reply : ask(target, since ?? "main");
+  };
+  const found = follow(path, deps);
+  if (found !== undefined) return isNewest ? throughAlias(found) : ask(found.path, asked);
+  const alias = aliases.get(pathOf({ series: path, name: isNewest ? mainName : asked }));
+  if (alias !== undefined) return throughAlias({ alias, path: alias.target.path });
+  const latest = isNewest
+    ? await versionDirectories.listMain(path, (version) => ask(version, asked), signal)
+    : undefined;
+  if (latest !== undefined) return latest;
+  // A request for a commit gets that commit, even if the version's directory has changed since.
+  const served = aliases.withCommit(path, asked);
+  if (served !== undefined) return ask(served.path, asked);
+  const substitute = isNewest ? aliases.substituteForMain(path)?.target.commit : undefined;
+  if (substitute !== undefined) {
+    const present = await ask(path, asked);
+    const version = { ...present, ...defined({ contents: earlier.contentsOf(path, present.commit) }) };
+    return aliases.isRejected(path, version) ? ask(path, substitute) : present;
+  }
+  const version = await versionDirectories.ofRevision(path, asked);
+  return version === undefined
+    ? ask(path, asked)
+    : { ...(await ask(version.path, version.revision)), isByVersion: true };
+}
