@@ -18,6 +18,7 @@ import { fastLinks } from "./fast-links.ts";
 import { filesRead } from "./files-read.ts";
 import { fleetMasters } from "./fleet-masters.ts";
 import { fleetSim } from "./fleet-sim.ts";
+import { following } from "./following.ts";
 import { fullCache } from "./full-cache.ts";
 import { fuse } from "./fuse.ts";
 import { hub } from "./hub.ts";
@@ -74,6 +75,7 @@ const benchmarks: readonly Benchmark[] = [
   upload,
   writeBack,
   podStart,
+  following,
   compileCache,
   s3Read,
   s3Clients,

@@ -11,6 +11,7 @@
 import type { Credential, Identification } from "../base/auth/access.ts";
 import type { ClusterStatus } from "../base/cluster.ts";
 import { defined } from "../base/defined.ts";
+import type { WorkloadRecord, WorkloadRecordChanges } from "../base/models/workload-record.ts";
 import type { WorkloadReport } from "../base/models/workload-report.ts";
 import type { ClusterFacts } from "../base/status/checks.ts";
 import type { KubernetesReport, KubernetesStatus } from "../base/status/pods.ts";
@@ -238,6 +239,16 @@ export class HeadpondClient extends ModelsApi implements AsyncDisposable {
   /** @internal */
   async reportKubernetes(report: KubernetesReport, options: CallOptions = {}): Promise<void> {
     await this.#core.masters.call(methods.reportKubernetes, report, { ...options, retryUnknown: true });
+  }
+
+  /** @internal */
+  async workloadRecords(options: CallOptions = {}): Promise<readonly WorkloadRecord[]> {
+    return (await this.#core.read(methods.workloadRecords, {}, options)).records;
+  }
+
+  /** @internal */
+  async changeWorkloadRecords(changes: WorkloadRecordChanges, options: CallOptions = {}): Promise<void> {
+    await this.#core.masters.call(methods.changeWorkloadRecords, changes, { ...options, retryUnknown: true });
   }
 
   /** @internal */

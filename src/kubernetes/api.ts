@@ -1,11 +1,18 @@
 /** The Kubernetes API, as the pod's service account. Import it lazily: the client library is larger than most commands. */
 
-import { ApiException, CoreV1Api, KubeConfig } from "@kubernetes/client-node";
+import { ApiException, AppsV1Api, CoreV1Api, KubeConfig } from "@kubernetes/client-node";
 import { HeadpondError } from "../base/errors.ts";
+import { untilAborted } from "../base/until-aborted.ts";
+import type { Clock } from "../io/clock.ts";
+import { timeoutSignal } from "../io/timeout-signal.ts";
+
+/** The client library has no timeout, and one stalled request would stop its caller. */
+const requestMsMax = 30_000;
 
 export type Kubernetes = {
   readonly config: KubeConfig;
   readonly core: CoreV1Api;
+  readonly apps: AppsV1Api;
   /** The pod's namespace. */
   readonly namespace: string;
 };
@@ -21,7 +28,17 @@ export function connectToKubernetes(): Kubernetes {
       "the Kubernetes API is available only in a pod that mounts its service account token (automountServiceAccountToken)",
     );
   }
-  return { config, core: config.makeApiClient(CoreV1Api), namespace };
+  return { config, core: config.makeApiClient(CoreV1Api), apps: config.makeApiClient(AppsV1Api), namespace };
+}
+
+/** Awaits a request of the client library, with a timeout. Throws the result of `kubernetesError`. */
+export async function callKubernetes<T>(clock: Clock, action: string, request: Promise<T>): Promise<T> {
+  using deadline = timeoutSignal(clock, requestMsMax, { message: "the API server did not respond" });
+  try {
+    return await untilAborted(request, deadline.signal);
+  } catch (error) {
+    throw kubernetesError(action, error);
+  }
 }
 
 /** Translates an error of the client library. `action` completes "cannot …", e.g. `read the Node gpu-1`. */
@@ -32,6 +49,7 @@ export function kubernetesError(action: string, error: unknown): HeadpondError {
     return new HeadpondError("unavailable", `cannot ${action}: ${reason}`, { cause: error });
   }
   const codes = {
+    400: "invalid",
     401: "unauthenticated",
     403: "denied",
     404: "not-found",

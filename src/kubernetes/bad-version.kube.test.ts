@@ -81,10 +81,7 @@ test("a version that crashes its engine is rejected at the canary, whose workloa
       const { state, serving } = await rollout();
       if (state !== "complete" || serving?.path !== `${model}/${version}`) return false;
       const all = await pods();
-      const isPinned = all.every(
-        ({ spec }) => spec?.volumes?.[0]?.csi?.volumeAttributes?.["commit"] === serving.commit,
-      );
-      if (all.length !== podCount || !isPinned) return false;
+      if (all.length !== podCount) return false;
       const read = all.map(({ metadata }) => cluster.exec("team", metadata?.name ?? "", "cat", "/model/config.json"));
       return (await Promise.all(read)).every((config) => config === configOf(label));
     });

@@ -6,6 +6,7 @@ import type { Logger } from "../io/logger.ts";
 import { type Kubernetes, kubernetesError } from "./api.ts";
 
 const retryMs = 3000;
+const pageSize = 100;
 
 export type InformerParts = { readonly api: Kubernetes; readonly clock: Clock; readonly logger: Logger };
 
@@ -14,37 +15,46 @@ export type InformerSource<T extends KubernetesObject> = {
   readonly what: string;
   readonly path: string;
   readonly fieldSelector?: string;
-  readonly labelSelector?: string;
-  readonly list: () => Promise<KubernetesListObject<T>>;
+  readonly list: (page: { limit: number; _continue?: string }) => Promise<KubernetesListObject<T>>;
+  /** Returns what is stored of an object, which must include its name, namespace and resource version. */
+  readonly reduce?: (object: T) => T;
   readonly onChange: (object: T, change: "add" | "update" | "delete") => void;
 };
 
 export class Informer<T extends KubernetesObject> {
   readonly #watch: ListWatch<T>;
+  readonly #reduce: (object: T) => T;
+  #problem: string | undefined;
   #retry: Timer | undefined;
   #hasListed = false;
   #isClosed = false;
 
   constructor(
-    { what, path, fieldSelector, labelSelector, list, onChange }: InformerSource<T>,
+    { what, path, fieldSelector, list, reduce = (object) => object, onChange }: InformerSource<T>,
     { api, clock, logger }: InformerParts,
   ) {
-    this.#watch = new ListWatch(path, new Watch(api.config), list, false, labelSelector, fieldSelector);
-    let problem: string | undefined;
+    const watch = new Watch(api.config);
+    const connect = watch.watch.bind(watch);
+    watch.watch = async (url, query, onEvent, onEnd) => {
+      const onReduced = (type: string, object: T): void => onEvent(type, type === "ERROR" ? object : reduce(object));
+      const connection = await connect(url, query, onReduced, onEnd);
+      if (!connection.signal.aborted) this.#problem = undefined;
+      if (this.#isClosed) connection.abort();
+      return connection;
+    };
+    this.#reduce = reduce;
+    this.#watch = new ListWatch(path, watch, () => listInPages(list, reduce), false, undefined, fieldSelector);
     const failed = (error: unknown): void => {
       if (this.#isClosed) return;
       const { message } = kubernetesError(`watch ${what}`, error);
-      if (message !== problem) logger.warn("the Kubernetes API failed; retrying", { error: message });
-      problem = message;
+      if (message !== this.#problem) logger.warn("the Kubernetes API failed; retrying", { error: message });
+      this.#problem = message;
       this.#retry?.clear();
       this.#retry = clock.timer(retryMs, () => void this.#watch.start().catch(failed));
     };
     this.#watch.on("error", failed);
     for (const change of ["add", "update", "delete"] as const) {
-      this.#watch.on(change, (object) => {
-        problem = undefined;
-        onChange(object, change);
-      });
+      this.#watch.on(change, (object) => onChange(object, change));
     }
     this.#watch.start().catch(failed);
   }
@@ -55,9 +65,34 @@ export class Informer<T extends KubernetesObject> {
     return this.#hasListed ? this.#watch.list() : undefined;
   }
 
+  /** Why the objects are unknown or may be outdated. */
+  get problem(): string | undefined {
+    return this.#problem;
+  }
+
+  /** Updates one of `objects` with the response to a conditional write, so that no reader has to wait for the watch. */
+  noteWritten(object: T, written: T): void {
+    Object.assign(object, this.#reduce(written));
+  }
+
   async close(): Promise<void> {
     this.#isClosed = true;
     this.#retry?.clear();
     await this.#watch.stop();
+  }
+}
+
+/** Only one page of complete objects is in memory at a time. */
+async function listInPages<T extends KubernetesObject>(
+  list: InformerSource<T>["list"],
+  reduce: (object: T) => T,
+): Promise<KubernetesListObject<T>> {
+  const items: T[] = [];
+  for (let next: string | undefined; ; ) {
+    const page = await list({ limit: pageSize, ...(next && { _continue: next }) });
+    for (const item of page.items) items.push(reduce(item));
+    // The library renames this field, except in lists of custom objects.
+    next = page.metadata?._continue ?? (page.metadata as { continue?: string } | undefined)?.continue;
+    if (!next) return { ...page, items };
   }
 }

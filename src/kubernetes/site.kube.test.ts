@@ -103,8 +103,10 @@ test("a site joins by helm install, and its pod mounts a version that was publis
     const serves = (config: string) =>
       eventually(`the Deployment's only pod has a commit, and the configuration ${config}`, async () => {
         const [pod, other] = (await cluster.get<V1PodList>("pods", "-n", "team", "-l", "app=chat")).items;
-        const isPinned = pod?.spec?.volumes?.some(({ csi }) => csi?.volumeAttributes?.["commit"] !== undefined);
-        if (other !== undefined || isPinned !== true) return false;
+        const commit =
+          pod?.metadata?.annotations?.["headpond.dev/commit"] ??
+          pod?.spec?.volumes?.[0]?.csi?.volumeAttributes?.["commit"];
+        if (other !== undefined || commit === undefined) return false;
         return (
           (await cluster.exec("team", pod?.metadata?.name ?? "", "cat", "/model/config.json").catch(String)) === config
         );

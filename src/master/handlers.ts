@@ -310,6 +310,8 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       services.kubernetes.receive(report);
       return {};
     }),
+    workloadRecords: current(() => ({ records: services.workloads.records.all() })),
+    changeWorkloadRecords: leader((changes) => services.workloads.records.change(changes).then(() => ({}))),
     reportWorkloads: leader((report) => services.workloads.receive(report).then(() => ({}))),
     kubernetesStatus: leader(() => services.kubernetes.status()),
 

@@ -73,7 +73,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
   ],
   client: ["api", "models"],
   gateway: ["hub", "s3", "fuse"],
-  kubernetes: ["controller", "csi", "compile-caches"],
+  kubernetes: ["following", "controller", "csi", "compile-caches"],
   cli: [
     "core",
     "fs",

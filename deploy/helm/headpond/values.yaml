@@ -229,9 +229,25 @@ controller:
   startupTimeout: 10m
   # A taint key to treat like headpond.dev/not-ready. On GKE and AKS: startup-taint.cluster-autoscaler.kubernetes.io/headpond.
   startupTaint: ""
-  # Roll the Deployments and StatefulSets with the label headpond.dev/follow=true when their model's alias moves, and let
-  # rollouts wait for them. This lets the controller patch those kinds, and delete pods, in every namespace.
+  # Roll the workloads whose pods have the annotation headpond.dev/model when that alias moves, and let rollouts wait for
+  # them. This lets the controller patch the kinds below, and annotate and delete pods, in every namespace.
   followAliases: false
+  # The resources that can follow, and those between them and their pods, as PLURAL.GROUP. Their CRDs need not exist.
+  # Deployments and StatefulSets are always included.
+  workloadKinds:
+    - deployments.apps
+    - statefulsets.apps
+    - leaderworkersets.leaderworkerset.x-k8s.io
+    - inferenceservices.serving.kserve.io
+    - llminferenceservices.serving.kserve.io
+    - services.serving.knative.dev
+    - configurations.serving.knative.dev
+    - revisions.serving.knative.dev
+    - rayclusters.ray.io
+    - rayservices.ray.io
+    - rollouts.argoproj.io
+  # Pods with the same value of one of these labels are the ranks of one engine, and get the same version.
+  groupLabels: [leaderworkerset.sigs.k8s.io/group-key, ray.io/cluster]
   podLabels: {}
   podAnnotations: {}
   podSecurityContext: {}

@@ -9,10 +9,33 @@ export const workloadLimits = {
   staleMs: 30_000,
   /** Characters of a problem's message. */
   messageCharactersMax: 500,
+  /** Commits in one row. Beyond that, it has those with the most pods. */
+  commitsMax: 16,
 } as const;
 
 /** `Deployment/namespace/name` */
-const WorkloadName = Type.String({ minLength: 1, maxLength: 400 });
+export const WorkloadName = Type.String({ minLength: 1, maxLength: 400 });
+
+/** `pod` is `namespace/name`. */
+export const WorkloadProblem = Type.Object({
+  pod: Type.Optional(Type.String({ maxLength: 400 })),
+  message: Type.String({ maxLength: workloadLimits.messageCharactersMax }),
+});
+export type WorkloadProblem = Static<typeof WorkloadProblem>;
+
+/** The pods of a workload on one commit, without those that are terminating. Each is in one count. */
+const CommitPods = Type.Object({
+  commit: Type.String({ maxLength: 64 }),
+  /** No container runs: they wait for a node, a volume or an image. */
+  pending: Count,
+  /** They run, and are not ready or have only just become so. */
+  started: Count,
+  /** They have stayed ready. */
+  ready: Count,
+  /** A container has ended, and has not run for long enough since. */
+  failing: Count,
+});
+export type CommitPods = Static<typeof CommitPods>;
 
 /** One workload, and one alias that it follows. */
 export const WorkloadReportRow = Type.Object({
@@ -21,7 +44,7 @@ export const WorkloadReportRow = Type.Object({
   model: PathSchema,
   /** `prod`, or `main` for a name without `@`. */
   alias: Type.String({ minLength: 1, maxLength: 64 }),
-  /** In the pod template. The other fields are about this commit, which may be one that the alias has left. */
+  /** Of its new pods. The other fields are about this commit, which may be one that the alias has left. */
   commit: Type.Optional(Type.String({ maxLength: 64 })),
   /** A workload that is scaled to 0 is `available`, but has not tried the commit. */
   wantedPods: Count,
@@ -39,13 +62,12 @@ export const WorkloadReportRow = Type.Object({
    * cannot update its template, which says nothing about the version.
    */
   failure: Type.Optional(oneOf("deadline", "cannot-follow")),
-  /** What keeps it from being available, if known. `pod` is `namespace/name`. */
-  problem: Type.Optional(
-    Type.Object({
-      pod: Type.Optional(Type.String({ maxLength: 400 })),
-      message: Type.String({ maxLength: workloadLimits.messageCharactersMax }),
-    }),
-  ),
+  /** What keeps it from being available, if known. */
+  problem: Type.Optional(WorkloadProblem),
+  /** Its pods by the commit that they have mounted or will mount, `commit` first. Controllers up to 0.10.0 send none. */
+  commits: Type.Optional(Type.Array(CommitPods, { maxItems: workloadLimits.commitsMax })),
+  /** A pod has crashed on `commit` since the last progress, even if its operator has replaced it by now. */
+  hasCrashed: Type.Optional(Type.Boolean()),
 });
 export type WorkloadReportRow = Static<typeof WorkloadReportRow>;
 
@@ -62,7 +84,7 @@ export type WorkloadReport = Static<typeof WorkloadReport>;
 /** A row of the leader's table. */
 export type WorkloadRow = WorkloadReportRow & {
   /**
-   * Since the controller last confirmed the row, which it does every five seconds. Absent if this leader knows the
+   * Since the controller last confirmed the row, which it does at least every five seconds. Absent if this leader knows the
    * workload only from the journal. The row is then `progressing`, without a commit or pods.
    */
   readonly ageMs?: number;

@@ -200,9 +200,11 @@ function checkDrives(workers: ClusterStatus["workers"]): Finding[] {
   return [{ code: "unstriped-drives", check: "drives", state: "warning", message, remedy }];
 }
 
+const workloadsNamedMax = 10;
+
 function checkKubernetes({ kubernetes, policies = [], nowMs }: ClusterFacts): Finding[] {
   if (kubernetes === undefined) return [];
-  const { pods, problem, silentMs, hasReported, hiddenBlockedCount = 0 } = kubernetes;
+  const { pods, problem, silentMs, hasReported, hiddenBlockedCount = 0, workloadFindings = [] } = kubernetes;
   const controller = { code: "controller", check: "controller", state: "warning" } as const;
   if (silentMs >= podLimits.silentMs) {
     // Each CachedModel is a policy with this prefix.
@@ -224,6 +226,16 @@ function checkKubernetes({ kubernetes, policies = [], nowMs }: ClusterFacts): Fi
     });
   if (hiddenBlockedCount > 0) {
     findings.push({ code: "pod-stuck", check: "pods", state: "warning", message: describeHidden(hiddenBlockedCount) });
+  }
+  for (const [code, all] of Map.groupBy(workloadFindings, (each) => each.code)) {
+    const about = { code, check: "workloads", state: "problem" } as const;
+    for (const { workload, message, remedy } of all.slice(0, workloadsNamedMax))
+      findings.push({ ...about, message: `${workload}: ${message}`, ...(remedy && { remedy }) });
+    if (all.length > workloadsNamedMax)
+      findings.push({
+        ...about,
+        message: `${formatCount(all.length - workloadsNamedMax, "further finding")} of this kind`,
+      });
   }
   return problem === undefined ? findings : [...findings, { ...controller, message: problem }];
 }

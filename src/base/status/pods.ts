@@ -21,26 +21,43 @@ export const PendingPod = Type.Object({
 });
 export type PendingPod = Static<typeof PendingPod>;
 
-export const KubernetesReport = Type.Object({
+/** Something wrong with the versions of a workload's pods. */
+const WorkloadFinding = Type.Object({
+  /** `Kind/namespace/name` */
+  workload: Type.String({ maxLength: 400 }),
+  /** `workload-versions`, `workload-frozen` or `workload-cannot-follow`. */
+  code: Type.String({ maxLength: 64 }),
+  message: Type.String({ maxLength: 1024 }),
+  remedy: Type.Optional(Type.String({ maxLength: 1024 })),
+});
+export type WorkloadFinding = Static<typeof WorkloadFinding>;
+
+/** Controllers up to 0.10.0 send none. */
+const workloadFindings = Type.Optional(Type.Array(WorkloadFinding, { maxItems: 1000 }));
+
+const podFields = {
   /** Those that cannot start come first. */
   pods: Type.Array(PendingPod, { maxItems: 1000 }),
   /** Why the controller's last pass failed, if it did. */
   problem: Type.Optional(Type.String({ maxLength: 1024 })),
-});
+};
+
+export const KubernetesReport = Type.Object({ ...podFields, workloadFindings });
 export type KubernetesReport = Static<typeof KubernetesReport>;
 
 export const KubernetesStatus = Type.Object({
-  ...KubernetesReport.properties,
+  ...podFields,
   /** Since the last report, or since this leader was first asked. */
   silentMs: Count,
   hasReported: Type.Boolean(),
   /** Blocked pods that the caller may not see. */
   hiddenBlockedCount: Type.Optional(Count),
+  workloadFindings,
 });
 export type KubernetesStatus = Static<typeof KubernetesStatus>;
 
 export const podLimits = {
-  /** Pods per report. */
+  /** Pods per report, and findings about workloads. */
   reportedMax: 1000,
   /** Characters of a message in a report. */
   detailCharactersMax: 1024,

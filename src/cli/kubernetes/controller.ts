@@ -1,6 +1,7 @@
 /** `kubernetes controller`: reconciles `CachedModel` resources and Nodes. */
 
 import { parseAddress } from "../../base/address.ts";
+import { HeadpondError } from "../../base/errors.ts";
 import { parseDurationMs } from "../../base/units.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import { kubernetesGroup } from "./group.ts";
@@ -17,10 +18,27 @@ export function addKubernetesController({ program, signal }: Commands): void {
     )
     .option("--startup-taint <key>", "Key of a startup taint to remove besides headpond.dev/not-ready")
     .option("--csi-driver <name>", "Keep a node's startup taint until this CSI driver is registered there")
-    .option("--follow-aliases", "Roll the Deployments and StatefulSets that have the label headpond.dev/follow=true")
+    .option(
+      "--follow-aliases",
+      "Roll the workloads whose pods have the annotation headpond.dev/model when that name moves",
+    )
+    .option(
+      "--workload-kinds <list>",
+      "Resources that can follow besides Deployments and StatefulSets, as PLURAL.GROUP with commas",
+    )
+    .option("--group-labels <list>", "Pod labels whose value is the same for all ranks of one engine, with commas")
     .option("--http <address>", "Listen address for health checks and metrics", "0.0.0.0:7086")
     .serve(signal, async (context, flags) => {
+      const list = (name: string): string[] => String(flags[name] ?? "").match(/[^\s,]+/g) ?? [];
+      const malformed = list("workloadKinds").find((each) => !/^[a-z0-9-]+(\.[a-z0-9-]+)+$/.test(each));
+      if (malformed !== undefined)
+        throw new HeadpondError(
+          "invalid",
+          `--workload-kinds has ${malformed}: write PLURAL.GROUP, such as rayclusters.ray.io`,
+        );
       const options = {
+        workloadKinds: list("workloadKinds"),
+        groupLabels: list("groupLabels"),
         startupTimeoutMs: parseDurationMs(String(flags["startupTimeout"])),
         startupTaints: flags["startupTaint"] === undefined ? [] : [String(flags["startupTaint"])],
         csiDriver: flags["csiDriver"] as string | undefined,

@@ -14,6 +14,7 @@ export function addKubernetesCsi({ program, signal }: Commands): void {
     .option("--kubelet-dir <path>", "The kubelet's root directory, at the same path as on the node", "/var/lib/kubelet")
     .option("--keeper-dir <path>", "The directory of this node's keeper. Enables volumes with mode: lazy")
     .option("--compile-caches <size>", "Restore and save the compile cache volumes of pods, each of at most this size")
+    .option("--follow-aliases", "Mount the commits in the annotations of pods. Needs a controller with the same option")
     .option("--node <name>", "Name of this Kubernetes node (default: the host name)")
     .option("--http <address>", "Listen address for health checks and metrics", "0.0.0.0:7085")
     .option("--mirror <address>", "Listen address of the pods' Hub mirrors, which are at /pods/POD_UID (default: none)")
@@ -24,6 +25,7 @@ export function addKubernetesCsi({ program, signal }: Commands): void {
         keeperDirectory: flags["keeperDir"] as string | undefined,
         compileCacheBytes:
           flags["compileCaches"] === undefined ? undefined : parseSizeSetting(String(flags["compileCaches"])),
+        followsAliases: flags["followAliases"] === true,
         nodeName: String(flags["node"] ?? hostname()),
         http: String(flags["http"]),
         mirror: flags["mirror"] as string | undefined,

@@ -11,7 +11,7 @@ export function addKubernetesForgetWorkloads({ program, signal }: Commands): voi
     "headpond kubernetes forget-workloads",
     {
       details:
-        "The masters remember the Deployments and StatefulSets that follow an alias until the controller reports that they are gone. Run this after you have uninstalled the controller. One that still runs reports its workloads again within seconds.",
+        "The masters remember the workloads that follow an alias until the controller reports that they are gone. Run this after you have uninstalled the controller. One that still runs reports its workloads again within seconds.",
       isCluster: true,
     },
   ).run(signal, async (context) => {

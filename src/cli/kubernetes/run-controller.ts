@@ -9,20 +9,21 @@ import { connectToKubernetes } from "../../kubernetes/api.ts";
 import { ApiObjects } from "../../kubernetes/controller/api-objects.ts";
 import { Controller } from "../../kubernetes/controller/controller.ts";
 import { ControllerMetrics } from "../../kubernetes/controller/metrics.ts";
+import { ApiWorkloads, type WorkloadOptions } from "../../kubernetes/following/api-workloads.ts";
+import { WorkloadFollower } from "../../kubernetes/following/follower.ts";
+import { FollowingMetrics } from "../../kubernetes/following/metrics.ts";
 import { makeMetrics, makeRuntime } from "../../server/serve.ts";
 import type { Context } from "../core/context.ts";
 
-type Options = {
+type Options = WorkloadOptions & {
   readonly startupTimeoutMs: number;
   readonly startupTaints: readonly string[];
-  readonly csiDriver: string | undefined;
-  readonly followsAliases: boolean;
   readonly http: Address;
 };
 
 export async function runController(
   context: Context,
-  { startupTimeoutMs, startupTaints, csiDriver, followsAliases, http }: Options,
+  { startupTimeoutMs, startupTaints, http, ...following }: Options,
 ): Promise<void> {
   const api = connectToKubernetes();
   const runtime = makeRuntime(context.loadConfig().config);
@@ -46,14 +47,24 @@ export async function runController(
     api,
     clock,
     logger,
-    csiDriver,
-    followsAliases,
+    csiDriver: following.csiDriver,
     onChange: (): void => controller.wake(),
     onNodeDeleted: (name): void => controller.nodeDeleted(name),
+  });
+  const workloads = new ApiWorkloads({ api, clock, logger, ...following, onChange: (): void => follower.wake() });
+  const follower = new WorkloadFollower({
+    objects: workloads,
+    client,
+    followsAliases: following.followsAliases,
+    metrics: new FollowingMetrics(registry),
+    clock,
+    logger,
+    signal,
   });
   const metrics = new ControllerMetrics(registry);
   const controller = new Controller({
     objects,
+    follower,
     client,
     startupTimeoutMs,
     startupTaints,
@@ -73,8 +84,8 @@ export async function runController(
   try {
     const endpoints = { http: `http://${formatAddress(await server.listen(http))}` };
     context.output.message({ event: "ready", endpoints }, `ready: ${endpoints.http}; Ctrl-C stops`);
-    await controller.run();
+    await Promise.all([controller.run(), follower.run()]);
   } finally {
-    await Promise.all([objects.close(), server.close(0)]);
+    await Promise.all([objects.close(), workloads.close(), server.close(0)]);
   }
 }

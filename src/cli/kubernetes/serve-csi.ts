@@ -25,6 +25,7 @@ import { LazyMounts } from "../../kubernetes/csi/lazy-mounts.ts";
 import { CsiMetrics } from "../../kubernetes/csi/metrics.ts";
 import { ModelAccess } from "../../kubernetes/csi/model-access.ts";
 import { followNodeName, isRejectedOnNode } from "../../kubernetes/csi/node-names.ts";
+import { PodCommits } from "../../kubernetes/csi/pod-commits.ts";
 import { PodMirrors } from "../../kubernetes/csi/pod-mirrors.ts";
 import { driverName } from "../../kubernetes/csi/protocol.ts";
 import { CsiServer } from "../../kubernetes/csi/server.ts";
@@ -45,6 +46,7 @@ export type CsiOptions = {
   readonly keeperDirectory: string | undefined;
   /** The size of a compile cache volume. Absent: such volumes are neither restored nor saved. */
   readonly compileCacheBytes: number | undefined;
+  readonly followsAliases: boolean;
   readonly nodeName: string;
   readonly http: string;
   /** Absent: pods get no mirror. */
@@ -86,9 +88,16 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
     });
   const node = connectAs(runtime.nodeToken);
   const parts = { node, connectAs, metrics, events: openEvents(options.nodeName, runtime), ...options };
+  const commits = new PodCommits({
+    api: options.followsAliases ? connectToKubernetes() : undefined,
+    volumesOf: (uid) => volumes.ofPod(uid).map(({ record }) => record),
+    events: parts.events,
+    metrics,
+    clock,
+  });
   const volumes = await openVolumes(config, runtime, parts);
   const compileCaches = await openCompileCaches(config, runtime, { ...parts, volumes, registry });
-  const server = new CsiServer({ ...options, version, volumes, compileCaches, metrics, disk, clock, logger });
+  const server = new CsiServer({ ...options, version, volumes, commits, compileCaches, metrics, disk, clock, logger });
   const http = new HttpServer({ clock, logger, handler: driverStatus(registry, metrics) });
   const worker = (): Promise<WorkerId> => workerIdIn(disk, config["worker.dirs"][0]?.path ?? "");
   const mirrors = new PodMirrors({ volumes, node, connectAs, worker, clock, logger, metrics: registry });

@@ -12,6 +12,7 @@ import { type Path, rootPath } from "../../base/path.ts";
 import { PathPattern } from "../../base/path-pattern.ts";
 import type { PlacePart } from "../../base/place.ts";
 import { digestHex } from "../../io/hash/hash.ts";
+import { serviceAccountCaller } from "../service-account.ts";
 
 export type NodeRequirement = {
   readonly key: string;
@@ -111,18 +112,8 @@ export function nodeLabelOf({ metadata }: CachedModel): string {
 }
 
 /** The resource's service account, as the masters name it when a pod presents its token (server/pod-issuer.ts). */
-export function callerOf({
-  metadata: { namespace },
-  spec,
-}: {
-  readonly metadata: { readonly namespace: string };
-  readonly spec: Pick<CachedModelSpec, "serviceAccountName">;
-}): Caller {
-  return {
-    name: `pod:system:serviceaccount:${namespace}:${spec.serviceAccountName || "default"}`,
-    groups: ["pod:system:serviceaccounts", `pod:system:serviceaccounts:${namespace}`],
-    isPart: false,
-  };
+export function callerOf({ metadata, spec }: CachedModel): Caller {
+  return serviceAccountCaller(metadata.namespace, spec.serviceAccountName);
 }
 
 /** `path` is the resolved model. Throws `invalid`. */

@@ -8,13 +8,13 @@
 import type { V1Node } from "@kubernetes/client-node";
 import type { WorkerStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
-import { HeadpondError, ignoring, isHeadpondError, isOutage, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
-import { workloadLimits } from "../../base/models/workload-report.ts";
-import { type PendingPod, podLimits } from "../../base/status/pods.ts";
+import { podLimits } from "../../base/status/pods.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
+import type { WorkloadFollower } from "../following/follower.ts";
 import { type CachedModel, type CachedModelStatus, nodeLabelOf, policyNameOf } from "./cached-model.ts";
 import type { ControllerMetrics } from "./metrics.ts";
 import { applyPolicies } from "./model-policies.ts";
@@ -22,7 +22,6 @@ import { steerRollout } from "./model-rollouts.ts";
 import { DeletedNodes, labelPatch, nameOf, startupGoal, startupTaint } from "./nodes.ts";
 import { Resolutions } from "./resolutions.ts";
 import { type Observation, observe } from "./status.ts";
-import { reportOf, WorkloadFollower, type WorkloadObjects } from "./workload-follower.ts";
 
 const controllerLimits = {
   /** Pause between passes while something is changing. */
@@ -40,11 +39,9 @@ const controllerLimits = {
 };
 
 /** The Kubernetes objects of the controller. Lists are undefined until they are known. */
-export interface ControlledObjects extends WorkloadObjects {
+export interface ControlledObjects {
   readonly cachedModels: readonly CachedModel[] | undefined;
   readonly nodes: readonly V1Node[] | undefined;
-  /** Empty without a CSI driver. */
-  readonly pendingPods: readonly PendingPod[];
   writeStatus(resource: CachedModel, status: CachedModelStatus): Promise<void>;
   patchLabels(node: V1Node, labels: Readonly<Record<string, string | null>>): Promise<void>;
   /** Throws `already-exists` if the Node has changed since it was read. */
@@ -55,6 +52,8 @@ export interface ControlledObjects extends WorkloadObjects {
 
 export type ControllerDependencies = {
   readonly objects: ControlledObjects;
+  /** It has a loop of its own. This one reports what it has found. */
+  readonly follower: Pick<WorkloadFollower, "pendingPods" | "findings" | "failure">;
   /** Authenticates as an administrator. */
   readonly client: HeadpondClient;
   /** A startup taint is removed after this long, even if the node is not ready. */
@@ -76,7 +75,6 @@ type Observed = {
 export class Controller {
   readonly #deps: ControllerDependencies;
   readonly #resolutions: Resolutions;
-  readonly #follower: WorkloadFollower;
   readonly #deletedNodes = new DeletedNodes();
   /** Monotonic times by uid: when each status was last written, and when each startup taint was first seen. */
   readonly #writtenMs = new Map<string, number>();
@@ -88,7 +86,6 @@ export class Controller {
   constructor(dependencies: ControllerDependencies) {
     this.#deps = dependencies;
     this.#resolutions = new Resolutions({ ...dependencies, onResolved: () => this.wake() });
-    this.#follower = new WorkloadFollower(dependencies);
   }
 
   /** Requests a pass within `busyMs`. */
@@ -138,32 +135,17 @@ export class Controller {
       await this.#writeStatuses(observed);
     }
     await this.#removeTaints(observed);
-    if (observed !== undefined || !isOutage(this.#failure)) await this.#attempt(this.#followWorkloads());
+    this.#failure ??= this.#deps.follower.failure;
     await this.#attempt(this.#report());
     return this.#failure;
   }
 
-  /** Reports even without workloads, because only a report removes the masters' rows. */
-  async #followWorkloads(): Promise<void> {
-    const { client, objects, metrics, signal } = this.#deps;
-    const { workloads } = objects;
-    if (workloads === undefined) return;
-    const pass = this.#follower.begin(workloads, await client.permissions.state({ signal }));
-    await this.#forEach(workloads, (workload) => this.#follower.follow(workload, pass));
-    metrics.workloads = [...pass.rows, ...pass.updates].map(({ state }) => state);
-    await client
-      .reportWorkloads(reportOf(pass), { signal, timeoutMs: controllerLimits.reportMs })
-      .catch(ignoring("unsupported"));
-    if (pass.rows.length <= workloadLimits.rowsMax) return;
-    const limit = `rollouts can wait for at most ${workloadLimits.rowsMax}: remove the label headpond.dev/follow from some`;
-    throw new HeadpondError("overloaded", `workloads follow ${pass.rows.length} aliases in all, but ${limit}`);
-  }
-
   /** Also tells the masters that the controller is alive, and whether this pass has failed. */
   async #report(): Promise<void> {
-    const { client, objects, signal } = this.#deps;
+    const { client, follower, signal } = this.#deps;
+    const workloadFindings = follower.findings.slice(0, podLimits.reportedMax);
     const problem = this.#failure?.message.slice(0, podLimits.detailCharactersMax);
-    const report = { pods: [...objects.pendingPods], ...defined({ problem }) };
+    const report = { pods: [...follower.pendingPods], workloadFindings, ...defined({ problem }) };
     // Briefly, so that an outage of the masters does not delay startup taints any further.
     await client
       .reportKubernetes(report, { signal, timeoutMs: controllerLimits.reportMs })

@@ -3,13 +3,10 @@
 import type { Metrics } from "../../io/metrics.ts";
 
 const states = ["ready", "progressing", "degraded", "idle"] as const;
-const workloadStates = ["available", "progressing", "paused", "failed"] as const;
 
 export class ControllerMetrics {
   /** The state of each `CachedModel` in the last pass. */
   resources: readonly string[] = [];
-  /** The state of each workload on each alias that it follows. */
-  workloads: readonly string[] = [];
   taintedNodes = 0;
   readonly pass: (outcome: "ok" | "failed") => void;
   readonly taintRemoved: (reason: "ready" | "timeout") => void;
@@ -22,16 +19,6 @@ export class ControllerMetrics {
       ["state"],
       () =>
         states.map((state) => ({ labels: { state }, value: this.resources.filter((each) => each === state).length })),
-    );
-    metrics.gaugeVector(
-      "headpond_controller_workloads",
-      "Deployments and StatefulSets by state, once for each alias that they follow.",
-      ["state"],
-      () =>
-        workloadStates.map((state) => ({
-          labels: { state },
-          value: this.workloads.filter((each) => each === state).length,
-        })),
     );
     metrics.gauge("headpond_controller_starting_nodes", "Nodes with the startup taint.", () => this.taintedNodes);
     const passes = metrics.counter(

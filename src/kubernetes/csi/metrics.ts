@@ -12,6 +12,7 @@ export class CsiMetrics {
     releasing: 0,
   });
   isRegistered = false;
+  awaitingCommit = 0;
   readonly request: (method: string, code: string) => void;
   readonly mounted: (waitedMs: number) => void;
 
@@ -24,6 +25,11 @@ export class CsiMetrics {
     );
     metrics.gauge("headpond_csi_registered", "1 if the kubelet has accepted the driver.", () =>
       Number(this.isRegistered),
+    );
+    metrics.gauge(
+      "headpond_csi_volumes_awaiting_commit",
+      "Volumes whose pods wait for the controller to give them a commit.",
+      () => this.awaitingCommit,
     );
     const count = metrics.counter("headpond_csi_requests_total", "The kubelet's requests, by gRPC status.", [
       "method",

@@ -250,7 +250,7 @@ export class ModelAccess {
 
 export function rejectedCommit({ model, commit }: VolumeSpec): HeadpondError {
   const remedy =
-    "check that the workload has the label headpond.dev/follow=true and is not paused, or remove the attributes commit and commitOf";
+    "check with `headpond doctor` that the workload follows the name and is not paused, or remove the attributes commit and commitOf";
   return new HeadpondError("invalid", `commit ${commit} of ${model} was rejected by a rollback: ${remedy}`);
 }
 

@@ -9,6 +9,7 @@ import type { Clock } from "../../io/clock.ts";
 import { type Disk, unlinkIfThere } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { CsiMetrics } from "./metrics.ts";
+import type { PodCommits } from "./pod-commits.ts";
 import {
   driverName,
   identityService,
@@ -53,6 +54,7 @@ export type CsiServerOptions = {
   readonly nodeName: string;
   readonly version: string;
   readonly volumes: Pick<Volumes, "publish" | "unpublish" | "requireVisible">;
+  readonly commits: PodCommits;
   readonly compileCaches: {
     publish(request: CompileCacheRequest): Promise<void>;
     release(target: string): Promise<void>;
@@ -71,7 +73,7 @@ export class CsiServer {
   readonly #server = new Server();
 
   constructor(options: CsiServerOptions) {
-    const { kubeletDirectory, nodeName, version, volumes, compileCaches, metrics, logger } = options;
+    const { kubeletDirectory, nodeName, version, volumes, commits, compileCaches, metrics, logger } = options;
     this.#options = options;
     this.socket = `${kubeletDirectory}/plugins/${driverName}/csi.sock`;
     this.#add(identityService, {
@@ -84,7 +86,8 @@ export class CsiServer {
       NodeGetCapabilities: () => ({}),
       NodePublishVolume: async (request: PublishRequest, signal) => {
         const cache = parseCompileCacheRequest(request);
-        if (cache === undefined) await volumes.publish(parsePublishRequest(request), signal);
+        if (cache === undefined)
+          await volumes.publish(await commits.apply(parsePublishRequest(request), signal), signal);
         else await volumes.requireVisible(cache.target).then(() => compileCaches.publish(cache));
         return {};
       },

@@ -12,7 +12,7 @@ import type { PublishRequest, UnpublishRequest } from "./protocol.ts";
 export type VolumeSpec = {
   /** A path, `org/name[@revision]` or `hf://org/name[@revision]`. */
   readonly model: string;
-  /** The commit of `model` that the controller has written into the pod's template. */
+  /** The commit of `model` that the controller has chosen: from the attributes, or from the pod's annotations. */
   readonly commit?: string;
   readonly selection?: FileSelection;
   /** `flat`: the model's files. `hub`: a cache of Hub clients that contains the model. */

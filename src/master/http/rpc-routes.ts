@@ -119,6 +119,8 @@ const summaries: Readonly<Record<keyof MasterMethods, string | typeof notOverHtt
   reportSite: "For a site: reports its versions, workers, waits, findings and traffic.",
   siteReports: "The last report of each site and its age. At a site: the state of its connection to home.",
   reportKubernetes: "For the Kubernetes controller: reports the pods that wait for a model volume.",
+  workloadRecords: "For the Kubernetes controller: returns its records of the workloads that follow an alias.",
+  changeWorkloadRecords: "For the Kubernetes controller: sets and removes its records of workloads.",
   reportWorkloads: "For the Kubernetes controller: reports the workloads that follow an alias, and their pods.",
   kubernetesStatus: "The pods that wait for a model volume, and when the controller last reported them.",
   logLevel: "This master's log level.",

@@ -14,6 +14,7 @@ import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import { workloadsLevel } from "../../namespace/feature-level.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "../policies/stored-documents.ts";
+import { WorkloadRecords } from "./workload-records.ts";
 
 type Follower = Pick<WorkloadReportRow, "workload" | "alias">;
 type StoredFollowers = { readonly model: Path; readonly followers: readonly Follower[] };
@@ -27,6 +28,7 @@ type Dependencies = StoredDocumentsParts & {
 };
 
 export class WorkloadTable {
+  readonly records: WorkloadRecords;
   readonly #deps: Dependencies;
   readonly #stored: StoredDocuments<StoredFollowers>;
   /** `byModel` is absent until the first report of a term. */
@@ -35,6 +37,7 @@ export class WorkloadTable {
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
+    this.records = new WorkloadRecords(dependencies);
     this.#stored = new StoredDocuments(dependencies, "workloads/", workloadLimits.rowsMax);
     this.#state = dependencies.terms.local(() => ({}));
   }

@@ -1,5 +1,6 @@
 /** Methods behind `headpond bench`, log levels, support reports and the list of pods that wait. */
 
+import { WorkloadRecord, WorkloadRecordChanges } from "../../base/models/workload-record.ts";
 import { WorkloadReport } from "../../base/models/workload-report.ts";
 import { Type } from "../../base/schema.ts";
 import { KubernetesReport, KubernetesStatus } from "../../base/status/pods.ts";
@@ -17,6 +18,9 @@ export const diagnosticsMethods = {
   kubernetesStatus: unary("kubernetesStatus", Empty, KubernetesStatus),
   /** The controller reports the workloads that follow an alias. Masters up to 0.9.0 lack it. */
   reportWorkloads: unary("reportWorkloads", WorkloadReport, Empty),
+  /** The controller's records of those workloads. Masters up to 0.10.0 lack both methods. */
+  workloadRecords: unary("workloadRecords", Empty, Type.Object({ records: Type.Array(WorkloadRecord) })),
+  changeWorkloadRecords: unary("changeWorkloadRecords", WorkloadRecordChanges, Empty),
 
   // Diagnostics of the responding master, which need not be the leader.
   logLevel: unary("logLevel", Empty, LogLevelStatus),

@@ -13,6 +13,7 @@ import { journalMetrics } from "../../journal/state/metrics.ts";
 import { CompileCacheMetrics } from "../../kubernetes/compile-caches/metrics.ts";
 import { ControllerMetrics } from "../../kubernetes/controller/metrics.ts";
 import { addKeeperMetrics, CsiMetrics, podMirrorLeaseMetric } from "../../kubernetes/csi/metrics.ts";
+import { FollowingMetrics } from "../../kubernetes/following/metrics.ts";
 import { addArchiveMetrics } from "../../master/archive/metrics.ts";
 import { addBudgetMetrics } from "../../master/egress/make-egress.ts";
 import { addFollowMetrics } from "../../master/follow/make-follow.ts";
@@ -74,7 +75,7 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
     addBudgetMetrics(metrics, inert()),
   ],
   "FUSE mounts": (metrics) => [new FuseMetrics(metrics, inert())],
-  "Kubernetes controller": (metrics) => [new ControllerMetrics(metrics)],
+  "Kubernetes controller": (metrics) => [new ControllerMetrics(metrics), new FollowingMetrics(metrics)],
   "CSI driver": (metrics) => [
     new CsiMetrics(metrics),
     new CompileCacheMetrics(metrics),

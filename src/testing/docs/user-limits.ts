@@ -171,6 +171,7 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
       "Pairs of a workload and an alias that it follows",
       "Available ones are not reported, and `doctor` says so",
     ],
+    ["base/models/workload-record.ts#namesMax", "Models that one workload follows", "`doctor` fails"],
   ],
   "The cluster": [
     [

@@ -7,10 +7,10 @@
  *     before(async () => { if (skip === undefined) cluster = await openCluster(); });
  */
 
-import { spawn } from "node:child_process";
+import { type ChildProcess, spawn } from "node:child_process";
 import { createHash } from "node:crypto";
 import { once } from "node:events";
-import { existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { closeSync, existsSync, openSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -126,6 +126,21 @@ export class TestCluster {
   /** Runs a command of this machine as root on a node. */
   onNode(node: number | "control", ...command: readonly string[]): Promise<string> {
     return this.#script("node", "run", String(node), ...command);
+  }
+
+  /** Starts a program of this machine in the control plane's network, as an administrator. It logs to `control/NAME.log`. */
+  startProgram(name: string, command: readonly string[], variables: NodeJS.ProcessEnv): ChildProcess {
+    const pid = readFileSync(this.#path("control/pid"), "utf8").trim();
+    const log = openSync(this.#path(`control/${name}.log`), "w");
+    const env = { PATH: process.env["PATH"], KUBECONFIG: this.#path("pki/admin.conf"), ...variables };
+    // In its PID namespace too, so that it ends with the cluster. `nsenter` then forks, so stop the whole process group.
+    const child = spawn("nsenter", ["-t", pid, "-n", "-p", ...command], {
+      env,
+      detached: true,
+      stdio: ["ignore", log, log],
+    });
+    closeSync(log);
+    return child;
   }
 
   /** The path on this machine of a file below a node's /mnt or /var. */

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
-import type { V1Node, V1Pod } from "@kubernetes/client-node";
+import type { V1Node } from "@kubernetes/client-node";
 import { formatAddress } from "../../base/address.ts";
 import type { Right } from "../../base/auth/access.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -25,8 +25,10 @@ import {
 import { type ControlledObjects, Controller } from "../../kubernetes/controller/controller.ts";
 import { ControllerMetrics } from "../../kubernetes/controller/metrics.ts";
 import { nameOf, startupTaint } from "../../kubernetes/controller/nodes.ts";
-import { modelUses, type Workload } from "../../kubernetes/controller/workloads.ts";
+import { WorkloadFollower } from "../../kubernetes/following/follower.ts";
+import { FollowingMetrics } from "../../kubernetes/following/metrics.ts";
 import { eventually, FakeWorker, type FakeWorkerOptions, nodeToken, TestMaster } from "../fixtures/master.ts";
+import { MemoryWorkloads } from "./memory-workloads.ts";
 import { crashLoop, podOf, type Volumes, workloadOf } from "./workload-objects.ts";
 
 const otherTaint = "startup-taint.cluster-autoscaler.kubernetes.io/headpond";
@@ -45,39 +47,9 @@ function resourceOf(name: string, spec: Partial<CachedModelSpec> = {}, generatio
   return { metadata: { name, namespace: "team", uid: name, generation }, spec: { model: "/m/chat", ...spec } };
 }
 
-/** A strategic merge, for objects whose lists are keyed by `name`. */
-function merged(object: unknown, patch: unknown): unknown {
-  if (typeof patch !== "object" || patch === null) return patch;
-  type Named = { readonly name: string };
-  if (Array.isArray(patch))
-    return (object as Named[]).map((each) =>
-      merged(each, (patch as Named[]).find(({ name }) => name === each.name) ?? {}),
-    );
-  const before = (object ?? {}) as Record<string, unknown>;
-  const changed = Object.entries(patch).map(([key, value]) => [key, merged(before[key], value) ?? undefined] as const);
-  return { ...before, ...Object.fromEntries(changed) };
-}
-
-class MemoryObjects implements ControlledObjects {
+class MemoryObjects extends MemoryWorkloads implements ControlledObjects {
   cachedModels: CachedModel[] | undefined = [];
   nodes: V1Node[] = [];
-  pendingPods: ControlledObjects["pendingPods"] = [];
-  workloads: Workload[] | undefined = [];
-  pods: V1Pod[] | undefined = [];
-  events: string[] = [];
-  refusal: HeadpondError | undefined;
-  podsOf = () => this.pods;
-  patchWorkload: ControlledObjects["patchWorkload"] = async (workload, patch) => {
-    if (this.refusal !== undefined) throw this.refusal;
-    this.writes++;
-    this.workloads = this.workloads?.map((each) => (each === workload ? (merged(each, patch) as Workload) : each));
-  };
-  deletePod: ControlledObjects["deletePod"] = async (pod) => {
-    this.pods = this.pods?.filter((each) => each !== pod);
-  };
-  recordEvent: ControlledObjects["recordEvent"] = (_, { reason, message }) =>
-    void this.events.push(`${reason}: ${message}`);
-  writes = 0;
   isDriverRegistered = true;
 
   writeStatus: ControlledObjects["writeStatus"] = async (resource, status) => {
@@ -116,16 +88,20 @@ async function start(context: TestContext) {
     await Promise.all([client.close(), ...workers.map((worker) => worker.close())]);
     await master.close();
   });
+  const shared = { objects, client, clock: master.clock, logger: silentLogger, signal: stopping.signal };
+  const createFollower = () =>
+    new WorkloadFollower({ ...shared, followsAliases: true, metrics: new FollowingMetrics(new Metrics()) });
+  const follower = createFollower();
   const create = (startupTimeoutMs = 600_000) => {
     const metrics = new ControllerMetrics(new Metrics());
-    const shared = { clock: master.clock, logger: silentLogger, signal: stopping.signal };
-    return new Controller({ objects, client, startupTimeoutMs, startupTaints: [otherTaint], metrics, ...shared });
+    return new Controller({ follower, startupTimeoutMs, startupTaints: [otherTaint], metrics, ...shared });
   };
   const controller = create();
-  const pass = async (): Promise<void> => assert.equal(await controller.reconcile(), undefined);
+  const reconcile = () => follower.reconcile().then(() => controller.reconcile());
+  const pass = async (): Promise<void> => assert.equal(await reconcile(), undefined);
   const until = <T>(what: string, check: () => T | Promise<T>) => eventually(what, () => pass().then(check));
   return {
-    ...{ master, client, objects, controller, create, grant, pass, until },
+    ...{ master, client, objects, controller, create, createFollower, reconcile, grant, pass, until },
     addNode: async (id: string, options: Partial<FakeWorkerOptions> = {}, taint?: string) => {
       const taints = taint === undefined ? [] : [{ key: startupTaint, value: taint, effect: "NoSchedule" }];
       objects.nodes.push({ metadata: { name: id, uid: id, labels: {} }, spec: { taints } });
@@ -348,7 +324,7 @@ async function startFollowing(context: TestContext) {
   const reports = context.mock.method(client, "reportWorkloads");
   return {
     ...{ ...started, v1, v2, setProd },
-    commits: () => modelUses(objects.workloads?.[0]?.spec.template).map(({ commit }) => commit),
+    commits: () => objects.templateCommits,
     problem: () => objects.workloads?.[0]?.metadata.annotations?.["headpond.dev/follow-error"],
     report: (): WorkloadReport | undefined => reports.mock.calls.at(-1)?.arguments[0],
   };
@@ -358,12 +334,12 @@ const prod = "acme/chat@prod";
 const pinned = (commit: string): Volumes => ({ m: { model: prod, commit, commitOf: prod } });
 
 test("each volume follows by itself: fixed and Hub models stay, and a refused one is named", async (context) => {
-  const { client, objects, pass, v1, v2, setProd, commits, problem, report } = await startFollowing(context);
+  const { client, objects, pass, v1, setProd, commits, problem, report } = await startFollowing(context);
   const models = ["/models/acme/base/v1", "hf://acme/tiny", "acme/secret@prod", "/models/acme/base@next", prod];
   objects.workloads = [workloadOf("Deployment", Object.fromEntries(models.map((model, i) => [`v${i}`, { model }])))];
   await pass();
-  assert.deepEqual(commits(), [undefined, undefined, undefined, undefined, v2]);
-  assert.match(problem() ?? "", /^volume v2: \S+ may not read acme\/secret@prod.*; volume v3: \S+ is a path[^;]*$/);
+  assert.deepEqual(commits(), [undefined, undefined, undefined, undefined, undefined]);
+  assert.match(problem() ?? "", /^\S+ may not read acme\/secret@prod.*; \S+ is a path[^;]*$/);
   await setProd("chat", "v1", true);
   await pass();
   assert.equal(commits().at(-1), v1);
@@ -387,24 +363,19 @@ test("each volume follows by itself: fixed and Hub models stay, and a refused on
 });
 
 test("a report never calls a workload available or gone on missing knowledge", async (context) => {
-  const { client, objects, controller, pass, v1, v2, report } = await startFollowing(context);
+  const { client, objects, reconcile, pass, v1, report } = await startFollowing(context);
   objects.workloads = undefined;
   await pass();
   assert.equal(report(), undefined);
-  objects.workloads = [workloadOf("Deployment", pinned(v2), { replicas: 0 })];
-  objects.pods = undefined;
-  await pass();
-  assert.equal(report()?.rows[0]?.state, "progressing");
-
   objects.workloads = [workloadOf("Deployment", pinned(v1))];
   objects.pods = [podOf("chat-a", pinned(v1))];
   objects.refusal = new HeadpondError("denied", "a webhook refuses");
-  assert.equal(await controller.reconcile(), objects.refusal);
+  assert.equal(await reconcile(), objects.refusal);
   const cannotFollow = { commit: v1, failure: "cannot-follow", problem: { message: "a webhook refuses" } };
   assert.partialDeepStrictEqual(report()?.rows, [cannotFollow]);
   objects.refusal = undefined;
   context.mock.method(client, "resolveModel", () => Promise.reject(new HeadpondError("timeout", "a slow store")));
-  await controller.reconcile();
+  await reconcile();
   assert.deepEqual([report()?.rows, report()?.incomplete], [[], ["Deployment/team/chat"]]);
 });
 
@@ -430,19 +401,15 @@ test("a rollback deletes a StatefulSet's crashed pod, and an undone template get
   );
 });
 
-test("an owned workload is never patched, and one whose patch is reverted only three times", async (context) => {
-  const { objects, controller, v1 } = await startFollowing(context);
-  const plain = workloadOf("Deployment", pinned(v1));
-  const ownerReferences = [{ apiVersion: "v1", kind: "Operator", name: "chat", uid: "1", controller: true }];
-  const writesAfter = async (workload: Workload) => {
-    for (let i = 0; i < 5; i++) {
-      objects.workloads = [workload];
-      await controller.reconcile();
-    }
-    return objects.writes;
-  };
-  assert.equal(await writesAfter({ ...plain, metadata: { ...plain.metadata, ownerReferences } }), 0);
-  assert.equal(await writesAfter(plain), 3);
+test("a restarted controller takes the commit of a first revision from the masters", async (context) => {
+  const { objects, pass, createFollower, setProd, v1, v2, commits } = await startFollowing(context);
+  const volumes = { m: { model: prod } };
+  objects.workloads = [workloadOf("Deployment", volumes)];
+  await pass();
+  await setProd("chat", "v1");
+  objects.pods = [{ ...podOf("chat-a", volumes), status: {} }];
+  await createFollower().reconcile();
+  assert.deepEqual([commits(), objects.pods[0]?.metadata?.annotations?.["headpond.dev/commit"]], [[v1], v2]);
 });
 
 test("only an administrator reports workloads, and the journal follows the reports", async (context) => {
@@ -455,9 +422,11 @@ test("only an administrator reports workloads, and the journal follows the repor
   await client.permissions.change({ addCredentials, grant: [{ to: "user", right: "admin", path: "/models" }] });
   await using user = connect({ masters: formatAddress(master.master.rpcAddress), token: "hp_user_secret" });
   await assert.rejects(user.reportWorkloads({ rows: [] }), { code: "denied" });
+  await assert.rejects(user.workloadRecords(), { code: "denied" });
+  await assert.rejects(user.changeWorkloadRecords({ set: [], remove: [] }), { code: "denied" });
   objects.workloads = [];
   await pass();
-  assert.equal(stored(), undefined);
+  assert.deepEqual([stored(), await client.workloadRecords()], [undefined, []]);
 });
 
 test("a resource shows its rollout, and an annotation promotes only the wave that it names", async (context) => {
@@ -497,7 +466,7 @@ test("an annotation aborts its version also in a later wave", async (context) =>
 });
 
 test("a workload that misses its deadline degrades the resource, and an annotation or autoAbort undoes that", async (context) => {
-  const { master, client, objects, addNode, reaches, until } = await start(context);
+  const { master, client, objects, addNode, reaches, pass, until } = await start(context);
   const put = (version: string) =>
     master.memory.put(`acme/chat/${version}/model.safetensors`, Buffer.from(version.padEnd(100)));
   put("v1");
@@ -508,10 +477,11 @@ test("a workload that misses its deadline degrades the resource, and an annotati
   const spec = { model: "/models/acme/chat", alias: "prod", keep: 2 };
   objects.cachedModels = [resourceOf("chat", spec)];
   await reaches("chat", "Cached");
-  objects.workloads = [workloadOf("Deployment", { m: { model: prod } }, { progressDeadlineSeconds: 1 })];
-  const commit = () => modelUses(objects.workloads?.[0]?.spec.template)[0]?.commit;
-  const v1 = String(await until("the template has a commit", commit));
+  const v1 = (await client.resolveModel(prod)).commit ?? "";
+  objects.workloads = [workloadOf("Deployment", pinned(v1), { progressDeadlineSeconds: 1 })];
+  const commit = () => objects.templateCommits[0];
   objects.pods = [podOf("chat-a", pinned(v1))];
+  await pass();
   put("v2");
   const v2 = String(await until("the template has v2", () => commit() !== v1 && commit()));
   objects.pods.push(podOf("chat-b", pinned(v2), 0, crashLoop));

@@ -1,7 +1,9 @@
 /** Workloads and pods as the Kubernetes API returns them, for tests without a cluster. */
 
-import type { V1ContainerStatus, V1Pod, V1PodSpec } from "@kubernetes/client-node";
-import type { Workload } from "../../kubernetes/controller/workloads.ts";
+import type { V1ContainerStatus, V1OwnerReference, V1Pod, V1PodSpec } from "@kubernetes/client-node";
+import type { Kind, Metadata, OwnerObject } from "../../kubernetes/following/objects.ts";
+
+export type Manifest = Kind & OwnerObject & { readonly metadata: Metadata };
 
 export type Volumes = Readonly<Record<string, Readonly<Record<string, string>>>>;
 
@@ -10,16 +12,25 @@ export function podSpecOf(volumes: Volumes): V1PodSpec {
   const all = Object.entries(volumes);
   return {
     containers: [],
-    volumes: all.map(([name, volumeAttributes]) => ({ name, csi: { driver: "csi.headpond.dev", volumeAttributes } })),
+    volumes: all.map(([name, volumeAttributes]) => ({
+      name,
+      csi: { driver: "csi.headpond.dev", volumeAttributes: { ...volumeAttributes } },
+    })),
   };
 }
 
-export function workloadOf(kind: Workload["kind"], volumes: Volumes, spec: Workload["spec"] = {}): Workload {
+/** A Deployment or a StatefulSet that follows by the label. */
+export function workloadOf(kind: string, volumes: Volumes, spec: OwnerObject["spec"] = {}): Manifest {
   return {
+    apiVersion: "apps/v1",
     kind,
-    metadata: { name: "chat", namespace: "team" },
+    metadata: { name: "chat", namespace: "team", uid: kind, labels: { "headpond.dev/follow": "true" } },
     spec: { template: { spec: podSpecOf(volumes) }, ...spec },
   };
+}
+
+export function ownedBy({ apiVersion, kind, metadata: { name, uid } }: Manifest): V1OwnerReference[] {
+  return [{ apiVersion, kind, name, uid, controller: true }];
 }
 
 /** A pod of `workloadOf`, whose container has run since `sinceMs` and is ready, unless `container` says otherwise. */
@@ -27,9 +38,9 @@ export function podOf(name: string, volumes: Volumes, sinceMs = 0, container: Pa
   const since = new Date(sinceMs);
   const running = { ready: true, restartCount: 0, state: { running: { startedAt: since } } };
   const status = { name: "engine", image: "", imageID: "", ...running, ...container };
-  const owner = /-\d+$/.test(name) ? { kind: "StatefulSet", name: "chat" } : { kind: "ReplicaSet", name: "chat-5d9c" };
+  const owner = workloadOf(/-\d+$/.test(name) ? "StatefulSet" : "Deployment", {});
   return {
-    metadata: { name, namespace: "team", ownerReferences: [{ apiVersion: "apps/v1", uid: "", ...owner }] },
+    metadata: { name, namespace: "team", uid: name, ownerReferences: ownedBy(owner) },
     spec: podSpecOf(volumes),
     status: {
       conditions: [{ type: "Ready", status: status.ready ? "True" : "False", lastTransitionTime: since }],

@@ -10,6 +10,9 @@
     - {{ printf "--kubelet-dir=%s" $kubelet | quote }}
     - --node=$(HEADPOND_WORKER_NODE)
     - --http=[::]:{{ .Values.csi.port }}
+    {{- if and .Values.controller.enabled .Values.controller.followAliases }}
+    - --follow-aliases
+    {{- end }}
     {{- with .Values.csi.mirrorPort }}
     - --mirror=[::]:{{ . }}
     {{- end }}

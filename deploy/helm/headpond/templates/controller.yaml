@@ -21,13 +21,17 @@ rules:
   - { apiGroups: [""], resources: [nodes], verbs: [list, watch, patch] }
   - { apiGroups: [storage.k8s.io], resources: [csinodes], verbs: [get] }
   {{- if .Values.controller.followAliases }}
-  - { apiGroups: [apps], resources: [deployments, statefulsets], verbs: [list, watch, patch] }
-  # To report their pods to the masters, and to delete a broken pod that keeps a StatefulSet from rolling back.
-  - { apiGroups: [""], resources: [pods], verbs: [list, watch, delete] }
+  {{- range concat (list "deployments.apps" "statefulsets.apps") (.Values.controller.workloadKinds | default list) | uniq }}
+  {{- $parts := splitn "." 2 . }}
+  - { apiGroups: [{{ $parts._1 | quote }}], resources: [{{ $parts._0 | quote }}], verbs: [list, watch, patch] }
+  {{- end }}
+  - { apiGroups: [apps], resources: [replicasets], verbs: [list, watch] }
+  # To report pods to the masters, to give them their commits, and to delete one that keeps a StatefulSet from rolling back.
+  - { apiGroups: [""], resources: [pods], verbs: [list, watch, patch, delete] }
   - { apiGroups: [""], resources: [events], verbs: [create, patch] }
   {{- end }}
   {{- if .Values.csi.enabled }}
-  # To tell the masters which pods wait for a model volume, and why. It reads only pending pods.
+  # To tell the masters which pods wait for a model volume, and which groups have two versions.
   - { apiGroups: [""], resources: [pods, events, persistentvolumes], verbs: [list, watch] }
   {{- end }}
 ---
@@ -85,6 +89,12 @@ spec:
             {{- end }}
             {{- if .Values.controller.followAliases }}
             - --follow-aliases
+            {{- with .Values.controller.workloadKinds }}
+            - --workload-kinds={{ join "," . }}
+            {{- end }}
+            {{- end }}
+            {{- with .Values.controller.groupLabels }}
+            - --group-labels={{ join "," . }}
             {{- end }}
             {{- if .Values.csi.enabled }}
             - --csi-driver=csi.headpond.dev

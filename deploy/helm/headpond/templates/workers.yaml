@@ -21,6 +21,11 @@ rules:
   {{- if .Values.csi.enabled }}
   # The CSI driver reports a volume's progress on its pod.
   - { apiGroups: [""], resources: [events], verbs: [create, patch] }
+  {{- if and .Values.controller.enabled .Values.controller.followAliases }}
+  # It takes a pod's commit from its annotations, and looks for the label headpond.dev/follow on its owners.
+  - { apiGroups: [""], resources: [pods], verbs: [get] }
+  - { apiGroups: [apps], resources: [replicasets, deployments, statefulsets], verbs: [get] }
+  {{- end }}
   {{- if (.Values.csi.compileCaches).enabled }}
   # The key of a compile cache depends on the pod's containers, and on its model volumes, which can be claims.
   - { apiGroups: [""], resources: [pods, persistentvolumeclaims, persistentvolumes], verbs: [get] }

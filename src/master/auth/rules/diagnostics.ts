@@ -16,6 +16,8 @@ export const diagnosticsRules: RulesOf<typeof diagnosticsMethods> = {
   },
   reportKubernetes: { ...administrator, audit: "quiet", workerCertificate: "deny", aliases: "ignore" },
   reportWorkloads: { ...administrator, audit: "quiet", workerCertificate: "deny", aliases: "ignore" },
+  workloadRecords: { ...administrator, audit: "quiet", workerCertificate: "deny", aliases: "ignore" },
+  changeWorkloadRecords: { ...administrator, audit: "quiet", workerCertificate: "deny", aliases: "ignore" },
   kubernetesStatus: {
     ...member,
     audit: "quiet",
@@ -23,12 +25,20 @@ export const diagnosticsRules: RulesOf<typeof diagnosticsMethods> = {
     aliases: "ignore",
     // The report names the pods and models of every team.
     view: ({ caller, grants }) => ({
-      show: ({ pods, silentMs, hasReported }) => {
+      show: ({ pods, silentMs, hasReported, workloadFindings }) => {
         const team = teamOf(caller, grants);
         const { own = [], others = [] } = Object.groupBy(pods, ({ pod }) =>
           pod.split("/")[0] === team ? "own" : "others",
         );
-        return { pods: own, silentMs, hasReported, hiddenBlockedCount: others.filter(isBlocked).length };
+        return {
+          pods: own,
+          silentMs,
+          hasReported,
+          hiddenBlockedCount: others.filter(isBlocked).length,
+          ...(workloadFindings && {
+            workloadFindings: workloadFindings.filter(({ workload }) => workload.split("/")[1] === team),
+          }),
+        };
       },
     }),
   },

@@ -2,7 +2,7 @@
 
 import type { V1ContainerStatus, V1Pod } from "@kubernetes/client-node";
 import type { PendingPod } from "../../base/status/pods.ts";
-import { isUnobserved, type Workload } from "./workloads.ts";
+import { isBuiltIn, isUnobserved, type Owner } from "./objects.ts";
 
 export const workloadPodLimits = {
   /** A pod counts once it has been ready for this long, or for `minReadySeconds`. Without a probe, it is ready at once. */
@@ -18,21 +18,18 @@ export const workloadPodLimits = {
  */
 export type PodHealth = "ready" | "settling" | "crashing" | "unready" | "pending";
 
-/** Leaves out those that Kubernetes does not count either: terminating and finished ones, and those of other owners. */
-export function livePods({ kind, metadata: { name } }: Workload, pods: readonly V1Pod[]): V1Pod[] {
-  return pods.filter(({ metadata, status }) => {
-    // A Deployment names its ReplicaSets by itself and a hash.
-    const isOwned = metadata?.ownerReferences?.some((owner) =>
-      kind === "Deployment"
-        ? owner.kind === "ReplicaSet" && owner.name.replace(/-[^-]+$/, "") === name
-        : owner.kind === kind && owner.name === name,
-    );
-    const hasEnded = status?.phase === "Failed" || status?.phase === "Succeeded";
-    return isOwned === true && metadata?.deletionTimestamp === undefined && !hasEnded;
-  });
+/** The kubelet has mounted all its volumes. */
+export function hasStarted(pod: V1Pod): boolean {
+  const hasSandbox = conditionOf(pod, "PodReadyToStartContainers")?.status === "True";
+  return hasSandbox || containersOf(pod).some(({ state, restartCount }) => state?.running ?? restartCount > 0);
 }
 
-export function healthOf(pod: V1Pod, { spec }: Workload, nowMs: number): PodHealth {
+/** Also for a pod that is being deleted, whose containers end in any case. */
+export function hasRestarted(pod: V1Pod, nowMs: number): boolean {
+  return (crashedContainer(pod, nowMs)?.restartCount ?? 0) > 0;
+}
+
+export function healthOf(pod: V1Pod, { spec }: Owner, nowMs: number): PodHealth {
   if (crashedContainer(pod, nowMs) !== undefined) return "crashing";
   const ready = conditionOf(pod, "Ready");
   if (ready?.status !== "True") return containersOf(pod).some(({ state }) => state?.running) ? "unready" : "pending";
@@ -49,7 +46,9 @@ export function problemOf(pod: V1Pod, waiting: PendingPod | undefined, nowMs: nu
   const crashed = crashedContainer(pod, nowMs);
   if (crashed !== undefined) {
     const { name, state, lastState, restartCount } = crashed;
-    const { exitCode, reason = "Error" } = state?.terminated ?? lastState?.terminated ?? {};
+    // A deletion ends the present run.
+    const present = pod.metadata?.deletionTimestamp === undefined ? state?.terminated : undefined;
+    const { exitCode, reason = "Error" } = present ?? lastState?.terminated ?? {};
     const ending = exitCode === undefined ? "has ended" : `exited with code ${exitCode} (${reason})`;
     const now = state?.waiting?.reason === undefined ? "" : `${state.waiting.reason}: `;
     return `${now}container ${name} ${ending}, restart count ${restartCount}`;
@@ -73,21 +72,27 @@ export function problemOf(pod: V1Pod, waiting: PendingPod | undefined, nowMs: nu
  * whether an outdated pod has a rejected version. Pods that the update strategy protects stay.
  */
 export function blockingPods(
-  workload: Workload,
+  workload: Owner,
   outdated: readonly V1Pod[],
   isRejected: (pod: V1Pod) => boolean,
   nowMs: number,
 ): V1Pod[] {
   const { kind, spec, status } = workload;
-  if (kind !== "StatefulSet" || spec.updateStrategy?.type === "OnDelete" || isUnobserved(workload)) return [];
+  if (
+    kind !== "StatefulSet" ||
+    !isBuiltIn(workload) ||
+    spec.updateStrategy?.type === "OnDelete" ||
+    isUnobserved(workload)
+  )
+    return [];
   const first = (spec.ordinals?.start ?? 0) + (spec.updateStrategy?.rollingUpdate?.partition ?? 0);
   return outdated.filter((pod) => {
     const revision = pod.metadata?.labels?.["controller-revision-hash"];
     const ordinal = Number(/\d+$/.exec(pod.metadata?.name ?? "")?.[0]);
-    if (isReadyNow(pod) || !(ordinal >= first) || (revision !== undefined && revision === status?.updateRevision))
+    if (isReadyNow(pod) || !(ordinal >= first) || (revision !== undefined && revision === status.updateRevision))
       return false;
     // A pod of the last complete revision may only be starting or busy.
-    return revision !== status?.currentRevision || healthOf(pod, workload, nowMs) === "crashing" || isRejected(pod);
+    return revision !== status.currentRevision || healthOf(pod, workload, nowMs) === "crashing" || isRejected(pod);
   });
 }
 

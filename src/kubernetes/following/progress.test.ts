@@ -1,31 +1,43 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { V1Pod } from "@kubernetes/client-node";
+import type { WorkloadProgress } from "../../base/models/workload-record.ts";
 import type { Path } from "../../base/path.ts";
 import type { PendingPod } from "../../base/status/pods.ts";
-import { crashLoop, podOf, workloadOf } from "../../testing/kubernetes/workload-objects.ts";
-import { blockingPods, livePods } from "./workload-pods.ts";
-import { deadlineAnnotation, type Followed, judgeWorkload, progressAnnotation } from "./workload-progress.ts";
-import { podSelector, type Workload } from "./workloads.ts";
+import { crashLoop, type Manifest, podOf, workloadOf } from "../../testing/kubernetes/workload-objects.ts";
+import { modelVolume } from "./markers.ts";
+import { type Owner, ownerOf } from "./objects.ts";
+import { blockingPods } from "./pod-health.ts";
+import { deadlineAnnotation, judgeWorkload } from "./progress.ts";
 
 const name = "acme/chat@prod";
 const on = (commit: string, model = name) => ({ model, commit, commitOf: model });
 const [v1, v2] = [{ m: on("1") }, { m: on("2") }];
-const prod = (commit: string): Followed => ({ alias: `/models/${name}` as Path, names: [name], commit });
 
-/** Passes of controllers that share nothing but the workload's annotation. Times are in seconds. */
-function passes(first: Workload) {
-  let workload = first;
+/** Passes of controllers that share nothing but the workload's record. Times are in seconds. */
+function passes(first: Manifest) {
+  let owner = ownerOf(first, first);
+  let recorded: WorkloadProgress[] = [];
   const waiting = new Map<string, PendingPod>();
-  const rowsAt = (seconds: number, pods: V1Pod[], followed: Followed[], changes: Partial<Workload> = {}) => {
-    workload = { ...workload, ...changes };
-    const { rows, progress = "" } = judgeWorkload({ workload, pods, waiting, nowMs: seconds * 1000 }, followed);
-    const annotations = { ...workload.metadata.annotations, [progressAnnotation]: progress };
-    workload = { ...workload, metadata: { ...workload.metadata, annotations } };
+  const rowsAt = (seconds: number, pods: V1Pod[], wanted: ReturnType<typeof on>[], changes: Partial<Owner> = {}) => {
+    owner = { ...owner, ...changes };
+    const followed = wanted.map(({ model, commit }) => ({
+      alias: `/models/${model}` as Path,
+      commit,
+      replicas: owner.spec.replicas ?? (owner.kind === "RayCluster" ? undefined : 1),
+      pods: pods.map((pod) => ({
+        pod,
+        commit: pod.spec?.volumes?.map(({ csi }) => modelVolume(csi)).find((each) => each?.name === model)?.commit,
+      })),
+      leaving: [],
+    }));
+    const workload = { name: `${owner.kind}/team/chat`, owner, leaving: [] };
+    const { rows, progress } = judgeWorkload({ workload, waiting, nowMs: seconds * 1000 }, followed, recorded);
+    recorded = progress;
     return rows;
   };
-  const at = (seconds: number, pods: V1Pod[], commit = "2", changes: Partial<Workload> = {}) =>
-    rowsAt(seconds, pods, [prod(commit)], changes)[0] ?? assert.fail();
+  const at = (seconds: number, pods: V1Pod[], commit = "2", changes: Partial<Owner> = {}) =>
+    rowsAt(seconds, pods, [on(commit)], changes)[0] ?? assert.fail();
   return { at, rowsAt, waiting };
 }
 
@@ -34,7 +46,7 @@ test("a crashing pod is named at once, fails the workload at its deadline, and a
   const old = podOf("chat-a", v1);
   const pods = [old, podOf("chat-b", v2, 0, crashLoop)];
   const message = "CrashLoopBackOff: container engine exited with code 7 (Error), restart count 3";
-  assert.deepEqual(at(100, pods), {
+  assert.partialDeepStrictEqual(at(100, pods), {
     ...{ workload: "Deployment/team/chat", model: "/models/acme/chat", alias: "prod", commit: "2" },
     ...{ wantedPods: 1, readyPods: 0, otherPods: 1, state: "progressing", problem: { pod: "team/chat-b", message } },
   });
@@ -108,7 +120,7 @@ test("a workload stays available when it is scaled beyond the free nodes, but no
 });
 
 test("no deadline runs while the workload's own settings hold its pods", () => {
-  const holds: [Workload["kind"], Workload["spec"]][] = [
+  const holds: [string, Owner["spec"]][] = [
     ["Deployment", { paused: true }],
     ["StatefulSet", { updateStrategy: { type: "OnDelete" } }],
     ["StatefulSet", { updateStrategy: { rollingUpdate: { partition: 1 } } }],
@@ -127,7 +139,7 @@ test("no deadline runs while the workload's own settings hold its pods", () => {
 test("of two aliases in one pod, only the one that has moved gets the blame", () => {
   const base = "acme/base@prod";
   const { rowsAt } = passes(workloadOf("Deployment", {}));
-  const followed = (commit: string) => [prod(commit), { alias: `/models/${base}` as Path, names: [base], commit: "b" }];
+  const followed = (commit: string) => [on(commit), on("b", base)];
   rowsAt(100, [podOf("chat-a", { ...v1, base: on("b", base) })], followed("1"));
   const pods = [podOf("chat-b", { ...v2, base: on("b", base) }, 0, crashLoop)];
   rowsAt(200, pods, followed("2"));
@@ -139,7 +151,8 @@ test("of two aliases in one pod, only the one that has moved gets the blame", ()
 
 test("only a StatefulSet's broken and outdated pods are deleted", () => {
   const status = { currentRevision: "old", updateRevision: "new" };
-  const set = { ...workloadOf("StatefulSet", v2), status };
+  const manifest = { ...workloadOf("StatefulSet", v2), status };
+  const set = ownerOf(manifest, manifest);
   const pod = (name: string, revision: string, container = {}): V1Pod => {
     const made = podOf(name, v1, 0, container);
     return { ...made, metadata: { ...made.metadata, labels: { "controller-revision-hash": revision } } };
@@ -150,7 +163,7 @@ test("only a StatefulSet's broken and outdated pods are deleted", () => {
     pod("chat-2", "abandoned", { ready: false }),
     pod("chat-3", "abandoned"),
   ];
-  const deleted = (changes: Partial<Workload>, isRejected = false) =>
+  const deleted = (changes: Partial<Owner>, isRejected = false) =>
     blockingPods({ ...set, ...changes }, pods, () => isRejected, 100_000)
       .map(({ metadata }) => metadata?.name)
       .join();
@@ -162,17 +175,50 @@ test("only a StatefulSet's broken and outdated pods are deleted", () => {
   assert.equal(deleted({ kind: "Deployment" }), "");
 });
 
-test("a workload's pods are those that match its selector, that it owns, and that still run", () => {
-  const matchExpressions = [
-    { key: "b", operator: "NotIn", values: ["1", "2"] },
-    { key: "c", operator: "DoesNotExist" },
+test("a row counts the pods of each commit as pending, started, ready or failing", () => {
+  const own = [
+    podOf("b", v2, 0, crashLoop),
+    podOf("c", v2, 0, { ready: false }),
+    podOf("d", v2, 99_000),
+    { ...podOf("e", v2), status: {} },
   ];
-  const deployment = workloadOf("Deployment", v1, { selector: { matchLabels: { a: "x" }, matchExpressions } });
-  assert.equal(podSelector(deployment), "a=x,b notin (1,2),!c");
-  const own = podOf("chat-a", v1);
-  const terminating = { ...own, metadata: { ...own.metadata, deletionTimestamp: new Date(0) } };
+  assert.deepEqual(passes(workloadOf("Deployment", v2)).at(100, [podOf("a", v1), ...own]).commits, [
+    { commit: "2", pending: 1, started: 2, ready: 0, failing: 1 },
+    { commit: "1", pending: 0, started: 0, ready: 1, failing: 0 },
+  ]);
+});
+
+test("a crash counts although the operator has replaced the pod", () => {
+  const { at } = passes(workloadOf("LeaderWorkerSet", v2, { replicas: 2 }));
+  at(100, [podOf("a", v1), podOf("b", v2, 0, crashLoop)]);
+  const { failure, hasCrashed, problem } = at(700, [podOf("a", v1), podOf("b", v2, 699_000)]);
+  assert.deepEqual([failure, hasCrashed], ["deadline", true]);
+  assert.match(problem?.message ?? "", /exited with code 7/);
+});
+
+test("an operator that keeps old pods never counts against the version, and the deadline starts when it goes on", () => {
+  const { at } = passes(workloadOf("Rollout", v2, { replicas: 2 }));
+  const [old, half] = [
+    [podOf("a", v1), podOf("b", v1)],
+    [podOf("a", v1), podOf("b", v2)],
+  ];
+  assert.deepEqual([at(100, old).state, at(700, old).failure], ["progressing", "cannot-follow"]);
+  assert.equal(at(701, [podOf("a", v1), podOf("b", v2, 0, { ready: false })]).state, "progressing");
+  assert.deepEqual([at(800, half).state, at(1400, half).state], ["progressing", "paused"]);
+});
+
+test("a workload that states no replicas is not available while its operator may still create pods", () => {
+  const { at } = passes(workloadOf("RayCluster", v2));
+  const [head, starting, ready] = [podOf("a", v2), podOf("b", v2, 0, { ready: false }), podOf("b", v2)];
+  const rows = [
+    at(100, []),
+    at(120, [head]),
+    at(125, [head, starting]),
+    at(140, [head, ready]),
+    at(170, [head, ready]),
+  ];
   assert.deepEqual(
-    livePods(deployment, [own, terminating, { ...own, status: { phase: "Failed" } }, podOf("chat-0", v1)]),
-    [own],
+    rows.map(({ state }) => state === "available"),
+    [false, false, false, false, true],
   );
 });

@@ -1,0 +1,210 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { FollowingWorld, prod, templateOf, versionCommit } from "../../testing/kubernetes/following-world.ts";
+import { type Manifest, ownedBy, podSpecOf } from "../../testing/kubernetes/workload-objects.ts";
+
+const labels = { "headpond.dev/follow": "true" };
+const [v1, v2] = [versionCommit(1), versionCommit(2)];
+const fixed = (commit: string) => ({ spec: podSpecOf({ m: { model: prod, commit, commitOf: prod } }) });
+
+test("several models follow in one patch, and an edited name needs no second revision", async () => {
+  const world = new FollowingWorld();
+  const template = templateOf(`${prod}, acme/draft@prod`, [prod, "acme/draft@prod"]);
+  const stack = world.add("Stack", { template });
+  const first = world.createPod(stack, template);
+  world.versions.set("acme/draft@prod", 7).set("acme/new@prod", 9);
+  await world.pass();
+  assert.deepEqual([world.reads(world.start(first)), world.writes], [[1, 7], 1]);
+  world.versions.set(prod, 2);
+  await world.pass();
+  assert.deepEqual([world.reads(world.start(world.createPod(stack, template))), world.writes], [[2, 7], 2]);
+
+  const { metadata, spec } = templateOf(`acme/new@prod,${prod}`, ["acme/new@prod", prod]);
+  Object.assign(template, {
+    spec,
+    metadata: { annotations: { ...template.metadata?.annotations, ...metadata?.annotations } },
+  });
+  const edited = world.start(world.createPod(stack, template));
+  await world.pass();
+  assert.deepEqual([world.reads(world.start(edited)), world.writes], [[9, 2], 3]);
+});
+
+test("adding the label replaces pods only if their leases show another version", async () => {
+  for (const [version, expected] of [
+    [2, undefined],
+    [1, v2],
+  ] as const) {
+    const world = new FollowingWorld();
+    const template = templateOf(undefined);
+    world.versions.set(prod, 2);
+    world.start(world.createPod(world.add("Deployment", { template }, { labels }), template), version);
+    await world.pass();
+    assert.deepEqual(world.templateCommits, [expected]);
+  }
+});
+
+test("a workload of 0.10.0 keeps its template and its deadline, and can change from the label to the annotation", async () => {
+  const world = new FollowingWorld();
+  const progress = JSON.stringify({ [`/models/${prod}`]: { commit: v1.slice(0, 12), sinceMs: 0, readyPods: 0 } });
+  const template = fixed(v1);
+  const { metadata } = world.add(
+    "Deployment",
+    { template },
+    { labels, annotations: { "headpond.dev/progress": progress } },
+  );
+  await world.pass();
+  assert.deepEqual([template, metadata.annotations, world.report.rows[0]?.failure], [fixed(v1), {}, "deadline"]);
+  metadata.labels = {};
+  assert.equal(await world.findings(1000), "", "a finding must last");
+  assert.match(
+    await world.findings(),
+    /^workload-frozen Deployment\/team\/chat: .*Add `headpond.dev\/model: acme\/chat@prod`/,
+  );
+  Object.assign(template, { metadata: templateOf(prod).metadata });
+  assert.deepEqual([await world.findings(), world.writes], ["", 1]);
+  world.versions.set(prod, 2);
+  await world.pass();
+  assert.deepEqual(world.templateCommits, [v2, v2]);
+});
+
+test("a template that passes the commit to its engine gets it at once", async () => {
+  const world = new FollowingWorld();
+  const env = [{ valueFrom: { fieldRef: { fieldPath: "metadata.annotations['headpond.dev/commit']" } } }];
+  const template = { ...templateOf(prod), spec: { containers: [{ env }] } };
+  world.add("Deployment", { template });
+  await world.pass();
+  assert.equal(template.metadata?.annotations?.["headpond.dev/commit"], v1);
+});
+
+test("only the topmost owner is patched, also through a pod that owns its group", async () => {
+  const world = new FollowingWorld();
+  const stack = world.add("Stack", { template: templateOf(prod) }, { labels });
+  const leader = { apiVersion: "v1", kind: "Pod", ...world.createPod(stack, {}) } as Manifest;
+  const template = templateOf(prod);
+  world.createPod(
+    world.add("StatefulSet", { template, replicas: 3 }, { labels, ownerReferences: ownedBy(leader) }),
+    template,
+  );
+  await world.pass();
+  world.versions.set(prod, 2);
+  assert.deepEqual([await world.findings(), world.templateCommits, template], ["", [v2, undefined], templateOf(prod)]);
+  assert.deepEqual(
+    world.report.rows.map((row) => [row.workload, row.wantedPods, row.otherPods]),
+    [["Stack/team/chat", 3, 1]],
+  );
+});
+
+test("a reverted patch is written three times, also across restarts, then once for a new version, and again on request", async () => {
+  const world = new FollowingWorld();
+  const spec = { template: templateOf(prod) };
+  const { metadata } = world.add("Stack", spec);
+  await world.pass();
+  for (const [version, writes] of [
+    [2, 3],
+    [3, 4],
+  ] as const) {
+    world.versions.set(prod, version);
+    for (let i = 0; i < 6; i++) {
+      world.restart();
+      await world.pass();
+      await world.pass();
+      spec.template = templateOf(prod);
+    }
+    assert.equal(world.writes, writes);
+  }
+  assert.match(await world.findings(), /reverted its commit 3 times.*stack.example.com\/chat headpond.dev\/retry=/);
+  assert.equal(world.report.rows[0]?.failure, "cannot-follow");
+  metadata.annotations = { "headpond.dev/retry": "1" };
+  assert.deepEqual([await world.findings(), world.templateCommits[0]], ["", versionCommit(3)]);
+});
+
+test("a commit that is undone once a day is always restored", async () => {
+  const world = new FollowingWorld();
+  const spec = { template: fixed(v1) };
+  world.add("Deployment", spec, { labels });
+  for (let day = 0; day < 5; day++) {
+    spec.template = fixed(v2);
+    assert.deepEqual([await world.findings(86_400_000), world.templateCommits], ["", [v1]]);
+  }
+});
+
+test("a workload that asks to follow and cannot is told what to change, and its pods start", async () => {
+  const [annotated, plain, misspelled] = [templateOf(prod), templateOf(undefined), templateOf(prod, ["acme/chat"])];
+  const cases = [
+    ["Unlisted", {}, {}, [annotated], /kind Unlisted.example.com.*controller.workloadKinds/],
+    [
+      "Stack",
+      { template: plain },
+      { labels },
+      [plain],
+      /works only on a Deployment.*Add `headpond.dev\/model: acme\/chat@prod`/,
+    ],
+    ["Stack", { workers: [annotated] }, {}, [annotated], /only within a list.*head/],
+    [
+      "Stack",
+      { head: annotated, workers: [plain] },
+      {},
+      [annotated, plain],
+      /without the annotation.*all its pod templates/,
+    ],
+    ["Stack", {}, {}, [annotated], /no such annotation itself/],
+    ["Deployment", { template: plain }, { ...annotated.metadata }, [plain], /only in its own annotations.*Move/],
+    ["Deployment", { template: misspelled }, {}, [misspelled], /its volume names acme\/chat\./],
+  ] as const;
+  for (const [kind, spec, metadata, templates, expected] of cases) {
+    const world = new FollowingWorld();
+    const owner = world.add(kind, spec, metadata);
+    const pods = templates.map((template) => world.createPod(owner, template, "a"));
+    assert.match(await world.findings(), new RegExp(`^workload-cannot-follow .*${expected.source}.*$`));
+    for (const pod of pods) assert.deepEqual(world.reads(world.start(pod)), [1]);
+  }
+});
+
+test("an operator that copies its own annotations to its pods follows by those", async () => {
+  const world = new FollowingWorld();
+  const stack = world.add("Stack", {}, { ...templateOf(prod).metadata });
+  world.createPod(stack, templateOf(prod));
+  await world.pass();
+  world.versions.set(prod, 2);
+  assert.deepEqual([await world.findings(), stack.metadata.annotations?.["headpond.dev/commit"]], ["", v2]);
+});
+
+test("leases reveal two versions in a group, even where following is off, but two groups may differ", async () => {
+  const world = new FollowingWorld();
+  world.restart(false);
+  const [owner, template] = [world.add("Unlisted", {}), templateOf(undefined)];
+  world.start(world.createPod(owner, template, "a"), 1);
+  world.start(world.createPod(owner, template, "b"), 2);
+  assert.equal(await world.findings(), "");
+  world.start(world.createPod(owner, template, "a"), 2);
+  assert.match(
+    await world.findings(),
+    /^workload-versions .*team\/p1 has 1a+, and pod team\/p3 has 2a+\. Delete all pods of that group/,
+  );
+  world.createPod(owner, templateOf(prod));
+  assert.match(await world.findings(), /following is off.*controller.followAliases=true/);
+  assert.equal(world.writes, 0);
+});
+
+test("a pod whose lease contradicts its annotation is not available, and does not count against the version", async () => {
+  const world = new FollowingWorld();
+  const pod = world.createPod(world.add("Deployment", { template: templateOf(prod) }), templateOf(prod));
+  await world.pass();
+  world.start(pod, 2);
+  world.start(world.createPod(world.workloads?.[0] ?? assert.fail(), templateOf(prod)), 1);
+  assert.match(await world.findings(), /^workload-versions .*has mounted commit 2a+ of acme\/chat@prod instead of 1a+/);
+  assert.partialDeepStrictEqual(world.report.rows, [{ readyPods: 1, otherPods: 1, failure: "cannot-follow" }]);
+});
+
+test("a pod gets its commit while the masters are down, and a kind that cannot be listed keeps its rows", async () => {
+  const world = new FollowingWorld();
+  const stack = world.add("Stack", { template: templateOf(prod) });
+  await world.pass();
+  world.areMastersDown = true;
+  const pod = world.createPod(stack, templateOf(prod));
+  await world.pass();
+  assert.deepEqual(world.reads(world.start(pod)), [1]);
+  Object.assign(world, { areMastersDown: false, workloads: [] }).kinds.set("Stack.example.com", false);
+  world.restart();
+  assert.deepEqual([await world.findings(), world.report.incomplete], ["", ["Stack/team/chat"]]);
+});

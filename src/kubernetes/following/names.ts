@@ -1,0 +1,113 @@
+/** Decides which commit each model name in a workload should have. */
+
+import { mayDo } from "../../base/auth/access.ts";
+import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { getOrCreate } from "../../base/maps.ts";
+import type { Path } from "../../base/path.ts";
+import type { AccessState, HeadpondClient, ResolvedModel } from "../../client/connect.ts";
+import { movingAlias } from "../../client/models/name-paths.ts";
+import { serviceAccountCaller } from "../service-account.ts";
+
+/** A slow store or Hub must not hold up the controller's other work. */
+const resolveMs = 5000;
+
+/** With neither `commit` nor `error`, the use is left as it is. */
+export type Target = {
+  /** `/models/acme/chat@prod`, if a rollout can move the name. */
+  readonly alias?: Path | undefined;
+  readonly commit?: string;
+  readonly error?: HeadpondError;
+};
+
+type Use = {
+  readonly name: string;
+  /** False: only the label asks for it. */
+  readonly isAnnotated: boolean;
+  /** A template has a commit for it. */
+  readonly isFollowed: boolean;
+};
+
+/** The service accounts of a workload's pods. */
+type Reader = { readonly namespace: string; readonly accounts: readonly string[] };
+
+type Inputs = {
+  readonly client: Pick<HeadpondClient, "resolveModel">;
+  /** Absent while no master responds. */
+  readonly access: AccessState | undefined;
+  readonly signal: AbortSignal;
+};
+
+/** Lives for one pass, in which each name is resolved once. */
+export class WorkloadNames {
+  /** The directory with the versions of each name that has been looked up. */
+  readonly directories = new Map<string, string>();
+  readonly #inputs: Inputs;
+  readonly #resolved = new Map<string, Promise<ResolvedModel>>();
+
+  constructor(inputs: Inputs) {
+    this.#inputs = inputs;
+  }
+
+  /** Adds to `directories`, without asking the Hub. Never rejects. */
+  async locate(names: readonly string[]): Promise<void> {
+    await Promise.allSettled(Array.from(new Set(names), (name) => this.#resolve(name, true)));
+  }
+
+  /** Whether a rollout can move the name. False if that is unknown. */
+  async isAlias(name: string): Promise<boolean> {
+    const known = await this.#resolve(name, true).catch(() => undefined);
+    return known?.commit !== undefined && movingAlias(known) !== undefined;
+  }
+
+  /** Never rejects. */
+  async targetOf({ name, isAnnotated, isFollowed }: Use, reader: Reader): Promise<Target> {
+    // Upstream commits pass no gate, so they must not restart pods. The annotation asks for just that.
+    const isLeftAlone = ({ source }: ResolvedModel): boolean => source === "hub" && !isAnnotated;
+    let alias: Path | undefined;
+    try {
+      const known = await this.#resolve(name, true);
+      // A name without a revision may yet turn out to be the Hub's, unless it has been followed before.
+      alias =
+        known.commit === undefined && !isFollowed && known.path === known.repository ? undefined : movingAlias(known);
+      if (isLeftAlone(known)) return {};
+      if (known.repository === undefined) {
+        if (alias === undefined && !isAnnotated) return {};
+        throw new HeadpondError("invalid", `${name} is a path, which has no commit to follow: write org/name@alias`);
+      }
+      // Before the Hub is asked.
+      this.#requireGrant(reader, name, known);
+      const resolved = await this.#resolve(name, false);
+      if (isLeftAlone(resolved)) return {};
+      this.#requireGrant(reader, name, resolved);
+      alias = movingAlias(resolved);
+      if (resolved.commit !== undefined) return { alias, commit: resolved.commit };
+      const remedy = "write org/name@alias, and see `headpond alias ls`";
+      throw new HeadpondError("not-found", `${name} has no commit to follow: ${remedy}`);
+    } catch (error) {
+      // Only the pod has the token for a gated repository.
+      const isFromHub = isHeadpondError(error) && error.details?.["hubError"] === "GatedRepo";
+      return isFromHub && !isAnnotated ? {} : { alias, error: toHeadpondError(error) };
+    }
+  }
+
+  /** The controller is an administrator, so it checks the grants itself. The driver checks those of each pod. */
+  #requireGrant({ namespace, accounts }: Reader, name: string, { path, repository = path }: ResolvedModel): void {
+    const { isOn = true, grants = [] } = this.#inputs.access ?? {};
+    const callers = accounts.map((account) => serviceAccountCaller(namespace, account));
+    if (!isOn || callers.some((caller) => mayDo(caller, "read", repository, grants))) return;
+    throw new HeadpondError(
+      "denied",
+      `${callers[0]?.name} may not read ${name}: add it to \`grants\` in the Helm chart`,
+    );
+  }
+
+  #resolve(name: string, offline: boolean): Promise<ResolvedModel> {
+    const { client, access, signal } = this.#inputs;
+    return getOrCreate(this.#resolved, `${offline} ${name}`, async () => {
+      if (access === undefined) throw new HeadpondError("unavailable", "no master responds");
+      const resolved = await client.resolveModel(name, { offline, signal, timeoutMs: resolveMs });
+      this.directories.set(name, resolved.repository ?? resolved.path.replace(/@[^/]*$/, ""));
+      return resolved;
+    });
+  }
+}

@@ -1,0 +1,266 @@
+/**
+ * One pass over one workload: applies its plan, judges its pods, and deletes those that block a StatefulSet. A name that
+ * cannot be followed affects no other name.
+ */
+
+import type { V1Pod } from "@kubernetes/client-node";
+import { defined } from "../../base/defined.ts";
+import { HeadpondError, ignoring, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { recordLimits, type WorkloadRecord } from "../../base/models/workload-record.ts";
+import type { WorkloadReportRow } from "../../base/models/workload-report.ts";
+import type { Path } from "../../base/path.ts";
+import type { PendingPod } from "../../base/status/pods.ts";
+import type { HeadpondClient } from "../../client/connect.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Logger } from "../../io/logger.ts";
+import { annotatedNames, followLabel, modelAnnotation } from "../model-annotations.ts";
+import type { PodEvent } from "../pod-events.ts";
+import { cannotFollow, checkMounted, checkRequests, type Finding, revertedFinding } from "./findings.ts";
+import { commitAt, mapOperations, type Operation } from "./markers.ts";
+import type { FollowingMetrics } from "./metrics.ts";
+import type { Target, WorkloadNames } from "./names.ts";
+import { isBuiltIn, type Owner } from "./objects.ts";
+import { type NamePlan, type Plan, planWorkload } from "./plan.ts";
+import { blockingPods } from "./pod-health.ts";
+import {
+  deadlineAnnotation,
+  deadlineSecondsOf,
+  earlierProgress,
+  type Followed,
+  judgeWorkload,
+  progressAnnotation,
+} from "./progress.ts";
+import { commitOf, type Mounts, ranksOf } from "./ranks.ts";
+import type { Records } from "./records.ts";
+import { followedMarkers, followsByLabel, membersUsing, replicasOf, type Workload } from "./workloads.ts";
+
+/** On a workload with the label: why it does not follow. Operators would copy it to their pods, and so restart them. */
+const problemAnnotation = "headpond.dev/follow-error";
+const rejectionsMs = 5000;
+
+/** Each throws `already-exists` if the object has changed since it was read. */
+export interface WorkloadWriter {
+  patchOwner(owner: Owner, operations: readonly Operation[]): Promise<void>;
+  patchPod(pod: V1Pod, operations: readonly Operation[]): Promise<void>;
+  deletePod(pod: V1Pod): Promise<void>;
+  recordEvent(owner: Owner, event: PodEvent): void;
+}
+
+/** What all workloads of a pass share. */
+export type StepContext = {
+  readonly objects: WorkloadWriter;
+  readonly client: Pick<HeadpondClient, "rollouts">;
+  readonly names: WorkloadNames;
+  readonly mounts: Mounts;
+  readonly waiting: ReadonlyMap<string, PendingPod>;
+  readonly records: Records;
+  /** Pods that were just deleted. A StatefulSet may create one as it was. */
+  readonly deleted: { get(key: string): true | undefined; set(key: string, value: true): unknown };
+  /** Notes an error that does not end the step. */
+  readonly failed: (error: unknown) => void;
+  readonly metrics: FollowingMetrics;
+  readonly clock: Clock;
+  readonly logger: Logger;
+  readonly signal: AbortSignal;
+};
+
+export type StepResult = {
+  readonly rows: readonly WorkloadReportRow[];
+  /** The rows of names that it may not read. Otherwise any namespace could hold up the rollouts of such a model. */
+  readonly updates: readonly WorkloadReportRow[];
+  readonly findings: readonly Finding[];
+  /** No name was left out because of an outage. */
+  readonly isComplete: boolean;
+};
+
+export async function followWorkload(workload: Workload, context: StepContext): Promise<StepResult> {
+  const { objects, mounts, waiting, records, metrics, failed, clock } = context;
+  const { owner } = workload;
+  const targets = await resolveNames(workload, context.names);
+  const outage = [...targets.values()].find(({ error }) => error?.retryable)?.error;
+  if (outage !== undefined) failed(outage);
+  const stored = records.get(workload.name);
+  const record = stored?.uid === owner.metadata.uid ? stored : undefined;
+  const nowMs = Math.floor(clock.wallMs());
+  const plan = planWorkload({ workload, targets, mounts, record, nowMs });
+  const names = plan.names.filter(({ written }) => written.length > 0);
+  const before = record?.progress ?? earlierProgress(owner);
+  const remember = (progress: WorkloadRecord["progress"], patched: WorkloadRecord["patched"]): void => {
+    const bases = names.flatMap(({ name, base, target }) =>
+      base === undefined || target.error?.code === "invalid" ? [] : { name, commit: base },
+    );
+    const next = { workload: workload.name, uid: owner.metadata.uid, bases, progress, ...defined({ patched }) };
+    records.set(workload.name, bases.length + progress.length === 0 ? undefined : next);
+  };
+  remember(before, record?.patched);
+
+  const stopped = plan.patched?.isStopped === true ? [revertedFinding(workload)] : [];
+  const findings = [...checkRequests(workload, plan.names, mounts), ...nameFindings(workload, plan), ...stopped];
+  for (const { member, operations } of plan.assignments)
+    await objects.patchPod(member.pod, operations).then(() => metrics.patched("pod"), failed);
+  const refusal = await patchOwner(workload, plan, outage === undefined ? findings : undefined, context);
+  if (refusal !== undefined) findings.push(cannotFollow(refusal.message));
+
+  const followed = followedAliases(workload, names, mounts, refusal?.message ?? stopped[0]?.message);
+  const judged = judgeWorkload({ workload, waiting, nowMs }, followed, before);
+  const unjudged = before.filter(({ alias }) => outage !== undefined && followed.every((each) => each.alias !== alias));
+  remember([...judged.progress, ...unjudged], refusal === undefined ? plan.patched : record?.patched);
+  for (const { problem, model, alias, commit } of judged.newlyFailed) {
+    const why = [problem?.pod, problem?.message].filter(Boolean).join(": ");
+    const message = `Missed the progress deadline on commit ${commit} of ${model}@${alias}: ${why}`;
+    objects.recordEvent(owner, {
+      subject: `${model} ${commit}`,
+      type: "Warning",
+      reason: "ModelDeadlineExceeded",
+      message,
+    });
+  }
+  // After a change, Kubernetes must first learn of the new template.
+  if (!names.some(({ isStale }) => isStale)) await unblock(workload, followed, context).catch(failed);
+  const { rows = [], updates = [] } = Object.groupBy(judged.rows, ({ model, alias }) =>
+    names.some(({ target }) => target.alias === `${model}@${alias}` && target.error?.code === "denied")
+      ? "updates"
+      : "rows",
+  );
+  return {
+    rows,
+    updates,
+    findings: [...findings, ...plan.names.flatMap(checkMounted)],
+    isComplete: outage === undefined,
+  };
+}
+
+async function resolveNames(workload: Workload, names: WorkloadNames): Promise<Map<string, Target>> {
+  const { owner, members } = workload;
+  const markers = followedMarkers(workload);
+  const all = new Set([...markers.flatMap((marker) => marker.names), ...members.flatMap(({ follows }) => follows)]);
+  if (all.size === 0) return new Map();
+  const annotated = new Set([
+    ...markers.flatMap((marker) => (marker.type === "volume" ? [] : marker.names)),
+    ...members.flatMap(({ pod }) => annotatedNames(pod.metadata?.annotations)),
+  ]);
+  const accounts = new Set([...owner.serviceAccounts, ...members.map(({ pod }) => pod.spec?.serviceAccountName ?? "")]);
+  const reader = { namespace: owner.metadata.namespace, accounts: accounts.size === 0 ? [""] : [...accounts] };
+  await names.locate(members.flatMap(({ volumes }) => volumes.map(({ name }) => name)));
+  const entries = [...all].map(async (name, index): Promise<[string, Target]> => {
+    const isFollowed = markers.some((marker) => marker.names.includes(name) && commitAt(marker, name) !== undefined);
+    if (index < recordLimits.namesMax)
+      return [name, await names.targetOf({ name, isAnnotated: annotated.has(name), isFollowed }, reader)];
+    return [
+      name,
+      { error: new HeadpondError("invalid", `a workload can follow at most ${recordLimits.namesMax} models`) },
+    ];
+  });
+  return new Map(await Promise.all(entries));
+}
+
+function nameFindings({ isListed }: Workload, { names }: Plan): Finding[] {
+  // Only pods that are being replaced have the other names.
+  const current = names.filter(({ written }) => written.length > 0 || !isListed);
+  return current.flatMap(({ target: { error } }) =>
+    error === undefined || error.retryable ? [] : cannotFollow(error.message),
+  );
+}
+
+/** Returns the API server's refusal of the commits, and throws an error that may pass. `findings` are undefined if unknown. */
+async function patchOwner(
+  { name: workload, owner }: Workload,
+  { operations, names, patched }: Plan,
+  findings: readonly Finding[] | undefined,
+  { objects, metrics, logger, failed }: StepContext,
+): Promise<HeadpondError | undefined> {
+  const problems = findings?.map(({ message, remedy }) => (remedy === undefined ? message : `${message}. ${remedy}`));
+  if (deadlineSecondsOf(owner) === undefined)
+    problems?.push(`${deadlineAnnotation} is ignored: set it to a whole number of seconds`);
+  const problem = followsByLabel(owner) ? problems?.join("; ") || undefined : undefined;
+  const notes = isBuiltIn(owner) && problems ? { [problemAnnotation]: problem, [progressAnnotation]: undefined } : {};
+  const all = [...operations, ...mapOperations("/metadata/annotations", owner.metadata.annotations, notes)];
+  if (all.length === 0) return undefined;
+  const refusal = await objects.patchOwner(owner, all).then(() => undefined, toHeadpondError);
+  if (refusal !== undefined) failed(refusal);
+  if (operations.length === 0) return undefined;
+  if (refusal?.retryable || isHeadpondError(refusal, "already-exists", "not-found")) throw refusal;
+  if (refusal !== undefined) return refusal;
+
+  const isRepeated = (patched?.count ?? 0) > 1;
+  metrics.patched(isRepeated ? "restore" : "template");
+  logger.info("changed a workload that follows a model", { workload, operations });
+  for (const {
+    name,
+    target: { commit },
+  } of names.filter(({ isStale }) => isStale)) {
+    const request = followsByLabel(owner) ? `label ${followLabel}` : `annotation ${modelAnnotation}`;
+    const remedy = `to go back, run: headpond rollback ${name}; to stop following, remove the ${request}`;
+    const restored = `Restored commit ${commit} of ${name}, which kubectl rollout undo or another edit had replaced; ${remedy}`;
+    const event: Omit<PodEvent, "subject"> = isRepeated
+      ? { type: "Warning", reason: "ModelCommitRestored", message: restored }
+      : {
+          type: "Normal",
+          reason: "ModelCommitSet",
+          message: `Set commit ${commit} for its pods, because ${name} leads to it`,
+        };
+    objects.recordEvent(owner, { subject: `${name} ${commit}`, ...event });
+  }
+  return undefined;
+}
+
+/** Leaves out a name whose lookup has met an outage. `obstacle` has kept the template from getting its new commits. */
+function followedAliases(
+  workload: Workload,
+  names: readonly NamePlan[],
+  mounts: Mounts,
+  obstacle: string | undefined,
+): Followed[] {
+  const known = names.filter(({ target }) => target.alias !== undefined && target.error?.retryable !== true);
+  return Array.from(
+    Map.groupBy(known, ({ target }) => target.alias as Path),
+    ([alias, spellings]) => {
+      const first = spellings[0] as NamePlan;
+      const failure = first.target.error?.message ?? (spellings.some(({ isStale }) => isStale) ? obstacle : undefined);
+      const commit = failure === undefined ? first.target.commit : (first.written[0] ?? first.base);
+      // No rollout replaces such a pod, which says nothing about the version.
+      const [wrong] = checkMounted({ ...first, ranks: first.ranks.filter(({ declared }) => declared === commit) });
+      const commits = new Map(
+        spellings.flatMap(({ ranks, base }) => ranks.map((rank) => [rank.member, commitOf(rank) ?? base] as const)),
+      );
+      const all = spellings.map(({ name }) => name);
+      return {
+        alias,
+        // The author may have written anything.
+        commit: commit?.slice(0, 64),
+        error: failure ?? (wrong && `${wrong.message}: delete it`),
+        leaving: ranksOf(workload.leaving, first.name, mounts).flatMap((rank) =>
+          commitOf(rank) === commit ? rank.member.pod : [],
+        ),
+        replicas: replicasOf(workload, all),
+        pods: membersUsing(workload, all).map((member) => ({
+          pod: member.pod,
+          commit: commits.get(member)?.slice(0, 64),
+        })),
+      };
+    },
+  );
+}
+
+async function unblock({ name: workload, owner }: Workload, followed: readonly Followed[], context: StepContext) {
+  const { objects, client, deleted, clock, logger, signal } = context;
+  for (const { alias, commit, pods } of followed.filter(({ error }) => error === undefined)) {
+    const commits = new Map(pods.filter((each) => each.commit !== commit).map((each) => [each.pod, each.commit]));
+    const outdated = [...commits.keys()];
+    if (blockingPods(owner, outdated, () => true, clock.wallMs()).length === 0) continue;
+    const call = { path: alias, signal, timeoutMs: rejectionsMs };
+    const [rollout] = (await client.rollouts.list(call).catch(ignoring("unsupported"))) ?? [];
+    const isRejected = (pod: V1Pod): boolean =>
+      rollout?.rejected.some((each) => each.commit !== undefined && each.commit === commits.get(pod)) === true;
+    for (const pod of blockingPods(owner, outdated, isRejected, clock.wallMs())) {
+      const name = pod.metadata?.name ?? "";
+      const key = `${workload} ${name} ${commit}`;
+      if (deleted.get(key)) continue;
+      await objects.deletePod(pod);
+      deleted.set(key, true);
+      const message = `Deleted the pod ${name}: it is not ready on a version that ${alias} has left, and blocked the update`;
+      objects.recordEvent(owner, { subject: name, type: "Normal", reason: "ModelPodDeleted", message });
+      logger.info("deleted a pod that blocked a StatefulSet", { workload, pod: name });
+    }
+  }
+}
