@@ -206,6 +206,7 @@ async function locateInCluster(
   let status: FileStatus | undefined;
   let storeError: HeadpondError | undefined;
   let hasAskedHub = false;
+  let isHidden = false;
   const noted: HubLookup | undefined = hub && {
     ...hub,
     snapshot: (each, name) => {
@@ -215,6 +216,9 @@ async function locateInCluster(
   };
   try {
     status = await statIfExists(client, path, call).catch((error: unknown) => {
+      // A grant on the model covers its revisions, but not a directory `name@v1` beside it.
+      isHidden = revision !== undefined && isHeadpondError(error, "denied");
+      if (isHidden) return undefined;
       // Only the store can deny a directory `name@v1`, but the version `name/v1` may be cached.
       if (revision === undefined || offline || !isHeadpondError(error, "under-store")) throw error;
       storeError = error;
@@ -224,10 +228,12 @@ async function locateInCluster(
     const isPlain = status !== undefined && status.attributes[mainAttribute] === undefined;
     if (isPlain && (offline || !repository.name.includes("/"))) return asWritten;
     const limited = status === undefined ? call : { timeoutMs: listingTimeoutMs, ...call };
-    const resolver = new ModelResolver({ client, rootOf: () => root, hub: status ? undefined : noted, call: limited });
+    const isTaken = status !== undefined || isHidden;
+    const resolver = new ModelResolver({ client, rootOf: () => root, hub: isTaken ? undefined : noted, call: limited });
     const found = await resolver.find(repository, revision ?? "main");
     if (found === undefined && storeError !== undefined) throw storeError;
-    return found === undefined ? status && asWritten : located(found, path);
+    if (found !== undefined) return located(found, path);
+    return isTaken ? asWritten : undefined;
   } catch (error) {
     if (hasAskedHub || call.signal?.aborted === true) throw error;
     if (storeError !== undefined) throw storeError;

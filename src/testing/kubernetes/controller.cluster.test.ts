@@ -412,6 +412,20 @@ test("a restarted controller takes the commit of a first revision from the maste
   assert.deepEqual([commits(), objects.pods[0]?.metadata?.annotations?.["headpond.dev/commit"]], [[v1], v2]);
 });
 
+test("a grant on one model reaches its earlier commits and versions by name, and no other model's", async (context) => {
+  const { master, client, v1 } = await startFollowing(context);
+  const addCredentials = [{ id: "user", name: "user", hash: digestHex("sha256", "secret") }];
+  await client.permissions.change({
+    addCredentials,
+    grant: [{ to: "user", right: "read", path: "/models/acme/chat" }],
+  });
+  const { target } = await client.aliases.set("/models/acme/chat@detour", "/models/acme/secret/v1");
+  await using user = connect({ masters: formatAddress(master.master.rpcAddress), token: "hp_user_secret" });
+  const names = [`chat@${v1}`, "chat@v1", "secret@v1", "chat@detour", `chat@${target.commit}`];
+  const commits = await Promise.all(names.map(async (name) => (await user.resolveModel(`acme/${name}`)).commit));
+  assert.deepEqual(commits, [v1, v1, undefined, undefined, undefined]);
+});
+
 test("only an administrator reports workloads, and the journal follows the reports", async (context) => {
   const { master, client, objects, pass, v2 } = await startFollowing(context);
   objects.workloads = [workloadOf("Deployment", pinned(v2))];

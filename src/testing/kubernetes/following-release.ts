@@ -48,7 +48,12 @@ export async function installFollowing(cluster: TestCluster, controller: Values 
         const all = await pods(app);
         if (all.length !== versions.length || all.some(({ status }) => status?.phase !== "Running")) return false;
         return (
-          (await cluster.kubectl("logs", "-n", "team", "-l", `app=${app}`)).match(/v\d+/g)?.join() === versions.join()
+          (await cluster.kubectl("logs", "-n", "team", "-l", `app=${app}`, "--prefix"))
+            .split("\n")
+            .sort()
+            .join()
+            .match(/(?<=")v\d+/g)
+            ?.join() === versions.join()
         );
       }).catch(async (cause: unknown) => {
         throw new Error(await describePods(cluster, "team"), { cause });
