@@ -111,6 +111,8 @@ async function run({ size, emit, note }: BenchmarkContext): Promise<void> {
     runs: 1,
     conditions,
   });
+  // On a kept cluster, the next test would not wait for so many objects to go.
+  await cluster.kubectl("delete", "namespace", "team", "--timeout=15m");
 }
 
 /** The first `followingCount` follow. Of the others, every fourth has a claim, which the controller must look up. */

@@ -1,6 +1,6 @@
 /** The Kubernetes API, as the pod's service account. Import it lazily: the client library is larger than most commands. */
 
-import { ApiException, AppsV1Api, CoreV1Api, KubeConfig } from "@kubernetes/client-node";
+import { ApiException, AppsV1Api, CoreV1Api, KubeConfig, type RequestContext } from "@kubernetes/client-node";
 import { HeadpondError } from "../base/errors.ts";
 import { untilAborted } from "../base/until-aborted.ts";
 import type { Clock } from "../io/clock.ts";
@@ -8,6 +8,8 @@ import { timeoutSignal } from "../io/timeout-signal.ts";
 
 /** The client library has no timeout, and one stalled request would stop its caller. */
 const requestMsMax = 30_000;
+/** A pool of connections is used for this long. The next one has the present CA, and no dead connection. */
+const poolMs = 20_000;
 
 export type Kubernetes = {
   readonly config: KubeConfig;
@@ -29,6 +31,19 @@ export function connectToKubernetes(): Kubernetes {
     );
   }
   return { config, core: config.makeApiClient(CoreV1Api), apps: config.makeApiClient(AppsV1Api), namespace };
+}
+
+/** The library opens a TLS connection for each request, and leaves it open for seconds. This makes requests share them. */
+export function reuseConnections({ config }: Kubernetes, clock: Clock): void {
+  const authenticate = config.applySecurityAuthentication.bind(config);
+  let pool: { readonly dispatcher: ReturnType<RequestContext["getDispatcher"]>; readonly sinceMs: number } | undefined;
+  config.applySecurityAuthentication = async (request) => {
+    await authenticate(request);
+    const nowMs = clock.monotonicMs();
+    if (pool === undefined || nowMs - pool.sinceMs >= poolMs)
+      pool = { dispatcher: request.getDispatcher(), sinceMs: nowMs };
+    if (pool.dispatcher !== undefined) request.setDispatcher(pool.dispatcher);
+  };
 }
 
 /** Awaits a request of the client library, with a timeout. Throws the result of `kubernetesError`. */

@@ -1,5 +1,5 @@
 /**
- * What the Kubernetes controller remembers about a workload that follows a name. The masters journal it without acting
+ * The Kubernetes controller's record of a workload that follows a name. The masters journal it without acting
  * on it, because operators copy and erase annotations (docs/formats/namespace.md).
  */
 

@@ -1,11 +1,12 @@
 /** Assembles the controller, and runs it until the command is stopped. */
 
+import { setFlagsFromString } from "node:v8";
 import { type Address, formatAddress } from "../../base/address.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { connect } from "../../client/connect.ts";
 import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
-import { connectToKubernetes } from "../../kubernetes/api.ts";
+import { connectToKubernetes, reuseConnections } from "../../kubernetes/api.ts";
 import { ApiObjects } from "../../kubernetes/controller/api-objects.ts";
 import { Controller } from "../../kubernetes/controller/controller.ts";
 import { ControllerMetrics } from "../../kubernetes/controller/metrics.ts";
@@ -25,9 +26,12 @@ export async function runController(
   context: Context,
   { startupTimeoutMs, startupTaints, http, ...following }: Options,
 ): Promise<void> {
+  // V8 sizes its heap for the node's memory, and would let the garbage of the passes grow far beyond the pod's request.
+  setFlagsFromString("--semi-space-growth-factor=1 --heap-growing-percent=30");
   const api = connectToKubernetes();
   const runtime = makeRuntime(context.loadConfig().config);
   const { clock, logger, network, nodeToken } = runtime;
+  reuseConnections(api, clock);
   const { signal, timeoutMs } = context;
   const registry = makeMetrics(runtime);
   await using client = connect({

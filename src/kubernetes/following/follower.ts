@@ -19,7 +19,7 @@ export const followerLimits = {
   /** Pause between passes after an object has changed. */
   busyMs: 250,
   /** Pause between passes while a workload follows a name, which may move at any time. */
-  followingMs: 1500,
+  followingMs: 1000,
   /** Pause between passes otherwise. */
   idleMs: 5000,
   workloadsAtOnce: 16,
