@@ -29,6 +29,25 @@ test("several models follow in one patch, and an edited name needs no second rev
   assert.deepEqual([world.reads(world.start(edited)), world.writes], [[9, 2], 3]);
 });
 
+test("housekeeping in the store replaces no pod, also in a group that has mounted both commits", async () => {
+  const world = new FollowingWorld();
+  const template = templateOf(prod);
+  const stack = world.add("Stack", { template });
+  const first = world.createPod(stack, template, "g");
+  await world.pass();
+  world.start(first);
+  world.equivalents = [v1, v2];
+  world.versions.set(prod, 2);
+  world.start(world.createPod(stack, template, "g"), 2);
+  assert.deepEqual([await world.findings(), world.templateCommits.filter(Boolean)], ["", []]);
+  world.versions.set(prod, 3);
+  await world.pass();
+  world.equivalents = [3, 4].map(versionCommit);
+  world.versions.set(prod, 4);
+  await world.pass();
+  assert.deepEqual(world.templateCommits.filter(Boolean), [versionCommit(3)]);
+});
+
 test("adding the label replaces pods only if their leases show another version", async () => {
   for (const [version, expected] of [
     [2, undefined],

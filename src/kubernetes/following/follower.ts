@@ -120,7 +120,11 @@ export class WorkloadFollower {
       hasPods ? client.leases.list(call).catch(failed) : [],
     ]);
     const names = new WorkloadNames({ client, access, signal });
-    const mounts = { leases: Map.groupBy(leases, ({ holder }) => holder), directories: names.directories };
+    const mounts = {
+      leases: Map.groupBy(leases, ({ holder }) => holder),
+      directories: names.directories,
+      originals: names.originals,
+    };
     const waiting = new Map(this.pendingPods.map((each) => [each.pod, each]));
     const context = { ...this.#deps, names, mounts, waiting, records, deleted: this.#deleted, failed };
 

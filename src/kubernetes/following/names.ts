@@ -41,6 +41,8 @@ type Inputs = {
 export class WorkloadNames {
   /** The directory with the versions of each name that has been looked up. */
   readonly directories = new Map<string, string>();
+  /** See `Mounts`. */
+  readonly originals = new Map<string, string>();
   readonly #inputs: Inputs;
   readonly #resolved = new Map<string, Promise<ResolvedModel>>();
 
@@ -107,6 +109,8 @@ export class WorkloadNames {
       if (access === undefined) throw new HeadpondError("unavailable", "no master responds");
       const resolved = await client.resolveModel(name, { offline, signal, timeoutMs: resolveMs });
       this.directories.set(name, resolved.repository ?? resolved.path.replace(/@[^/]*$/, ""));
+      const { equivalents = [] } = resolved;
+      for (const commit of equivalents) this.originals.set(commit, equivalents[0] ?? commit);
       return resolved;
     });
   }

@@ -13,7 +13,7 @@ import { commitAt, commitOperations, type Marker, mapOperations, type Operation 
 import type { Target } from "./names.ts";
 import { controllerOf } from "./objects.ts";
 import { hasStarted, timeOf } from "./pod-health.ts";
-import { commitOf, type Mounts, type Rank, ranksOf } from "./ranks.ts";
+import { commitOf, type Mounts, originalOf, type Rank, ranksOf } from "./ranks.ts";
 import { followedMarkers, type Member, type Workload } from "./workloads.ts";
 
 export const planLimits = {
@@ -64,11 +64,16 @@ export function planWorkload(facts: PlanFacts): Plan {
   return { names, ...template, assignments: assign(facts, names, template.patched?.isStopped === true) };
 }
 
-function planName(facts: PlanFacts, markers: readonly Marker[], name: string, target: Target): NamePlan {
+function planName(facts: PlanFacts, markers: readonly Marker[], name: string, present: Target): NamePlan {
   const { workload, mounts, record } = facts;
-  const { commit, alias } = target;
-  const ranks = ranksOf(workload.members, name, mounts, commit);
   const written = markers.filter(({ names }) => names.includes(name)).map((marker) => commitAt(marker, name));
+  const recorded = record?.bases.find((each) => each.name === name)?.commit;
+  // Housekeeping in the store gives a version a new commit, for which no pod is replaced.
+  const original = originalOf(present.commit, mounts);
+  const commit = [...written, recorded].find((each) => originalOf(each, mounts) === original) ?? original;
+  const target = { ...present, ...defined({ commit }) };
+  const { alias } = target;
+  const ranks = ranksOf(workload.members, name, mounts, commit);
   if (written.length === 0) return { name, target, ranks, written, base: undefined, isStale: false };
   const unpinned = unpinnedCommits(ranks);
   // The revision without a commit is gone then. If an edit erases the commit, its pods need not be replaced twice.
@@ -76,7 +81,6 @@ function planName(facts: PlanFacts, markers: readonly Marker[], name: string, ta
     written.every((each) => each === commit) &&
     ranks.every((rank) => commitOf(rank) === commit) &&
     record?.progress.some((each) => each.alias === alias && each.wasAvailable && commit?.startsWith(each.commit));
-  const recorded = record?.bases.find((each) => each.name === name)?.commit;
   const base = hasArrived ? commit : (recorded ?? unpinned.find((each) => commitPattern.test(each)) ?? commit);
   // A volume's own attribute pins its pods unless the annotation overrides it.
   const inVolumes = markers.some(({ type }) => type === "volume")

@@ -11,6 +11,8 @@ export type Mounts = {
   readonly leases: ReadonlyMap<string, readonly Pick<LeaseStatus, "worker" | "path" | "commit" | "createdMs">[]>;
   /** The directory with the versions of each name, as far as it is known. */
   readonly directories: ReadonlyMap<string, string>;
+  /** For commits that differ only by housekeeping in their store: the first of them. */
+  readonly originals: ReadonlyMap<string, string>;
 };
 
 /** One pod, and one name that it uses. */
@@ -24,8 +26,10 @@ export type Rank = {
   readonly mounted: string | undefined;
 };
 
-/** `target` is what the name means now. */
+/** `target` is what the name means now. It stands for all commits that are equivalent to it. */
 export function ranksOf(members: readonly Member[], name: string, mounts: Mounts, target?: string): Rank[] {
+  const standard = (commit: string | undefined): string | undefined =>
+    originalOf(commit, mounts) === originalOf(target, mounts) ? target : originalOf(commit, mounts);
   return members
     .filter((member) => uses(member, name))
     .map((member) => {
@@ -33,8 +37,13 @@ export function ranksOf(members: readonly Member[], name: string, mounts: Mounts
       const declared =
         annotatedCommit(annotations, name) ?? member.volumes.find((volume) => volume.name === name)?.commit;
       const isPinned = declared !== undefined && !assignedNames(annotations).includes(name);
-      return { member, declared, isPinned, mounted: mountedCommit(member, name, declared ?? target, mounts) };
+      const mounted = mountedCommit(member, name, declared ?? target, mounts);
+      return { member, declared: standard(declared), isPinned, mounted: standard(mounted) };
     });
+}
+
+export function originalOf(commit: string | undefined, { originals }: Mounts): string | undefined {
+  return commit && (originals.get(commit) ?? commit);
 }
 
 export function commitOf({ mounted, declared }: Rank): string | undefined {

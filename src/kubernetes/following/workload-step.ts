@@ -229,7 +229,7 @@ function followedAliases(
         // The author may have written anything.
         commit: commit?.slice(0, 64),
         error: failure ?? (wrong && `${wrong.message}: delete it`),
-        leaving: ranksOf(workload.leaving, first.name, mounts).flatMap((rank) =>
+        leaving: ranksOf(workload.leaving, first.name, mounts, commit).flatMap((rank) =>
           commitOf(rank) === commit ? rank.member.pod : [],
         ),
         replicas: replicasOf(workload, all),

@@ -33,6 +33,8 @@ export class FollowingWorld extends MemoryWorkloads {
   readonly clock = new ManualClock({ wallMs: 1_000_000 });
   /** The version of each name. The default is 1. */
   readonly versions = new Map<string, number>();
+  /** The versions that differ only by housekeeping. */
+  equivalents: readonly string[] = [];
   report: WorkloadReport = { rows: [] };
   areMastersDown = false;
   readonly #records = new Map<string, WorkloadRecord>();
@@ -111,7 +113,8 @@ export class FollowingWorld extends MemoryWorkloads {
   #resolve(name: string) {
     const [model, revision] = name.split("@");
     const commit = versionCommit(this.versions.get(name) ?? 1);
-    return { source: "cluster", path: `/models/${name}`, repository: `/models/${model}`, revision, commit };
+    const same = this.equivalents.includes(commit) && { equivalents: this.equivalents };
+    return { ...same, source: "cluster", path: `/models/${name}`, repository: `/models/${model}`, revision, commit };
   }
 
   #newFollower(followsAliases: boolean): WorkloadFollower {
