@@ -72,7 +72,7 @@ export function makeMaster(context: MasterContext) {
   const models = makeModels({
     ...core,
     rules: {
-      isSeries: (directory): boolean => rollouts.isSeries(directory),
+      isSeries: (directory): boolean | undefined => rollouts.isSeries(directory),
       servedAsMain: (series): Path | undefined => aliases.names.get({ series, name: mainName }).serving?.path,
       isRejected: (series, version): boolean => aliases.isRejected(series, version),
       wanted: (): Path[] => [

@@ -3,8 +3,10 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { HeadpondError } from "../base/errors.ts";
+import { type WorkerId } from "../base/ids.ts";
 import { manifestName, uploadMarker } from "../base/models/model-files.ts";
 import { MiB } from "../base/units.ts";
+import { modelCatalogue } from "../client/models/catalogue.ts";
 import { BlockChecksums } from "../io/hash/block-checksums.ts";
 import { encodeManifest, manifestBlockBytes } from "../io/hash/version-manifest.ts";
 import { Metrics } from "../io/metrics.ts";
@@ -129,6 +131,7 @@ test("manifests", async (suite) => {
   ] as const;
   const refusals = {
     "a lone wrong block": [Buffer.concat([retrained.subarray(0, 1), weights.subarray(1)]), "accept", ...damaged],
+    "a hole across two blocks": [Buffer.from(weights).fill(0, MiB, 6 * MiB), "accept", ...damaged],
     "a truncated file": [weights.subarray(0, 5 * MiB), "accept", ...damaged],
     "other weights": [retrained, "refuse", ...replaced],
     "other weights of another size": [retrained.subarray(1), "refuse", ...replaced],
@@ -177,11 +180,25 @@ test("manifests", async (suite) => {
     assert.deepEqual(await fetched(), before);
   });
 
+  await suite.test("a damaged version is refused by its commit too", async (context) => {
+    const { client, store, put } = await replica(context);
+    await store.remove(`${versionKey}/config.json`);
+    const { commit } = await client.revision(versionPath);
+    await assert.rejects(client.load(`${versionPath}@${commit}`), /lacks.*config.json/);
+    await assert.rejects(client.resolveModel(`acme/chat@${commit}`), /lacks.*config.json/);
+    await assert.rejects(
+      modelCatalogue(client, "w1" as WorkerId).files(versionPath, commit),
+      /add a file named _SUCCESS/,
+    );
+    put("_SUCCESS", "");
+    assert.match((await client.resolveModel("acme/chat@v1")).warning ?? "", /config.json changed/);
+  });
+
   await suite.test("a commit stays loadable through more housekeeping than commits are retained", async (context) => {
     const { client, put } = await replica(context);
     const { commit } = await client.revision(versionPath);
     for (let edit = 0; edit < 10; edit++) {
-      put("README.md", `edit ${edit}`);
+      put(["README.md", "eval/mmlu.json", "optimizer_0/__0_0.distcp"][edit % 3] ?? "", `edit ${edit}`);
       assert.equal((await client.resolveModel("acme/chat@v1")).equivalents?.[0], commit);
     }
     const { path } = await client.resolveModel(`acme/chat@${commit}`);

@@ -168,6 +168,30 @@ test("further tags of an image neither hold up its rollout nor survive its rollb
   assert.ok((await read(client, served)).equals(weights(2)));
 });
 
+for (const tags of [
+  ["1.2.1", "1.2"],
+  ["1.2", "1.2.1"],
+]) {
+  test(`a rollback finds the earlier image after a new one was tagged ${tags.join(" and ")}`, async (context) => {
+    const { registry, cluster, client, mount } = await start(context);
+    registry.push("acme/chat:1.2", files(1));
+    await mount({}, "*");
+    await client.policies.set("chat", policy);
+    await untilServed(cluster, client, served, weights(1));
+    registry.push("acme/chat:1.2.0", files(1));
+    for (const tag of tags) {
+      registry.push(`acme/chat:${tag}`, files(2));
+      await untilServed(cluster, client, served, weights(2));
+    }
+    await cluster.until("the rollback leads to 1.2.0", async () => {
+      const [status] = await client.rollouts.list({ path: `${path}@prod` });
+      return status?.serving?.path === `${path}/1.2.1` && status.previous?.path === `${path}/1.2.0`;
+    });
+    await client.aliases.set(`${path}@prod`, `${path}/1.2.0`, { rollback: true });
+    assert.ok((await read(client, served)).equals(weights(1)));
+  });
+}
+
 test("the bare name passes over a tag until its registry allows it, and says why", async (context) => {
   const { registry, client, mount } = await start(context);
   for (const version of [1, 2]) registry.push(`acme/chat:v${version}`, files(version));

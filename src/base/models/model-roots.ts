@@ -39,14 +39,17 @@ export function roleOf(file: Path): number {
   );
 }
 
-/** Whether versions in a directory have been published or aliased. Only masters know this. */
-export type IsSeries = (directory: Path) => boolean;
+/**
+ * True if versions in a directory have been published or aliased, and false if an alias serves several of its
+ * subdirectories as one model. Otherwise undefined. Only masters know this.
+ */
+export type IsSeries = (directory: Path) => boolean | undefined;
 
 /** The model roots among the directories of these files. */
 export function modelRoots(
   files: readonly Path[],
   hubRoot: Path = hubRootDefault,
-  isSeries: IsSeries = () => false,
+  isSeries: IsSeries = () => undefined,
 ): ReadonlySet<Path> {
   const holding = new Set<Path>();
   for (const path of files) {
@@ -91,7 +94,7 @@ function hasVersions(
   const versions = parts.filter((part) => isVersionName(baseName(part)));
   const isModel = (): boolean => namesIn(directory).some((name) => isModelWeights(name) || manifests.has(name));
   if (versions.length === 0) {
-    return (parts.every((part) => isTemporaryName(baseName(part))) || isSeries(directory)) && !isModel();
+    return (parts.every((part) => isTemporaryName(baseName(part))) || isSeries(directory) === true) && !isModel();
   }
   if (isSeries(directory)) return true;
   if (isModel()) return false;
@@ -111,7 +114,8 @@ function hasNumberedVersions(
   const versions = parts.filter((part) => !isStrayName(baseName(part)));
   if (!versions.every((part) => isNumberedDirectory(part, hubRoot))) return false;
   if (new Set(versions.map((part) => stemOf(baseName(part)))).size !== 1) return false;
-  if (isSeries(directory)) return true;
+  const known = isSeries(directory);
+  if (known !== undefined) return known;
   if (namesIn(directory).some((name) => isModelWeights(name) || isConfiguration(name))) return false;
   // The newest may still be uploading. A padded number shows a counter before it has a sibling.
   const whole = versions.filter((part) => namesIn(part).some(isConfiguration));

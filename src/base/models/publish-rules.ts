@@ -30,6 +30,11 @@ const reportName =
 /** Texts for people, markers for tools, and the copies that editors leave. */
 const noticeName =
   /(?:^|\/)(?:readme|licen[cs]e|notice|copying|changelog|citation|notes?|use_policy|_success|sha\d+sums)(?:[-_.][^/]*)?$|(?:\.(?:bak|orig|md5|sha256|sig|gif|mp4|ipynb)|~)$/i;
+/** Beside a model: the sharded state of FSDP and DeepSpeed, and the weights that it was converted from. */
+const leftoverName =
+  /(?:^|\/)(?:optim(?:izer)?|pytorch_model_fsdp)(?:_\d+)?\/|^(?:original\/|zero_to_fp32\.py$|latest$)/;
+const runRecordName =
+  /(?:^|\/)(?:eval(?:s|uations?)?|results?|reports?|scores?|benchmarks?|docs?|plots?|figures?|hparams)(?:[-_./]|$)|\.(?:sh|sbatch|slurm)$/i;
 const otherWeightsBytesMin = 64 * MiB;
 
 /** Whether well-known tools keep secrets in a file of this name. */
@@ -77,7 +82,11 @@ export function loadableAmong(names: readonly string[]): Set<string> {
 /** The files whose change makes another version. All others are housekeeping: no engine needs them. */
 export function neededAmong(sizes: ReadonlyMap<string, number>): Set<string> {
   const loadable = [...loadableAmong([...sizes.keys()])].filter((name) => !noticeName.test(name));
-  return new Set([...decisiveAmong(sizes), ...loadable]);
+  const all = [...decisiveAmong(sizes), ...loadable];
+  const own = all.filter(
+    (name) => !leftoverName.test(name) && (isModelWeights(name) || name.endsWith(".py") || !runRecordName.test(name)),
+  );
+  return new Set(own.some(isModelWeights) ? own : all);
 }
 
 export type WrongDirectory = {

@@ -9,6 +9,7 @@ import { splitAlias } from "../../base/models/aliases.ts";
 import type { ModelCatalogue } from "../../base/models/catalogue.ts";
 import { refPath, snapshotOf } from "../../base/models/hub-layout.ts";
 import { commitPattern } from "../../base/models/name.ts";
+import { usable } from "../../base/models/published-files.ts";
 import { type Path, relativePath } from "../../base/path.ts";
 import type { ModelsApi } from "../api/models.ts";
 
@@ -31,7 +32,7 @@ export function modelCatalogue(client: ModelsApi, worker: WorkerId): ModelCatalo
       });
     },
     files: async (path, version, selection) => {
-      const { files } = await client.revision(path, version, { timeoutMs, selection });
+      const { files } = usable(await client.revision(path, version, { timeoutMs, selection }));
       return files.map((entry) => [entry.path, entry.file.id]);
     },
     aliases: async (onRejected) => {

@@ -245,6 +245,7 @@ async function locateInCluster(
       const version = revision !== undefined && isVersionName(revision) && joinPath(asWritten.repository, revision);
       const upload = version !== false && (await checkUpload(client, version, call));
       if (upload === "finished" && !isRetry) return locateInCluster(lookup, repository, revision, path, hub, true);
+      if (upload !== "unfinished" && !offline && error.details?.["unfinished"] !== undefined) throw error;
       const isUnfinished = version !== false && upload === "unfinished";
       return { ...asWritten, problem: "missing", ...(isUnfinished && { unfinished: version }) };
     }

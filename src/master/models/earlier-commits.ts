@@ -9,6 +9,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { Alias } from "../../base/models/aliases.ts";
 import { belongsToModel } from "../../base/models/model-files.ts";
 import { seriesOf } from "../../base/models/model-roots.ts";
+import { essentialAmong, missingShard } from "../../base/models/uploads.ts";
 import { chooseWeights } from "../../base/models/weight-formats.ts";
 import { type Path, relativePath } from "../../base/path.ts";
 import { revisionFilesMax } from "../../namespace/command.ts";
@@ -94,6 +95,9 @@ export class EarlierCommits {
     const { leadership } = this.#deps;
     if (keepsCommits(path, leadership)) return { files, isLoadable: true };
     if (!this.isVersionDirectory(path) && contentsOf({ path, files }) !== this.contentsOf(path))
+      return { files, isLoadable: false };
+    // Any listing can have recorded a commit, also one during an upload.
+    if (missingShard(essentialAmong(files.map((file) => relativePath(file.path, path)))) !== undefined)
       return { files, isLoadable: false };
     const lost = new Set(files.filter((file) => !this.isReadable(file)));
     if (lost.size === 0) return { files, isLoadable: true };

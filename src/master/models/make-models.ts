@@ -68,8 +68,16 @@ export function makeModels(
   const files = new TreeFiles({ leadership, blockMap, slices, contents, held });
   const shardIndexes = new ShardIndexes(parseOffThread);
   const inspection = new Inspection(fileReader, shardIndexes);
-  const stored = new StoredFiles({ contents: fileReader, reader, logger, metrics: parts.metrics, closing });
-  const manifests = new Manifests({ leadership, files, reader, stored, inspection, stores, slices });
+  const stored = new StoredFiles({
+    contents: fileReader,
+    reader,
+    namespace,
+    directories,
+    logger,
+    metrics: parts.metrics,
+    closing,
+  });
+  const manifests = new Manifests({ leadership, files, reader, stored, inspection, stores, slices, closing });
   const finder = new ModelFinder({
     manifests,
     files,

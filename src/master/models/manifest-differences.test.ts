@@ -13,9 +13,15 @@ function file(blocks: string, more: Partial<ComparedFile> = {}): ComparedFile {
     isNeeded: true,
     hasSameDigest: undefined,
     block: async (at) => (blocks[at] === "." ? "same" : blocks[at] === "0" ? "zeros" : "other"),
+    withOriginal: async () => undefined,
     defect: async () => undefined,
     ...more,
   };
+}
+
+function beside(bytes: string, original: string): Partial<ComparedFile> {
+  const both = { bytes: Buffer.from(bytes), original: Buffer.from(original) };
+  return { sizeBytes: bytes.length, publishedBytes: original.length, withOriginal: async () => both };
 }
 
 test("whichever wrong block a worker meets first, the verdict is the same", async () => {
@@ -24,7 +30,8 @@ test("whichever wrong block a worker meets first, the verdict is the same", asyn
     "..xx": "changed",
     "x......x": "changed",
     "..x.": "damaged",
-    ".x00x.": "damaged",
+    ".00x.": "damaged",
+    x0xx: "changed",
   };
   for (const [blocks, kind] of Object.entries(verdicts)) {
     for (let at = 0; at < blocks.length; at++)
@@ -46,8 +53,10 @@ test("weights of one block are judged with the other weights, and other files ar
       )
     ).kind;
   assert.equal(await kindOf(file("x")), "changed");
+  assert.equal(await kindOf(file("x", beside("Published", "published"))), "damaged");
   assert.equal(await kindOf(file("x"), "x"), "changed");
   assert.equal(await kindOf(file("x"), "."), "damaged");
+  assert.equal(await kindOf(file("x", beside("retrained", "published")), "."), "changed");
   assert.equal(await kindOf(file("x", { name: "config.json" }), "."), "changed");
   assert.equal(await kindOf(file("x", { name: "config.json", defect: async () => "is not JSON" })), "damaged");
 });
@@ -57,6 +66,8 @@ test("an object that its store says is unchanged is damaged, however much of it 
 });
 
 test("shorter weights are truncated if what is left matches", async () => {
+  for (const [bytes, kind] of Object.entries({ pub: "damaged", new: "changed" }))
+    assert.equal((await judgeListed(file("x", { name: "tokenizer.model", ...beside(bytes, "published") }))).kind, kind);
   const shorter = { publishedBytes: 5 * manifestBlockBytes };
   assert.equal((await judgeListed(file("..", shorter))).kind, "damaged");
   assert.equal((await judgeListed(file("xx", shorter))).kind, "changed");
@@ -65,7 +76,15 @@ test("shorter weights are truncated if what is left matches", async () => {
 
 test("a model lacks its configuration and shards, but not its training state or a second format", () => {
   const shards = ["model-00001-of-00002.safetensors", "model-00002-of-00002.safetensors"];
-  const spare = ["README.md", "optimizer.pt", "pytorch_model.bin", "checkpoint-5/model.safetensors"];
+  const spare = [
+    "README.md",
+    "optimizer.pt",
+    "pytorch_model.bin",
+    "optimizer_0/__0_0.distcp",
+    "original/tokenizer.model",
+    "train.py",
+    "checkpoint-5/model.safetensors",
+  ];
   const names = [...shards, "config.json", ...spare];
   const lacked = (gone: readonly string[]) =>
     lackedFiles(new Map(names.map((name) => [name, 1])), new Set(names.filter((name) => !gone.includes(name))));

@@ -5,12 +5,12 @@
  */
 
 import { isConfiguration, isModelWeights } from "../../base/models/model-files.ts";
-import { decisiveAmong } from "../../base/models/publish-rules.ts";
+import { decisiveAmong, neededAmong } from "../../base/models/publish-rules.ts";
 import { missingShard } from "../../base/models/uploads.ts";
 import { chooseWeights } from "../../base/models/weight-formats.ts";
 import { manifestBlockBytes } from "../../io/hash/version-manifest.ts";
 
-/** A block as the store returns it repeatedly, compared with its checksum in the manifest. */
+/** A block as the store returns it repeatedly, compared with its checksum in the manifest. `zeros`: it differs, and a long run of them begins or ends it. */
 export type BlockState = "same" | "other" | "zeros";
 
 /** A file that the store and the manifest both have. */
@@ -23,6 +23,8 @@ export type ComparedFile = {
   /** Whether the store's metadata show the published SHA-256. Undefined if they show none. */
   readonly hasSameDigest: boolean | undefined;
   readonly block: (index: number) => Promise<BlockState>;
+  /** For a file of one block: its bytes and the published ones, if another version or a cache still has those. */
+  readonly withOriginal: () => Promise<{ readonly bytes: Uint8Array; readonly original: Uint8Array } | undefined>;
   /** What its own header or syntax shows to be wrong, as the end of "FILE ...". */
   readonly defect: () => Promise<string | undefined>;
 };
@@ -60,9 +62,13 @@ export async function judgeBlock(
   const damaged = (evidence: string): FileVerdict => ({ kind: "damaged", evidence });
   if (file.hasSameDigest === true)
     return damaged(`has a wrong block ${suspect}, although the store says that it is unchanged`);
-  if (isWeights(file) && state === "zeros") return damaged(`has only zeros in block ${suspect}`);
-  if (isWeights(file) && (await isAlone(file, suspect, others)))
-    return damaged(`has a wrong block ${suspect} in weights that otherwise match`);
+  if (isWeights(file) && !(await isRetrained(file, suspect, state, others))) {
+    const what =
+      state === "zeros"
+        ? `unwritten space in block ${suspect}`
+        : `a wrong block ${suspect} in weights that otherwise match`;
+    return damaged(`has ${what}`);
+  }
   return changedIfSound(file, "has other contents");
 }
 
@@ -71,6 +77,10 @@ export function lackedFiles(published: ReadonlyMap<string, number>, present: Rea
   const names = [...published.keys()];
   if (names.every((name) => present.has(name))) return [];
   const chosen = new Set(chooseWeights(names, { format: "auto" }));
+  const needed = neededAmong(published);
+  // A marker that was published with the version may arrive at a replica first.
+  const isIntended = (name: string): boolean =>
+    present.has("_SUCCESS") && !published.has("_SUCCESS") && !isModelWeights(name);
   const weights = Map.groupBy([...present].filter(isModelWeights), folderOf);
   const hasOtherFormat = (name: string): boolean => {
     const beside = weights.get(folderOf(name)) ?? [];
@@ -79,7 +89,13 @@ export function lackedFiles(published: ReadonlyMap<string, number>, present: Rea
     return isModelWeights(name) && beside.some(isAlternative) && missingShard(beside) === undefined;
   };
   return [...decisiveAmong(published)].filter(
-    (name) => !present.has(name) && chosen.has(name) && !hasOtherFormat(name.replace(/\.index\.json$/, "")),
+    (name) =>
+      !present.has(name) &&
+      chosen.has(name) &&
+      needed.has(name) &&
+      !isScript(name) &&
+      !isIntended(name) &&
+      !hasOtherFormat(name.replace(/\.index\.json$/, "")),
   );
 }
 
@@ -98,36 +114,51 @@ async function changedIfSound(file: ComparedFile, evidence: string): Promise<Fil
   return defect === undefined ? { kind: "changed", evidence } : { kind: "damaged", evidence: defect };
 }
 
-/** For weights whose header does not give their size. */
+/** For weights and tokenizers whose header does not give their size. */
 async function isTruncated(file: ComparedFile): Promise<boolean> {
   const { name, sizeBytes, publishedBytes } = file;
-  if (!isWeights(file) || sizeBytes > publishedBytes || ["safetensors", "gguf"].includes(endingOf(name))) return false;
+  const isBinary = isWeights(file) || (file.isNeeded && endingOf(name) === "model");
+  if (!isBinary || sizeBytes > publishedBytes || ["safetensors", "gguf"].includes(endingOf(name))) return false;
   const last = Math.floor(sizeBytes / manifestBlockBytes) - 1;
-  return last < 0 ? publishedBytes > manifestBlockBytes : (await file.block(last)) === "same";
+  if (last >= 0) return (await file.block(last)) === "same";
+  if (publishedBytes > manifestBlockBytes) return isWeights(file);
+  const both = await file.withOriginal();
+  return both !== undefined && Buffer.compare(both.bytes, both.original.subarray(0, sizeBytes)) === 0;
 }
 
-/** A file of one block is compared with the version's other weights. */
-async function isAlone(file: ComparedFile, suspect: number, others: readonly ComparedFile[]): Promise<boolean> {
+/** It takes two blocks with other data. For a file of one block, the second may be in the version's other weights. */
+async function isRetrained(
+  file: ComparedFile,
+  suspect: number,
+  state: BlockState,
+  others: readonly ComparedFile[],
+): Promise<boolean> {
   const count = blockCountOf(file);
   if (count === 1) {
     const weights = others.filter(isWeights).slice(0, searchedBlocks);
     for (const other of weights) {
       if (other.sizeBytes !== other.publishedBytes || (await other.block(blockCountOf(other) >> 1)) === "other")
-        return false;
+        return true;
     }
-    return weights.length > 0;
+    if (state !== "other") return false;
+    const both = await file.withOriginal();
+    if (both === undefined) return weights.length === 0;
+    // Training may leave the high byte of every number as it was.
+    return both.bytes.filter((byte, at) => byte !== both.original[at]).length > both.bytes.length / 8;
   }
   const steps = Array.from({ length: searchedBlocks }, (_, step) => step);
   const blocks = steps.flatMap((at) => [suspect + at + 1, suspect - at - 1, Math.floor((at * count) / searchedBlocks)]);
-  let hasChanged = false;
+  let differing = Number(state === "other");
   for (const block of new Set(blocks.filter((each) => each !== suspect && each >= 0 && each < count))) {
-    const state = await file.block(block);
-    // The block at the edge of unwritten space is partly written.
-    if (state === "zeros") return true;
-    hasChanged ||= state === "other";
-    if (hasChanged && (block !== suspect + 1 || suspect === 0)) break;
+    differing += Number((await file.block(block)) === "other");
+    if (differing > 1) return true;
   }
-  return !hasChanged;
+  return false;
+}
+
+/** Recipes and tools, as opposed to the code that transformers imports with a model. */
+function isScript(name: string): boolean {
+  return /\.(?:py|ya?ml)$/.test(name) && !/(?:^|\/)(?:model|config|tokeniz|\w*process)[^/]*$/.test(name);
 }
 
 function folderOf(name: string): string {

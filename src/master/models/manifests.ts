@@ -32,6 +32,7 @@ import type { TimeSlices } from "../state/time-slices.ts";
 import type { UnderStores } from "../state/under-stores.ts";
 import { lackedFiles } from "./manifest-differences.ts";
 import { isDamagedManifest, type ManifestReader } from "./manifest-reader.ts";
+import { neededFiles } from "./needed-files.ts";
 import { type StoredFile, type StoredFiles } from "./stored-files.ts";
 import type { TreeFiles } from "./tree-files.ts";
 
@@ -41,6 +42,7 @@ type Dependencies = {
   readonly reader: ManifestReader;
   readonly stored: StoredFiles;
   readonly inspection: Pick<Inspection, "defectOf">;
+  readonly closing: AbortSignal;
   readonly stores: Pick<UnderStores, "of">;
   readonly slices: Pick<TimeSlices, "forEach">;
 };
@@ -70,6 +72,15 @@ export class Manifests {
   /** Whether the version has an upload marker that no manifest overrides. Reads nothing. */
   isUploading(version: Path): boolean {
     return this.#hasMarker(version) && this.#manifestOf(version) === undefined;
+  }
+
+  /** The needed files that this leader has found to differ from the manifest. Reads nothing. */
+  knownChanges(version: { readonly path: Path; readonly files: readonly FileDescriptor[] }): string[] {
+    const manifest = this.#manifestOf(version.path);
+    const changed = version.files.filter((file) => manifest && this.#deps.stored.isKnownAsChanged(manifest, file));
+    return changed.length === 0
+      ? []
+      : [...neededFiles(version)].flatMap(([name, file]) => (changed.includes(file) ? name : []));
   }
 
   /** Without a manifest, only the upload marker is a defect. Throws if the store fails. */
@@ -170,6 +181,7 @@ export class Manifests {
             problem: "file-damaged" satisfies ProblemCode,
           }
         : { reason: "" };
+    if (verdict?.kind === "damaged") await this.relist(version, this.#deps.closing);
     if (listed?.kind === "damaged") return { state: "refused", ...damage };
     const checksums = await reader.checksumsOf(manifest, entry);
     return { state: "published", ...damage, published: { version, sha256: entry.sha256, checksums } };
@@ -238,7 +250,9 @@ export class Manifests {
     const names = known.map(({ path }) => relativePath(path, version));
     const lacked = lackedFiles(sizesOf(entries), new Set(names));
     if (lacked.length > 0 && !(await stored.hasOtherWeights(present)))
-      return { defect: describeMissing(lacked, version, entries) };
+      return {
+        defect: describeMissing(lacked, version, entries, !lacked.some(isModelWeights) && !entries.has("_SUCCESS")),
+      };
     const defect = missingShard(essentialAmong(names)) ?? (await inspection.defectOf(version, known, signal));
     return { defect: defect && (describeMissing(lacked.filter(isModelWeights), version, entries) ?? defect), changed };
   }
@@ -284,9 +298,15 @@ function sizesOf(entries: Entries): Map<string, number> {
   return new Map(Array.from(entries, ([name, { sizeBytes }]) => [name, sizeBytes]));
 }
 
-function describeMissing(names: readonly string[], version: Path, entries: Entries): string | undefined {
+function describeMissing(
+  names: readonly string[],
+  version: Path,
+  entries: Entries,
+  mayBeDropped = false,
+): string | undefined {
   if (names.length === 0) return undefined;
-  return `it lacks ${names.length} of the ${entries.size} files in its manifest, such as ${names[0]}: wait for the copy or replication to finish, ${remedyFor(version)}`;
+  const remedy = mayBeDropped ? "or restore it. If that is intended, add a file named _SUCCESS" : remedyFor(version);
+  return `it lacks ${names.length} of the ${entries.size} files in its manifest, such as ${names[0]}: wait for the copy or replication to finish, ${remedy}`;
 }
 
 /** For a mount with `changes=refuse`. */

@@ -209,7 +209,7 @@ export class ModelFinder {
   }
 
   #isVersion(directory: Path): boolean {
-    return isVersionName(baseName(directory)) && this.#deps.isSeries(parentPath(directory) ?? rootPath);
+    return isVersionName(baseName(directory)) && this.#deps.isSeries(parentPath(directory) ?? rootPath) === true;
   }
 
   /** The facts outside a directory on which its models depend. */

@@ -3,11 +3,14 @@
  * Requested commits are retained in the state for a while, so a reader can still open their files after the directory changes.
  */
 
+import { present } from "../../base/assert.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { type InodeId, type MountId } from "../../base/ids.ts";
 import type { Revision } from "../../base/models/model-status.ts";
+import { missingShard } from "../../base/models/uploads.ts";
+import { chooseWeights } from "../../base/models/weight-formats.ts";
 import { type Path, relativePath } from "../../base/path.ts";
 import { isTagsDirectory } from "../../base/repository-mounts.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
@@ -223,13 +226,23 @@ export class Revisions {
 
   /** A new commit evicts the oldest, so first renew those that policies and aliases retain. */
   async #saveHeld(path: Path, directoryInodeId: InodeId): Promise<void> {
-    const { leadership, held } = this.#deps;
+    const { leadership, held, earlier } = this.#deps;
     const retained = leadership.namespace.revisions(directoryInodeId);
     if (retained.length < revisionsKeptMax) return;
-    const isHeld = ({ files }: RetainedRevision): boolean =>
-      [...neededFiles({ path, files: files.map((file) => committedFile(path, file)) }).values()].every(({ id }) =>
-        held.has(id),
+    const isHeld = (revision: RetainedRevision): boolean => {
+      const files = revision.files.map((file) => committedFile(path, file));
+      if (!earlier.isVersionDirectory(path)) return files.every(({ id }) => held.has(id));
+      // The latest commit of some contents stands in for the others. What is left of a damaged version is held too.
+      const contents = contentsOf({ path, files });
+      const needed = neededFiles({ path, files });
+      return (
+        retained.findLast(({ commit }) => earlier.contentsOf(path, commit) === contents) === revision &&
+        missingShard([...needed.keys()]) === undefined &&
+        chooseWeights([...needed.keys()], { format: "auto" }).every((name) =>
+          held.has(present(needed.get(name), name).id),
+        )
       );
+    };
     const oldest = retained.findIndex((revision) => !isHeld(revision));
     for (const revision of retained.slice(0, Math.max(0, oldest))) await this.#recordAgain(directoryInodeId, revision);
   }

@@ -7,13 +7,17 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { defectOf } from "../../base/models/weight-headers.ts";
+import { joinPath, parentPath, rootPath } from "../../base/path.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
 import { Slots } from "../../base/slots.ts";
 import { BlockChecksums } from "../../io/hash/block-checksums.ts";
 import { type ManifestEntry, manifestBlockBytes } from "../../io/hash/version-manifest.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Metrics } from "../../io/metrics.ts";
+import { type Namespace } from "../../namespace/namespace.ts";
+import { committedFile } from "./committed-files.ts";
 import { provenSha256 } from "./content-evidence.ts";
+import { type DirectoryIndex, newestVersions } from "./directory-index.ts";
 import type { FileReader } from "./file-reader.ts";
 import {
   type BlockState,
@@ -35,14 +39,17 @@ export type StoredFile = {
 };
 
 type Dependencies = {
-  readonly contents: Pick<FileReader, "read">;
+  readonly contents: Pick<FileReader, "read" | "readCached">;
   readonly reader: Pick<ManifestReader, "checksumsOf">;
+  readonly namespace: Pick<Namespace, "find" | "stat" | "revisions" | "describeStatus">;
+  readonly directories: Pick<DirectoryIndex, "of">;
   readonly logger: Logger;
   readonly metrics: Metrics;
   readonly closing: AbortSignal;
 };
 
 const verdictsMax = 100_000;
+const siblingsMax = 16;
 const readsMax = 5;
 /** Each holds one block in memory. */
 const searchesAtOnce = 8;
@@ -58,6 +65,11 @@ export class StoredFiles {
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
     this.#count = differenceCounter(dependencies.metrics);
+  }
+
+  /** Reads nothing. */
+  isKnownAsChanged(manifest: FileDescriptor, file: FileDescriptor): boolean {
+    return this.#verdicts.get(keyOf({ manifest, file }))?.kind === "changed";
   }
 
   /** As far as the listing and earlier reports of workers show. */
@@ -115,10 +127,34 @@ export class StoredFiles {
       isNeeded,
       hasSameDigest: sha256 === undefined ? undefined : sha256 === entry.sha256,
       block: (block) => this.#blockState(stored, block),
+      withOriginal: () => this.#withOriginal(stored),
       // The header's own transfer may be damaged.
       defect: async () =>
         (await defectOf(entry.name, { sizeBytes, read })) && defectOf(entry.name, { sizeBytes, read }),
     };
+  }
+
+  async #withOriginal({ file, manifest, entry }: StoredFile): ReturnType<ComparedFile["withOriginal"]> {
+    const { contents, reader, namespace, directories, closing } = this.#deps;
+    const version = parentPath(manifest.path) ?? rootPath;
+    const model = parentPath(version) ?? rootPath;
+    const earlier = namespace
+      .revisions(namespace.stat(version).inodeId)
+      .flatMap(({ files }) =>
+        files.filter(({ path }) => path === entry.name).map((each) => committedFile(version, each)),
+      );
+    const siblings = newestVersions(await directories.of(model), siblingsMax).flatMap((name) => {
+      const status = namespace.find(joinPath(joinPath(model, name), entry.name));
+      return (status && namespace.describeStatus(status)) ?? [];
+    });
+    const published = (await reader.checksumsOf(manifest, entry)).join();
+    for (const other of new Map([...earlier, ...siblings.reverse()].map((each) => [each.id, each])).values()) {
+      if (other.sizeBytes !== entry.sizeBytes || other.id === file.id || file.sizeBytes === 0) continue;
+      const original = await contents.readCached(other, 0, other.sizeBytes, closing).catch(() => undefined);
+      if (original !== undefined && checksumOf(original) === published)
+        return { original, bytes: await contents.read(file, 0, file.sizeBytes, closing) };
+    }
+    return undefined;
   }
 
   /** Damage in transfer differs each time, so wrong bytes are the store's only if they come twice. */
@@ -135,9 +171,7 @@ export class StoredFiles {
         Math.min(manifestBlockBytes, file.sizeBytes - position),
         closing,
       );
-      const blocks = new BlockChecksums(manifestBlockBytes);
-      blocks.add(bytes);
-      const checksum = blocks.bytes().join();
+      const checksum = checksumOf(bytes);
       if (checksum === published) return "same";
       if (seen.has(checksum)) return isUnwritten(bytes) ? "zeros" : "other";
       seen.add(checksum);
@@ -158,15 +192,17 @@ export function differenceCounter(metrics: Metrics): (verdict: "changed" | "dama
   return (verdict) => counter(1, { verdict });
 }
 
-function keyOf({ file, manifest, entry }: StoredFile): string {
-  return `${manifest.id} ${file.id} ${entry.position}`;
+function keyOf({ file, manifest }: Pick<StoredFile, "file" | "manifest">): string {
+  return `${manifest.id} ${file.id} ${file.path}`;
 }
 
-/** A short last block may be a tensor of zeros. */
+function checksumOf(block: Uint8Array): string {
+  const blocks = new BlockChecksums(manifestBlockBytes);
+  blocks.add(block);
+  return blocks.bytes().join();
+}
+
 function isUnwritten(bytes: Uint8Array): boolean {
-  return (
-    bytes.length >= unwrittenBytesMin &&
-    bytes[0] === 0 &&
-    Buffer.compare(bytes.subarray(1), bytes.subarray(0, -1)) === 0
-  );
+  const edges = [bytes.subarray(0, unwrittenBytesMin), bytes.subarray(-unwrittenBytesMin)];
+  return bytes.length >= unwrittenBytesMin && edges.some((edge) => edge.every((byte) => byte === 0));
 }

@@ -50,9 +50,9 @@ export async function scanUnit(
   } catch (error) {
     if (!isHeadpondError(error, "not-found", "not-a-directory")) throw error;
   }
-  const answers = new Map<Path, boolean>();
-  const isSeries = (directory: Path): boolean =>
-    getOrCreate(answers, directory, () => dependencies.isSeries(directory));
+  const answers = new Map<Path, [ReturnType<IsSeries>]>();
+  const isSeries: IsSeries = (directory) =>
+    getOrCreate(answers, directory, (): [ReturnType<IsSeries>] => [dependencies.isSeries(directory)])[0];
   const paths = found.map(({ path }) => path);
   const withWeights = isOneModel
     ? new Set(paths.some((path) => marksModel(baseName(path))) ? [unit] : [])

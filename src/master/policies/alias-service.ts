@@ -91,18 +91,15 @@ export class AliasService {
     }
     const named = await this.#version(series, request, context.signal);
     this.#requirePermission(named, context);
-    // A rollback to the served directory takes back a change to it that is in its waves.
-    const { target } = aliases.get(path) ?? {};
-    const staying = request.rollback === true && named.path !== series && named.path === target?.path && target;
-    const isOnEarlier = staying !== false && rollouts.earlier.overwritten(staying) !== undefined;
+    const earlier = request.rollback === true ? await this.#earlierContents(path, named, context.signal) : undefined;
     // A site may be cut off, and its workers verify what they have.
-    if (request.check !== false && !isAtSite && !isOnEarlier)
+    if (request.check !== false && !isAtSite && earlier === undefined)
       await this.#requireValid(path, named, request.check === true, context.signal);
     const loads = await rollouts.decider.loadsOf(series, context.signal);
     const driving = loads.driving(name);
     const contents = named.contents ?? rollouts.earlier.contentsOf(named.path, named.commit);
     const chosen = driving.length > 0 ? { ...named, ...defined({ contents }) } : withoutContents(named);
-    const to = isOnEarlier ? staying : chosen;
+    const to = earlier ?? chosen;
     const operator = {
       by: access.nameOf(context),
       nowMs: leadership.proposer.nowMs(),
@@ -144,6 +141,19 @@ export class AliasService {
     const loads = await rollouts.decider.loadsOf(name.series, signal);
     await aliases.names.change(name, (now) => remove(now, planOf(now, loads)));
     return {};
+  }
+
+  /**
+   * A rollback to a directory that has changed returns to what the alias served of it, if workers still have that. For
+   * the served directory, it takes back a change that is in its waves.
+   */
+  async #earlierContents(alias: Path, { path }: ModelVersion, signal: AbortSignal): Promise<ModelVersion | undefined> {
+    const { aliases, rollouts, revisions } = this.#deps;
+    const { target, history = [] } = aliases.get(alias) ?? {};
+    const served = target?.path === path ? target : history.findLast(({ from }) => from?.path === path)?.from;
+    const commit = served && path !== splitAlias(alias).series ? rollouts.earlier.overwritten(served) : undefined;
+    if (commit === undefined) return undefined;
+    return served === target || (await revisions.find(path, commit, signal)).isInStore === true ? served : undefined;
   }
 
   /** Without a policy, `main` is the latest upload that is not rejected. So only rejections move it. */

@@ -8,6 +8,8 @@ import type { WorkloadRow } from "../../base/models/workload-report.ts";
 import { type Path, parentPath } from "../../base/path.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Jobs } from "../jobs/jobs.ts";
+import { type EarlierCommits } from "../models/earlier-commits.ts";
+import { type Manifests } from "../models/manifests.ts";
 import { nameOf } from "../rollout/demand-names.ts";
 import type { HomeFacts, RolloutFacts, SiteFacts } from "../rollout/facts.ts";
 import type { Proposer } from "../state/proposer.ts";
@@ -34,6 +36,8 @@ export type FactSources = {
   readonly trees: Pick<RevisionTrees, "filesOf">;
   readonly versions: Pick<VersionStore, "of">;
   readonly publishing: Pick<Publishing, "progressOf">;
+  readonly manifests: Pick<Manifests, "knownChanges">;
+  readonly earlier: Pick<EarlierCommits, "contentsOf" | "equivalents">;
   readonly selections: Pick<SelectionStore, "of">;
   readonly registry: Pick<WorkerRegistry, "all" | "serving">;
   readonly readiness: Readiness;
@@ -74,6 +78,9 @@ export function gatherFacts(sources: FactSources): RolloutFacts {
     },
     publishedOf: (series) => sources.versions.of(series),
     checkOf: (version) => sources.publishing.progressOf(version),
+    changesOf: (version) => sources.manifests.knownChanges(version),
+    equivalentsOf: ({ path, contents = sources.earlier.contentsOf(path) ?? "" }) =>
+      sources.earlier.equivalents(path, contents),
     selectionsOf: (path) => sources.selections.of(path),
     workers: () => readiness.workers(),
     areAllWorkersLive: () => {

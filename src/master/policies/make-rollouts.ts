@@ -118,6 +118,7 @@ export function makeRollouts(parts: Parts & { readonly manifests: Pick<Manifests
   return {
     controller: new RolloutController({ ...all, decider }),
     check: new VersionCheck({ ...all, inspection }),
+    damageOf: (version: Parameters<Publishing["damageOf"]>[0]) => publishing.damageOf(version),
     earlier: parts.earlier,
     decider,
     policies,
@@ -126,7 +127,7 @@ export function makeRollouts(parts: Parts & { readonly manifests: Pick<Manifests
     readiness,
     reports,
     reader,
-    isSeries: (directory: Path): boolean => lines.isSeries(directory),
+    isSeries: (directory: Path) => lines.isSeries(directory),
     servedNear: (path: Path): Path[] => servedNear(path, all),
     /** Called before a webhook subscribes to `ready`. */
     skipReadyModels: (): Promise<void> => ready.skipExisting(),

@@ -13,6 +13,7 @@ import {
   versionBefore,
 } from "../../base/models/aliases.ts";
 import { refPath } from "../../base/models/hub-layout.ts";
+import { isModelWeights } from "../../base/models/model-files.ts";
 import {
   hubRootDefault,
   isNumberedDirectory,
@@ -145,12 +146,20 @@ export class PolicyVersions {
     return [...new Set([...this.basesOf(rules), ...commits])];
   }
 
-  /** Whether a version in a subdirectory of this one has been published or aliased. */
-  isSeries(directory: Path): boolean {
-    const { versions, aliases } = this.#deps;
+  /** See `IsSeries`. */
+  isSeries(directory: Path): boolean | undefined {
+    const { versions, aliases, leadership } = this.#deps;
     const isInside = ({ path }: ModelVersion): boolean =>
       parentPath(path) === directory && isVersionPath(path, this.#hubRoot);
-    return versions.of(directory).some(isInside) || aliases.of(directory).some(({ target }) => isInside(target));
+    if (versions.of(directory).some(isInside)) return true;
+    const targets = aliases.of(directory).map(({ target }) => target);
+    if (targets.some(isInside)) return true;
+    const hasSeveral = ({ path, commit = "" }: ModelVersion): boolean => {
+      const files =
+        path === directory && leadership.namespace.find(path) ? committedFiles(leadership.namespace, path, commit) : [];
+      return new Set(files.flatMap((file) => (isModelWeights(file.path) ? [parentPath(file.path)] : []))).size > 1;
+    };
+    return targets.some(hasSeveral) ? false : undefined;
   }
 
   /** Refreshes a root from its stores, to at most `maxAgeMs`. */
@@ -337,8 +346,14 @@ export class PolicyVersions {
     const entries = all.filter((entry) => entry.path === path);
     const contents = contentsOf({ path, files });
     const entry = this.#entryOf({ series, path, commit, contents });
-    const changed =
-      path === series ? [] : this.#overwritten(series, { path, commit, contents }, served.get(path) ?? []);
+    const kept = [...(served.get(path) ?? []), ...(rollbacks.get(path) ?? [])];
+    const changed = (path === series ? [] : this.#overwritten(series, { path, commit, contents }, kept))
+      .map((old) => ({
+        ...old,
+        ...known(old),
+        isAliased: served.get(path)?.some((each) => isSame(each, old)) === true,
+      }))
+      .filter((old) => old.isAliased || isInStore(old));
     const kind = path === series && keepsCommits(path, this.#deps.leadership) ? { isImmutable: true } : {};
     const now: Version = {
       series,
@@ -352,6 +367,7 @@ export class PolicyVersions {
       waits: entry === undefined ? waits(changed.findLast(isInStore)) : undefined,
       ...kind,
       ...known({ path, commit, contents }),
+      ...(changed.length > 0 && { isRollback: false }),
     };
     // Contents that no worker has any more are as usable as those that have replaced them.
     if (path !== series) return [...changed.map((old) => (isInStore(old) ? old : { ...old, waits: now.waits })), now];
@@ -379,7 +395,7 @@ export class PolicyVersions {
     return [...stored, now];
   }
 
-  /** The earlier contents of a version directory that names stay on. */
+  /** The earlier contents of a version directory that names stay on or may return to. */
   #overwritten(series: Path, present: ModelVersion, served: readonly ModelVersion[]): Version[] {
     const { earlier, leadership } = this.#deps;
     const { path } = present;
@@ -390,7 +406,7 @@ export class PolicyVersions {
       const { files, isLoadable } = earlier.remainsOf(path, all);
       const version = { series, path, commit, contents: contentsOf({ path, files: all }) };
       const { publishedMs = 0, readyMs } = this.#entryOf(version) ?? {};
-      return { ...version, files, publishedMs, readyMs, isCurrent: false, isImmutable: isLoadable, isAliased: true };
+      return { ...version, files, publishedMs, readyMs, isCurrent: false, isImmutable: isLoadable, isAliased: false };
     });
   }
 

@@ -70,6 +70,8 @@ type Seen = {
   halfReplaced?: string | undefined;
   /** The replaced shards seem to have their earlier bytes, as after a repair. */
   isRestored?: boolean;
+  /** With other contents. */
+  wasPublished?: boolean;
   /** At the last check. */
   wasDefective?: boolean;
   /** The error of the last check, if that failed. */
@@ -160,10 +162,19 @@ export class Publishing {
     };
   }
 
+  /** The defect in the files of a version directory that was sound when it was published. */
+  damageOf({ path, commit }: Pick<Model, "path" | "commit">): string | undefined {
+    const seen = this.#state().seen.get(path);
+    if (seen?.commit !== commit || seen.wasPublished !== true) return undefined;
+    if (seen.halfReplaced === undefined || seen.isRestored !== false) return seen.inspected?.defect;
+    return `only some of its shards have been replaced: it will be accepted as is after ${formatDuration(this.#limits.halfReplacedMs)}`;
+  }
+
   /** Lists a version with a defect again, without publishing it. An upload that only lacks files waits for the sync. */
   recheck(model: Model, series: Path, signal: AbortSignal): void {
     const seen = this.#state().seen.get(model.path);
     const wasPublished = this.#deps.versions.of(series).some(({ path }) => path === model.path && path !== series);
+    if (seen !== undefined) seen.wasPublished = wasPublished;
     if (seen?.commit === model.commit && (seen.inspected?.defect !== undefined || wasPublished))
       this.#queue({ model, series, seen, signal, isDefective: true });
   }

@@ -4,6 +4,7 @@
  * manager. Every step derives from the journal and the workers' caches, so a new leader resumes where the last one stopped.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import type { JobStatus } from "../../base/jobs.ts";
 import { describeSelection } from "../../base/models/selection.ts";
 import type { Path } from "../../base/path.ts";
@@ -41,6 +42,7 @@ import type { Retention, RetentionDependencies } from "./retention.ts";
 import type { RolloutReports } from "./rollout-reports.ts";
 import type { VersionStore } from "./version-store.ts";
 
+const searchMs = 30_000;
 const remembersMax = 100_000;
 /** A version becomes READY, its name switches, and then nothing is left to do. What remains waits for the next pass. */
 const roundsMax = 3;
@@ -93,6 +95,7 @@ class TermState {
   /** Counts cache changes that affect retained or outgoing content. */
   changes = 0;
   readonly fulfilled = new Set<string>();
+  readonly searchedMs = new BoundedMap<Path, number>({ entriesMax: remembersMax });
   fulfilledTag = "";
   /** Per model: its commits when the older ones were last renewed. */
   readonly renewedAt = new Map<Path, string>();
@@ -225,12 +228,23 @@ export class RolloutController implements PolicyDemands {
         if (decision.versions.some(({ isCurrent }) => !isCurrent)) await this.#renewCommits(decision);
       }
       for (const version of defective) publishing.recheck(version, series, signal);
+      if (verdict.names.some(hasGoneBack)) this.#lookForLost(series, signal);
       for (const version of unchecked) publishing.confirm(version, series, signal);
       for (const { decision, version } of arrived) await this.#markReady(version, decision.governing?.rule as Rule);
       await driver.apply(verdict, loads, signal);
       await slices.pauseIfDue();
     }
     return verdicts.some(({ arrived }) => arrived.length > 0);
+  }
+
+  /** A deleted version may be restored, which the mount's sync would find only minutes later. */
+  #lookForLost(series: Path, signal: AbortSignal): void {
+    const { searchedMs } = this.#state();
+    const nowMs = this.#deps.clock.monotonicMs();
+    if (nowMs - (searchedMs.get(series) ?? -Infinity) < searchMs) return;
+    searchedMs.set(series, nowMs);
+    // The next search follows soon, and the mount's health shows the failure.
+    this.poll(series, searchMs / 2, signal).catch(() => {});
   }
 
   /** Retains and frees versions, and publishes the demands. No name may have changed since `decided`. */
@@ -350,11 +364,16 @@ export class RolloutController implements PolicyDemands {
 function isWaiting({ names, policies, unchecked, defective }: Verdict): boolean {
   return (
     unchecked.length + defective.length > 0 ||
+    names.some(hasGoneBack) ||
     policies.some(({ decision }) => decision.overQuota !== undefined) ||
     names.some(
       ({ state }) => state.finishing !== undefined || (state.next !== undefined && state.pausedBy === undefined),
     )
   );
+}
+
+function hasGoneBack({ state }: Verdict["names"][number]): boolean {
+  return state.notice?.isDefect === true;
 }
 
 /** The versions that a policy has yet to accept or to bring to all of its targets. Owners' loads are announced like any. */

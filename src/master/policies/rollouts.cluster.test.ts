@@ -161,6 +161,14 @@ for (const mount of ["/models", "/m"]) {
       for (const name of ["v1", "v2"]) await publish(name);
       put("v2", { "model.safetensors": sound.subarray(0, 300) });
       await fails(/model.safetensors is truncated.*served from the caches/);
+      await test.memory.remove("acme/chat/v2/model.safetensors");
+      for (let line = 0; line < 10; line++) {
+        put("v2", { "train.log": `${line}` });
+        await sync();
+        await test.client.call(methods.revision, { path: `${chat}/v2`, revision: "main" });
+      }
+      put("v2", { "model.safetensors": sound.subarray(0, 300) });
+      await fails(/model.safetensors is truncated.*served from the caches/);
       const { file } = await test.client.call(methods.open, { path: `${chat}@prod/model.safetensors` });
       assert.deepEqual([file.sizeBytes, await history()], [sound.length, ["v1", "v2"]]);
       await loseCache();
@@ -168,6 +176,28 @@ for (const mount of ["/models", "/m"]) {
       await blocked("v2", /is truncated/);
       await publish("v2");
       assert.equal((await status())?.defect, undefined);
+    });
+
+    it("rolls back to the cached contents of a damaged version, which no longer starts by its own name", async () => {
+      await begin({ keep: 2 });
+      for (const name of ["v1", "v2"]) await publish(name);
+      put("v1", { "model.safetensors": sound.subarray(0, 300) });
+      await sync();
+      await test.client.call(methods.setAlias, {
+        path: `${chat}@prod`,
+        target: `${chat}/v1`,
+        rollback: true,
+        check: true,
+      });
+      await fails(/model.safetensors is truncated/);
+      const { file } = await test.client.call(methods.open, { path: `${chat}@prod/model.safetensors` });
+      assert.deepEqual([file.path, file.sizeBytes], [`${chat}/v1/model.safetensors`, sound.length]);
+      await eventually("v1 is refused", () =>
+        test.client.call(methods.revision, { path: chat, revision: "v1" }).then(
+          () => false,
+          (error: unknown) => /is truncated/.test(String(error)),
+        ),
+      );
     });
 
     it("stays when its marker is deleted, and fails after its version is, until an operator agrees", async () => {
@@ -194,6 +224,18 @@ for (const mount of ["/models", "/m"]) {
     });
 
     if (mount !== "/models") return;
+
+    it("keeps numbered directories as one model while an alias serves them together", async () => {
+      await begin();
+      for (const name of ["llama-2", "llama-3"]) put(name);
+      await test.client.call(methods.setAlias, { path: `${chat}@prod`, target: chat });
+      await govern({});
+      await eventually("both are cached", () => cached().length === 2);
+      assert.deepEqual(
+        (await versions()).map(({ path }) => path),
+        [chat],
+      );
+    });
 
     it("neither loads nor publishes an incomplete version, and says what is wrong", async () => {
       await begin({});

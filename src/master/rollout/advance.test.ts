@@ -28,7 +28,14 @@ const facts: Facts = {
 };
 
 function planWith(fields: Partial<Plan>): Plan {
-  const none = { presentOf: () => undefined, needsRoom: () => false, atSites: () => [], sites: [], leftOut: [] };
+  const none = {
+    isLoadable: () => true,
+    presentOf: () => undefined,
+    needsRoom: () => false,
+    atSites: () => [],
+    sites: [],
+    leftOut: [],
+  };
   return { ...none, by, newest: v3, fallback: v3, placement: "all", gates: { waves: [] }, ...fields };
 }
 

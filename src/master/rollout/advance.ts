@@ -10,7 +10,7 @@ import {
   withoutContents,
 } from "../../base/models/aliases.ts";
 import { describeState, type RolloutWorkload, versionText } from "../../base/models/rollouts.ts";
-import { abort, returnOf } from "./commands.ts";
+import { type Abort, abort, returnOf } from "./commands.ts";
 import { finishingWait } from "./finishing.ts";
 import { gatesFor, isCleared, isFullyPromoted, wavesOf, withGates } from "./gates.ts";
 import { heldTarget, isNewer } from "./holds.ts";
@@ -46,6 +46,7 @@ export type Facts = {
   readonly exists: (version: ModelVersion) => boolean;
   /** Whether the name could serve it again: it is not rejected, and its store or a worker has it. */
   readonly isUsable: (version: ModelVersion) => boolean;
+  readonly locate?: Abort["locate"];
   /** Where it must be before the name switches. Undefined while that is unknown. */
   readonly placements: (next: Next) => readonly Placement[] | undefined;
   readonly loadWait: (next: Next) => LoadWait;
@@ -65,13 +66,13 @@ export function advance(before: NameState, facts: Facts): Step {
 /** Ends the rollout that has already moved this cluster's name, or aborts it. */
 function finish(state: NameState, facts: Facts): Step {
   const { finishing } = state;
-  const { plan, isUsable } = facts;
+  const { plan } = facts;
   if (finishing === undefined) return { state };
   if (plan === undefined || isRestored(state, facts.epoch)) return { state: withoutFinishing(state) };
   const { to, gates } = finishing;
   const ending = finishingWait(state, finishing, plan.atSites(to, gates), facts.workloadsOn(to));
   if (ending === undefined) return { state: withoutFinishing(state) };
-  const canReturn = (): boolean => returnOf(state, finishing, isUsable) !== undefined;
+  const canReturn = (): boolean => returnOf(state, finishing, facts) !== undefined;
   return mustAbort(state, gates, ending) && canReturn()
     ? { ...aborted(state, finishing.by, ending, facts), ending }
     : { state, ending };
@@ -128,10 +129,11 @@ function withoutTold(state: NameState, version: ModelVersion): NameState {
 }
 
 /** Approvals and times vouch for the same contents only. New ones start at the first wave, and the later waves go back. */
-function restartIfOverwritten(state: NameState, { presentOf, sites }: Plan, startedMs: number): NameState {
+function restartIfOverwritten(state: NameState, { presentOf, isLoadable, sites }: Plan, startedMs: number): NameState {
   const { next, serving, series } = state;
   const present = next && presentOf(next.to);
-  if (next === undefined || present === undefined) return state;
+  // A rollback may lead to earlier contents on purpose.
+  if (next === undefined || present === undefined || (next.kind === "manual" && isLoadable(next.to))) return state;
   const { to, kind, by, gates, epoch } = next;
   const [first] = wavesOf(next);
   if (hasSameContents(to, present))
@@ -251,9 +253,9 @@ function mustAbort({ pausedBy }: NameState, gates: Gates | undefined, wait: Wait
   return gates?.autoAbort === true && wait.hasMissedDeadline === true && pausedBy === undefined;
 }
 
-function aborted(state: NameState, by: string, wait: Wait, { isUsable, nowMs, epoch }: Facts): Step {
+function aborted(state: NameState, by: string, wait: Wait, { isUsable, locate, nowMs, epoch }: Facts): Step {
   const reason = describeState(wait) ?? wait.reason;
-  return { state: abort(state, { version: wait.to, reason, isUsable }, { by, nowMs, epoch }) };
+  return { state: abort(state, { version: wait.to, reason, isUsable, locate }, { by, nowMs, epoch }) };
 }
 
 /** A version whose workloads never became available is no place to return to. */

@@ -8,7 +8,6 @@ import {
   isSameVersion,
   type ModelVersion,
   versionsServed,
-  withoutContents,
 } from "../../base/models/aliases.ts";
 import { type Rejection, rolloutLimits } from "../../base/models/rollouts.ts";
 import { approveWaves, isFullyPromoted, wavesOf } from "./gates.ts";
@@ -190,17 +189,19 @@ export type Abort = {
   readonly reason?: string;
   /** Whether the name could serve an earlier version again. */
   readonly isUsable: (version: ModelVersion) => boolean;
+  /** See returns.ts. Default: no directory has changed. */
+  readonly locate?: ((version: ModelVersion) => ModelVersion | undefined) | undefined;
 };
 
 /** Rejects a version. The clusters that already serve it go back. Throws `not-found` if they have nowhere to go. */
-export function abort(state: NameState, { version, reason, isUsable }: Abort, operator: Operator): NameState {
+export function abort(state: NameState, { version, reason, ...returns }: Abort, operator: Operator): NameState {
   const { finishing, series, history, next } = state;
   const why = { isAbort: true, ...(reason !== undefined && { reason }) };
   if (finishing === undefined || !isSameVersion(finishing.to, version, series))
     return isSameVersion(next?.to, version, series)
       ? withoutNext(reject(state, [version], state.serving, operator, why))
       : reject(state, [version], state.serving, operator, why);
-  const to = returnOf(state, finishing, isUsable);
+  const to = returnOf(state, finishing, returns);
   if (to === undefined) {
     const remedy = "publish a version, or choose one with `headpond rollback --to`";
     throw new HeadpondError("not-found", `${labelOf(state)} has no earlier version to return to: ${remedy}`);
@@ -215,13 +216,15 @@ export function abort(state: NameState, { version, reason, isUsable }: Abort, op
 export function returnOf(
   { history, series }: NameState,
   { from, to }: Finishing,
-  isUsable: Abort["isUsable"],
+  { isUsable, locate = (version) => version }: Pick<Abort, "isUsable" | "locate">,
 ): ModelVersion | undefined {
-  const served = versionsServed(history, series).map(withoutContents);
+  const served = versionsServed(history, series);
   // A change to a directory, or a further name for the same contents, has taken the place of `from` in the history.
-  if (from !== undefined && (isSameOrChanged(from, to, series) || hasSameContents(from, to)))
-    return [...served.slice(0, -1), ...(hasSameContents(from, to) ? [] : [from])].findLast(isUsable);
-  return served.slice(0, served.findIndex((each) => isSameVersion(each, from, series)) + 1).findLast(isUsable);
+  const earlier =
+    from !== undefined && (isSameOrChanged(from, to, series) || hasSameContents(from, to))
+      ? [...served.slice(0, -1), ...(hasSameContents(from, to) ? [] : [from])]
+      : served.slice(0, served.findIndex((each) => isSameOrChanged(each, from, series)) + 1);
+  return earlier.flatMap((each) => locate(each) ?? []).findLast(isUsable);
 }
 
 export function pause(state: NameState, { by }: Operator): NameState {

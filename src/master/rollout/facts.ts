@@ -78,6 +78,10 @@ export type RolloutFacts = {
     readonly failure: string | undefined;
     readonly isHalfReplaced?: boolean;
   };
+  /** The files that are known to differ from the manifest of their version. */
+  readonly changesOf?: (version: Version) => readonly string[];
+  /** The commits that differ from a version only by housekeeping. */
+  readonly equivalentsOf?: (version: ModelVersion) => readonly string[];
   /** The selections with which a version has been loaded. */
   readonly selectionsOf: (path: Path) => readonly FileSelection[];
 

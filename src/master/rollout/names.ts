@@ -16,6 +16,7 @@ import { wavesOf } from "./gates.ts";
 import { loadWait } from "./load-waits.ts";
 import type { NameLoad, NameLoads } from "./name-loads.ts";
 import { type Plan, planOf } from "./plan.ts";
+import { locate } from "./returns.ts";
 import { loadWaitAtSite, stepAtSite } from "./site-names.ts";
 import { emptyName, isUnnamed, type NameState, type Next, rejectedBy, withoutVersion } from "./state.ts";
 import { withContents, withNotice } from "./store-changes.ts";
@@ -56,9 +57,11 @@ export function isUsable(
 /** The workloads of this cluster that follow a name, judged against the present files of a version. */
 export function workloadsOn({ series, name }: NameState, version: ModelVersion, loads: NameLoads): RolloutWorkload[] {
   const rows = loads.facts.workloadsOf(series).filter(({ alias }) => alias === name);
-  return rows.length === 0
-    ? []
-    : judgeWorkloads(rows, loads.views(version, series)[0]?.version.commit ?? version.commit);
+  if (rows.length === 0) return [];
+  const present = loads.views(version, series)[0]?.version;
+  const commit = present?.commit ?? version.commit;
+  const equivalents = rows.some((row) => row.commit !== commit) ? loads.facts.equivalentsOf?.(present ?? version) : [];
+  return judgeWorkloads(rows, commit, equivalents);
 }
 
 export function placementOf(load: NameLoad, { facts }: NameLoads): Placement {
@@ -131,6 +134,7 @@ function factsOf(state: NameState, others: readonly NameState[], plan: Plan | un
       exists(version) &&
       !isRejected(version) &&
       (versionsOf(version).every(isInStore) || loads.isCached(version, series)),
+    locate: (version) => locate(version, state, loads),
     placements,
     loadWait: (next) =>
       exists(next.to)

@@ -10,7 +10,7 @@ import type { NameLoads, View } from "./name-loads.ts";
 import type { SiteProgress } from "./site-progress.ts";
 import { type Gates, isUnnamed, type NameState } from "./state.ts";
 import { compareVersions } from "./version-order.ts";
-import { isSound, published, type Version } from "./versions.ts";
+import { isInStore, isSound, published, type Version } from "./versions.ts";
 
 export type Plan = {
   readonly by: string;
@@ -20,6 +20,7 @@ export type Plan = {
   readonly fallback: ModelVersion | undefined;
   /** What a version's directory has now, if that is published. */
   readonly presentOf: (version: ModelVersion) => ModelVersion | undefined;
+  readonly isLoadable: (version: ModelVersion) => boolean;
   /** Changes when the policies choose other workers. */
   readonly placement: string;
   /** For a rollout that starts now. */
@@ -72,6 +73,7 @@ export function planOf(state: NameState, loads: NameLoads): Plan | undefined {
     newest: isHeld ? heldAt : published(latest),
     fallback: published(sound.sort(compareVersions).at(-1)),
     presentOf: (version) => published(loads.presentOf(version, series)),
+    isLoadable: (version) => loads.views(version, series).some((view) => isInStore(view.version)),
     placement: policies.map(({ to }) => to).join(" "),
     gates: gatesOf(policies),
     needsRoom: (wanted) =>

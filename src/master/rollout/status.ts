@@ -4,10 +4,10 @@ import { defined } from "../../base/defined.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { isRejectedIn, type ModelVersion } from "../../base/models/aliases.ts";
 import type { Rejection, RolloutRow, RolloutStatus } from "../../base/models/rollouts.ts";
-import { previousOf } from "./commands.ts";
 import { timeLeftMs, wavesOf } from "./gates.ts";
 import type { NameLoads } from "./name-loads.ts";
 import { type Plan, planOf } from "./plan.ts";
+import { rollbackTarget } from "./returns.ts";
 import { ownRow, siteRow } from "./rows.ts";
 import { type NameState, pathOf, rejectedBy } from "./state.ts";
 import { storeFindings } from "./store-changes.ts";
@@ -51,7 +51,7 @@ export function statusOf(step: Step, names: readonly NameState[], loads: NameLoa
       ? { state: "failed", cause: "damaged", reason: store.defect }
       : summaryOf(step, rows)),
     ...store,
-    ...defined({ serving, next: next?.to ?? wait?.to, previous: previousOf(state, isRejected), pausedBy }),
+    ...defined({ serving, next: next?.to ?? wait?.to, previous: rollbackTarget(state, isRejected, loads), pausedBy }),
     ...positionOf(state),
     ...defined({
       pauseLeftMs: timeLeftMs(next, facts.nowMs),

@@ -4,7 +4,13 @@
  */
 
 import { defined } from "../../base/defined.ts";
-import { isRejectedIn, isSameVersion, type ModelVersion, withoutContents } from "../../base/models/aliases.ts";
+import {
+  hasSameContents,
+  isRejectedIn,
+  isSameVersion,
+  type ModelVersion,
+  withoutContents,
+} from "../../base/models/aliases.ts";
 import { describeChanged } from "../../base/models/published-files.ts";
 import { type RolloutStatus, versionText } from "../../base/models/rollouts.ts";
 import { changedNames, contentsOf } from "../models/needed-files.ts";
@@ -41,7 +47,14 @@ export function withNotice(before: NameState, after: NameState, loads: NameLoads
   const change =
     present === undefined ? `${textOf(after, from)} is no longer in the store` : changeOf(before, present, loads);
   if (from.path === to.path) return { ...after, notice: { isDefect: false, text: change } };
-  if (!isNewer(from, to, series)) return after;
+  const arrived = loads.presentOf(to, series);
+  const names = (arrived && isNewer(to, from, series) && loads.facts.changesOf?.(arrived)) || [];
+  if (names.length > 0) {
+    const text = `in ${textOf(after, to)}, ${describeChanged(names)} after its manifest was written`;
+    return { ...after, notice: { isDefect: false, text } };
+  }
+  // The same image may still have another tag.
+  if (!isNewer(from, to, series) || hasSameContents(from, to)) return after;
   const remedy = `to stay there, run \`headpond alias set ${labelOf(after)} ${textOf(after, to)}\``;
   return {
     ...after,

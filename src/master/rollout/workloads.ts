@@ -16,8 +16,11 @@ const worstFirst: readonly RolloutWorkload["state"][] = ["failed", "unknown", "p
 export function judgeWorkloads(
   rows: readonly (WorkloadReportRow & { readonly ageMs: number })[],
   commit: string | undefined,
+  equivalents: readonly (string | undefined)[] = [],
 ): RolloutWorkload[] {
-  return rows.map((row) => judged(row, commit)).sort((a, b) => rankOf(a) - rankOf(b) || b.wantedPods - a.wantedPods);
+  return rows
+    .map((row) => judged(row, equivalents.includes(row.commit) ? row.commit : commit))
+    .sort((a, b) => rankOf(a) - rankOf(b) || b.wantedPods - a.wantedPods);
 }
 
 /** Undefined if all are available. `subject` is what waits, e.g. `wave 1`. */

@@ -493,11 +493,12 @@ export function makeServices(context: MasterContext, parts: Components) {
     (next) => redacted(next, access, where),
     (next) => markImmutable(next, leadership),
     (next) => withReadLeases(next, { leases: readLeases, leadership }),
-    (next) => aliased(next, { aliases, leadership, versionDirectories, earlier, manifests }),
+    (next) =>
+      aliased(next, { aliases, leadership, versionDirectories, earlier, manifests, damageOf: parts.rollouts.damageOf }),
     (next) => guarded(next, { access, where, catchUp: () => leadership.barrier({}) }),
     (next) => declarations.guard(next),
     (next) => withAwaitedMounts(next, awaited),
-    (next) => pinnedReads(next, { trees, earlier, leadership, data, models, policies }),
+    (next) => pinnedReads(next, { trees, earlier, manifests, leadership, data, models, policies }),
     (next) => withStuckWrites(next, new StuckWrites(context.clock)),
     (next) => withBacklogLimit(next, { archiver, leadership }),
   ];

@@ -20,6 +20,8 @@ export type NameDependencies = {
   readonly aliases: AliasStore;
   readonly earlier: EarlierCommits;
   readonly manifests: Pick<Manifests, "compareBriefly" | "relist">;
+  /** What a policy has found, which counts also without a manifest. */
+  readonly damageOf: (version: { readonly path: Path; readonly commit: string }) => string | undefined;
   readonly leadership: Pick<Leadership, "barrier" | "namespace" | "mountOf" | "leads">;
 };
 
@@ -55,8 +57,8 @@ export async function namedRevision(
   const ask: Ask = async (path, revision) => handlers.revision({ ...request, path, revision }, context);
   const { isByVersion, ...reply } = await find(parsePath(request.path), request.revision, ask, context.signal, deps);
   // An earlier commit is served from caches, whatever has happened to its directory since.
-  if (!reply.current || (reply.path === request.path && reply.commit === request.revision)) return reply;
-  const { defect, changed = [] } = await manifests.compareBriefly(reply.path, context.signal);
+  if (!reply.current) return reply;
+  const { defect = deps.damageOf(reply), changed = [] } = await manifests.compareBriefly(reply.path, context.signal);
   if (defect !== undefined && defect !== stillUploading && !isRelisted) {
     await manifests.relist(reply.path, context.signal);
     return namedRevision(request, context, handlers, deps, true);

@@ -1,7 +1,9 @@
 /** Serves the earlier commit that an alias stays on, whatever its directory has now. It runs after authorization. */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
+import { usable } from "../../base/models/published-files.ts";
 import { normalizeSelection } from "../../base/models/selection.ts";
 import { type Path, parentPath, parsePath, relativePath } from "../../base/path.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -11,6 +13,7 @@ import { type AtCommit } from "../jobs/documents.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { keepsCommits } from "../models/commits.ts";
 import { type EarlierCommits, type Remains } from "../models/earlier-commits.ts";
+import { type Manifests } from "../models/manifests.ts";
 import type { Models } from "../models/models.ts";
 import type { PolicyService } from "../policies/policy-service.ts";
 import type { RevisionTrees } from "../policies/revision-trees.ts";
@@ -28,6 +31,7 @@ const notElsewhere = "its bytes are on the workers that have them, and cannot be
 
 export type PinnedDependencies = {
   readonly trees: RevisionTrees;
+  readonly manifests: Pick<Manifests, "compareBriefly">;
   readonly earlier: EarlierCommits;
   readonly leadership: Pick<Leadership, "readInfo" | "requireLeader" | "mountOf" | "namespace">;
   readonly data: Pick<DataService, "opened" | "located">;
@@ -37,7 +41,7 @@ export type PinnedDependencies = {
 
 export function pinnedReads(
   handlers: Handlers<MasterMethods>,
-  { trees, earlier, leadership, data, models, policies }: PinnedDependencies,
+  { trees, earlier, manifests, leadership, data, models, policies }: PinnedDependencies,
 ): Handlers<MasterMethods> {
   type PinnedRequest = { readonly path: string } & Pinned;
   const remainsOf = ({ root, commit }: Commit): Remains => earlier.remainsOf(root, trees.filesOf(root, commit));
@@ -64,6 +68,11 @@ export function pinnedReads(
   ): Promise<Request & AtCommit> => {
     const at = request[pinned];
     if (at === undefined) return request;
+    if (at.isNamed === true && earlier.contentsOf(at.root, at.commit) === earlier.contentsOf(at.root))
+      usable({
+        path: at.root,
+        ...defined({ defect: (await manifests.compareBriefly(at.root, context.signal)).defect }),
+      });
     const isEarlier = earlier.isVersionDirectory(at.root) || at.isNamed === true;
     if (keepsCommits(at.root, leadership) || (isEarlier && remainsOf(at).isLoadable)) {
       if ((request as { readonly pin?: boolean }).pin === true) await requireCurrent(request, context, notPinned);
@@ -146,7 +155,7 @@ export function pinnedReads(
 
 /** Clients try again, because the alias usually moves within seconds. */
 function lost(file: Path): HeadpondError {
-  const remedy = "wait until the alias has moved, and see `headpond rollout status`";
+  const remedy = "the alias must move first. If `headpond rollout status` shows that it waits, resume or promote it";
   return new HeadpondError(
     "unavailable",
     `${file} has changed in its store, and no worker has its earlier contents: ${remedy}`,

@@ -19,6 +19,7 @@ import type { Rollouts } from "../policies/make-rollouts.ts";
 import { abort, noRollout, type Operator, pause, promote, resume } from "../rollout/commands.ts";
 import type { NameLoads } from "../rollout/name-loads.ts";
 import { isUsable, stepOf } from "../rollout/names.ts";
+import { locate } from "../rollout/returns.ts";
 import { emptyName, isUnnamed, type NameState, pathOf } from "../rollout/state.ts";
 import { abortable, positionOf, statusOf } from "../rollout/status.ts";
 import type { Step } from "../rollout/waits.ts";
@@ -113,7 +114,11 @@ export class RolloutService {
         if (version === undefined) throw noRollout(now);
         return abort(
           now,
-          { version, isUsable: (each) => isUsable(each, now, aliases.names.of(name.series), loads) },
+          {
+            version,
+            isUsable: (each) => isUsable(each, now, aliases.names.of(name.series), loads),
+            locate: (each) => locate(each, now, loads),
+          },
           operator,
         );
       }

@@ -213,6 +213,15 @@ describe("a rollout with waves", () => {
     assert.equal((await status())?.warning, undefined);
   });
 
+  it("counts pods on the commit from before some housekeeping as up to date", async () => {
+    const { model, status, follow } = await begin("tidied", {});
+    await follow();
+    const before = (await status(eu))?.serving?.commit;
+    home.put(`${model}/v1/README.md`, "notes");
+    await home.until("eu has the new commit", async () => (await status(eu))?.serving?.commit !== before);
+    assert.equal((await status(eu))?.rows[0]?.workloads?.[0]?.state, "available");
+  });
+
   it("waits for the pods of a site that reads the model on demand, and aborts if they crash", async (t) => {
     const options = { waves: waves.slice(1), siteTo: "label:pool=none", autoAbort: true };
     const { model, put, shows, steer, follow, report } = await begin("on-demand", options);
