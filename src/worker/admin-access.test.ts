@@ -18,6 +18,7 @@ test("only a caller that may read everything sees the names of other models", as
   const admin = new WorkerAdmin({
     metrics,
     status: { report: () => report, expiredCertificate: () => undefined },
+    cache: { hasUsableDrive: true },
     binding: { isBound: true },
     access: { isOn: true, firstContact: undefined },
     // The header names the directory that the caller may read.

@@ -7,13 +7,15 @@ import { NodeClock } from "../io/node-clock.ts";
 import { WorkerAdmin } from "./admin.ts";
 import type { WorkerReport } from "./status.ts";
 
-test("a full cache makes a worker ready only after its first attachment, and not with an expired certificate", async (context) => {
-  const report = { capacityBytes: 1, files: 1, problems: [], masters: [] } as unknown as WorkerReport;
+test("a full cache makes a worker ready only after its first attachment, and not without a drive or with an expired certificate", async (context) => {
+  const report = { capacityBytes: 1, files: 1, problems: ["/a hangs"], masters: [] } as unknown as WorkerReport;
   const certificate: { expired?: string } = {};
   const binding = { isBound: false };
+  const cache = { hasUsableDrive: true };
   const admin = new WorkerAdmin({
     metrics: new Metrics(),
     status: { report: () => report, expiredCertificate: () => certificate.expired },
+    cache,
     binding,
     access: { isOn: false, firstContact: undefined },
   });
@@ -27,6 +29,8 @@ test("a full cache makes a worker ready only after its first attachment, and not
   assert.match(await (await fetch(url)).text(), /has not attached to any master since it started/);
   binding.isBound = true;
   assert.equal(await (await fetch(url)).text(), "ready\n");
+  cache.hasUsableDrive = false;
+  assert.equal(await (await fetch(url)).text(), "no cache directory is in service: /a hangs\n");
   certificate.expired = "the TLS certificate expired";
   const response = await fetch(url);
   assert.deepEqual([response.status, await response.text()], [503, "the TLS certificate expired\n"]);

@@ -7,6 +7,7 @@ import { type Path, rootPath } from "../base/path.ts";
 import type { HttpRequest } from "../io/http/request.ts";
 import type { HttpResponse } from "../io/http/response.ts";
 import type { Metrics } from "../io/metrics.ts";
+import { type BlockCache } from "./cache/block-cache.ts";
 import type { ClusterBinding } from "./masters/cluster-binding.ts";
 import type { AccessState } from "./serve/access-state.ts";
 import type { WorkerReport, WorkerStatus } from "./status.ts";
@@ -21,6 +22,7 @@ type StatusReader = {
 export type WorkerAdminOptions = {
   readonly metrics: Metrics;
   readonly status: Pick<WorkerStatus, "report" | "expiredCertificate">;
+  readonly cache: Pick<BlockCache, "hasUsableDrive">;
   readonly binding: Pick<ClusterBinding, "isBound">;
   readonly access: Pick<AccessState, "isOn" | "firstContact">;
   /** Called only while access control is on. Rejects for an invalid token. Absent: no client can be authenticated. */
@@ -38,13 +40,12 @@ export class WorkerAdmin {
     if (request.method !== "GET" && request.method !== "HEAD") {
       throw new HeadpondError("unsupported", `${request.method} ${request.path}: this port is read-only`);
     }
-    const { status, access, metrics } = this.#options;
+    const { status, metrics } = this.#options;
     switch (request.path) {
       case "/healthz":
         return response.text(200, "ok\n");
       case "/readyz": {
-        const reason =
-          status.expiredCertificate() ?? unreadiness(status.report(), access.isOn, this.#options.binding.isBound);
+        const reason = status.expiredCertificate() ?? unreadiness(status.report(), this.#options);
         return reason === undefined ? response.text(200, "ready\n") : response.text(503, `${reason}\n`);
       }
       case "/metrics":
@@ -87,10 +88,9 @@ export class WorkerAdmin {
  */
 function unreadiness(
   { capacityBytes, problems, masters, files }: WorkerReport,
-  isLimited: boolean,
-  hasAttached: boolean,
+  { access: { isOn: isLimited }, binding: { isBound: hasAttached }, cache }: WorkerAdminOptions,
 ): string | undefined {
-  if (capacityBytes === 0)
+  if (capacityBytes === 0 || !cache.hasUsableDrive)
     return `no cache directory is in service: ${isLimited ? "see /v1/status" : problems.join("; ")}`;
   if (hasAttached && (files > 0 || masters.some((master) => master.attached))) return undefined;
   const reasons = masters.map(({ name, problem = "no answer yet" }) => `${name}: ${problem}`).join("; ");

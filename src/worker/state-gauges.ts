@@ -6,7 +6,7 @@ import type { Metrics } from "../io/metrics.ts";
 import type { BlockCache } from "./cache/block-cache.ts";
 
 export type StateGauges = {
-  readonly cache: Pick<BlockCache, "directories" | "list">;
+  readonly cache: Pick<BlockCache, "directories" | "list" | "hungDrives">;
   readonly unevictableBytes: () => number;
   readonly sentBytes: () => ReadonlyMap<string, number>;
   readonly problemCount: () => number;
@@ -48,9 +48,21 @@ export function addStateGauges(metrics: Metrics, parts: StateGauges): void {
         value: watchdog.idleMs / 1000,
       })),
   );
+  metrics.gauge(
+    "headpond_worker_displaced_bytes",
+    "Bytes that stay on a drive that hangs or has hung, while new starts use a copy on another drive.",
+    () => parts.cache.hungDrives.displaced.reduce((sum, file) => sum + file.heldBytes, 0),
+  );
+  metrics.totalVector(
+    "headpond_worker_directory_failures_total",
+    "How often a cache directory has gone out of service. It returns by itself when its drive works.",
+    ["directory"],
+    () =>
+      parts.cache.directories.map(({ path, failureCount }) => ({ labels: { directory: path }, value: failureCount })),
+  );
   metrics.totalVector(
     "headpond_worker_background_sync_failures_total",
-    "Failed background syncs. Their pages are written again, and the directory takes only direct writes until a restart.",
+    "Failed background syncs. Their pages are written again, and the directory takes only direct writes for ten minutes.",
     ["directory"],
     () =>
       parts.cache.directories.map(({ path, backgroundSync }) => ({

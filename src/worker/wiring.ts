@@ -98,6 +98,7 @@ export function makeWorker(opened: OpenedWorker) {
   const admin = new WorkerAdmin({
     metrics: opened.metrics,
     status,
+    cache: opened.cache,
     binding: masters.binding,
     access: opened.access,
     callerOf: opened.callerOf,

@@ -59,3 +59,6 @@ export function recognizeProblem(code: string | undefined, message: string | und
   if (code !== undefined) return problemCodes.find((known) => known === code);
   return problemCodes.find((known) => message?.includes(knownProblems[known].phrase));
 }
+
+/** Part of the problem that a worker of any release reports for a failed cache directory. */
+export const outOfService = "its files are out of service";

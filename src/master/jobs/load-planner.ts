@@ -31,6 +31,8 @@ export type PlannedWorker = {
   readonly place: Place;
   readonly labels?: Labels;
   readonly capacityBytes: number;
+  /** Its capacity is smaller than usual. */
+  readonly hasFailedDrive?: boolean;
   /** It sends and receives encoded blocks. */
   readonly encodes?: boolean;
   /** Cached bytes that cannot be evicted (pinned or being read). */
@@ -332,7 +334,11 @@ export class LoadPlanner {
     const { id, capacityBytes, keptBytes = 0, fileBytesMax = Number.POSITIVE_INFINITY } = worker;
     // The capacity shrinks when other programs fill the disk, but what is cached needs no space.
     if (this.#cachedOn(worker) >= this.#bytes) return quotaProblemOf(worker);
+    const untilRepair = worker.hasFailedDrive === true && {
+      reason: `worker ${id} has no space for the load while one of its drives is out of service: see headpond doctor`,
+    };
     if (this.#largest !== undefined && this.#largest.sizeBytes > fileBytesMax) {
+      if (untilRepair) return untilRepair;
       const { path, sizeBytes } = this.#largest;
       const reason =
         `${path} has ${formatBytes(sizeBytes)} (${sizeBytes} B), and the largest cache directory of worker ${id} ` +
@@ -344,6 +350,7 @@ export class LoadPlanner {
     const quotaProblem = this.#bytes > capacityBytes ? undefined : quotaProblemOf(worker);
     if (quotaProblem !== undefined) return quotaProblem;
     if (this.#bytes + othersBytes + promisedBytes <= capacityBytes) return undefined;
+    if (untilRepair) return untilRepair;
     const excess = this.#bytes > capacityBytes ? `, ${tooLarge.model}` : "";
     const owners = othersBytes + promisedBytes === 0 ? undefined : worker.owners?.();
     const taken = [

@@ -10,14 +10,17 @@ export const backgroundSyncLimits = {
   quietMs: 1000,
   /** They begin after this long in any case, like the kernel's own by default. */
   delayMsMax: 30_000,
+  /** After a failed sync, the directory takes only direct writes for this long, because their errors show at once. */
+  directAfterFailureMs: 600_000,
 } as const;
 
 /** `sync` must not reject. */
 type File = { sync(): Promise<void> };
 
 export class BackgroundSync {
-  /** Syncs that have failed. After the first, the directory takes only direct writes, whose errors show at once. */
+  /** Syncs that have failed. */
   failures = 0;
+  #failedMs = Number.NEGATIVE_INFINITY;
   readonly #clock: Clock;
   /** With the monotonic time at which each was added; oldest first. */
   readonly #waiting = new Map<File, number>();
@@ -28,6 +31,15 @@ export class BackgroundSync {
 
   constructor(clock: Clock) {
     this.#clock = clock;
+  }
+
+  get hasFailedRecently(): boolean {
+    return this.#clock.monotonicMs() - this.#failedMs < backgroundSyncLimits.directAfterFailureMs;
+  }
+
+  noteFailure(): void {
+    this.failures++;
+    this.#failedMs = this.#clock.monotonicMs();
   }
 
   /** The file has unsynced blocks, and is being written or hashed. */

@@ -22,6 +22,7 @@ import { emptyIndexState, type IndexState } from "./block-index.ts";
 import { CacheDirectory, type CacheDirectoryOptions } from "./cache-directory.ts";
 import { CacheReads } from "./cache-reads.ts";
 import { CachedFile } from "./cached-file.ts";
+import { DriveReturns } from "./drive-returns.ts";
 import { type CacheEvents, noListener } from "./events.ts";
 import type { KnowsContent } from "./former-cluster.ts";
 import { type Forgotten, HungDrives } from "./hung-drives.ts";
@@ -33,6 +34,7 @@ import { wholePages } from "./pack-format.ts";
 import type { PackPlace } from "./packs.ts";
 import { PageCacheBudget } from "./page-cache-budget.ts";
 import { latestFirst, recoverFiles } from "./recover-files.ts";
+import { type Recovery } from "./recovery.ts";
 import { saveVerifications } from "./saved-verifications.ts";
 import { ScratchSpace } from "./scratch-space.ts";
 import { SharedSpace } from "./shared-space.ts";
@@ -89,6 +91,7 @@ export class BlockCache {
   /** To be freed when the last reader leaves. */
   readonly #freedWhenIdle = new Set<CachedFile>();
   readonly #leftovers: Leftovers;
+  readonly #returns: DriveReturns;
   readonly #admissions: Admission;
   readonly #space: CacheSpace;
   #exports: CacheExports | undefined;
@@ -167,6 +170,14 @@ export class BlockCache {
       drop: (file) => this.#drop(file),
       onReplaced: () => this.reads.clear(),
     });
+    this.#returns = new DriveReturns({
+      clock: options.clock,
+      directories: this.#directories,
+      admission: this.#admission,
+      staging: this.staging,
+      clusterId: () => this.#owner.boundId ?? this.clusterId,
+      admit: (directory, found) => this.#readmit(directory, found),
+    });
     this.#admissions = new Admission({
       lock: this.#admission,
       space: this.#space,
@@ -206,6 +217,7 @@ export class BlockCache {
       cache.#space.noteExports();
       await cache.#space.shrinkToFit();
       cache.#scheduleSpaceCheck(spaceCheckMs);
+      cache.#returns.start();
       if (cache.#directories.every((directory) => directory.state === "failed")) {
         throw new HeadpondError(
           "unavailable",
@@ -231,6 +243,11 @@ export class BlockCache {
   /** For the status page and the masters. */
   problems(): readonly string[] {
     return this.#directories.flatMap((directory) => directory.problem ?? []);
+  }
+
+  /** False while every drive has failed or hangs. */
+  get hasUsableDrive(): boolean {
+    return this.#directories.some(({ isUsable, watchdog }) => isUsable && !watchdog.isHung);
   }
 
   /** Also returns a version that has no cached block yet. */
@@ -349,6 +366,7 @@ export class BlockCache {
     this.#spaceCheckTimer?.clear();
     this.reads.close();
     this.hungDrives.close();
+    this.#returns.close();
     await this.staging.close();
     for (const [directory, files] of Map.groupBy(this.#files.values(), (file) => file.directory)) {
       await directory.whileUsable(saveVerifications(directory, files, this.#clock)).catch((error: unknown) => {
@@ -535,20 +553,36 @@ export class BlockCache {
   #onDirectoryFailed(directory: CacheDirectory): void {
     const files = [...this.#files.values()].filter((file) => file.directory === directory);
     this.#exports?.noteFailed(directory);
-    for (const { file } of [...this.#forget(files), ...this.hungDrives.takeAll(directory)]) void file.salvage();
+    this.#returns.noteFailed(directory, [...this.#forget(files), ...this.hungDrives.takeAll(directory)]);
   }
 
-  #recover(directory: CacheDirectory): Promise<void> {
-    return recoverFiles(directory, {
-      clock: this.#clock,
-      logger: this.#logger,
-      cached: this.#files,
-      drop: (file) => this.#drop(file),
-      add: (...recovered) => {
-        this.#owner.unclaimed.add(directory);
-        return this.#add(directory, ...recovered);
+  /** Its files are not READY until they have been verified. */
+  async #readmit(directory: CacheDirectory, found: Recovery): Promise<void> {
+    await this.#recover(directory, found);
+    const files = [...this.list()].filter((file) => file.directory === directory);
+    for (const file of files) if (file.isComplete) file.distrust();
+    if (directory.state !== "failed") await directory.joinSharedSpace();
+    if (directory.state !== "failed") await this.#exports?.noteReturned(directory);
+    this.#space.noteExports();
+    for (const file of files) if (!file.isGone) this.#announce(file);
+  }
+
+  #recover(directory: CacheDirectory, returned?: Recovery): Promise<void> {
+    return recoverFiles(
+      directory,
+      {
+        clock: this.#clock,
+        logger: this.#logger,
+        cached: this.#files,
+        drop: (file) => this.#drop(file),
+        add: (...recovered) => {
+          if (directory.state === "failed") throw directory.failure();
+          if (this.#owner.boundId === undefined) this.#owner.unclaimed.add(directory);
+          return this.#add(directory, ...recovered);
+        },
       },
-    });
+      returned,
+    );
   }
 
   #noteIdle(file: CachedFile): void {

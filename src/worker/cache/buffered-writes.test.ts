@@ -18,6 +18,7 @@ import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { backgroundSyncLimits } from "./background-sync.ts";
 import { BlockCache } from "./block-cache.ts";
 import type { CachedFile } from "./cached-file.ts";
+import { driveReturnMs } from "./drive-returns.ts";
 import { refusedSyncsMax } from "./durable-marks.ts";
 
 const blockBytes = 32 * 1024;
@@ -208,6 +209,65 @@ test("a reader keeps an unsynced file whose pages reach the drive, although its 
   file.directory.fail(new Error("a test"));
   await clock.advance(quietMs);
   assert.equal((await storage.stat(file.dataPath)).sizeBytes, file.descriptor.sizeBytes);
+});
+
+test("a failed directory returns with its files once it takes writes, and later if it has failed again", async () => {
+  const { cache, clock, disk, load, get } = await start(new MemoryDisk());
+  const { directory } = await load(1);
+  const usage = cache.usage();
+  const heal = disk.inject({ ...failingSync, path: "probe" });
+  directory.fail(new Error("a test"));
+  await clock.advance(3 * driveReturnMs);
+  assert.match(cache.problems().join(), /out of service \(last check: EIO\)/);
+  heal();
+  await clock.advance(driveReturnMs);
+  assert.deepEqual([cache.usage(), cache.problems()], [usage, []]);
+  const file = get(1) ?? assert.fail();
+  assert.ok(file.isSuspect, "it is not READY before it is verified");
+  for (const block of blocksOf(file)) await file.readBlock(block, buffer);
+  directory.fail(new Error("a test"));
+  for (const state of ["failed", "healthy"]) {
+    await clock.advance(driveReturnMs);
+    assert.equal(directory.state, state);
+  }
+});
+
+test("a file with lost pages does not return with a drive that had refused its truncation", async () => {
+  const storage = new MemoryDisk();
+  const { clock, disk, load, get } = await start(storage);
+  const file = await load(1);
+  const reader = await storage.open(file.dataPath, "read");
+  const heals = [disk.inject(failingSync), disk.inject({ ...failingSync, operation: "open" })];
+  file.directory.fail(new Error("a test"));
+  await clock.advance(quietMs);
+  for (const heal of heals) heal();
+  await clock.advance(driveReturnMs);
+  assert.deepEqual([file.directory.state, get(1), await reader.read(buffer, 0)], ["healthy", undefined, 0]);
+});
+
+test("a failed directory stays out if the worker has joined another cluster meanwhile", async () => {
+  const { cache, clock, load } = await start(new MemoryDisk());
+  await cache.bindCluster("first", async () => true);
+  (await load(1)).directory.fail(new Error("a test"));
+  await cache.bindCluster("second", async () => true);
+  await clock.advance(driveReturnMs);
+  assert.match(cache.problems().join(), /not those of this cluster: restart the worker/);
+});
+
+test("rare read errors never fail a directory, and buffered writes resume after a failed sync", async () => {
+  const { clock, disk, load } = await start(new MemoryDisk());
+  const { directory } = await load(1);
+  disk.inject({ ...failingSync, times: 1 });
+  await clock.advance(2 * quietMs);
+  assert.equal((await load(2)).hasUnsyncedBlocks, false);
+  for (let error = 0; error < 4; error++) {
+    directory.readFailed(new Error("a test"));
+    await clock.advance(backgroundSyncLimits.directAfterFailureMs);
+  }
+  assert.deepEqual(
+    [directory.failureCount, directory.problem, (await load(3)).hasUnsyncedBlocks],
+    [0, undefined, true],
+  );
 });
 
 test("verification survives clean restarts for 24 hours, but no change of the file and no crash", async (t) => {

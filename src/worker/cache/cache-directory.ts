@@ -1,6 +1,6 @@
 /**
  * One cache directory, with its capacity, lock, identity and state. In state `failed` (a disk error) its files, exports
- * and leases are out of service and it takes no new ones, but the worker keeps running. In state `full` (ENOSPC below
+ * and leases are out of service and it takes no new ones, until it works again (drive-returns.ts). In state `full` (ENOSPC below
  * the capacity) fills stop until there is space again, and reads continue. A drive that only hangs has not failed
  * (hung-drives.ts). The capacity follows the free space (shared-space.ts).
  *
@@ -8,8 +8,9 @@
  * `packs/<number>.pack`.
  */
 
-import { errnoOf, HeadpondError, isMissingFile, messageOf } from "../../base/errors.ts";
+import { errnoOf, HeadpondError, isHeadpondError, isMissingFile, messageOf } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
+import { outOfService } from "../../base/status/problem-codes.ts";
 import { formatBytes, GiB, KiB, MiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import { type Disk, type DiskLock, isFullDisk, replaceFile } from "../../io/disk/disk.ts";
@@ -27,8 +28,9 @@ const fullRetryMs = 5000;
 const fullFreeBytes = 16 * MiB;
 /** Below this fraction of the configured capacity, the directory reports a problem. */
 const shortShare = 0.9;
-/** Read errors before the disk counts as failed. A single error only costs its block. */
+/** Read errors within `readErrorsForMs` before the disk counts as failed. A single error only costs its block. */
 const readErrorsMax = 3;
+const readErrorsForMs = 600_000;
 
 /** Indexes and pack tables up to this size do not count against the capacity, so that data can fill it exactly. */
 const metadataAllowanceBytes = 256 * KiB;
@@ -68,10 +70,12 @@ export class CacheDirectory implements Tenant {
   readonly disk: Disk;
   readonly watchdog: DriveWatchdog;
   /** Its small files. */
-  readonly packs: Packs;
+  packs: Packs;
+  /** How often it has gone out of service. */
+  failureCount = 0;
   readonly backgroundSync: BackgroundSync;
   readonly boot: Boot | undefined;
-  /** Called once, when the directory has failed. */
+  /** Called when the directory has failed. */
   onFailed: (directory: CacheDirectory) => void = () => {};
   /** Called when a write found the file system full. */
   onFull: () => void = () => {};
@@ -102,7 +106,9 @@ export class CacheDirectory implements Tenant {
   #nextSync: Promise<void> | undefined;
   /** Set while the file system is full. */
   #full: Timer | undefined;
-  #readErrors = 0;
+  #readErrorsMs: number[] = [];
+  /** Why the last attempt to return it to service has failed. */
+  #obstacle: string | undefined;
   #hasSetAside = false;
   /** The file system, and the inodes of `versions` and `lock`, when they were set up. */
   #layout:
@@ -123,22 +129,29 @@ export class CacheDirectory implements Tenant {
     this.path = options.path;
     this.givenBytes = options.capacityBytes;
     this.#capacityBytes = options.capacityBytes ?? 0;
-    this.watchdog = new DriveWatchdog(clock, { onHung: () => this.onHung(), probe: () => this.#probe() });
+    this.watchdog = new DriveWatchdog(clock, {
+      onHung: () => this.onHung(),
+      probe: () => void this.#probe().catch((error: unknown) => this.writeFailed(error)),
+    });
     this.disk = watchedDisk(disk, this.watchdog.watch);
     this.#unwatchedDisk = disk;
     this.boot = boot;
     this.#buffersWrites = buffersWrites && boot !== undefined;
     this.backgroundSync = new BackgroundSync(clock);
-    this.packs = new Packs({
+    this.packs = this.#makePacks();
+    this.#sharedSpace = sharedSpace;
+    this.#clock = clock;
+    this.#logger = logger.child({ directory: options.path });
+  }
+
+  #makePacks(): Packs {
+    return new Packs({
       disk: this.disk,
       path: `${this.path}/packs`,
       clusterId: () => this.#nextClusterId ?? this.#identity.clusterId,
       packBytesMax: () => Math.min(GiB, Math.max(metadataAllowanceBytes, this.#capacityBytes * packShare)),
       onFailed: (error) => this.fail(error),
     });
-    this.#sharedSpace = sharedSpace;
-    this.#clock = clock;
-    this.#logger = logger.child({ directory: options.path });
   }
 
   /** Holds files that restored masters did not know (former-cluster.ts), until an operator removes them. */
@@ -165,13 +178,16 @@ export class CacheDirectory implements Tenant {
   }
 
   get problem(): string | undefined {
-    if (this.#failure !== undefined) return `${this.path}: ${this.#failure}; its files are out of service`;
+    if (this.#failure !== undefined) {
+      const lastCheck = this.#obstacle === undefined ? "" : ` (last check: ${this.#obstacle})`;
+      return `${this.path}: ${this.#failure}; ${outOfService}${lastCheck}`;
+    }
     if (this.watchdog.isStalled) return `${this.path}: ${noProgress(this.watchdog.idleMs)}: check the drive`;
     if (this.state === "full") return `${this.path}: no space, fills stopped`;
     if (this.#capacityBytes > 0 && !this.#isShort) {
       const aside = `${this.setAsidePath} has files that restored or new masters did not know: copy back what is wanted, and delete it`;
-      const unwritten = `${this.path}: a background write has failed since the start: check the drive, and restart the worker`;
-      if (this.backgroundSync.failures > 0) return unwritten;
+      const unwritten = `${this.path}: a background write has failed recently: check the drive`;
+      if (this.backgroundSync.hasFailedRecently) return unwritten;
       return this.#hasSetAside ? aside : undefined;
     }
     const capacity = this.givenBytes === undefined ? "the cache" : `a capacity of ${formatBytes(this.givenBytes)}`;
@@ -270,33 +286,55 @@ export class CacheDirectory implements Tenant {
   }
 
   get takesBufferedWrites(): boolean {
-    return this.#buffersWrites && this.backgroundSync.failures === 0;
+    return this.#buffersWrites && !this.backgroundSync.hasFailedRecently;
   }
 
   /** Locks the directory. Throws `unavailable` if another process has it. A disk error makes it `failed`. */
   async open(): Promise<void> {
-    try {
-      await this.disk.makeDirectory(this.versionsPath);
-      this.watchdog.useCounters(await this.#unwatchedDisk.driveCounters?.(this.path));
-      // A durable file is of no use if the entry of its directory is lost.
-      await this.disk.syncDirectory(this.path);
-      const parent = this.path.slice(0, this.path.lastIndexOf("/"));
-      await this.disk.syncDirectory(parent || "/").catch(() => {});
-      this.#lock = await this.disk.lock(this.#lockPath);
-    } catch (error) {
+    await this.#open().catch((error: unknown) => {
+      if (isHeadpondError(error, "unavailable")) throw error;
       this.fail(error);
-      return;
-    }
+    });
+  }
+
+  async #open(): Promise<void> {
+    await this.disk.makeDirectory(this.versionsPath);
+    this.watchdog.useCounters(await this.#unwatchedDisk.driveCounters?.(this.path));
+    // A durable file is of no use if the entry of its directory is lost.
+    await this.disk.syncDirectory(this.path);
+    const parent = this.path.slice(0, this.path.lastIndexOf("/"));
+    await this.disk.syncDirectory(parent || "/").catch(() => {});
+    this.#lock ??= await this.disk.lock(this.#lockPath);
     if (this.#lock === undefined) {
       throw new HeadpondError("unavailable", `${this.path} is in use by another worker: give each its own directory`);
     }
-    try {
-      this.#identity = await this.#readIdentity();
-      this.#layout = await this.#readLayout();
-      await this.checkSetAside();
-    } catch (error) {
-      this.fail(error);
-    }
+    this.#identity = await this.#readIdentity();
+    this.#layout ??= await this.#readLayout();
+    await this.checkSetAside();
+  }
+
+  /** Prepares a failed directory for its recovery. Throws unless its drive takes a synced write. */
+  async reopen(): Promise<void> {
+    const device = this.#layout?.device;
+    // After an unmount, the cache must not fill the file system below.
+    if (device !== undefined && (await this.disk.space(this.path)).device !== device)
+      throw new Error("it is on another file system now: restart the worker to use that");
+    await this.#open();
+    await this.#probe();
+    await this.packs.close().catch(() => {});
+    this.packs = this.#makePacks();
+  }
+
+  noteObstacle(error: unknown): void {
+    this.#obstacle = errnoOf(error) ?? messageOf(error);
+  }
+
+  /** Ends the state `failed`. */
+  resume(): void {
+    this.#failure = undefined;
+    this.#obstacle = undefined;
+    this.#readErrorsMs = [];
+    this.#logger.info("the cache directory is in service again");
   }
 
   /**
@@ -428,14 +466,17 @@ export class CacheDirectory implements Tenant {
   }
 
   readFailed(error: unknown): void {
-    this.#readErrors++;
-    this.#logger.error("a read failed", { error: String(error), readErrors: this.#readErrors });
-    if (this.#readErrors >= readErrorsMax) this.fail(error);
+    const nowMs = this.#clock.monotonicMs();
+    this.#readErrorsMs = [...this.#readErrorsMs.filter((atMs) => nowMs - atMs < readErrorsForMs), nowMs];
+    const readErrors = this.#readErrorsMs.length;
+    this.#logger.error("a read failed", { error: String(error), readErrors });
+    if (readErrors >= readErrorsMax) this.fail(error);
   }
 
   fail(error: unknown): void {
     if (this.#failure !== undefined) return;
     this.#failure = `failed (${error instanceof HeadpondError ? error.message : (errnoOf(error) ?? String(error))})`;
+    this.failureCount++;
     this.#sharedSpace.leave(this);
     this.#logger.error("the cache directory failed: its files are out of service", { error: String(error) });
     this.onFailed(this);
@@ -467,11 +508,9 @@ export class CacheDirectory implements Tenant {
     return this.#removalCount > 0;
   }
 
-  #probe(): void {
-    const path = `${this.path}/probe`;
-    replaceFile(this.disk, path, Uint8Array.of(0))
-      .then(() => this.disk.unlink(path))
-      .catch((error: unknown) => this.writeFailed(error));
+  async #probe(): Promise<void> {
+    await replaceFile(this.disk, `${this.path}/probe`, Uint8Array.of(0));
+    await this.disk.unlink(`${this.path}/probe`);
   }
 
   /** The error for users of a failed directory. */

@@ -382,6 +382,13 @@ export class CachedFile {
     else await this.#records.salvage();
   }
 
+  /** After `salvage`: leaves the file to the next recovery of its directory. Throws disk errors. */
+  async retire(): Promise<void> {
+    this.#removed = true;
+    await this.#discarded?.repeat();
+    await this.#records.retire();
+  }
+
   /** See `discard`. */
   get isDiscarded(): boolean {
     return this.#discarded !== undefined;

@@ -11,6 +11,7 @@ import type { CacheDirectory } from "./cache-directory.ts";
 export class DiscardedData {
   /** Never rejects. It may not resolve if the drive hangs. */
   readonly truncated: Promise<void>;
+  readonly #truncate: () => Promise<void>;
   #file: DiskFile | undefined;
   #isFinished = false;
 
@@ -21,8 +22,20 @@ export class DiscardedData {
       // Under its name, it would get its length back when it is next opened.
       await unlinkIfThere(disk, path);
     };
+    this.#truncate = async () => {
+      await closeAfter(await disk.open(path, "write"), (file) => file.truncate(0));
+      await unlinkIfThere(disk, path);
+    };
     this.truncated = truncate().catch((error: unknown) => {
       if (!isMissingFile(error)) logger.error("a damaged file cannot be truncated: stop its readers", { path, error });
+    });
+  }
+
+  /** For a drive that may have refused the first attempt, while no other file has the name. Throws disk errors. */
+  async repeat(): Promise<void> {
+    await this.truncated;
+    await this.#truncate().catch((error: unknown) => {
+      if (!isMissingFile(error)) throw error;
     });
   }
 

@@ -69,6 +69,7 @@ test("a worker's only drive is reported while it hangs, and serves again afterwa
   const { cache, clock, synced, resume } = await stuck(["/a"]);
   await clock.advance(10 * hungMs);
   assert.match(cache.problems().join(), /completed no request/);
+  assert.equal(cache.hasUsableDrive, false);
   resume();
   await clock.advance(2 * checkMs);
   assert.deepEqual([await synced, cache.problems()], ["synced", []]);

@@ -191,6 +191,13 @@ export class DurableMarks {
     if (this.#failures > 0 || this.#unwritten !== undefined) throw new Error("the drive has refused its pages");
   }
 
+  /** Leaves the blocks of `syncLast` to the directory's next recovery. Throws disk errors. */
+  async recordLast(): Promise<void> {
+    const { state, blocks } = this.#deps;
+    if (this.deferredCount > 0) await this.#unsyncedIndex?.update(() => ({ ...state, durable: blocks.present }));
+    this.#unsyncedIndex = undefined;
+  }
+
   async #writeOut(batch: readonly BlockIndex[]): Promise<void> {
     const { clock, state, background, isGone, withData } = this.#deps;
     const { blockSizeBytes } = state.descriptor;
@@ -238,7 +245,7 @@ export class DurableMarks {
   /** The kernel reports a failed write once, and then treats its pages as clean: another sync would prove nothing. */
   async #writeAgain(batch: readonly BlockIndex[], error: unknown): Promise<void> {
     const { directory, rewrite, onUnwritable } = this.#deps;
-    directory.backgroundSync.failures++;
+    directory.backgroundSync.noteFailure();
     this.#unwritten = undefined;
     this.#unmarked = [...batch, ...this.#unmarked];
     if (++this.#failures >= refusedSyncsMax) onUnwritable(error);

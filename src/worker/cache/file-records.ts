@@ -209,6 +209,15 @@ export class FileRecords<File extends Owner> {
     await this.#marks.syncLast().catch((error: unknown) => this.#file.discard(error));
   }
 
+  async retire(): Promise<void> {
+    const { directory, id } = this.#file;
+    await this.index.settle();
+    // A failed update may have left it behind.
+    if (this.#file.hasUnsyncedBlocks) await unlinkIfThere(directory.disk, `${directory.unsyncedIndexPath(id)}.new`);
+    await this.#durableMarks?.recordLast();
+    await this.#file.closeHandles().catch(() => {});
+  }
+
   async remove(): Promise<void> {
     this.#durableMarks?.stop();
     await this.index.settle();

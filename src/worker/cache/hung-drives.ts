@@ -2,7 +2,7 @@
  * Routes work around a drive that hangs, while another one answers. Silence proves nothing, so nothing complete is
  * deleted. A file that a start, a load or a reader waits for is *displaced*: the cache no longer lists it, so it is
  * fetched onto another drive, but it keeps its bytes, its space and its background sync. When its drive answers, it
- * returns to the cache. If there is another copy by then, it is deleted once no export links to it.
+ * returns to the cache. If another copy is in use by then, it is deleted instead, once no export links to it.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -74,8 +74,7 @@ export class HungDrives {
     const { file } = found;
     if (!mayReturn(found))
       throw new HeadpondError("unavailable", `${file.descriptor.path}: an earlier copy is being removed: try again`);
-    this.#take(found).reservation?.release();
-    this.#deps.relist(file);
+    this.#relist(found);
     return file;
   }
 
@@ -113,7 +112,7 @@ export class HungDrives {
   }
 
   async #settle(): Promise<void> {
-    const { files, isLinked, erase, logger } = this.#deps;
+    const { files, isLinked, forget, erase, logger } = this.#deps;
     for (const directory of this.#bypassed) {
       if (directory.watchdog.isStalled || directory.isRemoving) continue;
       logger.info("a drive answers again", { directory: directory.path });
@@ -123,12 +122,27 @@ export class HungDrives {
     for (const each of this.#displaced) {
       const { file } = each;
       if (!file.directory.isUsable) continue;
-      if (!mayReturn(each) || (files.has(file.id) && !file.isOpen && !isLinked(file))) await erase(this.#take(each));
-      else if (!files.has(file.id)) {
-        this.#take(each).reservation?.release();
-        this.#deps.relist(file);
-      }
+      const other = files.get(file.id);
+      if (
+        other?.directory.isUsable === true &&
+        mayReturn(each) &&
+        !other.isOpen &&
+        !other.isProtected &&
+        !isLinked(other)
+      ) {
+        // In one tick, so that the masters never miss the version.
+        const forgotten = forget([other]);
+        this.#relist(each);
+        for (const gone of forgotten) await erase(gone);
+      } else if (!mayReturn(each) || (files.has(file.id) && !file.isOpen && !isLinked(file)))
+        await erase(this.#take(each));
+      else if (other === undefined) this.#relist(each);
     }
+  }
+
+  #relist(displaced: Displaced): void {
+    this.#take(displaced).reservation?.release();
+    this.#deps.relist(displaced.file);
   }
 
   #take(displaced: Displaced): Forgotten {

@@ -30,6 +30,8 @@ export class OwningCluster {
   readonly unclaimed = new Set<CacheDirectory>();
   /** Files of a former cluster. They are not served until the masters confirm what their ids mean now. */
   unconfirmed: ReadonlySet<CachedFile> = new Set();
+  /** The cluster whose masters have last accepted this process. */
+  boundId: string | undefined;
   readonly #deps: Dependencies;
 
   constructor(dependencies: Dependencies) {
@@ -59,6 +61,7 @@ export class OwningCluster {
       files: this.#deps.files,
     });
     if (refusal !== undefined) throw new HeadpondError("invalid", refusal);
+    this.boundId = clusterId;
     if (clusterId !== this.clusterId) this.#deps.onReplaced();
     await this.#reconcile(clusterId, knows);
     await bindDirectories(this.#deps.directories, clusterId);

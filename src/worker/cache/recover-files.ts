@@ -11,7 +11,7 @@ import type { CachedFile } from "./cached-file.ts";
 import { dropSuperseded } from "./former-cluster.ts";
 import type { IndexFilePosition } from "./index-file.ts";
 import type { PackPlace } from "./packs.ts";
-import { recoverDirectory } from "./recovery.ts";
+import { type Recovery, recoverDirectory } from "./recovery.ts";
 import { restoreVerifications } from "./saved-verifications.ts";
 
 type Cache = {
@@ -29,13 +29,14 @@ export function latestFirst(directories: readonly CacheDirectory[]): readonly Ca
   return directories.toSorted((a, b) => Number(isFormer(a)) - Number(isFormer(b)));
 }
 
-/** Takes the directory out of service if it cannot be read. */
+/** Takes the directory out of service if it cannot be read. `returned`: what was found on it in a running worker. */
 export async function recoverFiles(
   directory: CacheDirectory,
   { clock, logger, cached, add, drop }: Cache,
+  returned?: Recovery,
 ): Promise<void> {
   try {
-    const { files, findings } = await recoverDirectory(directory);
+    const { files, findings } = returned ?? (await recoverDirectory(directory));
     for (const finding of findings)
       logger.warn("cache recovery found a problem", { directory: directory.path, finding });
     let bytes = 0;
@@ -48,6 +49,10 @@ export async function recoverFiles(
       if (known !== undefined && place !== undefined) {
         // An older release without pack support has cached it a second time.
         await place.free();
+        continue;
+      }
+      if (known !== undefined && returned !== undefined && (known.wasComplete || !state.durable.isFull)) {
+        await removeCopy(directory, known.id);
         continue;
       }
       if (known !== undefined && !(await replaces({ directory, state }, known, { drop, logger }))) continue;
@@ -93,9 +98,11 @@ async function replaces(
     directory: (stays ? directory : known.directory).path,
   });
   if (stays) await drop(known);
-  else {
-    const paths = [directory.unsyncedIndexPath(id), directory.indexPath(id), directory.dataPath(id)];
-    for (const path of paths) await unlinkIfThere(directory.disk, path);
-  }
+  else await removeCopy(directory, id);
   return stays;
+}
+
+async function removeCopy(directory: CacheDirectory, id: FileVersionId): Promise<void> {
+  const paths = [directory.unsyncedIndexPath(id), directory.indexPath(id), directory.dataPath(id)];
+  for (const path of paths) await unlinkIfThere(directory.disk, path);
 }

@@ -39,8 +39,8 @@ export type Recovery = {
   readonly findings: readonly string[];
 };
 
-/** Throws the disk's error if the directory cannot be listed. */
-export async function recoverDirectory(directory: CacheDirectory): Promise<Recovery> {
+/** Throws the disk's error if the directory cannot be listed. Spool files of a running worker stay. */
+export async function recoverDirectory(directory: CacheDirectory, isRunning = false): Promise<Recovery> {
   const { disk } = directory;
   const names = [...(await disk.list(directory.versionsPath))].sort();
   const findings: string[] = [];
@@ -49,6 +49,7 @@ export async function recoverDirectory(directory: CacheDirectory): Promise<Recov
   const datas = new Set<string>();
   const unsynced = new Set<string>();
   for (const name of names) {
+    if (isRunning && name.endsWith(spoolSuffix)) continue;
     const [stem = ""] = name.split(".");
     const match = /^(.*)\.(index|data)$/.exec(name);
     const id = match?.[1];

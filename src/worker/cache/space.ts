@@ -49,6 +49,8 @@ export interface CacheExports {
   isLinked(file: CachedFile): boolean;
   /** The directory has gone out of service, and its files are about to leave the cache. */
   noteFailed(directory: CacheDirectory): void;
+  /** A failed directory is in service again, with its files. Nothing is evicted until this resolves. */
+  noteReturned(directory: CacheDirectory): Promise<void>;
   /**
    * Removes all links to files that are about to be evicted (urgent) or freed on request (not urgent).
    * Returns the versions that are in use; their links stay.

@@ -243,6 +243,11 @@ export class Staging {
     return this.#deps.add(written.directory, state);
   }
 
+  /** Drops the staged files of a failed directory, whose recovery would remove their data. */
+  async dropAll(directory: CacheDirectory): Promise<void> {
+    for (const file of [...this.#written.values()]) if (file.directory === directory) await this.discard(file);
+  }
+
   /** Refuses new files, waits for running admissions, and drops all staged files. */
   async close(): Promise<void> {
     this.#isClosed = true;

@@ -25,15 +25,18 @@ export async function recordEnded(
   await on.disk.syncDirectory(on.path);
 }
 
-/** The records about the directories that are in service again, by `endedName`. Each has a function that removes it. */
-export async function readEnded(directories: readonly Directory[]): Promise<Map<string, () => Promise<void>>> {
+/** The records about the `returned` directories, by `endedName`. Each has a function that removes it. */
+export async function readEnded(
+  directories: readonly Directory[],
+  returned = directories,
+): Promise<Map<string, () => Promise<void>>> {
   const records = new Map<string, () => Promise<void>>();
   for (const directory of directories) {
     const { disk } = directory;
     for (const name of await disk.list(folderOf(directory)).catch(() => [])) {
       const path = `${folderOf(directory)}/${name}`;
       const about = await readTextFile(disk, path).catch(() => undefined);
-      if (directories.some((each) => each.path === about)) records.set(name, () => disk.unlink(path).catch(() => {}));
+      if (returned.some((each) => each.path === about)) records.set(name, () => disk.unlink(path).catch(() => {}));
     }
   }
   return records;

@@ -72,6 +72,7 @@ type Directory = {
   readonly path: string;
   readonly disk: Disk;
   writeFailed(error: unknown): unknown;
+  whileUsable?<T>(work: Promise<T>): Promise<T | undefined>;
 };
 
 type Dependencies = { readonly clock: Clock; readonly logger: Logger };
@@ -91,7 +92,7 @@ export class LeaseStore {
   readonly #folders = new Map<string, { readonly folder: LeaseFolder; readonly directory: Directory }>();
   /** Of failed directories. A drive that recovers must not bring ended leases back. */
   readonly #failedFolders = new Map<string, LeaseFolder>();
-  /** By lease id. */
+  /** By cache directory and lease id. */
   readonly #writes = new KeyedMutex<string>();
   readonly #running = new Set<Promise<unknown>>();
   #statuses: LeaseStatus[] | undefined;
@@ -163,6 +164,18 @@ export class LeaseStore {
     if (disk !== undefined) this.#failedFolders.set(cacheDirectory, new LeaseFolder(disk, cacheDirectory));
     this.#folders.delete(cacheDirectory);
     this.#ofTeams = undefined;
+  }
+
+  /** The leases of a failed cache directory protect their files again. Throws disk errors. */
+  async noteReturned(directory: Directory): Promise<void> {
+    const ended = await readEnded(
+      Array.from(this.#folders.values(), (each) => each.directory),
+      [directory],
+    );
+    await this.#recover(directory, ended);
+    await this.restore(directory.path);
+    for (const remove of ended.values()) await remove();
+    this.#changed();
   }
 
   /**
@@ -282,7 +295,11 @@ export class LeaseStore {
       if (errnoOf(error) === "EIO" || errnoOf(error) === "EROFS") directory.writeFailed(error);
     };
     try {
-      await this.#track(this.#writes.run(id, () => folder.write(id, Buffer.from(JSON.stringify(file)), isDurable)));
+      await this.#track(
+        this.#writes.run(`${cacheDirectory} ${id}`, () =>
+          folder.write(id, Buffer.from(JSON.stringify(file)), isDurable),
+        ),
+      );
     } catch (error) {
       noteError(error);
       throw error;
@@ -293,17 +310,19 @@ export class LeaseStore {
   /** Never rejects: a lease on a failed disk must be able to end. */
   async #erase(lease: Lease): Promise<void> {
     const { id, cacheDirectory, kind } = lease;
-    const { folder } = this.#folders.get(cacheDirectory) ?? {};
+    const { folder, directory } = this.#folders.get(cacheDirectory) ?? {};
     // It may never answer.
     this.#failedFolders
       .get(cacheDirectory)
       ?.remove(id, false)
       .catch(() => {});
     try {
-      const [working] = this.#folders.values();
-      if (folder === undefined && working !== undefined) await this.#track(recordEnded(working.directory, lease));
       // A renewed lease that returns after a power cut expires by itself.
-      await this.#track(this.#writes.run(id, () => folder?.remove(id, kind !== "renewed")));
+      const removal = folder?.remove.bind(folder, id, kind !== "renewed");
+      const removed = removal && this.#track(this.#writes.run(`${cacheDirectory} ${id}`, removal)).then(() => true);
+      if (removed !== undefined && (await (directory?.whileUsable?.(removed) ?? removed).catch(() => false))) return;
+      const working = [...this.#folders.values()].find((each) => each.folder !== folder);
+      await (working === undefined ? removed : this.#track(recordEnded(working.directory, lease)));
     } catch (error) {
       const message = "could not remove a lease file: the lease may return after a restart";
       this.#deps.logger.warn(message, { id, directory: cacheDirectory, error });
@@ -367,7 +386,10 @@ export class LeaseStore {
     const { logger } = this.#deps;
     const { disk, path: cacheDirectory } = directory;
     const folder = new LeaseFolder(disk, cacheDirectory);
+    // If it has failed in this process, all of its leases are known.
+    const isKnown = this.#failedFolders.delete(cacheDirectory);
     this.#folders.set(cacheDirectory, { folder, directory });
+    for (const lease of this.all) if (lease.cacheDirectory === cacheDirectory) this.#count(lease, 1);
     const names = await disk.list(folder.path).catch((error: unknown) => {
       if (errnoOf(error) !== "ENOENT") logger.error("could not list the leases", { directory: folder.path, error });
       return [];
@@ -380,7 +402,8 @@ export class LeaseStore {
         else {
           const file = parseLeaseFile(text, path);
           const id = idOf(file.keySha256);
-          if (ended.has(endedName({ ...file, id }))) await folder.remove(id, true);
+          const hasEnded = isKnown && this.#leases.get(id)?.cacheDirectory !== cacheDirectory;
+          if (hasEnded || ended.has(endedName({ ...file, id }))) await folder.remove(id, true);
           else if (!this.#leases.has(id)) this.#remember({ ...file, id, cacheDirectory });
         }
       } catch (error) {

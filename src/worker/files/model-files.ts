@@ -202,6 +202,11 @@ export class ModelFiles implements CacheExports {
     this.#exports.noteFailed(directory);
   }
 
+  async noteReturned(directory: CacheDirectory): Promise<void> {
+    await this.leases.noteReturned(directory);
+    await this.#exports.recover(directory);
+  }
+
   /** A cached file has left the cache. */
   noteGone({ id, descriptor, directory, isDiscarded, wasExported }: CachedFile): void {
     if (!wasExported || !this.isLeased(id) || !(isDiscarded || directory.state === "failed")) return;

@@ -19,7 +19,10 @@ import type { CacheDirectory } from "../cache/cache-directory.ts";
 const firstContactMs = 2000;
 
 export type AccessStateDependencies = {
-  readonly directories: readonly Pick<CacheDirectory, "path" | "state" | "identity" | "disk">[];
+  readonly directories: readonly Pick<
+    CacheDirectory,
+    "path" | "state" | "identity" | "disk" | "isUsable" | "whileUsable"
+  >[];
   readonly clock: Clock;
   readonly logger: Logger;
   /** Names of the configured masters. */
@@ -136,14 +139,17 @@ export class AccessState {
     const { directories, logger } = this.#deps;
     for (let record = this.#record; record !== undefined && record !== this.#saved; record = this.#record) {
       const current = record;
-      const working = directories.filter(({ state }) => state !== "failed");
-      const results = await Promise.allSettled(working.map(({ disk, path }) => writeAccessRecord(disk, path, current)));
+      const working = directories.filter(({ isUsable }) => isUsable);
+      const results = await Promise.allSettled(
+        working.map((each) => each.whileUsable(writeAccessRecord(each.disk, each.path, current))),
+      );
       const failure = results.find((result) => result.status === "rejected");
       if (failure !== undefined && !this.#hasSaveFailed) {
         logger.error("could not store the access setting", { error: toHeadpondError(failure.reason).message });
       }
       this.#hasSaveFailed = failure !== undefined;
-      if (this.#hasSaveFailed) return;
+      // Without a working drive, the first that returns must get the record.
+      if (this.#hasSaveFailed || working.length === 0) return;
       this.#saved = current;
     }
   }

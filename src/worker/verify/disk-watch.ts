@@ -90,6 +90,7 @@ export class DiskWatch {
     const { cache, logger } = this.#deps;
     this.#watches.get(directory)?.();
     if (directory.state === "failed") return;
+    this.#watches.set(directory, undefined);
     try {
       const stop = directory.disk.watch?.(directory.versionsPath, (name) => {
         const file = cache.get(name.slice(0, name.indexOf(".")) as FileVersionId);
@@ -105,6 +106,7 @@ export class DiskWatch {
   async #checkDirectory(directory: CacheDirectory): Promise<void> {
     const { cache, onRestored } = this.#deps;
     if (!directory.isUsable) return;
+    if (!this.#watches.has(directory)) this.#watch(directory);
     const own = (): CachedFile[] => [...cache.list()].filter((file) => file.directory === directory);
     if (await directory.restoreLayout()) {
       this.#watch(directory);
