@@ -28,6 +28,11 @@ export class MemoryFileNode {
     this.modifiedMs = nowMs;
   }
 
+  /** Whether `content` would survive a crash. */
+  get isSynced(): boolean {
+    return this.#unsynced.length === 0;
+  }
+
   write(bytes: Uint8Array, position: number, nowMs: number): void {
     this.content.write(bytes, position);
     // Not slice(): for a Buffer that is a view, which the caller may overwrite.

@@ -9,7 +9,7 @@
 
 import type { Random } from "../../base/random.ts";
 import type { Disk, DiskFile, DiskLock, DiskSpace, FileStat, OpenMode, OpenOptions } from "../../io/disk/disk.ts";
-import { diskError, MemoryDirectory, MemoryFileNode, NameTree } from "./memory-disk-tree.ts";
+import { diskError, MemoryDirectory, MemoryFileNode, type MemoryNode, NameTree } from "./memory-disk-tree.ts";
 import { type SparseBytes, sparsePageBytes } from "./sparse-bytes.ts";
 
 const unlimitedBytes = 2 ** 50;
@@ -50,6 +50,10 @@ export class MemoryDisk implements Disk {
     let result = 0;
     for (const node of this.#tree.files()) result += node.content.allocatedBytes;
     return result;
+  }
+
+  nodeAt(path: string): MemoryNode | undefined {
+    return this.#tree.findIfAny(path)?.node;
   }
 
   async open(path: string, mode: OpenMode, _options?: OpenOptions): Promise<DiskFile> {

@@ -1,0 +1,295 @@
+/**
+ * Runs a worker's cache and exports from a seed, through starts, new versions, alias moves, evictions, lost files, hung
+ * and failed drives, kills and power cuts. It judges by what a program reads through each name and lease, after every
+ * change on the disk. When the faults have ended, every model must start, and nothing may be left behind.
+ */
+
+import assert from "node:assert/strict";
+import type { FileDescriptor } from "../../base/file.ts";
+import type { Path } from "../../base/path.ts";
+import { Random } from "../../base/random.ts";
+import { MemoryFileNode, type MemoryNode } from "../memory/memory-disk-tree.ts";
+import { fileSystemOf, MemoryLinks } from "../memory/memory-links.ts";
+import {
+  contentOf,
+  driveBytes,
+  drives,
+  ExportsNode,
+  limits,
+  type Machine,
+  makeVersion,
+  type Product,
+  type Version,
+} from "./exports-node.ts";
+
+type Engine = {
+  readonly key: string;
+  readonly version: Version;
+  readonly directory: string;
+  /** Its files as it has opened them, unless it closes them after reading. */
+  readonly mapped: ReadonlyMap<FileDescriptor, MemoryNode>;
+  /** A drive has refused writes, so it may lose files. It must still read no wrong byte. */
+  mayFail: boolean;
+};
+
+const models = ["/models/org/x", "/models/org/y"] as Path[];
+const steps = 40;
+
+export class ExportsSimulator {
+  readonly machine: Machine;
+  readonly history: string[] = [];
+  node: ExportsNode;
+  readonly #engines = new Set<Engine>();
+  readonly #keys = new Set<string>();
+  #keyCount = 0;
+  #violation: string | undefined;
+
+  constructor(product: Product, seed: number) {
+    const disk = new MemoryLinks();
+    disk.openFiles = () => [...this.#engines].flatMap(({ mapped }) => [...mapped.values()]);
+    this.machine = {
+      product,
+      disk,
+      random: new Random(seed),
+      hungUntilMs: new Map(),
+      brokenUntilMs: new Map(),
+      versions: models.map(makeVersion),
+      aliases: new Map(),
+      mastersAwayUntilMs: 0,
+      boot: { id: "first", atMs: 0 },
+      onChange: () => this.#check(),
+    };
+    this.node = new ExportsNode(this.machine, 1e12);
+  }
+
+  /** Throws at the first violation. */
+  async run(): Promise<void> {
+    const { random } = this.machine;
+    await this.finish("the worker's start", this.node.open());
+    for (let step = 0; step < steps; step++) {
+      const [name, act] = random.pick(Object.entries(this.#actions()));
+      this.history.push(`${this.node.clock.wallMs() - 1e12} ${name}`);
+      await act();
+      await this.pass(random.pick([0, 5, 100, 500, 500, 3000, 12_000]));
+    }
+    await this.settle();
+  }
+
+  async pass(durationMs: number): Promise<void> {
+    await this.node.clock.advance(durationMs);
+    this.#check();
+    if (this.#violation !== undefined) assert.fail(this.#violation);
+  }
+
+  /** Lets time pass until the work has ended. */
+  async finish<T>(what: string, work: Promise<T>, withinMs = 200_000): Promise<T> {
+    const ended = { is: false };
+    void Promise.allSettled([work]).then(() => (ended.is = true));
+    for (let ms = 0; ms < withinMs && !ended.is; ms += 100) await this.pass(100);
+    assert.ok(ended.is, `${what} does not end`);
+    return work;
+  }
+
+  /** Loads and leases as a client does, and then runs an engine. */
+  async start(version: Version, { isLong = false, maps = true } = {}): Promise<Engine> {
+    const { node } = this;
+    const { disk, brokenUntilMs } = this.machine;
+    const key = `key ${this.#keyCount++}`;
+    const terms = {
+      key,
+      holder: key,
+      kind: isLong ? "timed" : "permanent",
+      durationMs: 86_400_000,
+      endsWithBoot: !isLong,
+    } as const;
+    this.#keys.add(key);
+    let directory: string | undefined;
+    for (let attempt = 1; directory === undefined; attempt++) {
+      try {
+        await node.load(version);
+        await node.files.awaitExport(version.path, "", version.version);
+        const shown = node.files.shown().find(({ commit }) => commit === version.version);
+        ({ directory } = await node.files.lease({ ...terms, path: version.path, directory: shown?.directory ?? "" }));
+      } catch (error) {
+        if (attempt === 12) throw error;
+        await node.clock.sleep(250);
+      }
+    }
+    const mapped = new Map<FileDescriptor, MemoryNode>();
+    for (const [name, file] of version.files) {
+      const found = disk.nodeAt(disk.resolve(`${directory}/${name}`));
+      if (maps && found !== undefined) mapped.set(file, found);
+      if (isLong && found instanceof MemoryFileNode && !found.isSynced)
+        this.#violation ??= `a long lease has the unsynced ${directory}/${name}`;
+    }
+    const mayFail = [...brokenUntilMs.values()].some((untilMs) => untilMs + 5000 > node.clock.wallMs());
+    const engine = { key, version, directory, mapped, mayFail };
+    this.#engines.add(engine);
+    this.history.push(`${node.clock.wallMs() - 1e12} ${key} has ${directory}`);
+    return engine;
+  }
+
+  async stop(key: string): Promise<void> {
+    for (const engine of this.#engines) if (engine.key === key) this.#engines.delete(engine);
+    await this.node.files.leases.release(key);
+    // With a fault on each drive, the end of a lease cannot be stored.
+    if (this.node.cache.directories.some(({ path, isUsable }) => isUsable && !this.#isBroken(path)))
+      this.#keys.delete(key);
+  }
+
+  async restart(how: "kill" | "power cut"): Promise<void> {
+    const { machine } = this;
+    await this.pass(0);
+    const atMs = this.node.clock.wallMs() + 1;
+    machine.hungUntilMs.clear();
+    machine.brokenUntilMs.clear();
+    if (how === "power cut") {
+      this.#engines.clear();
+      machine.disk.crash(machine);
+      machine.boot = { id: `boot-${atMs}`, atMs };
+    }
+    this.#check();
+    this.node = new ExportsNode(machine, atMs);
+    await this.finish("the worker's start", this.node.open());
+    for (const { directory, holder } of this.node.files.leases.all) {
+      assert.ok(this.#keys.has(holder), `the ended lease of ${holder} has returned`);
+      this.#checkDirectory(directory, "a lease after a restart", { mayLack: true, isDurable: false });
+    }
+  }
+
+  /** Ends the faults and the engines. */
+  async settle(): Promise<void> {
+    const { versions, aliases, disk, hungUntilMs, brokenUntilMs } = this.machine;
+    const { cache, files, clock } = this.node;
+    const stopAll = () => this.finish("a release", Promise.all(Array.from(this.#keys, (key) => this.stop(key))));
+    await this.pass(
+      Math.max(clock.wallMs(), ...hungUntilMs.values(), ...brokenUntilMs.values()) - clock.wallMs() + 20_000,
+    );
+    for (let i = 0; i < 33 && !cache.directories.every(({ isUsable }) => isUsable); i++) await this.pass(10_000);
+    assert.equal(
+      cache.usage().capacityBytes,
+      drives.length * driveBytes,
+      `capacity is missing: ${cache.problems().join()}`,
+    );
+    await stopAll();
+    await this.pass(limits.checkMs);
+    for (const path of models) {
+      const latest = versions.findLast((each) => each.path === path) ?? assert.fail();
+      const expected = new Map([[path.slice("/models".length), latest]]);
+      const aliased = aliases.get(path);
+      if (aliased !== undefined) expected.set(`${path.slice("/models".length)}@prod`, aliased);
+      for (const [name, version] of expected) {
+        const { directory } = await this.finish(`the last start of ${name}`, this.start(version));
+        await this.pass(5000);
+        const links = drives.map((drive) => `${drive}/files${name}`).filter((link) => disk.nodeAt(link) !== undefined);
+        assert.deepEqual(
+          links.map((link) => disk.resolve(link)),
+          [directory],
+          `${name} does not lead to its version`,
+        );
+      }
+    }
+    await stopAll();
+    await this.finish("free", cache.free(Array.from(cache.list(), ({ id }) => id)));
+    await this.pass(90_000);
+    const left = drives
+      .flatMap((drive) => disk.walk(drive))
+      .filter(([path]) => /\.(bin|data)$|leases\/.*json$/.test(path));
+    assert.deepEqual(
+      [left.map(([path]) => path), files.problems(), cache.usage().reservedBytes],
+      [[], [], 0],
+      "something is left behind",
+    );
+  }
+
+  #actions(): Record<string, () => unknown> {
+    const { machine, node } = this;
+    const { random, versions, aliases, disk } = machine;
+    const engine = random.pick([undefined, ...this.#engines]);
+    const version = (random.chance(0.5) ? engine?.version : undefined) ?? random.pick(versions.slice(-4));
+    const drive = engine === undefined ? random.pick(drives) : fileSystemOf(engine.directory);
+    const inSeconds = (min: number, max: number): number => node.clock.wallMs() + 1000 * random.between(min, max);
+    // They may fail during a fault, or for lack of space.
+    const begin = (work: Promise<unknown>): void => void work.catch(() => {});
+    const start = (): void => begin(this.start(version, { isLong: random.chance(0.2), maps: random.chance(0.7) }));
+    const number = Number(version.version);
+    const faults = {
+      [`hang ${drive}`]: () => machine.hungUntilMs.set(drive, inSeconds(10, 120)),
+      [`break ${drive}`]: () => {
+        machine.brokenUntilMs.set(drive, inSeconds(1, 40));
+        for (const each of this.#engines) each.mayFail = true;
+      },
+      [`fail ${drive}`]: () => node.cache.directories.find(({ path }) => path === drive)?.fail(new Error("a fault")),
+      [`lose a file of ${number}`]: () => {
+        const file = node.cache.get(version.files.get("1.bin")?.id ?? assert.fail());
+        if (file?.isComplete === true)
+          begin(
+            disk
+              .unlink(file.dataPath)
+              .then(() => file.inspect())
+              .then(start),
+          );
+      },
+      "masters away": () => (machine.mastersAwayUntilMs = inSeconds(1, 10)),
+      kill: () => this.restart("kill"),
+      "power cut": () => this.restart("power cut"),
+    };
+    if (random.chance(0.25)) return faults;
+    return {
+      [`start ${number}`]: start,
+      [`start ${number} twice`]: () => [start(), start()],
+      [`load ${number}`]: () => begin(node.load(version)),
+      [`stop ${engine?.key}`]: () => engine && begin(this.stop(engine.key)),
+      [`free ${number}`]: () => begin(node.cache.free(Array.from(version.files.values(), ({ id }) => id))),
+      publish: () => versions.push(makeVersion(version.path, versions.length)),
+      [`alias ${number}`]: () => {
+        aliases.set(version.path, version);
+        node.files.noteAliases(String(this.history.length));
+      },
+    };
+  }
+
+  #isBroken(drive: string): boolean {
+    return (this.machine.brokenUntilMs.get(drive) ?? 0) + 1000 > this.node.clock.wallMs();
+  }
+
+  #check(): void {
+    const { disk } = this.machine;
+    for (const folder of drives.flatMap((drive) => [`${drive}/files/org`, `${drive}/files/.hub`])) {
+      for (const [path] of disk.walk(folder)) {
+        const directory = disk.resolve(path);
+        if (directory !== path) this.#checkDirectory(directory, `the name ${path}`, { mayLack: true, isDurable: true });
+      }
+    }
+    for (const { key, directory, mapped, mayFail } of this.#engines) {
+      this.#checkDirectory(directory, `the engine of ${key}`, { mayLack: mayFail, isDurable: false });
+      for (const [file, node] of mapped) {
+        const found = read(node, file);
+        if (found === "wrong bytes" || (found === "nothing" && !mayFail))
+          this.#violation ??= `the engine of ${key} has ${found} in its mapping`;
+      }
+    }
+  }
+
+  #checkDirectory(
+    directory: string,
+    reader: string,
+    { mayLack, isDurable }: Record<"mayLack" | "isDurable", boolean>,
+  ): void {
+    const { disk, versions } = this.machine;
+    for (const [name, file] of versions[Number(directory.slice(-40))]?.files ?? assert.fail(directory)) {
+      const node = disk.nodeAt(disk.resolve(`${directory}/${name}`));
+      const found = read(node, file);
+      const isUnsynced = isDurable && found === "right" && node instanceof MemoryFileNode && !node.isSynced;
+      if (found === "wrong bytes" || (found === "nothing" && !mayLack) || isUnsynced)
+        this.#violation ??= `${reader} finds ${isUnsynced ? "unsynced bytes" : found} in ${directory}/${name}`;
+    }
+  }
+}
+
+function read(node: MemoryNode | undefined, file: FileDescriptor): "right" | "nothing" | "wrong bytes" {
+  if (!(node instanceof MemoryFileNode) || node.content.sizeBytes === 0) return "nothing";
+  const bytes = Buffer.alloc(node.content.sizeBytes);
+  node.content.read(bytes, 0);
+  return bytes.equals(contentOf(file)) ? "right" : "wrong bytes";
+}
