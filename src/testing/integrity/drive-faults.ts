@@ -27,6 +27,7 @@ export const driveFaults: readonly DriveFault[] = [
   { name: "writes fail for a moment", inject: (node) => refuseWrites(node, "briefly") },
   { name: "writes keep failing", inject: (node) => refuseWrites(node, "for good") },
   { name: "drive hangs", inject: hang },
+  { name: "drive stalls", inject: stall },
   { name: "drive dies", inject: die },
   { name: "drive is slow", inject: slow },
   { name: "drive is full", inject: fill },
@@ -80,7 +81,8 @@ async function refuseWrites(node: DriveNode, duration: "briefly" | "for good"): 
   });
   await node.untilSynced();
   await node.checkEngines("evict", { mayFail: true });
-  // The drive takes only direct writes until a restart.
+  await node.untilWhole();
+  // The drive would take only direct writes for ten minutes.
   await node.powerCycle();
   await node.start(name);
 }
@@ -101,8 +103,27 @@ async function hang(node: DriveNode): Promise<void> {
     const [moved] = await Promise.all(starts);
     await requireMoved(node, moved ?? assert.fail(), drive);
   });
-  await node.checkEngines("evict", { mayFail: true });
-  await node.powerCycle();
+  await node.untilWhole();
+}
+
+/** Just after a start, so that its files are usually not synced yet. A further start waits or moves. */
+async function stall(node: DriveNode, random: Random): Promise<void> {
+  const seconds = random.between(10, 120);
+  const cold = await node.publish();
+  const engine = await node.start(await node.publish());
+  const drive = node.driveOf(engine);
+  const { started } = await drive.whileHung(async () => {
+    node.atFault = `${drive.path}/cache`;
+    node.parts.count((await node.isSynced()) ? "stalls after the sync" : "stalls before the sync");
+    const starting = node.start(random.pick([engine.name, cold]), "short");
+    starting.catch(() => {});
+    await sleep(seconds * 1000);
+    if (seconds > 30) await node.requireDoctor(node.atFault);
+    return { started: starting };
+  });
+  await started;
+  await node.untilSynced();
+  await node.untilWhole();
 }
 
 async function die(node: DriveNode): Promise<void> {

@@ -14,7 +14,7 @@ export type DriveMutation = {
 export const driveMutations: readonly DriveMutation[] = [
   {
     name: "a name leads to unsynced files",
-    edits: [edit("worker/files/export-checks", "(file) => file.hasUnsyncedBlocks", "() => false")],
+    edits: [edit("worker/files/findings", "(file) => file.hasUnsyncedBlocks", "() => false")],
     faults: "^power cut after a load",
     symptom: /wrong bytes after a power cut/,
   },

@@ -34,6 +34,8 @@ type Parts = {
   readonly count: (name: string) => void;
 };
 
+/** Five models, so that loads evict. */
+export const driveCapacityBytes = 100 * MiB;
 const shards = ["model-1.bin", "model-2.bin"];
 const shardBytes = 9 * MiB + 5;
 /** Older models are deleted from the store. */
@@ -185,6 +187,19 @@ export class DriveNode {
       while ((await (await fetch(url)).text()) !== "ready\n") await sleep(100);
       while ((await client.cluster()).workers[0]?.state !== "live") await sleep(100);
     });
+  }
+
+  /** All drives must return without a command. */
+  async untilWhole(): Promise<void> {
+    await this.#watched("the return of the drives", async () => {
+      for (;;) {
+        const { capacityBytes, problems = [] } = (await this.parts.client.cluster()).workers[0] ?? {};
+        const isStalled = problems.some((problem) => problem.includes("completed no request"));
+        if (capacityBytes === this.parts.drives.length * driveCapacityBytes && !isStalled) return;
+        await sleep(200);
+      }
+    });
+    this.atFault = undefined;
   }
 
   async close(): Promise<void> {

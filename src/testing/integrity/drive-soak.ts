@@ -16,7 +16,7 @@ import { type TestCluster, withCluster } from "../processes/cluster.ts";
 import { plantedEnvironment } from "../simulators/planted-process.ts";
 import { driveFaults } from "./drive-faults.ts";
 import { driveMutations } from "./drive-mutations.ts";
-import { DriveNode, Violation } from "./drive-node.ts";
+import { DriveNode, driveCapacityBytes, Violation } from "./drive-node.ts";
 import { RealDrive, whyNoRealDrives } from "./real-drive.ts";
 
 export const drivesUsage =
@@ -99,10 +99,9 @@ export async function soakDrives(args: readonly string[]): Promise<number> {
   };
   const violation = await withCluster(1, check, {
     master: { dir: join(masterDrive.path, "master"), workerTimeout: "10s" },
-    // Five models each, so that loads evict.
     worker: () => ({
       files: "ready",
-      dirs: drives.map(({ path }) => ({ path: join(path, "cache"), capacity: "100MiB" })),
+      dirs: drives.map(({ path }) => ({ path: join(path, "cache"), capacity: `${driveCapacityBytes}B` })),
     }),
     environment: mutation === undefined ? {} : plantedEnvironment(mutation.edits),
   });

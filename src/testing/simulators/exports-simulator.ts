@@ -91,7 +91,7 @@ export class ExportsSimulator {
   }
 
   /** Loads and leases as a client does, and then runs an engine. */
-  async start(version: Version, { isLong = false, maps = true } = {}): Promise<Engine> {
+  async start(version: Version, { isLong = false, isOld = false, maps = true } = {}): Promise<Engine> {
     const { node } = this;
     const { disk, brokenUntilMs } = this.machine;
     const key = `key ${this.#keyCount++}`;
@@ -107,9 +107,12 @@ export class ExportsSimulator {
     for (let attempt = 1; directory === undefined; attempt++) {
       try {
         await node.load(version);
-        await node.files.awaitExport(version.path, "", version.version);
-        const shown = node.files.shown().find(({ commit }) => commit === version.version);
-        ({ directory } = await node.files.lease({ ...terms, path: version.path, directory: shown?.directory ?? "" }));
+        const { path, version: commit } = version;
+        // As a client of 0.10.0 does.
+        if (isOld) await node.files.awaitExport(path, "", commit);
+        const shown = node.files.shown().find((each) => each.commit === commit);
+        const wanted = isOld ? { directory: shown?.directory } : { version: commit };
+        ({ directory } = await node.files.lease({ ...terms, path, ...wanted }));
       } catch (error) {
         if (attempt === 12) throw error;
         await node.clock.sleep(250);
@@ -211,7 +214,8 @@ export class ExportsSimulator {
     const inSeconds = (min: number, max: number): number => node.clock.wallMs() + 1000 * random.between(min, max);
     // They may fail during a fault, or for lack of space.
     const begin = (work: Promise<unknown>): void => void work.catch(() => {});
-    const start = (): void => begin(this.start(version, { isLong: random.chance(0.2), maps: random.chance(0.7) }));
+    const start = (): void =>
+      begin(this.start(version, { isLong: random.chance(0.2), isOld: random.chance(0.2), maps: random.chance(0.7) }));
     const number = Number(version.version);
     const faults = {
       [`hang ${drive}`]: () => machine.hungUntilMs.set(drive, inSeconds(10, 120)),

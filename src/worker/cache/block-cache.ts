@@ -347,13 +347,17 @@ export class BlockCache {
     this.#freedWhenIdle.delete(file);
   }
 
-  /** This and the next two: see `OwningCluster`. */
+  /** This and the next three: see `OwningCluster`. */
   mayFollow(former: string | undefined, next: string): boolean {
     return this.#owner.mayFollow(former, next);
   }
 
   get clusterId(): string | undefined {
     return this.#owner.clusterId;
+  }
+
+  get isChangingCluster(): boolean {
+    return this.#owner.unconfirmed.size > 0;
   }
 
   bindCluster(clusterId: string, knows: KnowsContent): Promise<void> {

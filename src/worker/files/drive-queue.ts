@@ -13,6 +13,7 @@ export class DriveQueue {
   readonly #onCaughtUp: () => void;
   readonly #tasks = new Mutex();
   #overdueCount = 0;
+  #hasEnded = false;
 
   /** `onCaughtUp`: tasks that `runBriefly` has left out or left behind may be asked for again. */
   constructor(directory: CacheDirectory, clock: Clock, onCaughtUp: () => void) {
@@ -26,15 +27,21 @@ export class DriveQueue {
     return this.#overdueCount > 0;
   }
 
-  /** Resolves with undefined if the directory has failed, or fails meanwhile. */
+  /** Resolves with undefined as soon as the directory is not usable. A drive that only hangs runs the task later. */
   run<T>(task: () => Promise<T>): Promise<T | undefined> {
-    const directory = this.#directory;
-    return directory.whileUsable(this.#tasks.run(() => (directory.state === "failed" ? undefined : task())));
+    const isOver = (): boolean => this.#hasEnded || this.#directory.state === "failed";
+    return this.#directory.whileUsable(this.#tasks.run(() => (isOver() ? undefined : task())));
+  }
+
+  /** The drive has failed. It may refuse this last task, or never answer. */
+  end(task: () => Promise<void>): void {
+    this.#hasEnded = true;
+    this.#tasks.run(task).catch(() => {});
   }
 
   /** Also resolves with undefined if the drive is behind. The task then ends later, or is left out. */
   runBriefly<T>(task: () => Promise<T>): Promise<T | undefined> {
-    if (this.isBehind) return Promise.resolve(undefined);
+    if (this.isBehind || !this.#directory.isUsable) return Promise.resolve(undefined);
     const { promise, resolve, reject } = Promise.withResolvers<T | undefined>();
     let isOverdue = false;
     const timer = this.#clock.timer(briefWaitMs, () => {
@@ -50,7 +57,7 @@ export class DriveQueue {
     return promise;
   }
 
-  async drained(): Promise<void> {
-    await this.#directory.whileUsable(this.#tasks.drained());
+  drained(): Promise<void> {
+    return this.#tasks.drained();
   }
 }

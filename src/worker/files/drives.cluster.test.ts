@@ -7,7 +7,6 @@ import {
   fstatSync,
   lstatSync,
   openSync,
-  readdirSync,
   readFileSync,
   realpathSync,
   unlinkSync,
@@ -361,24 +360,20 @@ test("a lease that ends while its drive is out of service does not return with t
   });
 });
 
-test("while the directory of a returned drive's lease is repaired, no other drive exports that model", async () => {
+test("a leased directory keeps its own files when its model moves to another drive, and goes with its lease", async () => {
   await withCluster(async (cluster) => {
     const { worker: first, model, lease, directories, failedPath, dataPath } = await withFailedLease(cluster);
+    const { ino } = lstatSync(dataPath);
     await first.close();
     unlinkSync(dataPath);
     // Its weights no longer fit there.
     const shrunk = directories.map((each) => (each.path === failedPath ? { ...each, capacityBytes: 65_536 } : each));
-    const { worker, files, catalogue, hang } = await setUp(cluster, { directories: shrunk });
-    const resume = hang("open", `${failedPath}/files/.new`);
-    try {
-      await load(cluster, worker, model);
-      await cluster.until("the repair runs", () => readdirSync(`${failedPath}/files/.new`).length > 0);
-      catalogue.models.push(model);
-      await followed(cluster, catalogue);
-      assert.deepEqual(files.shown(), []);
-    } finally {
-      resume();
-    }
-    await cluster.until("it is exported", () => files.shown()[0]?.directory === lease.directory);
+    const { worker, files, catalogue } = await setUp(cluster, { directories: shrunk });
+    const { directory } = await exported(cluster, worker, catalogue, model);
+    assert.ok(!directory.startsWith(failedPath));
+    assert.equal(lstatSync(join(lease.directory, "onnx/model.safetensors")).ino, ino);
+    await files.leases.release(lease.key);
+    await cluster.until("it is removed", () => !existsSync(lease.directory));
+    assert.deepEqual(contentOf(directory), rightContent(cluster, model));
   });
 });

@@ -1,41 +1,54 @@
 /**
- * Grants leases on exported trees. A request is answered within a few seconds: with its lease, or with the progress of
- * the verification or sync that it waits for. Its work goes on meanwhile, and the client's next request joins it.
+ * Grants leases on versions. A request is answered within a few seconds: with its lease, or with the progress of the
+ * verification or the drive that it waits for. Its work goes on meanwhile, and the client's next request joins it.
  */
 
 import { distinctBytes } from "../../base/auth/quotas.ts";
-import { exponentialMs } from "../../base/backoff.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { exportError, syncingProblem } from "../../base/models/export-problems.ts";
+import { exportError, syncingProblem, verifyingProblem } from "../../base/models/export-problems.ts";
 import { workerLeasesMax } from "../../base/models/leases.ts";
 import { Mutex } from "../../base/mutex.ts";
+import type { Path } from "../../base/path.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
-import type { Tree } from "./export-checks.ts";
-import type { ExportedTrees } from "./exported-trees.ts";
+import type { Catalogue } from "./catalogue.ts";
+import type { Tree } from "./core/state.ts";
+import { cachedFiles, homeOf, isIntact } from "./findings.ts";
 import type { LeaseQuotas } from "./lease-quotas.ts";
-import type { Lease, LeaseRequest, LeaseStore } from "./lease-store.ts";
+import { type Lease, type LeaseRequest, type LeaseStore, sizedFiles } from "./lease-store.ts";
+import type { Reconciler } from "./reconciler.ts";
+import { progressOf } from "./verification-passes.ts";
 
 /** A timed lease up to this long is that of a start. A longer one may outlast a reboot, so it waits for durable files. */
 const startLeaseMsMax = 10 * 60_000;
-/** How long a result is kept for the client's next request. */
-const resultKeptMs = 60_000;
-const durablePollMs = 50;
-/** An attempt that takes longer is waiting for its drive. Clients wait 10 s for an answer. */
-const attemptWaitMs = 4000;
+/** How long an attempt is kept for the client's next request. */
+const attemptKeptMs = 60_000;
+/** How much longer than `leaseWaitMs` a request waits for a drive. Clients wait 10 s for an answer. */
+const driveWaitMs = 2000;
+
+/** Names a directory, or a version with the id of a selection. */
+export type StartRequest = Omit<LeaseRequest, "directory"> &
+  Partial<Readonly<Record<"directory" | "version" | "subset", string | undefined>>>;
 
 type Dependencies = {
-  readonly cache: Pick<BlockCache, "clusterId">;
+  readonly cache: BlockCache;
   readonly clock: Clock;
   readonly limits: { readonly leaseWaitMs: number };
-  readonly exports: ExportedTrees;
+  readonly reconciler: Reconciler;
   readonly leases: LeaseStore;
-  readonly isClosed: () => boolean;
+  readonly catalogue: () => Catalogue | undefined;
 };
 
-/** An error as the outcome means that the tree is not available yet. */
-type Attempt = { readonly terms: string; readonly outcome: Promise<Lease | HeadpondError> };
+/** With `verifyReads: always`, only a verification after `sinceMs` counts. */
+type Attempt = {
+  readonly terms: string;
+  readonly sinceMs: number | undefined;
+  refreshed?: Promise<void> | undefined;
+  stored?: Promise<Lease | undefined> | undefined;
+};
 
 export class LeaseRequests {
   readonly #deps: Dependencies;
@@ -46,99 +59,128 @@ export class LeaseRequests {
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
-    const expiry = { afterMs: resultKeptMs, nowMs: () => dependencies.clock.monotonicMs() };
+    const expiry = { afterMs: attemptKeptMs, nowMs: () => dependencies.clock.monotonicMs() };
     this.#attempts = new BoundedMap({ entriesMax: workerLeasesMax, expiry });
   }
 
-  async lease(request: LeaseRequest, quotas: LeaseQuotas | undefined): Promise<Lease> {
-    const { clock, limits, leases, isClosed } = this.#deps;
-    const untilMs = clock.monotonicMs() + limits.leaseWaitMs;
+  async lease(request: StartRequest, quotas: LeaseQuotas | undefined): Promise<Lease> {
+    const { cache, clock, limits, leases } = this.#deps;
     const terms = JSON.stringify(request);
-    for (let failures = 0; ; failures++) {
-      const known = this.#attempts.get(request.key);
-      const attempt = known?.terms === terms ? known : { terms, outcome: this.#attempt(request, quotas) };
+    const known = this.#attempts.get(request.key);
+    const sinceMs = cache.limits.verifyReads === "always" ? clock.monotonicMs() : undefined;
+    const attempt: Attempt = known?.terms === terms ? known : { terms, sinceMs };
+    this.#attempts.delete(request.key);
+    using timeout = timeoutSignal(clock, limits.leaseWaitMs + driveWaitMs);
+    try {
+      const lease = await this.#grant(request, attempt, quotas, timeout.signal);
+      if (lease !== undefined) return lease;
+    } catch (error) {
+      if (error !== timeout.signal.reason) throw error;
       this.#attempts.set(request.key, attempt);
-      if (!(await this.#endsSoon(attempt))) throw this.#waitingError(request);
-      this.#attempts.delete(request.key);
-      const outcome = await attempt.outcome;
-      if (!(outcome instanceof HeadpondError)) {
-        // It may have ended while its result was kept.
-        if (attempt !== known || leases.has(outcome)) return outcome;
-      } else if (isClosed() || clock.monotonicMs() >= untilMs) throw outcome;
-      else await clock.sleep(exponentialMs(failures, 10, untilMs - clock.monotonicMs()));
+      throw this.obstacle(request.path, this.#treeOf(request), attempt.sinceMs) ?? error;
+    }
+    if (attempt.stored !== undefined) await leases.release(request.key);
+    throw new HeadpondError("not-found", `${request.path} is not exported in that directory (any more): load it again`);
+  }
+
+  /** What a start of the model is waiting for, if that is known. */
+  obstacle(path: Path, tree: Tree | undefined, sinceMs?: number): HeadpondError | undefined {
+    const { cache, reconciler } = this.#deps;
+    const problem = reconciler.verifier?.passes.problems().find((each) => each.path === path);
+    if (problem !== undefined) return exportError(problem);
+    const message = reconciler.problems.get(path);
+    if (message !== undefined && tree?.isListed !== true) return exportError({ code: "export-failed", path, message });
+    const files = [...((tree && cachedFiles(cache, tree.record))?.values() ?? [])];
+    if (!files.every((file) => file.isFullyVerified(sinceMs)))
+      return exportError(verifyingProblem(path, progressOf({ files, sinceMs })));
+    const drive = tree ? reconciler.driveOf(tree) : [...reconciler.drives.values()].find(({ queue }) => queue.isBehind);
+    return drive && exportError(syncingProblem(path, drive.directory.path, drive.directory.watchdog.progress));
+  }
+
+  /** Undefined if only a load can bring the version here. */
+  async #grant(request: StartRequest, attempt: Attempt, quotas: LeaseQuotas | undefined, signal: AbortSignal) {
+    const { leases, reconciler } = this.#deps;
+    const needsDurable = request.kind === "timed" && request.durationMs > startLeaseMsMax;
+    for (let lease: Lease | undefined; ; ) {
+      await untilAborted((attempt.refreshed ??= this.#refresh(request)), signal);
+      const tree = this.#treeOf(request);
+      const verdict = tree && this.#judge(tree, attempt.sinceMs);
+      if (tree === undefined || verdict === "lost") return undefined;
+      // It may have ended while no request waited for it.
+      const isLeased = lease !== undefined && leases.has(lease) && lease.directory === tree.directory;
+      if (verdict === "offered" && !isLeased) {
+        lease = await untilAborted((attempt.stored ??= this.#add(request, tree, quotas)), signal);
+        if (lease === undefined || !leases.has(lease) || lease.directory !== tree.directory) attempt.stored = undefined;
+      } else if (verdict === "offered" && (tree.stage === "durable" || !needsDurable)) return lease;
+      else
+        await untilAborted(reconciler.changed, signal).catch((error: unknown) => {
+          attempt.refreshed = undefined;
+          throw error;
+        });
     }
   }
 
-  #endsSoon({ outcome }: Attempt): Promise<boolean> {
-    const { clock } = this.#deps;
-    const { promise, resolve } = Promise.withResolvers<boolean>();
-    const timer = clock.timer(attemptWaitMs, () => resolve(false));
-    const end = (): void => {
-      timer.clear();
-      resolve(true);
-    };
-    outcome.then(end, end);
-    return promise;
+  #treeOf({ path, directory = "", version, subset }: StartRequest): Tree | undefined {
+    if (version !== undefined) return this.#deps.catalogue()?.known(path, version, subset);
+    const tree = this.#deps.reconciler.state.trees.get(directory);
+    return tree?.roots.includes(path) === true ? tree : undefined;
   }
 
-  #waitingError(request: LeaseRequest): HeadpondError {
-    const directory = this.#deps.exports.at(request.directory)?.drive.directory;
-    if (directory === undefined) return notExported(request);
-    return exportError(syncingProblem(request.path, directory.path, directory.watchdog.progress));
-  }
-
-  async #attempt(request: LeaseRequest, quotas: LeaseQuotas | undefined): Promise<Lease | HeadpondError> {
-    const { exports } = this.#deps;
-    const { path, directory, key, kind, durationMs } = request;
-    const tree = exports.at(directory);
-    if (tree?.roots.has(path) !== true || exports.checks === undefined) throw notExported(request);
-    exports.noteAwaited(tree.record.root);
-    await exports.checks.refresh(tree);
-    const refusal = exports.checks.refusal(tree, key);
-    if (refusal === "lost") throw notExported(request);
-    if (refusal !== undefined) return refusal;
-    const { stored } = await this.#add(request, tree, quotas);
-    const lease = await stored.catch((error: unknown) => {
-      throw tree.drive.directory.state === "failed" ? notExported(request) : error;
-    });
-    if (kind === "timed" && durationMs > startLeaseMsMax) await this.#untilDurable(request, tree);
-    return lease;
-  }
-
-  /** Resolves when the tree is protected. */
-  async #add(request: LeaseRequest, tree: Tree, quotas: LeaseQuotas | undefined): Promise<{ stored: Promise<Lease> }> {
-    const { cache, exports, leases } = this.#deps;
-    const { team, path, directory } = request;
-    const files = Array.from(tree.held, ([id, { descriptor }]) => ({ id, sizeBytes: descriptor.sizeBytes }));
-    const add = (): { stored: Promise<Lease> } => {
-      if (exports.at(directory) !== tree || tree.isRemoving) throw notExported(request);
-      const stored = leases.add(request, {
-        cacheDirectory: tree.drive.directory.path,
-        tree: tree.record,
-        bytes: distinctBytes(files),
-        clusterId: cache.clusterId,
-        ...(team === undefined ? {} : { files }),
-      });
-      stored.catch(() => {});
-      return { stored };
-    };
-    if (team === undefined || quotas === undefined) return add();
-    return this.#admitting.run(() => quotas.admit({ team, path, files }, leases.ofTeams()).then(add));
-  }
-
-  async #untilDurable(request: LeaseRequest, tree: Tree): Promise<void> {
-    const { clock, exports, leases, isClosed } = this.#deps;
-    while (!tree.isDurable) {
-      if (isClosed()) throw new HeadpondError("unavailable", "the worker is stopping");
-      if (exports.at(request.directory) !== tree || !exports.isIntact(tree)) {
-        await leases.release(request.key);
-        throw notExported(request);
-      }
-      await clock.sleep(durablePollMs);
+  /** Only a version without an intact tree needs a master. An intact tree does not wait for the changes of others. */
+  async #refresh(request: StartRequest): Promise<void> {
+    const { cache, catalogue, reconciler } = this.#deps;
+    const tree = this.#treeOf(request);
+    if (request.version !== undefined && (tree === undefined || !isIntact(cache, tree))) {
+      await catalogue()?.exportForStart(request.path, request.version);
+    } else if (tree !== undefined && reconciler.driveOf(tree).directory.isUsable) {
+      reconciler.note({ kind: "started", tree });
+      const found = await reconciler.driveOf(tree).directory.whileUsable(reconciler.inspect(tree).catch(() => {}));
+      if (found?.kind !== "linked" || !reconciler.state.isOffered(tree)) await reconciler.check(tree);
     }
   }
-}
 
-function notExported({ path }: LeaseRequest): HeadpondError {
-  return new HeadpondError("not-found", `${path} is not exported in that directory (any more): load it again`);
+  /** Also starts what the tree lacks: a verification, or a move away from a hung drive. */
+  #judge(tree: Tree, sinceMs: number | undefined): "offered" | "waiting" | "lost" {
+    const { cache, reconciler } = this.#deps;
+    const { state, verifier } = reconciler;
+    reconciler.note({ kind: "started", tree });
+    cache.hungDrives.displace([...(cachedFiles(cache, tree.record)?.values() ?? [])]);
+    const cached = cachedFiles(cache, tree.record);
+    if (verifier === undefined || cached === undefined || !state.isCurrent(tree)) return "lost";
+    const files = [...cached.values()];
+    const hasMoved = !isIntact(cache, tree) && homeOf(cached) !== tree.drive;
+    if (hasMoved || files.some((file) => file.isStale && !file.isComplete)) return "lost";
+    if (!reconciler.driveOf(tree).directory.isUsable) return "waiting";
+    if (!files.every((file) => verifier.guard.mayExpose(file, sinceMs))) {
+      verifier.passes.request(tree.directory, { root: tree.record.root, files, sinceMs });
+      return "waiting";
+    }
+    return state.isOffered(tree) && isIntact(cache, tree) ? "offered" : "waiting";
+  }
+
+  /** Undefined if the tree is no longer offered, or its drive has stopped. */
+  async #add({ version, subset, ...request }: StartRequest, tree: Tree, quotas: LeaseQuotas | undefined) {
+    const { cache, reconciler, leases } = this.#deps;
+    const { team, path, key } = request;
+    const { directory } = reconciler.driveOf(tree);
+    const files = sizedFiles(tree.held);
+    const leased = {
+      cacheDirectory: tree.drive,
+      tree: tree.record,
+      bytes: distinctBytes(files),
+      clusterId: cache.clusterId,
+    };
+    const store = async (): Promise<Lease | undefined> => {
+      if (!reconciler.state.isOffered(tree)) return undefined;
+      const added = leases.add(
+        { ...request, directory: tree.directory },
+        team === undefined ? leased : { ...leased, files },
+      );
+      return (await directory.whileUsable(added)) ?? void (await leases.release(key));
+    };
+    if (team === undefined || quotas === undefined) return store();
+    // The next admission waits until the tree is protected, but not for the disk.
+    const admit = () => quotas.admit({ team, path, files }, leases.ofTeams()).then(() => ({ stored: store() }));
+    return (await this.#admitting.run(admit)).stored;
+  }
 }

@@ -4,7 +4,6 @@
  * also synced first, unless a reboot would end its holder too. No lease waits for the file of another.
  *
  * Renewals are not written: after a restart, the holder of a renewed lease gets its whole duration to reconnect.
- * model-files.ts decides what can be leased, and keeps the leased directories.
  */
 
 import { present } from "../../base/assert.ts";
@@ -21,7 +20,7 @@ import { digestHex } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
 import { endedName, readEnded, recordEnded } from "./ended-leases.ts";
 import { LeaseFolder } from "./lease-folder.ts";
-import type { TreeRecord } from "./model-tree.ts";
+import type { Files, TreeRecord } from "./model-tree.ts";
 
 /** Leases of one authenticated caller on one worker, so that no caller can use up the worker's limit. */
 const ownerLeasesMax = 1024;
@@ -217,13 +216,14 @@ export class LeaseStore {
     return lease;
   }
 
-  /** Gives the leases on a directory the file ids of another cluster. Never rejects. */
+  /** Gives the leases on a directory its present file ids, such as those of another cluster. Never rejects. */
   async rebind(
     directory: string,
     { files, ...ids }: Required<Pick<LeasedTree, "tree" | "files" | "clusterId">>,
   ): Promise<void> {
     const storing = this.all
       .filter((each) => each.directory === directory)
+      .filter(({ tree, clusterId }) => clusterId !== ids.clusterId || tree.files.join() !== ids.tree.files.join())
       .map((before) => {
         const lease = { ...before, ...ids, ...(before.team !== undefined && { files }) };
         this.#forget(before);
@@ -233,7 +233,7 @@ export class LeaseStore {
         });
       });
     await Promise.all(storing);
-    this.#changed();
+    if (storing.length > 0) this.#changed();
   }
 
   /** Throws `not-found` if the lease has ended. */
@@ -411,6 +411,10 @@ export class LeaseStore {
       }
     }
   }
+}
+
+export function sizedFiles(files: Files): SizedFile[] {
+  return Array.from(files, ([id, { descriptor }]) => ({ id, sizeBytes: descriptor.sizeBytes }));
 }
 
 export function leaseStatus(lease: Lease, worker: WorkerId): LeaseStatus {

@@ -1,59 +1,51 @@
 /**
- * Exports READY models as ordinary directories on this machine (`worker.files: ready`). Each commit that the masters
- * call READY here becomes a tree of links to cached files (model-tree.ts), and a model's name switches atomically to a
- * new commit once that is complete. Each selection of a commit's files is a tree of its own, so trees never change.
+ * Exports READY models as ordinary directories on this machine (`worker.files: ready`). Each commit, and each selection
+ * of its files, becomes a tree of links to cached files (model-tree.ts). A directory never outlives its files: the cache
+ * calls `release` before it evicts one. Files that are leased, open or linked elsewhere stay cached.
  *
- * A directory never outlives its files: the cache calls `release` before it evicts one, and all links to it are removed
- * first. Files that are open or linked elsewhere stay cached, because evicting them would free no space. A replaced
- * commit stays for a while unless its space is needed, so that a program that started reading it finds its other files.
- * A leased directory (lease-store.ts) is never removed or replaced, and its files stay cached. Only trees
- * whose files count as verified are handed out (export-checks.ts).
- *
- * This file schedules the work, and decides about releases. catalogue-follower.ts decides what to export,
- * exported-trees.ts makes and removes the trees, lease-requests.ts grants leases, and tree-use.ts finds their users.
+ * This file is the interface to the rest of the worker. core/ decides, reconciler.ts acts, catalogue.ts asks the
+ * masters, and lease-requests.ts serves starts.
  */
 
 import { defined } from "../../base/defined.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import type { ModelCatalogue } from "../../base/models/catalogue.ts";
-import { type ExportProblem, exportError, syncingProblem } from "../../base/models/export-problems.ts";
-import { repositoryOf } from "../../base/models/model-roots.ts";
+import type { ExportProblem } from "../../base/models/export-problems.ts";
 import type { ShownModel } from "../../base/models/model-status.ts";
-import { Mutex } from "../../base/mutex.ts";
 import type { Path } from "../../base/path.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Links } from "../../io/disk/links.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 import { shownModelsMax } from "../../rpc/master/workers.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CacheDirectory } from "../cache/cache-directory.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { isLeftover } from "../cache/leftovers.ts";
 import type { CacheExports } from "../cache/space.ts";
-import { CatalogueFollower } from "./catalogue-follower.ts";
-import { type Drive, type ExportCheckLimits, ExportChecks, exportCheckLimits, type Tree } from "./export-checks.ts";
-import { ExportedTrees } from "./exported-trees.ts";
+import { Catalogue, type CatalogueLimits } from "./catalogue.ts";
+import { cachedFiles, hasDisplacedFiles } from "./findings.ts";
 import type { LeaseQuotas } from "./lease-quotas.ts";
-import { LeaseRequests } from "./lease-requests.ts";
-import { type Lease, type LeaseRequest, LeaseStore } from "./lease-store.ts";
-import { keyOf, ModelTrees } from "./model-tree.ts";
+import { LeaseRequests, type StartRequest } from "./lease-requests.ts";
+import { type Lease, LeaseStore } from "./lease-store.ts";
+import { ModelTrees } from "./model-tree.ts";
+import { Reconciler, type ReconcilerLimits } from "./reconciler.ts";
+import { isLinkedElsewhere, treesLinking } from "./tree-use.ts";
 import type { ExportGuard } from "./verification-passes.ts";
 
-export type ModelFilesLimits = ExportCheckLimits & {
-  /** Debounce time for cache changes, capped by `settleMsMax`. */
-  readonly settleMs: number;
-  readonly settleMsMax: number;
-  /** Interval between checks for open files. */
-  readonly checkMs: number;
-  /** Interval at which the masters are polled when nothing has changed here. */
-  readonly followMs: number;
-  /** How long a commit stays after it was replaced. */
-  readonly replacedKeptMs: number;
-};
+/** `leaseWaitMs`: how long a start's request waits before it is answered with the progress. */
+export type ModelFilesLimits = ReconcilerLimits & CatalogueLimits & { readonly leaseWaitMs: number };
 
 export const modelFilesLimits: ModelFilesLimits = {
-  ...exportCheckLimits,
+  verifiedAtOnce: 4,
+  turnMs: 60_000,
+  reportAfterMs: 2000,
+  retryMs: 5000,
+  compareMs: 2000,
+  comparedFilesMax: 250,
+  leaseWaitMs: 2000,
   settleMs: 50,
   settleMsMax: 1000,
   checkMs: 10_000,
@@ -62,8 +54,6 @@ export const modelFilesLimits: ModelFilesLimits = {
 };
 
 const treesNotifiedPerMs = 10;
-/** Repositories that are exported one by one. For more, one comparison of all is cheaper. */
-const completedMax = 32;
 
 export type ModelFilesDependencies = {
   readonly cache: BlockCache;
@@ -77,49 +67,29 @@ export type ModelFilesDependencies = {
 export class ModelFiles implements CacheExports {
   readonly leases: LeaseStore;
   readonly #deps: ModelFilesDependencies;
-  readonly #exports: ExportedTrees;
+  readonly #reconciler: Reconciler;
   readonly #requests: LeaseRequests;
-  /** By lease id: why its holder may have files open that can no longer be read. A later lease may have the same id. */
-  readonly #broken = new Map<string, { readonly lease: Lease; readonly why: string }>();
-  /** Linked elsewhere at the last check. */
-  readonly #linkedElsewhere = new Set<FileVersionId>();
-  #aliasesTag: string | undefined;
-  #followedClusterId: string | undefined;
-  /** A lease on each directory that could not be repaired yet. */
-  readonly #damaged = new Map<string, Lease>();
-  /** Verified trees whose model has no name yet. They are reported once the masters were asked what the name means. */
-  readonly #awaitingName = new Set<Tree>();
-  /** Repositories of which a file has become complete since the last reconciliation. */
-  readonly #completed = new Set<Path>();
+  /** By lease id: files that its holder may have open, and that have left the cache. A later lease may have the same id. */
+  readonly #lost = new Map<string, { readonly files: ReadonlySet<CachedFile>; readonly lease: Lease }>();
+  /** Files that were to be freed, and were linked elsewhere at the last check. */
+  readonly #linkedElsewhere = new Map<FileVersionId, CachedFile>();
+  #catalogue: Catalogue | undefined;
   #shown: ShownModel[] | undefined;
-  #notifiedMs = Number.NEGATIVE_INFINITY;
   #onShown: () => void = () => {};
-  /** Each wakes a request in `awaitExport`. */
-  readonly #waiters = new Set<AbortController>();
+  #notifiedMs = -Infinity;
   #notifyTimer: Timer | undefined;
-  #catalogue: { readonly follower: CatalogueFollower; readonly reported: () => Promise<void> } | undefined;
-  readonly #reconciling = new Mutex();
-  #changedMs = Number.NEGATIVE_INFINITY;
-  #reconciledMs = Number.NEGATIVE_INFINITY;
-  /** The running usage check. Never rejects. */
-  #checking: Promise<void> = Promise.resolve();
-  /** When the next usage check is due. */
-  #checkDueMs = 0;
-  /** When the next poll of the masters is due. */
-  #followMs = 0;
-  #timer: Timer | undefined;
-  #timerMs = Number.POSITIVE_INFINITY;
+  #sweepDueMs = 0;
   #isClosed = false;
 
   private constructor(dependencies: ModelFilesDependencies, leases: LeaseStore) {
     this.#deps = dependencies;
     this.leases = leases;
-    const listener = { onChange: () => this.#notifyShown(), onCaughtUp: () => this.noteChange() };
-    const exports = new ExportedTrees(dependencies, leases, listener);
-    this.#exports = exports;
-    this.#requests = new LeaseRequests({ ...dependencies, exports, leases, isClosed: () => this.#isClosed });
+    const listener = { onReport: () => this.#notifyShown(), onCaughtUp: () => this.noteChange() };
+    const reconciler = new Reconciler({ ...dependencies, leases, ...listener });
+    this.#reconciler = reconciler;
+    this.#requests = new LeaseRequests({ ...dependencies, reconciler, leases, catalogue: () => this.#catalogue });
     leases.onChange = () => {
-      for (const [id, { lease }] of this.#broken) if (!leases.has(lease)) this.#broken.delete(id);
+      for (const [id, { lease }] of this.#lost) if (!leases.has(lease)) this.#lost.delete(id);
       this.#onShown();
       dependencies.cache.freeAgain();
     };
@@ -129,22 +99,11 @@ export class ModelFiles implements CacheExports {
   static async open(dependencies: ModelFilesDependencies): Promise<ModelFiles> {
     const files = new ModelFiles(dependencies, await openLeases(dependencies));
     for (const directory of dependencies.cache.directories) {
-      if (directory.state !== "failed") await files.#exports.recover(directory);
+      if (directory.state !== "failed") await files.#reconciler.recover(directory);
       if (directory.state === "failed") files.noteFailed(directory);
     }
     await files.leases.reserveSpace();
-    const records = [
-      ...Array.from(files.#exports.all.values(), ({ record }) => record),
-      ...files.leases.all.map(({ tree }) => tree),
-    ];
-    for (const { trees } of files.#exports.drives.values()) {
-      await trees.keepParts(records).catch((error: unknown) => {
-        dependencies.logger.warn("could not remove leftover model parts: they still use disk space", {
-          directory: trees.path,
-          error,
-        });
-      });
-    }
+    await files.#reconciler.removeStrayParts();
     return files;
   }
 
@@ -166,102 +125,69 @@ export class ModelFiles implements CacheExports {
     }
   }
 
-  /** Starts to verify and offer the exports of the previous run, those with a lease or a pin first. Needs no master. */
+  /** Starts to verify and offer the exports of the previous run. Needs no master. */
   guardWith(guard: ExportGuard): void {
-    const checks = new ExportChecks({
-      ...this.#deps,
-      guard,
-      trees: this.#exports.all,
-      relink: async ({ record, drive }) => (await this.#exports.make(record, drive)) !== undefined,
-      onOffersChanged: (tree) => {
-        const { record, state } = tree;
-        if (state === "offered") this.#exports.problems.delete(record.root);
-        if (state === "offered" && !this.#exports.names.has(record.name)) this.#awaitingName.add(tree);
-        this.#notifyShown();
-        this.noteChange();
-      },
-      onVerified: () => {
-        this.noteChange();
-        void this.#repairLeased();
-      },
-      onFailure: ({ drive, record }, error) => this.#exports.fail(drive, record.root, error),
-    });
-    this.#exports.checks = checks;
-    const rank = ({ held }: Tree): number =>
-      Number([...held.values()].some((file) => file.isPinned || this.isLeased(file.id)));
-    for (const tree of [...this.#exports.all.values()].sort((a, b) => rank(b) - rank(a))) checks.checkSoon(tree);
-    void this.#repairLeased();
-  }
-
-  noteFailed(directory: CacheDirectory): void {
-    const why = `${directory.path} is out of service`;
-    for (const lease of this.leases.all) {
-      if (lease.cacheDirectory === directory.path) this.#broken.set(lease.id, { lease, why });
-    }
-    this.leases.noteFailed(directory.path);
-    this.#exports.noteFailed(directory);
-  }
-
-  async noteReturned(directory: CacheDirectory): Promise<void> {
-    await this.leases.noteReturned(directory);
-    await this.#exports.recover(directory);
-  }
-
-  /** A cached file has left the cache. */
-  noteGone({ id, descriptor, directory, isDiscarded, wasExported }: CachedFile): void {
-    if (!wasExported || !this.isLeased(id) || !(isDiscarded || directory.state === "failed")) return;
-    const why = isDiscarded ? `${descriptor.path} could not be made whole` : `${directory.path} is out of service`;
-    for (const lease of this.leases.all)
-      if (lease.tree.files.some((file) => file[1] === id)) this.#broken.set(lease.id, { lease, why });
-  }
-
-  /** A cached file became complete, durable, incomplete or suspect, or was removed. */
-  noteFile(id: FileVersionId): void {
-    for (const tree of this.#exports.treesOf(id)) this.#exports.checks?.checkSoon(tree);
-    const file = this.#deps.cache.get(id);
-    if (file?.isComplete === true) this.#noteCompleted(repositoryOf(file.descriptor.path, this.#deps.hubRoot));
-  }
-
-  #noteCompleted(repository: Path | undefined): void {
-    if (repository !== undefined && this.#completed.size <= completedMax) this.#completed.add(repository);
+    this.#reconciler.start(guard);
   }
 
   /** `reported` resolves when the masters know the cache's contents. `onShown` is called when `shown` changes. */
   start(
-    catalogue: ModelCatalogue,
+    masters: ModelCatalogue,
     parts: { readonly reported: () => Promise<void>; readonly onShown: () => void },
   ): void {
-    const given = { ...this.#deps, catalogue, aliasesTag: () => this.#aliasesTag, onChange: () => this.#notifyShown() };
-    this.#catalogue = { follower: new CatalogueFollower(given, this.#exports), reported: parts.reported };
+    const onPass = (): void => void this.#sweep();
+    this.#catalogue = new Catalogue({ ...this.#deps, ...parts, masters, reconciler: this.#reconciler, onPass });
     this.#onShown = parts.onShown;
-    this.#scheduleReconcile(0);
+  }
+
+  noteFailed(directory: CacheDirectory): void {
+    for (const lease of this.leases.all) {
+      const held = [...(this.#reconciler.state.trees.get(lease.directory)?.held.values() ?? [])];
+      this.#noteLost(
+        lease,
+        held.filter((file) => file.directory === directory && file.hasDataFile),
+      );
+    }
+    this.leases.noteFailed(directory.path);
+    this.#reconciler.noteFailed(directory);
+  }
+
+  async noteReturned(directory: CacheDirectory): Promise<void> {
+    await this.leases.noteReturned(directory);
+    await this.#reconciler.recover(directory);
+  }
+
+  /** A cached file has left the cache. It may still be truncated afterwards. */
+  noteGone(file: CachedFile): void {
+    for (const { directory } of treesLinking(this.#reconciler.state, file)) {
+      for (const lease of this.leases.all)
+        if (lease.directory === directory && file.hasDataFile) this.#noteLost(lease, [file]);
+    }
+  }
+
+  /** A cached file became complete, durable, incomplete or suspect, or was removed. */
+  noteFile(id: FileVersionId): void {
+    for (const tree of this.#reconciler.state.byFile.get(id) ?? []) void this.#reconciler.check(tree);
+    const file = this.#deps.cache.get(id);
+    if (file?.isComplete === true) this.#catalogue?.noteChange(file.descriptor.path);
   }
 
   /** A cached file became complete or was removed. */
   noteChange(): void {
-    this.#changedMs = this.#deps.clock.monotonicMs();
-    this.#followMs = 0;
-    if (this.#catalogue !== undefined) this.#scheduleReconcile(this.#deps.limits.settleMs);
+    this.#catalogue?.noteChange();
   }
 
   /** A changed tag means that an alias or a Hub ref may have moved. */
   noteAliases(tag: string): void {
-    if (tag === this.#aliasesTag) return;
-    this.#aliasesTag = tag;
-    this.noteChange();
+    this.#catalogue?.noteAliases(tag);
   }
 
   /** Returns the same object until something changes. */
   shown(): ShownModel[] {
-    this.#shown ??= [...this.#exports.all.values()]
-      .filter((tree) => tree.state === "offered" && !this.#awaitingName.has(tree))
-      .flatMap(({ record, drive, roots, use }) =>
-        Array.from(roots, (path) => ({
-          path,
-          commit: record.commit,
-          directory: drive.trees.pathOf(record),
-          ...defined({ inUse: use, subset: record.subset }),
-        })),
+    this.#shown ??= [...this.#reconciler.state.trees.values()]
+      .filter(({ isListed }) => isListed)
+      .flatMap(({ record: { commit, subset }, directory, roots, use }) =>
+        roots.map((path) => ({ path, commit, directory, ...defined({ inUse: use, subset }) })),
       )
       .slice(-shownModelsMax);
     return this.#shown;
@@ -269,79 +195,54 @@ export class ModelFiles implements CacheExports {
 
   /** Verifications that take long or have failed. */
   verifications(): readonly ExportProblem[] {
-    return this.#exports.checks?.problems() ?? [];
+    return this.#reconciler.verifier?.passes.problems() ?? [];
   }
 
   problems(): readonly string[] {
-    const unwanted = [...this.#exports.all.values()].flatMap(({ record, use, isUnwanted }) => {
-      if (!isUnwanted || use === undefined) return [];
+    const { trees } = this.#reconciler.state;
+    const unwanted = [...trees.values()].flatMap(({ record, use, isUnwanted }) => {
       const why = use === "open" ? "a program has its files open" : "its files are linked from elsewhere";
-      return [`${record.root}: to be freed, but ${why}`];
+      return isUnwanted ? `${record.root}: to be freed, but ${why}` : [];
     });
-    if (this.#exports.all.size > shownModelsMax) {
+    for (const { descriptor } of this.#linkedElsewhere.values())
+      if (!isLeftover(descriptor)) unwanted.push(`${descriptor.path}: to be freed, but it is linked from elsewhere`);
+    if (trees.size > shownModelsMax) {
       const remedy = "free old versions, or give their policy --free";
-      unwanted.unshift(
-        `only the newest ${shownModelsMax} of its ${this.#exports.all.size} models can be started: ${remedy}`,
-      );
+      unwanted.unshift(`only the newest ${shownModelsMax} of its ${trees.size} models can be started: ${remedy}`);
     }
-    const damaged = Array.from(
-      // A former cluster's lease still has its files, as leftovers.
-      [...this.#damaged.values()].filter(({ clusterId }) => clusterId === this.#deps.cache.clusterId),
-      ({ path, id }) => `${path}: the files of lease ${id} are no longer all cached: load the model again`,
-    );
-    const broken = this.leases.all.flatMap(({ id, path, holder }) => {
-      const why = this.#broken.get(id)?.why;
-      return why === undefined ? [] : `${path}: ${holder} (lease ${id}) has lost its files, because ${why}: restart it`;
-    });
+    const ofLeases = this.leases.all.flatMap((lease) => this.#problemOf(lease) ?? []);
     const unverified = this.verifications().map(({ message }) => message);
-    return [...broken, ...unverified, ...this.#exports.problems.values(), ...damaged, ...unwanted];
+    return [...ofLeases, ...unverified, ...this.#reconciler.problems.values(), ...unwanted];
   }
 
   /**
-   * Waits briefly until the directories of a model differ from those that `knownTag` stands for, and returns their tag.
-   * It is empty while there are none. Throws `unavailable` if they stay the same because of an `ExportProblem`.
+   * For clients up to 0.10.0, and starts without a lease. Waits briefly until the directories of a model differ from those
+   * that `knownTag` stands for, and returns their tag, which is empty for none. Throws `unavailable` with an obstacle.
    */
   async awaitExport(path: Path, knownTag: string, commit?: string): Promise<string> {
-    const { clock, limits } = this.#deps;
-    const isNewlyAwaited = this.#exports.noteAwaited(path);
-    if (this.#catalogue?.follower.request(path, commit) === true || isNewlyAwaited) {
-      this.#noteCompleted(repositoryOf(`${path}/file` as Path, this.#deps.hubRoot));
-      this.noteChange();
-    }
-    // The caller's load has ended, so a pending change need not wait for further ones.
-    if (this.#followMs === 0) {
-      this.#changedMs = Number.NEGATIVE_INFINITY;
-      this.#scheduleReconcile(0);
-    }
-    for (const untilMs = clock.monotonicMs() + limits.leaseWaitMs; ; ) {
-      const directories = this.shown().flatMap((model) => (model.path === path ? model.directory : []));
+    const reconciler = this.#reconciler;
+    using timeout = timeoutSignal(this.#deps.clock, this.#deps.limits.leaseWaitMs);
+    this.#catalogue?.exportForStart(path, commit).catch(() => {});
+    for (;;) {
+      const trees = [...(reconciler.state.byRoot.get(path) ?? [])];
+      const pending = trees.filter((tree) => !tree.isListed && tree.replacedMs === undefined);
+      for (const tree of pending) reconciler.note({ kind: "started", tree });
+      const directories = trees.flatMap(({ isListed, directory }) => (isListed ? directory : []));
       const tag = directories.length === 0 ? "" : digestHex("sha1", directories.join());
-      if (tag !== knownTag) return tag;
-      if (this.#isClosed || clock.monotonicMs() >= untilMs) break;
-      const waiter = new AbortController();
-      this.#waiters.add(waiter);
-      await clock.sleep(untilMs - clock.monotonicMs(), waiter.signal).catch(() => {});
-      this.#waiters.delete(waiter);
+      const obstacle = tag === knownTag && timeout.signal.aborted && this.#requests.obstacle(path, pending[0]);
+      if (obstacle) throw obstacle;
+      if (tag !== knownTag || timeout.signal.aborted) return tag;
+      await untilAborted(reconciler.changed, timeout.signal).catch(() => {});
     }
-    const problem = this.verifications().find((each) => each.path === path);
-    if (problem !== undefined) throw exportError(problem);
-    const message = this.#exports.problems.get(path);
-    if (message !== undefined) throw exportError({ code: "export-failed", path, message });
-    const behind = [...this.#exports.drives.values()].find(({ queue }) => queue.isBehind)?.directory;
-    if (behind !== undefined) throw exportError(syncingProblem(path, behind.path, behind.watchdog.progress));
-    return knownTag;
   }
 
-  /**
-   * Throws `not-found` unless the model is exported in the requested directory, and `unavailable` with the progress
-   * while its files are being verified, repaired or synced.
-   */
-  lease(request: LeaseRequest, quotas?: LeaseQuotas): Promise<Lease> {
+  /** Throws `not-found` if the model must be loaded, and `unavailable` with the progress of a verification or a sync. */
+  lease(request: StartRequest, quotas?: LeaseQuotas): Promise<Lease> {
     return this.#requests.lease(request, quotas);
   }
 
   isExported(id: FileVersionId): boolean {
-    return this.#exports.hasFile(id) || this.isLeased(id);
+    return this.#reconciler.state.byFile.has(id) || this.isLeased(id);
   }
 
   isLeased(id: FileVersionId): boolean {
@@ -349,201 +250,84 @@ export class ModelFiles implements CacheExports {
   }
 
   isLinked(file: CachedFile): boolean {
-    return [...this.#exports.treesOf(file.id)].some(({ held }) => held.get(file.id) === file);
+    return treesLinking(this.#reconciler.state, file).length > 0;
   }
 
   isHeld(id: FileVersionId): boolean {
     if (this.isLeased(id) || this.#linkedElsewhere.has(id)) return true;
-    for (const { use } of this.#exports.treesOf(id)) if (use !== undefined) return true;
+    for (const tree of this.#reconciler.state.byFile.get(id) ?? []) {
+      const isStuck =
+        !this.#reconciler.driveOf(tree).directory.isUsable && tree.held.get(id) === this.#deps.cache.get(id);
+      if (tree.use !== undefined || isStuck || this.leases.hasDirectory(tree.directory)) return true;
+    }
     return false;
   }
 
   async release(files: readonly CachedFile[], why: "evict" | "free"): Promise<ReadonlySet<FileVersionId>> {
-    const exports = this.#exports;
-    const kept = new Set<FileVersionId>();
-    const touched = (): Set<Tree> => new Set(files.flatMap(({ id }) => [...exports.treesOf(id)]));
-    // The drive of a file may be in the middle of exporting it.
-    const drives = new Set([
-      ...files.flatMap(({ directory }) => exports.drives.get(directory.path) ?? []),
-      ...Array.from(touched(), ({ drive }) => drive),
-    ]);
-    for (const drive of drives) {
-      await drive.queue.run(async () => {
-        for (const tree of touched()) {
-          if (tree.drive !== drive) continue;
-          tree.isUnwanted = true;
-          await exports.use.check(tree);
-          const isKept = why === "free" ? exports.use.isHeld(tree) : tree.use !== undefined;
-          if (isKept || !(await exports.remove(tree))) for (const [, id] of tree.record.files) kept.add(id);
-        }
-      });
-    }
+    const { state } = this.#reconciler;
+    for (const tree of new Set(files.flatMap((file) => treesLinking(state, file))))
+      await this.#reconciler.remove(tree, why);
     for (const file of files) {
-      if (this.leases.hasFile(file.id)) kept.add(file.id);
-      if (kept.has(file.id) || !(await exports.use.isLinkedElsewhere(file))) continue;
-      this.#linkedElsewhere.add(file.id);
-      if (!isLeftover(file.descriptor))
-        exports.problems.set(file.id, `${file.descriptor.path}: to be freed, but it is linked from elsewhere`);
-      kept.add(file.id);
+      if (this.isLeased(file.id) || this.isLinked(file)) continue;
+      if ((await isLinkedElsewhere(state, this.#deps.links, file)) && !file.isOpen)
+        this.#linkedElsewhere.set(file.id, file);
     }
     // An export that has ended meanwhile keeps its files.
-    for (const { id } of files) if (exports.hasFile(id)) kept.add(id);
-    return kept;
+    const isKept = (file: CachedFile) =>
+      this.isLeased(file.id) || this.isLinked(file) || this.#linkedElsewhere.has(file.id);
+    return new Set(files.filter(isKept).map(({ id }) => id));
   }
 
   async close(): Promise<void> {
     this.#isClosed = true;
-    this.#timer?.clear();
+    await this.#catalogue?.close();
+    await this.#reconciler.close();
     this.#notifyTimer?.clear();
-    await this.#exports.checks?.close();
-    await this.#reconciling.drained();
-    await this.#checking;
-    await Promise.all(Array.from(this.#exports.drives.values(), ({ queue }) => queue.drained()));
     await this.leases.close();
   }
 
-  #scheduleReconcile(delayMs: number): void {
-    const { clock } = this.#deps;
-    const atMs = clock.monotonicMs() + delayMs;
-    if (this.#isClosed || atMs >= this.#timerMs) return;
-    this.#timer?.clear();
-    this.#timerMs = atMs;
-    this.#timer = clock.timer(delayMs, () => {
-      this.#timerMs = Number.POSITIVE_INFINITY;
-      const nowMs = clock.monotonicMs();
-      const { settleMs, settleMsMax } = this.#deps.limits;
-      // Debounce: a load completes file after file.
-      if (nowMs - this.#changedMs < settleMs && nowMs - this.#reconciledMs < settleMsMax)
-        return this.#scheduleReconcile(settleMs);
-      this.#reconciledMs = nowMs;
-      void this.#reconciling.run(async () => {
-        await this.#reconcile();
-        const { checkMs } = this.#deps.limits;
-        const followInMs = this.#followMs - clock.monotonicMs();
-        this.#scheduleReconcile(followInMs > 0 ? Math.min(followInMs, checkMs) : checkMs);
-      });
-    });
+  #noteLost(lease: Lease, files: readonly CachedFile[]): void {
+    this.#lost.set(lease.id, { lease, files: new Set([...(this.#lost.get(lease.id)?.files ?? []), ...files]) });
   }
 
-  /** Never rejects. */
-  async #reconcile(): Promise<void> {
-    if (this.#catalogue === undefined) return;
-    const { follower, reported } = this.#catalogue;
-    const { cache, clock, limits, logger } = this.#deps;
-    const awaiting = [...this.#awaitingName];
-    try {
-      if (clock.monotonicMs() >= this.#followMs) {
-        // The masters' view of models may lag, so poll twice after a change.
-        const hasChanged = this.#followMs === 0;
-        this.#followMs =
-          clock.monotonicMs() + Math.min(limits.followMs, hasChanged ? 2 * limits.settleMsMax : Infinity);
-        // The masters need the latest holdings to decide what is READY.
-        const completed = [...this.#completed];
-        this.#completed.clear();
-        await reported();
-        if (this.#isClosed) return;
-        await this.#followCluster();
-        const isFew = completed.length <= completedMax && awaiting.length === 0;
-        if (isFew) await follower.exportRepositories(completed);
-        // A comparison of all of this worker's models waits 1 ms per tree.
-        const dueMs = follower.followedMs + this.#exports.all.size;
-        if (!isFew || clock.monotonicMs() >= dueMs) await follower.follow();
-        else if (this.#followMs !== 0) this.#followMs = dueMs;
-      }
-    } catch (error) {
-      this.#followMs = 0;
-      // Existing exports are complete and stay, even without a master.
-      logger.debug("could not get the READY models from the masters", { error });
-    }
-    for (const tree of awaiting) if (this.#awaitingName.delete(tree)) this.#notifyShown();
-    await this.#repairLeased();
-    // Checking thousands of models takes a while, and must not delay a new one.
-    if (clock.monotonicMs() < this.#checkDueMs) return;
-    this.#checkDueMs = Number.POSITIVE_INFINITY;
-    this.#checking = this.#checkTrees()
-      .catch((error: unknown) => logger.warn("could not check the use of exported models", { error }))
-      .then(() => {
-        this.#checkDueMs = clock.monotonicMs() + limits.checkMs / 2;
-        cache.freeAgain();
-      });
+  #problemOf({ id, path, holder, directory, cacheDirectory }: Lease): string | undefined {
+    const { cache } = this.#deps;
+    const lost = [...(this.#lost.get(id)?.files ?? [])];
+    const truncated = lost.find(({ isDiscarded }) => isDiscarded);
+    const drives = [this.#reconciler.drives.get(cacheDirectory), ...lost].map((each) => each?.directory);
+    const failed = drives.find((each) => each?.state === "failed");
+    const why = failed
+      ? `${failed.path} is out of service`
+      : truncated && `${truncated.descriptor.path} could not be made whole`;
+    if (why !== undefined) return `${path}: ${holder} (lease ${id}) has lost its files, because ${why}: restart it`;
+    const tree = this.#reconciler.state.trees.get(directory);
+    if (tree?.stage !== "withdrawn" || hasDisplacedFiles(cache, tree) || cachedFiles(cache, tree.record))
+      return undefined;
+    return `${path}: the files of lease ${id} are no longer all cached: load the model again`;
   }
 
-  /** After the worker has joined another cluster, settles which trees and leases are still valid there. */
-  async #followCluster(): Promise<void> {
-    const { clusterId } = this.#deps.cache;
-    if (clusterId === this.#followedClusterId) return;
-    this.#followedClusterId = clusterId;
-    const settling = Array.from(this.#exports.drives.values(), (drive) =>
-      drive.queue.run(async () => {
-        for (const tree of [...this.#exports.all.values()].filter((each) => each.drive === drive)) {
-          if (this.#exports.isIntact(tree)) await this.#exports.rebindLeases(tree);
-          else await this.#exports.abandon(tree);
-        }
-      }),
-    );
-    await Promise.all(settling);
-  }
-
-  /**
-   * Relinks leased directories that a crash or a disk fault has damaged, once their files are cached again. Removes
-   * those whose leases have ended before that. Never rejects.
-   */
-  async #repairLeased(): Promise<void> {
-    if (this.#isClosed) return;
-    if (this.leases.all.length === 0 && this.#damaged.size === 0) return;
-    const leased = new Map([...this.#damaged, ...this.leases.all.map((lease) => [lease.directory, lease] as const)]);
-    for (const [directory, lease] of leased) {
-      const drive = this.#exports.drives.get(lease.cacheDirectory);
-      const tree = this.#exports.at(directory);
-      if (drive === undefined || (tree !== undefined && this.#exports.isIntact(tree))) this.#damaged.delete(directory);
-      else if (!this.#isClosed) await drive.queue.runBriefly(() => this.#repair(lease, drive));
-    }
-  }
-
-  async #repair(lease: Lease, drive: Drive): Promise<void> {
-    const { directory, tree: record, clusterId } = lease;
-    const tree = this.#exports.at(directory);
-    if (!this.leases.hasDirectory(directory)) {
-      if (tree === undefined)
-        await drive.trees.remove(record, new Map()).catch((error) => this.#exports.fail(drive, record.root, error));
-    } else if (tree === undefined || !this.#exports.isIntact(tree)) {
-      // After a restore of the masters, a file version id may name other content.
-      if (clusterId !== this.#deps.cache.clusterId || (await this.#exports.make(record, drive)) === undefined) {
-        this.#damaged.set(directory, lease);
-        return;
-      }
-      this.#notifyShown();
-    }
-    this.#damaged.delete(directory);
-  }
-
-  /** Checks for open files, as far as the system reports them. */
-  async #checkTrees(): Promise<void> {
-    for (const tree of [...this.#exports.all.values()]) {
-      if (this.#isClosed) return;
-      await tree.drive.queue.runBriefly(async () => {
-        if (this.#exports.all.get(keyOf(tree.record)) !== tree) return;
-        await this.#exports.use.check(tree);
-        // The last complete commit keeps the name until its successor is complete or its space is needed.
-        const isNamed = tree.names.size > 0 && ![...tree.held.values()].some(({ isGone }) => isGone);
-        if (tree.replacedMs !== undefined && !isNamed && !this.#exports.use.isHeld(tree))
-          await this.#exports.remove(tree);
-      });
-    }
-    for (const id of [...this.#linkedElsewhere]) {
-      const file = this.#deps.cache.get(id);
-      if (file !== undefined && (await this.#exports.use.isLinkedElsewhere(file))) continue;
-      this.#linkedElsewhere.delete(id);
-      this.#exports.problems.delete(id);
-    }
+  /** Finds the trees that programs use, and removes those without a reason to stay. Never rejects. */
+  async #sweep(): Promise<void> {
+    const { cache, clock, limits, links } = this.#deps;
+    const { state } = this.#reconciler;
+    if (clock.monotonicMs() < this.#sweepDueMs) return;
+    this.#sweepDueMs = Infinity;
+    for (const tree of [...state.trees.values()]) if (!this.#isClosed) await this.#reconciler.remove(tree, "sweep");
+    if (!this.#isClosed) await this.#reconciler.removeStrayParts();
+    for (const [id, file] of this.#linkedElsewhere)
+      if (cache.get(id) !== file || !(await isLinkedElsewhere(state, links, file))) this.#linkedElsewhere.delete(id);
+    this.#sweepDueMs = clock.monotonicMs() + limits.checkMs / 2;
+    if (!this.#isClosed) cache.freeAgain();
   }
 
   #notifyShown(): void {
     const { clock } = this.#deps;
     this.#shown = undefined;
-    for (const waiter of this.#waiters) waiter.abort("changed");
     // Each notification lists all models, so the interval between two grows with their number.
-    const delayMs = Math.max(0, this.#notifiedMs + this.#exports.all.size / treesNotifiedPerMs - clock.monotonicMs());
+    const delayMs = Math.max(
+      0,
+      this.#notifiedMs + this.#reconciler.state.trees.size / treesNotifiedPerMs - clock.monotonicMs(),
+    );
     this.#notifyTimer ??= clock.timer(delayMs, () => {
       this.#notifyTimer = undefined;
       this.#notifiedMs = clock.monotonicMs();

@@ -35,7 +35,7 @@ import {
 } from "../../base/models/hub-layout.ts";
 import { commitSource } from "../../base/models/name.ts";
 import type { Path } from "../../base/path.ts";
-import { closeAfter, type Disk, readFully } from "../../io/disk/disk.ts";
+import { closeAfter, type Disk, readFully, readTextFile } from "../../io/disk/disk.ts";
 import type { Links } from "../../io/disk/links.ts";
 import { digestHex, xxh64 } from "../../io/hash/hash.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
@@ -54,6 +54,7 @@ export type TreeRecord = {
   readonly files: readonly (readonly [path: string, id: FileVersionId])[];
 };
 
+export type Files = ReadonlyMap<FileVersionId, CachedFile>;
 export type TreeName = Pick<TreeRecord, "name" | "commit" | "subset">;
 
 /** The names of tree directories. */
@@ -72,6 +73,8 @@ const parallelMax = 16;
 export class ModelTrees {
   readonly path: string;
   readonly cacheDirectory: string;
+  readonly #staging: string;
+  readonly #records: string;
   readonly #disk: Disk;
   readonly #links: Links;
   #made = 0;
@@ -83,6 +86,8 @@ export class ModelTrees {
   constructor(directory: string, { disk, links }: { readonly disk: Disk; readonly links: Links }) {
     this.cacheDirectory = directory;
     this.path = `${directory}/files`;
+    this.#staging = `${this.path}/.new`;
+    this.#records = `${this.path}/.trees`;
     this.#disk = disk;
     this.#links = links;
   }
@@ -108,7 +113,7 @@ export class ModelTrees {
     const right: TreeRecord[] = [];
     for (const file of (await this.#disk.list(this.#records)).filter((name) => /^[0-9a-f]{40}\.json$/.test(name))) {
       const record = await this.#readRecord(`${this.#records}/${file}`).catch(() => undefined);
-      if (record !== undefined && (await this.#isRight(record, cache))) right.push(record);
+      if (record !== undefined && (await this.matches(record, cache))) right.push(record);
       else {
         if (record !== undefined) onOutdated(record);
         await this.#disk.unlink(`${this.#records}/${file}`);
@@ -123,28 +128,23 @@ export class ModelTrees {
   /** Unlinks files that have holes or were truncated from a directory that must stay. */
   async removeFiles(
     record: TreeRecord,
-    isBroken: (id: FileVersionId, path: string) => boolean | Promise<boolean>,
+    isBroken: (entry: TreeRecord["files"][number], path: string) => boolean | Promise<boolean>,
   ): Promise<void> {
     for (const [name, id] of record.files) {
       const path = `${this.pathOf(record)}/${name}`;
-      if (await isBroken(id, path)) await this.#unlink(path);
+      if (await isBroken([name, id], path)) await this.#unlink(path);
     }
   }
 
-  /** Whether `path` leads to the file's data file. True if that is unknown. */
-  isLinkOf(path: string, { dataPath, directory }: CachedFile): Promise<boolean> {
-    return Promise.all([this.#disk.stat(path), directory.disk.stat(dataPath)]).then(
-      ([link, data]) => link.inode === data.inode,
-      () => true,
-    );
+  /** Whether `path` leads to the file's data file. Inode numbers are unique only within one file system. */
+  async isLinkOf(path: string, { dataPath, directory }: CachedFile): Promise<boolean> {
+    const [link, data] = await Promise.all([this.#disk.stat(path), directory.disk.stat(dataPath)]);
+    if (link.inode !== data.inode || directory.path === this.cacheDirectory) return link.inode === data.inode;
+    return (await this.#disk.space(path)).device === (await directory.disk.space(dataPath)).device;
   }
 
   /** Makes the copies of small files durable. The cache syncs the others. */
-  async sync(
-    record: TreeRecord,
-    files: ReadonlyMap<FileVersionId, CachedFile>,
-    path = this.pathOf(record),
-  ): Promise<void> {
+  async sync(record: TreeRecord, files: Files, path = this.pathOf(record)): Promise<void> {
     const copies = record.files.filter(([, id]) => files.get(id)?.blockCount === 1);
     await forEachConcurrently(copies, parallelMax, async ([name]) => {
       await closeAfter(await this.#disk.open(`${path}/${name}`, "read"), (file) => file.datasync());
@@ -152,9 +152,10 @@ export class ModelTrees {
   }
 
   /** Removes the parts of all other trees. Call after all cache directories are recovered. */
-  async keepParts(records: readonly TreeRecord[]): Promise<void> {
-    const kept = new Set(records.map(partsName));
-    for (const name of await this.#disk.list(`${this.path}/.parts`).catch(() => [])) {
+  async keepParts(records: () => readonly TreeRecord[]): Promise<void> {
+    const names = await this.#disk.list(`${this.path}/.parts`).catch(() => []);
+    const kept = new Set(names.length === 0 ? [] : records().map(partsName));
+    for (const name of names) {
       if (!kept.has(name)) await this.#disk.removeTree(`${this.path}/.parts/${name}`);
     }
   }
@@ -163,7 +164,7 @@ export class ModelTrees {
   async clear(): Promise<void> {
     if ((await this.#links.lstat(this.#records)) === undefined) return;
     await this.recover({ get: () => undefined });
-    await this.keepParts([]);
+    await this.keepParts(() => []);
     await this.listRejected("");
     for (const name of [".new", ".trees", versionsDirectory, hubCacheDirectory, ".parts", ""]) {
       await this.#disk.removeDirectory(`${this.path}/${name}`).catch(() => {});
@@ -175,15 +176,11 @@ export class ModelTrees {
    * is repaired file by file, because a bind mount or a working directory would not follow its replacement. With
    * `isSynced`, the copies are durable before they appear. Throws disk errors.
    */
-  make(record: TreeRecord, files: ReadonlyMap<FileVersionId, CachedFile>, how: MakeOptions): Promise<void> {
+  make(record: TreeRecord, files: Files, how: MakeOptions): Promise<void> {
     return relinking(files.values(), () => this.#make(record, files, how));
   }
 
-  async #make(
-    record: TreeRecord,
-    files: ReadonlyMap<FileVersionId, CachedFile>,
-    { isInPlace, isSynced }: MakeOptions,
-  ): Promise<void> {
+  async #make(record: TreeRecord, files: Files, { isInPlace, isSynced }: MakeOptions): Promise<void> {
     const staged = `${this.#staging}/${++this.#made}`;
     const path = this.pathOf(record);
     const folders = new Set(record.files.map(([name]) => `${staged}/${name}`.replace(/\/[^/]*$/, "")));
@@ -196,7 +193,7 @@ export class ModelTrees {
         await this.#add(file, `${staged}/${name}`, partOf(record, file, name));
       });
       if (isSynced) await this.sync(record, files, staged);
-      await this.#writeRecord(record);
+      await this.#replace(this.#recordPath(record), JSON.stringify(record), false);
       if (isInPlace && (await this.#links.lstat(path))?.kind === "directory")
         await this.#moveFiles(record, staged, path);
       else {
@@ -209,7 +206,6 @@ export class ModelTrees {
       if (!isInPlace) await this.#removeParts(record, files.values()).catch(() => {});
       throw error;
     }
-    if (isSynced && record.subset === undefined) await this.linkSnapshot(record);
   }
 
   /** Makes this tree the one that Hub clients see of its commit. */
@@ -227,7 +223,7 @@ export class ModelTrees {
   }
 
   /** Its names must be removed first. Programs with open files can keep reading. `files`: those it was built from. */
-  async remove(record: TreeRecord, files: ReadonlyMap<FileVersionId, CachedFile>): Promise<void> {
+  async remove(record: TreeRecord, files: Files): Promise<void> {
     await this.unlinkSnapshot(record);
     const going = await this.#spare();
     await this.#disk.rename(this.pathOf(record), going).catch(ignoreAbsent);
@@ -247,22 +243,16 @@ export class ModelTrees {
       const child = `${path}/${entry}`;
       const target = await this.#links.target(child);
       const tree = versionOfPath(target ?? "");
-      if (tree !== undefined) {
-        found.push({ name: child.slice(this.path.length + 1), tree });
-      } else if (target === undefined && depth > 1) found.push(...(await this.names(child, depth - 1)));
+      if (tree !== undefined) found.push({ name: child.slice(this.path.length + 1), tree });
+      else if (target === undefined && depth > 1) found.push(...(await this.names(child, depth - 1)));
     }
     return found;
   }
 
   /** Points `name` at the tree, for file readers and Hub clients. */
   async point(name: string, tree: TreeName): Promise<void> {
-    const { ref } = refOfLink(name);
-    const hub = this.#hubDirectory(name);
     const path = `${this.path}/${name}`;
-    await this.#disk.makeDirectory(parentOf(refPath(hub, ref)));
-    const spare = await this.#spare();
-    await this.#write(spare, Buffer.from(tree.commit), { isSynced: true });
-    await this.#disk.rename(spare, refPath(hub, ref));
+    await this.#replace(refPath(this.#hubDirectory(name), refOfLink(name).ref), tree.commit, true);
     // A former model name may now be a directory of versions.
     if ((await this.#links.target(parentOf(path))) !== undefined) await this.#unlink(parentOf(path));
     await this.#disk.makeDirectory(parentOf(path));
@@ -278,8 +268,17 @@ export class ModelTrees {
   }
 
   /** Whether the directory and its record exist and match the cached files. Reads a copy only if it has changed. */
-  async isIntact(record: TreeRecord, files: ReadonlyMap<FileVersionId, CachedFile>): Promise<boolean> {
-    return (await this.#links.lstat(this.#recordPath(record))) !== undefined && this.#isRight(record, files);
+  async isIntact(record: TreeRecord, files: Files): Promise<boolean> {
+    return (await this.#links.lstat(this.#recordPath(record))) !== undefined && this.matches(record, files);
+  }
+
+  /** Whether the directory has a file of the right size under each name. */
+  async isWhole(record: TreeRecord, files: Files): Promise<boolean> {
+    for (const [name, id] of record.files) {
+      const found = await this.#disk.stat(`${this.pathOf(record)}/${name}`).catch(() => undefined);
+      if (found?.sizeBytes !== files.get(id)?.descriptor.sizeBytes) return false;
+    }
+    return true;
   }
 
   listsRejected(text: string): boolean {
@@ -289,12 +288,7 @@ export class ModelTrees {
   async listRejected(text: string): Promise<void> {
     if (this.listsRejected(text)) return;
     const path = `${this.cacheDirectory}/${rejectedListName}`;
-    if (text === "") await this.#unlink(path);
-    else {
-      const spare = await this.#spare();
-      await this.#write(spare, Buffer.from(text), { isSynced: true });
-      await this.#disk.rename(spare, path);
-    }
+    await (text === "" ? this.#unlink(path) : this.#replace(path, text, true));
     this.#rejected = text;
   }
 
@@ -307,18 +301,10 @@ export class ModelTrees {
     await this.#removeEmpty(parentOf(`${this.path}/${name}`), this.path);
   }
 
-  get #staging(): string {
-    return `${this.path}/.new`;
-  }
-
   /** An unused name in the staging directory, which another program may have removed. */
   async #spare(): Promise<string> {
     await this.#disk.makeDirectory(this.#staging);
     return `${this.#staging}/${++this.#made}`;
-  }
-
-  get #records(): string {
-    return `${this.path}/.trees`;
   }
 
   #recordPath(record: TreeRecord): string {
@@ -326,10 +312,7 @@ export class ModelTrees {
   }
 
   #snapshotLink(tree: TreeName): { readonly path: string; readonly target: string } {
-    return {
-      path: snapshotPath(this.#hubDirectory(tree.name), tree.commit),
-      target: `../../../${versionPath(tree)}`,
-    };
+    return { path: snapshotPath(this.#hubDirectory(tree.name), tree.commit), target: `../../../${versionPath(tree)}` };
   }
 
   #hubDirectory(name: string): string {
@@ -359,13 +342,10 @@ export class ModelTrees {
     await this.#disk.removeTree(from);
   }
 
-  /** Parts on a failed disk are skipped. */
+  /** Parts on a failed or hung disk are left to `keepParts`. */
   async #removeParts(record: TreeRecord, files: Iterable<CachedFile>): Promise<void> {
-    const others = new Set(
-      Array.from(files, ({ directory }) => directory).filter(({ path }) => path !== this.cacheDirectory),
-    );
-    for (const { path, state, disk } of others) {
-      if (state !== "failed") await disk.removeTree(`${path}/files/.parts/${partsName(record)}`);
+    for (const { path, isUsable, disk } of new Set(Array.from(files, ({ directory }) => directory))) {
+      if (isUsable && path !== this.cacheDirectory) await disk.removeTree(`${path}/files/.parts/${partsName(record)}`);
     }
   }
 
@@ -395,38 +375,27 @@ export class ModelTrees {
   }
 
   async #write(path: string, bytes: Uint8Array, { isSynced = false } = {}): Promise<void> {
-    const file = await this.#disk.open(path, "create");
-    try {
+    await closeAfter(await this.#disk.open(path, "create"), async (file) => {
       if (bytes.length > 0) await file.write(bytes, 0);
       if (isSynced) await file.datasync();
-    } finally {
-      await file.close();
-    }
+    });
   }
 
-  async #writeRecord(record: TreeRecord): Promise<void> {
-    const spare = `${this.#staging}/${++this.#made}`;
-    await this.#write(spare, Buffer.from(JSON.stringify(record)));
-    await this.#disk.makeDirectory(this.#records);
-    await this.#disk.rename(spare, this.#recordPath(record));
+  async #replace(path: string, text: string, isSynced: boolean): Promise<void> {
+    const spare = await this.#spare();
+    await this.#write(spare, Buffer.from(text), { isSynced });
+    await this.#disk.makeDirectory(parentOf(path));
+    await this.#disk.rename(spare, path);
   }
 
   async #readRecord(path: string): Promise<TreeRecord | undefined> {
-    const file = await this.#disk.open(path, "read");
-    try {
-      const { sizeBytes } = await file.stat();
-      if (sizeBytes > recordBytesMax) return undefined;
-      const bytes = Buffer.alloc(sizeBytes);
-      await readFully(file, bytes, 0);
-      const record = JSON.parse(bytes.toString("utf8")) as TreeRecord;
-      return record.format === 1 && this.#recordPath(record) === path ? record : undefined;
-    } finally {
-      await file.close();
-    }
+    if ((await this.#disk.stat(path)).sizeBytes > recordBytesMax) return undefined;
+    const record = JSON.parse(await readTextFile(this.#disk, path)) as TreeRecord;
+    return record.format === 1 && this.#recordPath(record) === path ? record : undefined;
   }
 
   /** Whether the directory matches complete cached files: the same inodes, or copies with the same bytes. */
-  async #isRight(record: TreeRecord, cache: Pick<BlockCache, "get">): Promise<boolean> {
+  async matches(record: TreeRecord, cache: Pick<BlockCache, "get">): Promise<boolean> {
     for (const [name, id] of record.files) {
       const held = cache.get(id);
       if (held === undefined || !held.isComplete) return false;
@@ -435,7 +404,8 @@ export class ModelTrees {
       if (held.directory.path !== this.cacheDirectory && (await this.#links.target(path)) === part) path = part;
       const found = await this.#links.lstat(path);
       if (found?.kind !== "file" || found.sizeBytes !== held.descriptor.sizeBytes) return false;
-      if (held.hasDataFile && (await this.#links.lstat(held.dataPath))?.inode === found.inode) continue;
+      const isLinked = held.hasDataFile && (await this.#links.lstat(held.dataPath))?.inode === found.inode;
+      if (isLinked && (path.startsWith(`${held.directory.path}/`) || (await this.isLinkOf(path, held)))) continue;
       if (held.blockCount > 1 || !(await this.#isCopy(record, path, held))) return false;
     }
     return true;
@@ -447,14 +417,9 @@ export class ModelTrees {
     const { inode, modifiedMs, changedMs } = await this.#disk.stat(path);
     const attributes = `${inode} ${modifiedMs} ${changedMs}`;
     if (known.get(path) === attributes) return true;
-    const file = await this.#disk.open(path, "read");
-    try {
-      const bytes = Buffer.alloc(held.descriptor.sizeBytes);
-      await readFully(file, bytes, 0);
-      if (!held.has(firstBlock) || !equalBytes(xxh64(bytes), held.checksum(firstBlock))) return false;
-    } finally {
-      await file.close();
-    }
+    const bytes = Buffer.alloc(held.descriptor.sizeBytes);
+    await closeAfter(await this.#disk.open(path, "read"), (file) => readFully(file, bytes, 0));
+    if (!held.has(firstBlock) || !equalBytes(xxh64(bytes), held.checksum(firstBlock))) return false;
     known.set(path, attributes);
     return true;
   }
@@ -498,24 +463,15 @@ export class ModelTrees {
   async #tidyRefs(repository: string, directory: string): Promise<void> {
     for (const name of await this.#disk.list(directory).catch(() => [])) {
       const ref = `${directory}/${name}`;
-      if ((await this.#links.lstat(ref))?.kind === "directory") {
-        await this.#tidyRefs(repository, ref);
-        continue;
-      }
-      const file = await this.#disk.open(ref, "read");
-      const bytes = Buffer.alloc(64);
-      const commit = bytes.subarray(0, await file.read(bytes, 0)).toString("latin1");
-      await file.close();
-      if (!(await this.#leadsSomewhere(snapshotPath(repository, commit)))) await this.#unlink(ref);
+      if ((await this.#links.lstat(ref))?.kind === "directory") await this.#tidyRefs(repository, ref);
+      else if (!(await this.#leadsSomewhere(snapshotPath(repository, await readTextFile(this.#disk, ref)))))
+        await this.#unlink(ref);
     }
     await this.#removeEmpty(directory, parentOf(directory));
   }
 
-  #leadsSomewhere(path: string): Promise<boolean> {
-    return this.#disk.stat(path).then(
-      () => true,
-      () => false,
-    );
+  async #leadsSomewhere(path: string): Promise<boolean> {
+    return (await this.#disk.stat(path).catch(() => undefined)) !== undefined;
   }
 
   #unlink(path: string): Promise<void> {
@@ -525,11 +481,7 @@ export class ModelTrees {
   /** Removes empty directories from `path` upwards, stopping below `end`. */
   async #removeEmpty(path: string, end: string): Promise<void> {
     for (let at = path; at !== end && at.startsWith(end); at = parentOf(at)) {
-      const isGone = await this.#disk.removeDirectory(at).then(
-        () => true,
-        () => false,
-      );
-      if (!isGone) return;
+      if ((await this.#disk.removeDirectory(at).catch(() => false)) === false) return;
     }
   }
 }
@@ -555,12 +507,8 @@ function partOf(record: TreeRecord, { directory }: CachedFile, name: string): st
 }
 
 /** Unique among the trees of a worker. */
-export function keyOf(tree: TreeName): string {
-  return `${tree.name}@${directoryOf(tree)}`;
-}
-
-function directoryOf({ commit, subset }: TreeName): string {
-  return subset === undefined ? commit : `${commit}-${subset}`;
+export function keyOf({ name, commit, subset }: TreeName): string {
+  return subset === undefined ? `${name}@${commit}` : `${name}@${commit}-${subset}`;
 }
 
 function partsName(tree: TreeName): string {

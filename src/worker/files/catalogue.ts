@@ -1,0 +1,282 @@
+/** Asks the masters which versions are READY here and what names, Hub refs and aliases mean, and turns that into events. */
+
+import { ignoring } from "../../base/errors.ts";
+import { commitPath, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
+import type { ModelCatalogue, ReadyModel } from "../../base/models/catalogue.ts";
+import { linkOfRef } from "../../base/models/hub-layout.ts";
+import { localName, repositoryName, repositoryOf } from "../../base/models/model-roots.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
+import { Mutex } from "../../base/mutex.ts";
+import { isWithin, type Path, relativePath } from "../../base/path.ts";
+import type { Clock, Timer } from "../../io/clock.ts";
+import { digestHex } from "../../io/hash/hash.ts";
+import type { Logger } from "../../io/logger.ts";
+import type { BlockCache } from "../cache/block-cache.ts";
+import type { Tree } from "./core/state.ts";
+import { isIntact } from "./findings.ts";
+import { keyOf, type TreeName } from "./model-tree.ts";
+import type { Reconciler } from "./reconciler.ts";
+
+export type CatalogueLimits = {
+  /** Debounce time for cache changes, capped by `settleMsMax`. */
+  readonly settleMs: number;
+  readonly settleMsMax: number;
+  /** Interval between checks for open files. */
+  readonly checkMs: number;
+  /** Interval at which the masters are polled when nothing has changed here. */
+  readonly followMs: number;
+};
+
+type Dependencies = {
+  readonly cache: BlockCache;
+  readonly reconciler: Reconciler;
+  readonly clock: Clock;
+  readonly logger: Logger;
+  readonly hubRoot: Path;
+  readonly limits: CatalogueLimits;
+  readonly masters: ModelCatalogue;
+  /** Resolves when the masters know the cache's contents, from which they decide what is READY. */
+  readonly reported: () => Promise<void>;
+  /** Called after each pass, and so at least every `checkMs`. */
+  readonly onPass: () => void;
+};
+
+/** Repositories that are asked for one by one. For more, one comparison of all is cheaper. */
+const changedMax = 32;
+
+export class Catalogue {
+  readonly #deps: Dependencies;
+  /** Per Hub repository: its last known refs, and the commits here and the masters' tag at that time. */
+  readonly #refs = new Map<string, { readonly state: string; readonly refs: ReadonlyMap<string, string> }>();
+  readonly #passes = new Mutex();
+  /** Set while the masters have not been asked about a change. */
+  #change: { readonly atMs: number; readonly repositories: Set<Path> } | undefined;
+  #aliasesTag: string | undefined;
+  #passedMs = -Infinity;
+  #followedMs = -Infinity;
+  #followDueMs = 0;
+  #next: { readonly atMs: number; readonly timer: Timer } | undefined;
+  #isClosed = false;
+
+  constructor(dependencies: Dependencies) {
+    this.#deps = dependencies;
+    this.noteChange();
+    this.#schedule(0);
+  }
+
+  /** `completed`: the path of a file that has become complete. */
+  noteChange(completed?: Path): void {
+    const { clock, hubRoot, limits } = this.#deps;
+    const repositories = this.#change?.repositories ?? new Set();
+    const repository = completed && repositoryOf(completed, hubRoot);
+    if (repository !== undefined && repositories.size <= changedMax) repositories.add(repository);
+    this.#change = { atMs: clock.monotonicMs(), repositories };
+    this.#schedule(limits.settleMs);
+  }
+
+  noteAliases(tag: string): void {
+    if (tag !== this.#aliasesTag) this.noteChange();
+    this.#aliasesTag = tag;
+  }
+
+  /** The tree of a version, if the masters have ever said that this path has it. */
+  known(path: Path, version: string, subset: string | undefined): Tree | undefined {
+    const { name, commit = version } = this.#nameOf(path);
+    const tree = this.#deps.reconciler.state.current.get(keyOf({ name, commit, ...(subset && { subset }) }));
+    return tree?.roots.includes(path) === true ? tree : undefined;
+  }
+
+  /** Exports a model at once if it is READY here: its present version, or else the given one. */
+  async exportForStart(path: Path, version?: string): Promise<void> {
+    await this.#deps.reported();
+    const present = (await this.#ready(path)).find((model) => model.path === path);
+    if (present !== undefined && present.version === (version ?? present.version))
+      await this.#exportPresent(present, true);
+    else if (version !== undefined) await this.#exportCommit(commitPath(path, version), true);
+  }
+
+  async close(): Promise<void> {
+    this.#isClosed = true;
+    this.#next?.timer.clear();
+    await this.#passes.drained();
+  }
+
+  #schedule(delayMs: number): void {
+    const { clock, limits, logger, onPass } = this.#deps;
+    const atMs = clock.monotonicMs() + delayMs;
+    if (this.#isClosed || atMs >= (this.#next?.atMs ?? Infinity)) return;
+    this.#next?.timer.clear();
+    const timer = clock.timer(delayMs, () => {
+      this.#next = undefined;
+      const nowMs = clock.monotonicMs();
+      // A load completes file after file.
+      if (nowMs - (this.#change?.atMs ?? -Infinity) < limits.settleMs && nowMs - this.#passedMs < limits.settleMsMax)
+        return this.#schedule(limits.settleMs);
+      this.#passedMs = nowMs;
+      void this.#passes.run(async () => {
+        await this.#pass().catch((error: unknown) => {
+          // Existing exports are complete and stay, even without a master.
+          logger.debug("could not get the READY models from the masters", { error });
+          this.#followDueMs = clock.monotonicMs();
+        });
+        onPass();
+        const dueInMs = this.#followDueMs - clock.monotonicMs();
+        this.#schedule(dueInMs > 0 ? Math.min(dueInMs, limits.checkMs) : limits.checkMs);
+      });
+    });
+    this.#next = { atMs, timer };
+  }
+
+  async #pass(): Promise<void> {
+    const { clock, limits, masters, reconciler, reported } = this.#deps;
+    const changed = this.#change?.repositories;
+    if (changed === undefined && clock.monotonicMs() < this.#followDueMs) return;
+    this.#change = undefined;
+    // The masters' view of models may lag, so poll twice after a change.
+    this.#followDueMs = clock.monotonicMs() + Math.min(limits.followMs, changed ? 2 * limits.settleMsMax : Infinity);
+    await reported();
+    if (this.#isClosed) return;
+    const isFew = (changed?.size ?? 0) <= changedMax;
+    for (const repository of (isFew && changed) || []) {
+      for (const model of await masters.ready(repository)) await this.#exportPresent(model);
+    }
+    // A comparison of all of this worker's models waits 1 ms per tree.
+    const dueMs = this.#followedMs + reconciler.state.trees.size;
+    if (isFew && clock.monotonicMs() < dueMs) {
+      this.#followDueMs = dueMs;
+      return this.#schedule(dueMs - clock.monotonicMs());
+    }
+    await this.#follow();
+    this.#followedMs = clock.monotonicMs();
+  }
+
+  async #follow(): Promise<void> {
+    const { masters, reconciler, hubRoot } = this.#deps;
+    const ready = new Set<Tree>();
+    const byPath = new Map<Path, Tree>();
+    for (const model of await masters.ready()) {
+      const trees = await this.#exportPresent(model);
+      for (const tree of trees) ready.add(tree);
+      if (trees[0] !== undefined) byPath.set(model.path, trees[0]);
+    }
+    const aliases = await this.#followRefs(byPath);
+    const lineOf = ({ path, commit }: ModelVersion): string =>
+      commit === undefined ? `${path}\n` : `${path} ${commit}\n`;
+    const named = await masters.aliases((rejected) => reconciler.listRejected(rejected.map(lineOf).join("")));
+    for (const { name: alias, path, commit } of named.filter((each) => this.#isExported(each.path))) {
+      const model = this.#nameOf(path);
+      const { series, name: ref } = splitAlias(alias);
+      const isOfHub = model.commit !== undefined && isWithin(path, series);
+      const name = isOfHub ? `${model.name}@${ref}` : isWithin(alias, hubRoot) ? relativePath(alias, hubRoot) : "";
+      const hasLink = name !== "" && name.split("/").length <= 2;
+      if (!hasLink && model.isLocal !== true) continue;
+      const trees = commit === undefined ? [byPath.get(path)] : await this.#exportAliased(alias, path, commit);
+      for (const tree of trees) if (tree !== undefined) ready.add(tree);
+      // An alias hides a tag of the same name.
+      if (trees[0] === undefined) aliases.delete(name);
+      else if (hasLink) aliases.set(name, trees[0]);
+    }
+    reconciler.note({ kind: "followed", ready, aliases });
+  }
+
+  /** Points the name of each Hub repository at its `main`, and returns the targets of the other refs. */
+  async #followRefs(byPath: ReadonlyMap<Path, Tree>): Promise<Map<string, Tree>> {
+    const { masters, reconciler } = this.#deps;
+    const tagged = new Map<string, Tree>();
+    const byName = Map.groupBy(byPath, ([, { record }]) => record.name);
+    for (const name of this.#refs.keys()) if (!byName.has(name)) this.#refs.delete(name);
+    for (const [name, models] of byName) {
+      const path = models[0]?.[0];
+      // A namespace directory takes precedence over the Hub repository of the same name.
+      if (path === undefined || models.some(([each]) => this.#nameOf(each).commit === undefined)) continue;
+      const trees = new Map(models.map(([, tree]) => [tree.record.commit, tree]));
+      const state = `${this.#aliasesTag} ${[...trees.keys()].sort().join()}`;
+      const known = this.#refs.get(name);
+      // With several commits here, `main` may move between them although no client asks the Hub.
+      const main = known?.state === state && trees.size === 1 ? undefined : await masters.main(path);
+      const refs = new Map(known?.state === state ? known.refs : await masters.refs?.(path));
+      if (main !== undefined) refs.set("main", main);
+      this.#refs.set(name, { state, refs });
+      for (const [ref, commit] of refs) {
+        const tree = trees.get(commit);
+        // A literal `%2F` or `@` would be read back as another ref.
+        if (tree === undefined || /%2F|@/.test(ref)) continue;
+        if (ref === "main") reconciler.note({ kind: "named", tree, name });
+        else tagged.set(linkOfRef(name, ref), tree);
+      }
+    }
+    return tagged;
+  }
+
+  /** The trees of a commit that its directory may no longer have: the whole one first, then its selections. */
+  async #exportAliased(alias: Path, root: Path, commit: string): Promise<Tree[]> {
+    const { cache, reconciler } = this.#deps;
+    const whole = await this.#export({ name: this.#nameOf(root).name, commit }, { path: root, version: commit }, false);
+    const isSelection = (tree: Tree): boolean =>
+      tree !== whole && tree.record.commit === commit && isIntact(cache, tree);
+    const selected = [...(reconciler.state.byRoot.get(root) ?? [])].filter(isSelection);
+    if (whole !== undefined) return [whole, ...selected];
+    return selected.length > 0 ? selected : this.#exportCommit(alias, false);
+  }
+
+  /** For an alias or a `commitPath`. The model's own name is left alone. */
+  async #exportCommit(path: Path, isForStart: boolean): Promise<Tree[]> {
+    const [model] = await this.#ready(path);
+    return model === undefined ? [] : this.#exportAll(model, isForStart);
+  }
+
+  async #exportPresent(model: ReadyModel, isForStart = false): Promise<Tree[]> {
+    if (!isForStart && !this.#isExported(model.path)) return [];
+    const { name, commit, isLocal } = this.#nameOf(model.path);
+    const trees = await this.#exportAll(model, isForStart);
+    // Only passes set names. They run one at a time, so an old answer never overrides a newer one.
+    if (isForStart) this.noteChange(`${model.path}/file` as Path);
+    else if (trees[0] && commit === undefined && !isLocal)
+      this.#deps.reconciler.note({ kind: "named", tree: trees[0], name });
+    return trees;
+  }
+
+  /** Names lead to the first tree: the whole model, if that is complete. */
+  async #exportAll(model: ReadyModel, isForStart: boolean): Promise<Tree[]> {
+    const { path: root, isPartial = false, selections = [] } = model;
+    const { name, commit = model.version } = this.#nameOf(root);
+    const trees: Tree[] = [];
+    for (const part of isPartial ? selections : [undefined, ...selections]) {
+      const wanted = { name, commit, ...(part && { subset: part.subset }) };
+      const tree = await this.#export(wanted, model, isForStart, part?.selection);
+      if (tree === undefined) continue;
+      this.#deps.reconciler.note({ kind: "ready", tree, root, isFirst: trees.length === 0 });
+      trees.push(tree);
+    }
+    return trees;
+  }
+
+  async #export(name: TreeName, { path, version }: ReadyModel, isForStart: boolean, selection?: FileSelection) {
+    const { cache, logger, masters, reconciler } = this.#deps;
+    const known = reconciler.state.current.get(keyOf(name));
+    if (known !== undefined && isIntact(cache, known)) return known;
+    const files = await masters.files(path, version, selection).catch((error: unknown) => {
+      // It may just have changed. Do not delay the other models.
+      logger.debug("the files of a model are not known", { path, error });
+      return [];
+    });
+    return reconciler.plan({ format: 1, ...name, root: path, files }, isForStart);
+  }
+
+  async #ready(path: Path): Promise<readonly ReadyModel[]> {
+    return (await this.#deps.masters.ready(path).catch(ignoring("not-found"))) ?? [];
+  }
+
+  /** A model without a name is exported only once a start has asked for it: most are checkpoints that no engine reads. */
+  #isExported(path: Path): boolean {
+    return this.#deps.reconciler.state.byRoot.has(path) || this.#nameOf(path).isLocal !== true;
+  }
+
+  /** `commit` is set for a snapshot of the Hub. `isLocal`: the model has no name of its own, and so gets no link. */
+  #nameOf(path: Path): { readonly name: string; readonly commit?: string; readonly isLocal?: boolean } {
+    const known = repositoryName(path, this.#deps.hubRoot);
+    if (known !== undefined && !`/${known.name}`.includes("/.")) return known;
+    // The digest is shorter than a commit, so that recovery does not take its directory for a tree.
+    return { name: `${localName(path, this.#deps.hubRoot)}/${digestHex("sha256", path).slice(0, 32)}`, isLocal: true };
+  }
+}

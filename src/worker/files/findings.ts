@@ -1,0 +1,59 @@
+/** Compares a tree with the cache and with its directory. Changes no tree. */
+
+import type { FileVersionId } from "../../base/ids.ts";
+import type { BlockCache } from "../cache/block-cache.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
+import type { Tree } from "./core/state.ts";
+import type { Findings } from "./core/step.ts";
+import type { Files, ModelTrees, TreeRecord } from "./model-tree.ts";
+import type { ExportGuard } from "./verification-passes.ts";
+
+type Parts = { readonly cache: BlockCache; readonly guard: ExportGuard; readonly trees: ModelTrees };
+
+/** Throws disk errors. */
+export async function inspect(tree: Tree, isLeased: boolean, { cache, guard, trees }: Parts): Promise<Findings> {
+  const { record, held } = tree;
+  const linked = [...held.values()].filter(({ directory, hasDataFile }) => hasDataFile && directory.isUsable);
+  await Promise.all(linked.map((file) => file.directory.whileUsable(file.inspect().catch(() => {}))));
+  const { clusterId, isChangingCluster } = cache;
+  // After a restore of the masters, an id may name other content.
+  if (tree.clusterId !== clusterId && !isIntact(cache, tree))
+    return { kind: isChangingCluster ? "missing" : "foreign" };
+  const files = cachedFiles(cache, record);
+  if (files === undefined) return { kind: "missing" };
+  const all = [...files.values()];
+  const isLinked = isIntact(cache, tree) && (await trees.isIntact(record, held));
+  // A container that has mounted the directory cannot follow a symbolic link to another drive.
+  const isElsewhere = !isIntact(cache, tree) && (homeOf(files) !== tree.drive || hasDisplacedFiles(cache, tree));
+  const isMoved = isElsewhere && (!isLeased || (await trees.isWhole(record, files)));
+  if (all.some((file) => !file.isComplete || cache.get(file.id) !== file)) return { kind: "incomplete" };
+  const isVerified = all.every((file) => guard.mayExpose(file));
+  const kind = isMoved ? "moved" : !isVerified ? "unverified" : isLinked ? "linked" : "unlinked";
+  return { kind, files, clusterId, isSynced: !all.some((file) => file.hasUnsyncedBlocks) };
+}
+
+/** Whether the cache has the very files that the tree links to. */
+export function isIntact(cache: BlockCache, { record, held }: Tree): boolean {
+  return held.size > 0 && record.files.every(([, id]) => held.has(id) && cache.get(id) === held.get(id));
+}
+
+/** Whether it links to files that may return to the cache when their drive answers (cache/hung-drives.ts). */
+export function hasDisplacedFiles(cache: BlockCache, { held }: Tree): boolean {
+  return cache.hungDrives.displaced.some((file) => file.hasDataFile && held.get(file.id) === file);
+}
+
+/** Undefined unless the cache has all of them. */
+export function cachedFiles(cache: BlockCache, { files }: TreeRecord): Files | undefined {
+  const found = new Map<FileVersionId, CachedFile>();
+  for (const [, id] of files) {
+    const file = cache.get(id);
+    if (file === undefined) return undefined;
+    found.set(id, file);
+  }
+  return found;
+}
+
+/** The drive with the largest file. */
+export function homeOf(files: Files): string | undefined {
+  return [...files.values()].sort((a, b) => b.descriptor.sizeBytes - a.descriptor.sizeBytes)[0]?.directory.path;
+}
