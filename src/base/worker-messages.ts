@@ -119,7 +119,12 @@ export const WorkerOrder = Type.Union([
     ),
   }),
   Type.Object({ kind: Type.Literal("cancel-load"), jobId: JobIdSchema }),
-  Type.Object({ kind: Type.Literal("free"), versions: Type.Array(FileVersionIdSchema) }),
+  Type.Object({
+    kind: Type.Literal("free"),
+    versions: Type.Array(FileVersionIdSchema),
+    /** A caller has asked for it, so a replaced export gets no grace period. Since 0.11.0. */
+    isRequested: Type.Optional(Type.Boolean()),
+  }),
   Type.Object({
     kind: Type.Literal("pin"),
     versions: Type.Array(FileVersionIdSchema),

@@ -13,7 +13,7 @@ import type { DataPort } from "./data-port.ts";
 import type { CallOptions, MasterCalls } from "./master-calls.ts";
 
 const { methods } = masterService;
-const { acquireLease, awaitExport, renewLease, releaseLease } = workerService.methods;
+const { acquireLease, awaitExport, leaseVersion, renewLease, releaseLease } = workerService.methods;
 
 const durationMsDefault = 5 * 60_000;
 /** Several renewals in a row may fail before the lease expires. */
@@ -61,6 +61,15 @@ export type AcquireLeaseOptions = CallOptions & {
   readonly team?: string;
 };
 
+/**
+ * A `ModelStatus.version` and `subset` in place of a directory.
+ * @internal
+ */
+export type VersionLeaseOptions = Omit<AcquireLeaseOptions, "directory"> & {
+  readonly version: string;
+  readonly subset?: string | undefined;
+};
+
 /** Identifies a lease to its worker. */
 export type LeaseKey = {
   readonly worker: WorkerId;
@@ -106,8 +115,23 @@ export class Leases {
    * worker is still verifying or syncing the model's files at the timeout, throws `unavailable` with the progress. With access
    * control on it needs `read` on the model, or `load` for a permanent lease.
    */
-  async acquire(options: AcquireLeaseOptions): Promise<Lease> {
-    const { worker, directory, kind = "renewed", durationMs = durationMsDefault, key = crypto.randomUUID() } = options;
+  acquire(options: AcquireLeaseOptions): Promise<Lease> {
+    return this.#acquire(options, { directory: options.directory });
+  }
+
+  /**
+   * Like `acquire`, for a version that is READY on the worker. Throws `unsupported` for a worker up to 0.10.0.
+   * @internal
+   */
+  acquireVersion(options: VersionLeaseOptions): Promise<Lease> {
+    return this.#acquire(options, { version: options.version, ...defined({ subset: options.subset }) });
+  }
+
+  async #acquire(
+    options: Omit<AcquireLeaseOptions, "directory">,
+    wanted: { readonly directory: string } | { readonly version: string; readonly subset?: string },
+  ): Promise<Lease> {
+    const { worker, kind = "renewed", durationMs = durationMsDefault, key = crypto.randomUUID() } = options;
     if (!(durationMs >= 1 && durationMs <= leaseDurationMaxMs)) {
       const longest = formatDuration(leaseDurationMaxMs);
       throw new HeadpondError("invalid", `a lease cannot last ${durationMs} ms: choose between 1 ms and ${longest}`);
@@ -120,9 +144,12 @@ export class Leases {
     const status = await this.#retrying(retrying, async (call) => {
       const { path, address, ticket, owner, team } = await this.#prepare(options, kind, call);
       contact.address = address;
-      const request = { worker, key, path, directory, kind, durationMs: Math.ceil(durationMs), holder, endsWithBoot };
+      const request = { worker, key, path, kind, durationMs: Math.ceil(durationMs), holder, endsWithBoot };
       const caller = { ...(ticket && { ticket }), ...(owner && { owner }), ...(team && { team }) };
-      return this.#parts.dataPort.call(address, acquireLease, { ...request, ...caller }, call);
+      const { dataPort } = this.#parts;
+      return "version" in wanted
+        ? dataPort.call(address, leaseVersion, { ...request, ...caller, ...wanted }, call)
+        : dataPort.call(address, acquireLease, { ...request, ...caller, ...wanted }, call);
     });
     this.#stopRenewing(key);
     if (kind === "renewed") this.#renewEvery(durationMs / renewalsPerDuration, contact, options.onLost);

@@ -104,6 +104,17 @@ export const smallReadBytesMax = 1024 * 1024;
 
 /** The worker that the request is meant for, and the secret that the lease's holder chose. */
 const LeaseKey = Type.Object({ worker: WorkerIdSchema, key: Type.String({ minLength: 16, maxLength: 256 }) });
+const leaseTerms = {
+  kind: LeaseKind,
+  durationMs: Type.Integer({ minimum: 1, maximum: leaseDurationMaxMs }),
+  holder: Type.String({ maxLength: holderLengthMax }),
+  ticket: Type.Optional(Type.String({ maxLength: 4096 })),
+  /** For whom a cluster node acts. A client's are in its ticket. Since 0.8.0. */
+  owner: Type.Optional(Type.String({ maxLength: 1024 })),
+  team: Type.Optional(Type.String({ minLength: 1, maxLength: 1024 })),
+  /** The holder does not survive a reboot, so the reply waits for no sync. Since 0.10.0. */
+  endsWithBoot: Type.Optional(Type.Boolean()),
+};
 
 export const workerService = service("headpond.worker", 1, {
   /** Verified bytes, at most `smallReadBytesMax`, fewer only at the end of the file. */
@@ -141,15 +152,22 @@ export const workerService = service("headpond.worker", 1, {
       ...LeaseKey.properties,
       path: PathSchema,
       directory: Type.String({ maxLength: 4096 }),
-      kind: LeaseKind,
-      durationMs: Type.Integer({ minimum: 1, maximum: leaseDurationMaxMs }),
-      holder: Type.String({ maxLength: holderLengthMax }),
-      ticket: Type.Optional(Type.String({ maxLength: 4096 })),
-      /** For whom a cluster node acts. A client's are in its ticket. Since 0.8.0. */
-      owner: Type.Optional(Type.String({ maxLength: 1024 })),
-      team: Type.Optional(Type.String({ minLength: 1, maxLength: 1024 })),
-      /** The holder does not survive a reboot, so the reply waits for no sync. Since 0.10.0. */
-      endsWithBoot: Type.Optional(Type.Boolean()),
+      ...leaseTerms,
+    }),
+    LeaseStatus,
+  ),
+  /**
+   * Like `acquireLease`, for a `ModelStatus.version` and `subset`, which the worker exports if necessary. Throws
+   * `not-found` unless they are READY there. Since 0.11.0.
+   */
+  leaseVersion: unary(
+    "leaseVersion",
+    Type.Object({
+      ...LeaseKey.properties,
+      path: PathSchema,
+      version: Type.String({ pattern: "^[0-9a-f]{40}$" }),
+      subset: Type.Optional(Type.String({ pattern: "^[0-9a-f]{1,64}$" })),
+      ...leaseTerms,
     }),
     LeaseStatus,
   ),

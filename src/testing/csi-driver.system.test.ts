@@ -25,7 +25,7 @@ const weights = (fill: string): Buffer => Buffer.alloc(MiB, fill);
 type Stage = { readonly node: CsiNode; readonly admin: HeadpondClient; readonly hub: FakeHub; readonly store: string };
 
 /** The store has `acme/a`; the Hub has `acme/tiny`. */
-async function withNode(use: (stage: Stage) => Promise<void>): Promise<void> {
+async function withNode(use: (stage: Stage) => Promise<void>, { secure = true } = {}): Promise<void> {
   const hub = await startFakeHub();
   await using _closing = { [Symbol.asyncDispose]: () => hub.close() };
   hub.addCommit("acme/tiny", { "config.json": "{}", "model.safetensors": weights("t"), "model.onnx": weights("o") });
@@ -43,7 +43,7 @@ async function withNode(use: (stage: Stage) => Promise<void>): Promise<void> {
       await using admin = connect({ masters: [cluster.masterAddress], ...cluster.security?.client });
       await admin.mount("/models", `file://${store}`, { options: { sync: "always" } });
       const node = new CsiNode(cluster, kubelet, environment, { prefix: [], args: ["--mirror", "127.0.0.1:0"] });
-      node.defaultToken = await addLoader(admin, "default");
+      if (secure) node.defaultToken = await addLoader(admin, "default");
       try {
         await node.restartDriver();
         await use({ node, admin, hub, store });
@@ -53,7 +53,7 @@ async function withNode(use: (stage: Stage) => Promise<void>): Promise<void> {
         await node.driver?.process.stop();
       }
     };
-    await withCluster(1, run, { secure: true, worker, environment });
+    await withCluster(1, run, { secure, worker, environment });
   });
 }
 
@@ -344,4 +344,25 @@ test("after an S3 key is rotated, new pods start without a restart or a refetch"
     assert.deepEqual(bucket.reads.toSorted(), ["new/config.json", "new/model.safetensors"]);
     for (const pod of ["before", "uncached", "cached"]) await node.unpublish(pod);
   });
+});
+
+test("a cached volume makes at most ten calls to the master", options, async () => {
+  const count = async ({ node, admin }: Stage): Promise<void> => {
+    const calls = async (): Promise<number> => {
+      const text = await (await fetch(`${node.cluster.master.ready.endpoints["http"]}/metrics`)).text();
+      const rows = [...text.matchAll(/^headpond_rpc_requests_total\{.*method="(?!heartbeat).* (\d+)$/gm)];
+      return rows.reduce((sum, [, total]) => sum + Number(total), 0);
+    };
+    await admin.aliases.set("/models/acme/a@prod", "/models/acme/a");
+    const counts: number[] = [];
+    for (let pod = 0; pod < 6; pod++) {
+      const before = await calls();
+      await node.publish(`pod-${pod}`, { model: "acme/a@prod" });
+      counts.push((await calls()) - before);
+      await node.unpublish(`pod-${pod}`);
+    }
+    // The first is cold, and the worker's own polls add to some of the others.
+    assert.ok(Math.min(...counts) > 0 && Math.min(...counts) <= 10, counts.join());
+  };
+  await withNode(count, { secure: false });
 });

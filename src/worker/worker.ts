@@ -257,7 +257,7 @@ export class Worker {
         loads.cancel(order.jobId);
         return;
       case "free": {
-        const bytes = await this.cache.free(order.versions);
+        const bytes = await this.cache.free(order.versions, order.isRequested);
         this.#logger.info("freed files on a master's request", { versions: order.versions.length, bytes });
         return;
       }

@@ -6,7 +6,8 @@ import { parseAddress } from "../../base/address.ts";
 import type { WorkerStatus } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { type DirectoryParts, ModelDirectories, requireExports } from "../../client/models/directory.ts";
+import { type DirectoryParts, ModelDirectories } from "../../client/models/directory.ts";
+import { requireExports } from "../../client/models/directory-polling.ts";
 import type { Context } from "./context.ts";
 
 const pollMs = 100;

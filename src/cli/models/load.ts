@@ -17,10 +17,8 @@ import { versionLabel } from "../../base/models/model-label.ts";
 import { describeBase } from "../../base/models/planned-base.ts";
 import { describeSelection, isImpliedPattern } from "../../base/models/selection.ts";
 import { formatBytes, formatCount, formatDuration, parseDurationMs } from "../../base/units.ts";
-import type { ModelDirectory } from "../../client/connect.ts";
 import { throughOutages } from "../../client/job.ts";
-import type { Lease } from "../../client/leases.ts";
-import { loadedBy, type WantedModel } from "../../client/models/directory.ts";
+import { type CachedVersion, loadedBy, type WantedModel } from "../../client/models/directory.ts";
 import { selectionOfNames } from "../../client/models/name-paths.ts";
 import type { ResolvedModel } from "../../client/models/resolve-name.ts";
 import { loadablePath } from "../../client/models/resolve-name.ts";
@@ -127,8 +125,8 @@ export function addLoad({ program, signal }: Commands): void {
         const workers = finished.workers.map(({ worker }) => worker);
         const only = workers.length === 1 ? workers[0] : undefined;
         const worker = only ?? (await workerHere(context, workers));
-        const shown = await awaitDirectory(context, loadedBy(wantedModel, finished), worker);
-        await showDirectory(context, wantedModel, shown, leaseTerms);
+        const loaded = loadedBy(wantedModel, finished);
+        await showDirectory(context, wantedModel, await loadedVersion(context, loaded, worker), leaseTerms, loaded);
         return 0;
       }
       if (wantsPath) {
@@ -175,33 +173,32 @@ function parseLease(text: string | undefined, wantsPath: boolean): LeaseTerms {
   );
 }
 
-async function awaitDirectory(context: Context, wanted: WantedModel, worker: WorkerId): Promise<ModelDirectory> {
+async function loadedVersion(context: Context, wanted: WantedModel, worker: WorkerId): Promise<CachedVersion> {
   using _retrying = context.retryingOutages();
-  return await modelDirectories(context).wait(wanted, worker);
+  return await modelDirectories(context).loaded(wanted, worker);
 }
 
 /** Prints the directory only once it is leased. */
 async function showDirectory(
   context: Context,
   wanted: ResolvedModel,
-  found: ModelDirectory,
+  found: CachedVersion,
   { durationMs, endsWithBoot }: LeaseTerms,
+  loaded: WantedModel = wanted,
 ): Promise<void> {
   const terms = { kind: "timed", durationMs, endsWithBoot, holder: holderHere("load --path") } as const;
-  let shown = found;
-  let lease: Lease | undefined;
-  try {
-    if (durationMs > 0) lease = await modelDirectories(context).lease(found, terms);
-  } catch (error) {
-    if (!isHeadpondError(error, "not-found")) throw error;
-    // Its drive has just failed, or it was evicted.
-    const options = { ...terms, worker: found.worker, signal: context.signal };
-    const { worker, path, commit, directory, ...acquired } = await context.client().acquireModel(wanted, options);
-    shown = { worker, path, commit, directory };
-    lease = acquired.lease;
-  }
+  const directories = modelDirectories(context);
+  const acquiring =
+    durationMs === 0
+      ? directories.wait(loaded, found.worker).then((exported) => ({ ...exported, lease: undefined }))
+      : directories.lease(loaded, found, terms).catch((error: unknown) => {
+          if (!isHeadpondError(error, "not-found")) throw error;
+          // Its drive has just stopped, or it was evicted.
+          return context.client().acquireModel(wanted, { ...terms, worker: found.worker, signal: context.signal });
+        });
+  const { worker, path, commit, directory, lease } = await acquiring;
   const leased = lease === undefined ? {} : { lease: { id: lease.id, expiresMs: lease.expiresMs } };
-  context.output.message({ ...shown, ...leased }, shown.directory);
+  context.output.message({ worker, path, commit, directory, ...leased }, directory);
 }
 
 /** Follows a job to its end, with a progress bar on terminals. With `--json` a load prints only one final document. */

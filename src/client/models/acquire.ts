@@ -1,4 +1,4 @@
-/** `client.acquireModel`: resolves a name, loads the model onto one worker, waits for its directory, and leases it. */
+/** `client.acquireModel`: resolves a name, loads the model onto one worker, and leases it there. */
 
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, isErrorCode, isHeadpondError } from "../../base/errors.ts";
@@ -12,7 +12,13 @@ import type { LoadOptions, ModelsApi } from "../api/models.ts";
 import { type LoadJob, throughOutages } from "../job.ts";
 import type { AcquireLeaseOptions, Lease } from "../leases.ts";
 import type { CallOptions } from "../master-calls.ts";
-import { type DirectoryClient, ModelDirectories, type ModelDirectory, type WantedModel } from "./directory.ts";
+import {
+  type CachedVersion,
+  type DirectoryClient,
+  ModelDirectories,
+  type ModelDirectory,
+  type WantedModel,
+} from "./directory.ts";
 import { selectionOfNames } from "./name-paths.ts";
 import {
   loadablePath,
@@ -79,9 +85,9 @@ export async function acquireModel(
   const worker = given ?? (await defaultWorker(client, parts, resolving));
   const wanted = { ...resolved, ...selectionOfNames([resolved], selected) };
   const directories = new ModelDirectories({ client, clock: parts.clock, signal, timeoutMs, onNote });
-  const terms = { holder, key, ...defined({ kind, onLost, endsWithBoot }) };
+  const terms = { holder, key, ...defined({ kind, durationMs, onLost, endsWithBoot }) };
   for (let attempt = 1; ; attempt++) {
-    const exported = await exportModel(
+    const [loaded, version] = await cacheModel(
       { client, directories, worker, options, clock: parts.clock, startedMs },
       wanted,
       attempt > 1,
@@ -91,7 +97,7 @@ export async function acquireModel(
         : await explainUnfinished(client, resolved.path, error, defined({ signal, timeoutMs }));
     });
     try {
-      const lease = await directories.lease(exported, durationMs === undefined ? terms : { ...terms, durationMs });
+      const { lease, ...exported } = await directories.lease(loaded, version, terms);
       const release = async (call?: CallOptions): Promise<void> => lease?.release(call);
       return { ...exported, resolved, lease, release, [Symbol.asyncDispose]: () => release() };
     } catch (error) {
@@ -109,26 +115,32 @@ type Export = {
   readonly options: AcquireModelOptions;
 };
 
-async function exportModel(request: Export, wanted: ResolvedModel, wasEvicted: boolean): Promise<ModelDirectory> {
+async function cacheModel(
+  request: Export,
+  wanted: ResolvedModel,
+  wasEvicted: boolean,
+): Promise<[WantedModel, CachedVersion]> {
   const { directories, worker, options } = request;
   const present = await directories.find(wanted, worker);
   // A Hub commit never changes, and an alias means one version whatever its store has now.
-  if (present !== undefined && !wasEvicted && (wanted.source === "hub" || mayHaveAlias(wanted.path))) return present;
+  if (present !== undefined && !wasEvicted && (wanted.source === "hub" || mayHaveAlias(wanted.path)))
+    return [wanted, present];
   try {
     if (present !== undefined && !wasEvicted) {
       // A dry run checks the store as a load does, but waits for no journal write.
       await request.client.planLoad(wanted.path, loadOptions(request, wanted));
       const current = await directories.find(wanted, worker);
-      if (current !== undefined) return current;
+      if (current !== undefined) return [wanted, current];
     }
-    return await directories.wait({ ...wanted, ...(await load(request, wanted)) }, worker);
+    const loaded = { ...wanted, ...(await load(request, wanted)) };
+    return [loaded, await directories.loaded(loaded, worker)];
   } catch (error) {
     if (present === undefined) throw error;
     // A lease needs only `read`, and nothing had to be loaded.
-    if (present.commit === wanted.commit && isRefusedByMasters(error)) return present;
+    if (present.commit === wanted.commit && isRefusedByMasters(error)) return [wanted, present];
     if (!isHeadpondError(error, "unavailable", "timeout", "overloaded")) throw error;
     options.onNote?.(`using the cached version of ${wanted.path}: ${error.message}`);
-    return present;
+    return [wanted, present];
   }
 }
 

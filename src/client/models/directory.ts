@@ -1,23 +1,23 @@
 /** Finds, awaits and leases the directory in which a worker exports a model as ordinary files. */
 
-import type { WorkerStatus } from "../../base/cluster.ts";
-import { HeadpondError, isHeadpondError, isOutage } from "../../base/errors.ts";
+import { defined } from "../../base/defined.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { type JobStatus } from "../../base/jobs.ts";
 import { commitPath, mayHaveAlias } from "../../base/models/aliases.ts";
-import { exportProblemOf, listedExportProblem } from "../../base/models/export-problems.ts";
+import { exportProblemOf } from "../../base/models/export-problems.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
 import type { ModelStatus } from "../../base/models/model-status.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
-import { ProgressDeadline } from "../../base/progress-deadline.ts";
 import { formatCount } from "../../base/units.ts";
-import type { Clock } from "../../io/clock.ts";
 import type { ModelsApi } from "../api/models.ts";
 import type { AcquireLeaseOptions, Lease, Leases } from "../leases.ts";
 import type { CallOptions } from "../master-calls.ts";
+import { type PollingClient, pollDirectory } from "./directory-polling.ts";
 import type { ResolvedModel } from "./resolve-name.ts";
 import { checkUpload, type UploadClient, unfinishedUpload } from "./unfinished-upload.ts";
+import { WaitDeadline, type WaitParts } from "./wait-deadline.ts";
 
 /** A model as ordinary files on a worker's machine. */
 export type ModelDirectory = {
@@ -34,21 +34,18 @@ export type ModelDirectory = {
  * @internal
  */
 export type DirectoryClient = Pick<ModelsApi, "models"> &
-  UploadClient & {
-    readonly leases: Pick<Leases, "acquire" | "awaitExport">;
-    cluster(options: CallOptions): Promise<{ readonly workers: readonly WorkerStatus[] }>;
-  };
+  UploadClient &
+  PollingClient & { readonly leases: Pick<Leases, "acquire" | "acquireVersion"> };
 
 /** @internal */
-export type DirectoryParts = {
-  readonly client: DirectoryClient;
-  readonly clock: Clock;
-  readonly signal?: AbortSignal | undefined;
-  /** How long a wait may make no progress. Default: `waitMsMax`, or that of a transfer once its cause is known. */
-  readonly timeoutMs?: number | undefined;
-  /** Gets the progress of a verification. */
-  readonly onNote?: ((message: string) => void) | undefined;
-};
+export type DirectoryParts = WaitParts & { readonly client: DirectoryClient };
+
+/**
+ * A version whose selected files a worker has. `directory` is set if the masters know its export.
+ * @internal
+ */
+export type CachedVersion = Omit<ModelDirectory, "directory"> &
+  Pick<ModelStatus, "version" | "subset"> & { readonly directory?: string };
 
 /** @internal */
 export type WantedModel = Pick<
@@ -59,13 +56,7 @@ export type WantedModel = Pick<
   readonly loadedCommit?: string | undefined;
 };
 
-/** A fully cached model normally appears in under a second, but a busy machine needs longer. */
-const waitMsMax = 30_000;
-const pollMs = 100;
-const outagePollMs = 500;
-/** Intervals at which the progress of a verification is requested and reported. */
-const progressPollMs = 2000;
-const progressNoteMs = 10_000;
+const retryMs = 100;
 
 /** @internal */
 export class ModelDirectories {
@@ -96,10 +87,10 @@ export class ModelDirectories {
     throw new HeadpondError("not-found", `${path} is not a model: it has no weight files, or is a part of one`);
   }
 
-  /** Undefined unless the worker exports the selected files already. Throws for an ambiguous path or unfinished upload. */
-  async find(wanted: WantedModel, worker: WorkerId | undefined): Promise<ModelDirectory | undefined> {
+  /** Undefined unless the worker has the selected files already. Throws for an ambiguous path or unfinished upload. */
+  async find(wanted: WantedModel, worker: WorkerId | undefined): Promise<CachedVersion | undefined> {
     try {
-      return directoryOf(wanted, await this.model(wanted.path, wanted.selection), worker);
+      return cachedVersion(wanted, await this.model(wanted.path, wanted.selection), worker);
     } catch (error) {
       // The selected weights may not have been listed yet.
       if (isHeadpondError(error, "not-found") && error.details?.["unfinished"] === undefined) return undefined;
@@ -107,97 +98,62 @@ export class ModelDirectories {
     }
   }
 
-  /** Waits for the directory of loaded files. Throws `not-found` if they are not a model, or `unavailable`. */
+  /** The version that a load has brought. Throws `not-found` if its files are not a model, or `unavailable`. */
+  async loaded(wanted: WantedModel, worker: WorkerId): Promise<CachedVersion> {
+    return versionOf(wanted, await this.#loadedModel(wanted, worker, new WaitDeadline(this.#parts)), worker);
+  }
+
+  /** Waits for the directory of loaded files, without a lease. Throws like `loaded`. */
   async wait(wanted: WantedModel, worker: WorkerId): Promise<ModelDirectory> {
-    const { client, clock, signal } = this.#parts;
-    const deadline = new Deadline(this.#parts);
-    /** Undefined while the worker cannot be asked, e.g. because it is older. The masters are then polled. */
-    let tag: string | undefined = "";
-    let problem: ReturnType<typeof exportProblemOf>;
-    const { loadedCommit: commit } = wanted;
-    const loaded = commit === undefined ? wanted.path : commitPath(wanted.path, commit);
-    let askedMs = clock.monotonicMs();
-    for (;;) {
-      const model = await this.#throughOutages(deadline, () => this.model(loaded, wanted.selection));
-      const found = directoryOf(wanted, model, worker);
-      if (found !== undefined) return found;
-      if (!model.places.some((place) => place.worker === worker)) {
-        const message = `worker ${worker} has loaded ${model.path}, but is no longer attached`;
-        deadline.noteProgress(message);
-        if (deadline.isOver) throw new HeadpondError("unavailable", `${message}: start it again`);
-        await clock.sleep(outagePollMs, signal);
-        tag = "";
-        continue;
-      }
-      // The cluster's status covers all workers and models, so only a long wait asks for it.
-      if (tag === undefined && (deadline.isOver || clock.monotonicMs() - askedMs >= progressPollMs)) {
-        askedMs = clock.monotonicMs();
-        const { workers } = await this.#throughOutages(deadline, () => client.cluster(this.#call));
-        const status = workers.find(({ id }) => id === worker);
-        requireExports(status);
-        problem = listedExportProblem(status?.problems ?? [], model.path);
-        // A worker that is not asked offers the directory only after its sync.
-        tag = "";
-      }
-      if (problem?.code === "verifying") deadline.noteProgress(problem.message);
-      if (deadline.isOver) throw new HeadpondError("unavailable", problem?.message ?? notExported(model, worker));
-      if (tag === undefined) {
-        await clock.sleep(pollMs, signal);
-        continue;
-      }
-      const { path, version, subset } = model;
-      let directory: string | undefined;
-      try {
-        ({ tag, directory } = await client.leases.awaitExport(
-          { worker, path, tag, version, subset, commit },
-          this.#call,
-        ));
-        problem = undefined;
-      } catch (error) {
-        problem = exportProblemOf(error);
-        if (problem === undefined) tag = undefined;
-      }
-      if (directory !== undefined) return { worker, path, commit: commitOf(wanted, model), directory };
-    }
+    const status = (deadline: WaitDeadline) => this.#loadedModel(wanted, worker, deadline);
+    const { model, directory } = await pollDirectory(this.#parts, { worker, commit: wanted.loadedCommit, status });
+    return { worker, path: model.path, commit: commitOf(wanted, model), directory };
   }
 
-  /** A load of hours must not fail at its end because the masters restart. */
-  async #throughOutages<T>(deadline: Deadline, ask: () => Promise<T>): Promise<T> {
-    const sinceMs = this.#parts.clock.monotonicMs();
-    for (;;) {
-      try {
-        return await ask();
-      } catch (error) {
-        if (!isOutage(error)) throw error;
-        deadline.noteProgress("waiting for the masters", sinceMs);
-        if (deadline.isOver) throw error;
-      }
-      await this.#parts.clock.sleep(outagePollMs, this.#parts.signal);
-    }
-  }
-
-  /** Throws `not-found` if the model was just evicted. Returns undefined if the worker or the masters predate leases. */
+  /** Throws `not-found` if the model was just evicted. `lease` is undefined if the worker or the masters predate leases. */
   async lease(
-    { worker, path, directory }: ModelDirectory,
+    wanted: WantedModel,
+    { worker, path, commit, version, subset, directory }: CachedVersion,
     options: Pick<AcquireLeaseOptions, "kind" | "durationMs" | "holder" | "key" | "onLost" | "endsWithBoot">,
-  ): Promise<Lease | undefined> {
-    const { client, clock, signal, timeoutMs, onNote } = this.#parts;
-    const call = timeoutMs === undefined ? this.#call : { ...this.#call, timeoutMs };
-    const request = { key: crypto.randomUUID(), ...options, worker, path, directory, ...call };
-    for (const deadline = new Deadline(this.#parts); ; ) {
+  ): Promise<ModelDirectory & { readonly lease: Lease | undefined }> {
+    const { client, timeoutMs, onNote } = this.#parts;
+    const terms = { key: crypto.randomUUID(), ...options, ...this.#call, ...defined({ timeoutMs }) };
+    const granted = await this.#whileProgressing(() =>
+      client.leases.acquireVersion({ ...terms, worker, path, version, subset }),
+    );
+    if (granted !== undefined) return { worker, path, commit, directory: granted.directory, lease: granted };
+    const found = directory === undefined ? await this.wait(wanted, worker) : { worker, path, commit, directory };
+    const lease = await this.#whileProgressing(() => client.leases.acquire({ ...terms, ...found }));
+    if (lease === undefined)
+      onNote?.(`${path} is not protected from eviction: leases need release 0.3.0 on the masters and on ${worker}`);
+    return { ...found, lease };
+  }
+
+  /** Undefined if the worker or the masters do not know the request. */
+  async #whileProgressing(acquire: () => Promise<Lease>): Promise<Lease | undefined> {
+    for (const deadline = new WaitDeadline(this.#parts); ; await deadline.pause(retryMs)) {
       try {
-        return await client.leases.acquire(request);
+        return await acquire();
       } catch (error) {
-        if (isHeadpondError(error, "unsupported")) break;
+        if (isHeadpondError(error, "unsupported")) return undefined;
         const problem = exportProblemOf(error);
         if (problem?.code !== "verifying") throw error;
         deadline.noteProgress(problem.message);
         if (deadline.isOver) throw error;
       }
-      await clock.sleep(pollMs, signal);
     }
-    onNote?.(`${path} is not protected from eviction: leases need release 0.3.0 on the masters and on ${worker}`);
-    return undefined;
+  }
+
+  /** Outlasts a restart of the masters or of the worker. */
+  async #loadedModel(wanted: WantedModel, worker: WorkerId, deadline: WaitDeadline): Promise<ModelStatus> {
+    const path = wanted.loadedCommit === undefined ? wanted.path : commitPath(wanted.path, wanted.loadedCommit);
+    for (; ; await deadline.pause()) {
+      const model = await deadline.throughOutages(() => this.model(path, wanted.selection));
+      if (model.places.some((place) => place.worker === worker)) return model;
+      const message = `worker ${worker} has loaded ${model.path}, but is no longer attached`;
+      deadline.noteProgress(message);
+      if (deadline.isOver) throw new HeadpondError("unavailable", `${message}: start it again`);
+    }
   }
 }
 
@@ -227,25 +183,23 @@ function ambiguous(models: readonly ModelStatus[], path: Path): HeadpondError {
 }
 
 /**
- * Throws `unsupported` if the worker exports no models.
+ * Undefined unless the worker can export the model without a load. Only a load makes a new selection known to it.
  * @internal
  */
-export function requireExports(worker: WorkerStatus | undefined): void {
-  if (worker === undefined || worker.showsModels === true) return;
-  throw new HeadpondError(
-    "unsupported",
-    `worker ${worker.id} does not show models as files: set worker.files: ready there, and start it again`,
-  );
-}
-
-function directoryOf(
+export function cachedVersion(
   wanted: WantedModel,
   model: ModelStatus,
   worker: WorkerId | undefined,
-): ModelDirectory | undefined {
+): CachedVersion | undefined {
   const place = model.places.find((each) => each.worker === worker && each.state === "READY");
-  if (place?.directory === undefined) return undefined;
-  return { worker: place.worker, path: model.path, commit: commitOf(wanted, model), directory: place.directory };
+  const isWhole = model.subset === undefined && place?.bytes === model.bytes;
+  return place && (place.directory !== undefined || isWhole) ? versionOf(wanted, model, place.worker) : undefined;
+}
+
+function versionOf(wanted: WantedModel, model: ModelStatus, worker: WorkerId): CachedVersion {
+  const { path, version, subset, places } = model;
+  const directory = places.find((each) => each.worker === worker && each.state === "READY")?.directory;
+  return { worker, path, commit: commitOf(wanted, model), version, ...defined({ subset, directory }) };
 }
 
 /**
@@ -264,40 +218,4 @@ function commitOf(wanted: WantedModel, model: ModelStatus): string {
     throw new HeadpondError("not-found", `${path} no longer has revision ${revision}: its commit is ${model.version}`);
   }
   return snapshotOf(model.path)?.commit ?? model.version;
-}
-
-function notExported({ path, places }: ModelStatus, worker: WorkerId): string {
-  const isReady = places.some((place) => place.worker === worker && place.state === "READY");
-  const why = isReady
-    ? "a model outside gateways.hubRoot needs release 0.9.0 on the worker, and a connection to its data port"
-    : "it was evicted or has changed";
-  return `worker ${worker} does not show ${path} as files: ${why}`;
-}
-
-/** The end of a wait for a worker. */
-class Deadline {
-  readonly #parts: DirectoryParts;
-  #deadline: ProgressDeadline;
-  #progress: string | undefined;
-  #notedMs = Number.NEGATIVE_INFINITY;
-
-  constructor(parts: DirectoryParts) {
-    this.#parts = parts;
-    this.#deadline = new ProgressDeadline(parts.clock.monotonicMs(), parts.timeoutMs ?? waitMsMax);
-  }
-
-  get isOver(): boolean {
-    return this.#deadline.remainingMs(this.#parts.clock.monotonicMs()) === 0;
-  }
-
-  noteProgress(progress: string, sinceMs?: number): void {
-    const { clock, timeoutMs, onNote } = this.#parts;
-    if (progress === this.#progress) return;
-    const nowMs = clock.monotonicMs();
-    this.#progress = progress;
-    this.#deadline = new ProgressDeadline(sinceMs ?? nowMs, timeoutMs);
-    if (nowMs - this.#notedMs < progressNoteMs) return;
-    this.#notedMs = nowMs;
-    onNote?.(progress);
-  }
 }

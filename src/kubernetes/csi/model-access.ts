@@ -1,5 +1,5 @@
 /**
- * The driver's requests to the cluster: it resolves a volume's model, loads it onto this node, and finds its directory.
+ * The driver's requests to the cluster: it resolves a volume's model, loads it onto this node, and finds its version.
  * Resolving and loading use the pod's token, so the masters enforce and audit the service account's permissions.
  */
 
@@ -14,22 +14,35 @@ import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { localName, repositoryName } from "../../base/models/model-roots.ts";
 import { type Path, parsePath, rootPath } from "../../base/path.ts";
 import type { Wait } from "../../base/status/waits.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import type { HeadpondClient, ResolvedModel } from "../../client/connect.ts";
-import { isFixed, loadedBy, ModelDirectories, type WantedModel } from "../../client/models/directory.ts";
+import {
+  type CachedVersion,
+  cachedVersion,
+  isFixed,
+  loadedBy,
+  ModelDirectories,
+  type WantedModel,
+} from "../../client/models/directory.ts";
 import { HubMount } from "../../client/models/hub-mount.ts";
 import { currentPath, movingAlias } from "../../client/models/name-paths.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Credentials, VolumeSpec } from "./volume-request.ts";
-import type { AdmittedModel, ExportedModel, PinnedCommit } from "./volume-store.ts";
+import type { AdmittedModel, CachedModel, ExportedModel, PinnedCommit } from "./volume-store.ts";
 
 const modelAccessLimits = {
   /** How long the first request for a volume waits before the masters count as unreachable. */
   mastersMs: 8000,
+  /** An admission that takes longer checks that there is a leader. */
+  leaderCheckMs: 1000,
   progressMs: 1000,
   /** How long an event waits for its cause. */
   whyMs: 2000,
 };
+
+/** `cached` is set if this node has the model. */
+type Admission = { readonly model: AdmittedModel; readonly cached: CachedModel | undefined };
 
 type Dependencies = {
   /** Authenticates as this node. */
@@ -51,10 +64,30 @@ export class ModelAccess {
   }
 
   /** Resolves the model, and checks that the pod may read it, both in this cluster and at the Hub. */
-  admit(spec: VolumeSpec, credentials: Credentials, signal: AbortSignal): Promise<AdmittedModel> {
+  async admit(spec: VolumeSpec, credentials: Credentials, given: AbortSignal): Promise<Admission> {
+    const { node, clock } = this.#deps;
+    const ended = new AbortController();
+    const signal = AbortSignal.any([given, ended.signal]);
+    // A slow store may take long, but an outage of the masters must show soon.
+    const timer = clock.timer(modelAccessLimits.leaderCheckMs, () => {
+      const timeoutMs = modelAccessLimits.mastersMs - modelAccessLimits.leaderCheckMs;
+      node
+        .stat(rootPath, { signal, timeoutMs })
+        .catch(ignoring("denied", "unauthenticated"))
+        .catch((error: unknown) => ended.abort(error));
+    });
+    try {
+      return await untilAborted(this.#admit(spec, credentials, signal), signal);
+    } finally {
+      timer.clear();
+      ended.abort();
+    }
+  }
+
+  #admit(spec: VolumeSpec, credentials: Credentials, signal: AbortSignal): Promise<Admission> {
     return this.#asPod(credentials, signal, async (pod) => {
       const { hubToken } = credentials;
-      await this.#requireGrant(pod, spec, signal);
+      if (pod !== this.#deps.node) await this.#requireGrant(pod, spec, signal);
       const named = await this.#resolve(pod, spec, hubToken, signal);
       const pinned = `${named.source === "hub" ? "hf://" : ""}${named.name}@${spec.commit}`;
       const isMeant = spec.commit === undefined || spec.commit === named.commit;
@@ -71,7 +104,7 @@ export class ModelAccess {
       const model = await this.#directories(signal).model(path, spec.selection);
       const { hubRoot } = this.#deps;
       const name = repositoryName(model.path, hubRoot)?.name ?? localName(model.path, hubRoot);
-      return {
+      const admitted = {
         path,
         // A version directory is a revision of its repository.
         name: resolved.name ?? name.split("/").slice(0, 2).join("/"),
@@ -82,6 +115,10 @@ export class ModelAccess {
         ...fixedCommitOf(resolved),
         ...(resolved.source === "hub" ? { hubUri: `hf://${resolved.name}@${resolved.commit}` } : {}),
       };
+      // The worker's id is unknown before its first start, when it has nothing.
+      const worker = await this.#deps.worker().catch(ignoring("unavailable"));
+      const found = cachedVersion(wantedOf(spec, admitted), model, worker);
+      return { model: admitted, cached: mountable(spec, found) };
     }).catch((error: unknown) => {
       throw credentials.hubToken === undefined ? withSecretHint(error) : error;
     });
@@ -103,10 +140,10 @@ export class ModelAccess {
     return !isSameVersion(present, version, series) && (await this.#isRejected(alias, version, signal));
   }
 
-  /** Undefined unless the selected files are READY and exported on this node. */
-  async find(spec: VolumeSpec, model: AdmittedModel, signal: AbortSignal): Promise<ExportedModel | undefined> {
+  /** Undefined unless the selected files are READY on this node. */
+  async find(spec: VolumeSpec, model: AdmittedModel, signal: AbortSignal): Promise<CachedModel | undefined> {
     const found = await this.#directories(signal).find(wantedOf(spec, model), await this.#deps.worker());
-    return found && { worker: found.worker, path: found.path, directory: found.directory };
+    return mountable(spec, found);
   }
 
   /** The model's present commit. Throws `not-found` if it lacks the selected weights. */
@@ -157,13 +194,13 @@ export class ModelAccess {
     }
   }
 
-  /** Follows a load to its end and returns the directory. Throws the load's error. */
+  /** Follows a load to its end and returns its version. Throws the load's error. */
   async finishLoad(
     spec: VolumeSpec,
     model: AdmittedModel,
     jobId: JobId,
     { signal, onProgress }: { readonly signal: AbortSignal; readonly onProgress: (job: JobStatus) => Promise<void> },
-  ): Promise<ExportedModel> {
+  ): Promise<CachedModel> {
     const { node } = this.#deps;
     let wanted = wantedOf(spec, model);
     try {
@@ -177,13 +214,21 @@ export class ModelAccess {
       if (!isHeadpondError(error, "not-found") || error.details?.["jobId"] !== undefined) throw error;
     }
     try {
-      const found = await this.#directories(signal).wait(wanted, await this.#deps.worker());
-      return { worker: found.worker, path: found.path, directory: found.directory };
+      return cachedModel(await this.#directories(signal).loaded(wanted, await this.#deps.worker()));
     } catch (error) {
       if (!isHeadpondError(error, "unavailable", "unsupported")) throw error;
       const message = `${spec.model} was loaded, but has no directory: ${error.message}`;
       throw new HeadpondError("unavailable", message, { cause: error, details: { jobId } });
     }
+  }
+
+  /** For a worker that cannot lease a version. */
+  async awaitDirectory(spec: VolumeSpec, model: AdmittedModel, signal: AbortSignal): Promise<ExportedModel> {
+    const { worker, path, directory } = await this.#directories(signal).wait(
+      wantedOf(spec, model),
+      await this.#deps.worker(),
+    );
+    return { worker, path, directory };
   }
 
   /** A version that the alias serves is not rejected under that name: someone has chosen it. */
@@ -214,11 +259,7 @@ export class ModelAccess {
   /** Refuses early and names the grant that is missing. The masters check each later request too. */
   async #requireGrant(pod: HeadpondClient, { model }: VolumeSpec, signal: AbortSignal): Promise<void> {
     const brief = { signal, timeoutMs: modelAccessLimits.mastersMs };
-    // Any master identifies a caller, but the later requests need a leader.
-    const [{ isOn, caller, grants }] = await Promise.all([
-      pod.identify({}, brief),
-      this.#deps.node.stat(rootPath, brief).catch(ignoring("denied", "unauthenticated")),
-    ]);
+    const { isOn, caller, grants } = await pod.identify({}, brief);
     if (!isOn) return;
     const known = await this.#deps.node.resolveModel(model, { offline: true, signal });
     const path = known.repository ?? known.path;
@@ -252,6 +293,15 @@ export function rejectedCommit({ model, commit }: VolumeSpec): HeadpondError {
   const remedy =
     "check with `headpond doctor` that the workload follows the name and is not paused, or remove the attributes commit and commitOf";
   return new HeadpondError("invalid", `commit ${commit} of ${model} was rejected by a rollback: ${remedy}`);
+}
+
+/** A pod that does not wait for its load must not wait for an export either. */
+function mountable({ waits }: VolumeSpec, found: CachedVersion | undefined): CachedModel | undefined {
+  return found && (waits || found.directory !== undefined) ? cachedModel(found) : undefined;
+}
+
+function cachedModel({ worker, path, version, subset }: CachedVersion): CachedModel {
+  return { worker, path, version, ...defined({ subset }) };
 }
 
 function fixedCommitOf(resolved: ResolvedModel): Pick<AdmittedModel, "fixed"> {

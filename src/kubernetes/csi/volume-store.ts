@@ -28,6 +28,14 @@ export type AdmittedModel = {
 /** A model's directory on this node. `path` is never an alias. */
 export type ExportedModel = { readonly worker: WorkerId; readonly path: Path; readonly directory: string };
 
+/** A version that this node's worker has. `path` is never an alias. */
+export type CachedModel = {
+  readonly worker: WorkerId;
+  readonly path: Path;
+  readonly version: string;
+  readonly subset?: string;
+};
+
 /** The commit that a lazy volume shows through FUSE. */
 export type PinnedCommit = {
   /** Never an alias. */
@@ -47,13 +55,15 @@ export type VolumeRecord = Omit<VolumeRequest, "credentials"> & {
   readonly model?: AdmittedModel | undefined;
   /** The load that was started for it. */
   readonly jobId?: JobId | undefined;
-  /** Written before the lease is acquired. */
+  /** Written before the lease is acquired, unless `exported` is known. */
+  readonly cached?: CachedModel | undefined;
+  /** The directory that the volume leases. */
   readonly exported?: ExportedModel | undefined;
   /** The commit that is mounted, as Hub clients know it. */
   readonly commit?: string;
   /** Identify the leases of what the pod has downloaded through its mirror. Each is written before it is acquired. */
   readonly fetched?: readonly string[];
-  /** The kubelet was informed that the volume is published, although its files may still be loading. */
+  /** The kubelet has its answer ahead of the model's directory. False again once that is mounted. */
   readonly isPublished?: boolean;
   /** Written before the FUSE mount is made, once the pod was allowed to read the model and to load it. */
   readonly pinned?: PinnedCommit;

@@ -16,10 +16,12 @@ test("a volume's lease ends with the boot, also if it is acquired through a mast
   const nothing = async (): Promise<void> => {};
   const dependencies = {
     access: {
-      admit: async () => ({ path: "/models/acme/a", name: "acme/a" }),
-      find: async () => ({ worker: "w1", path: "/models/acme/a", directory: "/cache/files/a" }),
+      admit: async () => ({
+        model: { path: "/models/acme/a", name: "acme/a" },
+        cached: { worker: "w1", path: "/models/acme/a", version: "c" },
+      }),
     },
-    leases: { acquire },
+    leases: { acquireVersion: acquire },
     workerAddress: "worker:7080",
     store: { save: nothing },
     mounts: { hasModel: async () => false, mountModel: nothing, markPlaceholder: nothing },

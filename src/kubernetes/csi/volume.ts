@@ -8,7 +8,9 @@
 
 import { exponentialMs } from "../../base/backoff.ts";
 import { HeadpondError, isHeadpondError, isOutage, toHeadpondError } from "../../base/errors.ts";
+import { type JobId } from "../../base/ids.ts";
 import type { JobStatus } from "../../base/jobs.ts";
+import { exportProblemOf } from "../../base/models/export-problems.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
@@ -19,8 +21,10 @@ import type { PodEvent, PodEvents } from "../pod-events.ts";
 import { type ModelAccess, rejectedCommit } from "./model-access.ts";
 import type { VolumeMounts } from "./volume-mounts.ts";
 import type { Credentials } from "./volume-request.ts";
+import { nextStep } from "./volume-steps.ts";
 import {
   type AdmittedModel,
+  type CachedModel,
   type ExportedModel,
   fetchedLeaseKey,
   type VolumeRecord,
@@ -78,6 +82,8 @@ export class Volume {
   #progressEventMs = Number.NEGATIVE_INFINITY;
   #waitingCalls = 0;
   #isMountingLazily = false;
+  /** The worker lacks a version that the masters call READY. */
+  #needsLoad = false;
 
   constructor(record: VolumeRecord, dependencies: VolumeDependencies) {
     this.#record = record;
@@ -193,24 +199,45 @@ export class Volume {
   }
 
   async #attempt(signal: AbortSignal, onPublished: () => void): Promise<void> {
-    const { mounts, access } = this.#deps;
-    const { spec, target } = this.#record;
-    if (await mounts.hasModel(target)) return mounts.markPlaceholder(this.#record);
+    const { mounts } = this.#deps;
+    if (await mounts.hasModel(this.#record.target)) return mounts.markPlaceholder(this.#record);
     await this.#update({});
-    if (this.#record.isPublished === true) await this.#publishEarly(signal, onPublished);
-    if (this.#record.staysLazy) return;
-    const isNew = this.#record.model === undefined;
-    if (isNew) await this.#admit(signal);
-    const model = this.#record.model as AdmittedModel;
-    const cached = this.#record.exported ?? (await access.find(spec, model, signal));
-    const exported = cached ?? (await this.#load(model, signal, onPublished));
-    if (!isNew || cached === undefined) await this.#refuseRolledBack(model, exported, signal);
-    if (this.#record.exported === undefined) await this.#update({ exported, jobId: undefined });
-    const { commit, bytes } = await this.#lease(exported, signal);
-    if (spec.isLazy && (await this.#mustStayLazy(model, exported, commit, signal))) {
-      return this.#publishEarly(signal, onPublished);
+    // The step right after the admission need not ask the masters again.
+    for (let isJustAdmitted = false; ; ) {
+      if (this.#record.isPublished === true) await this.#publishEarly(signal, onPublished);
+      const step = nextStep(this.#record);
+      switch (step.kind) {
+        case "admit":
+          await this.#admit(signal);
+          break;
+        case "find":
+          await this.#find(step.model, isJustAdmitted, signal);
+          break;
+        case "load":
+          await this.#load(step.model, step.jobId, signal);
+          break;
+        case "mount": {
+          const lease = await this.#lease(step.model, step.wanted, signal);
+          if (lease === undefined) break;
+          if (!isJustAdmitted) await this.#refuseRolledBack(step.model, lease, signal);
+          await this.#mount(step.model, lease, signal);
+          if (!this.#record.staysLazy) return;
+          break;
+        }
+        case "stay lazy":
+          return;
+      }
+      isJustAdmitted = step.kind === "admit";
     }
-    await this.#update({ commit });
+  }
+
+  async #mount(model: AdmittedModel, lease: Lease, signal: AbortSignal): Promise<void> {
+    const { mounts } = this.#deps;
+    const { spec } = this.#record;
+    const { commit, bytes, worker, path, directory } = lease;
+    const exported = { worker, path, directory };
+    if (spec.isLazy && (await this.#mustStayLazy(model, exported, commit, signal))) return;
+    await this.#update({ commit, exported, cached: undefined });
     await mounts.mountModel(this.#record, model, commit, exported.directory);
     await mounts.markPlaceholder(this.#record);
     // After a reboot the pod waits for the model again, with its own token.
@@ -248,7 +275,13 @@ export class Volume {
     const pinned = earlier ?? (await access.pin(spec, model, signal));
     const isLeased = pinned.commit === commit;
     if (!isLeased) await leases.release({ worker: exported.worker, key, address }, { signal });
-    await this.#update({ pinned, staysLazy: true, isPublished: true, exported: isLeased ? exported : undefined });
+    await this.#update({
+      pinned,
+      staysLazy: true,
+      isPublished: true,
+      cached: undefined,
+      exported: isLeased ? exported : undefined,
+    });
     return true;
   }
 
@@ -265,7 +298,7 @@ export class Volume {
   async #admit(signal: AbortSignal): Promise<void> {
     const { access, known, followName, isRejectedOnNode, logger } = this.#deps;
     try {
-      await this.#update({ model: await access.admit(this.#record.spec, this.#credentials, signal) });
+      await this.#update(await access.admit(this.#record.spec, this.#credentials, signal));
     } catch (error) {
       const earlier = isOutage(error) ? known(this.#record.accessHash) : undefined;
       const present = earlier && this.#record.spec.commit === undefined ? await followName(earlier) : earlier;
@@ -288,41 +321,50 @@ export class Volume {
     });
     if (!isRolledBack) return;
     const message = `${exported.path} was rejected by a rollback during its load`;
+    await leases.release({ worker: exported.worker, key, address }, { signal });
     // The driver has restarted, and the kubelet will not send the token for another admission.
     if (isPublished === true && this.#credentials.token === undefined)
       throw new HeadpondError("invalid", `${message}: delete the pod`);
-    if (this.#record.exported !== undefined)
-      await leases.release({ worker: exported.worker, key, address }, { signal });
-    await this.#update({ model: undefined, exported: undefined, jobId: undefined });
+    await this.#update({ model: undefined, cached: undefined, exported: undefined, jobId: undefined });
     throw new HeadpondError("unavailable", `${message}: resolving the name again`);
   }
 
-  async #load(model: AdmittedModel, signal: AbortSignal, onPublished: () => void): Promise<ExportedModel> {
+  async #find(model: AdmittedModel, isJustAdmitted: boolean, signal: AbortSignal): Promise<void> {
     const { access } = this.#deps;
     const { spec, isPublished } = this.#record;
+    const cached = isJustAdmitted || this.#needsLoad ? undefined : await access.find(spec, model, signal);
+    if (cached !== undefined) return this.#update({ cached });
     const caller = { ...this.#credentials, as: isPublished === true ? "node" : "pod" } as const;
     const pinned = this.#record.pinned ?? (spec.isLazy && (await access.pin(spec, model, signal)));
-    const jobId = this.#record.jobId ?? (await access.startLoad(spec, model, caller, signal));
+    this.#needsLoad = false;
+    const jobId = await access.startLoad(spec, model, caller, signal);
     await this.#update(spec.waits ? { jobId } : { jobId, isPublished: true, ...(pinned && { pinned }) });
-    if (!spec.waits) await this.#publishEarly(signal, onPublished);
+  }
+
+  async #load(model: AdmittedModel, jobId: JobId, signal: AbortSignal): Promise<void> {
+    const onProgress = (job: JobStatus): Promise<void> => this.#noteProgress(job, signal);
     try {
-      return await access.finishLoad(spec, model, jobId, {
-        signal,
-        onProgress: (job) => this.#noteProgress(job, signal),
-      });
+      const cached = await this.#deps.access.finishLoad(this.#record.spec, model, jobId, { signal, onProgress });
+      await this.#update({ cached, jobId: undefined });
     } catch (error) {
       if (toHeadpondError(error).details?.["jobId"] !== undefined) await this.#update({ jobId: undefined });
       throw error;
     }
   }
 
-  /** Asks the worker directly, which needs no master. Without a node certificate it needs a master's ticket. */
-  async #lease(exported: ExportedModel, signal: AbortSignal): Promise<Lease> {
-    const { leases, workerAddress: address } = this.#deps;
+  /**
+   * Asks the worker directly, which needs no master. Without a node certificate it needs a master's ticket. Undefined
+   * while a verification or a sync makes progress.
+   */
+  async #lease(
+    model: AdmittedModel,
+    wanted: ExportedModel | CachedModel,
+    signal: AbortSignal,
+  ): Promise<Lease | undefined> {
+    const { access, leases, workerAddress: address } = this.#deps;
     const { pod, target, leaseKey: key } = this.#record;
     const holder = pod === undefined ? `volume ${target}` : `pod ${pod.namespace}/${pod.name}`;
     const request = {
-      ...exported,
       key,
       holder,
       ...(pod && { team: pod.namespace }),
@@ -331,16 +373,29 @@ export class Volume {
       timeoutMs: volumeLimits.workerTimeoutMs,
       signal,
     } as const;
+    const acquire = (route: { readonly address?: string }): Promise<Lease> =>
+      "directory" in wanted
+        ? leases.acquire({ ...request, ...wanted, ...route })
+        : leases.acquireVersion({ ...request, ...wanted, ...route });
     try {
-      return await leases.acquire({ ...request, address }).catch((error: unknown) => {
-        if (isHeadpondError(error, "not-found", "no-space")) throw error;
-        return leases.acquire(request);
+      return await acquire({ address }).catch((error: unknown) => {
+        if (isHeadpondError(error, "not-found", "no-space") || exportProblemOf(error) !== undefined) throw error;
+        return acquire({});
       });
     } catch (error) {
+      const problem = exportProblemOf(error);
+      if (problem?.code === "verifying" && problem.message !== this.#status) {
+        this.#status = problem.message;
+        this.#isFailing = false;
+        return undefined;
+      }
+      if (isHeadpondError(error, "unsupported") && "version" in wanted)
+        return this.#lease(model, await access.awaitDirectory(this.#record.spec, model, signal), signal);
       if (!isHeadpondError(error, "not-found")) throw error;
       // After a crash, an earlier lease may protect a damaged directory.
-      await leases.release({ worker: exported.worker, key, address }, { signal });
-      await this.#update({ exported: undefined });
+      await leases.release({ worker: wanted.worker, key, address }, { signal });
+      await this.#update({ cached: undefined, exported: undefined });
+      this.#needsLoad = "version" in wanted;
       throw new HeadpondError(
         "unavailable",
         "the model left this node's cache before it was mounted: loading it again",

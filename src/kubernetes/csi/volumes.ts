@@ -189,10 +189,10 @@ export class Volumes {
   }
 
   async #release(record: VolumeRecord, signal: AbortSignal): Promise<void> {
-    const { id, exported, leaseKey, fetched = [] } = record;
+    const { id, cached, exported, leaseKey, fetched = [] } = record;
     const { leases, worker, workerAddress: address, store } = this.#deps;
     const keys = [
-      ...(exported === undefined ? [] : [leaseKey]),
+      ...((exported ?? cached) === undefined ? [] : [leaseKey]),
       ...fetched.map((each) => fetchedLeaseKey(record, each)),
     ];
     for (const key of keys) {

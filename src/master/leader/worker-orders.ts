@@ -170,8 +170,8 @@ export class WorkerOrders {
     if (this.#deps.leadership.leads) this.#pushAll(this.#mountsOrder());
   }
 
-  free(byWorker: ReadonlyMap<WorkerId, readonly FileVersionId[]>): void {
-    this.#pushVersions(byWorker, (versions) => ({ kind: "free", versions }));
+  free(byWorker: ReadonlyMap<WorkerId, readonly FileVersionId[]>, isRequested = false): void {
+    this.#pushVersions(byWorker, (versions) => ({ kind: "free", versions, ...(isRequested && { isRequested }) }));
   }
 
   /** Only for the pin reconciler, like `free`. */

@@ -118,8 +118,8 @@ export class PinReconciler {
     };
   }
 
-  /** Frees those of the copies that nothing protects. */
-  free(copies: ReadonlyMap<WorkerId, readonly FileVersionId[]>): void {
+  /** Frees those of the copies that nothing protects. `isRequested`: by a caller, who expects the space at once. */
+  free(copies: ReadonlyMap<WorkerId, readonly FileVersionId[]>, { isRequested = false } = {}): void {
     if (!this.#deps.terms.isLeading) return;
     const verdicts = new Map<FileVersionId, (worker: WorkerId) => boolean>();
     const freed: ByWorker = new Map();
@@ -131,7 +131,7 @@ export class PinReconciler {
     }
     // A worker does not free a pinned file, and its last pin may not be reported yet.
     this.#send("unpin", freed);
-    this.#send("free", freed);
+    this.#send("free", freed, isRequested);
   }
 
   freeEverywhere(ids: Iterable<FileVersionId>): void {
@@ -211,13 +211,13 @@ export class PinReconciler {
     return cost < sliceCost;
   }
 
-  #send(order: keyof PinReconciler["orderCounts"], copies: ByWorker): void {
+  #send(order: keyof PinReconciler["orderCounts"], copies: ByWorker, isRequested = false): void {
     const { orders, protection } = this.#deps;
     for (const [worker, ids] of copies) {
       this.orderCounts[order] += ids.length;
       if (order === "unpin") for (const id of ids) protection.onRelease(worker, parseFileVersionId(id));
     }
-    if (order === "free") orders.free(copies);
+    if (order === "free") orders.free(copies, isRequested);
     else orders.pin(copies, order === "pin");
   }
 

@@ -249,7 +249,7 @@ export class DataService {
       reply.files++;
       reply.bytes += bytes;
     }
-    pins.free(orders);
+    pins.free(orders, { isRequested: true });
     return reply;
   }
 

@@ -88,8 +88,8 @@ export class BlockCache {
   readonly #owner: OwningCluster;
   /** Open data files without users, longest idle first. */
   readonly #idle = new Set<CachedFile>();
-  /** To be freed when the last reader leaves. */
-  readonly #freedWhenIdle = new Set<CachedFile>();
+  /** To be freed when the last reader leaves, each with whether that is urgent. */
+  readonly #freedWhenIdle = new Map<CachedFile, boolean>();
   readonly #leftovers: Leftovers;
   readonly #returns: DriveReturns;
   readonly #admissions: Admission;
@@ -308,23 +308,19 @@ export class BlockCache {
 
   /**
    * Frees versions on request. Pinned and protected ones stay; one that is being read is freed after its last reader.
-   * Returns the bytes freed immediately.
+   * Unless `isUrgent`, the files of an export that was just replaced stay for a while. Returns the bytes freed immediately.
    */
-  async free(ids: readonly FileVersionId[]): Promise<number> {
+  async free(ids: readonly FileVersionId[], isUrgent = false): Promise<number> {
     for (const id of ids) this.reads.forget(id);
     const wanted = ids.flatMap((id) => this.#files.get(id) ?? []).filter((file) => !file.isPinned && !file.isProtected);
-    const kept =
-      this.#exports &&
-      (await this.#exports.release(
-        wanted.filter((file) => !file.isOpen),
-        "free",
-      ));
+    const unread = wanted.filter((file) => !file.isOpen);
+    const kept = this.#exports && (await this.#exports.release(unread, isUrgent ? "evict" : "free"));
     const evicted: CachedFile[] = [];
     let bytes = 0;
     for (const file of wanted) {
       if (file.isPinned || file.isProtected || this.#files.get(file.id) !== file) continue;
-      if (file.isOpen || kept?.has(file.id)) {
-        this.#freedWhenIdle.add(file);
+      if (file.isOpen || kept?.has(file.id) || this.#exports?.isLinked(file)) {
+        this.#freedWhenIdle.set(file, isUrgent || this.#freedWhenIdle.get(file) === true);
         continue;
       }
       bytes += file.heldBytes;
@@ -337,9 +333,12 @@ export class BlockCache {
   /** Call when the use of exported files may have changed. Retries the deferred frees of those no longer in use. */
   freeAgain(): void {
     this.#space.noteExports();
-    const idle = [...this.#freedWhenIdle].filter((file) => !file.isOpen && !this.#exports?.isHeld(file.id));
-    // A failing disk takes its directory out of service by itself.
-    if (idle.length > 0) this.free(idle.map(({ id }) => id)).catch(() => {});
+    const idle = [...this.#freedWhenIdle].filter(([file]) => !file.isOpen && !this.#exports?.isHeld(file.id));
+    for (const [isUrgent, files] of Map.groupBy(idle, (entry) => entry[1])) {
+      const ids = files.map(([{ id }]) => id);
+      // A failing disk takes its directory out of service by itself.
+      this.free(ids, isUrgent).catch(() => {});
+    }
   }
 
   /** Cancels a deferred free. */

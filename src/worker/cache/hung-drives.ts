@@ -121,7 +121,8 @@ export class HungDrives {
     }
     for (const each of this.#displaced) {
       const { file } = each;
-      if (!file.directory.isUsable) continue;
+      // A write that has waited for the drive would create the file again.
+      if (!file.directory.isUsable || (file.isGone && file.isUsed)) continue;
       const other = files.get(file.id);
       if (
         other?.directory.isUsable === true &&

@@ -52,7 +52,7 @@ export interface CacheExports {
   /** A failed directory is in service again, with its files. Nothing is evicted until this resolves. */
   noteReturned(directory: CacheDirectory): Promise<void>;
   /**
-   * Removes all links to files that are about to be evicted (urgent) or freed on request (not urgent).
+   * Removes all links to files that are about to be evicted (urgent) or that the masters no longer need.
    * Returns the versions that are in use; their links stay.
    */
   release(files: readonly CachedFile[], why: "evict" | "free"): Promise<ReadonlySet<FileVersionId>>;
@@ -350,7 +350,9 @@ export class CacheSpace {
       const exports = this.#deps.exports();
       const kept = exports && (await exports.release(victims, "evict"));
       // A reader may have opened one meanwhile.
-      const evicted = victims.filter((file) => !this.#isInUse(file) && kept?.has(file.id) !== true);
+      const evicted = victims.filter(
+        (file) => !this.#isInUse(file) && kept?.has(file.id) !== true && exports?.isLinked(file) !== true,
+      );
       await this.#deps.evict(evicted, hasModel);
       if (evicted.length === victims.length) return directory.isUsable;
       for (const file of victims) this.#order.noteChange(file);

@@ -86,6 +86,8 @@ export class Catalogue {
     return tree?.roots.includes(path) === true ? tree : undefined;
   }
 
+  readonly reported = (): Promise<void> => this.#deps.reported();
+
   /** Exports a model at once if it is READY here: its present version, or else the given one. */
   async exportForStart(path: Path, version?: string): Promise<void> {
     await this.#deps.reported();

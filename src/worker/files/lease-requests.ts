@@ -64,7 +64,8 @@ export class LeaseRequests {
   }
 
   async lease(request: StartRequest, quotas: LeaseQuotas | undefined): Promise<Lease> {
-    const { cache, clock, limits, leases } = this.#deps;
+    const { cache, catalogue, clock, limits, leases } = this.#deps;
+    if (request.version !== undefined && !catalogue()) throw new HeadpondError("unavailable", "the worker is starting");
     const terms = JSON.stringify(request);
     const known = this.#attempts.get(request.key);
     const sinceMs = cache.limits.verifyReads === "always" ? clock.monotonicMs() : undefined;
@@ -80,7 +81,9 @@ export class LeaseRequests {
       throw this.obstacle(request.path, this.#treeOf(request), attempt.sinceMs) ?? error;
     }
     if (attempt.stored !== undefined) await leases.release(request.key);
-    throw new HeadpondError("not-found", `${request.path} is not exported in that directory (any more): load it again`);
+    // The load that follows must know which files have just left a hung drive.
+    if (cache.hungDrives.displaced.length > 0) await catalogue()?.reported();
+    throw new HeadpondError("not-found", `${request.path} is not exported there (any more): load it again`);
   }
 
   /** What a start of the model is waiting for, if that is known. */

@@ -379,6 +379,21 @@ test("a replaced commit stays for readers that have begun, unless its space is n
   });
 });
 
+test("a model that was moved is freed on request, although its former directory has only just been replaced", async () => {
+  await withCluster(async (cluster) => {
+    const limits = { files: { ...modelFilesLimits, settleMs: 1, checkMs: 20, followMs: 0 } };
+    const worker = await cluster.addWorker("w1", { ...quick, limits });
+    const catalogue = new Catalogue();
+    worker.showModels(catalogue);
+    const model = addModel(cluster, "/models/live/chat");
+    const { directory } = await exported(cluster, worker, catalogue, model);
+    catalogue.models[0] = { ...model, path: "/models/retired/chat" };
+    await followed(cluster, catalogue);
+    cluster.master.push({ kind: "free", versions: idsOf(model), isRequested: true }, [worker.id]);
+    await cluster.until("it is freed", () => worker.cache.usage().files === 0 && !existsSync(directory));
+  });
+});
+
 /** The two directories as if each were on a disk of its own. */
 class LinksOfTwoDisks extends NodeLinks {
   override async link(from: string, to: string): Promise<void> {

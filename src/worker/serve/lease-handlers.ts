@@ -14,7 +14,10 @@ import { leaseStatus } from "../files/lease-store.ts";
 import type { ModelFiles } from "../files/model-files.ts";
 import type { Admission } from "./admission.ts";
 
-type LeaseHandlers = Pick<Handlers<WorkerMethods>, "awaitExport" | "acquireLease" | "renewLease" | "releaseLease">;
+type LeaseHandlers = Pick<
+  Handlers<WorkerMethods>,
+  "awaitExport" | "acquireLease" | "leaseVersion" | "renewLease" | "releaseLease"
+>;
 
 type Dependencies = {
   readonly id: WorkerId;
@@ -34,6 +37,23 @@ export function leaseHandlers({ id, admission, files, report, askLeader, readAhe
     if (files !== undefined) return files;
     throw new HeadpondError("unsupported", `worker ${id} does not export models: set worker.files: ready there`);
   };
+  const acquire = (
+    ...[{ worker, ticket, ...request }, { certificate, peer }]: Parameters<
+      LeaseHandlers["acquireLease" | "leaseVersion"]
+    >
+  ) =>
+    admission.admit({
+      shown: { certificate, token: peer.token, ticket },
+      subject: { lease: request.path, isPermanent: request.kind === "permanent" },
+      serve: async (_redact, owner) => {
+        // Only a node, or any client while access control is off, is admitted without a ticket and believed.
+        const caller = owner === undefined ? {} : { owner, team: teamOfTicket(ticket ?? "") };
+        const lease = await filesOf(worker).lease({ ...request, ...caller }, quotas);
+        for (const [, version] of lease.tree.files) readAhead(version);
+        await report();
+        return leaseStatus(lease, id);
+      },
+    });
   return {
     awaitExport: ({ worker, path, tag: known, ticket, version, subset, commit }, { certificate, peer }) =>
       admission.admit({
@@ -50,19 +70,8 @@ export function leaseHandlers({ id, admission, files, report, askLeader, readAhe
           return { tag };
         },
       }),
-    acquireLease: ({ worker, ticket, ...request }, { certificate, peer }) =>
-      admission.admit({
-        shown: { certificate, token: peer.token, ticket },
-        subject: { lease: request.path, isPermanent: request.kind === "permanent" },
-        serve: async (_redact, owner) => {
-          // Only a node, or any client while access control is off, is admitted without a ticket and believed.
-          const caller = owner === undefined ? {} : { owner, team: teamOfTicket(ticket ?? "") };
-          const lease = await filesOf(worker).lease({ ...request, ...caller }, quotas);
-          for (const [, version] of lease.tree.files) readAhead(version);
-          await report();
-          return leaseStatus(lease, id);
-        },
-      }),
+    acquireLease: acquire,
+    leaseVersion: acquire,
     renewLease: ({ worker, key }) => {
       filesOf(worker).leases.renew(key);
       return {};

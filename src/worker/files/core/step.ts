@@ -182,7 +182,7 @@ function inspected(state: State, tree: TreeData, findings: Findings, context: Co
         return [...(findings.isSynced ? [{ kind: "sync", tree } as const] : list(state, tree)), rebind];
       // The sync is a task of its own, so that no start waits for it.
       move(tree, "unsynced");
-      return [...(isAwaited(tree, context) ? list(state, tree) : []), { kind: "report", tree }, check(tree)];
+      return [{ kind: "report", tree }, check(tree)];
     }
   }
 }
