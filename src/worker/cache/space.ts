@@ -337,7 +337,7 @@ export class CacheSpace {
 
   /** Evicts until nothing is short. False if not enough is evictable. */
   async #evict(directory: CacheDirectory, shortage: () => number, evicts: Evicts): Promise<boolean> {
-    for (;;) {
+    for (let futileRounds = 0; ; ) {
       if (evicts === "models" && directory.scratchBytes > 0)
         await directory.removing(
           this.#deps.reclaim(directory, () => shortage() <= this.#order.evictableBytes(directory)),
@@ -357,6 +357,8 @@ export class CacheSpace {
       if (evicted.length === victims.length) return directory.isUsable;
       for (const file of victims) this.#order.noteChange(file);
       this.noteExports();
+      // The next round would choose the same files.
+      if (evicted.length === 0 && !victims.some((file) => this.#isInUse(file)) && ++futileRounds > 2) return false;
     }
   }
 

@@ -2,25 +2,58 @@
 
 import { isMissingFile } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
-import { closeAfter, type Disk, isFullDisk, replaceFile, unlinkIfThere } from "../../io/disk/disk.ts";
+import { closeAfter, type Disk, isFullDisk, readTextFile, replaceFile, unlinkIfThere } from "../../io/disk/disk.ts";
+import { type CacheDirectory } from "../cache/cache-directory.ts";
 
 /** XFS needs several hundred kilobytes of free space to create a file. */
 const reserveBytes = MiB;
+
+/** A cache directory. `writeFailed` gets the errors of writes. */
+export type Directory = Pick<CacheDirectory, "path" | "disk"> &
+  Partial<Pick<CacheDirectory, "whileUsable">> & { writeFailed(error: unknown): unknown };
+
+type EndedLease = { readonly id: string; readonly createdMs: number };
+
+/** A later lease may have the same id. */
+export const endedName = ({ id, createdMs }: EndedLease): string => `${id}-${createdMs}`;
 
 export class LeaseFolder {
   /** Not below `files/`, which containers mount. */
   readonly path: string;
   readonly #disk: Disk;
-  readonly #cacheDirectory: string;
+  readonly directory: Directory;
   /** A file whose space is given up for a lease. */
   readonly #reservePath: string;
   #hasReserve = false;
 
-  constructor(disk: Disk, cacheDirectory: string) {
-    this.path = `${cacheDirectory}/leases`;
-    this.#disk = disk;
-    this.#cacheDirectory = cacheDirectory;
-    this.#reservePath = `${cacheDirectory}/leases.reserve`;
+  constructor(directory: Directory) {
+    this.path = `${directory.path}/leases`;
+    this.#disk = directory.disk;
+    this.directory = directory;
+    this.#reservePath = `${this.path}.reserve`;
+  }
+
+  whileUsable<T>(work: Promise<T>): Promise<T | undefined> {
+    return this.directory.whileUsable?.(work) ?? work;
+  }
+
+  /** Remembers a lease that has ended while its own drive did not work, so that it does not return with that drive. */
+  async recordEnded(lease: EndedLease & { readonly cacheDirectory: string }): Promise<void> {
+    await this.#disk.makeDirectory(`${this.path}.ended`);
+    await replaceFile(this.#disk, `${this.path}.ended/${endedName(lease)}`, Buffer.from(lease.cacheDirectory));
+    await this.#disk.syncDirectory(this.directory.path);
+  }
+
+  /** Those records about the `returned` directories, by `endedName`. Each has a function that removes it. */
+  async readEnded(returned: readonly Directory[]) {
+    const records: [string, () => Promise<void>][] = [];
+    for (const name of await this.#disk.list(`${this.path}.ended`).catch(() => [])) {
+      const path = `${this.path}.ended/${name}`;
+      const about = await readTextFile(this.#disk, path).catch(() => undefined);
+      if (returned.some((each) => each.path === about))
+        records.push([name, () => this.#disk.unlink(path).catch(() => {})]);
+    }
+    return records;
   }
 
   /** Takes as much of the reserve as the disk has. Never rejects. */
@@ -56,7 +89,7 @@ export class LeaseFolder {
   async sync(id: string): Promise<void> {
     try {
       await closeAfter(await this.#disk.open(this.#pathOf(id), "read"), (file) => file.datasync());
-      await Promise.all([this.#disk.syncDirectory(this.path), this.#disk.syncDirectory(this.#cacheDirectory)]);
+      await Promise.all([this.#disk.syncDirectory(this.path), this.#disk.syncDirectory(this.directory.path)]);
     } catch (error) {
       if (!isMissingFile(error)) throw error;
     }
@@ -74,7 +107,7 @@ export class LeaseFolder {
     await disk.makeDirectory(this.path);
     if (isDurable) {
       // Side by side, because each sync may queue behind a model's pages.
-      await Promise.all([replaceFile(disk, path, bytes), disk.syncDirectory(this.#cacheDirectory)]);
+      await Promise.all([replaceFile(disk, path, bytes), disk.syncDirectory(this.directory.path)]);
       return;
     }
     await unlinkIfThere(disk, `${path}.new`);

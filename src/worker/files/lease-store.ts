@@ -15,11 +15,10 @@ import { type LeaseKind, type LeaseStatus, workerLeasesMax } from "../../base/mo
 import { KeyedMutex } from "../../base/mutex.ts";
 import type { Path } from "../../base/path.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
-import { type Disk, isFullDisk, readTextFile } from "../../io/disk/disk.ts";
+import { isFullDisk, readTextFile } from "../../io/disk/disk.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
-import { endedName, readEnded, recordEnded } from "./ended-leases.ts";
-import { LeaseFolder } from "./lease-folder.ts";
+import { type Directory, endedName, LeaseFolder } from "./lease-folder.ts";
 import type { Files, TreeRecord } from "./model-tree.ts";
 
 /** Leases of one authenticated caller on one worker, so that no caller can use up the worker's limit. */
@@ -66,14 +65,6 @@ export type Lease = LeaseFile & { readonly id: string; readonly cacheDirectory: 
 /** Counts since the worker started. */
 export type LeaseTotals = Record<"acquired" | "released" | "expired" | "revoked", number>;
 
-/** A cache directory. `writeFailed` gets the errors of writes. */
-type Directory = {
-  readonly path: string;
-  readonly disk: Disk;
-  writeFailed(error: unknown): unknown;
-  whileUsable?<T>(work: Promise<T>): Promise<T | undefined>;
-};
-
 type Dependencies = { readonly clock: Clock; readonly logger: Logger };
 
 export class LeaseStore {
@@ -88,9 +79,9 @@ export class LeaseStore {
   readonly #directories = new Map<string, number>();
   readonly #files = new Map<FileVersionId, number>();
   /** Of the cache directories in service, by their paths. Leases elsewhere protect nothing. */
-  readonly #folders = new Map<string, { readonly folder: LeaseFolder; readonly directory: Directory }>();
-  /** Of failed directories. A drive that recovers must not bring ended leases back. */
-  readonly #failedFolders = new Map<string, LeaseFolder>();
+  readonly #folders = new Map<string, LeaseFolder>();
+  /** Those whose leases have been read, also if they have failed since. */
+  readonly #known = new Map<string, LeaseFolder>();
   /** By cache directory and lease id. */
   readonly #writes = new KeyedMutex<string>();
   readonly #running = new Set<Promise<unknown>>();
@@ -106,10 +97,7 @@ export class LeaseStore {
   /** Reads the leases of the previous run. Unreadable ones are logged and skipped. */
   static async open(cacheDirectories: readonly Directory[], dependencies: Dependencies): Promise<LeaseStore> {
     const store = new LeaseStore(dependencies);
-    const ended = await readEnded(cacheDirectories);
-    for (const directory of cacheDirectories) await store.#recover(directory, ended);
-    for (const remove of ended.values()) await remove();
-    await store.#expire();
+    await store.#admit(cacheDirectories);
     return store;
   }
 
@@ -147,7 +135,7 @@ export class LeaseStore {
 
   /** Sets aside the space that leases need on a full disk. Never rejects. */
   async reserveSpace(): Promise<void> {
-    await Promise.all(Array.from(this.#folders.values(), ({ folder }) => folder.reserve()));
+    await Promise.all(Array.from(this.#folders.values(), (folder) => folder.reserve()));
   }
 
   /** Stores the leases of a cache directory again, after another program has emptied it. Throws disk errors. */
@@ -159,22 +147,28 @@ export class LeaseStore {
   /** The leases of a failed cache directory stay listed until they end, but no longer protect any file. */
   noteFailed(cacheDirectory: string): void {
     for (const lease of this.all) if (lease.cacheDirectory === cacheDirectory) this.#count(lease, -1);
-    const disk = this.#folders.get(cacheDirectory)?.directory.disk;
-    if (disk !== undefined) this.#failedFolders.set(cacheDirectory, new LeaseFolder(disk, cacheDirectory));
     this.#folders.delete(cacheDirectory);
     this.#ofTeams = undefined;
   }
 
   /** The leases of a failed cache directory protect their files again. Throws disk errors. */
   async noteReturned(directory: Directory): Promise<void> {
-    const ended = await readEnded(
-      Array.from(this.#folders.values(), (each) => each.directory),
-      [directory],
-    );
-    await this.#recover(directory, ended);
+    await this.#admit([directory]);
     await this.restore(directory.path);
-    for (const remove of ended.values()) await remove();
     this.#changed();
+  }
+
+  async #admit(directories: readonly Directory[]): Promise<void> {
+    for (const directory of directories) {
+      this.#folders.set(directory.path, new LeaseFolder(directory));
+      for (const lease of this.all) if (lease.cacheDirectory === directory.path) this.#count(lease, 1);
+    }
+    const folders = [...this.#folders.values()];
+    const lists = await Promise.all(folders.map((folder) => folder.whileUsable(folder.readEnded(directories))));
+    const ended = new Map(lists.flatMap((list) => list ?? []));
+    for (const folder of folders) if (directories.includes(folder.directory)) await this.#recover(folder, ended);
+    for (const remove of ended.values()) await remove();
+    await this.#expire();
   }
 
   /**
@@ -290,9 +284,9 @@ export class LeaseStore {
   /** Without `isDurable`, the sync follows in the background. It also shows a dead drive before the next start. */
   async #store(lease: Lease, isDurable: boolean): Promise<void> {
     const { id, cacheDirectory, ...file } = lease;
-    const { folder, directory } = present(this.#folders.get(cacheDirectory), "a cache directory in service");
+    const folder = present(this.#folders.get(cacheDirectory), "a cache directory in service");
     const noteError = (error: unknown): void => {
-      if (errnoOf(error) === "EIO" || errnoOf(error) === "EROFS") directory.writeFailed(error);
+      if (errnoOf(error) === "EIO" || errnoOf(error) === "EROFS") folder.directory.writeFailed(error);
     };
     try {
       await this.#track(
@@ -310,19 +304,14 @@ export class LeaseStore {
   /** Never rejects: a lease on a failed disk must be able to end. */
   async #erase(lease: Lease): Promise<void> {
     const { id, cacheDirectory, kind } = lease;
-    const { folder, directory } = this.#folders.get(cacheDirectory) ?? {};
-    // It may never answer.
-    this.#failedFolders
-      .get(cacheDirectory)
-      ?.remove(id, false)
-      .catch(() => {});
+    const folder = this.#folders.get(cacheDirectory) ?? this.#known.get(cacheDirectory);
+    // A renewed lease that returns after a power cut expires by itself.
+    const removed = this.#writes.run(`${cacheDirectory} ${id}`, () => folder?.remove(id, kind !== "renewed"));
     try {
-      // A renewed lease that returns after a power cut expires by itself.
-      const removal = folder?.remove.bind(folder, id, kind !== "renewed");
-      const removed = removal && this.#track(this.#writes.run(`${cacheDirectory} ${id}`, removal)).then(() => true);
-      if (removed !== undefined && (await (directory?.whileUsable?.(removed) ?? removed).catch(() => false))) return;
-      const working = [...this.#folders.values()].find((each) => each.folder !== folder);
-      await (working === undefined ? removed : this.#track(recordEnded(working.directory, lease)));
+      if (folder === undefined || (await this.#track(folder.whileUsable(removed.then(() => true))).catch(() => false)))
+        return;
+      const other = [...this.#folders.values()].find((each) => each !== folder);
+      await this.#track(other?.whileUsable(other.recordEnded(lease)) ?? folder.whileUsable(removed));
     } catch (error) {
       const message = "could not remove a lease file: the lease may return after a restart";
       this.#deps.logger.warn(message, { id, directory: cacheDirectory, error });
@@ -382,14 +371,11 @@ export class LeaseStore {
     await Promise.all(ending);
   }
 
-  async #recover(directory: Directory, ended: ReadonlyMap<string, unknown>): Promise<void> {
+  async #recover(folder: LeaseFolder, ended: ReadonlyMap<string, unknown>): Promise<void> {
     const { logger } = this.#deps;
-    const { disk, path: cacheDirectory } = directory;
-    const folder = new LeaseFolder(disk, cacheDirectory);
-    // If it has failed in this process, all of its leases are known.
-    const isKnown = this.#failedFolders.delete(cacheDirectory);
-    this.#folders.set(cacheDirectory, { folder, directory });
-    for (const lease of this.all) if (lease.cacheDirectory === cacheDirectory) this.#count(lease, 1);
+    const { disk, path: cacheDirectory } = folder.directory;
+    const isKnown = this.#known.has(cacheDirectory);
+    this.#known.set(cacheDirectory, folder);
     const names = await disk.list(folder.path).catch((error: unknown) => {
       if (errnoOf(error) !== "ENOENT") logger.error("could not list the leases", { directory: folder.path, error });
       return [];
@@ -402,9 +388,16 @@ export class LeaseStore {
         else {
           const file = parseLeaseFile(text, path);
           const id = idOf(file.keySha256);
-          const hasEnded = isKnown && this.#leases.get(id)?.cacheDirectory !== cacheDirectory;
+          const other = this.#leases.get(id);
+          // A start that has moved to another drive has taken its lease again there.
+          const hasEnded = isKnown
+            ? other?.cacheDirectory !== cacheDirectory
+            : (other?.createdMs ?? 0) > file.createdMs;
           if (hasEnded || ended.has(endedName({ ...file, id }))) await folder.remove(id, true);
-          else if (!this.#leases.has(id)) this.#remember({ ...file, id, cacheDirectory });
+          else if (!isKnown) {
+            await this.#end(other, "released");
+            this.#remember({ ...file, id, cacheDirectory });
+          }
         }
       } catch (error) {
         logger.error("could not read a lease: it does not protect its model", { file: path, error });

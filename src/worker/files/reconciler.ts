@@ -168,10 +168,14 @@ export class Reconciler {
   /** Removes the links that vanished trees had on other drives. Never rejects. */
   async removeStrayParts(): Promise<void> {
     const { leases, logger } = this.#deps;
-    const kept = () => [...this.state.trees.values()].map(({ record }) => record).concat(leases.all.map((l) => l.tree));
     const warn = (error: unknown): void => logger.warn("leftover model parts still use disk space", { error });
-    for (const { trees, queue } of this.drives.values())
+    for (const [path, { trees, queue }] of this.drives) {
+      const kept = (): TreeRecord[] => [
+        ...[...this.state.trees.values()].flatMap(({ drive, record }) => (drive === path ? [] : record)),
+        ...leases.all.flatMap(({ cacheDirectory, tree }) => (cacheDirectory === path ? [] : tree)),
+      ];
       await queue.runBriefly(() => trees.keepParts(kept)).catch(warn);
+    }
   }
 
   /** Forgets the trees of a failed drive, so that their models are exported elsewhere. */

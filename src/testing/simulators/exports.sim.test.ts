@@ -1,0 +1,108 @@
+/** The exports simulator: some seeds, the bugs that it must find, and single starts in virtual time. */
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { BlockCache } from "../../worker/cache/block-cache.ts";
+import { ModelFiles } from "../../worker/files/model-files.ts";
+import { fileSystemOf } from "../memory/memory-links.ts";
+import { releaseOnly } from "../release-check.ts";
+import { testSeed } from "../seed.ts";
+import { limits, type Product } from "./exports-node.ts";
+import { ExportsSimulator } from "./exports-simulator.ts";
+import { edit, plantCopy } from "./planted-copy.ts";
+
+const product = { BlockCache, ModelFiles };
+
+async function run(tested: Product, first: number, count: number): Promise<void> {
+  for (let seed = first; seed < first + count; seed++) {
+    const simulator = new ExportsSimulator(tested, seed);
+    await simulator.run().catch((cause: Error) => {
+      throw new Error(`SEED=${seed}: ${cause.message}\n${simulator.history.join("\n")}`, { cause });
+    });
+  }
+}
+
+test("programs read the right bytes through every name and lease, and nothing is left behind", () =>
+  run(product, testSeed(), releaseOnly ? 10 : 200));
+
+const step = "worker/files/core/step";
+/** With the violation that each causes, and a seed from which it is found soon. */
+const bugs = [
+  [
+    "an open tree keeps its names while it gets unsynced files",
+    edit(step, "areSynced ? [] : hide(tree)", "[]"),
+    /the name .* unsynced/,
+    1,
+  ],
+  [
+    "a second tree of a version is never removed",
+    edit(step, "if (mustStay(", "if (!state.isCurrent(tree) || mustStay("),
+    /left behind|may be evicted|does not end/,
+    1,
+  ],
+  [
+    "an ended lease returns with its drive",
+    edit("worker/files/lease-store", "hasEnded || ended.has(", "false && ended.has("),
+    /ended lease|left behind/,
+    1,
+  ],
+  [
+    "a lease does not keep its tree",
+    edit("worker/files/core/wanted", "=> isLeased(tree)", "=> false"),
+    /the engine .* nothing/,
+    1,
+  ],
+  [
+    "a hung drive truncates its files",
+    edit("worker/cache/hung-drives", "file.noteDisplaced()", 'file.discard("")'),
+    /the engine .* nothing/,
+    1,
+  ],
+] as const;
+
+for (const [name, change, violation, seed] of bugs) {
+  test(`the simulator finds that ${name}`, async () => {
+    const load = plantCopy(name, [change]);
+    const planted = {
+      ...(await load<Product>("worker/cache/block-cache.ts")),
+      ...(await load<object>("worker/files/model-files.ts")),
+    };
+    await assert.rejects(run(planted, seed, 100), violation);
+  });
+}
+
+async function opened() {
+  const simulator = new ExportsSimulator(product, 1);
+  await simulator.finish("the worker's start", simulator.node.open());
+  return { simulator, machine: simulator.machine, version: simulator.machine.versions[0] ?? assert.fail() };
+}
+
+for (const isOld of [false, true]) {
+  test(`a waiting start ${isOld ? "of an old client " : ""}is woken by its export, not by the end of its wait`, async () => {
+    const { simulator, version } = await opened();
+    await simulator.finish("a cold start", simulator.start(version, { isOld }), limits.leaseWaitMs / 2);
+    await simulator.finish(
+      "a start that needs the sync",
+      simulator.start(version, { isOld, isLong: true }),
+      limits.leaseWaitMs,
+    );
+  });
+}
+
+test("a cached version is leased without a master", async () => {
+  const { simulator, machine, version } = await opened();
+  await simulator.finish("the first start", simulator.start(version));
+  machine.mastersAwayUntilMs = Infinity;
+  await simulator.finish("the second start", simulator.start(version));
+});
+
+test("while a drive hangs before the sync, its engine keeps its files, and the next start uses another", async () => {
+  const { simulator, machine, version } = await opened();
+  const drive = fileSystemOf((await simulator.finish("the first start", simulator.start(version))).directory);
+  machine.hungUntilMs.set(drive, simulator.node.clock.wallMs() + 120_000);
+  const { directory } = await simulator.finish("the second start", simulator.start(version), 60_000);
+  assert.notEqual(fileSystemOf(directory), drive);
+  assert.match(simulator.node.cache.problems().join(), /completed no request/);
+  assert.deepEqual(simulator.node.files.problems(), []);
+  await simulator.settle();
+});
