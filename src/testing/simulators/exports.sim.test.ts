@@ -23,7 +23,7 @@ async function run(tested: Product, first: number, count: number): Promise<void>
 }
 
 test("programs read the right bytes through every name and lease, and nothing is left behind", () =>
-  run(product, testSeed(), releaseOnly ? 10 : 200));
+  run(product, testSeed(releaseOnly ? 1 : undefined), releaseOnly ? 10 : 200));
 
 const step = "worker/files/core/step";
 /** With the violation that each causes, and a seed from which it is found soon. */

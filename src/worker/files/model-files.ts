@@ -9,6 +9,7 @@
 
 import { defined } from "../../base/defined.ts";
 import type { FileVersionId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import type { ModelCatalogue } from "../../base/models/catalogue.ts";
 import type { ExportProblem } from "../../base/models/export-problems.ts";
 import type { ShownModel } from "../../base/models/model-status.ts";
@@ -70,7 +71,7 @@ export class ModelFiles implements CacheExports {
   readonly #reconciler: Reconciler;
   readonly #requests: LeaseRequests;
   /** By lease id: files that its holder may have open, and that have left the cache. A later lease may have the same id. */
-  readonly #lost = new Map<string, { readonly files: ReadonlySet<CachedFile>; readonly lease: Lease }>();
+  readonly #lost = new Map<string, { readonly files: Set<CachedFile>; readonly lease: Lease }>();
   /** Files that were to be freed, and were linked elsewhere at the last check. */
   readonly #linkedElsewhere = new Map<FileVersionId, CachedFile>();
   #catalogue: Catalogue | undefined;
@@ -141,13 +142,6 @@ export class ModelFiles implements CacheExports {
   }
 
   noteFailed(directory: CacheDirectory): void {
-    for (const lease of this.leases.all) {
-      const held = [...(this.#reconciler.state.trees.get(lease.directory)?.held.values() ?? [])];
-      this.#noteLost(
-        lease,
-        held.filter((file) => file.directory === directory && file.hasDataFile),
-      );
-    }
     this.leases.noteFailed(directory.path);
     this.#reconciler.noteFailed(directory);
   }
@@ -159,9 +153,11 @@ export class ModelFiles implements CacheExports {
 
   /** A cached file has left the cache. It may still be truncated afterwards. */
   noteGone(file: CachedFile): void {
-    for (const { directory } of treesLinking(this.#reconciler.state, file)) {
-      for (const lease of this.leases.all)
-        if (lease.directory === directory && file.hasDataFile) this.#noteLost(lease, [file]);
+    if (!file.wasExported || !(this.isLeased(file.id) || file.directory.state === "failed")) return;
+    for (const lease of this.leases.all.filter(({ tree }) => tree.files.some(([, id]) => id === file.id))) {
+      // The tree of a failed drive is forgotten. Any other may have another copy of the file.
+      if ((this.#reconciler.state.trees.get(lease.directory)?.held.get(file.id) ?? file) !== file) continue;
+      getOrCreate(this.#lost, lease.id, () => ({ lease, files: new Set<CachedFile>() })).files.add(file);
     }
   }
 
@@ -172,7 +168,6 @@ export class ModelFiles implements CacheExports {
     if (file?.isComplete === true) this.#catalogue?.noteChange(file.descriptor.path);
   }
 
-  /** A cached file became complete or was removed. */
   noteChange(): void {
     this.#catalogue?.noteChange();
   }
@@ -284,10 +279,6 @@ export class ModelFiles implements CacheExports {
     await this.#reconciler.close();
     this.#notifyTimer?.clear();
     await this.leases.close();
-  }
-
-  #noteLost(lease: Lease, files: readonly CachedFile[]): void {
-    this.#lost.set(lease.id, { lease, files: new Set([...(this.#lost.get(lease.id)?.files ?? []), ...files]) });
   }
 
   #problemOf({ id, path, holder, directory, cacheDirectory }: Lease): string | undefined {

@@ -51,9 +51,10 @@ export type TreeRecord = {
   readonly subset?: string;
   /** The model's namespace path. */
   readonly root: Path;
-  readonly files: readonly (readonly [path: string, id: FileVersionId])[];
+  readonly files: readonly Entry[];
 };
 
+type Entry = readonly [path: string, id: FileVersionId];
 export type Files = ReadonlyMap<FileVersionId, CachedFile>;
 export type TreeName = Pick<TreeRecord, "name" | "commit" | "subset">;
 
@@ -98,14 +99,11 @@ export class ModelTrees {
   }
 
   /**
-   * Returns the trees of a previous run that are still cached. Removes the rest, except for the `leased` directories,
-   * which a program may be reading. `onOutdated` gets the records of the rest. Throws disk errors, such as `EXDEV`.
+   * Returns the trees of a previous run that are still cached. Removes the `outdated` ones, except for the `leased` directories,
+   * which a program may be reading. Throws disk errors, such as `EXDEV`.
    */
-  async recover(
-    cache: Pick<BlockCache, "get">,
-    leased: readonly string[] = [],
-    onOutdated: (record: TreeRecord) => void = () => {},
-  ): Promise<TreeRecord[]> {
+  async recover(cache: Pick<BlockCache, "get">, leased: readonly string[]) {
+    const outdated: TreeRecord[] = [];
     await this.#disk.removeTree(this.#staging);
     await this.#disk.makeDirectory(this.#staging);
     await this.#tryLink();
@@ -115,21 +113,18 @@ export class ModelTrees {
       const record = await this.#readRecord(`${this.#records}/${file}`).catch(() => undefined);
       if (record !== undefined && (await this.matches(record, cache))) right.push(record);
       else {
-        if (record !== undefined) onOutdated(record);
+        if (record !== undefined) outdated.push(record);
         await this.#disk.unlink(`${this.#records}/${file}`);
       }
     }
     const kept = new Set([...right.map((record) => this.pathOf(record)), ...leased]);
     await this.#removeOthers(`${this.path}/${versionsDirectory}`, kept);
     await this.#removeStrayNames(this.path, nameDepth);
-    return right;
+    return { right, outdated };
   }
 
   /** Unlinks files that have holes or were truncated from a directory that must stay. */
-  async removeFiles(
-    record: TreeRecord,
-    isBroken: (entry: TreeRecord["files"][number], path: string) => boolean | Promise<boolean>,
-  ): Promise<void> {
+  async removeFiles(record: TreeRecord, isBroken: (entry: Entry, path: string) => unknown): Promise<void> {
     for (const [name, id] of record.files) {
       const path = `${this.pathOf(record)}/${name}`;
       if (await isBroken([name, id], path)) await this.#unlink(path);
@@ -163,7 +158,7 @@ export class ModelTrees {
   /** Removes everything that this class created, and nothing else, so that no stale link keeps a file on disk. */
   async clear(): Promise<void> {
     if ((await this.#links.lstat(this.#records)) === undefined) return;
-    await this.recover({ get: () => undefined });
+    await this.recover({ get: () => undefined }, []);
     await this.keepParts(() => []);
     await this.listRejected("");
     for (const name of [".new", ".trees", versionsDirectory, hubCacheDirectory, ".parts", ""]) {

@@ -18,9 +18,8 @@ export async function recoverTrees(
 ): Promise<Event[]> {
   const { cache, links, trees } = parts;
   const filesOf = ({ files }: TreeRecord): CachedFile[] => files.flatMap(([, id]) => cache.get(id) ?? []);
-  const outdated = leases.map(({ tree }) => tree);
   const leased = new Map(leases.toSorted((a, b) => a.createdMs - b.createdMs).map((each) => [each.directory, each]));
-  const right = await trees.recover(cache, [...leased.keys()], (record) => outdated.push(record));
+  const { right, outdated } = await trees.recover(cache, [...leased.keys()]);
   const found = (record: TreeRecord, files: readonly CachedFile[], lease?: Lease): Event => {
     for (const file of files) file.wasExported = file.hasDataFile;
     // A drive that has failed may have lost the pages of its copies, so they are made again.
@@ -47,6 +46,7 @@ export async function recoverTrees(
       if (lease.createdMs < (directory.boot?.atMs ?? 0)) return true;
       return file?.isComplete === false && (await trees.isLinkOf(link, file).catch(() => false));
     });
+    outdated.push(lease.tree);
     events.push(found(lease.tree, held, lease));
   }
   // The checksums of missing blocks are unknown, so they cannot be repaired while a program reads them.

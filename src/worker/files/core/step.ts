@@ -36,11 +36,10 @@ export type Event =
 
 export type TreeEvent =
   | { readonly kind: "ready"; readonly root: Path; readonly isFirst: boolean }
-  | { readonly kind: "named" | "link found"; readonly name: string }
+  | { readonly kind: "named" | "link found" | "pointed" | "unpointed"; readonly name: string }
   | { readonly kind: "unwanted"; readonly removal: Removal }
   | { readonly kind: "inspected"; readonly findings: Findings }
   | { readonly kind: "linked"; readonly files: Files; readonly isSynced: boolean }
-  | { readonly kind: "pointed" | "unpointed"; readonly name: string }
   | { readonly kind: "used"; readonly use: Tree["use"] }
   | { readonly kind: "failed"; readonly action: Action["kind"] }
   | { readonly kind: "started" | "held back" | "synced" | "published" | "removed" };
