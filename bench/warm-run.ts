@@ -1,11 +1,13 @@
 /**
  * The time from `headpond run` until its engine starts, for a cached model of a bucket that answers after 40 ms. The
  * reference is release 0.9.0, with a node of its own and the same Node. `--only headpond` leaves it out.
+ * `--only restarted` compares `load --path` just after a restart of the worker with the same command a moment later.
  */
 
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { MiB } from "../src/base/units.ts";
+import { type TestCluster, withCluster } from "../src/testing/processes/cluster.ts";
 import { buildRelease, whyNoRelease } from "../src/testing/processes/earlier-release.ts";
 import { headpondBin } from "../src/testing/processes/role-process.ts";
 import { type Benchmark, type BenchmarkContext, bySize } from "./lib/benchmark.ts";
@@ -16,12 +18,36 @@ import { startBucket, startNode, timeScript, writeShards } from "./lib/start-rig
 export const warmRun: Benchmark = {
   name: "warm-run",
   description: "time until `run` starts the engine of a cached model, vs. release 0.9.0",
-  run: (context) => withDirectory((directory) => run(context, directory)),
+  run: (context) => withDirectory((directory) => (context.only === "restarted" ? restarted : run)(context, directory)),
 };
 
 const reference = { name: "0.9.0", commit: "e5cf1761" };
 /** The previous run's helper process ends in this time. */
 const pauseMs = 700;
+
+async function restarted({ size, emit }: BenchmarkContext, directory: string): Promise<void> {
+  await writeShards(join(directory, "acme/model"), 8 * MiB);
+  const times = { headpond: [] as number[], running: [] as number[] };
+  const measure = async (cluster: TestCluster): Promise<void> => {
+    const start = async (): Promise<number> => {
+      const beganMs = performance.now();
+      const { code, stderr } = await cluster.run("load", "acme/model", "--path");
+      if (code !== 0) throw new Error(stderr);
+      return performance.now() - beganMs;
+    };
+    await cluster.run("mount", "/models", `file://${directory}`);
+    await start();
+    for (let turn = 0; turn < bySize(size, { full: 9, quick: 3, smoke: 1 }); turn++) {
+      await cluster.restartWorker(0, "SIGTERM");
+      times.headpond.push(await start());
+      await sleep(3 * pauseMs);
+      times.running.push(await start());
+    }
+  };
+  await withCluster(1, measure, { worker: () => ({ files: "ready" }) });
+  const row = { metric: "restarted_start_ms", unit: "ms", conditions: "4 cached shards" } as const;
+  emitTurns(emit, row, new Map(Object.entries(times)), ["running"]);
+}
 
 async function run({ size, only, emit }: BenchmarkContext, directory: string): Promise<void> {
   await writeShards(join(directory, "model"), 8 * MiB);

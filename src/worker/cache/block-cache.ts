@@ -378,7 +378,9 @@ export class BlockCache {
     }
     const files = [...this.#files.values(), ...this.hungDrives.displaced];
     await Promise.all(files.map((file) => file.directory.whileUsable(file.close())));
-    await Promise.all(this.#directories.map((directory) => directory.close()));
+    await Promise.all(
+      this.#directories.map((each) => (each.watchdog.isHung ? each.whileUsable(each.close()) : each.close())),
+    );
     this.#space.close();
   }
 

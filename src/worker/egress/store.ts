@@ -109,7 +109,8 @@ export class EgressStore {
 
   async close(): Promise<void> {
     await this.sync();
-    await this.#file?.close();
+    const closed = this.#file?.close() ?? Promise.resolve();
+    await (this.#directory?.whileUsable(closed) ?? closed);
   }
 }
 

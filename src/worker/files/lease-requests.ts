@@ -46,6 +46,8 @@ type Dependencies = {
 type Attempt = {
   readonly terms: string;
   readonly sinceMs: number | undefined;
+  /** Its key had no lease, so no running program depends on the one that it stores. */
+  readonly isNew: boolean;
   refreshed?: Promise<void> | undefined;
   stored?: Promise<Lease | undefined> | undefined;
 };
@@ -69,7 +71,7 @@ export class LeaseRequests {
     const terms = JSON.stringify(request);
     const known = this.#attempts.get(request.key);
     const sinceMs = cache.limits.verifyReads === "always" ? clock.monotonicMs() : undefined;
-    const attempt: Attempt = known?.terms === terms ? known : { terms, sinceMs };
+    const attempt: Attempt = known?.terms === terms ? known : { terms, sinceMs, isNew: !leases.withKey(request.key) };
     this.#attempts.delete(request.key);
     using timeout = timeoutSignal(clock, limits.leaseWaitMs + driveWaitMs);
     try {
@@ -80,7 +82,7 @@ export class LeaseRequests {
       this.#attempts.set(request.key, attempt);
       throw this.obstacle(request.path, this.#treeOf(request), attempt.sinceMs) ?? error;
     }
-    if (attempt.stored !== undefined) await leases.release(request.key);
+    if (attempt.isNew) await leases.release(request.key);
     // The load that follows must know which files have just left a hung drive.
     if (cache.hungDrives.displaced.length > 0) await catalogue()?.reported();
     throw new HeadpondError("not-found", `${request.path} is not exported there (any more): load it again`);
@@ -162,9 +164,9 @@ export class LeaseRequests {
   }
 
   /** Undefined if the tree is no longer offered, or its drive has stopped. */
-  async #add({ version, subset, ...request }: StartRequest, tree: Tree, quotas: LeaseQuotas | undefined) {
+  async #add({ version: _version, subset: _subset, ...request }: StartRequest, tree: Tree, quotas?: LeaseQuotas) {
     const { cache, reconciler, leases } = this.#deps;
-    const { team, path, key } = request;
+    const { team, path } = request;
     const { directory } = reconciler.driveOf(tree);
     const files = sizedFiles(tree.held);
     const leased = {
@@ -175,11 +177,8 @@ export class LeaseRequests {
     };
     const store = async (): Promise<Lease | undefined> => {
       if (!reconciler.state.isOffered(tree)) return undefined;
-      const added = leases.add(
-        { ...request, directory: tree.directory },
-        team === undefined ? leased : { ...leased, files },
-      );
-      return (await directory.whileUsable(added)) ?? void (await leases.release(key));
+      const terms = { ...request, directory: tree.directory };
+      return directory.whileUsable(leases.add(terms, team === undefined ? leased : { ...leased, files }));
     };
     if (team === undefined || quotas === undefined) return store();
     // The next admission waits until the tree is protected, but not for the disk.

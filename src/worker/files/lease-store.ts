@@ -232,14 +232,14 @@ export class LeaseStore {
 
   /** Throws `not-found` if the lease has ended. */
   renew(key: string): void {
-    const lease = this.#withKey(key);
+    const lease = this.withKey(key);
     if (lease === undefined) throw new HeadpondError("not-found", "the lease has expired or was released");
     this.#renewedMs.set(lease.id, this.#deps.clock.monotonicMs());
   }
 
   /** Does nothing if the lease has ended. */
   release(key: string): Promise<void> {
-    return this.#end(this.#withKey(key), "released");
+    return this.#end(this.withKey(key), "released");
   }
 
   /** Ends a lease without its key, on the leader's order. */
@@ -253,7 +253,7 @@ export class LeaseStore {
     while (this.#running.size > 0) await Promise.allSettled(this.#running);
   }
 
-  #withKey(key: string): Lease | undefined {
+  withKey(key: string): Lease | undefined {
     const keySha256 = digestHex("sha256", key);
     const lease = this.#leases.get(idOf(keySha256));
     return lease?.keySha256 === keySha256 ? lease : undefined;
@@ -285,42 +285,37 @@ export class LeaseStore {
   async #store(lease: Lease, isDurable: boolean): Promise<void> {
     const { id, cacheDirectory, ...file } = lease;
     const folder = present(this.#folders.get(cacheDirectory), "a cache directory in service");
-    const noteError = (error: unknown): void => {
-      if (errnoOf(error) === "EIO" || errnoOf(error) === "EROFS") folder.directory.writeFailed(error);
-    };
-    try {
-      await this.#track(
-        this.#writes.run(`${cacheDirectory} ${id}`, () =>
-          folder.write(id, Buffer.from(JSON.stringify(file)), isDurable),
-        ),
-      );
-    } catch (error) {
-      noteError(error);
-      throw error;
-    }
-    if (!isDurable) this.#track(folder.sync(id)).catch(noteError);
+    const bytes = Buffer.from(JSON.stringify(file));
+    await this.#track(
+      folder,
+      this.#writes.run(`${cacheDirectory} ${id}`, () => folder.write(id, bytes, isDurable)),
+    );
+    if (!isDurable) this.#track(folder, folder.sync(id)).catch(() => {});
   }
 
   /** Never rejects: a lease on a failed disk must be able to end. */
   async #erase(lease: Lease): Promise<void> {
     const { id, cacheDirectory, kind } = lease;
-    const folder = this.#folders.get(cacheDirectory) ?? this.#known.get(cacheDirectory);
+    const folder = present(this.#folders.get(cacheDirectory) ?? this.#known.get(cacheDirectory), "a lease's folder");
+    const succeeds = (on: LeaseFolder, work: Promise<void>) =>
+      on.whileUsable(this.#track(on, work).then(() => true)).catch(() => false);
     // A renewed lease that returns after a power cut expires by itself.
-    const removed = this.#writes.run(`${cacheDirectory} ${id}`, () => folder?.remove(id, kind !== "renewed"));
-    try {
-      if (folder === undefined || (await this.#track(folder.whileUsable(removed.then(() => true))).catch(() => false)))
-        return;
-      const other = [...this.#folders.values()].find((each) => each !== folder);
-      await this.#track(other?.whileUsable(other.recordEnded(lease)) ?? folder.whileUsable(removed));
-    } catch (error) {
-      const message = "could not remove a lease file: the lease may return after a restart";
-      this.#deps.logger.warn(message, { id, directory: cacheDirectory, error });
-    }
+    const removed = this.#writes.run(`${cacheDirectory} ${id}`, () => folder.remove(id, kind !== "renewed"));
+    if (await succeeds(folder, removed)) return;
+    for (const other of this.#folders.values())
+      if (other !== folder && (await succeeds(other, other.recordEnded(lease)))) return;
+    const message = "could not remove a lease file: the lease may return after a restart";
+    this.#deps.logger.warn(message, { id, directory: cacheDirectory });
   }
 
-  #track<T>(work: Promise<T>): Promise<T> {
-    this.#running.add(work);
-    return work.finally(() => this.#running.delete(work));
+  /** Lets `close` wait for the work unless its drive hangs, and reports disk errors to the directory. */
+  #track(folder: LeaseFolder, work: Promise<void>): Promise<void> {
+    const checked = work.catch((error: unknown) => {
+      if (errnoOf(error) === "EIO" || errnoOf(error) === "EROFS") folder.directory.writeFailed(error);
+    });
+    const ended = folder.whileUsable(checked).finally(() => this.#running.delete(ended));
+    this.#running.add(ended);
+    return work;
   }
 
   #remember(lease: Lease): void {

@@ -315,11 +315,8 @@ export class ModelFiles implements CacheExports {
     const { clock } = this.#deps;
     this.#shown = undefined;
     // Each notification lists all models, so the interval between two grows with their number.
-    const delayMs = Math.max(
-      0,
-      this.#notifiedMs + this.#reconciler.state.trees.size / treesNotifiedPerMs - clock.monotonicMs(),
-    );
-    this.#notifyTimer ??= clock.timer(delayMs, () => {
+    const dueMs = this.#notifiedMs + this.#reconciler.state.trees.size / treesNotifiedPerMs;
+    this.#notifyTimer ??= clock.timer(Math.max(0, dueMs - clock.monotonicMs()), () => {
       this.#notifyTimer = undefined;
       this.#notifiedMs = clock.monotonicMs();
       this.#onShown();

@@ -187,6 +187,8 @@ export class ModelTrees {
         if (file === undefined) throw new HeadpondError("internal", `${name} of ${record.root} is not in the cache`);
         await this.#add(file, `${staged}/${name}`, partOf(record, file, name));
       });
+      // The path of a lost data file may have led to its incomplete successor.
+      for (const file of files.values()) if (file.isGone) throw file.goneError();
       if (isSynced) await this.sync(record, files, staged);
       await this.#replace(this.#recordPath(record), JSON.stringify(record), false);
       if (isInPlace && (await this.#links.lstat(path))?.kind === "directory")
@@ -354,9 +356,13 @@ export class ModelTrees {
         if (errnoOf(error) === "EXDEV" && file.directory.path !== this.cacheDirectory) {
           // A hang must count against the drive that has the file.
           const { disk } = file.directory;
+          const spare = `${part}.${file.id}`;
           await disk.makeDirectory(parentOf(part));
-          await disk.unlink(part).catch(ignoreAbsent);
-          await disk.link(file.dataPath, part);
+          await disk.unlink(spare).catch(ignoreAbsent);
+          await disk.link(file.dataPath, spare);
+          // An engine may be using the former link. A rename between links of one file leaves both.
+          if (!file.isGone) await disk.rename(spare, part);
+          await disk.unlink(spare).catch(ignoreAbsent);
           return await this.#links.point(path, part, `${this.#staging}/${++this.#made}`);
         }
         // The link count is limited; a small file can be copied instead.

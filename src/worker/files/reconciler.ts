@@ -241,7 +241,7 @@ export class Reconciler {
         return { kind: "failed", action: action.kind };
       });
       if (result !== undefined) await this.#run(this.#step({ tree, ...result }));
-      if (result?.kind === "failed") return;
+      if (result?.kind === "failed" && action.kind !== "point") return;
     }
   }
 
@@ -267,7 +267,7 @@ export class Reconciler {
         return { kind: "pointed", name: action.name };
       case "publish":
         if (action.hasSnapshot) await trees.linkSnapshot(record);
-        this.problems.delete(record.root);
+        if (tree.names.every((name) => tree.links.includes(name))) this.problems.delete(record.root);
         return { kind: "published" };
       case "unpoint":
         await trees.removeLink(action.name);

@@ -23,9 +23,8 @@ export async function isLinkedElsewhere(state: State, links: Links, file: Cached
   if (!file.hasDataFile || !directory.isUsable) return false;
   const found = directory.watchdog.watch("other", () => links.lstat(dataPath)).catch(() => undefined);
   const names = (await directory.whileUsable(found))?.names ?? 1;
-  return (
-    names > 1 + treesLinking(state, file).flatMap(({ record }) => record.files.filter((each) => each[1] === id)).length
-  );
+  const ours = treesLinking(state, file).flatMap(({ record }) => record.files.filter((each) => each[1] === id));
+  return names > 1 + ours.length;
 }
 
 /** The trees that have this very copy of a version. */

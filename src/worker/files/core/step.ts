@@ -44,7 +44,7 @@ export type TreeEvent =
   | { readonly kind: "failed"; readonly action: Action["kind"] }
   | { readonly kind: "started" | "held back" | "synced" | "published" | "removed" };
 
-/** They run in order, and a failure ends the list. `check` queues an `inspect` of any tree. */
+/** They run in order, and a failure other than that of `point` ends the list. `check` queues an `inspect` of any tree. */
 export type Action = { readonly tree: Tree } & (
   | { readonly kind: "check" | "report" | "inspect" | "find use" | "sync" | "prune" | "rebind" | "disown" | "remove" }
   | { readonly kind: "verify"; readonly files: Files }
@@ -112,8 +112,7 @@ function stepTree(state: State, tree: TreeData, event: TreeEvent, context: Conte
     case "linked":
       tree.held = event.files;
       move(tree, event.isSynced ? "durable" : "unsynced");
-      // A file may have changed meanwhile.
-      return [...(event.isSynced ? publish(state, tree) : list(state, tree)), check(tree)];
+      return event.isSynced ? [...publish(state, tree), { kind: "rebind", tree }] : [...list(state, tree), check(tree)];
     case "synced":
       move(tree, "durable");
       return publish(state, tree);
@@ -214,7 +213,8 @@ function list(state: State, tree: TreeData): Action[] {
 function withdraw(state: State, tree: TreeData): Action[] {
   if (tree.stage !== "unsynced" && tree.stage !== "durable" && tree.stage !== "removing") return [];
   move(tree, "withdrawn");
-  return [...list(state, tree), ...(tree.use === "open" ? [] : hide(tree))];
+  const outdated = tree.names.flatMap((name) => holders(state, name)).filter((other) => other !== tree);
+  return [...list(state, tree), ...outdated.map(check), ...(tree.use === "open" ? [] : hide(tree))];
 }
 
 function hide(tree: Tree): Action[] {
@@ -225,7 +225,8 @@ function hide(tree: Tree): Action[] {
 function outdatedLinks(state: State, tree: Tree): Action[] {
   return tree.links.flatMap((name) => {
     const { tree: target, isAlias = true } = state.targets.get(name) ?? {};
-    const stays = target === tree || (!isAlias && target?.links.includes(name) === false);
+    const isReplacedSoon = target?.drive === tree.drive && target.stage === "durable";
+    const stays = target === tree || isReplacedSoon || (!isAlias && target?.links.includes(name) === false);
     return stays ? [] : { kind: "unpoint", tree, name };
   });
 }
