@@ -71,13 +71,16 @@ async function refuseWrites(node: DriveNode, duration: "briefly" | "for good"): 
   await node.load(`${name}/config.json`);
   await node.untilSynced();
   const worker = cluster.workers[0]?.process ?? assert.fail();
+  const logStart = worker.log.length;
   await whileAll(drives, "whileRefusingWrites", async () => {
     await node.start(name);
     const hasFailed = (): boolean => /a background write has failed|directory failed/.test(worker.log);
-    await until("its sync ends", async () => hasFailed() || (await node.isSynced()));
+    // If only its index is refused, the file rightly waits until there is space.
+    const isFull = (): boolean => worker.log.includes("no space: fills stop", logStart);
+    await until("its sync ends", async () => hasFailed() || isFull() || (await node.isSynced()));
     // Blocks that the file system has freed in the meantime still take writes.
     node.parts.count(hasFailed() ? "syncs that were refused" : "syncs that escaped the refusal");
-    if (duration === "for good") await node.untilSynced();
+    if (duration === "for good" && hasFailed()) await node.untilSynced();
   });
   await node.untilSynced();
   await node.checkEngines("evict", { mayFail: true });

@@ -205,7 +205,7 @@ export class LeaseStore {
     }
     if (before === undefined) this.totals.acquired++;
     else if (before.cacheDirectory !== cacheDirectory) await this.#erase(before);
-    logger.info("lease acquired", logFields(lease));
+    if (this.has(lease)) logger.info("lease acquired", logFields(lease));
     this.#changed();
     return lease;
   }
