@@ -74,7 +74,8 @@ export function makeMaster(context: MasterContext) {
     rules: {
       isSeries: (directory): boolean | undefined => rollouts.isSeries(directory),
       servedAsMain: (series): Path | undefined => aliases.names.get({ series, name: mainName }).serving?.path,
-      isRejected: (series, version): boolean => aliases.isRejected(series, version),
+      isRejected: (series, version): boolean =>
+        aliases.isRejected(series, version) && aliases.substituteForMain(series)?.target.path !== version.path,
       wanted: (): Path[] => [
         ...aliases.byTarget(true).keys(),
         ...(leads() ? [...jobs.active(), ...jobs.ended()] : []).map(({ path }) => path),

@@ -104,12 +104,14 @@ export class AliasStore {
     for (const name of this.names.of(series)) await this.names.change(name, (now) => accept(now, version));
   }
 
-  /** For a model that is overwritten in place: what `main` means while its store has a commit that was rolled back. */
+  /** What `main` means while its directory has contents that were rolled back, and an alias has stayed on earlier ones. */
   substituteForMain(series: Path): Alias | undefined {
     const isInPlace = (version: ModelVersion | undefined): boolean => version?.path === series;
     const names = this.names
       .of(series)
-      .filter(({ serving, rejected }) => isInPlace(serving) && rejected.some(isInPlace));
+      .filter(({ serving, rejected }) =>
+        rejected.some((each) => each.path === serving?.path && (isInPlace(each) || each.isChange === true)),
+      );
     const state = names.find(({ serving }) => serving && !this.isRejected(series, serving)) ?? names[0];
     return state && aliasOf({ ...state, name: mainName });
   }

@@ -81,6 +81,7 @@ export function gatherFacts(sources: FactSources): RolloutFacts {
     changesOf: (version) => sources.manifests.knownChanges(version),
     equivalentsOf: ({ path, contents = sources.earlier.contentsOf(path) ?? "" }) =>
       sources.earlier.equivalents(path, contents),
+    contentsOf: ({ path, commit }) => commit && sources.earlier.contentsOf(path, commit),
     selectionsOf: (path) => sources.selections.of(path),
     workers: () => readiness.workers(),
     areAllWorkersLive: () => {

@@ -3,6 +3,7 @@
  * commits are still stored. Of a long series, only the versions of visited-versions.ts are read, or listed in the store.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
 import {
@@ -35,6 +36,7 @@ import {
   rootPath,
 } from "../../base/path.ts";
 import { isTagsDirectory } from "../../base/repository-mounts.ts";
+import { type Clock } from "../../io/clock.ts";
 import { selectionsLevel } from "../../namespace/feature-level.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import { isUnusableVersion } from "../../under-store/under-store.ts";
@@ -54,6 +56,8 @@ import { arrangeVersions, compareVersions } from "../rollout/version-order.ts";
 import { type Governing, isInStore, type ModelVersions, type Rule, type Version } from "../rollout/versions.ts";
 import { refusesChanges } from "../state/mount-options.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
+import { type KnownWorkers } from "../workers/known-workers.ts";
+import { type WorkerRegistry } from "../workers/worker-registry.ts";
 import type { AliasStore } from "./alias-store.ts";
 import type { HomeMirror } from "./home-mirror.ts";
 import { governing, ownedRules } from "./policy-store.ts";
@@ -98,6 +102,9 @@ type Seen = {
 
 /** The number of commits stored per directory, minus the current one. */
 const overwrittenMax = 7;
+/** How long an alias waits for absent workers that may have the only copy of its version. */
+const awayMsMax = 300_000;
+const lostMax = 10_000;
 
 export type PolicyVersionsDependencies = {
   readonly files: Pick<TreeFiles, "follow" | "maxAgeMs" | "ensureListed">;
@@ -111,6 +118,9 @@ export type PolicyVersionsDependencies = {
   readonly versions: VersionStore;
   readonly aliases: Pick<AliasStore, "get" | "of" | "names">;
   readonly earlier: EarlierCommits;
+  readonly known: Pick<KnownWorkers, "missing">;
+  readonly registry: Pick<WorkerRegistry, "all">;
+  readonly clock: Clock;
   readonly slices: Pick<TimeSlices, "forEach">;
   readonly hubRoot?: Path | undefined;
 };
@@ -118,6 +128,8 @@ export type PolicyVersionsDependencies = {
 export class PolicyVersions {
   readonly #deps: PolicyVersionsDependencies;
   readonly #hubRoot: Path;
+  /** Since when no worker has had an earlier commit. */
+  readonly #lostMs = new BoundedMap<string, number>({ entriesMax: lostMax });
   #context: Context | undefined;
   readonly #seen = new WeakMap<Model, Seen>();
 
@@ -404,10 +416,29 @@ export class PolicyVersions {
       const all = committedFiles(leadership.namespace, path, commit);
       if (all.length === 0) return [];
       const { files, isLoadable } = earlier.remainsOf(path, all);
+      const key = `${commit} ${path}`;
+      if (isLoadable) this.#lostMs.delete(key);
       const version = { series, path, commit, contents: contentsOf({ path, files: all }) };
       const { publishedMs = 0, readyMs } = this.#entryOf(version) ?? {};
-      return { ...version, files, publishedMs, readyMs, isCurrent: false, isImmutable: isLoadable, isAliased: false };
+      return {
+        ...version,
+        files,
+        publishedMs,
+        readyMs,
+        isCurrent: false,
+        isImmutable: isLoadable || this.#mayReturn(key),
+        isAliased: false,
+      };
     });
+  }
+
+  /** A worker that restarts comes back with its cache, so its absence does not show that a commit is lost. */
+  #mayReturn(key: string): boolean {
+    const { known, registry, clock } = this.#deps;
+    const sinceMs = this.#lostMs.get(key) ?? clock.monotonicMs();
+    this.#lostMs.set(key, sinceMs);
+    const isAway = known.missing().length > 0 || [...registry.all()].some(({ state }) => state !== "live");
+    return isAway && clock.monotonicMs() - sinceMs < awayMsMax;
   }
 
   /** Under `changes=refuse`, housekeeping is checked like any change. */

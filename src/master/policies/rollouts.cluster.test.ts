@@ -152,7 +152,13 @@ for (const mount of ["/models", "/m"]) {
         return state === "failed" && pattern.test(reason);
       });
     const loseCache = async (): Promise<void> => {
+      const before = await history();
       await worker.close();
+      await eventually("the worker is gone", async () =>
+        (await versions()).every(({ readyOn }) => readyOn.length === 0),
+      );
+      // It may yet return with its cache.
+      assert.deepEqual([(await status())?.next, await history()], [undefined, before]);
       worker = await FakeWorker.attach(test, { id: "w1" });
     };
 

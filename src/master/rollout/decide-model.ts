@@ -1,5 +1,6 @@
 /** Decides which versions of one model each of its policies loads, retains and frees, given what its names have journaled. */
 
+import { defined } from "../../base/defined.ts";
 import { isRejectedIn, isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
 import { homeOwner, type StoredPolicy } from "../../base/models/policies.ts";
 import { contentsOf, neededFiles } from "../models/needed-files.ts";
@@ -67,7 +68,10 @@ export function isSameContent(known: ModelVersion, version: Version, { filesOf }
 function withRollout(line: ModelVersions, names: readonly NameState[], facts: RolloutFacts): ModelVersions {
   const { series, governing } = line;
   const own = governing && names.find(({ name }) => name === nameOfPolicy(governing.rule.policy));
-  const rejected = rejectedBy(names);
+  const rejected = rejectedBy(names).map((each) => ({
+    ...each,
+    ...defined({ contents: each.contents ?? facts.contentsOf?.(each) }),
+  }));
   const next = own?.next?.kind === "policy" ? own.next.to : undefined;
   if (rejected.length === 0) return next === undefined ? line : { ...line, next };
   const versions = line.versions.map((version) => {

@@ -82,6 +82,8 @@ export type RolloutFacts = {
   readonly changesOf?: (version: Version) => readonly string[];
   /** The commits that differ from a version only by housekeeping. */
   readonly equivalentsOf?: (version: ModelVersion) => readonly string[];
+  /** Of a retained commit, for records without `contents`. */
+  readonly contentsOf?: (version: ModelVersion) => string | undefined;
   /** The selections with which a version has been loaded. */
   readonly selectionsOf: (path: Path) => readonly FileSelection[];
 

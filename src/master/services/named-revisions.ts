@@ -94,16 +94,16 @@ async function find(
   const latest = isNewest
     ? await versionDirectories.listMain(path, (version) => ask(version, asked), signal)
     : undefined;
-  if (latest !== undefined) return latest;
+  const substitute = isNewest ? aliases.substituteForMain(path) : undefined;
+  const present = latest ?? (substitute?.target.path === path ? await ask(path, asked) : undefined);
+  if (present !== undefined) {
+    if (substitute?.target.path !== present.path) return present;
+    const version = { ...present, ...defined({ contents: earlier.contentsOf(present.path, present.commit) }) };
+    return aliases.isRejected(path, version) ? throughAlias({ alias: substitute, path: present.path }) : present;
+  }
   // A request for a commit gets that commit, even if the version's directory has changed since.
   const served = aliases.withCommit(path, asked);
   if (served !== undefined) return ask(served.path, asked);
-  const substitute = isNewest ? aliases.substituteForMain(path)?.target.commit : undefined;
-  if (substitute !== undefined) {
-    const present = await ask(path, asked);
-    const version = { ...present, ...defined({ contents: earlier.contentsOf(path, present.commit) }) };
-    return aliases.isRejected(path, version) ? ask(path, substitute) : present;
-  }
   const version = await versionDirectories.ofRevision(path, asked);
   return version === undefined
     ? ask(path, asked)

@@ -197,6 +197,12 @@ describe("a rollout with waves", () => {
     assert.match((await status())?.warning ?? "", /config.json changed/);
     await steer("abort");
     await reads("complete", "0,0,0");
+    await using user = connect({ masters: home.masters });
+    await user.setAttributes(model, { set: { "revision.main": "v1" } });
+    assert.doesNotMatch(
+      String(await read(user, `${(await user.resolveModel("acme/changed")).path}/config.json`)),
+      /top/,
+    );
     edit(2);
     await reads("awaiting-promotion", "0,2,0");
     await home.master.client.call(methods.setAlias, { path, target: `${model}/v1`, rollback: true });
