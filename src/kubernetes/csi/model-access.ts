@@ -8,10 +8,17 @@ import { defined } from "../../base/defined.ts";
 import { type ErrorCode, errorTable, HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import type { JobStatus } from "../../base/jobs.ts";
-import { isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
+import {
+  commitPath,
+  isRejectedIn,
+  isSameVersion,
+  type ModelVersion,
+  splitAlias,
+  splitCommitPath,
+} from "../../base/models/aliases.ts";
 import { versionOfPath } from "../../base/models/hub-layout.ts";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
-import { localName, repositoryName } from "../../base/models/model-roots.ts";
+import { isVersionPath, localName, repositoryName } from "../../base/models/model-roots.ts";
 import { type Path, parsePath, rootPath } from "../../base/path.ts";
 import type { Wait } from "../../base/status/waits.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
@@ -97,7 +104,11 @@ export class ModelAccess {
       if (
         !isMeant &&
         alias !== undefined &&
-        (await this.#isRejected(alias, { path, ...defined({ commit: resolved.version }) }, signal))
+        (await this.#isRejected(
+          alias,
+          splitCommitPath(path) ?? { path, ...defined({ commit: resolved.version }) },
+          signal,
+        ))
       )
         throw rejectedCommit(spec);
       await pod.authorize(path, { to: "bytes", signal, token: hubToken });
@@ -110,6 +121,10 @@ export class ModelAccess {
         name: resolved.name ?? name.split("/").slice(0, 2).join("/"),
         ...defined({
           alias,
+          chosen:
+            (spec.commit ?? (alias && named.revision)) && path === model.path && isVersionPath(path, hubRoot)
+              ? model.version
+              : undefined,
           revision: named.revision ?? (spec.model.startsWith("/") ? /@([^/]+)$/.exec(spec.model)?.[1] : undefined),
         }),
         ...fixedCommitOf(resolved),
@@ -159,7 +174,7 @@ export class ModelAccess {
   /** With `as: "node"`, repeats a load that the pod was allowed to start, after its token is gone. */
   async startLoad(
     spec: VolumeSpec,
-    { path, hubUri }: AdmittedModel,
+    { path, hubUri, chosen, alias }: AdmittedModel,
     { as, ...credentials }: Credentials & { readonly as: "pod" | "node" },
     signal: AbortSignal,
   ): Promise<JobId> {
@@ -168,7 +183,16 @@ export class ModelAccess {
     const load = async (client: HeadpondClient): Promise<JobId> => {
       // A new leader does not have the Hub token yet.
       if (hubUri !== undefined && hubToken !== undefined) await client.resolveModel(hubUri, { hubToken, signal });
-      return (await client.load(path, { to, signal, ...selectionOf(spec) })).id;
+      const start = async (what: Path) => (await client.load(what, { to, signal, ...selectionOf(spec) })).id;
+      if (chosen === undefined) return start(path);
+      return start(commitPath(path, chosen)).catch((error: unknown) => {
+        // Masters before 0.11.0 know no such path.
+        if (isHeadpondError(error, "not-found")) return start(path);
+        // Neither the store nor a worker has the commit any more.
+        if (isHeadpondError(error, "unsupported") && alias !== undefined && spec.commit === undefined)
+          return start(alias);
+        throw error;
+      });
     };
     return as === "node" ? load(this.#deps.node) : this.#asPod(credentials, signal, load);
   }
@@ -235,9 +259,12 @@ export class ModelAccess {
   async #isRejected(alias: Path, version: ModelVersion, signal: AbortSignal): Promise<boolean> {
     const call = { path: alias, signal, timeoutMs: modelAccessLimits.mastersMs };
     const [rollout] = (await this.#deps.node.rollouts.list(call).catch(ignoring("unsupported"))) ?? [];
-    const isThis = (other: ModelVersion | undefined): boolean =>
-      isSameVersion(other, version, splitAlias(alias).series);
-    return rollout !== undefined && !isThis(rollout.serving) && rollout.rejected.some(isThis);
+    if (rollout === undefined) return false;
+    const { serving, rejected } = rollout;
+    const { series } = splitAlias(alias);
+    // Of the served directory, only a change can be rejected.
+    const applying = isSameVersion(serving, version, series) ? rejected.filter(({ isChange }) => isChange) : rejected;
+    return serving?.commit !== (version.commit ?? "") && isRejectedIn(applying, version, series);
   }
 
   #directories(signal: AbortSignal): ModelDirectories {

@@ -19,6 +19,8 @@ export type AdmittedModel = {
   readonly revision?: string;
   /** The alias that the name goes through, if a rollback can move it. */
   readonly alias?: Path;
+  /** The commit of a version directory that an alias or the pod has chosen. A load may find that it has changed. */
+  readonly chosen?: string;
   /** For a model from the Hub: `hf://org/name@COMMIT`. */
   readonly hubUri?: string;
   /** If the name fixes a commit of a directory that can be overwritten: its id for Hub clients, and the cluster's own. */
