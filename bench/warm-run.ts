@@ -4,6 +4,7 @@
  * `--only restarted` compares `load --path` just after a restart of the worker with the same command a moment later.
  */
 
+import { mkdir } from "node:fs/promises";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { MiB } from "../src/base/units.ts";
@@ -26,6 +27,7 @@ const reference = { name: "0.9.0", commit: "e5cf1761" };
 const pauseMs = 700;
 
 async function restarted({ size, emit }: BenchmarkContext, directory: string): Promise<void> {
+  await mkdir(join(directory, "acme"));
   await writeShards(join(directory, "acme/model"), 8 * MiB);
   const times = { headpond: [] as number[], running: [] as number[] };
   const measure = async (cluster: TestCluster): Promise<void> => {
