@@ -124,6 +124,7 @@ export class WorkloadFollower {
       leases: Map.groupBy(leases, ({ holder }) => holder),
       directories: names.directories,
       originals: names.originals,
+      leasedCommits: names.leasedCommits,
     };
     const waiting = new Map(this.pendingPods.map((each) => [each.pod, each]));
     const context = { ...this.#deps, names, mounts, waiting, records, deleted: this.#deleted, failed };
@@ -143,7 +144,7 @@ export class WorkloadFollower {
     if (access === undefined) return;
     for (const { workload, members } of suspectGroups(workloads, mounts)) {
       const mounted = [...new Set(members.flatMap(({ volumes }) => volumes.map(({ name }) => name)))];
-      await names.locate(mounted);
+      await Promise.all(mounted.map((name) => names.examine(name)));
       found.push(
         ...mounted.flatMap((name) => checkGroup(members, name, mounts)).map((finding) => ({ workload, finding })),
       );

@@ -3,6 +3,8 @@
 import { mayDo } from "../../base/auth/access.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
+import { mainName, splitAlias } from "../../base/models/aliases.ts";
+import type { LeaseStatus } from "../../base/models/leases.ts";
 import type { Path } from "../../base/path.ts";
 import type { AccessState, HeadpondClient, ResolvedModel } from "../../client/connect.ts";
 import { movingAlias } from "../../client/models/name-paths.ts";
@@ -31,7 +33,7 @@ type Use = {
 type Reader = { readonly namespace: string; readonly accounts: readonly string[] };
 
 type Inputs = {
-  readonly client: Pick<HeadpondClient, "resolveModel">;
+  readonly client: Pick<HeadpondClient, "resolveModel" | "revision">;
   /** Absent while no master responds. */
   readonly access: AccessState | undefined;
   readonly signal: AbortSignal;
@@ -43,7 +45,9 @@ export class WorkloadNames {
   readonly directories = new Map<string, string>();
   /** See `Mounts`. */
   readonly originals = new Map<string, string>();
+  readonly leasedCommits = new Map<string, string | undefined>();
   readonly #inputs: Inputs;
+  readonly #commits = new Map<string, Promise<string | undefined>>();
   readonly #resolved = new Map<string, Promise<ResolvedModel>>();
 
   constructor(inputs: Inputs) {
@@ -55,10 +59,35 @@ export class WorkloadNames {
     await Promise.allSettled(Array.from(new Set(names), (name) => this.#resolve(name, true)));
   }
 
+  /** Like `locate`, and adds to `originals`, which an offline lookup of an alias does not. */
+  async examine(name: string): Promise<void> {
+    if (await this.isAlias(name)) await this.#resolve(name, false).catch(() => {});
+  }
+
   /** Whether a rollout can move the name. False if that is unknown. */
   async isAlias(name: string): Promise<boolean> {
     const known = await this.#resolve(name, true).catch(() => undefined);
-    return known?.commit !== undefined && movingAlias(known) !== undefined;
+    const alias = known && movingAlias(known);
+    if (alias === undefined) return false;
+    // Unless it exists in the cluster, it may be a branch of the Hub.
+    const { series, name: revision } = splitAlias(alias);
+    return (await this.#commitAt(series, revision)) !== undefined;
+  }
+
+  /**
+   * Adds to `leasedCommits`, after `targetOf`. The same files can have two ids: a lease in a mounted Hub cache has the
+   * Hub's, but an alias that leads there has the cluster's own. Never rejects.
+   */
+  async translate(name: string, leases: readonly Pick<LeaseStatus, "path" | "commit">[]): Promise<void> {
+    const resolved = await (this.#resolved.get(`false ${name}`) ?? this.#resolve(name, true)).catch(() => undefined);
+    if (resolved?.source === "hub") return;
+    const note = (leased: string | undefined, commit: string | undefined) =>
+      this.leasedCommits.set(`${name} ${leased}`, commit);
+    // The reverse: its directory has recorded the Hub's id.
+    if (resolved !== undefined && resolved.version !== resolved.commit)
+      return void note(resolved.version, resolved.commit);
+    for (const { path, commit } of leases)
+      if (path.endsWith(`/${commit}`)) note(commit, resolved && (await this.#commitAt(path, mainName)));
   }
 
   /** Never rejects. */
@@ -100,6 +129,16 @@ export class WorkloadNames {
     throw new HeadpondError(
       "denied",
       `${callers[0]?.name} may not read ${name}: add it to \`grants\` in the Helm chart`,
+    );
+  }
+
+  #commitAt(path: Path, revision: string): Promise<string | undefined> {
+    const { client, signal } = this.#inputs;
+    return getOrCreate(this.#commits, `${revision} ${path}`, () =>
+      client.revision(path, revision, { signal, timeoutMs: resolveMs }).then(
+        ({ commit }) => commit,
+        () => undefined,
+      ),
     );
   }
 

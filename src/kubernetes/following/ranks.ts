@@ -13,6 +13,8 @@ export type Mounts = {
   readonly directories: ReadonlyMap<string, string>;
   /** For commits that differ only by housekeeping in their store: the first of them. */
   readonly originals: ReadonlyMap<string, string>;
+  /** By a name and the commit of a lease, where they may differ: the id of those files under that name, if it is known. */
+  readonly leasedCommits: ReadonlyMap<string, string | undefined>;
 };
 
 /** One pod, and one name that it uses. */
@@ -65,7 +67,10 @@ export function volumesOfModel({ volumes }: Member, name: string, { directories 
 
 /** A lease does not name its volume, and the pod's mirror acquires further ones. In doubt, the commit is unknown. */
 function mountedCommit(member: Member, name: string, expected: string | undefined, mounts: Mounts) {
-  const leases = leasesOf(member, mounts);
+  const leases = leasesOf(member, mounts).map(({ path, commit }) => {
+    const key = `${name} ${commit}`;
+    return { path, commit: mounts.leasedCommits.has(key) ? mounts.leasedCommits.get(key) : commit };
+  });
   const volumes = volumesOfModel(member, name, mounts);
   if (volumes.length === 0) return undefined;
   const first = leases.find(({ path }) => isVersionOf(path, mounts.directories.get(name)));

@@ -30,7 +30,7 @@ import {
   judgeWorkload,
   progressAnnotation,
 } from "./progress.ts";
-import { commitOf, type Mounts, ranksOf } from "./ranks.ts";
+import { commitOf, leasesOf, type Mounts, ranksOf } from "./ranks.ts";
 import type { Records } from "./records.ts";
 import { followedMarkers, followsByLabel, membersUsing, replicasOf, type Workload } from "./workloads.ts";
 
@@ -77,6 +77,8 @@ export async function followWorkload(workload: Workload, context: StepContext): 
   const { objects, mounts, waiting, records, metrics, failed, clock } = context;
   const { owner } = workload;
   const targets = await resolveNames(workload, context.names);
+  const leases = [...workload.members, ...workload.leaving].flatMap((member) => leasesOf(member, mounts));
+  for (const name of targets.keys()) await context.names.translate(name, leases);
   const outage = [...targets.values()].find(({ error }) => error?.retryable)?.error;
   if (outage !== undefined) failed(outage);
   const stored = records.get(workload.name);

@@ -27,6 +27,7 @@ import { ControllerMetrics } from "../../kubernetes/controller/metrics.ts";
 import { nameOf, startupTaint } from "../../kubernetes/controller/nodes.ts";
 import { WorkloadFollower } from "../../kubernetes/following/follower.ts";
 import { FollowingMetrics } from "../../kubernetes/following/metrics.ts";
+import { WorkloadNames } from "../../kubernetes/following/names.ts";
 import { eventually, FakeWorker, type FakeWorkerOptions, nodeToken, TestMaster } from "../fixtures/master.ts";
 import { MemoryWorkloads } from "./memory-workloads.ts";
 import { crashLoop, podOf, type Volumes, workloadOf } from "./workload-objects.ts";
@@ -424,6 +425,29 @@ test("a grant on one model reaches its earlier commits and versions by name, and
   const names = [`chat@${v1}`, "chat@v1", "secret@v1", "chat@detour", `chat@${target.commit}`];
   const commits = await Promise.all(names.map(async (name) => (await user.resolveModel(`acme/${name}`)).commit));
   assert.deepEqual(commits, [v1, v1, undefined, undefined, undefined]);
+});
+
+test("a fixed commit counts as frozen only under a name that a rollout can move", async (context) => {
+  const { client } = await startFollowing(context);
+  const names = new WorkloadNames({ client, access: await client.permissions.state(), signal: context.signal });
+  const all = [prod, "acme/chat@v1", "acme/elsewhere", "acme/elsewhere@branch", "hf://acme/chat"];
+  assert.deepEqual(await Promise.all(all.map((name) => names.isAlias(name))), [true, false, false, false, false]);
+});
+
+test("a lease with the Hub's id of a snapshot matches an alias that leads there", async (context) => {
+  const { master, client, objects, pass, report, commits } = await startFollowing(context);
+  const commit = "c".repeat(40);
+  const snapshot = `acme/chat/models--acme--tiny/snapshots/${commit}`;
+  master.memory.put(`${snapshot}/model.safetensors`, Buffer.alloc(100));
+  for await (const _ of client.sync("/models", { recursive: true }));
+  await client.aliases.set(`/models/${prod}`, `/models/${snapshot}`);
+  context.mock.method(client.leases, "list", async () => [
+    { holder: "pod team/chat-a", path: `/models/${snapshot}`, commit, createdMs: 0 },
+  ]);
+  objects.workloads = [workloadOf("Deployment", { m: { model: prod } })];
+  objects.pods = [podOf("chat-a", { m: { model: prod } })];
+  await pass();
+  assert.deepEqual([commits(), report()?.rows[0]?.state], [[undefined], "available"]);
 });
 
 test("only an administrator reports workloads, and the journal follows the reports", async (context) => {

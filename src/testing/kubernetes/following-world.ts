@@ -82,7 +82,9 @@ export class FollowingWorld extends MemoryWorkloads {
         version === undefined
           ? (annotatedCommit(annotations, name) ?? own ?? (waits ? undefined : present))
           : versionCommit(version);
-      return commit === undefined ? [] : { path: `${repository}/${commit}`, commit, createdMs: this.clock.wallMs() };
+      return commit === undefined
+        ? []
+        : { path: `${repository}/v${commit[0]}`, commit, createdMs: this.clock.wallMs() };
     });
     if (this.#mounts.has(pod) || mounts.length < volumes.length) return pod;
     this.#mounts.set(pod, mounts);
@@ -114,7 +116,15 @@ export class FollowingWorld extends MemoryWorkloads {
     const [model, revision] = name.split("@");
     const commit = versionCommit(this.versions.get(name) ?? 1);
     const same = this.equivalents.includes(commit) && { equivalents: this.equivalents };
-    return { ...same, source: "cluster", path: `/models/${name}`, repository: `/models/${model}`, revision, commit };
+    return {
+      ...same,
+      source: "cluster",
+      path: `/models/${name}`,
+      repository: `/models/${model}`,
+      revision,
+      commit,
+      version: commit,
+    };
   }
 
   #newFollower(followsAliases: boolean): WorkloadFollower {
@@ -131,6 +141,7 @@ export class FollowingWorld extends MemoryWorkloads {
       permissions: { state: served(() => ({ isOn: false, grants: [] })) },
       leases: { list: served(() => this.pods.flatMap(leasesOf)) },
       resolveModel: served((name: string) => this.#resolve(name)),
+      revision: served(() => this.#resolve(prod)),
       reportWorkloads: served((report: WorkloadReport) => (this.report = report)),
       workloadRecords: served(() => [...this.#records.values()]),
       changeWorkloadRecords: served(({ set, remove }: WorkloadRecordChanges) => {
