@@ -73,7 +73,10 @@ export class ApiWorkloads implements WorkloadObjects {
     const pods = this.#pods === undefined ? [] : this.#pods.objects;
     const volumes = this.#volumes === undefined ? [] : this.#volumes.objects;
     const known = this.#kinds === undefined ? { owners: [], kinds: new Map<string, boolean>() } : this.#kinds.known;
-    return pods && volumes && known && { pods, volumes, groupLabels: this.#options.groupLabels, ...known };
+    const arePodsOutdated = this.#pods?.problem !== undefined;
+    return (
+      pods && volumes && known && { pods, arePodsOutdated, volumes, groupLabels: this.#options.groupLabels, ...known }
+    );
   }
 
   get problem(): string | undefined {

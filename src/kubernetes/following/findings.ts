@@ -21,7 +21,7 @@ export function cannotFollow(why: string, remedy?: string): Finding {
 export function checkRequests(workload: Workload, names: readonly NamePlan[], mounts: Mounts): Finding[] {
   const followed = names.filter(({ written }) => written.length > 0);
   const findings = workload.isListed ? checkMarkers(workload, followed) : checkUnlisted(workload, names);
-  return [...findings, ...followed.flatMap((plan) => checkRanks(plan, mounts))];
+  return [...findings, ...followed.flatMap((plan) => checkRanks(workload, plan, mounts))];
 }
 
 export function checkFollowingOff({ members }: Workload): Finding[] {
@@ -163,7 +163,7 @@ function checkUnlisted({ owner, children }: Workload, names: readonly NamePlan[]
   ];
 }
 
-function checkRanks({ name, ranks }: NamePlan, mounts: Mounts): Finding[] {
+function checkRanks({ owner }: Workload, { name, ranks }: NamePlan, mounts: Mounts): Finding[] {
   const members = ranks.map(({ member }) => member);
   const groups = new Set(members.flatMap(({ follows, group }) => (follows.includes(name) ? group : [])));
   const omitted = members.find(({ follows, group }) => groups.has(group) && !follows.includes(name));
@@ -172,7 +172,11 @@ function checkRanks({ name, ranks }: NamePlan, mounts: Mounts): Finding[] {
     return [cannotFollow(why, `Add ${annotation(name)} to the annotations of all its pod templates.`)];
   }
   const newest = members.at(-1);
-  const volumes = newest === undefined ? [] : volumesOfModel(newest, name, mounts);
-  if (volumes.length === 0 || volumes.some((each) => newest?.follows.includes(each) || each === name)) return [];
+  if (newest === undefined) return [];
+  const ofModel = volumesOfModel(newest, name, mounts);
+  // Nothing takes the commit, as after an edit that gave only the volume another model.
+  const isUnused = !owner.readsCommit && members.every((member) => volumesOfModel(member, name, mounts).length === 0);
+  const volumes = isUnused ? newest.volumes.map((volume) => volume.name) : ofModel;
+  if (volumes.length === 0 || volumes.some((each) => newest.follows.includes(each) || each === name)) return [];
   return [cannotFollow(`its annotation names ${name}, but its volume names ${volumes[0]}`, `Write ${name} in both.`)];
 }

@@ -149,6 +149,7 @@ test("a commit that is undone once a day is always restored", async () => {
 
 test("a workload that asks to follow and cannot is told what to change, and its pods start", async () => {
   const [annotated, plain, misspelled] = [templateOf(prod), templateOf(undefined), templateOf(prod, ["acme/chat"])];
+  const edited = templateOf(prod, ["acme/other@prod"]);
   const cases = [
     ["Unlisted", {}, {}, [annotated], /kind Unlisted.example.com.*controller.workloadKinds/],
     [
@@ -169,6 +170,7 @@ test("a workload that asks to follow and cannot is told what to change, and its 
     ["Stack", {}, {}, [annotated], /no such annotation itself/],
     ["Deployment", { template: plain }, { ...annotated.metadata }, [plain], /only in its own annotations.*Move/],
     ["Deployment", { template: misspelled }, {}, [misspelled], /its volume names acme\/chat\./],
+    ["Deployment", { template: edited }, {}, [edited], /its volume names acme\/other@prod\./],
   ] as const;
   for (const [kind, spec, metadata, templates, expected] of cases) {
     const world = new FollowingWorld();

@@ -127,7 +127,8 @@ export class WorkloadFollower {
       leasedCommits: names.leasedCommits,
     };
     const waiting = new Map(this.pendingPods.map((each) => [each.pod, each]));
-    const context = { ...this.#deps, names, mounts, waiting, records, deleted: this.#deleted, failed };
+    const { arePodsOutdated } = cluster;
+    const context = { ...this.#deps, names, mounts, waiting, arePodsOutdated, records, deleted: this.#deleted, failed };
 
     const results: StepResult[] = [];
     const found: Found[] = [];

@@ -6,6 +6,7 @@ import type {
   V1DeploymentStatus,
   V1ObjectMeta,
   V1OwnerReference,
+  V1PersistentVolume,
   V1Pod,
   V1StatefulSetSpec,
   V1StatefulSetStatus,
@@ -67,6 +68,15 @@ export function reducedPod({ metadata = {}, spec, status = {} }: V1Pod, groupLab
       containerStatuses: status.containerStatuses?.map(reduced),
     }),
   };
+}
+
+/** By `namespace/name`. A released volume still names its former claim, whose name a new one may have. */
+export function volumesByClaim(volumes: readonly V1PersistentVolume[]): Map<string, V1PersistentVolume> {
+  return new Map(
+    volumes
+      .filter(({ status }) => status?.phase !== "Released" && status?.phase !== "Failed")
+      .map((volume) => [`${volume.spec?.claimRef?.namespace}/${volume.spec?.claimRef?.name}`, volume]),
+  );
 }
 
 export function controllerOf({ metadata }: { readonly metadata?: V1ObjectMeta }): V1OwnerReference | undefined {

@@ -5,6 +5,7 @@
 
 import type { CoreV1Event, V1PersistentVolume, V1Pod } from "@kubernetes/client-node";
 import { isBlocked, type PendingPod, podLimits } from "../../base/status/pods.ts";
+import { volumesByClaim } from "./objects.ts";
 
 export type PodObjects = {
   /** Those in the phase `Pending`. */
@@ -30,11 +31,7 @@ const delayedMs = 90_000;
 
 /** Blocked pods come first, and then those that have waited longest. */
 export function pendingPods({ pods, events, volumes }: PodObjects, driver: string, nowMs: number): PendingPod[] {
-  const claimed = new Map(
-    volumes
-      .filter(({ spec }) => spec?.csi?.driver === driver)
-      .map((volume) => [`${volume.spec?.claimRef?.namespace}/${volume.spec?.claimRef?.name}`, volume]),
-  );
+  const claimed = volumesByClaim(volumes.filter(({ spec }) => spec?.csi?.driver === driver));
   const eventsOf = Map.groupBy(events, ({ involvedObject }) => involvedObject.uid);
   const found = pods.flatMap(({ metadata = {}, spec, status }): PendingPod[] => {
     const condition = (type: string) =>

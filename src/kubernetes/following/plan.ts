@@ -57,11 +57,20 @@ export type Plan = {
   readonly assignments: readonly { readonly member: Member; readonly operations: readonly Operation[] }[];
 };
 
+/** By pod and name. An undefined commit leaves the choice to the driver. */
+type Chosen = ReadonlyMap<Member, ReadonlyMap<string, string | undefined>>;
+
 export function planWorkload(facts: PlanFacts): Plan {
   const markers = followedMarkers(facts.workload);
   const names = Array.from(facts.targets, ([name, target]) => planName(facts, markers, name, target));
   const template = planTemplate(facts, markers, names);
-  return { names, ...template, assignments: assign(facts, names, template.patched?.isStopped === true) };
+  const chosen = chooseCommits(facts, names, template.patched?.isStopped === true);
+  // A pod is judged by the commit that it is about to get.
+  const assigned = names.map((plan) => ({
+    ...plan,
+    ranks: plan.ranks.map((rank) => ({ ...rank, declared: rank.declared ?? chosen.get(rank.member)?.get(plan.name) })),
+  }));
+  return { names: assigned, ...template, assignments: assignmentsOf(chosen) };
 }
 
 function planName(facts: PlanFacts, markers: readonly Marker[], name: string, present: Target): NamePlan {
@@ -132,7 +141,7 @@ function unpinnedCommits(ranks: readonly Rank[]): string[] {
   return ranks.flatMap((rank) => (pinned.has(rank.member.group) ? [] : (commitOf(rank) ?? [])));
 }
 
-function assign(facts: PlanFacts, names: readonly NamePlan[], isStopped: boolean): Plan["assignments"] {
+function chooseCommits(facts: PlanFacts, names: readonly NamePlan[], isStopped: boolean): Chosen {
   const chosen = new Map<Member, Map<string, string | undefined>>();
   for (const plan of names) {
     const { name, target, ranks } = plan;
@@ -153,6 +162,10 @@ function assign(facts: PlanFacts, names: readonly NamePlan[], isStopped: boolean
         chosen.set(member, new Map(chosen.get(member)).set(name, commit));
     }
   }
+  return chosen;
+}
+
+function assignmentsOf(chosen: Chosen): Plan["assignments"] {
   return [...chosen].flatMap(([member, commits]) => {
     const { annotations } = member.pod.metadata ?? {};
     const operations = mapOperations("/metadata/annotations", annotations, {
@@ -172,6 +185,11 @@ function choose({ workload, nowMs }: PlanFacts, plan: NamePlan, { group, pod }: 
   };
   const ofGroup = commitAmong((other) => other.group === group);
   if (ofGroup !== undefined) return ofGroup;
+  // The Jobs of one engine are separate workloads.
+  const [ofOtherJob] = (workload.isListed ? [] : (workload.groups.get(group) ?? [])).flatMap(
+    (other) => annotatedCommit(other.pod.metadata?.annotations, name) ?? [],
+  );
+  if (ofOtherJob !== undefined) return ofOtherJob;
   // Nothing rolls such pods, so those that an owner starts afresh get the present version.
   if (base === undefined || isStopped)
     return commitAmong((other) => controllerOf(other.pod)?.uid === controllerOf(pod)?.uid) ?? target.commit;

@@ -24,9 +24,11 @@ export function hasStarted(pod: V1Pod): boolean {
   return hasSandbox || containersOf(pod).some(({ state, restartCount }) => state?.running ?? restartCount > 0);
 }
 
-/** Also for a pod that is being deleted, whose containers end in any case. */
+/** Also for a pod that is being deleted, whose containers end in any case. A restart long ago does not count. */
 export function hasRestarted(pod: V1Pod, nowMs: number): boolean {
-  return (crashedContainer(pod, nowMs)?.restartCount ?? 0) > 0;
+  const { restartCount = 0, state } = crashedContainer(pod, nowMs) ?? {};
+  const lastRunMs = timeOf(state?.terminated?.finishedAt) - timeOf(state?.terminated?.startedAt);
+  return restartCount > 0 && lastRunMs < workloadPodLimits.restartedMsMax;
 }
 
 export function healthOf(pod: V1Pod, { spec }: Owner, nowMs: number): PodHealth {

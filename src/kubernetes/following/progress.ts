@@ -30,6 +30,8 @@ const deadlineSecondsDefault = 600;
 const commitDigits = 12;
 /** How long an operator may take to react, e.g. to create pods after it has deleted all. */
 const operatorMs = 30_000;
+/** How long a pod may take to disappear after its grace period. */
+const terminationMs = 300_000;
 
 /** An alias that a workload follows. */
 export type Followed = {
@@ -49,6 +51,9 @@ export type WorkloadFacts = {
   readonly workload: Pick<Workload, "name" | "owner" | "leaving">;
   /** By `namespace/name`. */
   readonly waiting: ReadonlyMap<string, PendingPod>;
+  /** The pods that could not start before this pass, for lack of a commit. */
+  readonly unassigned?: readonly V1Pod[];
+  readonly arePodsOutdated?: boolean;
   readonly nowMs: number;
 };
 
@@ -134,7 +139,11 @@ function judge(facts: WorkloadFacts, followed: Followed, before: WorkloadProgres
   });
   const { wasAvailable, hasFailed, sinceMs, readyPods: readyBefore = 0 } = before;
   const idle: WorkloadProgress = { alias: before.alias, commit: before.commit, ...defined({ wasAvailable }) };
-  const isReplacing = workload.leaving.some(({ pod }) => pod.metadata?.deletionTimestamp !== undefined);
+  // The timestamp is the end of the grace period. On a lost node, a pod stays beyond it.
+  const isReplacing = workload.leaving.some(
+    ({ pod: { metadata } }) =>
+      metadata?.deletionTimestamp !== undefined && nowMs - timeOf(metadata.deletionTimestamp) < terminationMs,
+  );
 
   if (followed.error !== undefined)
     return verdict(before, { state: "failed", failure: "cannot-follow" }, { message: followed.error });
@@ -200,6 +209,12 @@ function judge(facts: WorkloadFacts, followed: Followed, before: WorkloadProgres
     (otherPods === 0 && own.filter(isReadyNow).length >= wantedPods);
   const isOverdue = waitedMs >= deadlineMs && !isSettling;
   const hasMissed = !hasAdvanced && (isOverdue || (wasAvailable !== true && hasTimedOut(owner, timer.sinceMs)));
+  // An outage of the controller or of the API server says nothing about the version, so the deadline starts again.
+  const wasKeptWaiting = facts.unassigned?.some(
+    ({ metadata }) => nowMs - timeOf(metadata?.creationTimestamp) >= operatorMs,
+  );
+  if (crash === undefined && (wasKeptWaiting === true || (hasMissed && facts.arePodsOutdated === true)))
+    return verdict({ ...running, sinceMs: nowMs }, { state: "progressing" }, problem);
   return hasMissed ? failed : verdict(running, { state: "progressing" }, problem);
 }
 

@@ -21,7 +21,7 @@ import type { FollowingMetrics } from "./metrics.ts";
 import type { Target, WorkloadNames } from "./names.ts";
 import { isBuiltIn, type Owner } from "./objects.ts";
 import { type NamePlan, type Plan, planWorkload } from "./plan.ts";
-import { blockingPods } from "./pod-health.ts";
+import { blockingPods, hasStarted } from "./pod-health.ts";
 import {
   deadlineAnnotation,
   deadlineSecondsOf,
@@ -32,7 +32,7 @@ import {
 } from "./progress.ts";
 import { commitOf, leasesOf, type Mounts, ranksOf } from "./ranks.ts";
 import type { Records } from "./records.ts";
-import { followedMarkers, followsByLabel, membersUsing, replicasOf, type Workload } from "./workloads.ts";
+import { followedMarkers, followsByLabel, lacksEngines, membersUsing, replicasOf, type Workload } from "./workloads.ts";
 
 /** On a workload with the label: why it does not follow. Operators would copy it to their pods, and so restart them. */
 const problemAnnotation = "headpond.dev/follow-error";
@@ -53,6 +53,7 @@ export type StepContext = {
   readonly names: WorkloadNames;
   readonly mounts: Mounts;
   readonly waiting: ReadonlyMap<string, PendingPod>;
+  readonly arePodsOutdated: boolean;
   readonly records: Records;
   /** Pods that were just deleted. A StatefulSet may create one as it was. */
   readonly deleted: { get(key: string): true | undefined; set(key: string, value: true): unknown };
@@ -74,7 +75,7 @@ export type StepResult = {
 };
 
 export async function followWorkload(workload: Workload, context: StepContext): Promise<StepResult> {
-  const { objects, mounts, waiting, records, metrics, failed, clock } = context;
+  const { objects, mounts, waiting, arePodsOutdated, records, metrics, failed, clock } = context;
   const { owner } = workload;
   const targets = await resolveNames(workload, context.names);
   const leases = [...workload.members, ...workload.leaving].flatMap((member) => leasesOf(member, mounts));
@@ -104,7 +105,8 @@ export async function followWorkload(workload: Workload, context: StepContext): 
   if (refusal !== undefined) findings.push(cannotFollow(refusal.message));
 
   const followed = followedAliases(workload, names, mounts, refusal?.message ?? stopped[0]?.message);
-  const judged = judgeWorkload({ workload, waiting, nowMs }, followed, before);
+  const unassigned = plan.assignments.map(({ member }) => member.pod).filter((pod) => !hasStarted(pod));
+  const judged = judgeWorkload({ workload, waiting, unassigned, arePodsOutdated, nowMs }, followed, before);
   const unjudged = before.filter(({ alias }) => outage !== undefined && followed.every((each) => each.alias !== alias));
   remember([...judged.progress, ...unjudged], refusal === undefined ? plan.patched : record?.patched);
   for (const { problem, model, alias, commit } of judged.newlyFailed) {
@@ -226,6 +228,10 @@ function followedAliases(
         spellings.flatMap(({ ranks, base }) => ranks.map((rank) => [rank.member, commitOf(rank) ?? base] as const)),
       );
       const all = spellings.map(({ name }) => name);
+      const replicas = replicasOf(workload, all);
+      // Its other pods do not try the commit.
+      const isScaledToZero = replicas === undefined && lacksEngines(workload, all);
+      const members = membersUsing(workload, all).filter((member) => !isScaledToZero || commits.get(member) !== commit);
       return {
         alias,
         // The author may have written anything.
@@ -234,8 +240,8 @@ function followedAliases(
         leaving: ranksOf(workload.leaving, first.name, mounts, commit).flatMap((rank) =>
           commitOf(rank) === commit ? rank.member.pod : [],
         ),
-        replicas: replicasOf(workload, all),
-        pods: membersUsing(workload, all).map((member) => ({
+        replicas,
+        pods: members.map((member) => ({
           pod: member.pod,
           commit: commits.get(member)?.slice(0, 64),
         })),

@@ -4,7 +4,16 @@ import type { V1PersistentVolume, V1Pod } from "@kubernetes/client-node";
 import { getOrCreate } from "../../base/maps.ts";
 import { annotatedNames, followLabel } from "../model-annotations.ts";
 import { commitAt, type Marker, modelVolume } from "./markers.ts";
-import { controllerOf, isBuiltIn, type Kind, kindName, type Metadata, type Owner, ownerOf } from "./objects.ts";
+import {
+  controllerOf,
+  isBuiltIn,
+  type Kind,
+  kindName,
+  type Metadata,
+  type Owner,
+  ownerOf,
+  volumesByClaim,
+} from "./objects.ts";
 import { timeOf } from "./pod-health.ts";
 
 /** Bounds a cycle of owner references. */
@@ -12,6 +21,8 @@ const ownersMax = 16;
 
 export type ClusterObjects = {
   readonly pods: readonly V1Pod[];
+  /** Their watch has failed, so `pods` are the last known ones. */
+  readonly arePodsOutdated: boolean;
   readonly owners: readonly Owner[];
   readonly volumes: readonly V1PersistentVolume[];
   /** By `kindName`: whether the objects of a watched kind are known yet. */
@@ -49,6 +60,8 @@ export type Workload = {
   readonly members: Member[];
   /** Pods that are terminating or have finished. */
   readonly leaving: Member[];
+  /** The members of all workloads, by their group. */
+  readonly groups: ReadonlyMap<string, readonly Member[]>;
 };
 
 type Link = Kind & { readonly metadata: Metadata };
@@ -72,13 +85,14 @@ export function workloadsOf({ pods, owners, volumes, kinds, groupLabels }: Clust
     return chain;
   };
   const workloads = new Map<string, Workload>();
+  const groups = new Map<string, Member[]>();
   const workloadOf = (chain: readonly Link[] | undefined): Workload | undefined => {
     const top = chain?.at(-1);
     if (top === undefined || top.metadata.deletionTimestamp !== undefined) return undefined;
     const { namespace, name, uid } = top.metadata;
     return getOrCreate(workloads, `${namespace} ${uid}`, () => {
-      // A ReplicaSet does not replace its pods.
-      const isListed = top === ownersByUid.get(uid) && top.kind !== "ReplicaSet";
+      // These kinds do not replace their pods.
+      const isListed = top === ownersByUid.get(uid) && top.kind !== "ReplicaSet" && top.kind !== "Job";
       const owner = isListed ? (top as Owner) : ownerOf(top, { metadata: { namespace, name, uid } });
       return {
         name: `${top.kind}/${namespace}/${name}`.slice(0, 400),
@@ -87,6 +101,7 @@ export function workloadsOf({ pods, owners, volumes, kinds, groupLabels }: Clust
         children: [],
         members: [],
         leaving: [],
+        groups,
       };
     });
   };
@@ -95,15 +110,13 @@ export function workloadsOf({ pods, owners, volumes, kinds, groupLabels }: Clust
     const workload = workloadOf(chainOf(owner));
     if (workload?.owner !== owner) workload?.children.push(owner);
   }
-  const claims = new Map(
-    volumes.map(({ spec }) => [`${spec?.claimRef?.namespace}/${spec?.claimRef?.name}`, spec?.csi]),
-  );
+  const claims = volumesByClaim(volumes);
   for (const pod of pods.filter(({ spec }) => spec !== undefined)) {
     const { namespace, name, annotations, labels } = pod.metadata as Metadata;
     const all = pod.spec?.volumes ?? [];
     const own = all.flatMap(
       ({ csi, persistentVolumeClaim: claim }) =>
-        modelVolume(claim ? claims.get(`${namespace}/${claim.claimName}`) : csi) ?? [],
+        modelVolume(claim ? claims.get(`${namespace}/${claim.claimName}`)?.spec?.csi : csi) ?? [],
     );
     const annotated = annotatedNames(annotations);
     const chain = own.length + annotated.length > 0 ? chainOf(linkOf(pod)) : undefined;
@@ -127,6 +140,8 @@ export function workloadsOf({ pods, owners, volumes, kinds, groupLabels }: Clust
   }
   const createdMs = ({ pod }: Member): number => timeOf(pod.metadata?.creationTimestamp);
   for (const { members } of workloads.values()) members.sort((a, b) => createdMs(a) - createdMs(b));
+  for (const member of [...workloads.values()].flatMap(({ members }) => members))
+    getOrCreate(groups, member.group, () => []).push(member);
   return [...workloads.values()];
 }
 
@@ -140,8 +155,11 @@ export function followedMarkers({ owner, children, members }: Workload): Marker[
     } = marker;
     if (type === "template" || type === "listed") return type === "template";
     if (type === "metadata") {
+      // A commit shows that it was copied before, although there may be no pod now.
       const isCopied =
-        members.some(({ follows }) => follows.includes(name)) || children.some((child) => hasInTemplate(child, name));
+        commitAt(marker, name) !== undefined ||
+        members.some(({ follows }) => follows.includes(name)) ||
+        children.some((child) => hasInTemplate(child, name));
       return (
         !isBuiltIn(owner) &&
         owner.markers.every((other) => other.type !== "template" && other.type !== "listed") &&
@@ -158,6 +176,14 @@ export function followedMarkers({ owner, children, members }: Workload): Marker[
 /** Those that use one of `names`. All pods of a built-in kind come from one template, so all of them count. */
 export function membersUsing({ owner, members }: Workload, names: readonly string[]): readonly Member[] {
   return isBuiltIn(owner) ? members : members.filter((member) => names.some((name) => uses(member, name)));
+}
+
+/** Its templates have a volume of one of `names`, but none of its pods does, as when only a Ray head runs. */
+export function lacksEngines({ owner, members }: Workload, names: readonly string[]): boolean {
+  return (
+    owner.markers.some(({ type, names: [name = ""] }) => type === "volume" && names.includes(name)) &&
+    !members.some(({ volumes }) => volumes.some(({ name }) => names.includes(name)))
+  );
 }
 
 export function uses({ follows, volumes }: Member, name: string): boolean {

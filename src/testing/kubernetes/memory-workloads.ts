@@ -13,6 +13,7 @@ const groupLabels = ["group"];
 export class MemoryWorkloads implements WorkloadObjects {
   workloads: Manifest[] | undefined = [];
   pods: V1Pod[] = [];
+  arePodsOutdated = false;
   volumes: V1PersistentVolume[] = [];
   kinds = new Map(["Deployment.apps", "StatefulSet.apps", "Stack.example.com"].map((kind) => [kind, true]));
   pendingPods: WorkloadObjects["pendingPods"] = [];
@@ -23,10 +24,17 @@ export class MemoryWorkloads implements WorkloadObjects {
   writes = 0;
 
   get cluster(): WorkloadObjects["cluster"] {
-    const { volumes, kinds } = this;
+    const { volumes, kinds, arePodsOutdated } = this;
     const owners = structuredClone(this.workloads)?.map((each) => ownerOf(each, each));
     return (
-      owners && { owners, pods: this.pods.map((pod) => reducedPod(pod, groupLabels)), volumes, kinds, groupLabels }
+      owners && {
+        owners,
+        pods: this.pods.map((pod) => reducedPod(pod, groupLabels)),
+        volumes,
+        kinds,
+        groupLabels,
+        arePodsOutdated,
+      }
     );
   }
 
