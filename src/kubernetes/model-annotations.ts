@@ -29,6 +29,11 @@ export function annotatedCommit(annotations: Annotations | undefined, name: stri
   return listIn(annotations[commitAnnotation])[names.indexOf(name)] || undefined;
 }
 
+/** Whether a controller of 0.10.0 or earlier wrote the commit. */
+export function hasEarlierCommit(annotations: Annotations): boolean {
+  return annotations[commitAnnotation] !== undefined && annotations[commitOfAnnotation] === undefined;
+}
+
 /** The annotations that give `names` their commits. Without any commit, their values are undefined. */
 export function commitAnnotations(
   names: readonly string[],

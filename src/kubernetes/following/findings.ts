@@ -103,6 +103,13 @@ function checkMarkers({ owner, children, members }: Workload, followed: readonly
     names
       .filter((name) => !isFollowed(name))
       .flatMap((name) => {
+        if (type === "template") {
+          const remedy = `To follow it, remove ${commitAnnotation} from its pod template, or add the label ${followLabel}=true.`;
+          return {
+            ...cannotFollow(`its template has a fixed commit of ${name}`, remedy),
+            code: "workload-frozen" as const,
+          };
+        }
         if (type === "listed") {
           const remedy = `Add ${annotation(name)} also to a template outside the list, such as that of a RayCluster's head.`;
           return cannotFollow(`it names ${name} only within a list, where an apply would erase the commit`, remedy);

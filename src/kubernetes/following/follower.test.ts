@@ -48,6 +48,16 @@ test("housekeeping in the store replaces no pod, also in a group that has mounte
   assert.deepEqual(world.templateCommits.filter(Boolean), [versionCommit(3)]);
 });
 
+test("a workload whose label was removed under 0.10.0 stays on its commit, and is reported", async () => {
+  const world = new FollowingWorld();
+  const template = templateOf(prod, []);
+  Object.assign(template.metadata?.annotations ?? {}, { "headpond.dev/commit": v1 });
+  world.versions.set(prod, 2);
+  world.start(world.createPod(world.add("Deployment", { template }), template));
+  assert.match(await world.findings(), /^workload-frozen .* remove headpond.dev\/commit/);
+  assert.equal(world.writes, 0);
+});
+
 test("adding the label replaces pods only if their leases show another version", async () => {
   for (const [version, expected] of [
     [2, undefined],

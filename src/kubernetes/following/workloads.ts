@@ -2,7 +2,7 @@
 
 import type { V1PersistentVolume, V1Pod } from "@kubernetes/client-node";
 import { getOrCreate } from "../../base/maps.ts";
-import { annotatedNames, followLabel } from "../model-annotations.ts";
+import { annotatedNames, followLabel, hasEarlierCommit } from "../model-annotations.ts";
 import { commitAt, type Marker, modelVolume } from "./markers.ts";
 import {
   controllerOf,
@@ -147,6 +147,9 @@ export function workloadsOf({ pods, owners, volumes, kinds, groupLabels }: Clust
 
 /** The markers beside which the controller writes commits. */
 export function followedMarkers({ owner, children, members }: Workload): Marker[] {
+  // Removing the label was the way to keep such a workload on its commit, so an upgrade must not move it.
+  if (isBuiltIn(owner) && !followsByLabel(owner) && owner.markers.some(({ values }) => hasEarlierCommit(values)))
+    return [];
   const inTemplates = owner.markers.flatMap(({ type, names }) => (type === "template" ? names : []));
   return owner.markers.filter((marker) => {
     const {

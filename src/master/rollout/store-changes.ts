@@ -1,5 +1,5 @@
 /**
- * What a change to a version directory means for its names. A name that a policy drives records the contents that it
+ * Decides what a change to a version directory means for its names. A name that a policy drives records the contents that it
  * serves, and stays on them until new ones have been rolled out. Any other name follows its directory.
  */
 

@@ -1,4 +1,4 @@
-/** What teams do to published versions in their store, chosen from a seed, and what an engine must read afterwards. */
+/** Edits, copies and damages published versions in their store as teams do, and knows what an engine must then read. */
 
 import { createHash } from "node:crypto";
 import { cpSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
