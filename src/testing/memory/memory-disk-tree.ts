@@ -225,7 +225,7 @@ export class NameTree {
 
 /** An error with a `code`, as node:fs throws them. */
 export function diskError(code: string, operation: string, path: string): Error {
-  return Object.assign(new Error(`${code}: ${operation} '${path}'`), { code });
+  return Object.assign(new Error(`${code}: ${operation} '${path}'`), { code, path });
 }
 
 function apply(group: readonly NameChange[], form: (directory: MemoryDirectory) => Map<string, MemoryNode>): void {

@@ -7,7 +7,7 @@ import { HoldOff } from "../../base/hold-off.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import type { Mutex } from "../../base/mutex.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { CacheDirectory } from "./cache-directory.ts";
+import type { CacheDirectory, CacheIdentity } from "./cache-directory.ts";
 import type { CachedFile } from "./cached-file.ts";
 import type { Forgotten } from "./hung-drives.ts";
 import { type Recovery, recoverDirectory } from "./recovery.ts";
@@ -58,12 +58,12 @@ export class DriveReturns {
     const { clock } = this.#deps;
     const { signal } = this.#closing;
     const holdOff = getOrCreate(this.#holdOffs, directory, () => new HoldOff());
-    const { failureCount } = directory;
+    const { failureCount, identity } = directory;
     await Promise.all([this.#opened.promise, ...Array.from(files, (file) => file.salvage())]);
     while (!signal.aborted && directory.state === "failed" && directory.failureCount === failureCount) {
       try {
         await clock.sleep(driveReturnMs * holdOff.factor(clock.monotonicMs()), signal);
-        await this.#attempt(directory, files, holdOff);
+        await this.#attempt(directory, files, holdOff, identity);
       } catch (error) {
         directory.noteObstacle(error);
         // The attempt may have taken the lock after the cache has released it.
@@ -72,16 +72,20 @@ export class DriveReturns {
     }
   }
 
-  async #attempt(directory: CacheDirectory, files: Set<CachedFile>, holdOff: HoldOff): Promise<void> {
+  async #attempt(
+    directory: CacheDirectory,
+    files: Set<CachedFile>,
+    holdOff: HoldOff,
+    former: CacheIdentity,
+  ): Promise<void> {
     const { clock, directories, admission, staging, admit } = this.#deps;
     await staging.dropAll(directory);
     if (directory.isRemoving || [...files].some(({ isUsed }) => isUsed)) throw new Error("requests still wait for it");
     await directory.reopen();
     for (const file of files) await file.retire().then(() => files.delete(file));
-    // A drive that has never been in service.
-    const other = directories.find(({ state }) => state !== "failed");
-    if (other !== undefined && directory.identity.clusterId === undefined && (await isEmpty(directory)))
-      await directory.setIdentity(other.identity);
+    // A drive that has never been in service, or that was emptied.
+    const identity = directories.find(({ state }) => state !== "failed")?.identity ?? former;
+    if (directory.identity.clusterId === undefined && (await isEmpty(directory))) await directory.setIdentity(identity);
     this.#requireWanted(directory);
     const found = await recoverDirectory(directory, true);
     await admission.run(async () => {

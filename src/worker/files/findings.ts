@@ -22,10 +22,16 @@ export async function inspect(tree: Tree, isLeased: boolean, { cache, guard, tre
   const files = cachedFiles(cache, record);
   if (files === undefined) return { kind: "missing" };
   const all = [...files.values()];
-  const isLinked = isIntact(cache, tree) && (await trees.isIntact(record, held));
+  // A request to another drive that hangs would block the queue of this one, so the last comparison stands.
+  const hangs = ({ directory, hasDataFile }: CachedFile): boolean =>
+    hasDataFile && directory.path !== tree.drive && !directory.isUsable && directory.state !== "failed";
+  const hasHungPart = [...held.values()].some(hangs);
+  const wasLinked = tree.stage === "unsynced" || tree.stage === "durable";
+  const isLinked = isIntact(cache, tree) && (hasHungPart ? wasLinked : await trees.isIntact(record, held));
+  if (!isLinked && all.some(hangs)) return { kind: "missing" };
   // A container that has mounted the directory cannot follow a symbolic link to another drive.
   const isElsewhere = !isIntact(cache, tree) && (homeOf(files) !== tree.drive || hasDisplacedFiles(cache, tree));
-  const isMoved = isElsewhere && (!isLeased || (await trees.isWhole(record, files)));
+  const isMoved = isElsewhere && (!isLeased || hasHungPart || (await trees.isWhole(record, files)));
   if (all.some((file) => !file.isComplete || cache.get(file.id) !== file)) return { kind: "incomplete" };
   const isVerified = all.every((file) => guard.mayExpose(file));
   const kind = isMoved ? "moved" : !isVerified ? "unverified" : isLinked ? "linked" : "unlinked";

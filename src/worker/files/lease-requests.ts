@@ -48,6 +48,8 @@ type Attempt = {
   readonly sinceMs: number | undefined;
   /** Its key had no lease, so no running program depends on the one that it stores. */
   readonly isNew: boolean;
+  /** Its holder has released the key meanwhile, so nobody would release a lease that is stored now. */
+  isReleased?: true;
   refreshed?: Promise<void> | undefined;
   stored?: Promise<Lease | undefined> | undefined;
 };
@@ -56,6 +58,8 @@ export class LeaseRequests {
   readonly #deps: Dependencies;
   /** Attempts whose outcome no client has received, by key. */
   readonly #attempts: BoundedMap<string, Attempt>;
+  /** The attempts that a request waits for, with their keys. */
+  readonly #running = new Map<Attempt, string>();
   /** The leases of teams must not grow while the leader decides about one. */
   readonly #admitting = new Mutex();
 
@@ -63,6 +67,12 @@ export class LeaseRequests {
     this.#deps = dependencies;
     const expiry = { afterMs: attemptKeptMs, nowMs: () => dependencies.clock.monotonicMs() };
     this.#attempts = new BoundedMap({ entriesMax: workerLeasesMax, expiry });
+    dependencies.leases.onRelease = (released) => {
+      for (const [attempt, key] of this.#running) if (key === released) attempt.isReleased = true;
+      const kept = this.#attempts.get(released);
+      if (kept !== undefined) kept.isReleased = true;
+      this.#attempts.delete(released);
+    };
   }
 
   async lease(request: StartRequest, quotas: LeaseQuotas | undefined): Promise<Lease> {
@@ -73,16 +83,19 @@ export class LeaseRequests {
     const sinceMs = cache.limits.verifyReads === "always" ? clock.monotonicMs() : undefined;
     const attempt: Attempt = known?.terms === terms ? known : { terms, sinceMs, isNew: !leases.withKey(request.key) };
     this.#attempts.delete(request.key);
+    this.#running.set(attempt, request.key);
     using timeout = timeoutSignal(clock, limits.leaseWaitMs + driveWaitMs);
     try {
       const lease = await this.#grant(request, attempt, quotas, timeout.signal);
       if (lease !== undefined) return lease;
     } catch (error) {
       if (error !== timeout.signal.reason) throw error;
-      this.#attempts.set(request.key, attempt);
+      if (!attempt.isReleased) this.#attempts.set(request.key, attempt);
       throw this.obstacle(request.path, this.#treeOf(request), attempt.sinceMs) ?? error;
+    } finally {
+      this.#running.delete(attempt);
     }
-    if (attempt.isNew) await leases.release(request.key);
+    if (attempt.isNew && !attempt.isReleased) await leases.release(request.key);
     // The load that follows must know which files have just left a hung drive.
     if (cache.hungDrives.displaced.length > 0) await catalogue()?.reported();
     throw new HeadpondError("not-found", `${request.path} is not exported there (any more): load it again`);
@@ -106,16 +119,19 @@ export class LeaseRequests {
   async #grant(request: StartRequest, attempt: Attempt, quotas: LeaseQuotas | undefined, signal: AbortSignal) {
     const { leases, reconciler } = this.#deps;
     const needsDurable = request.kind === "timed" && request.durationMs > startLeaseMsMax;
-    for (let lease: Lease | undefined; ; ) {
+    for (let isStored = false; ; ) {
       await untilAborted((attempt.refreshed ??= this.#refresh(request)), signal);
       const tree = this.#treeOf(request);
       const verdict = tree && this.#judge(tree, attempt.sinceMs);
       if (tree === undefined || verdict === "lost") return undefined;
-      // It may have ended while no request waited for it.
-      const isLeased = lease !== undefined && leases.has(lease) && lease.directory === tree.directory;
-      if (verdict === "offered" && !isLeased) {
-        lease = await untilAborted((attempt.stored ??= this.#add(request, tree, quotas)), signal);
-        if (lease === undefined || !leases.has(lease) || lease.directory !== tree.directory) attempt.stored = undefined;
+      if (attempt.isReleased) throw new HeadpondError("cancelled", `the lease of ${request.path} was released`);
+      // It may have ended while no request waited for it, or another request with its key may have replaced it.
+      const lease = leases.withKey(request.key);
+      if (verdict === "offered" && !(isStored && lease?.directory === tree.directory)) {
+        if (isStored) attempt.stored = undefined;
+        attempt.stored ??= this.#add(request, attempt, tree, quotas);
+        isStored = (await untilAborted(attempt.stored, signal)) !== undefined;
+        if (!isStored) attempt.stored = undefined;
       } else if (verdict === "offered" && (tree.stage === "durable" || !needsDurable)) return lease;
       else
         await untilAborted(reconciler.changed, signal).catch((error: unknown) => {
@@ -163,8 +179,13 @@ export class LeaseRequests {
     return state.isOffered(tree) && isIntact(cache, tree) ? "offered" : "waiting";
   }
 
-  /** Undefined if the tree is no longer offered, or its drive has stopped. */
-  async #add({ version: _version, subset: _subset, ...request }: StartRequest, tree: Tree, quotas?: LeaseQuotas) {
+  /** Undefined if the tree is no longer offered, its drive has stopped, or the key was released. */
+  async #add(
+    { version: _version, subset: _subset, ...request }: StartRequest,
+    attempt: Attempt,
+    tree: Tree,
+    quotas?: LeaseQuotas,
+  ) {
     const { cache, reconciler, leases } = this.#deps;
     const { team, path } = request;
     const { directory } = reconciler.driveOf(tree);
@@ -176,7 +197,7 @@ export class LeaseRequests {
       clusterId: cache.clusterId,
     };
     const store = async (): Promise<Lease | undefined> => {
-      if (!reconciler.state.isOffered(tree)) return undefined;
+      if (attempt.isReleased || !reconciler.state.isOffered(tree)) return undefined;
       const terms = { ...request, directory: tree.directory };
       return directory.whileUsable(leases.add(terms, team === undefined ? leased : { ...leased, files }));
     };

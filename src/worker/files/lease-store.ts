@@ -71,6 +71,8 @@ export class LeaseStore {
   readonly totals: LeaseTotals = { acquired: 0, released: 0, expired: 0, revoked: 0 };
   /** Called after a lease was added or has ended. */
   onChange: () => void = () => {};
+  /** Called when a holder gives up its key, which may have no lease yet. */
+  onRelease: (key: string) => void = () => {};
   readonly #deps: Dependencies;
   readonly #leases = new Map<string, Lease>();
   /** Monotonic time of the last renewal, by lease id. */
@@ -239,6 +241,7 @@ export class LeaseStore {
 
   /** Does nothing if the lease has ended. */
   release(key: string): Promise<void> {
+    this.onRelease(key);
     return this.#end(this.withKey(key), "released");
   }
 
@@ -391,7 +394,9 @@ export class LeaseStore {
           if (hasEnded || ended.has(endedName({ ...file, id }))) await folder.remove(id, true);
           else if (!isKnown) {
             await this.#end(other, "released");
-            this.#remember({ ...file, id, cacheDirectory });
+            // The cache directory may have had another path when the lease was written.
+            const directory = file.directory.replace(/^.*(?=\/files\/\.versions\/)/, () => cacheDirectory);
+            this.#remember({ ...file, id, cacheDirectory, directory });
           }
         }
       } catch (error) {

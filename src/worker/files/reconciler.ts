@@ -162,6 +162,8 @@ export class Reconciler {
     } catch (error) {
       logger.warn("models cannot be shown as files from this cache directory", { directory: path, error });
       this.#fail(directory, path, `models cannot be shown as files (${errnoOf(error) ?? String(error)})`, error);
+      // It has had exports before. In service without them, it would take models that no start could lease.
+      if (this.drives.has(path)) directory.fail(error);
     }
   }
 
@@ -182,7 +184,7 @@ export class Reconciler {
   noteFailed({ path }: CacheDirectory): void {
     const lost = this.#treesOn(path).map((tree) => ({ tree, links: tree.links }));
     this.note({ kind: "drive failed", drive: path });
-    for (const subject of [path, ...lost.map(({ tree }) => tree.record.root)]) this.problems.delete(subject);
+    this.problems.delete(path);
     for (const { tree } of lost) this.#queuedChecks.delete(tree);
     const { trees, queue } = this.drives.get(path) ?? {};
     // Its names would no longer follow their models.
@@ -223,6 +225,8 @@ export class Reconciler {
       isIntact: (tree) => isIntact(cache, tree),
     });
     for (const { kind, tree } of actions) if (kind === "check" && this.state.has(tree)) void this.check(tree);
+    for (const { kind, tree } of actions)
+      if (kind === "report" && !this.state.has(tree)) this.problems.delete(tree.record.root);
     const isReported = actions.some(({ kind }) => kind === "report");
     if (isReported) onReport();
     if (isReported || ["planned", "linked", "synced", "failed"].includes(event.kind)) this.#wake();
@@ -292,7 +296,6 @@ export class Reconciler {
       }
       case "remove":
         await trees.remove(record, new Map([...held].filter(([, file]) => !sharesPart(this.state, tree, file))));
-        this.problems.delete(record.root);
         logger.info("a model is no longer there as files", { path: record.root, commit: record.commit });
         return { kind: "removed" };
       case "check":
@@ -338,7 +341,13 @@ export class Reconciler {
   }
 
   #fail(directory: CacheDirectory, subject: string, problem: string, error: unknown): void {
-    if (errnoOf(error) === "EIO" || errnoOf(error) === "EROFS") directory.fail(error);
+    if (errnoOf(error) === "EIO" || errnoOf(error) === "EROFS") {
+      // A tree may have files on other drives.
+      const { path, dest = path } = error as { readonly path?: string; readonly dest?: string };
+      const hasIt = (each: CacheDirectory): boolean =>
+        [each.versionsPath, `${each.path}/files`].some((folder) => dest?.startsWith(`${folder}/`));
+      (this.#deps.cache.directories.find(hasIt) ?? directory).fail(error);
+    }
     if (directory.state !== "failed") this.problems.set(subject, `${subject}: ${problem}`);
   }
 

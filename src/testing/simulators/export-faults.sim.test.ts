@@ -1,0 +1,129 @@
+/** Races and faults of exports that the seeds do not reach, each on the simulated worker in virtual time. */
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { readTextFile, replaceFile } from "../../io/disk/disk.ts";
+import { BlockCache } from "../../worker/cache/block-cache.ts";
+import { ModelFiles } from "../../worker/files/model-files.ts";
+import { diskError } from "../memory/memory-disk-tree.ts";
+import { fileSystemOf } from "../memory/memory-links.ts";
+import { limits, type Version } from "./exports-node.ts";
+import { ExportsSimulator } from "./exports-simulator.ts";
+
+async function opened() {
+  const simulator = new ExportsSimulator({ BlockCache, ModelFiles }, 1);
+  await simulator.finish("the worker's start", simulator.node.open());
+  const { machine, node } = simulator;
+  const { cache, files } = node;
+  const [version = assert.fail(), other = assert.fail()] = machine.versions;
+  const terms = { key: "key", holder: "a pod", kind: "permanent", durationMs: 1 } as const;
+  return {
+    ...{ simulator, disk: machine.disk, cache, files, version, other },
+    request: { ...terms, path: version.path, version: version.version },
+    hang: (drive: string, forMs: number) => machine.hungUntilMs.set(drive, node.clock.wallMs() + forMs),
+    /** Onto the first drive, except for the file `onSecond`. */
+    load: async (loaded: Version, onSecond?: string): Promise<void> => {
+      for (const [name, file] of loaded.files) {
+        const opening = cache.open(file, cache.directories[name === onSecond ? 1 : 0]);
+        (await simulator.finish("an admission", opening)).protect();
+      }
+      await simulator.finish("a load", node.load(loaded));
+      for (const { id } of loaded.files.values()) cache.get(id)?.unprotect();
+      await simulator.pass(5000);
+    },
+  };
+}
+
+for (const stage of ["waits for its drive", "is being stored"]) {
+  test(`a lease that is released while it ${stage} does not appear afterwards`, async () => {
+    const { simulator, files, version, request, load, hang } = await opened();
+    await load(version);
+    if (stage === "waits for its drive") hang("/a", 1000);
+    const leasing = files.lease(request).catch(() => {});
+    do await simulator.pass(1);
+    while (stage === "is being stored" && files.leases.all.length === 0);
+    await simulator.finish("the release", Promise.all([files.leases.release(request.key), leasing]));
+    assert.deepEqual(files.leases.all, []);
+    await simulator.finish("a later request", files.lease(request));
+  });
+}
+
+test("two requests with one key both get the lease", async () => {
+  const { simulator, disk, files, version, request, load } = await opened();
+  await load(version);
+  disk.syncDirectory = () => simulator.node.clock.sleep(200);
+  const first = files.lease(request);
+  await simulator.pass(100);
+  await simulator.finish("the requests", Promise.all([first, files.lease(request)]), limits.leaseWaitMs);
+});
+
+test("a model with a file on a hung drive holds up no other start on its own drive", async () => {
+  const { simulator, cache, version, other, load, hang } = await opened();
+  await load(version, "2.bin");
+  await simulator.finish("the first start", simulator.start(version));
+  hang("/b", 300_000);
+  await simulator.pass(90_000);
+  assert.ok(cache.hasUsableDrive, cache.problems().join());
+  await simulator.finish("the second start", simulator.start(other), 10_000);
+  const waiting = simulator.start(version).catch(() => {});
+  await simulator.finish("a start that displaces the file", waiting);
+  assert.ok(cache.hasUsableDrive, cache.problems().join());
+  await simulator.settle();
+});
+
+test("an error on the drive of one file does not fail the drive of its model's directory", async () => {
+  const { simulator, disk, cache, version, load } = await opened();
+  await load(version, "2.bin");
+  const lstat = disk.lstat.bind(disk);
+  disk.lstat = (path) => (fileSystemOf(path) === "/b" ? Promise.reject(diskError("EIO", "lstat", path)) : lstat(path));
+  await simulator.pass(limits.compareMs);
+  assert.deepEqual(
+    cache.directories.map(({ failureCount }) => failureCount),
+    [0, 1],
+  );
+});
+
+test("a failed export is no longer a problem once its model is freed", async (t) => {
+  const { simulator, disk, cache, files, version, load } = await opened();
+  t.mock.method(disk, "link", (path: string) => Promise.reject(diskError("ENOSPC", "link", path)));
+  await load(version);
+  assert.match(files.problems().join(), /not shown as files/);
+  await simulator.finish("free", cache.free(Array.from(version.files.values(), ({ id }) => id)));
+  await simulator.pass(60_000);
+  assert.deepEqual(files.problems(), []);
+});
+
+test("a drive whose exports cannot be recovered at its return is tried again", async (t) => {
+  const { simulator, disk, cache, version, load } = await opened();
+  await load(version);
+  t.mock.method(disk, "link", (path: string) => Promise.reject(diskError("ENOSPC", "link", path)), { times: 1 });
+  cache.directories[0]?.fail(new Error("a fault"));
+  await simulator.pass(60_000);
+  await simulator.finish("a start", simulator.start(version));
+  await simulator.settle();
+});
+
+test("failed drives that were emptied return, also if no other drive works", async () => {
+  const { simulator, disk, cache, version } = await opened();
+  await simulator.finish(
+    "the attachment",
+    cache.bindCluster("cluster", () => assert.fail()),
+  );
+  for (const directory of cache.directories) {
+    directory.fail(new Error("a fault"));
+    for (const name of await disk.list(directory.path)) await disk.removeTree(`${directory.path}/${name}`);
+  }
+  await simulator.pass(30_000);
+  assert.deepEqual([cache.problems(), cache.clusterId], [[], "cluster"]);
+  await simulator.finish("a start", simulator.start(version));
+});
+
+test("a leased model starts after its cache directory has got another path", async () => {
+  const { simulator, disk, files, version, request, load } = await opened();
+  await load(version);
+  await simulator.finish("the first start", simulator.start(version, { maps: false }));
+  const path = `/a/leases/${files.leases.all[0]?.id}.json`;
+  await replaceFile(disk, path, Buffer.from((await readTextFile(disk, path)).replace('"/a/', '"/former/')));
+  await simulator.restart("kill");
+  await simulator.finish("the second start", simulator.node.files.lease(request));
+});
