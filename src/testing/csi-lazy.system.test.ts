@@ -92,8 +92,12 @@ test("lazy volumes", { skip: whyNoFuse(), timeout: 900_000 }, async (t) => {
     await using node = new LazyNode(stage, kubelet, environment);
     await node.restartDriver();
     const stopWorker = (signal: NodeJS.Signals) => cluster.workers[0]?.process.stop(signal);
+    const logs = (): string => {
+      const { child, log } = cluster.workers[0]?.process ?? assert.fail();
+      return `${node.logs}\nworker (${child.signalCode ?? child.exitCode ?? "running"}):\n${log.slice(-2500)}`;
+    };
     const scenario = (name: string, act: () => Promise<void>) =>
-      t.test(name, step, () => act().catch((cause: unknown) => Promise.reject(new Error(node.logs, { cause }))));
+      t.test(name, step, () => act().catch((cause: unknown) => Promise.reject(new Error(logs(), { cause }))));
 
     const { shards, digests } = stage.putModel("acme/chat", 2, 5 * MiB);
     stage.putFile("acme/chat/model.onnx", 100);

@@ -127,3 +127,20 @@ test("a leased model starts after its cache directory has got another path", asy
   await simulator.restart("kill");
   await simulator.finish("the second start", simulator.node.files.lease(request));
 });
+
+test("a drive that is dead at the start and then unmounted is not replaced by the file system below", async (t) => {
+  const simulator = new ExportsSimulator({ BlockCache, ModelFiles }, 1);
+  const { disk, brokenUntilMs } = simulator.machine;
+  const space = await disk.space("/");
+  let device = 2;
+  t.mock.method(disk, "space", async (path: string) => ({ ...space, device: path === "/b" ? device : 1 }));
+  brokenUntilMs.set("/b", Infinity);
+  await simulator.finish("the worker's start", simulator.node.open());
+  brokenUntilMs.clear();
+  device = 3;
+  await simulator.pass(30_000);
+  assert.match(simulator.node.cache.problems().join(), /another file system/);
+  device = 2;
+  await simulator.pass(30_000);
+  assert.deepEqual(simulator.node.cache.problems(), []);
+});

@@ -110,6 +110,8 @@ export class CacheDirectory implements Tenant {
   /** Why the last attempt to return it to service has failed. */
   #obstacle: string | undefined;
   #hasSetAside = false;
+  /** The file system on which the first `open` has failed; -1 if it was too broken to say. */
+  #unopenedDevice: number | undefined;
   /** The file system, and the inodes of `versions` and `lock`, when they were set up. */
   #layout:
     | { readonly device: number | undefined; readonly versions: number | undefined; readonly lock: number | undefined }
@@ -291,8 +293,12 @@ export class CacheDirectory implements Tenant {
 
   /** Locks the directory. Throws `unavailable` if another process has it. A disk error makes it `failed`. */
   async open(): Promise<void> {
-    await this.#open().catch((error: unknown) => {
+    await this.#open().catch(async (error: unknown) => {
       if (isHeadpondError(error, "unavailable")) throw error;
+      this.#unopenedDevice = await this.disk.space(this.path).then(
+        ({ device }) => device,
+        (cause: unknown) => (errnoOf(cause) === "EIO" ? -1 : undefined),
+      );
       this.fail(error);
     });
   }
@@ -315,7 +321,8 @@ export class CacheDirectory implements Tenant {
 
   /** Prepares a failed directory for its recovery. Throws unless its drive takes a synced write. */
   async reopen(): Promise<void> {
-    const device = this.#layout?.device;
+    const hasCache = (await this.#inodeOf(this.#identityPath)) !== undefined;
+    const device = this.#layout?.device ?? (hasCache ? undefined : this.#unopenedDevice);
     // After an unmount, the cache must not fill the file system below.
     if (device !== undefined && (await this.disk.space(this.path)).device !== device)
       throw new Error("it is on another file system now: restart the worker to use that");
