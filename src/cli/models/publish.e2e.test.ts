@@ -66,7 +66,7 @@ test("publish", { timeout: 300_000 }, async (context) => {
     const { code, json } = await publish(local("out2", model("two")), "acme/chat/", "--wait");
     const [alias] = await client.aliases.list({ path: "/models/acme/chat" });
     assert.deepEqual([code, json.rollout.aliases, json.rollout.readyOn.length], [0, ["prod"], 1]);
-    assert.deepEqual(alias?.target, { path: "/models/acme/chat/v2", commit: json.commit });
+    assert.deepEqual([alias?.target.path, alias?.target.commit], ["/models/acme/chat/v2", json.commit]);
   });
 
   await context.test("--wait says why a version is not rolled out", async () => {

@@ -52,7 +52,9 @@ test("an accepted plan counts before its job is durable, and no longer if journa
       files: { collect: async (path: Path) => [fileAt(path)], leftOutBelow: () => 0 },
       rootsOf: () => new Set(),
       registry: {
-        live: () => [{ id: "w1" as WorkerId, address: { place: "a/b/c/d" }, capacityBytes: 1000, keptBytes: 0 }],
+        live: () => [
+          { id: "w1" as WorkerId, address: { place: "a/b/c/d" }, capacityBytes: 1000, keptBytes: 0, problems: [] },
+        ],
       },
       blockMap: new BlockMap({ isKnown: () => true }),
       orders: { settled: Promise.resolve() },
