@@ -79,6 +79,8 @@ export class CacheSpace {
   readonly #order: EvictionOrder<CachedFile>;
   /** Files whose last user has left. Their unwritten blocks are given back in the next turn of the event loop. */
   readonly #released = new Set<CachedFile>();
+  /** Of evicted files that are still being deleted. The removal of their export sends a heartbeat just then. */
+  readonly #evicting = new Set<readonly Reservation[]>();
   #releaseTimer: Timer | undefined;
   #unevictable = { bytes: 0, untilMs: 0 };
 
@@ -161,6 +163,7 @@ export class CacheSpace {
     let bytes = 0;
     for (const directory of directories) if (directory.state !== "failed") bytes += this.unevictableBytesIn(directory);
     for (const file of inUse) if (except(file)) bytes -= this.#reservations.get(file)?.bytes ?? 0;
+    for (const reservation of [...this.#evicting].flat()) bytes = Math.max(0, bytes - reservation.bytes);
     const doneMs = clock.monotonicMs();
     this.#unevictable = { bytes, untilMs: doneMs + (doneMs - nowMs) * rememberedPerCost };
     return bytes;
@@ -353,7 +356,9 @@ export class CacheSpace {
       const evicted = victims.filter(
         (file) => !this.#isInUse(file) && kept?.has(file.id) !== true && exports?.isLinked(file) !== true,
       );
-      await this.#deps.evict(evicted, hasModel);
+      const leaving = evicted.flatMap((file) => this.#reservations.get(file) ?? []);
+      this.#evicting.add(leaving);
+      await this.#deps.evict(evicted, hasModel).finally(() => this.#evicting.delete(leaving));
       if (evicted.length === victims.length) return directory.isUsable;
       for (const file of victims) this.#order.noteChange(file);
       this.noteExports();
