@@ -189,6 +189,9 @@ test("a write succeeds when the cache has no space for it, or the disk is full o
       const version = `90${index}-1` as FileVersionId;
       complete(cluster, await put(cluster, worker, bytes, version), version);
       assert.deepEqual(Buffer.from(cluster.memory.peek(key) ?? []), Buffer.from(bytes));
+      assert.equal(worker.cache.usage().reservedBytes, 0);
+      // The response does not wait for a failed drive to close the file.
+      await cluster.until("its file is dropped", () => worker.cache.directories[0]?.isRemoving === false);
       assert.equal(worker.cache.directories[0]?.reservedBytes, 0);
       disk.heal();
       assert.ok((await cluster.getBytes(worker, version)).equals(bytes));
