@@ -14,7 +14,7 @@ test("other users can enter only the exported models, also in a cache of an earl
     await mkdir(join(cache, name), { recursive: true });
     await chmod(join(cache, name), 0o755);
   }
-  await closeCacheToOthers([cache], { disk: new NodeDisk(), logger: silentLogger });
+  await closeCacheToOthers(cache, { disk: new NodeDisk(), logger: silentLogger });
   const open: string[] = [];
   for (const name of [".", ...(await readdir(cache))]) {
     if (((await stat(join(cache, name))).mode & 0o077) !== 0) open.push(name);

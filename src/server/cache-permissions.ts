@@ -16,19 +16,17 @@ const groupAndOthers = 0o077;
 
 /** Also closes the entries that an earlier release left open. Logs failures, because the worker can run without a disk. */
 export async function closeCacheToOthers(
-  directories: readonly string[],
+  directory: string,
   { disk, logger }: { readonly disk: Disk; readonly logger: Logger },
 ): Promise<void> {
-  for (const directory of directories) {
-    for (const name of [...privateDirectories, ...privateFiles]) {
-      const path = join(directory, name);
-      try {
-        if (privateFiles.includes(name)) await writeFile(path, "", { flag: "a" });
-        else await disk.makeDirectory(path);
-        await chmod(path, (await stat(path)).mode & 0o7777 & ~groupAndOthers);
-      } catch (error) {
-        logger.warn("could not close a part of the cache to other users", { path, code: errnoOf(error) });
-      }
+  for (const name of [...privateDirectories, ...privateFiles]) {
+    const path = join(directory, name);
+    try {
+      if (privateFiles.includes(name)) await writeFile(path, "", { flag: "a" });
+      else await disk.makeDirectory(path);
+      await chmod(path, (await stat(path)).mode & 0o7777 & ~groupAndOthers);
+    } catch (error) {
+      logger.warn("could not close a part of the cache to other users", { path, code: errnoOf(error) });
     }
   }
 }

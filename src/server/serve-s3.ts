@@ -40,6 +40,7 @@ export async function openS3(
     disk,
     directory: `${config["worker.dirs"][0]?.path ?? ""}/uploads`,
     capacityBytes: config["gateways.s3UploadRoom"],
+    outage: worker.cache.directories[0]?.outage,
     space: worker.cache.uploads,
     clock,
     logger,

@@ -82,7 +82,9 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
   const gateways: RunningGateway[] = [];
   const { audit, rates } = makeAudit(config, runtime, config["worker.dirs"][0]?.path ?? "");
   let client: HeadpondClient | undefined;
+  let isClosed = false;
   const close = async (): Promise<void> => {
+    isClosed = true;
     await Promise.all([fuse?.close(), ...gateways.map((gateway) => gateway.close())]);
     await audit.close();
     await client?.close();
@@ -122,7 +124,17 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
       gateways.push(gateway);
       addresses[gateway.name] = formatAddress({ host, port: gateway.port });
     }
-    fuse = await serveFuse(config, runtime, { client, callers, worker, metrics });
+    const fuseParts = { client, callers, worker, metrics };
+    // The socket and the spools of FUSE mounts are in the first cache directory.
+    const outage = worker.cache.directories[0]?.outage;
+    if (outage === undefined) fuse = await serveFuse(config, runtime, fuseParts);
+    outage
+      ?.then(async () => {
+        fuse = await serveFuse(config, runtime, fuseParts);
+        if (isClosed) await fuse?.close();
+        else worker.announce();
+      })
+      .catch((error: unknown) => logger.warn("this worker cannot serve FUSE mounts", { error }));
     // The worker may have registered before its gateways had ports.
     worker.announce();
     const files = client;
@@ -177,10 +189,6 @@ async function startWorker(
   const connectMaster = (text: string): RpcMaster =>
     new RpcMaster({ address: parseAddressSetting(text), network, clock, logger, self });
   for (const { path } of config["worker.dirs"]) refuseOwnMount(path, "a cache directory");
-  await closeCacheToOthers(
-    config["worker.dirs"].map(({ path }) => path),
-    runtime,
-  );
   return Worker.start({
     ...parts.threads,
     ...(id === undefined ? {} : { id: id as WorkerId }),
@@ -188,6 +196,7 @@ async function startWorker(
     place: config["worker.place"],
     labels: config["worker.labels"],
     directories: config["worker.dirs"],
+    prepareDirectory: (path) => closeCacheToOthers(path, runtime),
     sharedSpace: sharedSpace,
     links: new NodeLinks(),
     showsModels: config["worker.files"] === "ready",

@@ -110,6 +110,8 @@ export type WorkerOptions = {
   readonly trustsCluster?: (clusterId: string) => boolean;
   /** The masters were restored or replaced by a new cluster, which the worker joins after a restart. Absent: only logged. */
   readonly onRestored?: (error: HeadpondError) => void;
+  /** Runs before a cache directory is used. The worker does not wait for it if the drive hangs. */
+  readonly prepareDirectory?: (path: string) => Promise<void>;
   /** A cache directory has lost its files, including those that the caller has stored there. */
   readonly onDirectoryEmptied?: () => void;
   /** The initial labels, by which operators select workers. */

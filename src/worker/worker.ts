@@ -307,8 +307,8 @@ async function resolveId({ id, incarnation }: WorkerOptions, cache: BlockCache):
   const kept = cache.directories.find((directory) => directory.identity.workerId !== undefined)?.identity.workerId;
   const chosen = id ?? kept ?? `worker-${incarnation.slice(0, 8)}`;
   for (const directory of cache.directories) {
-    if (directory.state === "failed" || directory.identity.workerId === chosen) continue;
-    await directory.setIdentity({ ...directory.identity, workerId: chosen });
+    if (directory.identity.workerId === chosen) continue;
+    await directory.starting(() => directory.setIdentity({ ...directory.identity, workerId: chosen }));
   }
   return chosen as WorkerId;
 }

@@ -7,7 +7,7 @@ import { BlockCache } from "../../worker/cache/block-cache.ts";
 import { ModelFiles } from "../../worker/files/model-files.ts";
 import { diskError } from "../memory/memory-disk-tree.ts";
 import { fileSystemOf } from "../memory/memory-links.ts";
-import { limits, type Version } from "./exports-node.ts";
+import { driveBytes, ExportsNode, limits, type Version } from "./exports-node.ts";
 import { ExportsSimulator } from "./exports-simulator.ts";
 
 async function opened() {
@@ -96,7 +96,7 @@ test("a failed export is no longer a problem once its model is freed", async (t)
 test("a drive whose exports cannot be recovered at its return is tried again", async (t) => {
   const { simulator, disk, cache, version, load } = await opened();
   await load(version);
-  t.mock.method(disk, "link", (path: string) => Promise.reject(diskError("ENOSPC", "link", path)), { times: 1 });
+  t.mock.method(disk, "removeTree", (path: string) => Promise.reject(diskError("EMFILE", "rm", path)), { times: 1 });
   cache.directories[0]?.fail(new Error("a fault"));
   await simulator.pass(60_000);
   await simulator.finish("a start", simulator.start(version));
@@ -143,4 +143,52 @@ test("a drive that is dead at the start and then unmounted is not replaced by th
   device = 2;
   await simulator.pass(30_000);
   assert.deepEqual(simulator.node.cache.problems(), []);
+});
+
+/** With the first request of that stage. */
+const stages = [
+  ["opening", "makeDirectory", "/a/versions"],
+  ["files", "list", "/a/versions"],
+  ["leases", "list", "/a/leases"],
+  ["exports", "list", "/a/files/.trees"],
+] as const;
+for (const [stage, operation, path] of stages) {
+  test(`a worker starts without a drive that hangs at its ${stage}, whose engine keeps its files and lease`, async (t) => {
+    const { simulator, disk, version, other, load } = await opened();
+    const { machine } = simulator;
+    await load(version);
+    const { directory } = await simulator.finish("the first start", simulator.start(version));
+    const untilMs = simulator.node.clock.wallMs() + 100_000;
+    const original = disk[operation].bind(disk);
+    t.mock.method(disk, operation, (asked: string) => {
+      if (asked === path) machine.hungUntilMs.set("/a", untilMs);
+      return original(asked);
+    });
+    simulator.node = new ExportsNode(machine, simulator.node.clock.wallMs());
+    await simulator.finish("the worker's start", simulator.node.open(), 40_000);
+    const { cache, files } = simulator.node;
+    assert.match(cache.problems().join(), /^\/a: .*completed no request/);
+    assert.doesNotMatch(files.problems().join(), /lost its files/);
+    for (const each of [other, version]) {
+      assert.match((await simulator.finish("a start", simulator.start(each), 10_000)).directory, /^\/b\//);
+    }
+    await simulator.pass(100_000);
+    assert.deepEqual([cache.usage().capacityBytes, files.leases.hasDirectory(directory)], [2 * driveBytes, true]);
+    await simulator.settle();
+  });
+}
+
+test("a drive that is full at the worker's start keeps its exports, and takes new ones when it has space", async (t) => {
+  const { simulator, disk, version, other, load } = await opened();
+  await load(version);
+  await disk.removeTree("/b/files");
+  const makeDirectory = disk.makeDirectory.bind(disk);
+  t.mock.method(disk, "makeDirectory", (path: string) =>
+    disk.nodeAt(path) === undefined ? Promise.reject(diskError("ENOSPC", "mkdir", path)) : makeDirectory(path),
+  );
+  await simulator.restart("kill");
+  await simulator.finish("a start on the full drive", simulator.start(version));
+  t.mock.restoreAll();
+  await simulator.finish("a later start", simulator.start(other));
+  await simulator.settle();
 });

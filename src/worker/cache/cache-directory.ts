@@ -55,6 +55,8 @@ export type CacheDirectoryDependencies = {
   readonly disk: Disk;
   /** Shared by all caches in the process; absent if this is the only one. */
   readonly sharedSpace?: SharedSpace;
+  /** Runs before a directory is used, and before it returns to service. */
+  readonly prepareDirectory?: ((path: string) => Promise<void>) | undefined;
   readonly buffersWrites?: boolean;
   readonly boot?: Boot | undefined;
   readonly clock: Clock;
@@ -82,6 +84,8 @@ export class CacheDirectory implements Tenant {
   /** Called every second while its drive hangs. */
   onHung: () => void = () => {};
   readonly #unwatchedDisk: Disk;
+  readonly #prepare: (path: string) => Promise<void>;
+  #resumed = Promise.withResolvers<void>();
   readonly #waiters = new Set<() => void>();
   #isBypassed = false;
   #removalCount = 0;
@@ -122,6 +126,7 @@ export class CacheDirectory implements Tenant {
     {
       disk,
       sharedSpace = new SharedSpace(disk),
+      prepareDirectory = async () => {},
       boot,
       buffersWrites = false,
       clock,
@@ -137,6 +142,7 @@ export class CacheDirectory implements Tenant {
     });
     this.disk = watchedDisk(disk, this.watchdog.watch);
     this.#unwatchedDisk = disk;
+    this.#prepare = prepareDirectory;
     this.boot = boot;
     this.#buffersWrites = buffersWrites && boot !== undefined;
     this.backgroundSync = new BackgroundSync(clock);
@@ -291,6 +297,21 @@ export class CacheDirectory implements Tenant {
     return this.#buffersWrites && !this.backgroundSync.hasFailedRecently;
   }
 
+  /**
+   * Runs a step of its recovery, unless the directory has failed. If its drive hangs while another one answers, the
+   * worker goes on without it. It then returns like a failed directory, but not before the step has ended.
+   */
+  async starting(step: () => Promise<unknown>): Promise<void> {
+    if (this.isUsable) await this.removing(step());
+    if (!this.isUsable)
+      this.fail(new HeadpondError("unavailable", `during its recovery, ${noProgress(this.watchdog.idleMs)}`));
+  }
+
+  /** Undefined unless it has failed. Resolves when it is in service again. */
+  get outage(): Promise<void> | undefined {
+    return this.#failure === undefined ? undefined : this.#resumed.promise;
+  }
+
   /** Locks the directory. Throws `unavailable` if another process has it. A disk error makes it `failed`. */
   async open(): Promise<void> {
     await this.#open().catch(async (error: unknown) => {
@@ -304,8 +325,12 @@ export class CacheDirectory implements Tenant {
   }
 
   async #open(): Promise<void> {
+    const { watch } = this.watchdog;
+    // On a frozen file system, even the attempt to create an existing directory waits.
+    if ((await this.#inodeOf(this.path)) === undefined) await this.disk.makeDirectory(this.path);
+    this.watchdog.useCounters(await watch("other", async () => this.#unwatchedDisk.driveCounters?.(this.path)));
+    await watch("other", () => this.#prepare(this.path));
     await this.disk.makeDirectory(this.versionsPath);
-    this.watchdog.useCounters(await this.#unwatchedDisk.driveCounters?.(this.path));
     // A durable file is of no use if the entry of its directory is lost.
     await this.disk.syncDirectory(this.path);
     const parent = this.path.slice(0, this.path.lastIndexOf("/"));
@@ -341,6 +366,8 @@ export class CacheDirectory implements Tenant {
     this.#failure = undefined;
     this.#obstacle = undefined;
     this.#readErrorsMs = [];
+    this.#resumed.resolve();
+    this.#resumed = Promise.withResolvers();
     this.#logger.info("the cache directory is in service again");
   }
 
@@ -506,7 +533,7 @@ export class CacheDirectory implements Tenant {
   }
 
   /** `whileUsable` for the removal of files. No file of the same name may be created while `isRemoving`. */
-  async removing(removal: Promise<void>): Promise<void> {
+  async removing(removal: Promise<unknown>): Promise<void> {
     this.#removalCount++;
     await this.whileUsable(removal.finally(() => this.#removalCount--));
   }

@@ -91,6 +91,7 @@ export class DriveReturns {
     await admission.run(async () => {
       this.#requireWanted(directory);
       holdOff.acted(clock.monotonicMs());
+      directory.setBypassed(false);
       directory.resume();
       await directory.removing(admit(directory, found).catch((error: unknown) => directory.fail(error)));
     });

@@ -41,6 +41,7 @@ export async function recoverFiles(
       logger.warn("cache recovery found a problem", { directory: directory.path, finding });
     let bytes = 0;
     for (const { state, indexEnd, place, isUnsynced } of files) {
+      if (directory.state === "failed") return;
       const known = cached.get(state.descriptor.id);
       if (known !== undefined && known.directory.hasLeft(directory.identity.clusterId ?? "")) {
         await dropSuperseded(directory, { state, ...(place === undefined ? {} : { place }) }, logger);

@@ -8,10 +8,6 @@ import { type CacheDirectory } from "../cache/cache-directory.ts";
 /** XFS needs several hundred kilobytes of free space to create a file. */
 const reserveBytes = MiB;
 
-/** A cache directory. `writeFailed` gets the errors of writes. */
-export type Directory = Pick<CacheDirectory, "path" | "disk"> &
-  Partial<Pick<CacheDirectory, "whileUsable">> & { writeFailed(error: unknown): unknown };
-
 type EndedLease = { readonly id: string; readonly createdMs: number };
 
 /** A later lease may have the same id. */
@@ -21,20 +17,16 @@ export class LeaseFolder {
   /** Not below `files/`, which containers mount. */
   readonly path: string;
   readonly #disk: Disk;
-  readonly directory: Directory;
+  readonly directory: CacheDirectory;
   /** A file whose space is given up for a lease. */
   readonly #reservePath: string;
   #hasReserve = false;
 
-  constructor(directory: Directory) {
+  constructor(directory: CacheDirectory) {
     this.path = `${directory.path}/leases`;
     this.#disk = directory.disk;
     this.directory = directory;
     this.#reservePath = `${this.path}.reserve`;
-  }
-
-  whileUsable<T>(work: Promise<T>): Promise<T | undefined> {
-    return this.directory.whileUsable?.(work) ?? work;
   }
 
   /** Remembers a lease that has ended while its own drive did not work, so that it does not return with that drive. */
@@ -44,14 +36,15 @@ export class LeaseFolder {
     await this.#disk.syncDirectory(this.directory.path);
   }
 
-  /** Those records about the `returned` directories, by `endedName`. Each has a function that removes it. */
-  async readEnded(returned: readonly Directory[]) {
-    const records: [string, () => Promise<void>][] = [];
+  /** Those records about the `returned` directories, by `endedName`. Each has a function that removes it after their recovery. */
+  async readEnded(returned: readonly CacheDirectory[]) {
+    const records: [string, () => unknown][] = [];
     for (const name of await this.#disk.list(`${this.path}.ended`).catch(() => [])) {
       const path = `${this.path}.ended/${name}`;
       const about = await readTextFile(this.#disk, path).catch(() => undefined);
-      if (returned.some((each) => each.path === about))
-        records.push([name, () => this.#disk.unlink(path).catch(() => {})]);
+      const subject = returned.find((each) => each.path === about);
+      const remove = () => subject?.isUsable && this.directory.whileUsable(this.#disk.unlink(path).catch(() => {}));
+      if (subject !== undefined) records.push([name, remove]);
     }
     return records;
   }

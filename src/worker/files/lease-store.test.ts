@@ -8,6 +8,7 @@ import { silentLogger } from "../../io/logger.ts";
 import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
+import { CacheDirectory } from "../cache/cache-directory.ts";
 import { type LeaseRequest, LeaseStore } from "./lease-store.ts";
 
 const path = "/models/org/name" as Path;
@@ -22,7 +23,11 @@ async function setUp() {
   return {
     disk,
     clock,
-    open: () => LeaseStore.open([{ path: "/cache", disk, writeFailed: () => {} }], { clock, logger: silentLogger }),
+    open: () =>
+      LeaseStore.open([new CacheDirectory({ path: "/cache" }, { disk, clock, logger: silentLogger })], {
+        clock,
+        logger: silentLogger,
+      }),
   };
 }
 
@@ -115,7 +120,10 @@ test("a lease that ends with the boot waits for no sync, and survives its worker
     disk.inject({ operation, effect: { kind: "hang", until: new Promise(() => {}) } });
   }
   const open = () =>
-    LeaseStore.open([{ path: "/cache", disk, writeFailed: () => {} }], { clock, logger: silentLogger });
+    LeaseStore.open([new CacheDirectory({ path: "/cache" }, { disk, clock, logger: silentLogger })], {
+      clock,
+      logger: silentLogger,
+    });
   const store = await open();
   await add(store, "process", { kind: "renewed" });
   await add(store, "pod", { endsWithBoot: true });
@@ -133,7 +141,10 @@ test("a lease that waited for no sync survives a power cut soon afterwards", asy
     await disk.makeDirectory("/cache");
     await disk.syncDirectory("/");
     const open = () =>
-      LeaseStore.open([{ path: "/cache", disk, writeFailed: () => {} }], { clock, logger: silentLogger });
+      LeaseStore.open([new CacheDirectory({ path: "/cache" }, { disk, clock, logger: silentLogger })], {
+        clock,
+        logger: silentLogger,
+      });
     await add(await open(), "start", { kind: "timed", endsWithBoot: true });
     await clock.advance(1);
     disk.crash({ random: new Random(seed) });

@@ -18,7 +18,8 @@ import type { Clock, Timer } from "../../io/clock.ts";
 import { isFullDisk, readTextFile } from "../../io/disk/disk.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
-import { type Directory, endedName, LeaseFolder } from "./lease-folder.ts";
+import type { CacheDirectory } from "../cache/cache-directory.ts";
+import { endedName, LeaseFolder } from "./lease-folder.ts";
 import type { Files, TreeRecord } from "./model-tree.ts";
 
 /** Leases of one authenticated caller on one worker, so that no caller can use up the worker's limit. */
@@ -97,9 +98,9 @@ export class LeaseStore {
   }
 
   /** Reads the leases of the previous run. Unreadable ones are logged and skipped. */
-  static async open(cacheDirectories: readonly Directory[], dependencies: Dependencies): Promise<LeaseStore> {
+  static async open(directories: readonly CacheDirectory[], dependencies: Dependencies): Promise<LeaseStore> {
     const store = new LeaseStore(dependencies);
-    await store.#admit(cacheDirectories);
+    await store.#admit(directories.filter(({ state }) => state !== "failed"));
     return store;
   }
 
@@ -137,7 +138,7 @@ export class LeaseStore {
 
   /** Sets aside the space that leases need on a full disk. Never rejects. */
   async reserveSpace(): Promise<void> {
-    await Promise.all(Array.from(this.#folders.values(), (folder) => folder.reserve()));
+    await Promise.all(Array.from(this.#folders.values(), (each) => each.directory.whileUsable(each.reserve())));
   }
 
   /** Stores the leases of a cache directory again, after another program has emptied it. Throws disk errors. */
@@ -154,21 +155,22 @@ export class LeaseStore {
   }
 
   /** The leases of a failed cache directory protect their files again. Throws disk errors. */
-  async noteReturned(directory: Directory): Promise<void> {
+  async noteReturned(directory: CacheDirectory): Promise<void> {
     await this.#admit([directory]);
     await this.restore(directory.path);
     this.#changed();
   }
 
-  async #admit(directories: readonly Directory[]): Promise<void> {
+  async #admit(directories: readonly CacheDirectory[]): Promise<void> {
     for (const directory of directories) {
       this.#folders.set(directory.path, new LeaseFolder(directory));
       for (const lease of this.all) if (lease.cacheDirectory === directory.path) this.#count(lease, 1);
     }
     const folders = [...this.#folders.values()];
-    const lists = await Promise.all(folders.map((folder) => folder.whileUsable(folder.readEnded(directories))));
+    const lists = await Promise.all(folders.map((each) => each.directory.whileUsable(each.readEnded(directories))));
     const ended = new Map(lists.flatMap((list) => list ?? []));
-    for (const folder of folders) if (directories.includes(folder.directory)) await this.#recover(folder, ended);
+    for (const folder of folders)
+      if (directories.includes(folder.directory)) await folder.directory.starting(() => this.#recover(folder, ended));
     for (const remove of ended.values()) await remove();
     await this.#expire();
   }
@@ -301,7 +303,7 @@ export class LeaseStore {
     const { id, cacheDirectory, kind } = lease;
     const folder = present(this.#folders.get(cacheDirectory) ?? this.#known.get(cacheDirectory), "a lease's folder");
     const succeeds = (on: LeaseFolder, work: Promise<void>) =>
-      on.whileUsable(this.#track(on, work).then(() => true)).catch(() => false);
+      on.directory.whileUsable(this.#track(on, work).then(() => true)).catch(() => false);
     // A renewed lease that returns after a power cut expires by itself.
     const removed = this.#writes.run(`${cacheDirectory} ${id}`, () => folder.remove(id, kind !== "renewed"));
     if (await succeeds(folder, removed)) return;
@@ -316,7 +318,7 @@ export class LeaseStore {
     const checked = work.catch((error: unknown) => {
       if (errnoOf(error) === "EIO" || errnoOf(error) === "EROFS") folder.directory.writeFailed(error);
     });
-    const ended = folder.whileUsable(checked).finally(() => this.#running.delete(ended));
+    const ended = folder.directory.whileUsable(checked).finally(() => this.#running.delete(ended));
     this.#running.add(ended);
     return work;
   }

@@ -98,9 +98,9 @@ export class ModelFiles implements CacheExports {
 
   /** Restores the exports of the previous run, as far as their files are still cached. */
   static async open(dependencies: ModelFilesDependencies): Promise<ModelFiles> {
-    const files = new ModelFiles(dependencies, await openLeases(dependencies));
+    const files = new ModelFiles(dependencies, await LeaseStore.open(dependencies.cache.directories, dependencies));
     for (const directory of dependencies.cache.directories) {
-      if (directory.state !== "failed") await files.#reconciler.recover(directory);
+      await directory.starting(() => files.#reconciler.recover(directory));
       if (directory.state === "failed") files.noteFailed(directory);
     }
     await files.leases.reserveSpace();
@@ -111,16 +111,17 @@ export class ModelFiles implements CacheExports {
   /** Removes the links of a previous run when exports are off; they would keep evicted files on disk. */
   static async clear(dependencies: Omit<ModelFilesDependencies, "hubRoot" | "limits">): Promise<void> {
     const { cache, links, logger } = dependencies;
-    const leases = await openLeases(dependencies);
+    const leases = await LeaseStore.open(cache.directories, dependencies);
     await leases.close();
-    for (const { path, state, disk } of cache.directories) {
-      if (state === "failed") continue;
+    for (const directory of cache.directories) {
+      const { path, disk } = directory;
       if (leases.all.some(({ cacheDirectory }) => cacheDirectory === path)) {
         const remedy = "set worker.files: ready until the leases have ended";
         logger.warn(`leased model files stay on disk, outside the cache's capacity: ${remedy}`, { directory: path });
         continue;
       }
-      await new ModelTrees(path, { disk, links }).clear().catch((error: unknown) => {
+      const clear = () => new ModelTrees(path, { disk, links }).clear();
+      await directory.starting(clear).catch((error: unknown) => {
         logger.warn("could not remove leftover model files: they still use disk space", { directory: path, error });
       });
     }
@@ -322,9 +323,4 @@ export class ModelFiles implements CacheExports {
       this.#onShown();
     });
   }
-}
-
-function openLeases({ cache, clock, logger }: Pick<ModelFilesDependencies, "cache" | "clock" | "logger">) {
-  const directories = cache.directories.filter(({ state }) => state !== "failed");
-  return LeaseStore.open(directories, { clock, logger });
 }

@@ -35,7 +35,7 @@ import {
 } from "../../base/models/hub-layout.ts";
 import { commitSource } from "../../base/models/name.ts";
 import type { Path } from "../../base/path.ts";
-import { closeAfter, type Disk, readFully, readTextFile } from "../../io/disk/disk.ts";
+import { closeAfter, type Disk, isFullDisk, readFully, readTextFile } from "../../io/disk/disk.ts";
 import type { Links } from "../../io/disk/links.ts";
 import { digestHex, xxh64 } from "../../io/hash/hash.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
@@ -63,7 +63,7 @@ const directoryPattern = new RegExp(`^${commitSource}(?:-[0-9a-f]+)?$`);
 /** `org/name/version`. */
 const nameDepth = 3;
 /** `name` differs from the tree's own name for an alias. */
-export type NamedTree = { readonly name: string; readonly tree: TreeName };
+type NamedTree = { readonly name: string; readonly tree: TreeName };
 
 type MakeOptions = { readonly isInPlace: boolean; readonly isSynced: boolean };
 
@@ -99,17 +99,18 @@ export class ModelTrees {
   }
 
   /**
-   * Returns the trees of a previous run that are still cached. Removes the `outdated` ones, except for the `leased` directories,
-   * which a program may be reading. Throws disk errors, such as `EXDEV`.
+   * Returns the trees of a previous run that are still cached, and their names. Removes the `outdated` ones, except for
+   * the `leased` directories, which a program may be reading. Needs no free space. Throws disk errors.
    */
   async recover(cache: Pick<BlockCache, "get">, leased: readonly string[]) {
     const outdated: TreeRecord[] = [];
     await this.#disk.removeTree(this.#staging);
-    await this.#disk.makeDirectory(this.#staging);
-    await this.#tryLink();
-    await this.#disk.makeDirectory(this.#records);
+    const files = await this.#disk.makeDirectory(this.#records).then(
+      () => this.#disk.list(this.#records),
+      (error: Error) => (isFullDisk(error) ? [] : Promise.reject(error)),
+    );
     const right: TreeRecord[] = [];
-    for (const file of (await this.#disk.list(this.#records)).filter((name) => /^[0-9a-f]{40}\.json$/.test(name))) {
+    for (const file of files.filter((name) => /^[0-9a-f]{40}\.json$/.test(name))) {
       const record = await this.#readRecord(`${this.#records}/${file}`).catch(() => undefined);
       if (record !== undefined && (await this.matches(record, cache))) right.push(record);
       else {
@@ -119,8 +120,7 @@ export class ModelTrees {
     }
     const kept = new Set([...right.map((record) => this.pathOf(record)), ...leased]);
     await this.#removeOthers(`${this.path}/${versionsDirectory}`, kept);
-    await this.#removeStrayNames(this.path, nameDepth);
-    return { right, outdated };
+    return { right, outdated, names: await this.#recoverNames(this.path, nameDepth) };
   }
 
   /** Unlinks files that have holes or were truncated from a directory that must stay. */
@@ -176,10 +176,9 @@ export class ModelTrees {
   }
 
   async #make(record: TreeRecord, files: Files, { isInPlace, isSynced }: MakeOptions): Promise<void> {
-    const staged = `${this.#staging}/${++this.#made}`;
+    const staged = await this.#spare();
     const path = this.pathOf(record);
     const folders = new Set(record.files.map(([name]) => `${staged}/${name}`.replace(/\/[^/]*$/, "")));
-    await this.#disk.makeDirectory(staged);
     try {
       for (const folder of folders) await this.#disk.makeDirectory(folder);
       await forEachConcurrently(record.files, parallelMax, async ([name, id]) => {
@@ -232,20 +231,6 @@ export class ModelTrees {
     await this.#removeEmpty(parentOf(this.pathOf(record)), `${this.path}/${versionsDirectory}`);
   }
 
-  /** All names that point to a commit, including aliases. */
-  async names(path = this.path, depth = nameDepth): Promise<NamedTree[]> {
-    const found: NamedTree[] = [];
-    for (const entry of await this.#disk.list(path).catch(() => [])) {
-      if (entry.startsWith(".")) continue;
-      const child = `${path}/${entry}`;
-      const target = await this.#links.target(child);
-      const tree = versionOfPath(target ?? "");
-      if (tree !== undefined) found.push({ name: child.slice(this.path.length + 1), tree });
-      else if (target === undefined && depth > 1) found.push(...(await this.names(child, depth - 1)));
-    }
-    return found;
-  }
-
   /** Points `name` at the tree, for file readers and Hub clients. */
   async point(name: string, tree: TreeName): Promise<void> {
     const path = `${this.path}/${name}`;
@@ -283,7 +268,6 @@ export class ModelTrees {
   }
 
   async listRejected(text: string): Promise<void> {
-    if (this.listsRejected(text)) return;
     const path = `${this.cacheDirectory}/${rejectedListName}`;
     await (text === "" ? this.#unlink(path) : this.#replace(path, text, true));
     this.#rejected = text;
@@ -314,19 +298,6 @@ export class ModelTrees {
 
   #hubDirectory(name: string): string {
     return `${this.path}/${hubCacheDirectory}/${directoryOfRepository({ kind: "model", name: refOfLink(name).name })}`;
-  }
-
-  /** Two mounts of one file system look alike, but hard links cannot cross them. */
-  async #tryLink(): Promise<void> {
-    const probe = `${this.cacheDirectory}/versions/.probe`;
-    await this.#unlink(probe);
-    await this.#write(probe, new Uint8Array(0));
-    try {
-      await this.#links.link(probe, `${this.#staging}/probe`);
-      await this.#unlink(`${this.#staging}/probe`);
-    } finally {
-      await this.#unlink(probe);
-    }
   }
 
   async #moveFiles({ files }: TreeRecord, from: string, to: string): Promise<void> {
@@ -438,25 +409,29 @@ export class ModelTrees {
     }
   }
 
-  /** Removes dangling names from the tree and from the Hub client cache. */
-  async #removeStrayNames(path: string, depth: number): Promise<void> {
+  /** Returns the names below `path`. Removes dangling ones, also from the Hub client cache. */
+  async #recoverNames(path: string, depth: number): Promise<NamedTree[]> {
+    const names: NamedTree[] = [];
     for (const name of await this.#disk.list(path).catch(() => [])) {
       const child = `${path}/${name}`;
       const found = await this.#links.lstat(child);
       if (found?.kind === "link") {
-        const isOurs = (await this.#links.target(child))?.includes(`${versionsDirectory}/`) === true;
-        if (isOurs && !(await this.#leadsSomewhere(child))) await this.#unlink(child);
+        const tree = versionOfPath((await this.#links.target(child)) ?? "");
+        if (tree === undefined) continue;
+        if (await this.#leadsSomewhere(child)) names.push({ name: child.slice(this.path.length + 1), tree });
+        else await this.#unlink(child);
       } else if (found?.kind === "directory" && name === hubCacheDirectory) {
         for (const repository of await this.#disk.list(child)) await this.#tidyHub(`${child}/${repository}`);
       } else if (found?.kind === "directory" && depth > 1 && !name.startsWith(".")) {
-        await this.#removeStrayNames(child, depth - 1);
+        names.push(...(await this.#recoverNames(child, depth - 1)));
         await this.#removeEmpty(child, this.path);
       }
     }
+    return names;
   }
 
   async #tidyHub(repository: string): Promise<void> {
-    await this.#removeStrayNames(snapshotPath(repository), 1);
+    await this.#recoverNames(snapshotPath(repository), 1);
     await this.#tidyRefs(repository, refPath(repository));
     await this.#removeEmpty(snapshotPath(repository), parentOf(repository));
   }

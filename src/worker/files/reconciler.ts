@@ -144,8 +144,7 @@ export class Reconciler {
     try {
       await this.drives.get(path)?.queue.drained();
       const own = leases.all.filter(({ cacheDirectory }) => cacheDirectory === path);
-      const events = await recoverTrees(directory, own, { ...this.#deps, trees });
-      const names = await trees.names();
+      const { events, names } = await recoverTrees(directory, own, { ...this.#deps, trees });
       await queue.run(async () => {
         this.drives.set(path, { directory, trees, queue });
         for (const event of events) this.note(event);

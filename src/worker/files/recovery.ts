@@ -11,15 +11,11 @@ import type { ModelTrees, TreeRecord } from "./model-tree.ts";
 type Parts = { readonly cache: BlockCache; readonly links: Links; readonly trees: ModelTrees };
 
 /** `leases`: those of the drive. Their directories stay, but without any file that may have holes. Throws disk errors. */
-export async function recoverTrees(
-  directory: CacheDirectory,
-  leases: readonly Lease[],
-  parts: Parts,
-): Promise<Event[]> {
+export async function recoverTrees(directory: CacheDirectory, leases: readonly Lease[], parts: Parts) {
   const { cache, links, trees } = parts;
   const filesOf = ({ files }: TreeRecord): CachedFile[] => files.flatMap(([, id]) => cache.get(id) ?? []);
   const leased = new Map(leases.toSorted((a, b) => a.createdMs - b.createdMs).map((each) => [each.directory, each]));
-  const { right, outdated } = await trees.recover(cache, [...leased.keys()]);
+  const { right, outdated, names } = await trees.recover(cache, [...leased.keys()]);
   const found = (record: TreeRecord, files: readonly CachedFile[], lease?: Lease): Event => {
     for (const file of files) file.wasExported = file.hasDataFile;
     // A drive that has failed may have lost the pages of its copies, so they are made again.
@@ -56,7 +52,7 @@ export async function recoverTrees(
     else if ((await links.isOpen(file.dataPath).catch(() => undefined)) !== false)
       file.discard(new Error("it has lost blocks, and a program may have it open"));
   }
-  return events;
+  return { events, names };
 }
 
 /**

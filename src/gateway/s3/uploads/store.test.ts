@@ -112,3 +112,26 @@ test("a copy from another worker that fails halfway leaves nothing behind", asyn
   source.close();
   target.close();
 });
+
+test("a store opens while its drive is out of service, and has its uploads when the drive returns", async () => {
+  const disk = new MemoryDisk();
+  const before = await open(disk);
+  await before.create("u.1", about);
+  before.close();
+  const { promise: outage, resolve } = Promise.withResolvers<void>();
+  const store = await UploadStore.open({
+    disk,
+    directory: "/uploads",
+    capacityBytes: 1000,
+    space,
+    clock,
+    logger: silentLogger,
+    outage,
+  });
+  await assert.rejects(store.create("u.2", about), { code: "unavailable" });
+  assert.throws(() => store.about("u.1"), { code: "unavailable" });
+  resolve();
+  await clock.advance(1);
+  assert.deepEqual(store.about("u.1"), about);
+  store.close();
+});

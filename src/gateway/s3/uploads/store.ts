@@ -69,6 +69,8 @@ export type UploadStoreOptions = {
   readonly disk: Disk;
   readonly directory: string;
   readonly capacityBytes: number;
+  /** Given if the drive is out of service. The store refuses all requests until this resolves. */
+  readonly outage?: Promise<void> | undefined;
   readonly space: UploadSpace;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -80,6 +82,7 @@ export class UploadStore {
   /** Uploads that are being created or copied from another worker. */
   readonly #arriving = new Set<string>();
   #usedBytes = 0;
+  #state: "recovering" | "open" | "closed" = "recovering";
   #sweep: Timer | undefined;
 
   private constructor(options: UploadStoreOptions) {
@@ -89,12 +92,32 @@ export class UploadStore {
   /** Opens the store and recovers the uploads of a previous process. */
   static async open(options: UploadStoreOptions): Promise<UploadStore> {
     const store = new UploadStore(options);
-    const { disk, directory, space } = options;
-    await disk.makeDirectory(directory);
-    for (const id of await disk.list(directory)) await store.#recover(id);
-    await space.recover(store.#usedBytes);
-    store.#sweepLater();
+    const { outage, logger } = options;
+    if (outage === undefined) await store.#recoverAll();
+    outage
+      ?.then(() => store.#recoverAll())
+      .catch((error: unknown) =>
+        logger.error("could not recover the multipart uploads: restart the worker", { error }),
+      );
     return store;
+  }
+
+  async #recoverAll(): Promise<void> {
+    const { disk, directory, space } = this.#options;
+    await disk.makeDirectory(directory);
+    for (const id of await disk.list(directory)) await this.#recover(id);
+    await space.recover(this.#usedBytes);
+    if (this.#state === "closed") return;
+    this.#state = "open";
+    this.#sweepLater();
+  }
+
+  #requireRecovered(): void {
+    if (this.#state === "recovering")
+      throw new HeadpondError(
+        "unavailable",
+        `the drive of ${this.#options.directory} is out of service: try again, or use another worker`,
+      );
   }
 
   get usedBytes(): number {
@@ -204,10 +227,12 @@ export class UploadStore {
   }
 
   close(): void {
+    this.#state = "closed";
     this.#sweep?.clear();
   }
 
   #upload(id: string): Upload {
+    this.#requireRecovered();
     const upload = this.#uploads.get(id);
     if (upload === undefined) throw noSuchUpload();
     return upload;
@@ -216,6 +241,7 @@ export class UploadStore {
   /** `about.json` is written last, so recovery discards an upload that `fill` has not finished. */
   async #add(id: string, about: UploadAbout, fill: (upload: Upload) => Promise<void>): Promise<void> {
     const { disk, clock } = this.#options;
+    this.#requireRecovered();
     if (this.#arriving.has(id)) throw new HeadpondError("unavailable", "the upload is already being copied");
     const upload = newUpload(about, new Map(), clock.wallMs());
     this.#arriving.add(id);
