@@ -6,8 +6,10 @@ export const modelAnnotation = "headpond.dev/model";
 export const commitAnnotation = "headpond.dev/commit";
 /** The names that the commits belong to, so that an edited name never gets the commit of the former one. */
 const commitOfAnnotation = "headpond.dev/commit-of";
-/** On a pod: the names for which its template had no commit, and that the controller has decided. */
+/** On a pod: the names for which its template had no final commit, and that the controller has decided. */
 export const assignedAnnotation = "headpond.dev/assigned";
+/** By the controller, beside a template's commits: a pod must wait for its assignment, because its group may have others. */
+export const provisionalAnnotation = "headpond.dev/provisional";
 /** On a Deployment or StatefulSet: stands for `modelAnnotation` with the names of its inline volumes. */
 export const followLabel = "headpond.dev/follow";
 
@@ -27,6 +29,15 @@ export function annotatedCommit(annotations: Annotations | undefined, name: stri
   if (!annotatedNames(annotations).includes(name) && !assignedNames(annotations).includes(name)) return undefined;
   const names = listIn(annotations[commitOfAnnotation] ?? annotations[modelAnnotation]);
   return listIn(annotations[commitAnnotation])[names.indexOf(name)] || undefined;
+}
+
+/** Whether the controller may still give the pod another commit than its template has. */
+export function isProvisional(annotations: Annotations | undefined, name: string): boolean {
+  return (
+    annotations?.[provisionalAnnotation] !== undefined &&
+    annotatedNames(annotations).includes(name) &&
+    !assignedNames(annotations).includes(name)
+  );
 }
 
 /** Whether a controller of 0.10.0 or earlier wrote the commit. */

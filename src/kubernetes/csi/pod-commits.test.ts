@@ -61,6 +61,16 @@ test("a pod without a commit for its name waits, and says so once", async () => 
   assert.equal(await waiting, v2);
 });
 
+test("a provisional commit counts only once the controller has assigned the name", async () => {
+  const annotations = { model, commit: v2, provisional: "true" };
+  const { clock, commit } = start(annotations);
+  const waiting = commit();
+  await clock.advance(1000);
+  Object.assign(annotations, { commit: v1, assigned: model });
+  await clock.advance(5000);
+  assert.equal(await waiting, v1);
+});
+
 test("the label makes a pod wait, unless an operator has copied it to its child", async () => {
   const { metadata } = workloadOf("StatefulSet", {});
   const { stop, commit } = start({}, { owner: metadata });

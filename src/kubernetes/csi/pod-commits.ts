@@ -15,6 +15,7 @@ import {
   assignedNames,
   commitAnnotation,
   followLabel,
+  isProvisional,
   modelAnnotation,
 } from "../model-annotations.ts";
 import type { PodEvents, PodReference } from "../pod-events.ts";
@@ -100,7 +101,8 @@ export class PodCommits {
         `the annotation ${commitAnnotation} has no whole commit id for ${spec.model}: ${remedy}`,
       );
     }
-    if (commit !== undefined || assignedNames(annotations).includes(spec.model)) return commit;
+    const isFinal = commit !== undefined && !isProvisional(annotations, spec.model);
+    if (isFinal || assignedNames(annotations).includes(spec.model)) return commit;
     const isAnnotated = annotatedNames(annotations).includes(spec.model);
     if (!isAnnotated && !(await this.#followsByLabel(api, pod, spec.model))) return undefined;
     const cause = isAnnotated ? `the annotation ${modelAnnotation}` : `its workload's label ${followLabel}`;

@@ -5,7 +5,7 @@ import { annotatedNames, commitAnnotation, followLabel, modelAnnotation } from "
 import { commitAt } from "./markers.ts";
 import { isBuiltIn, kindName } from "./objects.ts";
 import { type NamePlan, planLimits, retryAnnotation } from "./plan.ts";
-import { commitOf, leasesOf, type Mounts, ranksOf, volumesOfModel } from "./ranks.ts";
+import { commitOf, isContradicted, leasesOf, type Mounts, ranksOf, volumesOfModel } from "./ranks.ts";
 import { followedMarkers, followsByLabel, hasLabel, type Member, type Workload } from "./workloads.ts";
 
 export type Finding = Omit<WorkloadFinding, "workload">;
@@ -63,7 +63,7 @@ export function frozenFinding(name: string, commit: string): Finding {
 
 /** A pod whose lease contradicts its commit. Only a replacement repairs that. */
 export function checkMounted({ name, ranks }: NamePlan): Finding[] {
-  const wrong = ranks.find(({ declared, mounted = declared }) => declared !== undefined && mounted !== declared);
+  const wrong = ranks.find(isContradicted);
   if (wrong === undefined) return [];
   const message = `pod ${wrong.member.name} has mounted commit ${short(wrong.mounted)} of ${name} instead of ${short(wrong.declared)}`;
   return [{ code: "workload-versions", message, remedy: "Delete that pod." }];

@@ -48,6 +48,72 @@ test("housekeeping in the store replaces no pod, also in a group that has mounte
   assert.deepEqual(world.templateCommits.filter(Boolean), [versionCommit(3)]);
 });
 
+test("equivalent commits stay one version after the alias has left them", async () => {
+  for (const annotation of [prod, undefined]) {
+    const world = new FollowingWorld();
+    const template = templateOf(annotation);
+    const stack = world.add("Stack", { template });
+    const pods = [1, 2].map(() => world.createPod(stack, template, "g"));
+    await world.pass();
+    for (const [index, pod] of pods.entries()) world.start(pod, index + 1);
+    world.equivalents = [v1, v2];
+    world.versions.set(prod, 3);
+    world.restart();
+    assert.equal(await world.findings(), "");
+  }
+});
+
+test("a labelled pod with two aliases of one model is replaced unless its leases prove both versions", async () => {
+  const names = [prod, "acme/chat@canary"];
+  const cases = [
+    { mounted: [1, 7], now: [2, 7] },
+    { mounted: [1, 7], now: [7, 7] },
+    { mounted: [1, 7], now: [7, 1] },
+    { mounted: [1, 1], now: [2, 1] },
+    { mounted: [1, 1], now: [1, 1] },
+  ];
+  for (const { mounted, now } of cases) {
+    const world = new FollowingWorld();
+    const lead = (versions: number[]) => names.map((name, index) => world.versions.set(name, versions[index] ?? 0));
+    const template = templateOf(undefined, names);
+    const deployment = world.add("Deployment", { template }, { labels });
+    lead(mounted);
+    world.start(world.createPod(deployment, template));
+    lead(now);
+    assert.equal(await world.findings(), "");
+    const isRight = mounted[0] === now[0];
+    assert.equal(world.report.rows.find(({ alias }) => alias === "prod")?.readyPods, Number(isRight), `${now}`);
+    assert.equal(world.templateCommits.some(Boolean), !isRight);
+    world.pods = [];
+    const next = world.createPod(deployment, template);
+    await world.pass();
+    assert.deepEqual([world.reads(world.start(next)), await world.findings()], [now, ""]);
+    assert.deepEqual(
+      world.report.rows.map(({ state }) => state),
+      ["available", "available"],
+    );
+  }
+});
+
+test("a head that is recreated alone gets the version of its workers, and a new group that of its template", async () => {
+  const world = new FollowingWorld();
+  const [head, worker] = [templateOf(prod), templateOf(prod)];
+  const stack = world.add("Stack", { head, workers: [worker] });
+  const create = async (...templates: (typeof head)[]) => {
+    for (const template of templates) world.start(world.createPod(stack, template, "g"));
+    await world.pass();
+    return world.pods.flatMap((pod) => world.reads(world.start(pod)));
+  };
+  await create(head, worker);
+  world.versions.set(prod, 2);
+  await world.pass();
+  world.pods.shift();
+  assert.deepEqual(await create(head), [1, 1]);
+  assert.partialDeepStrictEqual(world.report.rows, [{ commit: v2, otherPods: 2 }]);
+  world.pods = [];
+  assert.deepEqual(await create(worker, head), [2, 2]);
+});
+
 test("a workload whose label was removed under 0.10.0 stays on its commit, and is reported", async () => {
   const world = new FollowingWorld();
   const template = templateOf(prod, []);

@@ -11,6 +11,7 @@ import { type PendingPod, podLimits, type WorkloadFinding } from "../../base/sta
 import type { HeadpondClient } from "../../client/connect.ts";
 import { checkFollowingOff, checkGroup, type Finding, fixedCommits, frozenFinding, suspectGroups } from "./findings.ts";
 import { WorkloadNames } from "./names.ts";
+import { leasesOf } from "./ranks.ts";
 import { Records } from "./records.ts";
 import { followWorkload, type StepContext, type StepResult, type WorkloadWriter } from "./workload-step.ts";
 import { type ClusterObjects, type Workload, workloadsOf } from "./workloads.ts";
@@ -145,7 +146,10 @@ export class WorkloadFollower {
     if (access === undefined) return;
     for (const { workload, members } of suspectGroups(workloads, mounts)) {
       const mounted = [...new Set(members.flatMap(({ volumes }) => volumes.map(({ name }) => name)))];
-      await Promise.all(mounted.map((name) => names.examine(name)));
+      await Promise.all([
+        names.locate(mounted),
+        names.findEquivalents(members.flatMap((each) => leasesOf(each, mounts))),
+      ]);
       found.push(
         ...mounted.flatMap((name) => checkGroup(members, name, mounts)).map((finding) => ({ workload, finding })),
       );

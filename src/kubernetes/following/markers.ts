@@ -11,6 +11,7 @@ import {
   commitAnnotation,
   commitAnnotations,
   modelAnnotation,
+  provisionalAnnotation,
 } from "../model-annotations.ts";
 
 export const driverName = "csi.headpond.dev";
@@ -87,11 +88,21 @@ export function commitAt({ type, values }: Marker, name: string): string | undef
 }
 
 /** An undefined commit is removed. Other names keep theirs. */
-export function commitOperations(marker: Marker, commits: ReadonlyMap<string, string | undefined>): Operation[] {
+export function commitOperations(
+  marker: Marker,
+  commits: ReadonlyMap<string, string | undefined>,
+  areProvisional: boolean,
+): Operation[] {
   const { type, pointer, names, values } = marker;
   const commitOf = (name: string) => (commits.has(name) ? commits.get(name) : commitAt(marker, name));
   if (names.every((name) => commitOf(name) === commitAt(marker, name))) return [];
-  if (type !== "volume") return mapOperations(pointer, values, commitAnnotations(names, commitOf));
+  if (type !== "volume") {
+    const provisional = areProvisional && names.some(commitOf) ? "true" : undefined;
+    return mapOperations(pointer, values, {
+      ...commitAnnotations(names, commitOf),
+      [provisionalAnnotation]: provisional,
+    });
+  }
   const commit = commitOf(names[0] ?? "");
   return mapOperations(pointer, values, { commit, commitOf: commit && names[0] });
 }

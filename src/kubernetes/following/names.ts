@@ -59,9 +59,11 @@ export class WorkloadNames {
     await Promise.allSettled(Array.from(new Set(names), (name) => this.#resolve(name, true)));
   }
 
-  /** Like `locate`, and adds to `originals`, which an offline lookup of an alias does not. */
-  async examine(name: string): Promise<void> {
-    if (await this.isAlias(name)) await this.#resolve(name, false).catch(() => {});
+  /** Adds to `originals`, also for versions that their names have left. Never rejects. */
+  async findEquivalents(leases: readonly Pick<LeaseStatus, "path" | "commit">[]): Promise<void> {
+    // A snapshot of the Hub has none.
+    const own = leases.filter(({ path, commit }) => !path.endsWith(`/${commit}`));
+    await Promise.all(own.map(({ path, commit }) => this.#commitAt(path, commit)));
   }
 
   /** Whether a rollout can move the name. False if that is unknown. */
@@ -136,7 +138,10 @@ export class WorkloadNames {
     const { client, signal } = this.#inputs;
     return getOrCreate(this.#commits, `${revision} ${path}`, () =>
       client.revision(path, revision, { signal, timeoutMs: resolveMs }).then(
-        ({ commit }) => commit,
+        ({ commit, equivalents }) => {
+          this.#noteEquivalents(equivalents);
+          return commit;
+        },
         () => undefined,
       ),
     );
@@ -148,9 +153,12 @@ export class WorkloadNames {
       if (access === undefined) throw new HeadpondError("unavailable", "no master responds");
       const resolved = await client.resolveModel(name, { offline, signal, timeoutMs: resolveMs });
       this.directories.set(name, resolved.repository ?? resolved.path.replace(/@[^/]*$/, ""));
-      const { equivalents = [] } = resolved;
-      for (const commit of equivalents) this.originals.set(commit, equivalents[0] ?? commit);
+      this.#noteEquivalents(resolved.equivalents);
       return resolved;
     });
+  }
+
+  #noteEquivalents(equivalents: readonly string[] = []): void {
+    for (const commit of equivalents) this.originals.set(commit, equivalents[0] ?? commit);
   }
 }

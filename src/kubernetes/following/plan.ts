@@ -11,7 +11,7 @@ import type { WorkloadRecord } from "../../base/models/workload-record.ts";
 import { annotatedCommit, assignedAnnotation, assignedNames, commitAnnotations } from "../model-annotations.ts";
 import { commitAt, commitOperations, type Marker, mapOperations, type Operation } from "./markers.ts";
 import type { Target } from "./names.ts";
-import { controllerOf } from "./objects.ts";
+import { controllerOf, type Owner } from "./objects.ts";
 import { hasStarted, timeOf } from "./pod-health.ts";
 import { commitOf, type Mounts, originalOf, type Rank, ranksOf } from "./ranks.ts";
 import { followedMarkers, type Member, type Workload } from "./workloads.ts";
@@ -95,7 +95,10 @@ function planName(facts: PlanFacts, markers: readonly Marker[], name: string, pr
   const inVolumes = markers.some(({ type }) => type === "volume")
     ? []
     : ranks.flatMap(({ member }) => member.volumes.find((volume) => volume.name === name)?.commit ?? []);
-  const needsCommit = workload.owner.readsCommit || [base, ...unpinned, ...inVolumes].some((each) => each !== commit);
+  const needsCommit =
+    workload.owner.readsCommit ||
+    ranks.some(({ isAmbiguous }) => isAmbiguous) ||
+    [base, ...unpinned, ...inVolumes].some((each) => each !== commit);
   const isStale = commit !== undefined && written.some((each) => (each === undefined ? needsCommit : each !== commit));
   return { name, target, ranks, written, base, isStale };
 }
@@ -120,9 +123,11 @@ function planTemplate(
   const count = before?.commits === commits ? before.count : before?.isStopped ? planLimits.patchesMax - 1 : 0;
   if (before !== undefined && count >= planLimits.patchesMax)
     return { operations: [], patched: { ...before, isStopped: true } };
+  // Such a template can change while the other ranks of its pod's group stay, as when a Ray head is recreated alone.
+  const areProvisional = !owner.readsCommit && names.some(({ name }) => hasListedTemplates(owner, name));
   const operationsFor = (isRemoved: boolean): Operation[] => {
     const wanted = new Map(names.map(({ name, target }) => [name, isRemoved ? undefined : target.commit]));
-    return markers.flatMap((marker) => commitOperations(marker, wanted));
+    return markers.flatMap((marker) => commitOperations(marker, wanted, areProvisional));
   };
   const removals = !owner.readsCommit && names.every(isBackAtBase) ? operationsFor(true) : [];
   const operations = removals.length > 0 ? removals : operationsFor(false);
@@ -132,7 +137,11 @@ function planTemplate(
 /** The first rollout was rolled back. Without a commit, the template is again that of the pods that still serve. */
 function isBackAtBase({ base, target, ranks }: NamePlan): boolean {
   const unpinned = unpinnedCommits(ranks);
-  return unpinned.length > 0 && [base, ...unpinned].every((each) => each === target.commit);
+  return (
+    unpinned.length > 0 &&
+    !ranks.some(({ isAmbiguous }) => isAmbiguous) &&
+    [base, ...unpinned].every((each) => each === target.commit)
+  );
 }
 
 /** Those of the groups that come from a revision without a commit. */
@@ -181,7 +190,11 @@ function choose({ workload, nowMs }: PlanFacts, plan: NamePlan, { group, pod }: 
   const { name, target, ranks, written, base } = plan;
   const commitAmong = (isPeer: (other: Member) => boolean): string | undefined => {
     const peers = ranks.filter(({ member }) => isPeer(member));
-    return peers.find(({ mounted }) => mounted)?.mounted ?? peers.find(({ declared }) => declared)?.declared;
+    return (
+      peers.find(({ mounted }) => mounted)?.mounted ??
+      peers.find(({ declared }) => declared)?.declared ??
+      peers.find(({ proposed }) => proposed)?.proposed
+    );
   };
   const ofGroup = commitAmong((other) => other.group === group);
   if (ofGroup !== undefined) return ofGroup;
@@ -193,9 +206,10 @@ function choose({ workload, nowMs }: PlanFacts, plan: NamePlan, { group, pod }: 
   // Nothing rolls such pods, so those that an owner starts afresh get the present version.
   if (base === undefined || isStopped)
     return commitAmong((other) => controllerOf(other.pod)?.uid === controllerOf(pod)?.uid) ?? target.commit;
-  const hasListedTemplates = workload.owner.markers.some(
-    ({ type, names }) => type === "listed" && names.includes(name),
-  );
-  if (!hasListedTemplates || written[0] === undefined) return base;
+  if (!hasListedTemplates(workload.owner, name) || written[0] === undefined) return base;
   return nowMs - timeOf(pod.metadata?.creationTimestamp) >= planLimits.headMs ? written[0] : undefined;
+}
+
+function hasListedTemplates({ markers }: Owner, name: string): boolean {
+  return markers.some(({ type, names }) => type === "listed" && names.includes(name));
 }

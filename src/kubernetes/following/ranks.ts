@@ -2,8 +2,8 @@
 
 import type { LeaseStatus } from "../../base/models/leases.ts";
 import { podHolderPrefix } from "../../base/status/pods.ts";
-import { annotatedCommit, assignedNames } from "../model-annotations.ts";
-import { timeOf } from "./pod-health.ts";
+import { annotatedCommit, assignedNames, isProvisional, provisionalAnnotation } from "../model-annotations.ts";
+import { hasStarted, timeOf } from "./pod-health.ts";
 import { type Member, uses } from "./workloads.ts";
 
 export type Mounts = {
@@ -22,10 +22,14 @@ export type Rank = {
   readonly member: Member;
   /** From its annotations, or else from its volume's attributes. */
   readonly declared: string | undefined;
-  /** `declared` came with its template. */
+  /** From its template, while it waits for the controller's choice. */
+  readonly proposed: string | undefined;
+  /** Its template had a commit. */
   readonly isPinned: boolean;
   /** Unknown before the load has ended, and while its worker is not attached. */
   readonly mounted: string | undefined;
+  /** It started without a commit, and its leases do not show which of them is this name's. Only a new pod settles that. */
+  readonly isAmbiguous: boolean;
 };
 
 /** `target` is what the name means now. It stands for all commits that are equivalent to it. */
@@ -36,11 +40,19 @@ export function ranksOf(members: readonly Member[], name: string, mounts: Mounts
     .filter((member) => uses(member, name))
     .map((member) => {
       const { annotations } = member.pod.metadata ?? {};
-      const declared =
-        annotatedCommit(annotations, name) ?? member.volumes.find((volume) => volume.name === name)?.commit;
-      const isPinned = declared !== undefined && !assignedNames(annotations).includes(name);
-      const mounted = mountedCommit(member, name, declared ?? target, mounts);
-      return { member, declared: standard(declared), isPinned, mounted: standard(mounted) };
+      const given = annotatedCommit(annotations, name) ?? member.volumes.find((volume) => volume.name === name)?.commit;
+      const [declared, proposed] = isProvisional(annotations, name) ? [undefined, standard(given)] : [standard(given)];
+      const isPinned =
+        given !== undefined &&
+        (annotations?.[provisionalAnnotation] !== undefined || !assignedNames(annotations).includes(name));
+      const leases = leasesOf(member, mounts).map(({ path, commit }) => {
+        const key = `${name} ${commit}`;
+        return { path, commit: standard(mounts.leasedCommits.has(key) ? mounts.leasedCommits.get(key) : commit) };
+      });
+      const possible = new Set(possibleCommits(member, name, { leases, declared, target }, mounts));
+      const [mounted] = possible.size === 1 ? possible : [];
+      const isAmbiguous = given === undefined && possible.size > 1 && !possible.has(undefined);
+      return { member, declared, proposed, isPinned, mounted, isAmbiguous };
     });
 }
 
@@ -50,6 +62,10 @@ export function originalOf(commit: string | undefined, { originals }: Mounts): s
 
 export function commitOf({ mounted, declared }: Rank): string | undefined {
   return mounted ?? declared;
+}
+
+export function isContradicted({ declared, mounted = declared }: Rank): boolean {
+  return declared !== undefined && mounted !== declared;
 }
 
 export function leasesOf({ name, pod }: Member, { leases }: Pick<Mounts, "leases">) {
@@ -65,19 +81,27 @@ export function volumesOfModel({ volumes }: Member, name: string, { directories 
   return names.filter((each) => each === name || isVersionOf(directories.get(each), directories.get(name)));
 }
 
-/** A lease does not name its volume, and the pod's mirror acquires further ones. In doubt, the commit is unknown. */
-function mountedCommit(member: Member, name: string, expected: string | undefined, mounts: Mounts) {
-  const leases = leasesOf(member, mounts).map(({ path, commit }) => {
-    const key = `${name} ${commit}`;
-    return { path, commit: mounts.leasedCommits.has(key) ? mounts.leasedCommits.get(key) : commit };
-  });
+type Evidence = {
+  readonly leases: readonly { readonly path: string; readonly commit: string | undefined }[];
+  readonly declared: string | undefined;
+  readonly target: string | undefined;
+};
+
+/** A lease does not name its volume, and the pod's mirror acquires further ones. Empty while leases are missing. */
+function possibleCommits(member: Member, name: string, { leases, declared, target }: Evidence, mounts: Mounts) {
   const volumes = volumesOfModel(member, name, mounts);
-  if (volumes.length === 0) return undefined;
-  const first = leases.find(({ path }) => isVersionOf(path, mounts.directories.get(name)));
-  if (volumes.length === 1 && first !== undefined) return first.commit;
-  if (leases.some(({ commit }) => commit === expected)) return expected;
-  // An alias can lead into another directory.
-  return member.volumes.length === 1 && member.volumes[0]?.isEager === true ? leases[0]?.commit : undefined;
+  if (volumes.length === 0) return [];
+  const ofModel = leases.filter(({ path }) => isVersionOf(path, mounts.directories.get(name)));
+  if (volumes.length === 1 && ofModel.length > 0) return [ofModel[0]?.commit];
+  // Another alias of the model may have led to the target.
+  const expected = declared ?? (volumes.length === 1 ? target : undefined);
+  if (expected !== undefined && leases.some(({ commit }) => commit === expected)) return [expected];
+  const hasAll = member.volumes.length === 1 || hasStarted(member.pod);
+  if (hasAll && ofModel.length >= volumes.length) return ofModel.map(({ commit }) => commit);
+  // An alias can lead into another directory. Volumes are leased before the pod can use its mirror.
+  const eager = member.volumes.filter(({ isEager }) => isEager);
+  if (!hasAll || leases.length < eager.length || eager.length < member.volumes.length) return [];
+  return leases.slice(0, eager.length).map(({ commit }) => commit);
 }
 
 function isVersionOf(path: string | undefined, directory: string | undefined): boolean {

@@ -30,7 +30,7 @@ import {
   judgeWorkload,
   progressAnnotation,
 } from "./progress.ts";
-import { commitOf, leasesOf, type Mounts, ranksOf } from "./ranks.ts";
+import { commitOf, isContradicted, leasesOf, type Mounts, ranksOf } from "./ranks.ts";
 import type { Records } from "./records.ts";
 import { followedMarkers, followsByLabel, lacksEngines, membersUsing, replicasOf, type Workload } from "./workloads.ts";
 
@@ -80,6 +80,9 @@ export async function followWorkload(workload: Workload, context: StepContext): 
   const targets = await resolveNames(workload, context.names);
   const leases = [...workload.members, ...workload.leaving].flatMap((member) => leasesOf(member, mounts));
   for (const name of targets.keys()) await context.names.translate(name, leases);
+  for (const [name, { commit }] of targets)
+    for (const { member } of ranksOf(workload.members, name, mounts, commit).filter(isContradicted))
+      await context.names.findEquivalents(leasesOf(member, mounts));
   const outage = [...targets.values()].find(({ error }) => error?.retryable)?.error;
   if (outage !== undefined) failed(outage);
   const stored = records.get(workload.name);
@@ -225,7 +228,9 @@ function followedAliases(
       // No rollout replaces such a pod, which says nothing about the version.
       const [wrong] = checkMounted({ ...first, ranks: first.ranks.filter(({ declared }) => declared === commit) });
       const commits = new Map(
-        spellings.flatMap(({ ranks, base }) => ranks.map((rank) => [rank.member, commitOf(rank) ?? base] as const)),
+        spellings.flatMap(({ ranks, base }) =>
+          ranks.map((rank) => [rank.member, rank.isAmbiguous ? undefined : (commitOf(rank) ?? base)] as const),
+        ),
       );
       const all = spellings.map(({ name }) => name);
       const replicas = replicasOf(workload, all);

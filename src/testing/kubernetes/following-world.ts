@@ -2,6 +2,7 @@
 
 import type { V1Pod, V1PodTemplateSpec } from "@kubernetes/client-node";
 import { HeadpondError } from "../../base/errors.ts";
+import { commitPattern } from "../../base/models/name.ts";
 import type { WorkloadRecord, WorkloadRecordChanges } from "../../base/models/workload-record.ts";
 import type { WorkloadReport } from "../../base/models/workload-report.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
@@ -10,7 +11,7 @@ import { Metrics } from "../../io/metrics.ts";
 import { followerLimits, WorkloadFollower } from "../../kubernetes/following/follower.ts";
 import { modelVolume } from "../../kubernetes/following/markers.ts";
 import { FollowingMetrics } from "../../kubernetes/following/metrics.ts";
-import { annotatedCommit, annotatedNames, assignedNames } from "../../kubernetes/model-annotations.ts";
+import { annotatedCommit, annotatedNames, assignedNames, isProvisional } from "../../kubernetes/model-annotations.ts";
 import { ManualClock } from "../memory/manual-clock.ts";
 import { MemoryWorkloads } from "./memory-workloads.ts";
 import { type Manifest, ownedBy, podOf, podSpecOf } from "./workload-objects.ts";
@@ -76,6 +77,7 @@ export class FollowingWorld extends MemoryWorkloads {
     const { annotations } = pod.metadata ?? {};
     const volumes = (pod.spec?.volumes ?? []).flatMap(({ csi }) => modelVolume(csi) ?? []);
     const mounts = volumes.flatMap(({ name, commit: own }) => {
+      if (version === undefined && isProvisional(annotations, name)) return [];
       const waits = annotatedNames(annotations).includes(name) && !assignedNames(annotations).includes(name);
       const { repository, commit: present } = this.#resolve(name);
       const commit =
@@ -112,9 +114,8 @@ export class FollowingWorld extends MemoryWorkloads {
       .join("\n");
   }
 
-  #resolve(name: string) {
+  #resolve(name: string, commit = versionCommit(this.versions.get(name) ?? 1)) {
     const [model, revision] = name.split("@");
-    const commit = versionCommit(this.versions.get(name) ?? 1);
     const same = this.equivalents.includes(commit) && { equivalents: this.equivalents };
     return {
       ...same,
@@ -129,10 +130,10 @@ export class FollowingWorld extends MemoryWorkloads {
 
   #newFollower(followsAliases: boolean): WorkloadFollower {
     const served =
-      <Request>(answer: (request: Request) => unknown) =>
-      async (request: Request) => {
+      <Request extends unknown[]>(answer: (...request: Request) => unknown) =>
+      async (...request: Request) => {
         if (this.areMastersDown) throw new HeadpondError("unavailable", "no master responds");
-        return answer(request);
+        return answer(...request);
       };
     const leasesOf = (pod: V1Pod) =>
       this.#mounts.get(pod)?.map((mount) => ({ ...mount, worker: "node", holder: `pod team/${pod.metadata?.name}` })) ??
@@ -141,7 +142,9 @@ export class FollowingWorld extends MemoryWorkloads {
       permissions: { state: served(() => ({ isOn: false, grants: [] })) },
       leases: { list: served(() => this.pods.flatMap(leasesOf)) },
       resolveModel: served((name: string) => this.#resolve(name)),
-      revision: served(() => this.#resolve(prod)),
+      revision: served((_path: string, revision: string) =>
+        this.#resolve(prod, commitPattern.test(revision) ? revision : undefined),
+      ),
       reportWorkloads: served((report: WorkloadReport) => (this.report = report)),
       workloadRecords: served(() => [...this.#records.values()]),
       changeWorkloadRecords: served(({ set, remove }: WorkloadRecordChanges) => {
