@@ -5,6 +5,8 @@ import { test } from "node:test";
 import type { Policy } from "../../base/models/policies.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { eventually, FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
+import type { Decision } from "../rollout/decisions.ts";
+import { PolicyDecider } from "./policy-decider.ts";
 
 const { methods } = masterService;
 
@@ -65,6 +67,40 @@ test("replaced versions with a pin or a replica target are not freed", () =>
     await eventually("v3 is freed", () => !heldBy(worker).has("/m/chat/v3"));
     assert.deepEqual([...heldBy(worker)].sort(), ["/m/chat/v1", "/m/chat/v2", "/m/chat/v4", "/m/chat/v5"]);
   }));
+
+for (const step of ["decide", "verdicts"] as const) {
+  test(`a version that gets an alias during the step "${step}" of the pass that would free it stays`, (t) =>
+    withPolicies(async (master, worker) => {
+      const v1 = "/m/chat/v1";
+      const setAlias = (name: string, target: string) =>
+        master.client.call(methods.setAlias, { path: `/m/chat@${name}`, target, check: false });
+      const original = PolicyDecider.prototype[step] as (...args: unknown[]) => Promise<unknown>;
+      let rounds = 0;
+      t.mock.method(PolicyDecider.prototype, step, async function (this: PolicyDecider, ...args: unknown[]) {
+        const result = await original.apply(this, args);
+        const [first, options] = args as [{ loads?: { decisions: Decision[] } }, { isBinding?: boolean } | undefined];
+        const decisions = options?.isBinding === true ? (result as Decision[]) : (first.loads?.decisions ?? []);
+        if (!decisions.some(({ leaving }) => leaving.some(({ path }) => path === v1))) return result;
+        // After three rounds, a pass concludes with one more decision.
+        const isLast = ++rounds === (step === "decide" ? 4 : 1);
+        await setAlias(`r${rounds}`, isLast ? v1 : "/m/chat/v3");
+        return result;
+      });
+      const policy = { match: ["/m/chat"], to: "all", alias: "prod" };
+      await set(master, "chat", policy);
+      for (const version of ["v1", "v2", "v3"]) {
+        publish(master, `chat/${version}`);
+        await leadsTo(master, "/m/chat@prod", `/m/chat/${version}`);
+      }
+      const { mock } = t.mock.method(worker.held, "delete");
+      const weights = [...worker.held].find(([, { file }]) => file.path === `${v1}/model.safetensors`) ?? assert.fail();
+      await set(master, "chat", { ...policy, freeAfterMs: 0 });
+      await leadsTo(master, `/m/chat@r${step === "decide" ? 4 : 1}`, v1);
+      publish(master, "chat/v4");
+      await eventually("v2 is freed", () => !heldBy(worker).has("/m/chat/v2"));
+      assert.ok(!mock.calls.some((call) => call.arguments[0] === weights[0]), "v1 was freed");
+    }));
+}
 
 test("an old version that a client loads again is not freed at once", () =>
   withPolicies(async (master, worker) => {
