@@ -1,4 +1,4 @@
-/** Routes each RPC method of the master to its service, and marks the methods that need the leader. */
+/** Routes each RPC method of the master to its service, and marks the methods that need the leader (leader/fence.ts). */
 
 import { HeadpondError } from "../base/errors.ts";
 import { normalizeSelection } from "../base/models/selection.ts";
@@ -13,6 +13,7 @@ import type { AccessService } from "./auth/access-service.ts";
 import type { FollowService } from "./follow/follow-service.ts";
 import type { HookService } from "./hooks/hook-service.ts";
 import type { Jobs } from "./jobs/jobs.ts";
+import { fenceOf } from "./leader/fence.ts";
 import type { Leadership } from "./leader/leadership.ts";
 import type { StagedWriteService } from "./leader/staged-writes.ts";
 import type { WorkerOrders } from "./leader/worker-orders.ts";
@@ -110,25 +111,15 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
   const { leadership, changes, reads, data, mounts, sessions, jobs, replication, models, events, orders, workers } =
     services;
   const { status, backups, members, lists, access, secrets, hooks, quotas } = services;
-  /** Leader only. Other masters throw `not-leader`, or `overloaded` while they are taking over. */
-  const leader =
-    <Request, Answer>(handler: (request: Request, context: RequestContext) => Answer) =>
-    (request: Request, context: RequestContext): Answer => {
-      leadership.requireLeader();
-      return handler(request, context);
-    };
-  /** For state in the leader's memory. The barrier keeps a deposed leader from serving its outdated copy. */
-  const current = <Request, Answer>(handler: (request: Request, context: RequestContext) => Answer) =>
-    leader(async (request: Request, context): Promise<Awaited<Answer>> => {
-      await leadership.barrier({});
-      return await leader(handler)(request, context);
-    });
+  const { read, stream, change } = fenceOf(leadership);
   /** For responses that depend on the workers' reports, which a new leader may still be waiting for. */
-  const settled = <Request, Answer>(handler: (request: Request, context: RequestContext) => Answer) =>
-    leader(async (request: Request, context): Promise<Awaited<Answer>> => {
+  const settled =
+    <Request, Answer>(handler: (request: Request, context: RequestContext) => Answer) =>
+    async (request: Request, context: RequestContext): Promise<Awaited<Answer>> => {
+      leadership.requireLeader();
       await orders.requireSettled();
-      return await current(handler)(request, context);
-    });
+      return await read(handler)(request, context);
+    };
   const charged = <Request>(request: Request, context: RequestContext) => ({
     ...request,
     team: quotas.teamOf(context),
@@ -141,69 +132,72 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     return services.diagnostics;
   };
   return {
-    openSession: leader((request) => sessions.openSession(request)),
-    keepSession: leader((request) => sessions.keepSession(request)),
-    closeSession: leader((request) => sessions.closeSession(request)),
+    openSession: change((request) => sessions.openSession(request)),
+    keepSession: change((request) => sessions.keepSession(request)),
+    closeSession: change(
+      (request) => sessions.closeSession(request),
+      (_, { background }) => background === true,
+    ),
 
-    create: leader((request, context) => changes.create(request, context)),
-    complete: leader((request) => changes.complete(request)),
-    abandon: leader((request) => changes.abandon(request)),
-    beginWrite: leader((request, context) => services.writes.begin(request, context)),
-    renewWrite: leader((request) => services.writes.renew(request)),
-    copyWrite: leader((request, context) => services.storeCopies.copy(request, context)),
-    storedObject: leader((request, context) => services.storeCopies.describe(request, context)),
-    commitWrite: leader((request, context) => services.writes.commit(request, context)),
-    abortWrite: leader((request) => services.writes.abort(request)),
-    mkdir: leader((request, context) => changes.mkdir(request, context)),
-    symlink: leader((request, context) => changes.symlink(request, context)),
-    remove: leader((request, context) => changes.remove(request, context)),
-    rename: leader((request, context) => changes.rename(request, context)),
-    setAttributes: leader((request) => changes.setAttributes(request)),
-    pin: leader((request, context) => quotas.pin(request, context, () => changes.pin(request))),
-    ttl: leader((request) => changes.ttl(request)),
-    replicas: leader((request) => changes.replicas(request)),
-    mount: leader((request, context) => mounts.mount(request, context)),
-    unmount: leader((request) => mounts.unmount(request)),
-    checkChain: leader((request, context) => mounts.checkChain(request, context)),
+    create: change((request, context) => changes.create(request, context)),
+    complete: change((request) => changes.complete(request)),
+    abandon: change((request) => changes.abandon(request)),
+    beginWrite: change((request, context) => services.writes.begin(request, context)),
+    renewWrite: read((request) => services.writes.renew(request)),
+    copyWrite: read((request, context) => services.storeCopies.copy(request, context)),
+    storedObject: read((request, context) => services.storeCopies.describe(request, context)),
+    commitWrite: change((request, context) => services.writes.commit(request, context)),
+    abortWrite: change((request) => services.writes.abort(request)),
+    mkdir: change((request, context) => changes.mkdir(request, context)),
+    symlink: change((request, context) => changes.symlink(request, context)),
+    remove: change((request, context) => changes.remove(request, context)),
+    rename: change((request, context) => changes.rename(request, context)),
+    setAttributes: change((request) => changes.setAttributes(request)),
+    pin: change((request, context) => quotas.pin(request, context, () => changes.pin(request))),
+    ttl: change((request) => changes.ttl(request)),
+    replicas: change((request) => changes.replicas(request)),
+    mount: change((request, context) => mounts.mount(request, context)),
+    unmount: change((request) => mounts.unmount(request)),
+    checkChain: read((request, context) => mounts.checkChain(request, context)),
 
     // Under a mount, only the leader serves reads that need a lookup in the under store.
     stat: (request) => reads.stat(request),
     list: (request, context) => reads.list(request, context),
     mounts: (request) => reads.mounts(request),
     watch: (request, context) => events.watch(parsePath(request.path), request.fromIndex, context.signal),
-    sync: leader((request, context) => syncNamespace(leadership, request, context)),
+    sync: stream((request, context) => syncNamespace(leadership, request, context)),
 
     open: (request) => data.open(request),
-    readLeaseRecalls: leader((request, context) => services.readLeases.attach(request.replaces, context.signal)),
+    readLeaseRecalls: stream((request, context) => services.readLeases.attach(request.replaces, context.signal)),
     releaseReadLeases: ({ holder, sequence }) => {
       services.readLeases.release(holder, sequence);
       return {};
     },
     describe: async (request, context) =>
       services.sites.router.withRoute(await data.describe(request, context.peer), context),
-    manifestEntries: leader((request) => data.manifestEntries(request)),
-    checkManifest: current((request, context) => data.checkManifest(request, context)),
+    manifestEntries: read((request) => data.manifestEntries(request)),
+    checkManifest: read((request, context) => data.checkManifest(request, context)),
     holders: (request) => data.holders(request),
     location: (request) => data.location(request),
     workers: (request) => data.workers(request),
     // The leader caches the store's responses for all workers.
-    authorize: leader((request, context) => mounts.authorize(request, context)),
-    confirm: leader((request, context) => mounts.confirm(request, context)),
-    signpost: leader((request, context) => mounts.signpost(request, context)),
+    authorize: read((request, context) => mounts.authorize(request, context)),
+    confirm: read((request, context) => mounts.confirm(request, context)),
+    signpost: read((request, context) => mounts.signpost(request, context)),
     // Scans under stores and journals the result.
-    revision: leader((request, context) => data.revision(request, context)),
+    revision: read((request, context) => data.revision(request, context)),
 
-    estimate: leader((request, context) => jobs.estimate(charged(request, context), context.signal)),
-    planLoad: leader((request, context) => jobs.plan(charged(request, context), context.signal)),
-    load: leader((request, context) => jobs.load(charged(request, context), context.signal)),
+    estimate: read((request, context) => jobs.estimate(charged(request, context), context.signal)),
+    planLoad: read((request, context) => jobs.plan(charged(request, context), context.signal)),
+    load: change((request, context) => jobs.load(charged(request, context), context.signal)),
     free: settled((request, context) => data.free(request, context.signal)),
-    jobs: current((request) => ({ jobs: jobs.list(request.limit ?? jobsListedDefault) })),
-    job: current((request) => jobs.status(request.id)),
-    watchJob: leader((request, context) =>
+    jobs: read((request) => ({ jobs: jobs.list(request.limit ?? jobsListedDefault) })),
+    job: read((request) => jobs.status(request.id)),
+    watchJob: stream((request, context) =>
       jobs.watch(request.id, request.intervalMs ?? watchIntervalMsDefault, context.signal),
     ),
-    cancelJob: current((request) => jobs.cancel(request.id)),
-    retryJob: leader((request, context) =>
+    cancelJob: read((request) => jobs.cancel(request.id)),
+    retryJob: change((request, context) =>
       jobs.retry(request.id, context.signal, {
         team: quotas.teamOf(context),
         mayRead: (path) => access.mayRead(context, path),
@@ -212,7 +206,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     drain: settled((request) =>
       request.cancel === true ? replication.undrain(request.worker) : replication.drain(request.worker),
     ),
-    forgetWorker: leader(async ({ worker }) => {
+    forgetWorker: change(async ({ worker }) => {
       const wasListed = await services.forgotten.add(worker);
       return { wasKnown: (await services.uses.forgetWorker(worker)) || wasListed };
     }),
@@ -237,59 +231,69 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     },
     activity: () => services.activity.read(),
     mountHealth: () => ({ mounts: services.mountHealth() }),
-    persist: current(({ path, asOf }) => services.archiver.progress(parsePath(path), asOf)),
+    persist: read(({ path, asOf }) => services.archiver.progress(parsePath(path), asOf)),
     why: (request, context) => {
       const waits = services.waits.withoutLeader(request);
       return waits === undefined ? whyOnLeader(request, context) : { waits };
     },
 
     leases: settled((request) => services.leases.list(request)),
-    prepareLease: leader((request, context) => services.leases.prepare(request, context)),
+    prepareLease: read((request, context) => services.leases.prepare(request, context)),
     revokeLease: settled((request, context) => services.leases.revoke(request, context)),
 
     quotas: settled((request, context) => quotas.list(request, context)),
-    setQuota: leader((request, context) => quotas.set(request, context)),
-    admitLease: leader((request, context) => quotas.admitLease(request, context)),
+    setQuota: change((request, context) => quotas.set(request, context)),
+    admitLease: read((request, context) => quotas.admitLease(request, context)),
 
     // The access rules add the ticket.
-    prepareBench: leader(() => ({})),
+    prepareBench: read(() => ({})),
 
-    aliases: leader((request) => services.aliases.list(request)),
-    setAlias: leader((request, context) => services.aliases.set(request, context)),
+    aliases: read((request) => services.aliases.list(request)),
+    setAlias: change((request, context) => services.aliases.set(request, context)),
     rollouts: settled((request, context) => services.rollouts.list(request, context.signal)),
-    changeRollout: leader((request, context) => services.rollouts.change(request, context)),
-    removeAlias: leader((request, { signal }) => services.aliases.remove(request, signal)),
+    changeRollout: change((request, context) => services.rollouts.change(request, context)),
+    removeAlias: change((request, { signal }) => services.aliases.remove(request, signal)),
     versions: settled((request, context) => services.policies.versions(request, context)),
     planPrune: settled((request, context) => services.pruning.plan(request, context)),
     pruneVersions: settled((request, context) => services.pruning.delete(request, context)),
     policies: settled((_request, context) => services.policies.list(context.signal)),
-    setPolicy: leader((request, context) => services.policies.set(request, context)),
-    removePolicy: leader((request, context) => services.policies.remove(request, context)),
-    sites: current(() => services.sites.status()),
-    inviteSite: leader((request) => services.sites.registry.invite(request)),
-    revokeSite: leader((request) => services.sites.registry.revoke(request)),
-    configureSite: leader((request) => services.sites.registry.configure(request)),
-    announceSite: leader((request, context) => services.sites.router.announce(request, context)),
-    // A deposed leader may not know of a revocation.
-    checkRelayPass: current(({ pass }, context) => services.sites.router.check(pass, context)),
-    admitRelayPass: leader(({ pass }, { signal }) => services.sites.admitPass(pass, signal)),
-    // A deposed leader must not refuse a site that its successor has invited.
-    admitSite: current((request) => services.sites.registry.admit(request)),
-    joinHome: leader(({ invitation }) => services.sites.membership.join(invitation)),
-    leaveHome: leader(async () => ({
+    setPolicy: change((request, context) => services.policies.set(request, context)),
+    removePolicy: change((request, context) => services.policies.remove(request, context)),
+    sites: read(() => services.sites.status()),
+    inviteSite: change((request) => services.sites.registry.invite(request)),
+    revokeSite: change((request) => services.sites.registry.revoke(request)),
+    configureSite: change((request) => services.sites.registry.configure(request)),
+    announceSite: read((request, context) => services.sites.router.announce(request, context)),
+    checkRelayPass: read(({ pass }, context) => services.sites.router.check(pass, context)),
+    admitRelayPass: read(({ pass }, { signal }) => services.sites.admitPass(pass, signal)),
+    admitSite: read((request) => services.sites.registry.admit(request)),
+    joinHome: change(({ invitation }) => services.sites.membership.join(invitation)),
+    leaveHome: change(async () => ({
       wasSite: [await services.sites.membership.leave(), await services.follow.leave()].includes(true),
     })),
     followHome: settled((request, context) => services.follow.follow(request, context)),
-    reportSite: leader((request, context) => services.follow.report(request, context)),
-    siteReports: current((request) => services.follow.reports(request)),
+    reportSite: read((request, context) => services.follow.report(request, context)),
+    siteReports: read((request) => services.follow.reports(request)),
     planPolicies: settled((request, context) => services.policies.plan(request, context)),
 
     masters: (_request, context) => lists.watch(context.signal),
     members: () => members.members(),
-    addMember: leader((request, context) => members.addMember(request, context.signal)),
-    promoteMember: leader((request, context) => members.promoteMember(request, context.signal)),
-    removeMember: leader((request, context) => members.removeMember(request, context.signal)),
-    transferLeadership: leader((request, context) => members.transferLeadership(request, context.signal)),
+    addMember: change(
+      (request, context) => members.addMember(request, context.signal),
+      ({ changed }) => changed,
+    ),
+    promoteMember: change(
+      (request, context) => members.promoteMember(request, context.signal),
+      ({ changed }) => changed,
+    ),
+    removeMember: change(
+      (request, context) => members.removeMember(request, context.signal),
+      ({ changed }) => changed,
+    ),
+    transferLeadership: change(
+      (request, context) => members.transferLeadership(request, context.signal),
+      () => !leadership.leads,
+    ),
     raiseFeatureLevel: settled((request, context) => services.upgrade.raise(request, context)),
 
     clusterStatus: () => status.clusterStatus(),
@@ -306,14 +310,14 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       ...(backups.lastWallMs !== undefined && { lastBackupMs: Math.round(backups.lastWallMs) }),
     }),
 
-    reportKubernetes: leader((report) => {
+    reportKubernetes: read((report) => {
       services.kubernetes.receive(report);
       return {};
     }),
-    workloadRecords: current(() => ({ records: services.workloads.records.all() })),
-    changeWorkloadRecords: leader((changes) => services.workloads.records.change(changes).then(() => ({}))),
-    reportWorkloads: leader((report) => services.workloads.receive(report).then(() => ({}))),
-    kubernetesStatus: leader(() => services.kubernetes.status()),
+    workloadRecords: read(() => ({ records: services.workloads.records.all() })),
+    changeWorkloadRecords: change((changes) => services.workloads.records.change(changes).then(() => ({}))),
+    reportWorkloads: change((report) => services.workloads.receive(report).then(() => ({}))),
+    kubernetesStatus: read(() => services.kubernetes.status()),
 
     logLevel: () => diagnostics().logLevel(),
     setLogLevel: (request) => diagnostics().setLogLevel(request),
@@ -321,30 +325,30 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     // The access rules add the ticket.
     prepareDiagnostics: ({ level }) => (level === undefined ? {} : { level }),
 
-    hooks: leader(() => hooks.list()),
-    setHook: leader((request) => hooks.set(request)),
-    testHook: leader((request) => hooks.test(request)),
-    lookAtStores: leader((request) => hooks.lookAtStores(request)),
+    hooks: read(() => hooks.list()),
+    setHook: change((request) => hooks.set(request)),
+    testHook: read((request) => hooks.test(request)),
+    lookAtStores: read((request) => hooks.lookAtStores(request)),
 
     identify: (request, context) => access.identify(request, context),
     access: (_request, context) => access.state(context),
-    changeAccess: leader((request, context) => access.change(request, context)),
+    changeAccess: change((request, context) => access.change(request, context)),
 
-    egress: leader((request) => services.egress.statement(request)),
-    egressBudgets: leader(() => services.egress.budgets()),
-    setEgressBudget: leader((request) => services.egress.setBudget(request)),
-    removeEgressBudget: leader((request) => services.egress.removeBudget(request)),
-    prices: leader(() => services.prices.prices()),
-    changePrices: leader((request) => services.prices.change(request)),
+    egress: read((request) => services.egress.statement(request)),
+    egressBudgets: read(() => services.egress.budgets()),
+    setEgressBudget: change((request) => services.egress.setBudget(request)),
+    removeEgressBudget: change((request) => services.egress.removeBudget(request)),
+    prices: read(() => services.prices.prices()),
+    changePrices: change((request) => services.prices.change(request)),
 
     attachWorker: (request, context) => orders.attach(request, context),
     reportHoldings: (request) => workers.reportHoldings(request),
     heartbeat: (request, context) => workers.heartbeat(request, context),
     reportLoad: (request) => workers.reportLoad(request),
-    leaseOrigins: leader((request) => workers.leaseOrigins(request)),
-    copiers: leader((request) => workers.copiers(request)),
-    keepers: leader((request) => workers.keepers(request)),
-    reportEgress: leader((request) => workers.reportEgress(request)),
-    workerChanges: leader((request) => orders.workerChanges(request)),
+    leaseOrigins: read((request) => workers.leaseOrigins(request)),
+    copiers: read((request) => workers.copiers(request)),
+    keepers: read((request) => workers.keepers(request)),
+    reportEgress: change((request) => workers.reportEgress(request)),
+    workerChanges: read((request) => orders.workerChanges(request)),
   };
 }

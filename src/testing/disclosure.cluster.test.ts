@@ -7,13 +7,12 @@
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import { formatAddress } from "../base/address.ts";
-import { toHeadpondError } from "../base/errors.ts";
 import { digestHex } from "../io/hash/hash.ts";
 import type { RpcClient } from "../rpc/client.ts";
-import { codecOf } from "../rpc/codec.ts";
 import { masterService } from "../rpc/master-service.ts";
-import type { AnyMethod, Method, RequestOf, StreamMethod } from "../rpc/method.ts";
+import type { AnyMethod, RequestOf } from "../rpc/method.ts";
 import { FakeWorker, nodeToken } from "./fixtures/master.ts";
+import { outcomeOf, sampleRequest } from "./fixtures/sample-requests.ts";
 import { type MemoryGateways, startMemoryGateways } from "./memory/gateways.ts";
 
 const { methods } = masterService;
@@ -106,71 +105,7 @@ after(async () => {
   await gateways.close();
 });
 
-type Schema = {
-  readonly type?: string;
-  readonly const?: unknown;
-  readonly enum?: readonly unknown[];
-  readonly anyOf?: readonly Schema[];
-  readonly properties?: Readonly<Record<string, Schema>>;
-  readonly required?: readonly string[];
-  readonly items?: Schema;
-  readonly pattern?: string;
-  readonly minimum?: number;
-  readonly minLength?: number;
-  readonly minItems?: number;
-};
-
-/** A valid request in which every path is `path`. */
-function requestFor(method: AnyMethod, path: string): unknown {
-  const texts: Readonly<Record<string, string>> = {
-    ...{ path, paths: path, from: path, target: path, match: path, revision: "main" },
-    to: method.name === "rename" ? `${path}/moved` : "all",
-  };
-  const valueOf = (schema: Schema, key: string): unknown => {
-    if (schema.const !== undefined) return schema.const;
-    if (schema.enum !== undefined) return schema.enum[0];
-    if (schema.anyOf !== undefined) return valueOf(schema.anyOf[0] as Schema, key);
-    if (schema.type === "array") {
-      const length = schema.minItems ?? 0;
-      return key === "match" ? [path] : Array.from({ length }, () => valueOf(schema.items as Schema, key));
-    }
-    if (schema.type === "boolean") return false;
-    if (schema.type === "integer" || schema.type === "number") return Math.max(1, schema.minimum ?? 1);
-    if (schema.type === "string") {
-      const candidates = [
-        texts[key],
-        "x".repeat(schema.minLength ?? 1),
-        hiddenId ?? "1-1",
-        "a/b/c/d",
-        "a".repeat(64),
-        "a".repeat(32),
-        "a".repeat(16),
-      ];
-      return candidates.find((text) => text !== undefined && new RegExp(schema.pattern ?? "").test(text));
-    }
-    const fields = Object.entries(schema.properties ?? {});
-    const wanted = fields.filter(
-      ([name]) => ["path", "policy"].includes(name) || schema.required?.includes(name) === true,
-    );
-    return Object.fromEntries(wanted.map(([name, field]) => [name, valueOf(field, name)]));
-  };
-  const request = valueOf(method.request as Schema, "");
-  codecOf(method.request).check(request, method.name);
-  return request;
-}
-
-/** The reply, the first item or the error, as text. */
-async function outcomeOf(client: RpcClient, method: AnyMethod, request: unknown): Promise<string> {
-  try {
-    if (method.kind === "unary") return JSON.stringify(await client.call(method as Method<unknown, unknown>, request));
-    for await (const item of client.openStream(method as StreamMethod<unknown, unknown>, request)) {
-      return JSON.stringify(item);
-    }
-    return "";
-  } catch (error) {
-    return JSON.stringify(toHeadpondError(error));
-  }
-}
+const requestFor = (method: AnyMethod, path: string): unknown => sampleRequest(method, path, hiddenId);
 
 async function get(url: string, bearer?: string): Promise<string> {
   const response = await fetch(url, { headers: bearer === undefined ? {} : { authorization: `Bearer ${bearer}` } });

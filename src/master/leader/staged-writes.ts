@@ -99,7 +99,6 @@ export class StagedWriteService {
     await (leadership.beforeChange(path) ?? leadership.backPressure());
     const mount = leadership.mountOf(path);
     if (mount === undefined) {
-      await leadership.barrier({});
       throw new HeadpondError("no-mount", `${path} is under no mount: mount an under store above it to store content`);
     }
     const hasNoStore = isWorkerStorage(mount);

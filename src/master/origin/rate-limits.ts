@@ -16,7 +16,7 @@ import { type OriginBudgetLimits, OriginRateLimit } from "./rate-limit.ts";
 
 export type OriginBudgetsDependencies = {
   readonly terms: Terms;
-  readonly leadership: Pick<Leadership, "requireLeader" | "barrier" | "journal" | "mountById">;
+  readonly leadership: Pick<Leadership, "requireLeader" | "journal" | "mountById">;
   readonly registry: Pick<WorkerRegistry, "all">;
   readonly clock: Clock;
   readonly limits?: Partial<OriginBudgetLimits>;
@@ -75,8 +75,6 @@ export class OriginRateLimits {
   /** Removed mounts get no lease. Throws `not-leader`. */
   async lease(worker: WorkerId, demands: readonly OriginDemand[]): Promise<OriginLease[]> {
     const { leadership, registry, clock } = this.#deps;
-    // Without a barrier, a deposed leader could grant the same quota as its successor.
-    await leadership.barrier({});
     leadership.requireLeader();
     let workerCount = 0;
     for (const { state } of registry.all()) if (state !== "lost") workerCount++;

@@ -59,8 +59,7 @@ export class AliasService {
   }
 
   async list(request: Request<"aliases">): Promise<Reply<"aliases">> {
-    const { aliases, leadership } = this.#deps;
-    await leadership.barrier({});
+    const { aliases } = this.#deps;
     const path = request.path === undefined ? rootPath : parsePath(request.path);
     const isMeant = (alias: Path): boolean => isWithin(alias, path) || splitAlias(alias).series === path;
     // Workers of 0.8.2 refuse an alias called main.

@@ -82,8 +82,7 @@ export class PolicyService {
   }
 
   async list(signal: AbortSignal): Promise<Reply<"policies">> {
-    const { rollouts, leadership } = this.#deps;
-    await leadership.barrier({});
+    const { rollouts } = this.#deps;
     const rules = rollouts.policies.rules();
     const decisions = await rollouts.decider.decide(signal, { rules });
     const evaluation = rollouts.decider.evaluation(decisions);
@@ -138,7 +137,6 @@ export class PolicyService {
   ): Promise<Reply<"planPolicies">> {
     const { rollouts, replication, leadership } = this.#deps;
     const { policies } = rollouts;
-    await leadership.barrier({});
     const { signal } = context;
     let rules = policies.rules().filter(({ policy }) => policy.name !== without && policy.name !== given?.name);
     if (given !== undefined) {
@@ -227,9 +225,8 @@ export class PolicyService {
 
   /** A page of the versions of the models at or below a path. The first has all that policies visit. */
   async versions(request: Request<"versions">, context: RequestContext): Promise<Reply<"versions">> {
-    const { rollouts, leadership, access } = this.#deps;
+    const { rollouts, access } = this.#deps;
     const { signal } = context;
-    await leadership.barrier({});
     const path = request.path === undefined ? rootPath : parsePath(request.path);
     const after = request.after === undefined ? undefined : parsePath(request.after);
     const long: LongSeries[] = [];

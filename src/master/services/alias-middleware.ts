@@ -127,9 +127,12 @@ export function aliased(handlers: Handlers<MasterMethods>, deps: NameDependencie
       case "refuse":
         return (request, context) => {
           const { path, from, to } = request as OnPaths;
-          const found = find(path) ?? find(from) ?? find(to);
-          if (found !== undefined) throw unchangeable(found.alias);
-          return handler(request, context);
+          if ((find(path) ?? find(from) ?? find(to)) === undefined) return handler(request, context);
+          return after(leadership.barrier({}), async () => {
+            const found = find(path) ?? find(from) ?? find(to);
+            if (found !== undefined) throw unchangeable(found.alias);
+            return handler(request, context);
+          });
         };
       case "follow":
       case "pin":

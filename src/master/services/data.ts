@@ -193,8 +193,7 @@ export class DataService {
   }
 
   async revision(request: Request<"revision">, context: RequestContext): Promise<Reply<"revision">> {
-    const { leadership, revisions } = this.#deps;
-    await leadership.barrier({});
+    const { revisions } = this.#deps;
     const found = await revisions.find(parsePath(request.path), request.revision, context.signal, { isReader: true });
     // An earlier commit may have lost files that no engine needs.
     if (found.commit === request.known && found.current) return { ...found, files: [], unchanged: true };

@@ -19,7 +19,7 @@ const cacheTimeFactor = 10;
 type Mutation = Parameters<typeof stampOf>[0];
 
 export type EgressServiceDependencies = {
-  readonly leadership: Pick<Leadership, "namespace" | "barrier" | "proposer" | "mountOf" | "mounts" | "clock">;
+  readonly leadership: Pick<Leadership, "namespace" | "proposer" | "mountOf" | "mounts" | "clock">;
   readonly budgets: EgressBudgets;
   readonly prices: PriceView;
   /** The model at or above a directory. */
@@ -39,7 +39,6 @@ export class EgressService {
 
   async statement(request: RequestOf<MasterMethods["egress"]>): Promise<EgressStatement> {
     const { leadership } = this.#deps;
-    await leadership.barrier({});
     const nowMs = leadership.proposer.nowMs();
     const { by = ["model"], untilMs = nowMs, path = rootPath } = request;
     const { sinceMs = periodStartMs("month", periodAt("month", Math.max(0, untilMs - 1))) } = request;
@@ -62,13 +61,12 @@ export class EgressService {
   }
 
   async budgets(): Promise<ReplyOf<MasterMethods["egressBudgets"]>> {
-    await this.#deps.leadership.barrier({});
     return { budgets: this.#deps.budgets.checkAndNotify() };
   }
 
   /** Throws `invalid`, `not-found`. */
   async setBudget(request: RequestOf<MasterMethods["setEgressBudget"]>): Promise<BudgetStatus> {
-    const { leadership, budgets, onBudgets } = this.#deps;
+    const { budgets, onBudgets } = this.#deps;
     const { origin: _origin, requestId: _requestId, ...asked } = request;
     const budget = await this.#checked(asked);
     if (budgets.all().filter(({ name }) => name !== budget.name).length >= budgetsMax) {
@@ -78,7 +76,6 @@ export class EgressService {
     onBudgets();
     const status = budgets.checkAndNotify().find(({ name }) => name === budget.name);
     if (status === undefined) throw new HeadpondError("not-found", `budget ${budget.name} was removed concurrently`);
-    await leadership.barrier({});
     return status;
   }
 

@@ -10,6 +10,7 @@ import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ItemOf, RequestOf } from "../../rpc/method.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import { type AtCommit } from "../jobs/documents.ts";
+import { fenceOf } from "../leader/fence.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { keepsCommits } from "../models/commits.ts";
 import { type EarlierCommits, type Remains } from "../models/earlier-commits.ts";
@@ -33,7 +34,7 @@ export type PinnedDependencies = {
   readonly trees: RevisionTrees;
   readonly manifests: Pick<Manifests, "compareBriefly">;
   readonly earlier: EarlierCommits;
-  readonly leadership: Pick<Leadership, "readInfo" | "requireLeader" | "mountOf" | "namespace">;
+  readonly leadership: Leadership;
   readonly data: Pick<DataService, "opened" | "located">;
   readonly models: Pick<Models, "statusOf" | "readyOn">;
   readonly policies: Pick<PolicyService, "labelled">;
@@ -107,13 +108,14 @@ export function pinnedReads(
     models: (request, context) => {
       const at = (request as Pinned)[pinned];
       if (at === undefined) return handlers.models(request, context);
-      leadership.requireLeader();
-      const { files } = remainsOf(at);
-      const version = { path: at.root, commit: at.commit, files };
-      const { readyOn, selection } = request;
-      if (readyOn !== undefined && selection === undefined)
-        return { models: policies.labelled(models.readyOn(version, readyOn)) };
-      return { models: policies.labelled([models.statusOf(version, normalizeSelection(selection))]) };
+      return fenceOf(leadership).read(() => {
+        const { files } = remainsOf(at);
+        const version = { path: at.root, commit: at.commit, files };
+        const { readyOn, selection } = request;
+        if (readyOn !== undefined && selection === undefined)
+          return { models: policies.labelled(models.readyOn(version, readyOn)) };
+        return { models: policies.labelled([models.statusOf(version, normalizeSelection(selection))]) };
+      })(request, context);
     },
     stat: (request, context) => {
       const at = (request as Pinned)[pinned];
@@ -126,7 +128,8 @@ export function pinnedReads(
       const file = fileOf(request);
       return file === undefined ? handlers.open(request, context) : data.opened(file, request);
     },
-    location: (request, context) => {
+    location: async (request, context) => {
+      if ((request as Pinned)[pinned] !== undefined) await leadership.barrier(request);
       const file = fileOf(request) ?? earlierFile(request);
       return file === undefined ? handlers.location(request, context) : data.located(file, request);
     },

@@ -18,7 +18,7 @@ type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 
 export type PriceServiceDependencies = {
-  readonly leadership: Pick<Leadership, "barrier" | "mounts" | "proposer">;
+  readonly leadership: Pick<Leadership, "mounts" | "proposer">;
   readonly registry: Pick<WorkerRegistry, "all" | "domains">;
   readonly store: PriceStore;
 };
@@ -31,7 +31,6 @@ export class PriceService {
   }
 
   async prices(): Promise<Reply<"prices">> {
-    await this.#deps.leadership.barrier({});
     return this.#state();
   }
 

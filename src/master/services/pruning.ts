@@ -145,7 +145,6 @@ export class Pruning {
   async #open(text: string, signal: AbortSignal): Promise<Path> {
     const { leadership, directories, hubRoot } = this.#deps;
     const series = parsePath(text);
-    await leadership.barrier({});
     const status: FileStatus = await leadership.statFresh(series);
     const mount = leadership.mountOf(series);
     if (mount?.readOnly === true) {

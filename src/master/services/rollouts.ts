@@ -54,8 +54,7 @@ export class RolloutService {
   }
 
   async list(request: Request<"rollouts">, signal: AbortSignal): Promise<Reply<"rollouts">> {
-    const { rollouts, leadership, slices } = this.#deps;
-    await leadership.barrier({});
+    const { rollouts, slices } = this.#deps;
     const { within, name, evaluation, models } = await this.#find(parsePath(request.path ?? rootPath), signal);
     const { loads } = evaluation;
     const all: RolloutStatus[] = [];

@@ -15,7 +15,12 @@ import type { ReadLeases } from "./read-leases.ts";
 
 type Leases = Pick<ReadLeases, "isActive" | "track" | "recall">;
 
+/** The numbers of the last proposal that was submitted to the journal in one term, and of the last committed one. */
+export type Proposals = { submitted: number; committed: number };
+
 export class Proposer {
+  /** Replaced whenever this master is elected. */
+  proposals: Proposals = { submitted: 0, committed: 0 };
   readonly #journal: Journal<CommandResult>;
   readonly #clock: LeaderClock;
   readonly #features: Pick<FeatureLevels, "check">;
@@ -33,6 +38,9 @@ export class Proposer {
     this.#clock = dependencies.clock;
     this.#features = dependencies.features;
     this.#leases = dependencies.leases;
+    this.#journal.onRoleChange((role) => {
+      if (role === "leader") this.proposals = { submitted: 0, committed: 0 };
+    });
   }
 
   /** The time to stamp a command with. */
@@ -75,15 +83,14 @@ export class Proposer {
     this.#features.check(command);
     const payload = encodeCommand(command);
     const leases = this.#activeLeases();
-    const { result } = await (leases === undefined
-      ? this.#journal.propose(payload)
+    const submit = () => this.#submit(payload, (result: CommandResults[C["kind"]]) => result);
+    return await (leases === undefined
+      ? submit()
       : leases.track(command, async () => {
           const obstacle = () => leases.recall(command) ?? (isAlone ? undefined : this.#exclusive);
           for (let wait = obstacle(); wait !== undefined; wait = obstacle()) await wait;
-          return this.#journal.propose(payload);
+          return submit();
         }));
-    if (!result.ok) throw errorFromDocument(result.error);
-    return result as CommandResults[C["kind"]];
   }
 
   #activeLeases(): Leases | undefined {
@@ -94,9 +101,16 @@ export class Proposer {
   proposeWith<C extends Command, R>(command: C, reply: (result: CommandResults[C["kind"]]) => R): Promise<R> {
     if (this.#exclusive !== undefined || this.#activeLeases() !== undefined) return this.propose(command).then(reply);
     this.#features.check(command);
-    return this.#journal.propose(encodeCommand(command)).then(({ result }) => {
+    return this.#submit(encodeCommand(command), reply);
+  }
+
+  #submit<Result, R>(payload: Uint8Array, reply: (result: Result) => R): Promise<R> {
+    const { proposals } = this;
+    const number = ++proposals.submitted;
+    return this.#journal.propose(payload).then(({ result }) => {
+      proposals.committed = Math.max(proposals.committed, number);
       if (!result.ok) throw errorFromDocument(result.error);
-      return reply(result as CommandResults[C["kind"]]);
+      return reply(result as Result);
     });
   }
 }
