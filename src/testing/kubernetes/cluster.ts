@@ -123,6 +123,13 @@ export class TestCluster {
     await this.#script("node", "stop", String(node));
   }
 
+  /** Kills the API server, and starts it again after `downMs`. */
+  async restartApiServer(downMs: number): Promise<void> {
+    await this.#script("api", "stop");
+    await sleep(downMs);
+    await this.#script("api", "start");
+  }
+
   /** Runs a command of this machine as root on a node. */
   onNode(node: number | "control", ...command: readonly string[]): Promise<string> {
     return this.#script("node", "run", String(node), ...command);
