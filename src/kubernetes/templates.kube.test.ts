@@ -357,6 +357,12 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
       managed.kinds.filter((kind) => kind === "Certificate" || kind === "CronJob"),
       ["Certificate", "Certificate"],
     );
+    // A CA with cert-manager's defaults is renewed 30 days before its end, and `doctor` warns 22 days before.
+    for (const lifetimeDays of [7, 10, 11, 365]) {
+      const text = await template({ tls: { issuerRef: { name: "ca" }, lifetimeDays } });
+      const beforeDays = Number(/renewBefore: (\d+)h/.exec(text)?.[1]) / 24 || lifetimeDays / 3;
+      assert.ok(beforeDays < lifetimeDays && lifetimeDays - beforeDays <= 7, `${lifetimeDays} days`);
+    }
     const own = await render({ tls: { existingSecrets: { master: "m", worker: "w" } } });
     const secrets = [own.master, own.worker].map(
       (pod) => pod?.volumes?.find(({ name }) => name === "tls")?.secret?.secretName,

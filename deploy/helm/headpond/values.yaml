@@ -117,6 +117,7 @@ tls:
   renewalSchedule: "17 3 * * *"
   lifetimeDays: 365
   # Or let cert-manager issue them, from a CA dedicated to Headpond: { name: headpond-ca, kind: Issuer }.
+  # That CA must keep its key (docs/reference/tls.md).
   issuerRef: {}
   # Or name your own Secrets with ca.crt, tls.crt and tls.key: { master: NAME, worker: NAME }.
   existingSecrets: {}

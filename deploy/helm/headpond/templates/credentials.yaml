@@ -35,6 +35,10 @@ spec:
   usages: [digital signature, server auth, client auth]
   privateKey: { algorithm: ECDSA, size: 256 }
   duration: {{ mul $.Values.tls.lifetimeDays 24 }}h
+  {{- if gt (int $.Values.tls.lifetimeDays) 10 }}
+  # Weekly, because the Secret gets a renewed CA only with a new certificate.
+  renewBefore: {{ mul (sub $.Values.tls.lifetimeDays 7) 24 }}h
+  {{- end }}
 {{- end -}}
 {{- end -}}
 
