@@ -12,6 +12,7 @@ import { systemAuthorities } from "./outbound/trust.ts";
 import { TcpConnection } from "./tcp-connection.ts";
 import { boundAddress, established, listenOn } from "./tcp-network.ts";
 import { certificatesIn, trustAnchors } from "./tls/certificates.ts";
+import { clientKeyExchange } from "./tls/key-exchange.ts";
 
 export type TlsNetworkOptions = {
   /** The CAs that peers' certificates must come from; the system's if absent. */
@@ -44,6 +45,7 @@ export class TlsNetwork implements Network {
       ...(net.isIP(serverName) === 0 ? { servername: serverName } : {}),
       checkServerIdentity: (_name, seen) => tls.checkServerIdentity(serverName, seen),
       minVersion: "TLSv1.2",
+      ...clientKeyExchange,
     };
     return established(() => tls.connect(options), { address, event: "secureConnect", signal });
   }

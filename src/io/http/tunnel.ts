@@ -11,6 +11,7 @@ import type { Clock } from "../clock.ts";
 import type { Logger } from "../logger.ts";
 import type { Connection, Listener, Network } from "../network.ts";
 import { TcpConnection } from "../tcp-connection.ts";
+import { clientKeyExchange } from "../tls/key-exchange.ts";
 import { MutualTls } from "../tls/mutual-tls.ts";
 import type { HttpResponse } from "./response.ts";
 
@@ -107,7 +108,7 @@ export class TunnelNetwork implements Network {
     const { address, isSecure } = this.#entry;
     if (!isSecure) return net.connect({ ...address, noDelay: true });
     const name = net.isIP(address.host) === 0 ? { servername: address.host } : {};
-    return process.getBuiltinModule("node:tls").connect({ ...address, ...name });
+    return process.getBuiltinModule("node:tls").connect({ ...address, ...name, ...clientKeyExchange });
   }
 
   async #upgrade(socket: net.Socket, address: Address, token: string | undefined): Promise<Map<string, string>> {

@@ -4,14 +4,17 @@ import assert from "node:assert/strict";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
+import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, type TestContext, test } from "node:test";
 import { AddressGuard } from "../address-guard.ts";
 import { HttpClient } from "../http/client.ts";
+import { silentLogger } from "../logger.ts";
 import { NodeClock } from "../node-clock.ts";
-import { boundAddress, listenOn } from "../tcp-network.ts";
+import { boundAddress, listenOn, TcpNetwork } from "../tcp-network.ts";
 import { issue, makeAuthority } from "../tls/authority.ts";
+import { MutualTls } from "../tls/mutual-tls.ts";
 import { readOutboundSettings } from "./settings.ts";
 
 const clock = new NodeClock();
@@ -85,4 +88,28 @@ test("a private CA is trusted through SSL_CERT_FILE or SSL_CERT_DIR, as the file
   await assert.rejects(get(`https://other.one.test:${port}`, { SSL_CERT_FILE }), /use a name that the certificate has/);
   writeFileSync(SSL_CERT_FILE, "removed");
   await assert.rejects(get(url, { SSL_CERT_FILE }), /unknown CA.*has no certificate/);
+});
+
+test("the ClientHello to a store or to home fits into one packet, and a server can ask for another group", async (t) => {
+  const [nowMs, host] = [clock.wallMs(), "127.0.1.1"];
+  const authority = await makeAuthority("company", nowMs, 10);
+  const ca = authority.certificate;
+  const { certificate: cert, key } = await issue(authority, { names: [host], use: "master", nowMs, days: 1 });
+  const hasPostQuantum = !/^3\.[0-4]\./.test(process.versions.openssl);
+  for (const ecdhCurve of ["auto", "P-256", ...(hasPostQuantum ? ["X25519MLKEM768"] : [])]) {
+    const serverPort = await listen(t, https.createServer({ cert, key, ecdhCurve }));
+    const sizes: number[] = [];
+    const firewall = net.createServer((near) => {
+      const far = net.connect(serverPort, host).on("error", () => near.destroy());
+      near.once("data", (hello: Buffer) => sizes.push(hello.readUInt16BE(3))).on("error", () => far.destroy());
+      near.pipe(far).pipe(near);
+    });
+    await listenOn(firewall, { host, port: 0 });
+    t.after(() => firewall.close());
+    const { port } = boundAddress(firewall);
+    await get(`https://${host}:${port}`, { SSL_CERT_FILE: ca });
+    const tls = MutualTls.trusting({ ca, clock, logger: silentLogger });
+    (await new TcpNetwork({ tls }).connect({ host, port })).destroy();
+    assert.ok(sizes.length === 2 && Math.max(...sizes) < 1200, `${sizes}`);
+  }
 });

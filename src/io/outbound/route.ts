@@ -11,6 +11,7 @@ import type tls from "node:tls";
 import { formatAddress } from "../../base/address.ts";
 import type { HeadpondError } from "../../base/errors.ts";
 import type { AddressGuard } from "../address-guard.ts";
+import { clientKeyExchange } from "../tls/key-exchange.ts";
 import { type Attempt, connectionFailure, proxyRefusal } from "./failures.ts";
 import { rotatingLookup } from "./lookup.ts";
 import { type Origin, type ProxyServer, proxyFor } from "./proxy-rules.ts";
@@ -79,7 +80,7 @@ function routeTo(server: Origin, attempt: Attempt, { outbound, guard }: RouteOpt
   // SNI does not allow an IP address, but it is still verified.
   const verified = {
     ...(net.isIP(host) === 0 && { servername: host }),
-    ...(trust && { secureContext: trust.context }),
+    ...(trust === undefined ? clientKeyExchange : { secureContext: trust.context }),
   };
   return {
     target: { host, port, autoSelectFamilyAttemptTimeout: addressTimeoutMs, lookup },

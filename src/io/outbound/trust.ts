@@ -9,6 +9,7 @@ import type tls from "node:tls";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { errnoOf, HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { certificatesIn } from "../tls/certificates.ts";
+import { clientKeyExchange } from "../tls/key-exchange.ts";
 import { isPemText, readPem } from "../tls/pem-file.ts";
 
 export type AuthoritySource = {
@@ -66,7 +67,7 @@ function buildTrust(sources: readonly AuthoritySource[]): Trust {
   }
   const ca = [...new Set(all.map((pem) => pem.trim()))];
   const { createSecureContext } = process.getBuiltinModule("node:tls");
-  return { context: createSecureContext({ ca, allowPartialTrustChain: true }), problems };
+  return { context: createSecureContext({ ca, allowPartialTrustChain: true, ...clientKeyExchange }), problems };
 }
 
 function readDirectory(directory: string): string {

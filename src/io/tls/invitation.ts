@@ -12,6 +12,7 @@ import { type Address, formatAddress, parseAddress } from "../../base/address.ts
 import { errorFromDocument, HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../clock.ts";
 import { boundAddress, listenOn } from "../tcp-network.ts";
+import { clientKeyExchange } from "./key-exchange.ts";
 import { newKeyPair } from "./key-pair.ts";
 
 export type Token = {
@@ -182,6 +183,7 @@ export async function applyFor(
   // The inviter is verified by fingerprint below, not by a CA.
   const socket = tls.connect({
     ...inviter,
+    ...clientKeyExchange,
     rejectUnauthorized: false,
     minVersion: "TLSv1.3",
     timeout: timeoutMs,

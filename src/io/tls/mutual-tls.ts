@@ -18,6 +18,7 @@ import type { Clock } from "../clock.ts";
 import { type Logger, silentLogger } from "../logger.ts";
 import { certificatesIn, holderOf, trustAnchors } from "./certificates.ts";
 import { overdueMs, renewalDueMs } from "./expiry.ts";
+import { clientKeyExchange } from "./key-exchange.ts";
 import type { PeerCertificate, SecureDial, TlsMode, TlsOptions } from "./options.ts";
 import { isPemText, readPem } from "./pem-file.ts";
 import { explained, speaksNoTls } from "./reasons.ts";
@@ -237,7 +238,9 @@ export class MutualTls {
 }
 
 function contextOf({ anchors, cert, key }: Identity): tls.SecureContext {
-  return process.getBuiltinModule("node:tls").createSecureContext({ ca: anchors, cert, key, minVersion: "TLSv1.2" });
+  return process
+    .getBuiltinModule("node:tls")
+    .createSecureContext({ ca: anchors, cert, key, minVersion: "TLSv1.2", ...clientKeyExchange });
 }
 
 function readIdentity(options: Pick<TlsOptions, "ca" | "certificate" | "key" | "isTrustOnly">): Identity {
