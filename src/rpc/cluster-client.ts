@@ -12,6 +12,7 @@ import { backoffMs } from "../base/backoff.ts";
 import { type ErrorCode, HeadpondError, toHeadpondError } from "../base/errors.ts";
 import type { MasterList, ReadFrom } from "../base/masters.ts";
 import { Random } from "../base/random.ts";
+import { isSilentStore, silentStoreAttemptMinMs } from "../base/silent-store.ts";
 import type { Clock } from "../io/clock.ts";
 import type { Logger } from "../io/logger.ts";
 import type { Network } from "../io/network.ts";
@@ -322,6 +323,11 @@ export class ClusterClient {
         if (error.details?.["intentId"] !== undefined) throw error;
         if (!error.retryable) throw attempts.final(error, methodName);
         if (error.outcome === "unknown" && !attempts.retryUnknown) throw attempts.final(error, methodName);
+        if (isSilentStore(error)) {
+          if (attempts.remainingMs() < silentStoreAttemptMinMs) throw attempts.final(error, methodName);
+          waitMs = Math.max(1, this.#backoff(attempts));
+          break;
+        }
         this.#masters.listen();
         waitMs = this.#moveOn(attempts, asked);
         break;

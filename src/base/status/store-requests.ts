@@ -111,17 +111,25 @@ export class RecentStoreRequests {
   /** Times a request. */
   async measure<T>(mount: MountId, request: () => Promise<T>): Promise<T> {
     const startMs = this.#monotonicMs();
-    const running = getOrCreate(this.#running, mount, (): Running => ({ requests: new Set() }));
-    const own = { startMs };
-    running.requests.add(own);
     try {
-      const result = await request();
-      running.answeredMs = this.#monotonicMs();
+      const result = await this.watch(mount, request);
       this.succeeded(mount, this.#monotonicMs() - startMs);
       return result;
     } catch (error) {
       this.failed(mount, error);
       throw error;
+    }
+  }
+
+  /** Notes that a short request is running, without counting its result. */
+  async watch<T>(mount: MountId, request: () => Promise<T>): Promise<T> {
+    const running = getOrCreate(this.#running, mount, (): Running => ({ requests: new Set() }));
+    const own = { startMs: this.#monotonicMs() };
+    running.requests.add(own);
+    try {
+      const result = await request();
+      running.answeredMs = this.#monotonicMs();
+      return result;
     } finally {
       running.requests.delete(own);
       if (running.requests.size === 0) this.#running.delete(mount);
@@ -130,13 +138,18 @@ export class RecentStoreRequests {
 
   /** The age of the oldest measured request, if it is stalled. One that queues behind others gets more time. */
   stalledMs(mount: MountId): number | undefined {
-    const running = this.#running.get(mount);
-    const [oldest] = running?.requests ?? [];
+    const [oldest] = this.#running.get(mount)?.requests ?? [];
     if (oldest === undefined) return undefined;
     const nowMs = this.#monotonicMs();
     const ageMs = Math.round(nowMs - oldest.startMs);
-    const silentMs = Math.min(ageMs, nowMs - (running?.answeredMs ?? oldest.startMs));
+    const silentMs = this.silentMs(mount);
     return silentMs >= waitLimits.stuckMs || ageMs >= storeRequestLimits.stalledAloneMs ? ageMs : undefined;
+  }
+
+  /** For how long measured requests have waited without any answer. */
+  silentMs(mount: MountId): number {
+    const { requests: [oldest] = [], answeredMs = -Infinity } = this.#running.get(mount) ?? {};
+    return oldest === undefined ? 0 : this.#monotonicMs() - Math.max(oldest.startMs, answeredMs);
   }
 
   /** The mounts that had requests. */

@@ -10,6 +10,7 @@ import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { isInProgress } from "../../base/in-progress.ts";
 import { stallTimeoutMsDefault } from "../../base/progress-deadline.ts";
+import { isSilentStore } from "../../base/silent-store.ts";
 import { decodeTextFile } from "../../base/text-file.ts";
 import { formatDuration, parseDurationMs } from "../../base/units.ts";
 import { type ConnectOptions, connect, type HeadpondClient, type TlsOptions } from "../../client/connect.ts";
@@ -196,7 +197,9 @@ export class Context {
         const { message } = reason;
         if (isInProgress(reason)) return this.#noteProgress(message);
         if (this.#isOneOfMany || this.clock.monotonicMs() - startMs < silenceMsMax) return;
-        this.noteWait(`waiting for the masters, ${this.#describeDeadline(remainingMs)}: ${message}`);
+        this.noteWait(
+          `waiting for ${isSilentStore(reason) ? "an under store" : "the masters"}, ${this.#describeDeadline(remainingMs)}: ${message}`,
+        );
       },
     });
     return this.#client;

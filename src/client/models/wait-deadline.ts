@@ -2,6 +2,7 @@
 
 import { isOutage } from "../../base/errors.ts";
 import { ProgressDeadline } from "../../base/progress-deadline.ts";
+import { isSilentStore } from "../../base/silent-store.ts";
 import type { Clock } from "../../io/clock.ts";
 
 /** @internal */
@@ -55,7 +56,7 @@ export class WaitDeadline {
         return await ask();
       } catch (error) {
         if (!isOutage(error)) throw error;
-        this.noteProgress("waiting for the masters", sinceMs);
+        this.noteProgress(isSilentStore(error) ? error.message : "waiting for the masters", sinceMs);
         if (this.isOver) throw error;
       }
       await this.pause();

@@ -27,7 +27,7 @@ const knownRefsMax = 1000;
 
 type HubAccessDependencies = {
   readonly records: HubRecords;
-  readonly leadership: Pick<Leadership, "namespace" | "proposer">;
+  readonly leadership: Pick<Leadership, "namespace" | "proposer" | "sync">;
   readonly stores: Pick<UnderStores, "of">;
   readonly files: Pick<TreeFiles, "forEach" | "describe" | "isRetained">;
   readonly notices: Notices;
@@ -164,7 +164,8 @@ export class HubAccess {
     signal: AbortSignal,
   ): Promise<AccessNotes> {
     const store = await this.#deps.stores.of(mount);
-    const notes = (await store.authorize?.(keyOf(mount, repository.path), access, { signal })) ?? {};
+    const ask = async () => store.authorize?.(keyOf(mount, repository.path), access, { signal });
+    const notes = (await this.#deps.leadership.sync.requests.watch(mount.id, ask)) ?? {};
     if (notes["private"] !== undefined) await this.#deps.records.change(repository, () => undefined);
     return notes;
   }

@@ -18,6 +18,7 @@ import {
   toHeadpondError,
 } from "../../base/errors.ts";
 import { isWithin, type Path } from "../../base/path.ts";
+import { answerWithinMs } from "../../base/silent-store.ts";
 import { Slots } from "../../base/slots.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -175,7 +176,9 @@ export class Intents {
   /** Undefined: it took too long. */
   async #within(driven: Promise<Ended>, waitMs: number): Promise<Ended | undefined> {
     const over = new AbortController();
-    const timeout = this.#deps.clock.sleep(Math.min(waitMs, this.#limits.waitMs), over.signal).then(() => undefined);
+    const timeout = this.#deps.clock
+      .sleep(Math.min(answerWithinMs(waitMs), this.#limits.waitMs), over.signal)
+      .then(() => undefined);
     return Promise.race([driven, timeout]).finally(() => over.abort());
   }
 
@@ -184,7 +187,7 @@ export class Intents {
     const intent = this.#deps.namespace.intent(intentId);
     if (intent === undefined) throw unknownOutcome(undefined, undefined);
     const timeout = new AbortController();
-    const timer = this.#deps.clock.timer(Math.min(waitMs, this.#limits.waitMs), () => timeout.abort());
+    const timer = this.#deps.clock.timer(Math.min(answerWithinMs(waitMs), this.#limits.waitMs), () => timeout.abort());
     try {
       const store = await this.#storeOf(intent);
       return await writeIfAbsent(store, intent.key, timeout.signal);
@@ -440,6 +443,6 @@ function unknownOutcome(intent: Intent | undefined, cause: unknown): HeadpondErr
   return new HeadpondError(
     "unknown-outcome",
     `${what} is under way, but the under store has not confirmed it yet: repeat the same request for its result`,
-    { cause },
+    { cause, details: { storeSilent: intent !== undefined && !isHeadpondError(cause, "overloaded") } },
   );
 }

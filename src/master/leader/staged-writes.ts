@@ -106,7 +106,8 @@ export class StagedWriteService {
     const isRefused = mount.readOnly || path === mount.path;
     const staging = hasNoStore || isRefused ? undefined : await this.#stagingOf(mount);
     const known = { signal, isSoleWriter, ifAbsent: condition.exclusive };
-    const handle = await staging?.begin(keyOf(mount, path), known).catch((error: unknown) => {
+    const begun = staging && leadership.sync.requests.watch(mount.id, () => staging.begin(keyOf(mount, path), known));
+    const handle = await begun?.catch((error: unknown) => {
       if (!isHeadpondError(error, "denied", "read-only")) throw error;
       // The workers may have more rights than the masters, which is enough for a direct write.
       this.#deps.logger.warn("this master cannot write to an under store, so a write is not staged", { path, error });

@@ -81,6 +81,7 @@ import type { RecordedUses } from "./recorded-uses.ts";
 import { addRolloutStateMetrics, RolloutService } from "./rollouts.ts";
 import { SecretService } from "./secrets.ts";
 import { SessionService } from "./sessions.ts";
+import { namingSilentStores } from "./silent-stores-middleware.ts";
 import { StatusService } from "./status.ts";
 import { addReuseMetrics, StoreCopies } from "./store-copies.ts";
 import { StuckWrites, withStuckWrites } from "./stuck-writes.ts";
@@ -496,6 +497,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     (next) =>
       aliased(next, { aliases, leadership, versionDirectories, earlier, manifests, damageOf: parts.rollouts.damageOf }),
     (next) => guarded(next, { access, where, catchUp: () => leadership.barrier({}) }),
+    (next) => namingSilentStores(next, leadership),
     (next) => declarations.guard(next),
     (next) => withAwaitedMounts(next, awaited),
     (next) => pinnedReads(next, { trees, earlier, manifests, leadership, data, models, policies }),

@@ -92,11 +92,11 @@ export class MountService {
 
   async mount(request: Request<"mount">, context: RequestContext): Promise<Reply<"mount">> {
     if (request.replaces === true) this.#requireReplaceable(request);
-    return this.apply(request, context.signal);
+    return this.apply(request, context.signal, () => context.remainingMs());
   }
 
   /** Like `mount`, for this master's own requests. */
-  async apply(request: Request<"mount">, signal: AbortSignal): Promise<Reply<"mount">> {
+  async apply(request: Request<"mount">, signal: AbortSignal, remainingMs?: () => number): Promise<Reply<"mount">> {
     const leadership = this.#leadership;
     const path = parsePath(request.path);
     const given = request.options ?? {};
@@ -121,7 +121,7 @@ export class MountService {
       warning: aboutStore,
       needsIndex,
       ...facts
-    } = await this.#stores.check(path, { uri, options }, this.#self, signal);
+    } = await this.#stores.check(path, { uri, options }, this.#self, signal, remainingMs?.());
     // A store may respond long after the request was cancelled.
     throwIfCancelled(signal);
     const aboutReplaced = await this.#unmountDefaultStore(path, uri);

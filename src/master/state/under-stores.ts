@@ -12,6 +12,7 @@ import type { MountId } from "../../base/ids.ts";
 import { isInProgress } from "../../base/in-progress.ts";
 import { joinPath, type Path } from "../../base/path.ts";
 import { showsTags } from "../../base/repository-mounts.ts";
+import { answerWithinMs, describeStore, silentStore } from "../../base/silent-store.ts";
 import { formatCount } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -164,9 +165,15 @@ export class UnderStores {
    * Checks that the store opens and its root exists, and returns the facts that the mount records. Otherwise throws
    * with the store's error code and a remedy.
    */
-  async check(path: Path, source: StoreSource, self: ClusterLink, signal?: AbortSignal): Promise<MountedFacts> {
+  async check(
+    path: Path,
+    source: StoreSource,
+    self: ClusterLink,
+    signal?: AbortSignal,
+    remainingMs = Infinity,
+  ): Promise<MountedFacts> {
     let store: UnderStore | undefined;
-    using deadline = timeoutSignal(this.#deps.clock, checkTimeoutMs, { signal });
+    using deadline = timeoutSignal(this.#deps.clock, Math.min(checkTimeoutMs, answerWithinMs(remainingMs)), { signal });
     try {
       store = await this.#deps.open(source.uri, storeOptions(source.options));
       const root = await store.currentRoot?.(deadline.signal);
@@ -182,6 +189,8 @@ export class UnderStores {
     } catch (thrown) {
       const error = toHeadpondError(thrown);
       const uri = store?.uri ?? source.uri;
+      if (deadline.signal.aborted && signal?.aborted !== true)
+        throw silentStore(`cannot mount ${describeStore({ ...source, uri })} at ${path}: the store`, "none");
       throw new HeadpondError(
         error.code,
         `cannot mount ${uri} at ${path}: ${error.message}: check the address, that it exists, and the options`,
