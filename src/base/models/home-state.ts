@@ -18,7 +18,7 @@ export const homeStateLimits = {
 } as const;
 
 /** The entries that a site asks for. Their tags differ between formats, so an upgraded site gets them again. */
-export const homeStateFormat = 5;
+export const homeStateFormat = 6;
 
 const Commit = Type.String({ maxLength: 64 });
 const Tag = Type.String({ maxLength: 40 });

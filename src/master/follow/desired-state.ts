@@ -15,7 +15,7 @@ import type { Leadership } from "../leader/leadership.ts";
 import { digestOf } from "../models/commits.ts";
 import { committedFiles } from "../models/committed-files.ts";
 import type { ModelFinder } from "../models/model-finder.ts";
-import { contentsOf } from "../models/needed-files.ts";
+import { listedContents } from "../models/needed-files.ts";
 import type { VersionDirectories } from "../models/version-directories.ts";
 import type { AliasStore } from "../policies/alias-store.ts";
 import { entryKeys } from "../policies/home-mirror.ts";
@@ -26,7 +26,7 @@ import { restAfter } from "../state/loop.ts";
 import type { Terms } from "../state/term.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import { type Buckets, bucketsOf, tagged, tagOf } from "./buckets.ts";
-import { type ModelAtHome, modelForSite, offerOf } from "./model-for-site.ts";
+import { type ModelAtHome, modelForSite, offerOf, withListedContents } from "./model-for-site.ts";
 
 /** The longest pause after a snapshot. */
 const restMsMax = 3000;
@@ -46,7 +46,7 @@ type Snapshot = {
 
 export type DesiredStateDependencies = {
   readonly terms: Terms;
-  readonly rollouts: Pick<Rollouts, "decider" | "policies" | "restore">;
+  readonly rollouts: Pick<Rollouts, "decider" | "policies" | "restore" | "earlier">;
   readonly aliases: Pick<AliasStore, "names">;
   readonly clusterId: string;
   readonly finder: Pick<ModelFinder, "select">;
@@ -121,13 +121,15 @@ export class DesiredState {
       const { path, commit } = version;
       const isOverwritten = version.isCurrent === false && path !== series;
       if (rooted.has(series) && namespace.featureLevel >= registriesLevel) modelAt(series).keepsCommits = true;
+      const whole = isOverwritten ? { ...version, files: committedFiles(namespace, path, commit) } : version;
+      const { contents = rollouts.earlier.contentsIn(version) } = version;
+      if (contents !== listedContents(whole))
+        (modelAt(series).copies ??= new Map()).set(`${contents} ${path}`, listedContents(whole));
       modelAt(series).versions.set(`${commit} ${path}`, {
         path,
         commit,
-        listing: this.#listingOf(
-          isOverwritten ? { ...version, files: committedFiles(namespace, path, commit) } : version,
-        ),
-        contents: version.contents ?? contentsOf(version),
+        listing: this.#listingOf(whole),
+        contents,
         ...(isOverwritten && { isOverwritten }),
       });
     };
@@ -203,7 +205,7 @@ export class DesiredState {
       const model = isShared(atHome) ? modelForSite(atHome, audience) : undefined;
       if (model === undefined) return;
       // An older site would store the entry's tag without the fields that it does not know.
-      const { paused, keepsCommits, hasTags, ...rest } = model;
+      const { paused, keepsCommits, hasTags, ...rest } = format < 6 ? withListedContents(model, atHome) : model;
       const shown = {
         ...rest,
         ...(format >= 2 && { epoch: cluster }),

@@ -36,7 +36,7 @@ export type MirrorApplierDependencies = {
   readonly rollouts: Pick<Rollouts, "policies" | "versions">;
   readonly aliases: AliasStore;
   readonly refresh: Pick<StoreRefresh, "refresh">;
-  readonly revisions: Pick<Revisions, "find" | "adopt">;
+  readonly revisions: Pick<Revisions, "find" | "adopt" | "equate">;
   readonly stores: Pick<UnderStores, "of">;
   readonly leadership: Pick<Leadership, "namespace" | "proposer" | "statFresh" | "mountOf">;
   readonly hubRoot: Path;
@@ -210,7 +210,7 @@ export class MirrorApplier {
   /** Lists the version at home now, unless the site knows its commit, and records it as published. */
   async #publish(
     model: HomeModel,
-    { path, commit, isOverwritten = false }: HomeVersion,
+    { path, commit, contents, isOverwritten = false }: HomeVersion,
     signal: AbortSignal,
   ): Promise<void> {
     const { rollouts, refresh, revisions, leadership } = this.#deps;
@@ -231,6 +231,7 @@ export class MirrorApplier {
       if ((await revisions.find(path, "main", signal)).commit !== commit)
         await this.#listEarlier(path, commit, isOverwritten, signal);
     }
+    if (contents !== undefined) await revisions.equate(path, commit, contents);
     await rollouts.versions.published(model.path, path, commit);
   }
 

@@ -28,6 +28,8 @@ export type ModelAtHome = {
   readonly names: StoredName[];
   /** The latest upload that is not rejected. */
   main?: { readonly path: Path; readonly isSinceRestore: boolean };
+  /** The listed contents of the versions that are copies, by `CONTENTS PATH`. */
+  copies?: Map<string, string>;
   isFromHub?: true;
   keepsCommits?: true;
   hasTags?: true;
@@ -109,6 +111,16 @@ export function modelForSite(model: ModelAtHome, audience: Audience): HomeModel 
     ...(paused.length > 0 && { paused }),
     ...(epoch !== undefined && { held: heldNames(model, audience) }),
   };
+}
+
+/** For a site that computes all contents from etags, and would never find those of a copy. */
+export function withListedContents(model: HomeModel, { copies }: ModelAtHome): HomeModel {
+  if (copies === undefined) return model;
+  const listed = (_key: string, value: Partial<ModelVersion> | null) => {
+    const contents = copies.get(`${value?.contents} ${value?.path}`);
+    return contents === undefined ? value : { ...value, contents };
+  };
+  return JSON.parse(JSON.stringify(model), listed) as HomeModel;
 }
 
 /** `main` does not overtake an alias that has waves, or whose policies leave the site out. */

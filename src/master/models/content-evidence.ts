@@ -34,6 +34,16 @@ export function haveSameBytes(one: Evidence, other: Evidence): boolean {
   return a.etag === b.etag && contentEtag.test(a.etag);
 }
 
+/** For two files of one size. Undefined if only their bytes can tell. A difference may also be a stale manifest's. */
+export function compareEvidence(one: Evidence, other: Evidence): boolean | undefined {
+  const [a, b] = [one.file, other.file];
+  const [first, second] = [provenSha256(one), provenSha256(other)];
+  if (first !== undefined && second !== undefined) return first === second;
+  if (a.digest !== undefined && a.digest.algorithm === b.digest?.algorithm) return a.digest.value === b.digest.value;
+  if (a.etag === b.etag && contentEtag.test(a.etag)) return true;
+  return one.entry && other.entry && one.entry.sha256 !== other.entry.sha256 ? false : undefined;
+}
+
 export function formatDigest({ algorithm, value }: ContentDigest): string {
   return `${algorithm}:${value}`;
 }

@@ -17,7 +17,7 @@ import type { Leadership } from "../leader/leadership.ts";
 import type { ChangedPaths } from "../state/changed-paths.ts";
 import { keepsCommits } from "./commits.ts";
 import { committedFile } from "./committed-files.ts";
-import { contentsOf, neededFiles } from "./needed-files.ts";
+import { listedContents, neededFiles, type VersionFiles } from "./needed-files.ts";
 import type { TreeFiles } from "./tree-files.ts";
 
 type Retained = ReturnType<Leadership["namespace"]["revisions"]>[number];
@@ -39,6 +39,12 @@ export type Remains = {
 
 type Present = { index: number; readonly contents: string | undefined; readonly commits: Map<string, string> };
 
+/** `contents`: those of the version whose bytes the commit repeats under other etags. */
+export type CommitMetadata = { readonly equivalents?: readonly string[]; readonly contents?: string };
+
+/** The contents of a directory's copies, by their listed contents. */
+type Copies = { index: number; readonly originals: ReadonlyMap<string, string> };
+
 const directoriesMax = 20_000;
 const pageRows = 500;
 /** A commit remembers the first of its equivalents, and this many of the latest. */
@@ -47,7 +53,8 @@ const equivalentsMax = 100;
 export class EarlierCommits {
   readonly #deps: Dependencies;
   readonly #present = new BoundedMap<Path, Present>({ entriesMax: directoriesMax });
-  readonly #contents = new BoundedMap<string, string>({ entriesMax: directoriesMax });
+  readonly #listed = new BoundedMap<string, string>({ entriesMax: directoriesMax });
+  readonly #copies = new BoundedMap<Path, Copies>({ entriesMax: directoriesMax });
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
@@ -73,16 +80,30 @@ export class EarlierCommits {
   /** Of a retained commit, or else of the directory's known files. */
   contentsOf(path: Path, commit?: string): string | undefined {
     if (commit === undefined) return this.#presentOf(path).contents;
-    const known = this.#contents.get(`${commit} ${path}`);
-    const retained = known === undefined ? this.#retained(path).find((each) => each.commit === commit) : undefined;
-    return retained === undefined ? known : this.#contentsOf(path, retained);
+    const listed = this.#listed.get(`${commit} ${path}`);
+    if (listed !== undefined) return this.#originalOf(path, listed);
+    const retained = this.#retained(path).find((each) => each.commit === commit);
+    return retained && this.#contentsOf(path, retained);
+  }
+
+  /** `ModelVersion.contents` of these files. */
+  contentsIn(version: VersionFiles): string {
+    return this.#originalOf(version.path, listedContents(version));
+  }
+
+  /** Of the latest retained commit with these contents. */
+  filesWith(path: Path, contents: string): FileDescriptor[] | undefined {
+    const retained = this.#retained(path).findLast((each) => this.#contentsOf(path, each) === contents);
+    return retained?.files.map((file) => committedFile(path, file));
   }
 
   /** The directory's commits with these contents, oldest first. A push to a registry or the Hub is no housekeeping. */
   equivalents(path: Path, contents: string): string[] {
     if (keepsCommits(path, this.#deps.leadership)) return [];
     const same = this.#retained(path).filter((each) => this.#contentsOf(path, each) === contents);
-    const [first, ...rest] = new Set(same.flatMap(commitsOf));
+    // A copy is first recorded without the commits before it.
+    const lists = same.map(commitsOf).sort((a, b) => b.length - a.length);
+    const [first, ...rest] = new Set(lists.flat());
     return first === undefined ? [] : [first, ...rest.slice(-equivalentsMax)];
   }
 
@@ -94,7 +115,7 @@ export class EarlierCommits {
   remainsOf(path: Path, files: readonly FileDescriptor[]): Remains {
     const { leadership } = this.#deps;
     if (keepsCommits(path, leadership)) return { files, isLoadable: true };
-    if (!this.isVersionDirectory(path) && contentsOf({ path, files }) !== this.contentsOf(path))
+    if (!this.isVersionDirectory(path) && this.contentsIn({ path, files }) !== this.contentsOf(path))
       return { files, isLoadable: false };
     // Any listing can have recorded a commit, also one during an upload.
     if (missingShard(essentialAmong(files.map((file) => relativePath(file.path, path)))) !== undefined)
@@ -122,11 +143,31 @@ export class EarlierCommits {
     return directory?.kind === "directory" ? namespace.revisions(directory.inodeId) : [];
   }
 
-  #contentsOf(path: Path, { commit, files }: Retained): string {
+  #contentsOf(path: Path, retained: Retained): string {
+    return this.#originalOf(path, this.#listedOf(path, retained));
+  }
+
+  #originalOf(path: Path, listed: string): string {
+    const { changes } = this.#deps;
+    if (!this.isVersionDirectory(path)) return listed;
+    let copies = this.#copies.get(path);
+    if (copies === undefined || !changes.isUnchanged(path, copies.index)) {
+      const originals = this.#retained(path).flatMap((each) => {
+        const { contents } = JSON.parse(each.metadata) as CommitMetadata;
+        return contents === undefined ? [] : [[this.#listedOf(path, each), contents] as const];
+      });
+      copies = { index: 0, originals: new Map(originals) };
+      this.#copies.set(path, copies);
+    }
+    copies.index = changes.index;
+    return copies.originals.get(listed) ?? listed;
+  }
+
+  #listedOf(path: Path, { commit, files }: Retained): string {
     const key = `${commit} ${path}`;
     const contents =
-      this.#contents.get(key) ?? contentsOf({ path, files: files.map((file) => committedFile(path, file)) });
-    this.#contents.set(key, contents);
+      this.#listed.get(key) ?? listedContents({ path, files: files.map((file) => committedFile(path, file)) });
+    this.#listed.set(key, contents);
     return contents;
   }
 
@@ -136,7 +177,7 @@ export class EarlierCommits {
     const known = this.#present.get(path);
     if (known !== undefined && changes.isUnchanged(path, known.index)) return Object.assign(known, { index });
     const files = this.#filesIn(path);
-    const present = { index, contents: files && contentsOf({ path, files }), commits: new Map() };
+    const present = { index, contents: files && this.contentsIn({ path, files }), commits: new Map() };
     this.#present.set(path, present);
     return present;
   }
@@ -156,6 +197,6 @@ export class EarlierCommits {
 
 /** A retained commit, after the earlier ones with its contents. It stands in for those that are no longer retained. */
 export function commitsOf({ commit, metadata }: Pick<Retained, "commit" | "metadata">): string[] {
-  const { equivalents = [] } = JSON.parse(metadata) as { equivalents?: string[] };
+  const { equivalents = [] } = JSON.parse(metadata) as CommitMetadata;
   return [...equivalents, commit];
 }

@@ -9,13 +9,26 @@ import { HttpClient } from "../../io/http/client.ts";
 import type { Network } from "../../io/network.ts";
 import { nodeHeader } from "../../rpc/access-updates.ts";
 import { type BlobOwners } from "../../rpc/blob-owners.ts";
+import { relayDigestsRoute } from "../../rpc/relay.ts";
+import { runParameter } from "../../rpc/worker-service.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { UnderStores } from "../state/under-stores.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import { archivedCopyOf } from "./archived-copy.ts";
 
+type Workers = ReturnType<WorkerRegistry["serving"]>;
+type WorkerRequest = {
+  readonly route: string;
+  readonly headers?: Record<string, string>;
+  readonly bytesMax: number;
+  readonly signal: AbortSignal;
+};
+
 const workerTimeoutMs = 10_000;
+const askedMax = 3;
+/** 64 digests, and the spaces that a worker sends in five minutes of waiting. */
+const digestsBytesMax = 64 * 65 + 300;
 
 export type FileReaderDependencies = {
   readonly stores: Pick<UnderStores, "readRange">;
@@ -62,6 +75,23 @@ export class FileReader {
     }
   }
 
+  /** The SHA-256 of up to 64 blocks. Workers compute them, in the region of one that has `near`, and fetch what it lacks. */
+  async blockDigests(
+    file: FileDescriptor,
+    { first, count, near }: { readonly first: number; readonly count: number; readonly near: FileDescriptor },
+    signal: AbortSignal,
+  ): Promise<string[]> {
+    const workers = [...new Set([...this.#holders(file), ...this.#holders(near), ...this.#deps.registry.serving()])];
+    const route = `${relayDigestsRoute}/${file.id}/${first}?${runParameter}=${count}`;
+    const body = await this.#get(file, workers.slice(0, askedMax), { route, bytesMax: digestsBytesMax, signal });
+    const digests =
+      Buffer.from(body)
+        .toString()
+        .match(/[0-9a-f]{64}/g) ?? [];
+    if (digests.length === count) return digests;
+    throw new HeadpondError("unavailable", `the workers could not hash block ${first} of ${file.path}`);
+  }
+
   async #fromBlob(
     file: FileDescriptor,
     part: BlobPart,
@@ -77,28 +107,41 @@ export class FileReader {
     return Buffer.concat(chunks);
   }
 
-  async #fromReplica(file: FileDescriptor, position: number, length: number, signal: AbortSignal): Promise<Uint8Array> {
-    const { registry, blockMap, network, nodeToken, clock } = this.#deps;
-    const holders = registry.serving().filter(({ id }) => blockMap.isComplete(id, file.inodeId, file.contentVersion));
+  #fromReplica(file: FileDescriptor, position: number, length: number, signal: AbortSignal): Promise<Uint8Array> {
+    const headers = { range: `bytes=${position}-${position + length - 1}` };
+    return this.#get(file, this.#holders(file), { route: `files/${file.id}`, headers, bytesMax: length, signal });
+  }
+
+  #holders({ inodeId, contentVersion }: FileDescriptor): Workers {
+    const { registry, blockMap } = this.#deps;
+    return registry.serving().filter(({ id }) => blockMap.isComplete(id, inodeId, contentVersion));
+  }
+
+  /** The body from the first of these workers that answers. */
+  async #get(
+    file: FileDescriptor,
+    workers: Workers,
+    { route, bytesMax, ...request }: WorkerRequest,
+  ): Promise<Uint8Array> {
+    const { network, nodeToken, clock } = this.#deps;
     const headers = nodeToken === undefined ? {} : { [nodeHeader]: nodeToken };
     const http = new HttpClient({ clock, clusterTls: network.tls, headers });
     let failure: unknown = new HeadpondError("unavailable", `no running worker has a replica of ${file.path}`);
     try {
-      for (const { id, address } of holders) {
+      for (const { id, address } of workers) {
         try {
           const response = await http.request({
             method: "GET",
-            url: `http://${address.data}/v1/files/${file.id}`,
-            headers: { range: `bytes=${position}-${position + length - 1}` },
-            signal,
+            url: `http://${address.data}/v1/${route}`,
             connectTimeoutMs: workerTimeoutMs,
             idleTimeoutMs: workerTimeoutMs,
+            ...request,
           });
-          if (response.status === 206 || response.status === 200) return await response.bytes(length);
+          if (response.status === 206 || response.status === 200) return await response.bytes(bytesMax);
           response.destroy();
           failure = new HeadpondError("unavailable", `worker ${id} returned ${response.status} for ${file.path}`);
         } catch (error) {
-          signal.throwIfAborted();
+          request.signal.throwIfAborted();
           failure = error;
         }
       }

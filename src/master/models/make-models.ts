@@ -8,6 +8,7 @@ import { type BaseParts } from "../state/make-state.ts";
 import { SharedContents } from "../sync/shared-contents.ts";
 import { syncLimits } from "../sync/sync.ts";
 import { type WorkerParts } from "../workers/make-workers.ts";
+import { ByteComparison } from "./byte-comparison.ts";
 import { CachedModels } from "./cached-models.ts";
 import { DirectoryIndex } from "./directory-index.ts";
 import { EarlierCommits } from "./earlier-commits.ts";
@@ -103,6 +104,7 @@ export function makeModels(
   return {
     contents,
     unchanged,
+    comparison: new ByteComparison({ reader: fileReader, unchanged }),
     held,
     manifests,
     files,

@@ -21,9 +21,9 @@ import type { Leadership } from "../leader/leadership.ts";
 import type { ChangedPaths } from "../state/changed-paths.ts";
 import { commitOf } from "./commits.ts";
 import { committedFile, committedFiles } from "./committed-files.ts";
-import { commitsOf, type EarlierCommits } from "./earlier-commits.ts";
+import { type CommitMetadata, commitsOf, type EarlierCommits } from "./earlier-commits.ts";
 import type { ModelFinder } from "./model-finder.ts";
-import { contentsOf, neededFiles } from "./needed-files.ts";
+import { listedContents, neededFiles } from "./needed-files.ts";
 import type { RetainedVersions } from "./retained-versions.ts";
 import type { TreeFiles } from "./tree-files.ts";
 
@@ -138,6 +138,8 @@ export class Revisions {
       );
     }
     const committed = retained.files.map((file) => committedFile(path, file));
+    const copy = this.#laterCopy(path, committed, all);
+    if (copy !== undefined) return this.find(path, copy, signal, { isReader });
     const { files, isLoadable } = this.#deps.earlier.remainsOf(path, committed);
     return {
       path,
@@ -149,9 +151,27 @@ export class Revisions {
     };
   }
 
-  #equivalentsOf(path: Path, commit: string, files: readonly FileDescriptor[]): Pick<Revision, "equivalents"> {
+  /** The commit that stands in for one whose files were written again, and which the caches have dropped since. */
+  #laterCopy(path: Path, files: readonly FileDescriptor[], all: readonly RetainedRevision[]): string | undefined {
+    const { earlier } = this.#deps;
+    const contents = earlier.contentsIn({ path, files });
+    const isRewritten =
+      listedContents({ path, files: earlier.filesWith(path, contents) ?? files }) !== listedContents({ path, files });
+    if (!isRewritten || files.every((file) => earlier.isReadable(file))) return undefined;
+    return all.findLast(({ commit }) => earlier.contentsOf(path, commit) === contents)?.commit;
+  }
+
+  #equivalentsOf(
+    path: Path,
+    commit: string,
+    files: readonly FileDescriptor[],
+    contents?: string,
+  ): Pick<Revision, "equivalents"> {
+    const { earlier } = this.#deps;
     if (files.length > revisionFilesMax) return {};
-    const equivalents = [...new Set([...this.#deps.earlier.equivalents(path, contentsOf({ path, files })), commit])];
+    const equivalents = [
+      ...new Set([...earlier.equivalents(path, contents ?? earlier.contentsIn({ path, files })), commit]),
+    ];
     return equivalents.length > 1 ? { equivalents } : {};
   }
 
@@ -172,6 +192,18 @@ export class Revisions {
     if (files.length > 0 && !isRetained())
       await this.#retaining.run(`${commit} ${path}`, () => this.#store(path, directory.inodeId, commit, files));
     return isRetained() ? commit : undefined;
+  }
+
+  /** Records that a retained commit of a version directory has these contents, whatever its etags say. */
+  async equate(path: Path, commit: string, contents: string): Promise<void> {
+    const { leadership, earlier } = this.#deps;
+    const { namespace } = leadership;
+    if (!earlier.isVersionDirectory(path) || (earlier.contentsOf(path, commit) ?? contents) === contents) return;
+    const files = committedFiles(namespace, path, commit).map((file) => ({
+      path: relativePath(file.path, path),
+      file,
+    }));
+    if (files.length > 0) await this.#store(path, namespace.stat(path).inodeId, commit, files, contents);
   }
 
   /** Retains a commit that this cluster has never listed. A content that another commit has too keeps its cached blocks. */
@@ -233,7 +265,7 @@ export class Revisions {
       const files = revision.files.map((file) => committedFile(path, file));
       if (!earlier.isVersionDirectory(path)) return files.every(({ id }) => held.has(id));
       // The latest commit of some contents stands in for the others. What is left of a damaged version is held too.
-      const contents = contentsOf({ path, files });
+      const contents = earlier.contentsIn({ path, files });
       const needed = neededFiles({ path, files });
       return (
         retained.findLast(({ commit }) => earlier.contentsOf(path, commit) === contents) === revision &&
@@ -303,17 +335,22 @@ export class Revisions {
     snapshot.isRecorded = true;
   }
 
-  async #store(root: Path, directoryInodeId: InodeId, commit: string, files: Revision["files"]): Promise<void> {
-    const { leadership, logger } = this.#deps;
+  async #store(
+    root: Path,
+    directoryInodeId: InodeId,
+    commit: string,
+    files: Revision["files"],
+    equated?: string,
+  ): Promise<void> {
+    const { leadership, earlier, logger } = this.#deps;
     const { proposer, namespace } = leadership;
     const isKnown = namespace.revisions(directoryInodeId).some((each) => each.commit === commit);
-    const metadata = JSON.stringify(
-      this.#equivalentsOf(
-        root,
-        commit,
-        files.map(({ file }) => file),
-      ),
-    );
+    const version = { path: root, files: files.map(({ file }) => file) };
+    const contents = equated ?? earlier.contentsIn(version);
+    const metadata = JSON.stringify({
+      ...this.#equivalentsOf(root, commit, version.files, contents),
+      ...((equated !== undefined || contents !== listedContents(version)) && { contents }),
+    } satisfies CommitMetadata);
     await this.#saveHeld(root, directoryInodeId);
     try {
       await proposer.propose({

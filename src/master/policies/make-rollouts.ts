@@ -25,6 +25,7 @@ import { RolloutController, type RolloutControllerDependencies } from "./rollout
 import { RolloutReports } from "./rollout-reports.ts";
 import { servedNear } from "./served-at-site.ts";
 import { VersionCheck, type VersionCheckDependencies } from "./version-check.ts";
+import { VersionCopies, type VersionCopiesDependencies } from "./version-copies.ts";
 import { VersionStore } from "./version-store.ts";
 
 /** Models with their own series in the metrics of wanted and READY workers. */
@@ -33,6 +34,7 @@ const measuredModelsMax = 200;
 type Made =
   | "trees"
   | "reader"
+  | "copies"
   | "versions"
   | "lines"
   | "publishing"
@@ -60,6 +62,7 @@ type Parts = Omit<RolloutControllerDependencies, Made> &
   ReadinessDependencies &
   RetentionDependencies &
   Omit<VersionCheckDependencies, Made> &
+  Omit<VersionCopiesDependencies, Made> &
   Omit<ReadyNoticesDependencies, "quietMs"> &
   Omit<PolicyVersionsDependencies, Made> &
   Omit<PublishingDependencies, Made | "limits"> & {
@@ -91,7 +94,8 @@ export function makeRollouts(parts: Parts & { readonly manifests: Pick<Manifests
       .some(({ policy }) => (policy.alias !== undefined || policy.owner === homeOwner) && policy.changedMs <= timeMs);
   const restore = new RestoreHold({ ...parts, hasNamesFrom });
   const lines = new PolicyVersions({ ...parts, trees, versions });
-  const publishing = new Publishing({ ...parts, inspection, reader, trees, versions, limits });
+  const copies = new VersionCopies({ ...parts, versions });
+  const publishing = new Publishing({ ...parts, copies, inspection, reader, trees, versions, limits });
   const ready = new ReadyNotices({ ...parts, quietMs: limits.quietMs ?? limitsDefault.quietMs });
   const readiness = new Readiness(parts);
   const reports = new RolloutReports({ terms, readiness });

@@ -47,7 +47,6 @@ import { committedFiles } from "../models/committed-files.ts";
 import type { DirectoryIndex, Listing } from "../models/directory-index.ts";
 import { type EarlierCommits } from "../models/earlier-commits.ts";
 import { type ModelFinder, shortSeriesMax } from "../models/model-finder.ts";
-import { contentsOf } from "../models/needed-files.ts";
 import { defaultSelection, subsetOf } from "../models/subsets.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { Model } from "../models/unit-scan.ts";
@@ -345,7 +344,7 @@ export class PolicyVersions {
     { leading, served, rollbacks, left }: Context,
     waits: (served: Version | undefined) => string | undefined,
   ): Version[] {
-    const { trees } = this.#deps;
+    const { trees, earlier } = this.#deps;
     const isSame = (other: ModelVersion, version: ModelVersion): boolean => isSameVersion(other, version, series);
     const known = (version: ModelVersion): Pick<Version, "isAliased" | "isRollback" | "leftMs"> => {
       const times = (left.get(path) ?? []).filter((from) => isSame(from, version)).map(({ timeMs }) => timeMs);
@@ -356,7 +355,7 @@ export class PolicyVersions {
       };
     };
     const entries = all.filter((entry) => entry.path === path);
-    const contents = contentsOf({ path, files });
+    const contents = earlier.contentsIn({ path, files });
     const entry = this.#entryOf({ series, path, commit, contents });
     const kept = [...(served.get(path) ?? []), ...(rollbacks.get(path) ?? [])];
     const changed = (path === series ? [] : this.#overwritten(series, { path, commit, contents }, kept))
@@ -397,7 +396,7 @@ export class PolicyVersions {
         const { publishedMs, readyMs } = old;
         const shared = { series, path, commit: old.commit, isCurrent: false, publishedMs, readyMs, ...kind };
         const version = { ...shared, files: trees.filesOf(path, old.commit), ...known(old) };
-        return [{ ...version, contents: contentsOf(version) }];
+        return [{ ...version, contents: earlier.contentsIn(version) }];
       } catch (error) {
         // The commit is no longer stored.
         if (!isHeadpondError(error, "not-found")) throw error;
@@ -418,7 +417,7 @@ export class PolicyVersions {
       const { files, isLoadable } = earlier.remainsOf(path, all);
       const key = `${commit} ${path}`;
       if (isLoadable) this.#lostMs.delete(key);
-      const version = { series, path, commit, contents: contentsOf({ path, files: all }) };
+      const version = { series, path, commit, contents: earlier.contentsIn({ path, files: all }) };
       const { publishedMs = 0, readyMs } = this.#entryOf(version) ?? {};
       return {
         ...version,

@@ -35,6 +35,7 @@ function start() {
       inspection: { defectOf: async () => undefined },
       revisions: { find: async () => ({ commit: current }) },
       versions: { published: async (_: Path, __: Path, commit: string) => void published.push(commit) },
+      copies: { recognize: async () => {} },
       notices: { emit: () => {} },
     } as unknown as PublishingDependencies);
     return async (commit: string, durationMs: number, name = "v1"): Promise<void> => {

@@ -31,6 +31,7 @@ import type { Notices } from "../state/notices.ts";
 import { QuietStarts } from "./quiet-starts.ts";
 import type { RevisionTrees } from "./revision-trees.ts";
 import type { StoredDocumentsParts } from "./stored-documents.ts";
+import type { VersionCopies } from "./version-copies.ts";
 import type { VersionStore } from "./version-store.ts";
 
 export type PublishingLimits = {
@@ -92,6 +93,7 @@ export type PublishingDependencies = StoredDocumentsParts & {
   readonly inspection: Pick<Inspection, "defectOf">;
   readonly revisions: Pick<Revisions, "find">;
   readonly reader: Pick<FileReader, "readCached">;
+  readonly copies: Pick<VersionCopies, "recognize">;
   readonly trees: RevisionTrees;
   readonly versions: VersionStore;
   readonly notices: Notices;
@@ -214,7 +216,7 @@ export class Publishing {
   }
 
   async #check({ model, series, seen, signal, isDefective }: Due): Promise<void> {
-    const { files, inspection, revisions, versions, notices, trees, reader, clock } = this.#deps;
+    const { files, inspection, revisions, versions, notices, trees, reader, copies, clock } = this.#deps;
     const { path, commit } = model;
     const { quietMs, retryMs } = this.#limits;
     const nowMs = clock.monotonicMs();
@@ -239,6 +241,9 @@ export class Publishing {
     // This also stores the commit's file list.
     const found = await revisions.find(path, "main", signal);
     if (found.commit !== commit) return;
+    await copies.recognize(model, series, signal);
+    // The comparison may have taken long.
+    if (this.#state().seen.get(path) !== seen) return;
     notices.emit({ kind: "published", path, commit });
     await notices.kept;
     await versions.published(series, path, commit, requirementsOf(namesOf(model)));

@@ -3,7 +3,7 @@
 import { defined } from "../../base/defined.ts";
 import { isRejectedIn, isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
 import { homeOwner, type StoredPolicy } from "../../base/models/policies.ts";
-import { contentsOf, neededFiles } from "../models/needed-files.ts";
+import { listedContents, neededFiles } from "../models/needed-files.ts";
 import { type Decision, decide, type NameUse } from "./decisions.ts";
 import type { HomeFacts, RolloutFacts } from "./facts.ts";
 import { isCleared } from "./gates.ts";
@@ -62,7 +62,7 @@ export function isSameContent(known: ModelVersion, version: Version, { filesOf }
   if (files === undefined) return false;
   const before = { path: series, files };
   const [old = [], now = []] = [before, version].map((each) => [...neededFiles(each).values()]);
-  return contentsOf(before) === version.contents || differInChangeTimes(old, now);
+  return listedContents(before) === version.contents || differInChangeTimes(old, now);
 }
 
 function withRollout(line: ModelVersions, names: readonly NameState[], facts: RolloutFacts): ModelVersions {

@@ -13,7 +13,7 @@ import {
 } from "../../base/models/aliases.ts";
 import { describeChanged } from "../../base/models/published-files.ts";
 import { type RolloutStatus, versionText } from "../../base/models/rollouts.ts";
-import { changedNames, contentsOf } from "../models/needed-files.ts";
+import { changedNames } from "../models/needed-files.ts";
 import { wavesOf } from "./gates.ts";
 import { isManual, isNewer } from "./holds.ts";
 import type { NameLoads } from "./name-loads.ts";
@@ -89,8 +89,7 @@ function changedSince(version: ModelVersion, { series }: NameState, loads: NameL
   const { path, commit } = version;
   const present = path === series ? undefined : loads.presentOf(version, series);
   if (present?.contents === undefined || commit === undefined || commit === present.commit) return undefined;
-  const files = version.contents === undefined ? loads.facts.filesOf(path, commit) : undefined;
-  const contents = version.contents ?? (files && contentsOf({ path, files })) ?? present.contents;
+  const contents = version.contents ?? loads.facts.contentsOf?.(version) ?? present.contents;
   return contents === present.contents ? undefined : present;
 }
 

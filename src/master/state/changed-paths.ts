@@ -133,6 +133,10 @@ export class ChangedPaths {
         for (const { path } of command.files) add("entry", path);
         this.#contentsIndex = index;
         return;
+      case "record-revision":
+        // A commit that turns out to be a copy changes what its directory contains (models/earlier-commits.ts).
+        if (command.metadata.includes('"contents"')) add("note", this.#namespace.get(command.directoryInodeId)?.path);
+        return;
       case "expire-ttl":
         if ("free" in result) for (const { path } of [...result.free, ...result.removed]) add("entry", path);
         return;
@@ -184,7 +188,6 @@ const withoutFiles: ReadonlySet<Command["kind"]> = new Set([
   "put-job",
   "job-progress",
   "remove-job",
-  "record-revision",
   "change-access",
   "record-egress",
   "set-feature-level",

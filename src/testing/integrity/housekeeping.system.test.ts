@@ -118,6 +118,7 @@ async function runHistory(stage: MountStage, node: CsiNode, random: Random): Pro
     const damaged = kept.apply(action);
     await start("prod", [before, damaged === undefined ? kept.digest : before]);
     if (kinds[0]?.includes(action)) {
+      await settle();
       // The pods of a workload name the commit that it has.
       await start(commit, [before], /directory|volume|Hub/);
       assert.deepEqual((await client.aliases.list())[0]?.history, alias?.history);

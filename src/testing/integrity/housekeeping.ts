@@ -14,8 +14,8 @@ const shards = ["model-00001-of-00002.safetensors", "model-00002-of-00002.safete
 export const engineFiles = [...shards, "config.json", "generation_config.json"];
 
 export const actions = {
-  housekeeping: ["edit the README", "delete the optimizer", "add results"],
-  change: ["edit a digit", "edit the configuration", "re-encrypt", "upload again", "copy", "fine-tune", "publish"],
+  housekeeping: ["edit the README", "delete the optimizer", "add results", "re-encrypt", "upload again"],
+  change: ["edit a digit", "edit the configuration", "copy", "fine-tune", "publish"],
   damage: ["delete a shard", "truncate a shard", "flip a bit"],
 } as const;
 export type Action = (typeof actions)[keyof typeof actions][number];

@@ -228,6 +228,21 @@ describe("a rollout with waves", () => {
     assert.equal((await status(eu))?.rows[0]?.workloads?.[0]?.state, "available");
   });
 
+  it("takes re-encrypted files through no wave, and leaves the pods of a site on their commit", async () => {
+    const { model, status, follow, shows } = await begin("encrypted", { waves });
+    await follow();
+    const before = (await status(eu))?.serving?.commit;
+    home.put(`${model}/v1/model.safetensors`, safetensors([1000]), { etag: '"another key"' });
+    for (const site of [eu, us]) {
+      await home.until("the site has the new commit", async () => {
+        const { equivalents } = await site.master.client.call(methods.revision, { path: model, revision: "prod" });
+        return equivalents?.[0] === before;
+      });
+    }
+    assert.equal((await shows("complete", "v1,v1,v1")).warning, undefined);
+    assert.equal((await status(eu))?.rows[0]?.workloads?.[0]?.state, "available");
+  });
+
   it("waits for the pods of a site that reads the model on demand, and aborts if they crash", async (t) => {
     const options = { waves: waves.slice(1), siteTo: "label:pool=none", autoAbort: true };
     const { model, put, shows, steer, follow, report } = await begin("on-demand", options);

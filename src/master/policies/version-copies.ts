@@ -1,0 +1,92 @@
+/**
+ * Recognizes a version directory that only repeats known contents under other etags, before it is published. Files that
+ * were written again then restart no pod, and a copy shares the rejection of its original. A version that cannot be
+ * compared counts as new.
+ */
+
+import { type ModelVersion, versionBefore } from "../../base/models/aliases.ts";
+import { snapshotOf } from "../../base/models/hub-layout.ts";
+import type { Path } from "../../base/path.ts";
+import { isTagsDirectory } from "../../base/repository-mounts.ts";
+import type { Logger } from "../../io/logger.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import type { ByteComparison } from "../models/byte-comparison.ts";
+import type { EarlierCommits } from "../models/earlier-commits.ts";
+import type { Revisions } from "../models/revisions.ts";
+import type { Model } from "../models/unit-scan.ts";
+import { pathOf } from "../rollout/state.ts";
+import type { AliasStore } from "./alias-store.ts";
+import type { VersionStore } from "./version-store.ts";
+
+export type VersionCopiesDependencies = {
+  readonly comparison: Pick<ByteComparison, "areEqual">;
+  readonly earlier: Pick<EarlierCommits, "contentsOf" | "filesWith">;
+  readonly revisions: Pick<Revisions, "equate">;
+  readonly versions: Pick<VersionStore, "of">;
+  readonly aliases: Pick<AliasStore, "names">;
+  readonly leadership: Pick<Leadership, "mountOf">;
+  readonly logger: Logger;
+};
+
+/** `fallback`: what a name serves instead of the original. If that is the same too, a rejection would leave it nothing. */
+type Candidate = { readonly original: ModelVersion; readonly fallback?: ModelVersion };
+
+/** Of a directory's earlier contents, and of each name's rejections. */
+const latestMax = 4;
+
+export class VersionCopies {
+  readonly #deps: VersionCopiesDependencies;
+
+  constructor(dependencies: VersionCopiesDependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** The model's commit must be retained. */
+  async recognize(model: Model, series: Path, signal: AbortSignal): Promise<void> {
+    const { leadership, revisions, logger } = this.#deps;
+    const { path, commit } = model;
+    // The etags of registries and the Hub are digests already.
+    if (path === series || snapshotOf(path) || isTagsDirectory(series, leadership.mountOf(series))) return;
+    for (const { original, fallback } of this.#candidates(path, series)) {
+      const contents = await this.#sharedContents(model, original, signal);
+      if (contents === undefined || (fallback && (await this.#sharedContents(model, fallback, signal)))) continue;
+      logger.info("a version has the same bytes as an earlier one", { path, commit, original: original.path });
+      return revisions.equate(path, commit, contents);
+    }
+  }
+
+  #candidates(path: Path, series: Path): Candidate[] {
+    const { versions, aliases } = this.#deps;
+    const own = versions.of(series).filter((each) => each.path === path);
+    const others = aliases.names.of(series).flatMap((state): Candidate[] => {
+      const { serving, rejected, history } = state;
+      if (serving === undefined) return [];
+      const before = versionBefore({ path: pathOf(state), target: serving, history: [...history] });
+      return [
+        ...rejected.slice(-latestMax).map((original) => ({ original, fallback: serving })),
+        ...(before === undefined ? [] : [{ original: serving, fallback: before }]),
+      ];
+    });
+    return [
+      ...own
+        .slice(-latestMax)
+        .reverse()
+        .map((original) => ({ original })),
+      ...others,
+    ];
+  }
+
+  /** The contents of `other`, if the model has the same bytes. */
+  async #sharedContents(model: Model, other: ModelVersion, signal: AbortSignal): Promise<string | undefined> {
+    const { earlier, comparison, logger } = this.#deps;
+    const { path, commit, contents = earlier.contentsOf(path, commit) } = other;
+    const files = contents === undefined ? undefined : earlier.filesWith(path, contents);
+    try {
+      return files !== undefined && (await comparison.areEqual(model, { path, files }, signal)) ? contents : undefined;
+    } catch (error) {
+      signal.throwIfAborted();
+      logger.info("could not compare a version with an earlier one", { path: model.path, other: path, error });
+      return undefined;
+    }
+  }
+}
