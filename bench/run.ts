@@ -36,6 +36,7 @@ import { metaRestart } from "./meta-restart.ts";
 import { missBesideLoad } from "./miss-beside-load.ts";
 import { podStart } from "./pod-start.ts";
 import { publish } from "./publish.ts";
+import { publishTime } from "./publish-time.ts";
 import { readCached } from "./read-cached.ts";
 import { readMiss } from "./read-miss.ts";
 import { readPeer } from "./read-peer.ts";
@@ -73,6 +74,7 @@ const benchmarks: readonly Benchmark[] = [
   filesRead,
   fuse,
   upload,
+  publishTime,
   writeBack,
   podStart,
   following,

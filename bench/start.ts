@@ -11,6 +11,7 @@
  * - `eight_nodes` (lib/start-fleet.ts) and `first_token` (lib/start-vllm.ts). They take minutes, and run only if named.
  *
  * The others take the suffix `_slow_disk`, and then `_crc64nvme` or `_sha256` for a bucket that publishes digests.
+ * `files_https` and `streamed_https` have a bucket that encrypts on the same cores.
  */
 
 import { statSync } from "node:fs";
@@ -20,6 +21,7 @@ import { MiB } from "../src/base/units.ts";
 import { runInNamespaces, whyNoNamespaces } from "../src/testing/processes/network-namespaces.ts";
 import { findS3Clients } from "../src/testing/processes/s3-clients.ts";
 import { type Benchmark, type BenchmarkContext, bySize } from "./lib/benchmark.ts";
+import { makeCertificate } from "./lib/certificates.ts";
 import { emitTurns, inTurn } from "./lib/in-turns.ts";
 import { cpuSeconds, withDirectory } from "./lib/processes.ts";
 import { SlowDisk, whyNoSlowDisk } from "./lib/slow-disk.ts";
@@ -45,7 +47,13 @@ export const start: Benchmark = {
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 
-type Row = { readonly metric: string; readonly kind: string; readonly hasSlowDisk: boolean; readonly digest: string };
+type Row = {
+  readonly metric: string;
+  readonly kind: string;
+  readonly hasSlowDisk: boolean;
+  readonly digest: string;
+  readonly isHttps: boolean;
+};
 type Rig = {
   readonly bucket: Bucket;
   readonly s5cmd: string;
@@ -57,7 +65,7 @@ const slowDiskBytesPerSecond = 125e6;
 /** So slow that two cores keep up with eight new workers. */
 const linkBytesPerSecond = 5e6;
 const anonymousReads = ["env", "HEADPOND_GATEWAYS_S3_ANONYMOUS=read"];
-const variants = ["", "_slow_disk", "_crc64nvme", "_sha256"];
+const variants = ["", "_slow_disk", "_crc64nvme", "_sha256", "_https"];
 const defaultRows = [
   ...["files", "streamed"].flatMap((kind) => variants.map((variant) => kind + variant)),
   "ranges",
@@ -78,7 +86,10 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
   if (names.delete("eight_nodes")) await withDirectory((own) => eightNodes(context, own, s5cmd));
   const usualBytes = bySize(size, { full: 512, quick: 512, smoke: 2 }) * MiB;
   const bySizes = Map.groupBy([...names].map(parseRow), ({ kind }) => (kind === "large" ? 2 : 1) * usualBytes);
-  for (const [shardBytes, rows] of bySizes) await compareRows(context, directory, rows, { s5cmd, shardBytes });
+  for (const [shardBytes, all] of bySizes) {
+    for (const rows of Map.groupBy(all, ({ isHttps }) => isHttps).values())
+      await compareRows(context, directory, rows, { s5cmd, shardBytes });
+  }
 }
 
 async function compareRows(
@@ -89,7 +100,8 @@ async function compareRows(
 ): Promise<void> {
   const model = join(directory, "model");
   await writeShards(model, shardBytes);
-  await using bucket = await startBucket(model, [...new Set(rows.map(({ digest }) => digest))]);
+  const tls = rows.some(({ isHttps }) => isHttps) ? await makeCertificate(directory) : undefined;
+  await using bucket = await startBucket(model, [...new Set(rows.map(({ digest }) => digest))], undefined, [], tls);
   await rm(model, { recursive: true });
   for (const row of rows) {
     const obstacle = row.hasSlowDisk && whyNoSlowDisk(directory);
@@ -103,13 +115,13 @@ async function compareRows(
 }
 
 function parseRow(metric: string): Row {
-  const [, kind, slowDisk, digest = "none"] =
-    /^(files|streamed|ranges|large|restart)(_slow_disk)?(?:_(crc64nvme|sha256))?$/.exec(metric) ?? [];
+  const [, kind, slowDisk, digest = "none", https] =
+    /^(files|streamed|ranges|large|restart)(_slow_disk)?(?:_(crc64nvme|sha256))?(_https)?$/.exec(metric) ?? [];
   if (kind === undefined)
     throw new Error(
       `no row ${metric}: there are ${defaultRows.join(", ")}, files_manifest, eight_nodes and first_token`,
     );
-  return { metric, kind, hasSlowDisk: slowDisk !== undefined, digest };
+  return { metric, kind, hasSlowDisk: slowDisk !== undefined, digest, isHttps: https !== undefined };
 }
 
 async function compare({ size, emit, note }: BenchmarkContext, row: Row, rig: Rig): Promise<void> {
@@ -123,12 +135,12 @@ async function compare({ size, emit, note }: BenchmarkContext, row: Row, rig: Ri
     async (directory: string) => {
       const { seconds, cpu } = await withHeadpond(row, rig, directory);
       own.push(seconds);
-      if (isAsFiles(kind)) tails.push(await secondsAfterLastByte(rig.bucket, directory));
+      if (isAsFiles(kind) && !row.isHttps) tails.push(await secondsAfterLastByte(rig.bucket, directory));
       cpuPerGb.push((cpu * 1e9) / (shardNames.length * shardBytes));
     },
     async (directory: string) => void plain.push(await withoutHeadpond(row, rig, directory)),
   ];
-  for (let round = 0; round < bySize(size, { full: 4, quick: 2, smoke: 1 }); round++) {
+  for (let round = 0; round < bySize(size, { full: 5, quick: 2, smoke: 1 }); round++) {
     for (const system of inTurn(systems, round)) await withDirectory(system);
     note(`${metric}: ${own.at(-1)?.toFixed(2)} s with Headpond, ${plain.at(-1)?.toFixed(2)} s without`);
   }
@@ -174,7 +186,7 @@ async function withoutHeadpond(
   { bucket, s5cmd, prefix, shardBytes }: Rig,
   directory: string,
 ): Promise<number> {
-  const environment = clientEnvironment(bucket.endpoint);
+  const environment = { ...clientEnvironment(bucket.endpoint), SSL_CERT_FILE: bucket.options["ca"] };
   const download = `'${s5cmd}' cp 's3://${digest}/acme/model/*' '${directory}/'`;
   if (kind === "restart") {
     await timeScript(download, environment);

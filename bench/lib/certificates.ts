@@ -1,6 +1,9 @@
 /** A private CA and one certificate for all nodes of a benchmark. */
 
+import { readFileSync } from "node:fs";
 import { writeFile } from "node:fs/promises";
+import http from "node:http";
+import https from "node:https";
 import { join } from "node:path";
 import { issue, makeAuthority } from "../../src/io/tls/authority.ts";
 import type { TlsOptions } from "../../src/io/tls/options.ts";
@@ -17,6 +20,15 @@ export async function makeCertificate(directory: string): Promise<TlsOptions> {
   await writeFile(at("node.pem"), issued.certificate);
   await writeFile(at("node.key"), issued.key);
   return { ca: at("ca.pem"), certificate: at("node.pem"), key: at("node.key") };
+}
+
+/** Serves HTTPS if it gets a certificate. */
+export function createWebServer(
+  tls: Pick<TlsOptions, "certificate" | "key"> | undefined,
+  listener: http.RequestListener,
+): http.Server {
+  if (tls === undefined) return http.createServer(listener);
+  return https.createServer({ cert: readFileSync(tls.certificate ?? ""), key: readFileSync(tls.key ?? "") }, listener);
 }
 
 /** The environment that turns TLS on in a master or worker. */

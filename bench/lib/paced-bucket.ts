@@ -4,11 +4,11 @@
  * After each read of a version's manifest, it damages one transfer.
  * `GET /last-byte` returns the time at which it last sent a part of an object. Prints its port.
  *
- * Usage: `node paced-bucket.ts HOST DIRECTORY BUCKET...`
+ * Usage: `node paced-bucket.ts HOST DIRECTORY BUCKET...`. `BUCKET_CERTIFICATE` and `BUCKET_KEY` turn on HTTPS.
  */
 
 import { readdirSync, readFileSync } from "node:fs";
-import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
+import type { IncomingMessage, ServerResponse } from "node:http";
 import type { AddressInfo } from "node:net";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -17,6 +17,7 @@ import { manifestName } from "../../src/base/models/model-files.ts";
 import { MiB } from "../../src/base/units.ts";
 import { streamingDigest } from "../../src/io/hash/streaming-digest.ts";
 import { bucketListing, modified } from "./bucket-listing.ts";
+import { createWebServer } from "./certificates.ts";
 
 const firstByteMs = 40;
 const bytesPerMs = 50e3;
@@ -80,6 +81,10 @@ async function serve(request: IncomingMessage, response: ServerResponse): Promis
   response.end();
 }
 
-const server = createServer((request, response) => void serve(request, response).catch(() => response.destroy()));
+const { BUCKET_CERTIFICATE: certificate, BUCKET_KEY: key } = process.env;
+const server = createWebServer(
+  certificate && key ? { certificate, key } : undefined,
+  (request, response) => void serve(request, response).catch(() => response.destroy()),
+);
 server.keepAliveTimeout = 0;
 server.listen(0, host, () => process.stdout.write(`${(server.address() as AddressInfo).port}\n`));

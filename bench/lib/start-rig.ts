@@ -4,6 +4,7 @@ import { glob, mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { MiB } from "../../src/base/units.ts";
 import { connect } from "../../src/client/connect.ts";
+import type { TlsOptions } from "../../src/io/tls/options.ts";
 import { freePortBlock, headpondBin, ServerProcess, startRole } from "../../src/testing/processes/role-process.ts";
 import { headpondKeys, s3ClientEnvironment } from "../../src/testing/processes/s3-clients.ts";
 import { polling } from "../../src/testing/until.ts";
@@ -33,13 +34,18 @@ export async function startBucket(
   digests: readonly string[],
   host = "127.0.0.1",
   prefix: readonly string[] = [],
+  tls?: TlsOptions,
 ): Promise<Bucket> {
   const [command, ...args] = [...prefix, process.execPath, join(import.meta.dirname, "paced-bucket.ts")];
-  const server = new ServerProcess("bucket", command, [...args, host, directory, ...digests]);
-  const endpoint = `http://${host}:${await firstLine(server)}`;
+  const server = new ServerProcess("bucket", command, [...args, host, directory, ...digests], {
+    ...process.env,
+    BUCKET_CERTIFICATE: tls?.certificate,
+    BUCKET_KEY: tls?.key,
+  });
+  const endpoint = `${tls ? "https" : "http"}://${host}:${await firstLine(server)}`;
   return {
     endpoint,
-    options: { endpoint, region: "us-east-1", ...headpondKeys },
+    options: { endpoint, region: "us-east-1", ...headpondKeys, ...(tls && { ca: tls.ca }) },
     [Symbol.asyncDispose]: () => server.stop(),
   };
 }

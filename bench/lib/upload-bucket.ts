@@ -1,9 +1,11 @@
 /** An S3 bucket for uploads, with a latency and a bandwidth limit per connection. It counts bodies and keeps none. */
 
 import { once } from "node:events";
-import http from "node:http";
+import type http from "node:http";
 import type { AddressInfo } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
+import type { TlsOptions } from "../../src/io/tls/options.ts";
+import { createWebServer } from "./certificates.ts";
 
 export type UploadBucket = AsyncDisposable & {
   readonly endpoint: string;
@@ -24,7 +26,7 @@ export const latencyMs = 20;
 const burstMs = 50;
 const modified = new Date("2026-01-01");
 
-export async function startUploadBucket(bytesPerSecond: number): Promise<UploadBucket> {
+export async function startUploadBucket(bytesPerSecond: number, tls?: TlsOptions): Promise<UploadBucket> {
   const objects = new Objects();
   const serve = async (request: http.IncomingMessage, response: http.ServerResponse): Promise<void> => {
     let sizeBytes = 0;
@@ -39,12 +41,13 @@ export async function startUploadBucket(bytesPerSecond: number): Promise<UploadB
     const [status, body, headers] = objects.apply(request, sizeBytes);
     response.writeHead(status, headers).end(body);
   };
-  const server = http.createServer({ requestTimeout: 0, keepAliveTimeout: 60_000 }, (request, response) => {
+  const server = createWebServer(tls, (request, response) => {
     serve(request, response).catch(() => response.destroy());
   });
+  Object.assign(server, { requestTimeout: 0, keepAliveTimeout: 60_000 });
   await once(server.listen(0, "127.0.0.1"), "listening");
   const bucket: UploadBucket = {
-    endpoint: `http://127.0.0.1:${(server.address() as AddressInfo).port}`,
+    endpoint: `${tls ? "https" : "http"}://127.0.0.1:${(server.address() as AddressInfo).port}`,
     receivedBytes: 0,
     bytesPerSecond,
     storedBytes: (prefix) => objects.below(prefix).reduce((sum, [, { sizeBytes }]) => sum + sizeBytes, 0),

@@ -25,6 +25,7 @@ import { describeRaise, withFeatureLevelRaising } from "./feature-level.ts";
 import { LocalDataPort, type LocalReader, type LocalWriter } from "./local-data-port.ts";
 import { type MasterCalls, withCheckedPaths } from "./master-calls.ts";
 import type { OutageMode } from "./outage-cache.ts";
+import { UploadThreads } from "./upload-threads.ts";
 import { WorkerDataPort } from "./worker-data-port.ts";
 
 export type { Caller, Credential, Grant, Identification, Limit, Right } from "../base/auth/access.ts";
@@ -289,6 +290,7 @@ function clientParts(
   const others = new WorkerDataPort({
     clusterId: () => masters.clusterId,
     http: new HttpClient({ clock, clusterTls: network.tls, guard, dial: tunnel?.open.bind(tunnel) }),
+    uploadThreads: tunnel === undefined ? new UploadThreads() : undefined,
     network,
     clock,
     logger,

@@ -4,6 +4,7 @@ import { HeadpondError } from "../base/errors.ts";
 import type { ContentDigest, FileDescriptor } from "../base/file.ts";
 import type { FileVersionId, MountId } from "../base/ids.ts";
 import type { BodyFile } from "../io/disk/body-file.ts";
+import type { FileUpload } from "../io/http/file-upload.ts";
 import type { Method } from "../rpc/method.ts";
 import type { DigestCheck } from "../rpc/worker-service.ts";
 import type { CallOptions } from "./master-calls.ts";
@@ -23,6 +24,12 @@ export type DataRange = {
   readonly reader?: string | undefined;
 };
 
+/**
+ * The local file that a body is read from. An I/O thread may send it, and the body then stays unread.
+ * @internal
+ */
+export type LocalUpload = Omit<FileUpload, "thread">;
+
 export type ObjectPut = {
   readonly address: string;
   readonly mountId: MountId;
@@ -39,6 +46,8 @@ export type ObjectPut = {
   readonly sizeBytes?: number | undefined;
   /** @internal */
   readonly bodyFile?: BodyFile | undefined;
+  /** @internal */
+  readonly localFile?: LocalUpload | undefined;
   readonly signal?: AbortSignal | undefined;
 };
 

@@ -37,10 +37,12 @@ import {
   type ByteSink,
   type DataPort,
   type DataRange,
+  type LocalUpload,
   type ObjectPut,
   type WrittenObject,
 } from "./data-port.ts";
 import { Handover } from "./handover.ts";
+import type { UploadThreads } from "./upload-threads.ts";
 
 /** Maximum number of RPC connections. The least recently used one is closed first. */
 const rpcClientsMax = 256;
@@ -58,6 +60,7 @@ const readTimeoutMs = 15_000;
 export class WorkerDataPort implements DataPort {
   readonly #clusterId: () => string | undefined;
   readonly #http: HttpClient;
+  readonly #uploadThreads: UploadThreads | undefined;
   readonly #network: Network;
   readonly #clock: Clock;
   readonly #logger: Logger;
@@ -73,12 +76,14 @@ export class WorkerDataPort implements DataPort {
     /** Reads name it, because a worker that has joined a restored cluster may have another file under the same id. */
     readonly clusterId: () => string | undefined;
     readonly http: HttpClient;
+    readonly uploadThreads?: UploadThreads | undefined;
     readonly network: Network;
     readonly clock: Clock;
     readonly logger: Logger;
   }) {
     this.#clusterId = parts.clusterId;
     this.#http = parts.http;
+    this.#uploadThreads = parts.uploadThreads;
     this.#network = parts.network;
     this.#clock = parts.clock;
     this.#logger = parts.logger;
@@ -173,7 +178,7 @@ export class WorkerDataPort implements DataPort {
   }
 
   async put(object: ObjectPut): Promise<WrittenObject> {
-    const { address, mountId, key, file, ifAbsent, handle, sizeBytes, ticket, signal } = object;
+    const { address, mountId, key, file, ifAbsent, handle, sizeBytes, ticket, localFile, signal } = object;
     const query = new URLSearchParams({
       key,
       file,
@@ -186,6 +191,7 @@ export class WorkerDataPort implements DataPort {
       deadline.progressed(this.#clock.monotonicMs());
       unanswered = 0;
     });
+    const sender = localFile && (await this.#uploadThreads?.retainFor(localFile.source.sizeBytes));
     try {
       const response = await translated(
         this.#http.request({
@@ -198,7 +204,9 @@ export class WorkerDataPort implements DataPort {
             ...ticketHeaders(ticket),
             ...traceHeaders(),
           },
-          body: body.chunks(),
+          ...(localFile && sender
+            ? { upload: { ...body.following(localFile), thread: sender.thread } }
+            : { body: body.chunks() }),
           signal,
           connectTimeoutMs,
           idleTimeoutMs,
@@ -233,6 +241,8 @@ export class WorkerDataPort implements DataPort {
           cause: thrown,
         },
       );
+    } finally {
+      sender?.release();
     }
   }
 
@@ -242,7 +252,7 @@ export class WorkerDataPort implements DataPort {
   async close(): Promise<void> {
     const clients = [...this.#rpcClients].map(([, client]) => client);
     this.#rpcClients.clear();
-    await Promise.all([this.#http.close(), ...clients.map((client) => client.close())]);
+    await Promise.all([this.#http.close(), this.#uploadThreads?.close(), ...clients.map((client) => client.close())]);
   }
 
   /** Whether the worker is alive and is itself waiting for bytes of the file, or writing it. */
@@ -287,6 +297,22 @@ class SentBody {
   constructor(body: AsyncIterable<Uint8Array>, onChunk: () => void) {
     this.#onChunk = onChunk;
     this.#body = body;
+  }
+
+  /** Instead of `chunks`. */
+  following({ source, onProgress, beforeEnd }: LocalUpload): LocalUpload {
+    return {
+      source,
+      onProgress: (position) => {
+        this.#onChunk();
+        onProgress(position);
+      },
+      beforeEnd: async (sums) => {
+        await beforeEnd(sums);
+        this.crc32 = sums.crc32;
+        this.isSent = true;
+      },
+    };
   }
 
   async *chunks(): AsyncGenerator<Uint8Array, void, undefined> {

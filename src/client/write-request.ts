@@ -8,7 +8,7 @@ import type { Clock } from "../io/clock.ts";
 import type { BodyFile } from "../io/disk/body-file.ts";
 import type { Logger } from "../io/logger.ts";
 import type { InodeRef } from "../rpc/master/namespace-changes.ts";
-import type { DataPort } from "./data-port.ts";
+import type { DataPort, LocalUpload } from "./data-port.ts";
 import type { CallOptions, MasterCalls } from "./master-calls.ts";
 import type { Session } from "./session.ts";
 import type { WorkerHealth } from "./worker-health.ts";
@@ -51,6 +51,8 @@ export type WriteOptions = CallOptions & {
    * @internal
    */
   readonly bodyFile?: BodyFile;
+  /** @internal */
+  readonly localFile?: LocalUpload | undefined;
   /**
    * Awaited before anything becomes visible: after the body has been staged, or before it is sent where it cannot be. If
    * it rejects, nothing is written.
@@ -80,6 +82,8 @@ export type WriterParts = {
 /** For cleanup after a failure. If it does not succeed, the leader cleans up later. */
 export const cleanupCall = { timeoutMs: 3000, retryUnknown: true } as const;
 
+const withheldBytesMax = 64 * 1024;
+
 /** A body that checks its announced size and knows whether it can be sent again. */
 export class WriteSource {
   readonly sizeBytes: number | undefined;
@@ -102,6 +106,15 @@ export class WriteSource {
     return this.#readCount === 0 || this.#body instanceof Uint8Array || typeof this.#body === "function";
   }
 
+  /** For one upload that may read `file` instead of `chunks`. */
+  counting(file: LocalUpload): LocalUpload {
+    const onProgress = (position: number): void => {
+      if (position === 0) this.#readCount++;
+      file.onProgress(position);
+    };
+    return { ...file, onProgress };
+  }
+
   /** Call before the first upload. An upload of zero bytes is complete without its body, which may still fail. */
   async prepare(): Promise<void> {
     if (this.sizeBytes !== 0) return;
@@ -110,7 +123,7 @@ export class WriteSource {
   }
 
   /**
-   * A worker takes the last announced byte for the end, so that chunk is withheld until the body has ended without an
+   * A worker takes the last announced byte for the end, so the last bytes are withheld until the body has ended without an
    * error and `beforeEnd` has resolved.
    */
   async *chunks(beforeEnd?: () => Promise<void>): AsyncGenerator<Uint8Array, void, undefined> {
@@ -124,8 +137,12 @@ export class WriteSource {
       if (sizeBytes !== undefined && count > sizeBytes) throw this.#wrongSize(`at least ${count}`);
       if (chunk.length === 0) continue;
       if (count !== sizeBytes) yield chunk;
-      // A stream may reuse its buffer when it is asked for the next chunk.
-      else last = chunk === this.#body ? chunk : new Uint8Array(chunk);
+      else if (chunk === this.#body) last = chunk;
+      else {
+        // A stream may reuse its buffer when it is asked for the next chunk.
+        last = new Uint8Array(chunk.subarray(-withheldBytesMax));
+        if (chunk.length > last.length) yield chunk.subarray(0, -last.length);
+      }
     }
     if (sizeBytes !== undefined && count < sizeBytes) throw this.#wrongSize(String(count));
     await beforeEnd?.();

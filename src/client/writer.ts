@@ -180,6 +180,7 @@ class StagedWrite {
       body: source.chunks(),
       sizeBytes: source.sizeBytes,
       bodyFile: this.#options.bodyFile,
+      localFile: this.#options.localFile && source.counting(this.#options.localFile),
       cache: this.#options.cache,
       signal: AbortSignal.any(signals),
     });

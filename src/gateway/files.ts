@@ -190,7 +190,7 @@ export class FilesGateway {
     const ifMatch = headers["if-match"]?.trim();
     let written: WrittenFile;
     try {
-      written = await client.write(path, request.stream(this.#limits.putBytesMax), {
+      written = await client.write(path, request.borrowedStream(this.#limits.putBytesMax), {
         exclusive,
         signal: request.signal,
         ...(ifMatch === undefined ? {} : { ifEtag: await etagToMatch(client, path, ifMatch, call) }),

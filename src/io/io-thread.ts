@@ -4,10 +4,12 @@ import { parentPort } from "node:worker_threads";
 import { present } from "../base/assert.ts";
 import { errnoOf, HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
 import { readSmallFiles } from "./disk/file-reads.ts";
+import { hashBody } from "./hash/body-digests.ts";
 import { cacheBlocks, endSha256, scanBlocks } from "./hash/scan-blocks.ts";
-import { checksumPart, copyBytes, hashBody } from "./hash/upload-operations.ts";
+import { checksumBlocks, checksumPart, copyBytes } from "./hash/upload-operations.ts";
 import { closeHttpClient, httpRequest } from "./http/client.ts";
 import { drainUrl } from "./http/drain-url.ts";
+import { readSocket } from "./http/socket-loan.ts";
 import type { Call, Operation, ThreadOrder, ThreadReport } from "./io-threads.ts";
 import { checkFrames, digestBlock, encodeBlock } from "./ring/encode-block.ts";
 import { receiveFile } from "./ring/receive-file.ts";
@@ -16,13 +18,15 @@ import { sendBody } from "./sendfile/send.ts";
 import { joinMemory } from "./system/shared-buffers.ts";
 import { systemCalls } from "./system/system-calls.ts";
 import { useBbr } from "./tls/congestion.ts";
-import { acceptConnection, writeToConnection } from "./tls/thread-socket.ts";
+import { acceptConnection, holdConnection, writeToConnection } from "./tls/thread-socket.ts";
 
 const operations: readonly Operation<never, unknown, unknown, never>[] = [
   httpRequest,
   closeHttpClient,
   acceptConnection,
   writeToConnection,
+  holdConnection,
+  readSocket,
   useBbr,
   receiveFile,
   sendBody,
@@ -33,6 +37,7 @@ const operations: readonly Operation<never, unknown, unknown, never>[] = [
   endSha256,
   copyBytes,
   checksumPart,
+  checksumBlocks,
   hashBody,
   readSmallFiles,
   encodeBlock,

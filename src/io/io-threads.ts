@@ -91,10 +91,12 @@ export class IoThreads {
     readonly countMin?: number;
     readonly logger: Logger;
     readonly waitMs?: number;
+    /** False saves the self-test of Node, which threads that only send do not need. */
+    readonly testsNode?: boolean;
   }): Promise<IoThreads> {
     const threads = new IoThreads(options.countMax, options.logger, options.waitMs);
     // Threads inherit the result when they start.
-    const { features, failures } = await testNodeFeatures();
+    const { features, failures = [] } = options.testsNode === false ? {} : await testNodeFeatures();
     if (failures.length > 0) {
       const fields = { node: process.version, features, failures };
       options.logger.warn(

@@ -14,6 +14,7 @@ import { markerRank } from "../../base/marker-files.ts";
 import { baseName, isWithin, joinPath, type Path, parsePath, relativePath } from "../../base/path.ts";
 import { explainSystemError } from "../../base/system-errors.ts";
 import type { HeadpondClient, HeadpondFile } from "../../client/connect.ts";
+import { SourceFile } from "../../io/disk/source-file.ts";
 import { localTree } from "../../io/disk/walk-tree.ts";
 import { type Commands, compatibilityFlag, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
@@ -243,7 +244,10 @@ class Copy {
 
   async #uploadFile(from: string, to: Path, sizeBytes: number): Promise<void> {
     const body: Body = (_signal, pause) => paused(createReadStream(from, { highWaterMark: 1024 * 1024 }), pause);
-    await this.#write(to, body, { sizeBytes });
+    // `--timeout` must not count waits for the local file, which another thread would hide.
+    const isTimed = this.#context.flags.timeout !== undefined;
+    const source = isTimed ? undefined : await SourceFile.at(from, { mayGrow: true }).catch(() => undefined);
+    await this.#write(to, body, { sizeBytes }, source);
     this.#files++;
   }
 
@@ -285,28 +289,43 @@ class Copy {
   }
 
   async *#counted(chunks: AsyncIterable<Uint8Array>, file = { bytes: 0 }): AsyncGenerator<Uint8Array> {
-    // A file that is sent again counts once.
-    this.#bytes -= file.bytes;
-    file.bytes = 0;
+    this.#reach(file, 0);
     for await (const chunk of chunks) {
-      this.#bytes += chunk.length;
-      file.bytes += chunk.length;
-      const seconds = Math.max(0.001, (this.#context.clock.monotonicMs() - this.#beganMs) / 1000);
-      const rate = this.#bytes / seconds;
-      const bytesTotal = this.#bytesTotal === undefined ? undefined : Math.max(this.#bytesTotal, this.#bytes);
-      const etaSeconds = bytesTotal === undefined ? undefined : (bytesTotal - this.#bytes) / rate;
-      this.#bar.update({ label: "copying", bytesDone: this.#bytes, bytesTotal, rate, etaSeconds });
+      this.#reach(file, file.bytes + chunk.length);
       yield chunk;
     }
   }
 
-  #write(to: Path, body: Body, size: { readonly sizeBytes?: number } = {}): Promise<unknown> {
+  /** A file that is sent again counts once. */
+  #reach(file: { bytes: number }, position: number): void {
+    this.#bytes += position - file.bytes;
+    file.bytes = position;
+    if (position === 0) return;
+    const seconds = Math.max(0.001, (this.#context.clock.monotonicMs() - this.#beganMs) / 1000);
+    const rate = this.#bytes / seconds;
+    const bytesTotal = this.#bytesTotal === undefined ? undefined : Math.max(this.#bytesTotal, this.#bytes);
+    const etaSeconds = bytesTotal === undefined ? undefined : (bytesTotal - this.#bytes) / rate;
+    this.#bar.update({ label: "copying", bytesDone: this.#bytes, bytesTotal, rate, etaSeconds });
+  }
+
+  /** `source`: the file that `body` reads. */
+  #write(to: Path, body: Body, size: { readonly sizeBytes?: number } = {}, source?: SourceFile): Promise<unknown> {
     const { exclusive } = this.#options;
     const file = { bytes: 0 };
+    const localFile = source && {
+      source,
+      onProgress: (position: number) => this.#reach(file, position),
+      beforeEnd: () => requireSameSize(source),
+    };
     return transferWithDeadline(this.#context, to, (signal, pause) => {
       const open = () => this.#counted(body(signal, pause), file);
       // Standard input has no size, and cannot be read again for another worker.
-      return this.#client.write(to, size.sizeBytes === undefined ? open() : open, { ...size, exclusive, signal });
+      return this.#client.write(to, size.sizeBytes === undefined ? open() : open, {
+        ...size,
+        exclusive,
+        localFile,
+        signal,
+      });
     });
   }
 
@@ -389,4 +408,10 @@ async function* paused(chunks: AsyncIterable<Uint8Array>, pause: Pause): AsyncGe
   } finally {
     await iterator.return?.();
   }
+}
+
+async function requireSameSize({ location, sizeBytes }: SourceFile): Promise<void> {
+  const { size } = await stat(location);
+  if (size !== sizeBytes)
+    throw new HeadpondError("invalid", `${location} now has ${size} bytes, not ${sizeBytes}: copy it again`);
 }

@@ -151,3 +151,10 @@ test("below its feature level, a cluster fetches each version", async (context) 
   await assertServes(other, "v2");
   assert.notEqual(await idOf(other, "v2"), await idOf(other, "v1"));
 });
+
+test("a version that matches its manifest is rolled out without a quiet time", async (context) => {
+  const { cluster, client } = await clusterWithClient(context, { limits: { publishing: { quietMs: 3_600_000 } } });
+  await client.policies.set("chat", { match: [model], to: "all", alias: "prod" });
+  await client.publish(localModel(context).directory, "acme/chat");
+  await cluster.until("prod exists", async () => (await client.aliases.list()).length === 1);
+});

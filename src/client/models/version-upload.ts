@@ -24,6 +24,7 @@ import {
   type ObjectIdentity,
   reusedBytesMin,
 } from "../../io/hash/version-manifest.ts";
+import type { LocalUpload } from "../data-port.ts";
 import type { CallOptions } from "../master-calls.ts";
 import { earlierFiles } from "./earlier-files.ts";
 import { type LocalFile, type LocalVersion, sourceIfPresent } from "./local-version.ts";
@@ -337,7 +338,7 @@ export class VersionUpload {
     signal: AbortSignal,
   ): Promise<void> {
     const { name, source } = file;
-    let checksums = new BlockChecksums(manifestBlockBytes);
+    let checksums: Uint8Array = new Uint8Array();
     const body = async function* (): AsyncGenerator<Uint8Array> {
       const own = new BlockChecksums(manifestBlockBytes);
       for await (const chunk of source.chunks()) {
@@ -345,14 +346,18 @@ export class VersionUpload {
         reach(own.sizeBytes);
         yield chunk;
       }
-      checksums = own;
+      checksums = own.bytes();
     };
-    const options = { ...writeOptions(path, file, signal), cache };
+    const localFile: LocalUpload = {
+      source,
+      onProgress: reach,
+      beforeEnd: async (sums) => void (checksums = sums.checksums),
+    };
+    const options = { ...writeOptions(path, file, signal), cache, localFile };
     const write = () => this.#client.write(parsePath(`${path}/${name}`), body, options);
     // An earlier attempt or another publisher may have stored it. `compareWith` finds out whether it is the same.
     const written = await this.retrying(write, signal).catch(ignoring("already-exists"));
-    if (written !== undefined)
-      this.#committed.set(name, { sizeBytes: checksums.sizeBytes, checksums: checksums.bytes() });
+    if (written !== undefined) this.#committed.set(name, { sizeBytes: source.sizeBytes, checksums });
   }
 
   #progress(step: PublishProgress["step"], path: Path, files: readonly LocalFile[]): (bytes: number) => void {

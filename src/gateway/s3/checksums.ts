@@ -3,8 +3,9 @@
  * Each is compared at the end of the body, before anything is committed.
  */
 
-import { Digest } from "../../io/hash/hash.ts";
-import { type StreamingDigest, streamingDigest } from "../../io/hash/streaming-digest.ts";
+import { present } from "../../base/assert.ts";
+import { BodyDigests, bodyDigest } from "../../io/hash/body-digests.ts";
+import type { IoThreads } from "../../io/io-threads.ts";
 import { S3Error } from "./s3-error.ts";
 
 const algorithms = ["crc32", "crc32c", "crc64nvme", "sha1", "sha256"] as const;
@@ -46,7 +47,7 @@ export function compositeChecksum(
   ofParts: readonly string[],
   headers: Headers,
 ): Checksum {
-  const digest = digestOf(algorithm);
+  const digest = bodyDigest(algorithm);
   for (const part of ofParts) digest.update(Buffer.from(part, "base64"));
   const bare = base64(digest.hex());
   const value = `${bare}-${ofParts.length}`;
@@ -61,13 +62,12 @@ export function compositeChecksum(
 export class BodyChecks {
   /** Set by `finish`: the checksum in the wanted algorithm, or else the one that the client sent. */
   checksum: Checksum | undefined;
-  readonly #wanted: { readonly algorithm: ChecksumAlgorithm; readonly digest: StreamingDigest } | undefined;
-  readonly #md5: { readonly digest: Digest; readonly expected: string } | undefined;
-  readonly #sha256: { readonly digest: Digest; readonly expected: string } | undefined;
-  readonly #checksums = new Map<
-    ChecksumAlgorithm,
-    { readonly digest: StreamingDigest; expected: string | undefined }
-  >();
+  readonly #wanted: ChecksumAlgorithm | undefined;
+  /** The expected values. */
+  readonly #md5: string | undefined;
+  readonly #sha256: string | undefined;
+  readonly #checksums = new Map<ChecksumAlgorithm, { expected: string | undefined }>();
+  #digests: BodyDigests | undefined;
 
   /**
    * `payload` is the signed payload hash. The checksum in the `wanted` algorithm is computed even if the client sends
@@ -78,10 +78,9 @@ export class BodyChecks {
     if (md5 !== undefined) {
       if (Buffer.from(md5, "base64").length !== 16)
         throw new S3Error("InvalidDigest", "The Content-Md5 you specified is not valid.");
-      this.#md5 = { digest: new Digest("md5"), expected: md5 };
+      this.#md5 = md5;
     }
-    if (/^[0-9a-f]{64}$/i.test(payload))
-      this.#sha256 = { digest: new Digest("sha256"), expected: payload.toLowerCase() };
+    if (/^[0-9a-f]{64}$/i.test(payload)) this.#sha256 = payload.toLowerCase();
     for (const name in headers) {
       if (name.startsWith("x-amz-checksum-") && !nonChecksumHeaders.has(name)) this.#expect(name, headers[name]);
     }
@@ -94,7 +93,7 @@ export class BodyChecks {
       throw new S3Error("InvalidRequest", message);
     }
     if (wanted !== undefined && !this.#checksums.has(wanted)) {
-      this.#wanted = { algorithm: wanted, digest: digestOf(wanted) };
+      this.#wanted = wanted;
     }
   }
 
@@ -104,19 +103,16 @@ export class BodyChecks {
     return new BodyChecks(Object.fromEntries(checksums), "", wanted);
   }
 
-  update(bytes: Uint8Array): void {
-    this.#md5?.digest.update(bytes);
-    this.#sha256?.digest.update(bytes);
-    this.#wanted?.digest.update(bytes);
-    for (const { digest } of this.#checksums.values()) digest.update(bytes);
+  /** Yields the bytes of `body`. `finish` must follow. */
+  hashing(body: AsyncIterable<Uint8Array>, threads?: IoThreads): AsyncIterable<Uint8Array> {
+    const others = [this.#md5 && "md5", this.#sha256 && "sha256", this.#wanted] as const;
+    this.#digests = new BodyDigests([...this.#checksums.keys(), ...others.flatMap((each) => each || [])], threads);
+    return this.#digests.through(body);
   }
 
   /** Yields the bytes of `body`, and calls `finish` at their end. */
-  async *through(body: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array, void, undefined> {
-    for await (const bytes of body) {
-      this.update(bytes);
-      yield bytes;
-    }
+  async *through(body: AsyncIterable<Uint8Array>, threads?: IoThreads): AsyncGenerator<Uint8Array, void, undefined> {
+    yield* this.hashing(body, threads);
     this.finish();
   }
 
@@ -127,16 +123,17 @@ export class BodyChecks {
 
   /** Returns the response headers that confirm the checksums. Throws `BadDigest` or `XAmzContentSHA256Mismatch`. */
   finish(): Readonly<Record<string, string>> {
-    if (this.#sha256 !== undefined && this.#sha256.digest.hex() !== this.#sha256.expected) {
+    const digests = present(this.#digests, "the body");
+    if (this.#sha256 !== undefined && digests.hex("sha256") !== this.#sha256) {
       const message = "The provided 'x-amz-content-sha256' header does not match what was computed.";
       throw new S3Error("XAmzContentSHA256Mismatch", message);
     }
-    if (this.#md5 !== undefined && base64(this.#md5.digest.hex()) !== this.#md5.expected) {
+    if (this.#md5 !== undefined && base64(digests.hex("md5")) !== this.#md5) {
       throw new S3Error("BadDigest", "The Content-MD5 you specified did not match what we received.");
     }
     const confirmed: Record<string, string> = {};
-    for (const [algorithm, { digest, expected }] of this.#checksums) {
-      const value = base64(digest.hex());
+    for (const [algorithm, { expected }] of this.#checksums) {
+      const value = base64(digests.hex(algorithm));
       if (expected === undefined || expected.length !== value.length || !/^[A-Za-z0-9+/]+=*$/.test(expected)) {
         throw new S3Error("InvalidRequest", `Value for ${headerOf(algorithm)} header is invalid.`);
       }
@@ -146,8 +143,8 @@ export class BodyChecks {
       this.checksum = { algorithm, type: "FULL_OBJECT", value };
     }
     if (this.#wanted !== undefined) {
-      const { algorithm, digest } = this.#wanted;
-      this.checksum = { algorithm, type: "FULL_OBJECT", value: base64(digest.hex()) };
+      const algorithm = this.#wanted;
+      this.checksum = { algorithm, type: "FULL_OBJECT", value: base64(digests.hex(algorithm)) };
       confirmed[headerOf(algorithm)] = this.checksum.value;
     }
     return confirmed;
@@ -156,7 +153,7 @@ export class BodyChecks {
   #expect(header: string, expected: string | undefined): void {
     const algorithm = algorithms.find((each) => headerOf(each) === header);
     if (algorithm === undefined) throw unsupported(header);
-    this.#checksums.set(algorithm, { digest: digestOf(algorithm), expected });
+    this.#checksums.set(algorithm, { expected });
   }
 }
 
@@ -173,12 +170,6 @@ function badDigest(algorithm: ChecksumAlgorithm): S3Error {
 
 function headerOf(algorithm: ChecksumAlgorithm): string {
   return `x-amz-checksum-${algorithm}`;
-}
-
-function digestOf(algorithm: ChecksumAlgorithm): StreamingDigest {
-  if (algorithm !== "sha1") return streamingDigest(algorithm);
-  const digest = new Digest("sha1");
-  return { update: (bytes) => void digest.update(bytes), hex: () => digest.hex() };
 }
 
 function base64(hex: string): string {

@@ -31,7 +31,7 @@ export async function putObject(
   response: HttpResponse,
   checked: CheckedRequest,
 ): Promise<void> {
-  const { headers, signal } = request;
+  const { headers, signal, threads } = request;
   const notes = notesToKeep(headers, key);
   const body = new RequestBody(request, checked);
   const stream = body.stream(objectBytesMax);
@@ -44,7 +44,17 @@ export async function putObject(
   const { sizeBytes } = body;
   const conditions = readConditions(headers);
   const checksum = () => body.checksum;
-  const etag = await writer.write({ path, bucketPath, body: stream, sizeBytes, conditions, notes, checksum, signal });
+  const etag = await writer.write({
+    path,
+    bucketPath,
+    body: stream,
+    sizeBytes,
+    conditions,
+    notes,
+    checksum,
+    threads,
+    signal,
+  });
   response.empty(200, { etag, ...body.confirmed });
 }
 

@@ -4,7 +4,9 @@ import { entityTagOf } from "../../base/content-metadata.ts";
 import { defined } from "../../base/defined.ts";
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
+import { BodyDigests } from "../../io/hash/body-digests.ts";
 import { Digest } from "../../io/hash/hash.ts";
+import type { IoThreads } from "../../io/io-threads.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import type { Checksum } from "./checksums.ts";
 import {
@@ -35,6 +37,7 @@ export type ObjectToWrite = {
   readonly checksum: () => Checksum | undefined;
   /** For a multipart upload. */
   readonly parts?: readonly UploadPart[];
+  readonly threads?: IoThreads | undefined;
   readonly signal?: AbortSignal;
 };
 
@@ -58,17 +61,14 @@ export class ObjectWriter {
     let etag = parts === undefined ? "" : multipartEtag(parts);
     let bodyError: unknown;
     const hashed = async function* (): AsyncGenerator<Uint8Array, void, undefined> {
-      const md5 = parts === undefined ? new Digest("md5") : undefined;
+      const md5 = parts === undefined ? new BodyDigests(["md5"], object.threads) : undefined;
       try {
-        for await (const bytes of object.body) {
-          md5?.update(bytes);
-          yield bytes;
-        }
+        yield* md5?.through(object.body) ?? object.body;
       } catch (error) {
         bodyError = error;
         throw error;
       }
-      etag = md5?.hex() ?? etag;
+      etag = md5?.hex("md5") ?? etag;
     };
     const body = sizeBytes !== undefined && sizeBytes <= bufferedBytesMax ? await collect(hashed()) : hashed();
     try {

@@ -63,20 +63,19 @@ export class RequestBody {
   /** Reads the body as UTF-8 text. */
   async text(bytesMax: number): Promise<string> {
     const chunks: Uint8Array[] = [];
-    for await (const bytes of this.stream(bytesMax)) chunks.push(bytes);
+    for await (const bytes of this.stream(bytesMax)) chunks.push(Buffer.from(bytes));
     return Buffer.concat(chunks).toString("utf8");
   }
 
-  /** Ends without an error only if the size, checksums and signatures all match. */
+  /** Ends without an error only if the size, checksums and signatures all match. A large body's chunks are borrowed. */
   async *stream(bytesMax: number): AsyncGenerator<Uint8Array, void, undefined> {
     this.sizeWithin(bytesMax);
     let count = 0;
-    for await (const bytes of this.#decoded(bytesMax)) {
+    for await (const bytes of this.#checks.hashing(this.#decoded(bytesMax), this.#request.threads)) {
       count += bytes.length;
       if (count > bytesMax) throw tooLarge(bytesMax);
       // Small bodies are buffered on the strength of their announced size.
       if (count > (this.sizeBytes ?? count)) throw this.#otherSize(`more than ${this.sizeBytes}`);
-      this.#checks.update(bytes);
       yield bytes;
     }
     if (this.sizeBytes !== undefined && count !== this.sizeBytes) {
@@ -91,7 +90,7 @@ export class RequestBody {
 
   #decoded(bytesMax: number): AsyncIterable<Uint8Array> {
     const { payload, signing } = this.#checked;
-    if (!payload.startsWith(streaming)) return this.#request.stream(bytesMax);
+    if (!payload.startsWith(streaming)) return this.#request.borrowedStream(bytesMax);
     const kind = Object.hasOwn(payloads, payload) ? payloads[payload] : undefined;
     if (kind === undefined) throw new S3Error("InvalidRequest", `${JSON.stringify(payload)} is not supported.`);
     return decodeChunks({

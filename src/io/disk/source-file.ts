@@ -11,6 +11,11 @@ import { HeadpondError, isHeadpondError, isMissingFile } from "../../base/errors
 import { explainSystemError } from "../../base/system-errors.ts";
 import { KiB, MiB } from "../../base/units.ts";
 
+/** Can be posted to another thread. */
+export type SourceState = Pick<SourceFile, "location" | "sizeBytes" | "identity" | "mayGrow"> & {
+  readonly modifiedNs: bigint;
+};
+
 const chunkBytes = MiB;
 const sampleCount = 8;
 const sampleBytes = 4 * KiB;
@@ -22,25 +27,29 @@ export class SourceFile {
   /** Inode, size and times. Unlike the device, they are the same on every client of a network file system. */
   readonly identity: string;
   readonly mayGrow: boolean;
-  readonly #modifiedNs: bigint;
+  readonly state: SourceState;
 
-  private constructor(location: string, status: BigIntStats, mayGrow: boolean) {
-    this.mayGrow = mayGrow;
-    this.#modifiedNs = status.mtimeNs;
-    this.location = location;
-    this.sizeBytes = Number(status.size);
-    this.identity = identityOf(status);
+  constructor(state: SourceState) {
+    this.state = state;
+    ({ location: this.location, sizeBytes: this.sizeBytes, identity: this.identity, mayGrow: this.mayGrow } = state);
   }
 
   static async at(path: string, { mayGrow = false } = {}): Promise<SourceFile> {
     const location = await realpath(path);
-    return new SourceFile(location, await stat(location, { bigint: true }), mayGrow);
+    const status = await stat(location, { bigint: true });
+    return new SourceFile({
+      location,
+      sizeBytes: Number(status.size),
+      identity: identityOf(status),
+      modifiedNs: status.mtimeNs,
+      mayGrow,
+    });
   }
 
   async requireUnchanged(): Promise<void> {
     const status = await stat(this.location, { bigint: true }).catch(this.#rethrow);
     if (identityOf(status) === this.identity || (this.mayGrow && status.size >= this.sizeBytes)) return;
-    if (Number(status.size) !== this.sizeBytes || status.mtimeNs !== this.#modifiedNs)
+    if (Number(status.size) !== this.sizeBytes || status.mtimeNs !== this.state.modifiedNs)
       throw sourceChanged(`${this.location} has changed`);
     // Probably `chmod`, a hard link or a FUSE file system that has forgotten the inode. Only the digests can tell.
     const message = `${this.location} has a new inode or change time: publish again to compare its content and resume`;

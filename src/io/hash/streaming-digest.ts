@@ -6,7 +6,8 @@
 import type { ContentDigest } from "../../base/file.ts";
 import { Crc32c } from "./crc32c.ts";
 import { Crc64Nvme } from "./crc64.ts";
-import { crc32, Digest } from "./hash.ts";
+import { Digest } from "./hash.ts";
+import { bulkCrc32 } from "./native-crc.ts";
 
 export type StreamingDigest = {
   update(bytes: Uint8Array): void;
@@ -24,7 +25,7 @@ export function streamingDigest(algorithm: ContentDigest["algorithm"]): Streamin
       let crc = 0;
       return {
         update: (bytes) => {
-          crc = crc32(bytes, crc);
+          crc = bulkCrc32(bytes, crc);
         },
         hex: () => crc.toString(16).padStart(8, "0"),
       };

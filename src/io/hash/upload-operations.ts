@@ -3,11 +3,12 @@
  * calling thread.
  */
 
+import { joinBytes } from "../../base/bytes.ts";
 import { KiB } from "../../base/units.ts";
 import type { IoThreads, Operation } from "../io-threads.ts";
-import { type BytesRef, bytesAt, isShared, refOf } from "../system/shared-buffers.ts";
+import { type BytesRef, bytesAt, copy, isShared, refOf } from "../system/shared-buffers.ts";
 import { Crc32c } from "./crc32c.ts";
-import { Digest } from "./hash.ts";
+import { Digest, xxh64 } from "./hash.ts";
 import { bulkCrc32 } from "./native-crc.ts";
 
 export type PartChecksum = "sha256" | "md5" | "crc32" | "crc32c";
@@ -27,28 +28,19 @@ export const checksumPart: Operation<readonly [PartChecksum, BytesRef], string> 
   run: ([algorithm, ref]) => checksumOf(algorithm, bytesAt(ref)),
 };
 
-/** Asks for one batch after another, until it gets none. Each request releases the batch before. */
-export const hashBody: Operation<void, BodySums, void, BytesRef | undefined> = {
-  name: "hash-body",
-  async run(_input, call) {
-    const sums = new BodyHasher();
-    for (let ref = await call.ask(); ref !== undefined; ref = await call.ask()) sums.update(bytesAt(ref));
-    return sums.result();
-  },
+export const checksumBlocks: Operation<readonly [BytesRef, blockBytes: number], Uint8Array> = {
+  name: "checksum-blocks",
+  run: ([ref, blockBytes]) => blockChecksumsOf(bytesAt(ref), blockBytes),
 };
 
-export class BodyHasher {
-  readonly #sha256 = new Digest("sha256");
-  #crc32 = 0;
-
-  update(bytes: Uint8Array): void {
-    this.#sha256.update(bytes);
-    this.#crc32 = bulkCrc32(bytes, this.#crc32);
-  }
-
-  result(): BodySums {
-    return { sha256: this.#sha256.hex(), crc32: this.#crc32 };
-  }
+/** The xxh64 of each block. Never rejects. */
+export async function blockChecksumsOnThread(
+  threads: IoThreads,
+  bytes: Uint8Array,
+  blockBytes: number,
+): Promise<Uint8Array> {
+  const inline = (): Uint8Array => blockChecksumsOf(bytes, blockBytes);
+  return isShared(bytes) ? threads.run(checksumBlocks, [refOf(bytes), blockBytes]).catch(inline) : inline();
 }
 
 /** Copies `from` to the start of `to`. Returns no promise if it is done already, and never rejects. */
@@ -68,9 +60,9 @@ export async function checksumOnThread(
   return threads.run(checksumPart, [algorithm, refOf(bytes)]);
 }
 
-/** `fill` is a plain memcpy, whereas `set` copies shared memory with atomic accesses, and byte by byte if unaligned. */
-export function copy(from: Uint8Array, to: Uint8Array): void {
-  if (from.length > 0) Buffer.from(to.buffer, to.byteOffset, to.length).fill(from, 0, from.length);
+function blockChecksumsOf(bytes: Uint8Array, blockBytes: number): Uint8Array {
+  const length = Math.ceil(bytes.length / blockBytes);
+  return joinBytes(Array.from({ length }, (_, i) => xxh64(bytes.subarray(i * blockBytes, (i + 1) * blockBytes))));
 }
 
 function checksumOf(algorithm: PartChecksum, bytes: Uint8Array): string {

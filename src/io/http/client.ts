@@ -11,6 +11,7 @@ import { getOrCreate } from "../../base/maps.ts";
 import { KiB } from "../../base/units.ts";
 import { AddressGuard } from "../address-guard.ts";
 import type { Clock, Timer } from "../clock.ts";
+import type { SourceState } from "../disk/source-file.ts";
 import type { IoThread, IoThreads, Operation } from "../io-threads.ts";
 import { LowWater } from "../low-water.ts";
 import { NodeClock } from "../node-clock.ts";
@@ -25,6 +26,7 @@ import { type Dial, HttpClientConnection } from "./client-connection.ts";
 import type { HttpClientResponse } from "./client-response.ts";
 import { ConnectionQueue } from "./connection-queue.ts";
 import { type ExchangeRequest, HttpExchange } from "./exchange.ts";
+import type { FileUpload } from "./file-upload.ts";
 import { type ExchangeResult, type ExchangeUpdate, serveExchange, ThreadExchange } from "./thread-exchange.ts";
 
 export type HttpClientLimits = {
@@ -86,6 +88,8 @@ export type HttpClientRequest = {
   readonly headers?: Readonly<Record<string, string>>;
   /** A stream is sent chunked unless `content-length` is set. Bytes in shared memory are sent by an I/O thread. */
   readonly body?: Uint8Array | AsyncIterable<Uint8Array>;
+  /** Instead of `body`, with `content-length`. Not for a client with `dial`. */
+  readonly upload?: FileUpload | undefined;
   readonly signal?: AbortSignal | undefined;
   /** Excludes the TLS handshake with a node of the cluster: it needs the node's process, like a response. */
   readonly connectTimeoutMs?: number;
@@ -175,6 +179,7 @@ export class HttpClient {
       keepWaiting: request.keepWaiting,
     };
     checkHead(exchangeRequest);
+    if (request.upload !== undefined) return this.#requestOn(request.upload.thread, request, url);
     const threads = isBulk(request, exchangeRequest.headers) ? this.#threads : undefined;
     const send = (thread?: IoThread): Promise<HttpClientResponse> =>
       thread === undefined ? this.#requestHere(request, exchangeRequest, url) : this.#requestOn(thread, request, url);
@@ -250,7 +255,7 @@ export class HttpClient {
 
   #startOn(thread: IoThread, request: HttpClientRequest, url: URL): ThreadExchange {
     if (this.#closed) throw closedError();
-    const { signal: _, keepWaiting, body, ...rest } = request;
+    const { signal: _, keepWaiting, body, upload, ...rest } = request;
     request.signal?.throwIfAborted();
     const isKnown = this.#usedThreads.has(thread);
     const order: ThreadRequest = {
@@ -258,6 +263,7 @@ export class HttpClient {
       options: isKnown ? undefined : this.#postableOptions(),
       request: Object.assign(rest, { url: url.href }),
       body: body instanceof Uint8Array ? refOf(body) : undefined,
+      file: upload?.source.state,
       asks: keepWaiting !== undefined,
     };
     if (!isKnown) {
@@ -421,6 +427,7 @@ type ThreadRequest = {
   readonly options: PostableClientOptions | undefined;
   readonly request: HttpClientRequest;
   readonly body: BytesRef | undefined;
+  readonly file: SourceState | undefined;
   /** On an idle timeout, ask the main thread whether to keep waiting. */
   readonly asks: boolean;
 };
@@ -430,7 +437,7 @@ const counterparts = new Map<number, { readonly options: PostableClientOptions; 
 
 export const httpRequest: Operation<ThreadRequest, ExchangeResult, ExchangeUpdate, unknown> = {
   name: "http-request",
-  run: async ({ client, options, request, body, asks }, call) => {
+  run: async ({ client, options, request, body, file, asks }, call) => {
     if (options !== undefined) counterparts.set(client, { options });
     const known = counterparts.get(client);
     if (known === undefined) throw closedError();
@@ -438,8 +445,9 @@ export const httpRequest: Operation<ThreadRequest, ExchangeResult, ExchangeUpdat
     const keepWaiting = asks ? async () => (await call.ask({ kind: "silent" })) === true : undefined;
     // The SDK includes this file and must load with `require`, but the hash modules use top-level await.
     const { receiveRun } = await import("../ring/receive-run.ts");
+    const sent = file === undefined ? body && bytesAt(body) : (await import("./file-upload.ts")).fileChunks(file, call);
     const response = await known.client.request(
-      Object.assign(request, { signal: call.signal, keepWaiting }, body && { body: bytesAt(body) }),
+      Object.assign(request, { signal: call.signal, keepWaiting }, sent && { body: sent }),
     );
     return serveExchange(response, call, receiveRun);
   },

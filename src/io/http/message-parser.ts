@@ -4,6 +4,8 @@
  * disagree about the end of a message. Body bytes are never copied.
  */
 
+import { assert } from "../../base/assert.ts";
+
 export type BodyHandlers = {
   /** Receives body bytes and returns how many it consumed. Fewer than all stops the parser there. */
   readonly onBody: (bytes: Uint8Array) => number;
@@ -94,6 +96,14 @@ export abstract class HttpMessageParser {
       }
     }
     return at;
+  }
+
+  /** Accounts for bytes of a body with a length that have bypassed `feed`. */
+  skipBody(bytes: number): void {
+    const state = this.#state;
+    assert(state.kind === "length" && bytes <= state.left, "only the rest of a body with a length can be skipped");
+    state.left -= bytes;
+    if (state.left === 0) this.end();
   }
 
   /** Parses a head without its empty line. Calls `expectBody`, unless another head follows. */

@@ -1,11 +1,14 @@
 /** The pieces of a request body that have arrived and that the handler has not read yet. */
 
+import { copy } from "../system/shared-buffers.ts";
+
 /** The socket is paused while this many pieces wait. Each holds at most one read of the socket. */
 export const waitingPiecesMax = 8;
 
 export class RequestBody {
   /** The last byte has arrived. */
   isComplete = false;
+  onFailed: (() => void) | undefined;
   readonly #pieces: Uint8Array[] = [];
   readonly #onEmpty: () => void;
   #failure: Error | undefined;
@@ -34,6 +37,7 @@ export class RequestBody {
   fail(error: Error): void {
     this.#failure ??= error;
     this.#pieces.length = 0;
+    this.onFailed?.();
     this.#wake?.();
   }
 
@@ -43,6 +47,20 @@ export class RequestBody {
     const piece = this.#pieces.shift();
     if (piece !== undefined && this.#pieces.length === 0) this.#onEmpty();
     return piece;
+  }
+
+  /** Moves as many arrived bytes as fit, and returns their number. Throws like `take`. */
+  takeInto(buffer: Uint8Array): number {
+    let filled = 0;
+    while (filled < buffer.length) {
+      const piece = this.take();
+      if (piece === undefined) break;
+      const count = Math.min(piece.length, buffer.length - filled);
+      copy(piece.subarray(0, count), buffer.subarray(filled));
+      filled += count;
+      if (count < piece.length) this.#pieces.unshift(piece.subarray(count));
+    }
+    return filled;
   }
 
   /** Resolves at the next piece, the end or a failure. */

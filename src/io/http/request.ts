@@ -3,9 +3,11 @@
 import type net from "node:net";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../clock.ts";
+import type { IoThreads } from "../io-threads.ts";
 import type { PeerCertificate } from "../network.ts";
 import type { PendingRead } from "../read-waits.ts";
 import { handshakeOf } from "../tls/handshake.ts";
+import { batchLimits, batchPool, inBatches, LentBody } from "./body-batches.ts";
 import type { HttpLimits } from "./limits.ts";
 import type { RequestBody } from "./request-body.ts";
 import type { RequestHead } from "./request-parser.ts";
@@ -20,6 +22,9 @@ export type ExchangeConnection = {
   readonly signal: AbortSignal;
   /** Whether the server is shutting down. */
   readonly isClosing: boolean;
+  readonly threads: IoThreads | undefined;
+  /** An I/O thread has read these bytes of the body. */
+  skipBody(bytes: number): void;
   /** Sends `100 Continue`, unless the response has begun. */
   sendContinue(): void;
   /** The response has ended, but its last bytes still wait for the client. */
@@ -127,17 +132,12 @@ export class HttpRequest {
    */
   async *stream(bytesMax: number): AsyncGenerator<Uint8Array, void, undefined> {
     if ((this.lengthBytes ?? 0) > bytesMax) throw this.#tooLarge(bytesMax);
-    const { socket, clock, limits } = this.#connection;
-    if (this.#isContinueOwed) this.#connection.sendContinue();
-    this.#isContinueOwed = false;
+    const { clock, limits } = this.#connection;
+    this.#continue();
     const body = this.#body;
     if (body === undefined) return;
     let count = 0;
-    const onStall = (): void => {
-      const message = `${this.method} ${this.path}: the body paused for ${limits.bodyTimeoutMs} ms after ${count} bytes`;
-      body.fail(new HeadpondError("timeout", message));
-      socket.destroy();
-    };
+    const onStall = (): void => this.#stall(count);
     for (;;) {
       const chunk = body.take();
       if (chunk !== undefined) {
@@ -151,6 +151,35 @@ export class HttpRequest {
         timer.clear();
       }
     }
+  }
+
+  /**
+   * Like `stream`, but a chunk is valid only until the next is requested. I/O threads receive a large body with a length
+   * into shared memory, where `threads` can hash, write and send it.
+   */
+  async *borrowedStream(bytesMax: number): AsyncGenerator<Uint8Array, void, undefined> {
+    const { lengthBytes = 0, threads } = this;
+    const body = this.#body;
+    const isLarge = lengthBytes >= batchLimits.bodyBytesMin && lengthBytes <= bytesMax;
+    if (!isLarge || body === undefined || threads === undefined || threads.count === 0)
+      return yield* this.stream(bytesMax);
+    const pool = batchPool(threads, this.#connection.clock);
+    const memory = pool.tryTake();
+    if (memory === undefined) return yield* this.stream(bytesMax);
+    try {
+      using lent = await LentBody.of(body, this.#connection, threads, {
+        onStall: (count) => this.#stall(count),
+        onBroken: (cause) => this.#cut(clientGone(this.remote, cause)),
+      });
+      this.#continue();
+      yield* lent === undefined ? this.stream(bytesMax) : inBatches(lengthBytes, memory, (into) => lent.read(into));
+    } finally {
+      pool.give(memory);
+    }
+  }
+
+  get threads(): IoThreads | undefined {
+    return this.#connection.threads;
   }
 
   /** Called by the connection when the client has disconnected. */
@@ -178,6 +207,21 @@ export class HttpRequest {
     } catch (error) {
       throw new HeadpondError("invalid", `${this.method} ${this.path}: the body is not JSON`, { cause: error });
     }
+  }
+
+  #continue(): void {
+    if (this.#isContinueOwed) this.#connection.sendContinue();
+    this.#isContinueOwed = false;
+  }
+
+  #stall(count: number): void {
+    const message = `the body paused for ${this.#connection.limits.bodyTimeoutMs} ms after ${count} bytes`;
+    this.#cut(new HeadpondError("timeout", `${this.method} ${this.path}: ${message}`));
+  }
+
+  #cut(error: HeadpondError): void {
+    this.#body?.fail(error);
+    this.#connection.socket.destroy();
   }
 
   #tooLarge(bytesMax: number): HeadpondError {

@@ -6,6 +6,7 @@
 import type net from "node:net";
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../clock.ts";
+import type { IoThreads } from "../io-threads.ts";
 import { socketAddress } from "../tcp-connection.ts";
 import type { HttpLimits } from "./limits.ts";
 import { Refusal } from "./refusal.ts";
@@ -23,6 +24,7 @@ const refusalLingerMs = 1000;
 export type ConnectionHost = {
   readonly limits: HttpLimits;
   readonly clock: Clock;
+  readonly threads: IoThreads | undefined;
   isClosing(): boolean;
   /** Must start the handler in a `setImmediate`, when the rest of the input has been parsed. */
   onRequest(socket: net.Socket, request: HttpRequest, response: HttpResponse): void;
@@ -90,12 +92,20 @@ export class ServerConnection implements ExchangeConnection, RequestHandlers {
     return this.#host.isClosing();
   }
 
+  get threads(): IoThreads | undefined {
+    return this.#host.threads;
+  }
+
   get isIdle(): boolean {
     return this.#phase === "idle" && this.#parser === undefined;
   }
 
   sendContinue(): void {
     if (this.#response?.headSent === false && this.socket.writable) this.socket.write("HTTP/1.1 100 Continue\r\n\r\n");
+  }
+
+  skipBody(bytes: number): void {
+    this.#parser?.skipBody(bytes);
   }
 
   awaitFlush(): void {

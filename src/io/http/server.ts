@@ -38,7 +38,7 @@ export type HttpServerOptions = {
   readonly tracing?: RequestTracing | undefined;
   /** The cluster's TLS settings, if TLS is on. Used only with `listen`. */
   readonly tls?: MutualTls | undefined;
-  /** Threads that terminate TLS. */
+  /** Threads that terminate TLS, and receive large bodies. */
   readonly threads?: IoThreads | undefined;
   /** Which clients are admitted when TLS is on. */
   readonly admits?: Admission;
@@ -77,6 +77,7 @@ export class HttpServer {
     this.#host = {
       limits: this.#limits,
       clock: this.#clock,
+      threads: options.threads,
       isClosing: () => this.#closing,
       onRequest: (socket, request, response) => {
         this.#activeCount += 2;

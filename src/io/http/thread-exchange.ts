@@ -8,11 +8,13 @@ import { KiB } from "../../base/units.ts";
 import type { Call, CallOptions } from "../io-threads.ts";
 import type { ReceiveOrder, ReceiveOutcome, ReceiveUpdate, receiveRun } from "../ring/receive-run.ts";
 import { HttpClientResponse } from "./client-response.ts";
+import type { FileUpload, UploadUpdate } from "./file-upload.ts";
 
 type Fields = Readonly<Record<string, string>>;
 
 export type ExchangeUpdate =
   | ReceiveUpdate
+  | UploadUpdate
   /** Both are answered with a command. */
   | { readonly kind: "head"; readonly status: number; readonly headers: Fields }
   | { readonly kind: "piece"; readonly piece: Uint8Array }
@@ -64,6 +66,7 @@ export class ThreadExchange {
   readonly #aborter = new AbortController();
   readonly #head = Promise.withResolvers<HttpClientResponse>();
   readonly #keepWaiting: (() => Promise<boolean>) | undefined;
+  readonly #upload: FileUpload | undefined;
   /** Settles when the thread has finished with the request. */
   readonly result: Promise<ExchangeResult>;
   #response: HttpClientResponse | undefined;
@@ -77,9 +80,15 @@ export class ThreadExchange {
     {
       signal,
       keepWaiting,
-    }: { readonly signal?: AbortSignal | undefined; readonly keepWaiting?: (() => Promise<boolean>) | undefined },
+      upload,
+    }: {
+      readonly upload?: FileUpload | undefined;
+      readonly signal?: AbortSignal | undefined;
+      readonly keepWaiting?: (() => Promise<boolean>) | undefined;
+    },
   ) {
     this.#keepWaiting = keepWaiting;
+    this.#upload = upload;
     const onAbort = (): void => this.abort(signal?.reason);
     if (signal?.aborted) onAbort();
     signal?.addEventListener("abort", onAbort, { once: true });
@@ -124,6 +133,8 @@ export class ThreadExchange {
   #handle(update: ExchangeUpdate): unknown {
     if (typeof update === "number" || update.kind === "frames") return this.#onReceived?.(update);
     if (update.kind === "silent") return this.#keepWaiting?.().catch(() => false);
+    if (update.kind === "sent") return this.#upload?.onProgress(update.position);
+    if (update.kind === "read") return this.#upload?.beforeEnd(update);
     if (update.kind === "lost") return this.#response?.onLost?.(update.bytes);
     const command = new Promise<Command>((resolve) => (this.#command = resolve));
     if (update.kind === "piece") {

@@ -18,6 +18,8 @@ export type NodeFeatures = {
   readonly tlsReadBuffers: boolean;
   /** `socket._parent` is the socket that a TLS socket wraps. Fallback: TLS handshakes on the main thread. */
   readonly tlsParents: boolean;
+  /** `socket._handle.readStop` keeps a socket from reading until `readStart`. Fallback: the main thread receives bodies. */
+  readonly suspendedReads: boolean;
 };
 
 export type NodeFeature = keyof NodeFeatures;
@@ -28,9 +30,16 @@ const noNodeFeatures: NodeFeatures = {
   sharedReadBuffers: false,
   tlsReadBuffers: false,
   tlsParents: false,
+  suspendedReads: false,
 };
 
-type Handle = { readonly fd?: unknown; useUserBuffer?(buffer: Uint8Array): void };
+type Handle = {
+  readonly fd?: unknown;
+  reading?: boolean;
+  readStop(): void;
+  readStart(): void;
+  useUserBuffer?(buffer: Uint8Array): void;
+};
 type Internals = { readonly _handle?: Handle | null; readonly _parent?: net.Socket };
 
 /** Threads inherit the value that it had when they started. */
@@ -82,6 +91,15 @@ export function parentSocket(socket: net.Socket): net.Socket | undefined {
 /** Replaces the buffer of the socket's next read. Needs `tlsReadBuffers`. */
 export function replaceReadBuffer(socket: net.Socket, buffer: Uint8Array): void {
   (socket as Internals)._handle?.useUserBuffer?.(buffer);
+}
+
+/** Leaves further input in the kernel, which `pause` does not, until the result is called. Needs `suspendedReads`. */
+export function suspendReads(socket: net.Socket): () => void {
+  const handle = (socket as Internals)._handle;
+  handle?.readStop();
+  // The stream would restart a handle that it knows to be stopped.
+  if (handle) handle.reading = true;
+  return () => (socket as Internals)._handle?.readStart();
 }
 
 const neverDetached = { value: new ArrayBuffer(0) };

@@ -7,7 +7,14 @@ import { writeSync } from "node:fs";
 import net from "node:net";
 import tls from "node:tls";
 import { parentPort } from "node:worker_threads";
-import { type NodeFeature, parentSocket, plainDescriptor, readTarget, replaceReadBuffer } from "./node-internals.ts";
+import {
+  type NodeFeature,
+  parentSocket,
+  plainDescriptor,
+  readTarget,
+  replaceReadBuffer,
+  suspendReads,
+} from "./node-internals.ts";
 import type { ProbeReport } from "./node-self-test.ts";
 
 /** A pre-shared key needs no certificate. The connections carry only the probes' bytes. */
@@ -38,6 +45,19 @@ const probes: Readonly<Record<NodeFeature, () => Promise<void>>> = {
     server.write(message);
     await read.promise;
     assert.deepEqual([first, second], [new Uint8Array(message.length), message]);
+  },
+  suspendedReads: async () => {
+    const { client, server } = await connectPair(false);
+    const resume = suspendReads(server);
+    const received = once(server, "data");
+    server.read();
+    client.write(message);
+    // A reply has then arrived in a later turn of the event loop than the message.
+    for (let turn = 0; turn < 2; turn++)
+      await Promise.all([once(client, "data"), new Promise((done) => server.write(message, done))]);
+    assert.equal(server.bytesRead, 0);
+    resume();
+    assert.deepEqual(await received, [Buffer.from(message)]);
   },
   sharedReadBuffers: () => readsInPlace(new Uint8Array(new SharedArrayBuffer(message.length))),
 };

@@ -51,3 +51,8 @@ export function bytesAt(ref: BytesRef): Uint8Array {
   if (ref instanceof Uint8Array) return ref;
   return new Uint8Array(present(sharedMemories[ref.memory], "shared memory").buffer, ref.offset, ref.length);
 }
+
+/** `fill` is a plain memcpy, whereas `set` copies shared memory with atomic accesses, and byte by byte if unaligned. */
+export function copy(from: Uint8Array, to: Uint8Array): void {
+  if (from.length > 0) Buffer.from(to.buffer, to.byteOffset, to.length).fill(from, 0, from.length);
+}

@@ -1,7 +1,8 @@
 /**
  * Accepted TLS connections that live on I/O threads, because one CPU encrypts only about 1 GB/s. A listener hands a
  * connection over before its handshake and gets back a `ThreadSocket`, a stream that carries the plain text as messages.
- * That suits heads and small bodies. Large bodies are sent by the connection's thread itself (`sendfile/send.ts`).
+ * That suits heads and small bodies. Large bodies are sent and received by the connection's thread itself
+ * (`sendfile/send.ts`, `http/socket-loan.ts`).
  *
  * If a thread dies, its connections close.
  */
@@ -173,6 +174,7 @@ const closed = new HeadpondError("cancelled", "the connection is closed");
 const acceptors = new Map<number, TlsAcceptor>();
 const handshakes = new WeakMap<net.Socket, AcceptorEvents>();
 const connections = new Map<number, net.Socket>();
+const holds = new Map<number, (isHeld: boolean) => void>();
 
 /** A connection of this I/O thread; undefined once it has closed. */
 export function connectionOf(id: number): net.Socket | undefined {
@@ -194,7 +196,7 @@ export const acceptConnection: Operation<AcceptOrder, void, ConnectionUpdate> = 
     handshakes.set(tcp, {
       onSecure: (socket) => {
         connections.set(id, socket);
-        relay(socket, call);
+        holds.set(id, relay(socket, call));
       },
       onFailed: (_remote, reason) => call.notify({ kind: "failed", remote, reason }),
     });
@@ -205,6 +207,7 @@ export const acceptConnection: Operation<AcceptOrder, void, ConnectionUpdate> = 
     else acceptor.accept(tcp, settings.identity);
     await ended.promise;
     connections.delete(id);
+    holds.delete(id);
   },
 };
 
@@ -220,26 +223,41 @@ export const writeToConnection: Operation<{ readonly id: number; readonly bytes:
     }),
 };
 
-/** Posts what the client sends, one message per turn of the event loop. */
-function relay(socket: net.Socket, call: Call<ConnectionUpdate, void>): void {
+/** While a connection is held, its input stays on this thread. What came before has been posted. */
+export const holdConnection: Operation<{ readonly id: number; readonly isHeld: boolean }, void> = {
+  name: "hold-connection",
+  run: ({ id, isHeld }) => holds.get(id)?.(isHeld),
+};
+
+/** Posts what the client sends, one message per turn of the event loop. Returns the function for `holdConnection`. */
+function relay(socket: net.Socket, call: Call<ConnectionUpdate, void>): (isHeld: boolean) => void {
   const { remoteAddress, remotePort, localAddress } = socket;
   const handshake = present(handshakeOf(socket), "the handshake of a secure connection");
   call.notify({ kind: "secure", ends: { remoteAddress, remotePort, localAddress }, handshake });
   const chunks: Buffer[] = [];
   let unreadBytes = 0;
+  let isHeld = false;
   const post = (): void => {
+    if (chunks.length === 0) return;
     const bytes = joinBytes(chunks.splice(0));
     const { length } = bytes;
     const onRead = (): void => {
       unreadBytes -= length;
-      if (unreadBytes <= unreadBytesMax) socket.resume();
+      if (!isHeld && unreadBytes <= unreadBytesMax) socket.resume();
     };
     call.ask({ kind: "data", bytes }, [bytes.buffer]).then(onRead, () => {});
   };
   socket.on("error", () => {});
-  socket.on("data", (chunk: Buffer) => {
+  const onData = (chunk: Buffer): void => {
     if (chunks.push(chunk) === 1) setImmediate(post);
     unreadBytes += chunk.length;
     if (unreadBytes > unreadBytesMax) socket.pause();
-  });
+  };
+  socket.on("data", onData);
+  return (holdsNow) => {
+    isHeld = holdsNow;
+    post();
+    if (isHeld) socket.off("data", onData).pause();
+    else socket.on("data", onData).resume();
+  };
 }

@@ -30,9 +30,10 @@ import type { Leadership } from "../leader/leadership.ts";
 import { refusesChanges } from "../state/mount-options.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { UnderStores } from "../state/under-stores.ts";
+import { provenSha256 } from "./content-evidence.ts";
 import { lackedFiles } from "./manifest-differences.ts";
 import { isDamagedManifest, type ManifestReader } from "./manifest-reader.ts";
-import { neededFiles } from "./needed-files.ts";
+import { neededFiles, type VersionFiles } from "./needed-files.ts";
 import { type StoredFile, type StoredFiles } from "./stored-files.ts";
 import type { TreeFiles } from "./tree-files.ts";
 
@@ -81,6 +82,17 @@ export class Manifests {
     return changed.length === 0
       ? []
       : [...neededFiles(version)].flatMap(([name, file]) => (changed.includes(file) ? name : []));
+  }
+
+  /** Whether the manifest names exactly these files, and the store's metadata show that they are the published ones. */
+  async isAsPublished({ path, files }: VersionFiles): Promise<boolean> {
+    const manifest = this.#manifestOf(path);
+    const entries = manifest && (await this.#deps.reader.entriesOf(manifest).catch(() => undefined));
+    const isPublished = (file: FileDescriptor): boolean => {
+      const entry = entries?.get(relativePath(file.path, path));
+      return entry !== undefined && provenSha256({ file, entry }) === entry.sha256;
+    };
+    return entries?.size === files.length && files.every(isPublished);
   }
 
   /** Without a manifest, only the upload marker is a defect. Throws if the store fails. */

@@ -36,6 +36,7 @@ function start() {
       revisions: { find: async () => ({ commit: current }) },
       versions: { published: async (_: Path, __: Path, commit: string) => void published.push(commit) },
       copies: { recognize: async () => {} },
+      manifests: { isAsPublished: async () => false },
       notices: { emit: () => {} },
     } as unknown as PublishingDependencies);
     return async (commit: string, durationMs: number, name = "v1"): Promise<void> => {

@@ -1,8 +1,8 @@
 /**
  * Detects when a version is published. Trainers upload file by file and do not signal the end. A version therefore
  * counts as published when its file names show nothing missing (completeness.ts), its contents show no defect
- * (inspection.ts), and a second listing, shortly after the last change, finds the same files. To signal the end
- * explicitly, write the policy's `marker` file last. A new leader repeats the checks, but not the wait (quiet-starts.ts).
+ * (inspection.ts), and a second listing, shortly after the last change, finds the same files. A manifest that matches
+ * saves that wait. To signal the end explicitly, write the policy's `marker` file last. A new leader repeats the checks, but not the wait (quiet-starts.ts).
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
@@ -20,6 +20,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import { type FileReader } from "../models/file-reader.ts";
+import type { Manifests } from "../models/manifests.ts";
 import { commitFilesMax, type Revisions } from "../models/revisions.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { Model } from "../models/unit-scan.ts";
@@ -94,6 +95,7 @@ export type PublishingDependencies = StoredDocumentsParts & {
   readonly revisions: Pick<Revisions, "find">;
   readonly reader: Pick<FileReader, "readCached">;
   readonly copies: Pick<VersionCopies, "recognize">;
+  readonly manifests: Pick<Manifests, "isAsPublished">;
   readonly trees: RevisionTrees;
   readonly versions: VersionStore;
   readonly notices: Notices;
@@ -220,7 +222,7 @@ export class Publishing {
     const { path, commit } = model;
     const { quietMs, retryMs } = this.#limits;
     const nowMs = clock.monotonicMs();
-    const isQuiet = nowMs - seen.sinceMs >= quietMs;
+    const isQuiet = nowMs - seen.sinceMs >= quietMs || (await this.#deps.manifests.isAsPublished(model));
     const restMs = Math.max(retryMs, isDefective ? Math.min(restMsMax, (nowMs - seen.sinceMs) / 2) : 0);
     seen.wasDefective = isDefective;
     seen.nextMs = isQuiet ? nowMs + restMs : seen.sinceMs + quietMs;

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { copy } from "../../io/hash/upload-operations.ts";
+import { copy } from "../../io/system/shared-buffers.ts";
 import { testSeed } from "../../testing/seed.ts";
 import { inParts } from "./body-parts.ts";
 

@@ -148,6 +148,7 @@ export class BlockCache {
       limits: this.limits,
       admission: this.#admission,
       space: this.#space,
+      pageCache: this.pageCache,
       isCached: (id) => this.#table.files.has(id) || this.hungDrives.displaced.some((file) => file.id === id),
       add: (directory, state) => this.#table.addStaged(directory, state),
       remove: (file) => this.#table.remove([file]),

@@ -11,6 +11,7 @@ import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { alignedBuffer } from "../../io/system/aligned-buffer.ts";
+import { sharedBuffer } from "../../io/system/shared-buffers.ts";
 import { describeFile } from "../../testing/fixtures/descriptors.ts";
 import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
@@ -62,6 +63,42 @@ test("a file is complete and verified while its disk syncs nothing", async () =>
   await file.setDigestVerified();
   assert.deepEqual([file.isFullyVerified(), file.digestVerified, file.unsyncedBytes], [true, true, fileBytes]);
 });
+
+for (const spareBytes of [2 ** 30, 0]) {
+  const isBuffered = spareBytes > 0;
+  test(`an upload is verified without a read, and ${isBuffered ? "durable only after its sync" : "durable at once without spare memory"}`, async () => {
+    const storage = new MemoryDisk();
+    const { cache, clock } = await start(storage, { spareBytes });
+    const { blockSizeBytes } = cache.staging;
+    const bytes = sharedBuffer(blockSizeBytes + 5000).fill("weights");
+    const upload = async (inode: number): Promise<CachedFile> => {
+      const digest = { algorithm: "sha256", value: String(inode).repeat(64) } as const;
+      const descriptor = { ...describeFile(inode, bytes.length, blockSizeBytes), digest };
+      const written = (await cache.staging.receive(descriptor.id, descriptor.path, bytes.length)) ?? assert.fail();
+      await written.add(bytes);
+      const follower = written.follow();
+      const followed = Buffer.alloc(100);
+      await follower.read(followed, 0);
+      await follower.close();
+      assert.ok(followed.equals(bytes.subarray(0, 100)));
+      written.confirm({ ...descriptor, sha256: digest.value });
+      await written.end();
+      await cache.staging.adopt(descriptor);
+      const file = cache.get(descriptor.id) ?? assert.fail();
+      assert.deepEqual([file.isComplete, file.isFullyVerified(), file.digestVerified], [true, true, true]);
+      assert.equal(file.hasUnsyncedBlocks, isBuffered);
+      return file;
+    };
+    await upload(1);
+    await clock.advance(delayMsMax);
+    await upload(2);
+    storage.crash({ random: new Random(1) });
+    const { get } = await start(storage, { bootId: "second" });
+    assert.deepEqual([get(1)?.digestVerified, get(2)?.isComplete === true], [true, !isBuffered]);
+    const block = await get(1)?.readBlock(0 as BlockIndex, alignedBuffer(blockSizeBytes));
+    assert.ok(block !== undefined && bytes.subarray(0, blockSizeBytes).equals(block));
+  });
+}
 
 test("a file is complete and verified while its disk is too busy to free blocks", async (t) => {
   const { disk, clock, load } = await start(new MemoryDisk());

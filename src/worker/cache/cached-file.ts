@@ -462,6 +462,11 @@ export class CachedFile {
     this.#records.adopt(block, checksum);
   }
 
+  /** Makes all blocks of an empty file present, which a write has left in the page cache. */
+  adoptUnsynced(written: IndexState): void {
+    this.#records.adoptUnsynced(written);
+  }
+
   get isPacked(): boolean {
     return this.#pack.place !== undefined;
   }

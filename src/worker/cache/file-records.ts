@@ -99,6 +99,13 @@ export class FileRecords<File extends Owner> {
     this.#deps.onChange(this.#file, { added: block });
   }
 
+  adoptUnsynced(written: IndexState): void {
+    this.#marks.defer();
+    this.#state.digestVerified = written.digestVerified;
+    for (let block = 0 as BlockIndex; block < written.durable.length; block++)
+      this.adopt(block, checksumOf(written, block));
+  }
+
   enterPack(place: PackPlace, checksum: Uint8Array): boolean {
     if (this.#file.isGone || this.#file.isPacked) {
       place.free().catch((error: unknown) => this.#file.directory.fail(error));

@@ -56,6 +56,12 @@ export class PageCacheBudget {
     return true;
   }
 
+  /** The pages of one file now belong to another. */
+  transfer(from: File, to: File): void {
+    const granted = this.#granted.get(from);
+    if (this.#granted.delete(from) && granted !== undefined) this.#granted.set(to, granted);
+  }
+
   #measure(): void {
     const nowMs = this.#clock.monotonicMs();
     if (nowMs - this.#measuredMs < pageCacheLimits.measureMs) return;

@@ -12,11 +12,12 @@ import { formatBytes } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import { BufferPool } from "../../io/system/aligned-buffer.ts";
-import { blocksPerFileMax, type IndexState } from "./block-index.ts";
+import { blocksPerFileMax, emptyIndexState, type IndexState } from "./block-index.ts";
 import { BufferPairs } from "./buffer-pairs.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
 import type { CachedFile } from "./cached-file.ts";
 import { smallBytes } from "./index-file.ts";
+import type { PageCacheBudget } from "./page-cache-budget.ts";
 import type { CacheSpace } from "./space.ts";
 import { Spool } from "./spool.ts";
 import { WrittenFile, type WrittenFileOptions } from "./written-file.ts";
@@ -39,6 +40,7 @@ type Dependencies = {
   /** The cache's admission lock. */
   readonly admission: Mutex;
   readonly space: CacheSpace;
+  readonly pageCache: Pick<PageCacheBudget, "grant" | "transfer">;
   readonly isCached: (id: FileVersionId) => boolean;
   /** Adds a staged file to the cache. */
   readonly add: (directory: CacheDirectory, state: IndexState) => CachedFile;
@@ -113,6 +115,8 @@ export class Staging {
       return undefined;
     });
     if (file === undefined) for (const buffer of buffers) pool.give(buffer);
+    else if (!isCopy && bodyFile === undefined && file.directory.takesBufferedWrites)
+      file.hasUnsyncedBlocks = this.#deps.pageCache.grant(file, sizeBytes);
     return file;
   }
 
@@ -221,7 +225,7 @@ export class Staging {
   /** Moves a staged file into the cache if it has the content that a master's descriptor names. */
   async adopt(descriptor: FileDescriptor): Promise<void> {
     const file = await this.#deps.admission.run(() => this.promote(descriptor));
-    await file?.completeWhole();
+    await (file?.hasUnsyncedBlocks === true ? file.flush() : file?.completeWhole());
   }
 
   async discard(file: WrittenFile): Promise<void> {
@@ -240,7 +244,16 @@ export class Staging {
       return undefined;
     }
     this.#written.delete(descriptor.id);
-    return this.#deps.add(written.directory, state);
+    const { add, pageCache, clock } = this.#deps;
+    const { directory, hasUnsyncedBlocks, finalStat: stat } = written;
+    const file = add(directory, hasUnsyncedBlocks ? emptyIndexState(descriptor) : state);
+    // Its checksums are those of the bytes that were written, as after a fetch.
+    if (stat !== undefined && state.durable.isFull) file.restoreVerification({ atMs: clock.monotonicMs(), stat });
+    if (hasUnsyncedBlocks) {
+      pageCache.transfer(written, file);
+      file.adoptUnsynced(state);
+    }
+    return file;
   }
 
   /** Drops the staged files of a failed directory, whose recovery would remove their data. */

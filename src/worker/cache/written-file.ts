@@ -18,12 +18,11 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { KiB } from "../../base/units.ts";
 import type { BodyFile } from "../../io/disk/body-file.ts";
-import { type DiskFile, unlinkIfThere } from "../../io/disk/disk.ts";
-import { xxh64 } from "../../io/hash/hash.ts";
-import { copy, copyOnThread } from "../../io/hash/upload-operations.ts";
+import { type DiskFile, type FileStat, unlinkIfThere } from "../../io/disk/disk.ts";
+import { blockChecksumsOnThread, copyOnThread } from "../../io/hash/upload-operations.ts";
 import { IoThreads } from "../../io/io-threads.ts";
-import { hashOnThread } from "../../io/ring/writer.ts";
 import { type BufferPool, directAlignmentBytes } from "../../io/system/aligned-buffer.ts";
+import { copy, isShared } from "../../io/system/shared-buffers.ts";
 import { checksumBytes, emptyIndexState, type IndexState } from "./block-index.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
 
@@ -68,6 +67,10 @@ export class WrittenFile {
   readonly blockSizeBytes: number;
   readonly directory: CacheDirectory;
   readonly isCopy: boolean;
+  /** Set before the first byte: it is written through the page cache, and enters the cache without a sync. */
+  hasUnsyncedBlocks = false;
+  /** Of a data file that only this worker has written, after its last block. */
+  finalStat: FileStat | undefined;
   readonly #pool: Pick<BufferPool, "give">;
   readonly #bodyFile: WrittenFileOptions["bodyFile"];
   #buffers: readonly [Buffer, Buffer] | undefined;
@@ -76,6 +79,8 @@ export class WrittenFile {
   #count = 0;
   /** Bytes on disk. */
   #storedBytes = 0;
+  /** Bytes before this position are in neither buffer. */
+  #bypassedBytes = 0;
   #files: Handles | undefined;
   /** The running block write and copy, which use the buffers. Never rejects. */
   #writing: Promise<void> = Promise.resolve();
@@ -86,8 +91,8 @@ export class WrittenFile {
   #content: WrittenContent | undefined;
   /** Block checksums from the worker that the file is written through; undefined on that worker. */
   #expected: Uint8Array | undefined;
-  /** Every block is durable and matches what was written. */
-  #isDurable = false;
+  /** Every block matches what was written, and is durable unless it `hasUnsyncedBlocks`. */
+  #isStored = false;
   readonly #followers = new Set<{ readonly fromBytes: number; readonly wake: () => void }>();
   #followerCount = 0;
 
@@ -111,6 +116,15 @@ export class WrittenFile {
       const block = Math.floor(this.#count / this.blockSizeBytes) as BlockIndex;
       const buffer = this.#buffers?.[block % 2];
       if (buffer === undefined) return;
+      const whole = this.#wholeBlocksOf(bytes.subarray(at));
+      if (whole.length > 0) {
+        await this.#write(block, whole, threads);
+        await this.#writing;
+        at += whole.length;
+        this.#bypassedBytes = this.#count += whole.length;
+        this.#wakeFollowers();
+        continue;
+      }
       const { position, length } = blockRange(block, this.sizeBytes, this.blockSizeBytes);
       const taken = bytes.subarray(at, at + position + length - this.#count);
       const copying = copyOnThread(threads, taken, buffer.subarray(this.#count - position));
@@ -150,6 +164,11 @@ export class WrittenFile {
     return this.#isAbandoned || this.#isEnded;
   }
 
+  /** It has been dropped, or has entered the cache. */
+  get isGone(): boolean {
+    return this.#isAbandoned || this.#isTaken;
+  }
+
   /** The under store has all of it. */
   get isConfirmed(): boolean {
     return this.#content !== undefined;
@@ -157,7 +176,7 @@ export class WrittenFile {
 
   /** Complete both here and in the under store. */
   get isWhole(): boolean {
-    return this.#isDurable && !this.#isAbandoned && this.#content !== undefined && this.directory.state !== "failed";
+    return this.#isStored && !this.#isAbandoned && this.#content !== undefined && this.directory.state !== "failed";
   }
 
   /** Checksums of the blocks stored so far. */
@@ -187,7 +206,7 @@ export class WrittenFile {
     this.#giveBuffers();
     const blocks = this.#storedBlocks();
     if (blocks.count === 0 || !(await this.#sync())) return false;
-    this.#isDurable = blocks.isFull;
+    this.#isStored = blocks.isFull;
     // It may have been dropped meanwhile.
     return !this.#isAbandoned;
   }
@@ -206,7 +225,7 @@ export class WrittenFile {
     this.#isEnded = true;
     await this.#writing;
     const durable = this.#storedBlocks();
-    if (durable.count === 0 || !(this.#isDurable || (await this.#sync()))) return undefined;
+    if (durable.count === 0 || !(this.#isStored || (await this.#sync()))) return undefined;
     this.#giveBuffers();
     this.#wakeFollowers();
     await this.#closeUnused();
@@ -247,6 +266,13 @@ export class WrittenFile {
     this.directory.release(this.sizeBytes);
   }
 
+  /** The next blocks, if they can be written from where they are. Followers need them in the buffers or the page cache. */
+  #wholeBlocksOf(bytes: Uint8Array): Uint8Array {
+    const isAligned = this.#count % this.blockSizeBytes === 0 && bytes.byteOffset % directAlignmentBytes === 0;
+    const mayBypass = isAligned && isShared(bytes) && (this.#followerCount === 0 || this.hasUnsyncedBlocks);
+    return bytes.subarray(0, mayBypass ? bytes.length - (bytes.length % this.blockSizeBytes) : 0);
+  }
+
   async #write(block: BlockIndex, bytes: Uint8Array, threads: IoThreads): Promise<void> {
     // This frees the other buffer.
     await this.#writing;
@@ -261,12 +287,13 @@ export class WrittenFile {
   }
 
   async #store(block: BlockIndex, bytes: Uint8Array, threads: IoThreads): Promise<void> {
-    this.#checksums.set(threads.count === 0 ? xxh64(bytes) : await hashOnThread(threads, bytes), block * checksumBytes);
+    this.#checksums.set(await blockChecksumsOnThread(threads, bytes, this.blockSizeBytes), block * checksumBytes);
     const files = (this.#files ??= (await this.#link()) ?? (await this.#create()));
     if ("direct" in files) {
       // The unaligned end of a file goes through the page cache.
-      const file = bytes.length % directAlignmentBytes === 0 ? files.direct : files.buffered;
+      const file = !this.hasUnsyncedBlocks && bytes.length % directAlignmentBytes === 0 ? files.direct : files.buffered;
       await file.write(bytes, block * this.blockSizeBytes);
+      if (this.#storedBytes + bytes.length === this.sizeBytes) this.finalStat = await files.buffered.stat();
     }
     this.#storedBytes += bytes.length;
     this.directory.hold(bytes.length);
@@ -314,6 +341,7 @@ export class WrittenFile {
   /** False if the disk failed. */
   async #sync(): Promise<boolean> {
     const files = this.#files;
+    if (this.hasUnsyncedBlocks) return true;
     try {
       await (files !== undefined && "synced" in files ? files.synced : files?.buffered.datasync());
       return true;
@@ -361,7 +389,7 @@ export class WrittenFile {
     const memory = this.#buffers?.[block % 2];
     // The last full block stays in its buffer until the second next one starts; any block stays until it is on disk.
     const isInMemory = position >= this.#storedBytes || block >= Math.floor(this.#count / this.blockSizeBytes) - 1;
-    if (memory === undefined || !isInMemory) {
+    if (memory === undefined || !isInMemory || position < this.#bypassedBytes) {
       const length = Math.min(buffer.length, this.#storedBytes - position);
       return length > 0 ? ((await this.#files?.buffered.read(buffer.subarray(0, length), position)) ?? 0) : 0;
     }

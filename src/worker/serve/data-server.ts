@@ -93,7 +93,13 @@ export class DataServer {
   constructor(options: DataServerOptions) {
     const { clock, logger } = options;
     this.#options = options;
-    const common = { clock, logger, tracing: options.spans, limits: options.httpLimits ?? {} };
+    const common = {
+      clock,
+      logger,
+      threads: options.threads,
+      tracing: options.spans,
+      limits: options.httpLimits ?? {},
+    };
     this.#http = new HttpServer({ ...common, handler: (request, response) => this.#serve(request, response) });
     this.#plainHttp = new HttpServer({
       ...common,

@@ -97,7 +97,7 @@ export class ObjectRoutes {
       cache: request.query.get("cache") !== "false",
       handle: isStaged ? (request.query.get("handle") ?? "") : undefined,
       sha256: request.headers["x-headpond-sha256"]?.toLowerCase(),
-      body: request.stream(objectBytesMax),
+      body: request.borrowedStream(objectBytesMax),
       sizeBytes: request.lengthBytes,
       signal: request.signal,
     });
@@ -155,9 +155,13 @@ export class ObjectRoutes {
         const body = async function* (): AsyncGenerator<Uint8Array> {
           for await (const chunk of chunks) {
             checksums?.add(chunk);
-            await kept?.add(chunk, threads);
-            await egress.uploaded(target, chunk.length);
-            yield chunk;
+            const caching = kept?.add(chunk, threads);
+            try {
+              await egress.uploaded(target, chunk.length);
+              yield chunk;
+            } finally {
+              await caching;
+            }
           }
           const { sha256 } = sums();
           if (expected === undefined || expected === sha256) return;

@@ -1,15 +1,15 @@
 /**
- * Hashes the body of a write as it passes. A large body is gathered into batches in shared memory, which is the main
- * thread's only copy. An I/O thread hashes one batch while the next is gathered, and others can copy from it.
+ * Hashes the body of a write as it passes. A large body that is not in shared memory yet is gathered into batches there.
+ * An I/O thread hashes one batch while the next is gathered, and others can copy from it.
  */
 
-import { present } from "../../base/assert.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
-import { BodyHasher, type BodySums, copy, hashBody } from "../../io/hash/upload-operations.ts";
+import { BodyDigests } from "../../io/hash/body-digests.ts";
+import type { BodySums } from "../../io/hash/upload-operations.ts";
 import type { IoThreads } from "../../io/io-threads.ts";
 import { BufferPool } from "../../io/system/aligned-buffer.ts";
-import { type BytesRef, refOf } from "../../io/system/shared-buffers.ts";
+import { copy, isShared } from "../../io/system/shared-buffers.ts";
 
 export type HashedBody = {
   /** A chunk is valid until the next one is requested. */
@@ -43,26 +43,23 @@ export class BodyHashing {
   }
 
   of(body: AsyncIterable<Uint8Array>, sizeBytes: number | undefined): HashedBody {
-    let sums: BodySums | undefined;
-    const hashed = this.#hash(body, sizeBytes);
-    const chunks = async function* (): AsyncGenerator<Uint8Array> {
-      sums = yield* hashed;
+    const digests = new BodyDigests(["sha256", "crc32"], this.threads);
+    return {
+      chunks: this.#hash(body, digests, sizeBytes),
+      sums: () => ({ sha256: digests.hex("sha256"), crc32: Number.parseInt(digests.hex("crc32"), 16) }),
     };
-    return { chunks: chunks(), sums: () => present(sums, "the end of the body") };
   }
 
-  async *#hash(body: AsyncIterable<Uint8Array>, sizeBytes = Infinity): AsyncGenerator<Uint8Array, BodySums> {
+  async *#hash(
+    body: AsyncIterable<Uint8Array>,
+    digests: BodyDigests,
+    sizeBytes = Infinity,
+  ): AsyncGenerator<Uint8Array> {
     const memory = this.threads.count > 0 && sizeBytes > MiB ? this.#pool.tryTake() : undefined;
-    if (memory === undefined) return yield* hashInline(body);
-    const hasher = new ThreadHasher(this.threads);
+    if (memory === undefined) return yield* digests.through(body);
     try {
-      for await (const batch of this.#batches(body, memory)) {
-        await hasher.add(batch);
-        yield batch;
-      }
-      return await hasher.end();
+      yield* digests.through(this.#batches(body, memory), ({ buffer }) => buffer === memory.buffer);
     } finally {
-      await hasher.close();
       this.#pool.give(memory);
     }
   }
@@ -73,6 +70,10 @@ export class BodyHashing {
     let filled = 0;
     let dueMs = 0;
     for await (const chunk of body) {
+      if (filled === 0 && isShared(chunk)) {
+        yield chunk;
+        continue;
+      }
       for (let at = 0; at < chunk.length; ) {
         const taken = chunk.subarray(at, at + batchBytes - filled);
         copy(taken, memory.subarray(start + filled));
@@ -85,51 +86,5 @@ export class BodyHashing {
       }
     }
     if (filled > 0) yield memory.subarray(start, start + filled);
-  }
-}
-
-async function* hashInline(body: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array, BodySums> {
-  const hasher = new BodyHasher();
-  for await (const chunk of body) {
-    hasher.update(chunk);
-    yield chunk;
-  }
-  return hasher.result();
-}
-
-/** The main thread's side of `hashBody`. */
-class ThreadHasher {
-  readonly #closing = new AbortController();
-  readonly #result: Promise<BodySums>;
-  /** Resolves when the thread asks for a batch, with the function that replies, or when it has failed. */
-  #asked = Promise.withResolvers<(ref: BytesRef | undefined) => void>();
-  #hasFailed = false;
-
-  constructor(threads: IoThreads) {
-    const onUpdate = () => new Promise<BytesRef | undefined>((reply) => this.#asked.resolve(reply));
-    this.#result = threads.run(hashBody, undefined, { signal: this.#closing.signal, onUpdate });
-    this.#result.catch(() => {
-      this.#hasFailed = true;
-      this.#asked.resolve(() => {});
-    });
-  }
-
-  /** Resolves when the thread has finished with the batch before. */
-  async add(batch: Uint8Array | undefined): Promise<void> {
-    const reply = await this.#asked.promise;
-    if (this.#hasFailed) await this.#result;
-    this.#asked = Promise.withResolvers();
-    reply(batch && refOf(batch));
-  }
-
-  async end(): Promise<BodySums> {
-    await this.add(undefined);
-    return this.#result;
-  }
-
-  /** Resolves when the thread no longer reads any batch. */
-  async close(): Promise<void> {
-    this.#closing.abort();
-    await this.#result.catch(() => {});
   }
 }

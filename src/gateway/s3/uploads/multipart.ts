@@ -156,6 +156,7 @@ export class MultipartUploads {
     const { algorithm } = this.#about(each, uploadId);
     const body = new RequestBody(request, checked, "object", algorithm);
     const { md5 } = await this.#store.writePart(uploadId, readPartNumber(request), body.stream(partBytesMax), {
+      threads: request.threads,
       sizeBytes: body.sizeWithin(partBytesMax),
       checksum: () => (algorithm === undefined ? undefined : body.checksum?.value),
     });
@@ -209,7 +210,7 @@ export class MultipartUploads {
     const ofParts = parts.map((part) => part.checksum ?? "");
     const composite = isOfWhole || algorithm === undefined ? undefined : compositeChecksum(algorithm, ofParts, headers);
     const checksum = (): Checksum | undefined => composite ?? checks.checksum;
-    const body = checks.through(this.#store.read(uploadId, parts));
+    const body = checks.through(this.#store.read(uploadId, parts, request.threads), request.threads);
     const conditions = readConditions(headers);
     const etag = await this.#parts.writer.write({
       path,

@@ -8,16 +8,17 @@ import type { ErrorDetails } from "../../../base/error-details.ts";
 import { HeadpondError, isHeadpondError } from "../../../base/errors.ts";
 import { formatBytes } from "../../../base/units.ts";
 import type { Clock, Timer } from "../../../io/clock.ts";
-import { type Disk, type DiskFile, isFullDisk, readFully, unlinkIfThere } from "../../../io/disk/disk.ts";
-import { Digest } from "../../../io/hash/hash.ts";
+import { type Disk, isFullDisk, readFully, unlinkIfThere } from "../../../io/disk/disk.ts";
+import { BodyDigests } from "../../../io/hash/body-digests.ts";
+import type { IoThreads } from "../../../io/io-threads.ts";
 import type { Logger } from "../../../io/logger.ts";
 import type { ChecksumAlgorithm, ChecksumType } from "../checksums.ts";
 import type { ObjectNotes } from "../object-notes.ts";
 import { S3Error } from "../s3-error.ts";
+import { damaged, readPart } from "./part-reading.ts";
 
 export const uploadRetentionMs = 24 * 3600_000;
 const sweepMs = 10 * 60_000;
-const readBytes = 1024 * 1024;
 const aboutBytesMax = 64 * 1024;
 
 export type UploadAbout = {
@@ -41,6 +42,7 @@ export type UploadPart = {
 };
 
 export type PartOptions = {
+  readonly threads?: IoThreads | undefined;
   /** If known, the space is reserved before the body is read. */
   readonly sizeBytes?: number | undefined;
   /** Called after the body has ended. */
@@ -207,11 +209,15 @@ export class UploadStore {
   }
 
   /** Yields the bytes of the parts in order. Throws `InvalidPart` for a damaged part. */
-  async *read(id: string, parts: readonly UploadPart[]): AsyncGenerator<Uint8Array, void, undefined> {
+  async *read(
+    id: string,
+    parts: readonly UploadPart[],
+    threads?: IoThreads,
+  ): AsyncGenerator<Uint8Array, void, undefined> {
     for (const part of parts) {
       const file = await this.#options.disk.open(this.#partPath(id, part), "read");
       try {
-        yield* readPart(file, part);
+        yield* readPart(file, part, this.#options.clock, threads);
       } finally {
         await file.close();
       }
@@ -283,16 +289,15 @@ export class UploadStore {
     let sizeBytes = 0;
     let part: UploadPart;
     try {
-      const digest = new Digest("md5");
+      const digest = new BodyDigests(["md5"], options.threads);
       const file = await disk.open(path, "create");
       try {
-        for await (const bytes of body) {
+        for await (const bytes of digest.through(body)) {
           const lackingBytes = sizeBytes + bytes.length - reservedBytes;
           if (lackingBytes > 0) {
             await this.#reserve(lackingBytes);
             reservedBytes += lackingBytes;
           }
-          digest.update(bytes);
           await file.write(bytes, sizeBytes);
           sizeBytes += bytes.length;
           space.noteWritten(bytes.length);
@@ -300,7 +305,7 @@ export class UploadStore {
       } finally {
         await file.close();
       }
-      part = { number, sizeBytes, md5: digest.hex(), storedMs: clock.wallMs(), checksum: options.checksum?.() };
+      part = { number, sizeBytes, md5: digest.hex("md5"), storedMs: clock.wallMs(), checksum: options.checksum?.() };
       await disk.rename(path, this.#partPath(id, part));
       if (upload.isRemoved) throw noSuchUpload();
     } catch (error) {
@@ -431,27 +436,8 @@ async function readAbout(disk: Disk, path: string): Promise<UploadAbout> {
   }
 }
 
-async function* readPart(file: DiskFile, part: UploadPart): AsyncGenerator<Uint8Array, void, undefined> {
-  const digest = new Digest("md5");
-  for (let at = 0; at < part.sizeBytes; ) {
-    // Allocate a new buffer, because the consumer may retain it.
-    const buffer = new Uint8Array(Math.min(readBytes, part.sizeBytes - at));
-    const count = await file.read(buffer, at);
-    if (count === 0) break;
-    const bytes = buffer.subarray(0, count);
-    digest.update(bytes);
-    at += count;
-    yield bytes;
-  }
-  if (digest.hex() !== part.md5) throw damaged(part);
-}
-
 export function noSuchUpload(): S3Error {
   const message =
     "The specified multipart upload does not exist. The upload ID may be invalid, or the upload may have been aborted or completed.";
   return new S3Error("NoSuchUpload", message);
-}
-
-function damaged({ number }: UploadPart): S3Error {
-  return new S3Error("InvalidPart", `Part ${number} was damaged: upload it again.`);
 }
