@@ -47,6 +47,11 @@ export class Rollouts {
     return this.#change(path, "abort", options);
   }
 
+  /** Sends a rejected version through its waves again: `version`, or else the one rejected last. Needs masters of 0.11.0. */
+  retry(path: string, options: CallOptions & { readonly version?: string } = {}): Promise<void> {
+    return this.#change(path, "retry", options);
+  }
+
   /** Keeps policies from moving the name, here and at the sites. Loads continue, and a rollback still works. */
   pause(path: string, options: CallOptions = {}): Promise<void> {
     return this.#change(path, "pause", options);

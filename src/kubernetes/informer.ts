@@ -6,6 +6,8 @@ import type { Logger } from "../io/logger.ts";
 import { type Kubernetes, kubernetesError } from "./api.ts";
 
 const retryMs = 3000;
+/** A new connection first replays the changes that were missed. */
+const replayMs = 1000;
 const pageSize = 100;
 
 export type InformerParts = { readonly api: Kubernetes; readonly clock: Clock; readonly logger: Logger };
@@ -15,6 +17,8 @@ export type InformerSource<T extends KubernetesObject> = {
   readonly what: string;
   readonly path: string;
   readonly fieldSelector?: string;
+  /** A watch that has been quiet for this long is renewed, which shows that it is current. Default: 30 s. */
+  readonly quietMs?: number;
   readonly list: (page: { limit: number; _continue?: string }) => Promise<KubernetesListObject<T>>;
   /** Returns what is stored of an object, which must include its name, namespace and resource version. */
   readonly reduce?: (object: T) => T;
@@ -24,21 +28,38 @@ export type InformerSource<T extends KubernetesObject> = {
 export class Informer<T extends KubernetesObject> {
   readonly #watch: ListWatch<T>;
   readonly #reduce: (object: T) => T;
+  readonly #clock: Clock;
+  /** Monotonic time at which the objects were last known to be current. */
+  #currentMs: number;
   #problem: string | undefined;
   #retry: Timer | undefined;
   #hasListed = false;
   #isClosed = false;
 
   constructor(
-    { what, path, fieldSelector, list, reduce = (object) => object, onChange }: InformerSource<T>,
+    { what, path, fieldSelector, quietMs, list, reduce = (object) => object, onChange }: InformerSource<T>,
     { api, clock, logger }: InformerParts,
   ) {
     const watch = new Watch(api.config);
     const connect = watch.watch.bind(watch);
+    if (quietMs !== undefined) Object.assign(watch, { requestTimeoutMs: quietMs });
+    this.#clock = clock;
+    this.#currentMs = clock.monotonicMs();
     watch.watch = async (url, query, onEvent, onEnd) => {
-      const onReduced = (type: string, object: T): void => onEvent(type, type === "ERROR" ? object : reduce(object));
+      let hasReplayed = false;
+      const onReduced = (type: string, object: T): void => {
+        if (hasReplayed && type !== "ERROR") this.#currentMs = clock.monotonicMs();
+        onEvent(type, type === "ERROR" ? object : reduce(object));
+      };
       const connection = await connect(url, query, onReduced, onEnd);
-      if (!connection.signal.aborted) this.#problem = undefined;
+      if (!connection.signal.aborted) {
+        this.#problem = undefined;
+        const replay = clock.timer(replayMs, () => {
+          hasReplayed = true;
+          this.#currentMs = clock.monotonicMs();
+        });
+        connection.signal.addEventListener("abort", () => replay.clear());
+      }
       if (this.#isClosed) connection.abort();
       return connection;
     };
@@ -63,6 +84,11 @@ export class Informer<T extends KubernetesObject> {
   get objects(): readonly T[] | undefined {
     this.#hasListed ||= this.#watch.latestResourceVersion() !== "";
     return this.#hasListed ? this.#watch.list() : undefined;
+  }
+
+  /** The time since the objects were last known to be current. A connection can hang without any error. */
+  get ageMs(): number {
+    return this.#clock.monotonicMs() - this.#currentMs;
   }
 
   /** Why the objects are unknown or may be outdated. */

@@ -169,7 +169,7 @@ export function makeMaster(context: MasterContext) {
     onRezoned: () => orders.pushListSoon(),
     isForgotten: (worker) => forgotten.has(worker),
   });
-  workloads.onChange(() => rollouts.controller.noteChange());
+  workloads.onChange(() => rollouts.controller.onWorkloadsChanged());
   sync.onMoved(() => pins.checkAll());
   const self = { software: version, role: "master" as const, name: id, clusterId };
   const hooks = makeHooks({

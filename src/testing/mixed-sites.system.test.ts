@@ -6,18 +6,21 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { noEngines } from "../base/models/engine-counts.ts";
+import { type WorkloadReportRow } from "../base/models/workload-report.ts";
+import { type Path } from "../base/path.ts";
 import { buildRelease, whyNoRelease } from "./processes/earlier-release.ts";
 import { chat, serves, startHomeAndSites } from "./processes/home-and-sites.ts";
 import { releaseOnly } from "./release-check.ts";
 
-const releases = { "0.8.2": "677c1850", "0.9.0": "e5cf1761" };
+const releases = { "0.8.2": "677c1850", "0.9.0": "e5cf1761", "0.10.0": "6e220d0c" };
 const prod = `${chat}@prod`;
 
 for (const [name, release, older] of Object.entries(releases).flatMap((each) =>
   ["site", "home"].map((side) => [...each, side] as const),
 )) {
   test(`a publish and a rollback reach the site, with a ${older} of ${name}`, {
-    skip: (name === "0.8.2" && releaseOnly) || whyNoRelease(release),
+    skip: (name !== "0.10.0" && releaseOnly) || whyNoRelease(release),
     timeout: 300_000,
   }, async () => {
     await using started = new AsyncDisposableStack();
@@ -49,34 +52,80 @@ for (const [name, release, older] of Object.entries(releases).flatMap((each) =>
   });
 }
 
-test("a rollout that waits at a gate in 0.9.0 still waits there after the upgrade, whatever its policy becomes", {
-  skip: whyNoRelease(releases["0.9.0"]),
-  timeout: 300_000,
-}, async () => {
-  await using started = new AsyncDisposableStack();
-  const directory = await mkdtemp(join(tmpdir(), "headpond-mixed-"));
-  started.defer(() => rm(directory, { recursive: true, force: true }));
-  const old = await buildRelease(releases["0.9.0"]);
-  const { home, sites, publish, upgradeHome } = await startHomeAndSites(directory, started, {
-    home: old,
-    sites: [old],
+for (const name of ["0.9.0", "0.10.0"] as const) {
+  test(`a rollout that waits at a gate in ${name} still waits there after the upgrade, whatever its policy becomes`, {
+    skip: (name === "0.9.0" && releaseOnly) || whyNoRelease(releases[name]),
+    timeout: 300_000,
+  }, async () => {
+    await using started = new AsyncDisposableStack();
+    const directory = await mkdtemp(join(tmpdir(), "headpond-mixed-"));
+    started.defer(() => rm(directory, { recursive: true, force: true }));
+    const old = await buildRelease(releases[name]);
+    const { home, sites, publish, upgradeHome } = await startHomeAndSites(directory, started, {
+      home: old,
+      sites: [old],
+    });
+    const site = sites[0] ?? assert.fail("no site");
+    const policy = { match: [chat], to: "all", keep: 2, alias: "prod" };
+    await home.policies.set("chat", { ...policy, waves: [{ sites: ["s0"] }] });
+    for (const version of [1, 2]) {
+      await publish(version);
+      await serves(site, version);
+    }
+    const awaitsPromotion = async (): Promise<void> => {
+      while ((await home.rollouts.list({ path: prod }))[0]?.state !== "awaiting-promotion") await sleep(50);
+    };
+    await awaitsPromotion();
+    await upgradeHome();
+    // The first command after the upgrade, which may precede the new leader's first pass.
+    await home.policies.set("chat", policy);
+    await awaitsPromotion();
+    await serves(home, 1);
+    await home.rollouts.promote(prod, { version: "v2", wave: 1 });
+    await serves(home, 2);
   });
-  const site = sites[0] ?? assert.fail("no site");
-  const policy = { match: [chat], to: "all", keep: 2, alias: "prod" };
-  await home.policies.set("chat", { ...policy, waves: [{ sites: ["s0"] }] });
-  for (const version of [1, 2]) {
-    await publish(version);
-    await serves(site, version);
-  }
-  const awaitsPromotion = async (): Promise<void> => {
-    while ((await home.rollouts.list({ path: prod }))[0]?.state !== "awaiting-promotion") await sleep(50);
-  };
-  await awaitsPromotion();
-  await upgradeHome();
-  // The first command after the upgrade, which may precede the new leader's first pass.
-  await home.policies.set("chat", policy);
-  await awaitsPromotion();
-  await serves(home, 1);
-  await home.rollouts.promote(prod, { version: "v2", wave: 1 });
-  await serves(home, 2);
-});
+}
+
+for (const older of ["site", "home"]) {
+  test(`a pending canary rejects nothing and a crashing one does, with a ${older} of 0.10.0`, {
+    skip: whyNoRelease(releases["0.10.0"]),
+    timeout: 300_000,
+  }, async (t) => {
+    await using started = new AsyncDisposableStack();
+    const directory = await mkdtemp(join(tmpdir(), "headpond-mixed-"));
+    started.defer(() => rm(directory, { recursive: true, force: true }));
+    const old = await buildRelease(releases["0.10.0"]);
+    const programs = older === "home" ? { home: old, sites: [{}] } : { home: {}, sites: [old] };
+    const { home, sites, publish } = await startHomeAndSites(directory, started, programs);
+    const site = sites[0] ?? assert.fail("no site");
+    const waves = [{ sites: ["s0"] }];
+    await home.policies.set("chat", { match: [chat], to: "all", keep: 2, alias: "prod", waves, autoAbort: true });
+    for (const version of [1, 2]) {
+      await publish(version);
+      await serves(site, version);
+    }
+    const commit = (await site.rollouts.list({ path: prod }))[0]?.serving?.commit ?? assert.fail("no commit");
+    /** As the controller of the site's release does. */
+    const report = (message: string, count: "pending" | "failed") => {
+      const row: WorkloadReportRow = {
+        ...{ workload: "Deployment/ml/chat", model: chat as Path, alias: "prod", commit },
+        ...{ wantedPods: 1, readyPods: 0, otherPods: 1, state: "failed", problem: { message } },
+        ...(older === "site" ? { failure: "deadline" } : { engines: { ...noEngines, [count]: 1 } }),
+      };
+      return site.reportWorkloads({ rows: [row] });
+    };
+    const status = async () => (await home.rollouts.list({ path: prod }))[0] ?? assert.fail("no rollout");
+    await report("Unschedulable: no GPU", "pending");
+    while (!JSON.stringify(await status()).includes("no GPU")) await sleep(50, undefined, { signal: t.signal });
+    assert.equal((await status()).cause, "workload-failed");
+    await report("container vllm exited with code 1 (Error), restart count 3", "failed");
+    await serves(site, 1);
+    assert.match((await status()).aborted?.reason ?? "", /exited with code 1/);
+    if (older === "home") return;
+    await site.reportWorkloads({ rows: [] });
+    while ((await status()).state !== "complete") await sleep(50, undefined, { signal: t.signal });
+    await home.rollouts.retry(prod);
+    await serves(site, 2);
+    await serves(home, 1);
+  });
+}

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { ignoring } from "../base/errors.ts";
+import { noEngines } from "../base/models/engine-counts.ts";
 import type { Policy } from "../base/models/policies.ts";
 import { mainAttribute } from "../base/models/version-names.ts";
 import { type WorkloadReportRow, workloadLimits } from "../base/models/workload-report.ts";
@@ -21,6 +22,7 @@ const crashed = {
   state: "failed",
   failure: "deadline",
   readyPods: 0,
+  engines: { ...noEngines, failed: 1 },
   problem: { pod: "ml/chat-1", message: "exit code 1" },
 } as const;
 
@@ -138,7 +140,7 @@ test("with autoAbort, a version whose pods crash is rejected without a command, 
   await master.restart();
   await worker.reattach();
   assert.equal(await settled(), "v2 progressing workloads");
-  await report({ ...crashed, failure: "cannot-follow" });
+  await report({ ...crashed, engines: noEngines, failure: "cannot-follow" });
   assert.equal(await settled(), "v2 failed workload-failed", "that says nothing about the version");
   await report(crashed);
   assert.equal(await settled(), "v1 progressing workloads", "the report is about v2");
@@ -149,6 +151,71 @@ test("with autoAbort, a version whose pods crash is rejected without a command, 
   publish();
   assert.equal(await settled(), "v3 progressing workloads");
   assert.deepEqual(await doctor(), []);
+});
+
+test("the abort stays armed after complete and an election, and a retry undoes it", async (t) => {
+  const { master, worker, call, publish, report, settled, status } = await start(t, { autoAbort: true });
+  const retry = (guard = {}) => call(methods.changeRollout, { path, action: "retry", ...guard });
+  await assert.rejects(retry(), { code: "not-found" });
+  publish();
+  await settled();
+  await report({ readyPods: 1, wantedPods: 1 });
+  assert.equal(await settled(), "v2 complete -");
+  assert.partialDeepStrictEqual(await status(), { judgement: { verdict: "good" }, lastGood: { path: `${model}/v1` } });
+  await master.restart();
+  await worker.reattach();
+  await report(crashed);
+  assert.equal(await settled(), "v1 progressing workloads");
+  await report();
+  assert.match(await (await fetch(`${master.http}/rollouts`)).text(), /Retry.*engines: 1 failed.*rollout retry/s);
+  await assert.rejects(retry({ version: "v1" }), { code: "not-found" });
+  await retry({ version: "v2" });
+  assert.equal(await settled(), "v2 progressing workloads");
+  assert.deepEqual((await status()).rejected, []);
+});
+
+test("after the policy's window, failing engines are only reported", async (t) => {
+  const { publish, report, settled, status } = await start(t, { autoAbort: true, abortWindowMs: 4000 });
+  publish();
+  await settled();
+  await report({ readyPods: 1, wantedPods: 1 });
+  for (let i = 0; i < 4; i++) await settled();
+  assert.equal((await status()).armedMs, undefined);
+  await report(crashed);
+  assert.equal(await settled(), "v2 failed workload-failed");
+});
+
+test("a retry undoes an operator's rollback, but never leads back past a newer version", async (t) => {
+  const { call, publish, report, settled } = await start(t);
+  const rollBack = () => call(methods.setAlias, { path, target: `${model}/v1`, rollback: true });
+  publish();
+  await settled();
+  await rollBack();
+  await call(methods.changeRollout, { path, action: "retry" });
+  await settled();
+  await report();
+  assert.equal(await settled(), "v2 complete -");
+  await rollBack();
+  publish();
+  await settled();
+  await assert.rejects(call(methods.changeRollout, { path, action: "retry" }), /serves the newer v3/);
+});
+
+test("a paused, preempted or broken workload delays no later version, and a paused one fails no publish", async (t) => {
+  const { call, publish, report, settled } = await start(t, { autoAbort: true });
+  publish();
+  await settled();
+  const rows = [{ state: "paused" }, { isAwaited: false }, { isBroken: true }] as const;
+  for (const [i, row] of rows.entries()) {
+    await report({ state: "progressing", readyPods: 0, engines: noEngines, ...row });
+    const { versions } = await call(methods.versions, { path: model });
+    assert.equal(
+      rolloutOf({ model, path: `${model}/v${i + 2}` as Path }, versions).state,
+      i === 0 ? "done" : "running",
+    );
+    publish();
+    assert.equal(await settled(), `v${i + 3} progressing workloads`);
+  }
 });
 
 test("publish --wait does not take a version for rolled out in the moment before it is aborted", async (t) => {

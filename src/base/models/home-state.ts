@@ -4,7 +4,7 @@
  */
 
 import { Count, PathSchema, type Static, Type } from "../schema.ts";
-import { Alias, Contents } from "./aliases.ts";
+import { Alias, Contents, ModelVersion } from "./aliases.ts";
 import { StoredPolicy } from "./policies.ts";
 import { Rejection } from "./rollouts.ts";
 
@@ -59,6 +59,8 @@ const HomeModel = Type.Object({
   keepsCommits: Type.Optional(Type.Boolean()),
   /** Its versions are a registry's tags, so listing one can make home download it. Since format 4. */
   hasTags: Type.Optional(Type.Boolean()),
+  /** The versions that an automatic abort would return to. Since format 6. */
+  good: Type.Optional(Type.Array(ModelVersion)),
 });
 export type HomeModel = Static<typeof HomeModel>;
 

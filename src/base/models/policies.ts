@@ -57,12 +57,15 @@ export const laterPolicyFields = {
   waitForSitesMs: Type.Optional(Count),
   /** Sites whose alias switches before that of this cluster and the other sites, in order. Since 0.9.0. */
   waves: Type.Optional(Type.Array(Wave, { minItems: 1, maxItems: rolloutLimits.wavesMax })),
-  /** Abort a rollout when a workload that follows the alias misses its progress deadline. Since 0.10.0. */
+  /** Reject a version on which most engines fail. Since 0.10.0. */
   autoAbort: Type.Optional(Type.Boolean()),
+  /** For how long engines must run a version until `autoAbort` is disarmed. Since 0.11.0. */
+  abortWindowMs: Type.Optional(Count),
 };
 
 /** The owner of the policies that a site has from its home. */
 export const homeOwner = "headpond:home";
+export const abortWindowMsDefault = 1_800_000;
 export const waitForSitesMsDefault = 300_000;
 /** A connected site reports every five seconds, and must not count as silent in between. */
 export const waitForSitesMsMin = 15_000;

@@ -5,8 +5,9 @@ import { type Path, relativePath } from "../path.ts";
 import { Count, oneOf, PathSchema, type Static, TimeMs, Type } from "../schema.ts";
 import { formatCount, formatDuration, parseDurationMs } from "../units.ts";
 import { Contents, ModelVersion, splitAlias, versionProperties } from "./aliases.ts";
+import { describeEngines, EngineCounts, Judgement } from "./engine-counts.ts";
 import { snapshotOf } from "./hub-layout.ts";
-import { versionLabel } from "./model-label.ts";
+import { modelLabel, versionLabel } from "./model-label.ts";
 
 export const rolloutLimits = {
   wavesMax: 20,
@@ -61,16 +62,22 @@ export type OutdatedUse = Static<typeof OutdatedUse>;
 export const RolloutWorkload = Type.Object({
   /** `Deployment/namespace/name`. Empty unless the caller administers the model, and `reason` is then absent. */
   workload: Type.String({ maxLength: 400 }),
-  /** `unknown`: its controller does not report. */
+  /** `unknown`: its controller does not report, or cannot observe it. */
   state: oneOf("available", "progressing", "paused", "failed", "unknown"),
   /** In its pod template. */
   commit: Type.Optional(Type.String({ maxLength: 64 })),
   wantedPods: Count,
   /** Ready on the served version. */
   readyPods: Count,
-  /** It has missed its progress deadline on the served version. */
+  /** Its engines have missed their deadline on the served version, as have most in its cluster. */
   hasMissedDeadline: Type.Optional(Type.Boolean()),
   reason: Type.Optional(Type.String({ maxLength: 500 })),
+  /** On the served version. Since 0.11.0, like the following. */
+  engines: Type.Optional(EngineCounts),
+  /** False if a later version need not wait for it, e.g. because it was preempted. */
+  isAwaited: Type.Optional(Type.Boolean()),
+  /** It failed before it got this version, and has never run it. */
+  isBroken: Type.Optional(Type.Boolean()),
 });
 export type RolloutWorkload = Static<typeof RolloutWorkload>;
 
@@ -105,6 +112,8 @@ export const RolloutRow = Type.Object({
   approvedMs: Type.Optional(TimeMs),
   /** The site has been told to switch, and has not confirmed that it holds still. */
   maySwitch: Type.Optional(Type.Boolean()),
+  /** Of all its workloads, on `serving`. Since 0.11.0. */
+  engines: Type.Optional(EngineCounts),
 });
 export type RolloutRow = Static<typeof RolloutRow>;
 
@@ -147,10 +156,16 @@ export const RolloutStatus = Type.Object({
   defect: Type.Optional(Type.String()),
   /** Names the files of its version that were changed in the store. Since 0.11.0. */
   warning: Type.Optional(Type.String()),
+  /** On the version in the waves, or else on the served one, if workloads follow the name. Since 0.11.0, like the following. */
+  judgement: Type.Optional(Type.Object({ version: ModelVersion, ...Judgement.properties })),
+  /** The last earlier version on which engines stayed ready. An automatic abort returns only to this. */
+  lastGood: Type.Optional(ModelVersion),
+  /** For how much longer engines must run the served version until its automatic abort is disarmed. */
+  armedMs: Type.Optional(Count),
 });
 export type RolloutStatus = Static<typeof RolloutStatus>;
 
-export const RolloutAction = oneOf("promote", "pause", "resume", "abort");
+export const RolloutAction = oneOf("promote", "pause", "resume", "abort", "retry");
 export type RolloutAction = Static<typeof RolloutAction>;
 
 /** Parses `eu,us:30m`. Without a duration, or with `approve`, the wave waits for promotion. Throws `invalid`. */
@@ -194,7 +209,31 @@ export function describeState({ reason, detail }: Pick<RolloutStatus, "reason" |
 }
 
 export function describeAbort(alias: Path, { by, reason, ...version }: Rejection): string {
-  return `${by} aborted the rollout of ${versionText(alias, version)}${reason === undefined ? "" : `: ${reason}`}`;
+  const why = reason === undefined ? "" : `: ${reason}`;
+  return `${by} aborted the rollout of ${versionText(alias, version)}${why}; ${retryAdvice(alias)}`;
+}
+
+export function retryAdvice(alias: Path): string {
+  return `to try it again, run \`headpond rollout retry ${modelLabel(alias)}\``;
+}
+
+export function describeJudgement({ path, judgement, lastGood, armedMs }: RolloutStatus): string | undefined {
+  if (judgement === undefined) return undefined;
+  const { version, verdict, engines } = judgement;
+  const text = `the verdict on ${versionText(path, version)} is ${verdict} (${describeEngines(engines)})`;
+  if (armedMs === undefined) return text;
+  if (lastGood === undefined) return `${text}; no earlier version is known to be good, so it cannot abort itself`;
+  const rest = armedMs === 0 ? "" : ` for another ${formatDuration(armedMs)} of running engines`;
+  return `${text}; the abort to ${versionText(path, lastGood)} is armed${rest}`;
+}
+
+/** The workloads that are not available on their cluster's version, one sentence for each. */
+export function describeLaggards({ rows }: Pick<RolloutStatus, "rows">): string[] {
+  return rows.flatMap(({ site, workloads = [] }) =>
+    workloads.flatMap((each) =>
+      each.state === "available" ? [] : `${site === undefined ? "" : `site ${site}: `}${describeWorkload(each)}`,
+    ),
+  );
 }
 
 /** Undefined unless the served version has changed in its store. A leader of 0.10.0 sets only `isOverwritten`. */
@@ -234,7 +273,7 @@ export function describeRollbackWait({ rows, next }: Pick<RolloutStatus, "rows" 
   if (row !== undefined) return `${at(row)}${row.reason ?? "it is being loaded"}`;
   return rows.flatMap((each) =>
     (each.workloads ?? []).flatMap((workload) =>
-      workload.state === "progressing" ? `${at(each)}${describeWorkload(workload)}` : [],
+      workload.state === "progressing" && workload.isBroken !== true ? `${at(each)}${describeWorkload(workload)}` : [],
     ),
   )[0];
 }

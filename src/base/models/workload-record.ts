@@ -12,7 +12,44 @@ export const recordLimits = {
   changesMax: 100,
   /** Models that one workload follows. */
   namesMax: 64,
+  /** Engines of one workload whose crashes are timed separately. */
+  crashesMax: 32,
 } as const;
+
+/** The recent crashes of one engine. */
+const EngineCrashes = Type.Object({
+  engine: Type.String(),
+  count: Count,
+  /** When the first and the last were observed. */
+  firstMs: TimeMs,
+  lastMs: TimeMs,
+  /** The time of the last by its node's clock, which identifies it. */
+  endedMs: TimeMs,
+});
+export type EngineCrashes = Static<typeof EngineCrashes>;
+
+/** How a workload fared before its present commit. */
+const Baseline = Type.Object({
+  /** A digest of its specification without the commit. */
+  setup: Type.String(),
+  /** The last commits on which most of its engines were ready. */
+  workedOn: Type.Array(Type.String()),
+  /** When `setup` changed, until its engines have shown that they run with it. */
+  editedMs: Type.Optional(TimeMs),
+  /** Whether most of its engines run, and how many fail all the same. */
+  works: Type.Optional(Type.Boolean()),
+  failing: Type.Optional(Count),
+  /** The same for the previous commit. */
+  workedBefore: Type.Optional(Type.Boolean()),
+  failingBefore: Type.Optional(Count),
+  /** When most of its engines were first ready on the present commit. */
+  readyMs: Type.Optional(TimeMs),
+  /** The last commit that it has run for long. */
+  stableOn: Type.Optional(Type.String()),
+  /** The creation time of the first pod that has tried the edit. */
+  editPodMs: Type.Optional(TimeMs),
+});
+export type Baseline = Static<typeof Baseline>;
 
 /** The progress deadline on one alias. */
 const WorkloadProgress = Type.Object({
@@ -23,16 +60,24 @@ const WorkloadProgress = Type.Object({
   sinceMs: Type.Optional(TimeMs),
   /** The most pods that have been ready since the deadline began to run. */
   readyPods: Type.Optional(Count),
-  /** Once it has been available on the commit, only pods that start and fail count against it. */
+  /** Once it has been available on the commit, later versions wait only for engines that fail. */
   wasAvailable: Type.Optional(Type.Boolean()),
-  /** Lasts until it is available, so that the moments between two crashes do not end it. */
+  /** Lasts until it makes progress, so that the moments between two crashes do not end it. */
   hasFailed: Type.Optional(Type.Boolean()),
-  /** The first crash since the last progress. Some operators replace a pod that crashes, with its restart count. */
+  /** A recent crash. Some operators replace a pod that crashes, with its restart count. */
   crash: Type.Optional(WorkloadProblem),
   /** Since when all pods have been ready, in a workload that does not say how many it wants. */
   wholeSinceMs: Type.Optional(TimeMs),
   /** Since when its operator has left old pods, although all new ones are ready. */
   heldSinceMs: Type.Optional(TimeMs),
+  /** The most engines that have run since the deadline began to run. */
+  startedEngines: Type.Optional(Count),
+  crashes: Type.Optional(Type.Array(EngineCrashes)),
+  baseline: Type.Optional(Baseline),
+  /** It has lost its nodes, or has waited a whole deadline for them, perhaps on an earlier commit. */
+  isStarved: Type.Optional(Type.Boolean()),
+  /** Since when its pods cannot be observed. */
+  outdatedSinceMs: Type.Optional(TimeMs),
 });
 export type WorkloadProgress = Static<typeof WorkloadProgress>;
 

@@ -1,6 +1,7 @@
 /** Kubernetes workloads that follow an alias, as the controller reports them to the leader. */
 
 import { Count, oneOf, PathSchema, type Static, Type } from "../schema.ts";
+import { EngineCounts } from "./engine-counts.ts";
 
 export const workloadLimits = {
   /** Rows in one report, and in the leader's table. */
@@ -58,8 +59,8 @@ export const WorkloadReportRow = Type.Object({
    */
   state: oneOf("available", "progressing", "paused", "failed"),
   /**
-   * Present if `failed`. `deadline`: it has missed its progress deadline on `commit`. `cannot-follow`: the controller
-   * cannot update its template, which says nothing about the version.
+   * Only if `failed`. `deadline`: most of its engines have failed on `commit`, for which a leader of 0.10.0 aborts.
+   * `cannot-follow`: the controller cannot update its template. Absent: it has made no progress for another reason.
    */
   failure: Type.Optional(oneOf("deadline", "cannot-follow")),
   /** What keeps it from being available, if known. */
@@ -68,6 +69,14 @@ export const WorkloadReportRow = Type.Object({
   commits: Type.Optional(Type.Array(CommitPods, { maxItems: workloadLimits.commitsMax })),
   /** A pod has crashed on `commit` since the last progress, even if its operator has replaced it by now. */
   hasCrashed: Type.Optional(Type.Boolean()),
+  /** On `commit`. Controllers up to 0.10.0 send neither this nor the following. */
+  engines: Type.Optional(EngineCounts),
+  /** False if a later version need not wait for it, e.g. because it was preempted. */
+  isAwaited: Type.Optional(Type.Boolean()),
+  /** It failed before it got this version, and has never run it. */
+  isBroken: Type.Optional(Type.Boolean()),
+  /** Its pods have not been observable for `staleMs`. */
+  isOutdated: Type.Optional(Type.Boolean()),
 });
 export type WorkloadReportRow = Static<typeof WorkloadReportRow>;
 

@@ -57,7 +57,7 @@ export function checkRollouts({ rollouts, isRestored }: RolloutList): RolloutFin
               ...about,
               code: "rollout-aborted",
               message: describeAbort(path, aborted),
-              remedy: "Publish a corrected version.",
+              remedy: "Publish a corrected version, or retry this one if it was not at fault.",
             },
           ]),
       ...(change === undefined

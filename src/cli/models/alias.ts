@@ -5,9 +5,9 @@ import { HeadpondError, ignoring, partlyDone } from "../../base/errors.ts";
 import { type Alias, type ModelVersion, mainName, splitAlias, versionBefore } from "../../base/models/aliases.ts";
 import { versionLabel } from "../../base/models/model-label.ts";
 import {
+  describeLaggards,
   describeRejectedUses,
   describeRollbackWait,
-  describeWorkload,
   type RolloutStatus,
   versionText,
 } from "../../base/models/rollouts.ts";
@@ -120,7 +120,9 @@ async function rollBack(context: Context, flags: Readonly<Record<string, unknown
   const [rollout] =
     status === undefined ? [] : await watchRollouts(context, path, describeRollbackWait, waits ? undefined : briefMs);
   const isServed = rollout?.rows.some(
-    ({ isRejected, workloads = [] }) => isRejected || workloads.some(({ state }) => state !== "available"),
+    ({ isRejected, workloads = [] }) =>
+      isRejected ||
+      workloads.some(({ state, isBroken }) => state !== "available" && state !== "paused" && isBroken !== true),
   );
   output.result({ ...alias, ...defined({ rollout }) }, () => {
     for (const line of rollout === undefined ? [] : leftOver(rollout)) output.line(line);
@@ -137,11 +139,7 @@ function leftOver(rollout: RolloutStatus): string[] {
   return [
     ...describeRejectedUses(rollout),
     ...lagging.map(({ site, state, reason = state }) => `site ${site}: ${reason}`),
-    ...rollout.rows.flatMap(({ site, workloads = [] }) =>
-      workloads.flatMap((each) =>
-        each.state === "available" ? [] : `${site === undefined ? "" : `site ${site}: `}${describeWorkload(each)}`,
-      ),
-    ),
+    ...describeLaggards(rollout),
   ];
 }
 

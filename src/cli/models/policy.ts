@@ -73,7 +73,11 @@ export function addPolicy({ program, signal }: Commands): void {
       "--wave <sites:gate...>",
       "Sites that switch before the rest, in order, each with approval or a pause: canary:approve eu,us:30m",
     )
-    .option("--auto-abort", "Abort a rollout when a workload that follows the alias misses its progress deadline")
+    .option("--auto-abort", "Reject a version if most engines that try it fail, and return to the last good one")
+    .option(
+      "--abort-window <duration>",
+      "Keep --auto-abort armed until engines have run a version this long (default: 30m)",
+    )
     .option("--plan", "Print the plan without setting the policy")
     .option("--yes", "Confirm a policy that matches every model or frees data now")
     .run(signal, async (context, flags, name: string) => {
@@ -117,6 +121,9 @@ export function addPolicy({ program, signal }: Commands): void {
       }
       if (policy.autoAbort === true && stored.autoAbort === undefined) {
         context.output.note("--auto-abort was ignored: it needs release 0.10.0 on the masters");
+      }
+      if (policy.abortWindowMs !== undefined && stored.abortWindowMs === undefined) {
+        context.output.note("--abort-window was ignored: it needs release 0.11.0 on the masters");
       }
       context.output.result(stored, () => {
         showPlan(context, plan);
@@ -181,6 +188,7 @@ async function policyOf(
     ...(flags["owner"] === undefined ? {} : { owner: String(flags["owner"]) }),
     ...siteFieldsOf(flags),
     ...(flags["autoAbort"] === true ? { autoAbort: true } : {}),
+    ...(flags["abortWindow"] === undefined ? {} : { abortWindowMs: parseDurationMs(String(flags["abortWindow"])) }),
   };
   return { policy, isEverything: patterns.some((pattern) => pattern.isEverything) };
 }
@@ -252,6 +260,7 @@ function alsoOf({
   waitForSitesMs,
   waves,
   autoAbort,
+  abortWindowMs,
 }: Policy): string {
   const also = [
     ...(owner === undefined ? [] : [owner === homeOwner ? "from home" : `owned by ${owner}`]),
@@ -260,6 +269,7 @@ function alsoOf({
     ...(waitForSitesMs === undefined ? [] : [`waits for sites (silent: ${formatDuration(waitForSitesMs)})`]),
     ...(waves === undefined ? [] : [`waves ${waves.map(describeWave).join(" then ")}`]),
     ...(autoAbort === true ? ["aborts by itself"] : []),
+    ...(abortWindowMs === undefined ? [] : [`abort window ${formatDuration(abortWindowMs)}`]),
     ...(freeAfterMs === undefined ? [] : [`frees after ${formatDuration(freeAfterMs)}`]),
     ...(makeRoom === true ? ["makes room"] : []),
     ...(ttlMs === undefined ? [] : [`for ${formatDuration(ttlMs)}`]),

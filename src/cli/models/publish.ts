@@ -5,6 +5,7 @@ import { resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { HeadpondError, ignoring, isHeadpondError, partlyDone } from "../../base/errors.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
+import { describeLaggards } from "../../base/models/rollouts.ts";
 import { describeSelection } from "../../base/models/selection.ts";
 import { withoutTrainingState } from "../../base/models/training-state.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
@@ -67,6 +68,7 @@ export function addPublish({ program, signal }: Commands): void {
         for (const { site, state, reason } of context.output.json ? [] : (rollout.sites ?? [])) {
           context.output.line(`site ${site}: ${reason ?? state}`);
         }
+        await warnOfLaggards(context, published, aliases);
         return 0;
       }
       const { state, cause, reason } = rollout;
@@ -172,6 +174,15 @@ async function upload(
     const isResumable = claimed !== undefined && !isHeadpondError(error, "version-mismatch", "not-found");
     if (isResumable) output.note(`${claimed} keeps the files that have arrived: run the same command again to resume`);
     throw error;
+  }
+}
+
+/** Paused workloads, and those that were broken before, do not fail the wait. */
+async function warnOfLaggards(context: Context, { model }: PublishedModel, aliases: readonly string[]): Promise<void> {
+  for (const alias of aliases) {
+    const call = { path: `${model}@${alias}`, signal: context.signal };
+    const rollouts = (await context.client().rollouts.list(call).catch(ignoring("unsupported", "denied"))) ?? [];
+    for (const laggard of rollouts.flatMap(describeLaggards)) context.output.note(`warning: ${laggard}`);
   }
 }
 

@@ -1,4 +1,4 @@
-/** `rollout` shows what each site serves and loads, and promotes, pauses, resumes or aborts a rollout. */
+/** `rollout` shows what each site serves and loads, and promotes, pauses, resumes, aborts or retries a rollout. */
 
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, partlyDone } from "../../base/errors.ts";
@@ -6,6 +6,8 @@ import type { ModelVersion } from "../../base/models/aliases.ts";
 import { versionLabel } from "../../base/models/model-label.ts";
 import {
   describeAbort,
+  describeJudgement,
+  describeLaggards,
   describeOverwrite,
   describeState,
   describeUse,
@@ -34,26 +36,32 @@ export function addRollout({ program, signal }: Commands): void {
   leaf(group, "status", "Show what each site serves and loads", "headpond rollout status acme/chat@prod --wait", {
     isDefault: true,
     details:
-      "With --wait, exit code 5 means that a rollout has failed, was aborted, is paused, or is held after a restore. One that awaits promotion exits with 0.",
+      "With --wait, exit code 5 means that a rollout has failed, was aborted, is paused, or is held after a restore. One that awaits promotion or a paused workload exits with 0. Without a name, only the rollouts that it saw running count.",
   })
     .argument("[name]", "A model, or one of its names such as acme/chat@prod (default: all)")
     .option("--wait", "Wait until the rollout is complete or needs an operator")
     .run(signal, async (context, flags, word: string | undefined) => {
       const path = word === undefined ? rootPath : await namePath(context, word);
       const waits = flags["wait"] === true;
+      const running = new Set<Path>();
+      const waitsFor = (rollout: RolloutStatus): string | undefined => {
+        if (rollout.state !== "progressing") return undefined;
+        running.add(rollout.path);
+        return describeState(rollout) ?? rollout.state;
+      };
       const rollouts = await (waits
-        ? watchRollouts(context, path, progressReason)
+        ? watchRollouts(context, path, waitsFor)
         : context.client().rollouts.list({ path, signal }));
       if (word !== undefined && rollouts.length === 0) {
         throw new HeadpondError("not-found", `${versionLabel(path)} has no rollout: see \`headpond alias ls\``);
       }
       context.output.result(rollouts, () => showRollouts(context, rollouts));
-      return waits &&
-        rollouts.some(
-          ({ state, aborted }) => aborted !== undefined || (state !== "complete" && state !== "awaiting-promotion"),
-        )
-        ? partlyDone
-        : 0;
+      const judged = waits
+        ? rollouts.filter((each) => word !== undefined || running.has(each.path) || each.next !== undefined)
+        : [];
+      if (judged.some(needsOperator)) return partlyDone;
+      for (const laggard of judged.flatMap(describeLaggards)) context.output.note(`warning: ${laggard}`);
+      return 0;
     });
   leaf(
     group,
@@ -88,6 +96,20 @@ export function addRollout({ program, signal }: Commands): void {
       const rejected = status?.rejected.at(-1);
       const rest = rejected === undefined ? "" : `, and rejected ${versionText(path, rejected)}`;
       context.output.message({ aborted: path }, `aborted the rollout of ${versionLabel(path)}${rest}`);
+    });
+  leaf(group, "retry", "Send a rejected version through its waves again", "headpond rollout retry acme/chat@prod")
+    .argument(...nameArgument)
+    .argument("[version]", "v12 or a commit (default: the version that was rejected last)")
+    .run(signal, async (context, _flags, word: string, version: string | undefined) => {
+      const path = await namePath(context, word);
+      await context.client().rollouts.retry(path, { ...defined({ version }), signal });
+      const [status] = await context.client().rollouts.list({ path, signal });
+      const to = status?.next ?? status?.serving;
+      const rest = status?.pausedBy === undefined ? "" : `, but it does not move yet: ${describeState(status)}`;
+      context.output.message(
+        { retried: path, ...defined({ version: to }) },
+        `retrying ${to === undefined ? "" : `${versionText(path, to)} as `}${versionLabel(path)}${rest}`,
+      );
     });
   leaf(
     group,
@@ -138,8 +160,10 @@ async function namePath(context: Context, word: string): Promise<Path> {
   return pathFor(model, model.revision === undefined ? "versions" : "alias");
 }
 
-function progressReason(rollout: RolloutStatus): string | undefined {
-  return rollout.state === "progressing" ? (describeState(rollout) ?? rollout.state) : undefined;
+function needsOperator({ state, cause, aborted }: RolloutStatus): boolean {
+  return (
+    aborted !== undefined || (state !== "complete" && state !== "awaiting-promotion" && cause !== "workload-paused")
+  );
 }
 
 /** Returns when no rollout has a reason to wait. With `forMs` it returns after that time at the latest, and prints nothing. */
@@ -210,6 +234,8 @@ function showRollouts({ output }: Context, rollouts: readonly RolloutStatus[]): 
     output.line(
       `${versionLabel(path)}: ${state}${wave === undefined ? "" : `, wave ${wave} of ${waves}`}${reason && `: ${reason}`}`,
     );
+    const judgement = describeJudgement(rollout);
+    if (judgement !== undefined) output.line(`  ${judgement}`);
     if (aborted !== undefined) output.line(`  ${describeAbort(path, aborted)}`);
     const change = cause === "damaged" ? undefined : describeOverwrite(rollout);
     if (change !== undefined) output.line(`  ${change}`);

@@ -77,10 +77,7 @@ export function rolloutOf(
 function obstacleOf(row: VersionStatus, versions: readonly VersionStatus[]): Rollout | undefined {
   const { policyAlias, aliases, readyMs, isRejected, isFinishing, sites = [] } = row;
   if (isRejected === true)
-    return blocked(
-      "held",
-      `${row.reason ?? "it was rejected"}: publish a newer version, or choose it with headpond alias set (headpond rollout status says why it was rejected)`,
-    );
+    return blocked("held", `${row.reason ?? "it was rejected"} (headpond rollout status says why it was rejected)`);
   const hasAlias = (names: readonly string[]): boolean => policyAlias === undefined || names.includes(policyAlias);
   const hasMoved = policyAlias === undefined ? readyMs !== undefined : hasAlias(aliases);
   if (!hasMoved || isFinishing === true) return obstacleOfVersion(row, versions);

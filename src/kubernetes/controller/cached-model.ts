@@ -36,6 +36,7 @@ export type CachedModelSpec = {
   readonly waitForSitesSeconds?: number;
   readonly waves?: readonly { readonly sites: readonly string[]; readonly pauseSeconds?: number }[];
   readonly autoAbort?: boolean;
+  readonly abortWindowSeconds?: number;
   /** If absent, `headpond rollout pause` decides. */
   readonly paused?: boolean;
 };
@@ -71,6 +72,7 @@ export type CachedModelStatus = {
   readonly sites?: readonly { readonly name: string; readonly state: string; readonly reason?: string }[];
   /** Of `spec.alias`. `commit` is that of `serving`. */
   readonly rollout?: {
+    readonly verdict?: string;
     readonly state: string;
     readonly serving?: string;
     readonly commit?: string;
@@ -135,6 +137,7 @@ export function policyOf(resource: CachedModel, path: Path): Policy & { readonly
     ...defined({ siteTo }),
     ...(waves.length > 0 && { waves }),
     ...(resource.spec.autoAbort === true && { autoAbort: true }),
+    ...(resource.spec.abortWindowSeconds !== undefined && { abortWindowMs: resource.spec.abortWindowSeconds * 1000 }),
     ...(waitForSitesSeconds === undefined ? {} : { waitForSitesMs: waitForSitesSeconds * 1000 }),
   };
 }

@@ -283,6 +283,7 @@ function outlineOf(status: CachedModelStatus | undefined): string {
     status?.rollout?.state,
     status?.rollout?.commit,
     status?.rollout?.gate,
+    status?.rollout?.verdict,
     status?.conditions[0]?.reason,
   ]);
 }

@@ -99,6 +99,7 @@ function textOf(policy: Policy): string {
     "waitForSitesMs",
     "waves",
     "autoAbort",
+    "abortWindowMs",
   ] as const;
   return JSON.stringify([...fields.map((field) => policy[field]), describeSelection(policy.selection ?? {})]);
 }

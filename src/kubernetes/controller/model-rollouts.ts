@@ -29,6 +29,7 @@ export function rolloutStatusOf(rollout: RolloutStatus): NonNullable<CachedModel
   return {
     state,
     ...defined({ serving: text(serving), commit: serving?.commit, next: text(next), wave, gate: gateOf(rollout) }),
+    ...defined({ verdict: rollout.judgement?.verdict }),
     ...(sites.length > 0 && { sites }),
   };
 }

@@ -1,6 +1,7 @@
 /** Pods, their volumes and their owners, from the Kubernetes API. */
 
 import type { CoreV1Event, KubernetesObject, V1ObjectMeta, V1PersistentVolume, V1Pod } from "@kubernetes/client-node";
+import { workloadLimits } from "../../base/models/workload-report.ts";
 import type { PendingPod } from "../../base/status/pods.ts";
 import { callKubernetes } from "../api.ts";
 import { Informer, type InformerParts, type InformerSource } from "../informer.ts";
@@ -53,6 +54,7 @@ export class ApiWorkloads implements WorkloadObjects {
     if (!followsAliases && csiDriver === undefined) return;
     this.#pods = watch<V1Pod>("pods", {
       list: (page) => core.listPodForAllNamespaces(page),
+      quietMs: workloadLimits.staleMs / 3,
       reduce: (pod) => reducedPod(pod, groupLabels),
       onChange: ({ metadata, spec }) => {
         if (metadata?.annotations?.[modelAnnotation] !== undefined || spec?.volumes?.some(({ csi }) => csi)) onChange();
@@ -73,9 +75,12 @@ export class ApiWorkloads implements WorkloadObjects {
     const pods = this.#pods === undefined ? [] : this.#pods.objects;
     const volumes = this.#volumes === undefined ? [] : this.#volumes.objects;
     const known = this.#kinds === undefined ? { owners: [], kinds: new Map<string, boolean>() } : this.#kinds.known;
-    const arePodsOutdated = this.#pods?.problem !== undefined;
+    const podsAgeMs = this.#pods?.ageMs ?? 0;
+    const arePodsOutdated = this.#pods?.problem !== undefined || podsAgeMs >= workloadLimits.staleMs;
     return (
-      pods && volumes && known && { pods, arePodsOutdated, volumes, groupLabels: this.#options.groupLabels, ...known }
+      pods &&
+      volumes &&
+      known && { pods, podsAgeMs, arePodsOutdated, volumes, groupLabels: this.#options.groupLabels, ...known }
     );
   }
 

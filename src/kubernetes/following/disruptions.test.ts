@@ -30,8 +30,8 @@ test("the time that a pod waits for the controller does not count against the ve
   world.pods.pop();
   createWorker();
   world.restart();
-  assert.equal((await rowAfter(deadlineMs, 1000)).state, "progressing");
-  assert.equal((await rowAfter(deadlineMs)).failure, "deadline");
+  const { failure, engines } = await rowAfter(deadlineMs, 1000, deadlineMs);
+  assert.deepEqual([failure, engines?.pending, engines?.failed], [undefined, 1, 0]);
 });
 
 test("pods that are replaced again and again still miss the deadline", async () => {
@@ -41,7 +41,7 @@ test("pods that are replaced again and again still miss the deadline", async () 
     createWorker();
     await rowAfter(1000, deadlineMs / 2);
   }
-  assert.equal((await rowAfter()).failure, "deadline");
+  assert.equal((await rowAfter()).state, "failed");
 });
 
 test("no deadline is missed while the pods cannot be watched", async () => {
@@ -52,7 +52,7 @@ test("no deadline is missed while the pods cannot be watched", async () => {
   assert.equal((await rowAfter(deadlineMs)).state, "progressing");
   world.arePodsOutdated = false;
   assert.equal((await rowAfter(1000)).state, "progressing");
-  assert.equal((await rowAfter(deadlineMs)).failure, "deadline");
+  assert.equal((await rowAfter(deadlineMs)).state, "failed");
 });
 
 test("a pod that never finishes terminating does not hold up a rollout", async () => {
@@ -66,9 +66,9 @@ test("a pod that never finishes terminating does not hold up a rollout", async (
 });
 
 test("draining a pod is a crash only if it has restarted recently", async () => {
-  for (const [ranMs, state] of [
-    [86_400_000, "progressing"],
-    [1000, "failed"],
+  for (const [ranMs, hasCrashed] of [
+    [86_400_000, undefined],
+    [1000, true],
   ] as const) {
     const { world, rowAfter, createWorker } = await movedCluster();
     const drained = createWorker();
@@ -81,7 +81,7 @@ test("draining a pod is a crash only if it has restarted recently", async () => 
     Object.assign(drained, { status, metadata: { ...drained.metadata, deletionTimestamp: finishedAt } });
     world.pods.shift();
     createWorker();
-    assert.equal((await rowAfter(1000, deadlineMs)).state, state);
+    assert.equal((await rowAfter(1000, deadlineMs)).hasCrashed, hasCrashed);
   }
 });
 

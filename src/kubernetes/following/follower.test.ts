@@ -148,7 +148,7 @@ test("a workload of 0.10.0 keeps its template and its deadline, and can change f
     { labels, annotations: { "headpond.dev/progress": progress } },
   );
   await world.pass();
-  assert.deepEqual([template, metadata.annotations, world.report.rows[0]?.failure], [fixed(v1), {}, "deadline"]);
+  assert.deepEqual([template, metadata.annotations, world.report.rows[0]?.state], [fixed(v1), {}, "failed"]);
   metadata.labels = {};
   assert.equal(await world.findings(1000), "", "a finding must last");
   assert.match(

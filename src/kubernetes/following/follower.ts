@@ -111,6 +111,7 @@ export class WorkloadFollower {
     const { client, followsAliases, metrics, signal } = this.#deps;
     const call = { signal, timeoutMs: followerLimits.requestMs };
     const records = this.#records;
+    const observedMs = this.#deps.clock.wallMs() - (cluster.podsAgeMs ?? 0);
     await records.load(call);
     const workloads = workloadsOf(cluster);
     // Leases come before names, so that no pod seems to be ahead of its alias.
@@ -129,7 +130,17 @@ export class WorkloadFollower {
     };
     const waiting = new Map(this.pendingPods.map((each) => [each.pod, each]));
     const { arePodsOutdated } = cluster;
-    const context = { ...this.#deps, names, mounts, waiting, arePodsOutdated, records, deleted: this.#deleted, failed };
+    const context = {
+      ...this.#deps,
+      names,
+      mounts,
+      waiting,
+      arePodsOutdated,
+      observedMs,
+      records,
+      deleted: this.#deleted,
+      failed,
+    };
 
     const results: StepResult[] = [];
     const found: Found[] = [];

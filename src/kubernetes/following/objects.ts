@@ -14,6 +14,7 @@ import type {
 import { defined } from "../../base/defined.ts";
 import { followLabel, modelAnnotation } from "../model-annotations.ts";
 import { driverName, ownAnnotations, type Scan, scanObject } from "./markers.ts";
+import { setupDigest } from "./setup-digest.ts";
 
 /** An object of any kind. Other kinds have some of the fields of the built-in ones, with the same meaning. */
 export type OwnerObject = {
@@ -26,7 +27,9 @@ export type Kind = { readonly apiVersion: string; readonly kind: string };
 export type Metadata = V1ObjectMeta & { readonly name: string; readonly namespace: string; readonly uid: string };
 
 /** An object that pods can descend from. */
-export type Owner = Kind & Scan & Required<Omit<OwnerObject, "metadata">> & { readonly metadata: Metadata };
+export type Owner = Kind &
+  Scan &
+  Required<Omit<OwnerObject, "metadata">> & { readonly metadata: Metadata; readonly setup?: string };
 
 export function ownerOf({ apiVersion, kind }: Kind, { metadata = {}, spec = {}, status = {} }: OwnerObject): Owner {
   const scan = scanObject(spec, metadata.annotations);
@@ -36,9 +39,11 @@ export function ownerOf({ apiVersion, kind }: Kind, { metadata = {}, spec = {}, 
     (key) => Number.isSafeInteger(spec[key]) && Number(spec[key]) >= 0,
   );
   const common = pick(spec, ["paused", ...counts]);
-  if (!isBuiltIn(base)) return { ...base, spec: common, status: {} };
+  const setup = setupDigest(spec);
+  if (!isBuiltIn(base)) return { ...base, setup, spec: common, status: {} };
   return {
     ...base,
+    setup,
     spec: { ...common, ...pick(spec, ["updateStrategy", "ordinals"]) },
     status: pick(status, ["observedGeneration", "conditions", "currentRevision", "updateRevision"]),
   };

@@ -14,7 +14,7 @@ export const workloadPodLimits = {
 
 /**
  * `ready`: has stayed ready. `settling`: has just become ready. `crashing`: a container has ended, and has not run for
- * long enough since. `unready`: runs, but is not ready. `pending`: no container has started.
+ * long enough since. `unready`: runs, but is not ready. `pending`: a container has yet to start, or its node is lost.
  */
 export type PodHealth = "ready" | "settling" | "crashing" | "unready" | "pending";
 
@@ -34,9 +34,48 @@ export function hasRestarted(pod: V1Pod, nowMs: number): boolean {
 export function healthOf(pod: V1Pod, { spec }: Owner, nowMs: number): PodHealth {
   if (crashedContainer(pod, nowMs) !== undefined) return "crashing";
   const ready = conditionOf(pod, "Ready");
-  if (ready?.status !== "True") return containersOf(pod).some(({ state }) => state?.running) ? "unready" : "pending";
+  if (ready?.status !== "True") {
+    const containers = pod.status?.containerStatuses ?? [];
+    const isRunning = containers.length > 0 && containers.every(({ state }) => state?.running);
+    return isRunning && !isCutOff(pod) ? "unready" : "pending";
+  }
   const neededMs = Math.max(workloadPodLimits.readyMs, (spec.minReadySeconds ?? 0) * 1000);
   return nowMs - timeOf(ready.lastTransitionTime) >= neededMs ? "ready" : "settling";
+}
+
+/** It lacks a node, an image or a Secret. */
+export function isBlocked(pod: V1Pod): boolean {
+  if (conditionOf(pod, "PodScheduled")?.status === "False") return true;
+  if (pod.metadata?.deletionTimestamp === undefined && isCutOff(pod)) return true;
+  return containersOf(pod).some(({ state }) => /Image|^CreateContainer/.test(state?.waiting?.reason ?? ""));
+}
+
+/** Its containers were last reported as ready, but it is not: its node is lost, or a readiness gate is closed. */
+function isCutOff(pod: V1Pod): boolean {
+  return !isReadyNow(pod) && pod.status?.containerStatuses?.every(({ ready }) => ready) === true;
+}
+
+/** The run that has made a pod `crashing`. */
+export function lastCrashOf(pod: V1Pod, nowMs: number) {
+  const container = crashedContainer(pod, nowMs);
+  if (container === undefined) return undefined;
+  const { startedAt, finishedAt } = endingOf(pod, container) ?? {};
+  const isLooping = container.restartCount > 0 && container.state?.waiting?.reason === "CrashLoopBackOff";
+  return { startedMs: timeOf(startedAt ?? finishedAt), endedMs: timeOf(finishedAt), isLooping };
+}
+
+/** A deletion ends the present run, which is no crash. */
+function endingOf({ metadata }: V1Pod, { state, lastState }: V1ContainerStatus) {
+  return (metadata?.deletionTimestamp === undefined ? state?.terminated : undefined) ?? lastState?.terminated;
+}
+
+/** When the last of its running containers started. */
+export function startedMsOf(pod: V1Pod): number {
+  return Math.max(0, ...containersOf(pod).map(({ state }) => timeOf(state?.running?.startedAt)));
+}
+
+export function unreadySinceMs(pod: V1Pod): number {
+  return timeOf(conditionOf(pod, "Ready")?.lastTransitionTime);
 }
 
 export function isReadyNow(pod: V1Pod): boolean {
@@ -47,10 +86,8 @@ export function isReadyNow(pod: V1Pod): boolean {
 export function problemOf(pod: V1Pod, waiting: PendingPod | undefined, nowMs: number): string {
   const crashed = crashedContainer(pod, nowMs);
   if (crashed !== undefined) {
-    const { name, state, lastState, restartCount } = crashed;
-    // A deletion ends the present run.
-    const present = pod.metadata?.deletionTimestamp === undefined ? state?.terminated : undefined;
-    const { exitCode, reason = "Error" } = present ?? lastState?.terminated ?? {};
+    const { name, state, restartCount } = crashed;
+    const { exitCode, reason = "Error" } = endingOf(pod, crashed) ?? {};
     const ending = exitCode === undefined ? "has ended" : `exited with code ${exitCode} (${reason})`;
     const now = state?.waiting?.reason === undefined ? "" : `${state.waiting.reason}: `;
     return `${now}container ${name} ${ending}, restart count ${restartCount}`;

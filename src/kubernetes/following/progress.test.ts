@@ -8,7 +8,7 @@ import { crashLoop, type Manifest, podOf, workloadOf } from "../../testing/kuber
 import { modelVolume } from "./markers.ts";
 import { type Owner, ownerOf } from "./objects.ts";
 import { blockingPods } from "./pod-health.ts";
-import { deadlineAnnotation, judgeWorkload } from "./progress.ts";
+import { deadlineAnnotation, observeWorkload } from "./progress.ts";
 
 const name = "acme/chat@prod";
 const on = (commit: string, model = name) => ({ model, commit, commitOf: model });
@@ -27,12 +27,13 @@ function passes(first: Manifest) {
       replicas: owner.spec.replicas ?? (owner.kind === "RayCluster" ? undefined : 1),
       pods: pods.map((pod) => ({
         pod,
+        group: pod.metadata?.labels?.["group"] ?? pod.metadata?.name ?? "",
         commit: pod.spec?.volumes?.map(({ csi }) => modelVolume(csi)).find((each) => each?.name === model)?.commit,
       })),
       leaving: [],
     }));
     const workload = { name: `${owner.kind}/team/chat`, owner, leaving: [] };
-    const { rows, progress } = judgeWorkload({ workload, waiting, nowMs: seconds * 1000 }, followed, recorded);
+    const { rows, progress } = observeWorkload({ workload, waiting, nowMs: seconds * 1000 }, followed, recorded);
     recorded = progress;
     return rows;
   };
@@ -62,6 +63,7 @@ test("a crashing pod is named at once, fails the workload at its deadline, and a
 
 test("a pod that is ready between its crashes never counts, and fails even a workload that was available", () => {
   const { at } = passes(workloadOf("Deployment", v2, { progressDeadlineSeconds: 100 }));
+  at(0, [podOf("old", v1, -60_000)], "1");
   assert.equal(at(1, [podOf("chat-a", v2)]).state, "progressing");
   assert.equal(at(20, [podOf("chat-a", v2)]).state, "available");
   const lastState = { terminated: { exitCode: 1, startedAt: new Date(0), finishedAt: new Date(40_000) } };
@@ -95,9 +97,10 @@ test("pods that cannot be scheduled or mounted are named, and do not count again
   const unschedulable = pending([
     { type: "PodScheduled", status: "False", reason: "Unschedulable", message: "no GPU" },
   ]);
-  at(200, unschedulable);
+  assert.partialDeepStrictEqual(at(200, unschedulable), { state: "progressing", isAwaited: false });
   assert.partialDeepStrictEqual(at(9000, unschedulable), {
-    state: "progressing",
+    state: "failed",
+    engines: { pending: 1, failed: 0 },
     problem: { message: "Unschedulable: no GPU" },
   });
   waiting.set("team/chat-b", {
@@ -144,8 +147,8 @@ test("of two aliases in one pod, only the one that has moved gets the blame", ()
   const pods = [podOf("chat-b", { ...v2, base: on("b", base) }, 0, crashLoop)];
   rowsAt(200, pods, followed("2"));
   assert.deepEqual(
-    rowsAt(9000, pods, followed("2")).map(({ state }) => state),
-    ["failed", "progressing"],
+    rowsAt(9000, pods, followed("2")).map(({ engines }) => engines?.failed),
+    [1, 0],
   );
 });
 
@@ -188,12 +191,61 @@ test("a row counts the pods of each commit as pending, started, ready or failing
   ]);
 });
 
-test("a crash counts although the operator has replaced the pod", () => {
-  const { at } = passes(workloadOf("LeaderWorkerSet", v2, { replicas: 2 }));
-  at(100, [podOf("a", v1), podOf("b", v2, 0, crashLoop)]);
-  const { failure, hasCrashed, problem } = at(700, [podOf("a", v1), podOf("b", v2, 699_000)]);
-  assert.deepEqual([failure, hasCrashed], ["deadline", true]);
-  assert.match(problem?.message ?? "", /exited with code 7/);
+/** A workload that has run v1, and has got v2 at 100 s. */
+function moved(kind = "Deployment") {
+  const { at } = passes(workloadOf(kind, v2));
+  at(50, [podOf("old", v1)], "1");
+  at(100, []);
+  return at;
+}
+const inGroup = (pod: V1Pod): V1Pod => ({ ...pod, metadata: { ...pod.metadata, labels: { group: "g" } } });
+const unready = (name: string, seconds: number) => podOf(name, v2, seconds * 1000, { ready: false });
+
+test("crashes count although the operator replaces the pod each time, but a single one does not", () => {
+  const crashedAt = (seconds: number) => {
+    const terminated = {
+      exitCode: 7,
+      startedAt: new Date(seconds * 1000 - 5000),
+      finishedAt: new Date(seconds * 1000),
+    };
+    return inGroup(podOf(`at${seconds}`, v2, 0, { ready: false, state: { terminated } }));
+  };
+  for (const times of [[110], [110, 400]]) {
+    const at = moved("LeaderWorkerSet");
+    for (const seconds of times) at(seconds, [crashedAt(seconds)]);
+    const { engines, problem } = at(710, [inGroup(unready("b", 700))]);
+    assert.equal(engines?.failed, times.length - 1);
+    assert.match(problem?.message ?? "", /exited with code 7/);
+  }
+});
+
+test("an engine's deadline starts when its last rank does, and its ranks count once", () => {
+  const at = moved("LeaderWorkerSet");
+  const unplaced = { ...podOf("b", v2), status: { conditions: [{ type: "PodScheduled", status: "False" }] } };
+  for (const leader of [unready("a", 100), podOf("a", v2, 0, crashLoop)])
+    assert.partialDeepStrictEqual(at(5000, [leader, unplaced].map(inGroup)).engines, { pending: 1, failed: 0 });
+  const ranks = [unready("a", 100), unready("b", 6000)].map(inGroup);
+  assert.deepEqual(
+    [6599, 6600].map((seconds) => at(seconds, ranks).engines?.failed),
+    [0, 1],
+  );
+});
+
+test("a lost node, and a failed pull beside a running sidecar, are no failures of an engine", () => {
+  const [lost, pulling] = [unready("a", 100), unready("b", 100)];
+  const [container = assert.fail()] = lost.status?.containerStatuses ?? [];
+  pulling.status?.containerStatuses?.push({ ...container, state: { waiting: { reason: "ImagePullBackOff" } } });
+  container.ready = true;
+  assert.partialDeepStrictEqual(moved()(9000, [lost, pulling]).engines, { pending: 2, failed: 0 });
+});
+
+test("a new image is a change of the setup, but scaling and a new commit are not", () => {
+  const setupOf = (manifest: Manifest) => ownerOf(manifest, manifest).setup;
+  const manifest = workloadOf("Deployment", { m: { model: name } });
+  const before = setupOf(manifest);
+  assert.equal(setupOf(workloadOf("Deployment", v2, { replicas: 9, paused: true })), before);
+  manifest.spec?.template?.spec?.containers.push({ name: "engine", image: "new" });
+  assert.notEqual(setupOf(manifest), before);
 });
 
 test("an operator that keeps old pods never counts against the version, and the deadline starts when it goes on", () => {
@@ -203,7 +255,7 @@ test("an operator that keeps old pods never counts against the version, and the 
     [podOf("a", v1), podOf("b", v2)],
   ];
   assert.deepEqual([at(100, old).state, at(700, old).failure], ["progressing", "cannot-follow"]);
-  assert.equal(at(701, [podOf("a", v1), podOf("b", v2, 0, { ready: false })]).state, "progressing");
+  assert.equal(at(701, [podOf("a", v1), podOf("b", v2, 700_000, { ready: false })]).state, "progressing");
   assert.deepEqual([at(800, half).state, at(1400, half).state], ["progressing", "paused"]);
 });
 

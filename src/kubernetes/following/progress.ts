@@ -1,5 +1,5 @@
 /**
- * Judges how far a workload has come on the commit of each alias that it follows. No I/O.
+ * Reports how far a workload has come on the commit of each alias that it follows. The masters judge the version. No I/O.
  *
  * It counts the pods itself, because most kinds have no deadline, and a Deployment's ends for good once its pods have
  * been ready for a moment. The timer is in the workload's record, so a restart does not reset it.
@@ -9,6 +9,7 @@ import type { V1Pod } from "@kubernetes/client-node";
 import { defined } from "../../base/defined.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
+import { noEngines } from "../../base/models/engine-counts.ts";
 import { recordLimits, type WorkloadProgress } from "../../base/models/workload-record.ts";
 import {
   type CommitPods,
@@ -18,8 +19,11 @@ import {
 } from "../../base/models/workload-report.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import type { PendingPod } from "../../base/status/pods.ts";
-import { isBuiltIn, isUnobserved, type Owner } from "./objects.ts";
-import { hasRestarted, healthOf, isReadyNow, type PodHealth, problemOf, timeOf } from "./pod-health.ts";
+import { countEngines, excuseOf, isBroken, nextBaseline } from "./baseline.ts";
+import { countOf, type Engine, type GroupedPod, observeEngines } from "./engines.ts";
+import { isBuiltIn, type Owner } from "./objects.ts";
+import { hasRestarted, hasStarted, healthOf, problemOf, timeOf } from "./pod-health.ts";
+import { setupDigest } from "./setup-digest.ts";
 import type { Workload } from "./workloads.ts";
 
 /** On a workload without `progressDeadlineSeconds`, by its author. */
@@ -42,22 +46,22 @@ export type Followed = {
   readonly error?: string | undefined;
   /** Undefined if the workload does not say how many pods it wants. */
   readonly replicas: number | undefined;
-  readonly pods: readonly { readonly pod: V1Pod; readonly commit: string | undefined }[];
+  readonly pods: readonly (GroupedPod & { readonly commit: string | undefined })[];
   /** Pods on `commit` that are terminating or have finished. */
-  readonly leaving: readonly V1Pod[];
+  readonly leaving: readonly GroupedPod[];
 };
 
 export type WorkloadFacts = {
   readonly workload: Pick<Workload, "name" | "owner" | "leaving">;
   /** By `namespace/name`. */
   readonly waiting: ReadonlyMap<string, PendingPod>;
-  /** The pods that could not start before this pass, for lack of a commit. */
-  readonly unassigned?: readonly V1Pod[];
   readonly arePodsOutdated?: boolean;
+  /** When the pods were last known to be current. Default: now. */
+  readonly observedMs?: number;
   readonly nowMs: number;
 };
 
-export type WorkloadVerdict = {
+export type WorkloadObservation = {
   /** One for each alias. */
   readonly rows: WorkloadReportRow[];
   /** Those of `rows` whose deadline has only now passed. */
@@ -65,24 +69,24 @@ export type WorkloadVerdict = {
   readonly progress: WorkloadProgress[];
 };
 
-export function judgeWorkload(
+export function observeWorkload(
   facts: WorkloadFacts,
   followed: readonly Followed[],
   recorded: readonly WorkloadProgress[],
-): WorkloadVerdict {
-  const starts = followed.map((each) => {
-    const fresh: WorkloadProgress = { alias: each.alias, commit: each.commit?.slice(0, commitDigits) ?? "" };
-    return {
-      each,
-      before: recorded.find(({ alias, commit }) => alias === fresh.alias && commit === fresh.commit) ?? fresh,
-    };
+): WorkloadObservation {
+  const commits = new Map([...recorded, ...followed].map(({ alias, commit }) => [alias, digitsOf(commit)]));
+  const { setup = "" } = facts.workload.owner;
+  const results = followed.map((each) => {
+    const last = recorded.find(({ alias }) => alias === each.alias);
+    if (facts.arePodsOutdated === true) return { last, ...unobserved(facts, each, last) };
+    // A new version of another model in the same pods is a change like any other.
+    const others = Object.fromEntries([...commits].filter(([alias]) => alias !== each.alias));
+    return { last, ...observe(facts, each, last, commits.size > 1 ? setupDigest([setup, others]) : setup) };
   });
-  const isAnyNew = starts.some(({ each, before }) => each.error === undefined && before.wasAvailable !== true);
-  const verdicts = starts.map(({ each, before }) => ({ before, ...judge(facts, each, before, isAnyNew) }));
   return {
-    rows: verdicts.map(({ row }) => row),
-    newlyFailed: verdicts.flatMap(({ before, after, row }) => (after.hasFailed && !before.hasFailed ? row : [])),
-    progress: verdicts.map(({ after }) => after),
+    rows: results.map(({ row }) => row),
+    newlyFailed: results.flatMap(({ last, after, row }) => (after.hasFailed && !last?.hasFailed ? row : [])),
+    progress: results.map(({ after }) => after),
   };
 }
 
@@ -111,111 +115,196 @@ export function earlierProgress({ metadata }: Owner): WorkloadProgress[] {
   }
 }
 
-/** `isAnyNew`: the workload is trying a new commit of some alias, which then gets the blame for failing pods. */
-function judge(facts: WorkloadFacts, followed: Followed, before: WorkloadProgress, isAnyNew: boolean) {
-  const { workload, nowMs } = facts;
-  const { owner } = workload;
-  const pods = followed.pods.map(({ pod }) => pod);
-  const own = followed.pods.flatMap(({ pod, commit }) => (commit === followed.commit ? pod : []));
-  const count = (...kinds: PodHealth[]) => own.filter((pod) => kinds.includes(healthOf(pod, owner, nowMs))).length;
+type Result = { readonly row: WorkloadReportRow; readonly after: WorkloadProgress };
+type Stage = Pick<WorkloadReportRow, "state" | "failure"> & {
+  readonly timers: WorkloadProgress;
+  readonly problem?: WorkloadProblem | undefined;
+};
+
+function digitsOf(commit: string | undefined): string {
+  return commit?.slice(0, commitDigits) ?? "";
+}
+
+function deadlineMsOf(owner: Owner): number {
+  return (deadlineSecondsOf(owner) ?? deadlineSecondsDefault) * 1000;
+}
+
+function ownPods({ pods, commit }: Followed): GroupedPod[] {
+  return pods.filter((each) => each.commit === commit);
+}
+
+function countPods(facts: WorkloadFacts, followed: Followed) {
+  const { name: workload, owner } = facts.workload;
+  const { commit, pods, replicas = pods.length } = followed;
   const { series: model, name: alias } = splitAlias(followed.alias);
-  const wantedPods = Math.max(followed.replicas ?? pods.length, isBuiltIn(owner) ? 0 : own.length);
-  const readyPods = count("ready");
-  const otherPods = pods.length - own.length;
-  const counts = { wantedPods, readyPods, otherPods, commits: podsByCommit(facts, followed) };
-  const about = { workload: workload.name, model, alias, ...defined({ commit: followed.commit }), ...counts };
-  const verdict = (
-    after: WorkloadProgress,
-    row: Pick<WorkloadReportRow, "state" | "failure">,
-    problem?: WorkloadProblem,
-  ) => ({
-    after,
+  const own = ownPods(followed);
+  return {
+    ...{ workload, model, alias, ...defined({ commit }) },
+    wantedPods: Math.max(replicas, isBuiltIn(owner) ? 0 : own.length),
+    readyPods: own.filter(({ pod }) => healthOf(pod, owner, facts.nowMs) === "ready").length,
+    otherPods: pods.length - own.length,
+    commits: podsByCommit(facts, followed),
+  };
+}
+
+/** The last known pods prove nothing, and the workload's deadline starts again afterwards. */
+function unobserved(facts: WorkloadFacts, followed: Followed, last: WorkloadProgress | undefined): Result {
+  const known: WorkloadProgress = last ?? { alias: followed.alias, commit: digitsOf(followed.commit) };
+  const { sinceMs: _, outdatedSinceMs = facts.nowMs, ...rest } = known;
+  const started = new Set(ownPods(followed).flatMap(({ pod, group }) => (hasStarted(pod) ? group : [])));
+  return {
+    after: { ...rest, outdatedSinceMs },
     row: {
-      ...about,
-      ...row,
-      ...(problem && { problem: shortened(problem) }),
-      ...(after.crash && { hasCrashed: true }),
+      ...countPods({ ...facts, nowMs: outdatedSinceMs }, followed),
+      state: "progressing",
+      problem: { message: "the controller cannot watch its pods: check the Kubernetes API server" },
+      engines: { ...noEngines, unobserved: started.size },
+      ...(facts.nowMs - outdatedSinceMs >= workloadLimits.staleMs && { isOutdated: true }),
     },
-  });
-  const { wasAvailable, hasFailed, sinceMs, readyPods: readyBefore = 0 } = before;
-  const idle: WorkloadProgress = { alias: before.alias, commit: before.commit, ...defined({ wasAvailable }) };
+  };
+}
+
+function observe(facts: WorkloadFacts, followed: Followed, last: WorkloadProgress | undefined, setup: string): Result {
+  const { nowMs, observedMs = nowMs } = facts;
+  const { owner } = facts.workload;
+  const commit = digitsOf(followed.commit);
+  const hasMoved = last?.commit !== commit;
+  const known: WorkloadProgress = last === undefined || hasMoved ? { alias: followed.alias, commit } : last;
+  const { crashes: recorded, crash: lastCrash, isStarved: _starved, outdatedSinceMs: _ms, ...before } = known;
+  const shared = { owner, deadlineMs: deadlineMsOf(owner), nowMs, observedMs };
+  const { engines, crashes } = observeEngines(
+    { ...shared, pods: ownPods(followed), leaving: followed.leaving },
+    recorded,
+  );
+  const others = new Map<string, Engine[]>();
+  for (const [other, pods] of Map.groupBy(followed.pods, (each) => digitsOf(each.commit)))
+    if (other !== commit) others.set(other, observeEngines({ ...shared, pods, leaving: [] }).engines);
+  const isPaused = owner.spec.paused === true || isRefused(owner);
+  const baseline = nextBaseline(last?.baseline, { ...shared, commit, hasMoved, setup, engines, others, isPaused });
+
+  const pods = countPods(facts, followed);
+  const { timers, problem: obstacle, ...stage } = stageOf(facts, followed, before, pods, engines);
+  const isFailing = countOf(engines, "troubled", "failed") > 0;
+  const crashing = crashOf(facts, followed);
+  const crash = crashes.length > 0 ? (lastCrash ?? crashing) : undefined;
+  const found = obstacle ?? (isFailing ? (crashing ?? crash) : undefined) ?? firstProblem(facts, followed);
+  const problem = found ?? (stage.state === "failed" ? noProgress : undefined);
+  const excuse = isFailing ? excuseOf(baseline, others) : undefined;
+  const counts = countEngines(engines, baseline, excuse !== undefined);
+  const lacksNodes = (countOf(engines, "blocked") > 0 || isRefused(owner)) && counts.starting === 0;
+  const isStarved = lacksNodes
+    ? (last?.isStarved ?? timers.hasFailed ?? timers.wasAvailable) === true
+    : last?.isStarved === true && counts.ready + counts.starting === 0;
+  const isAwaited = isFailing ? excuse === undefined : timers.wasAvailable !== true && !(isStarved && lacksNodes);
+  return {
+    after: {
+      ...timers,
+      baseline,
+      ...defined({ crash }),
+      ...(crashes.length > 0 && { crashes }),
+      ...(isStarved && { isStarved }),
+    },
+    row: {
+      ...pods,
+      ...(stage.state === "failed" && counts.failed > counts.ready + counts.starting && { failure: "deadline" }),
+      ...stage,
+      ...(problem && {
+        problem: shortened(excuse ? { ...problem, message: `${problem.message} (${excuse})` } : problem),
+      }),
+      ...(crash && { hasCrashed: true }),
+      engines: counts,
+      ...(stage.state === "progressing" && !isAwaited && { isAwaited }),
+      ...(isBroken(baseline, commit) && { isBroken: true }),
+    },
+  };
+}
+
+/** The state of the workload as a whole. Its deadline ends a wait, and blames nobody. */
+function stageOf(
+  { workload: { owner, leaving }, nowMs }: WorkloadFacts,
+  followed: Followed,
+  before: WorkloadProgress,
+  { wantedPods, readyPods, otherPods }: ReturnType<typeof countPods>,
+  engines: readonly Engine[],
+): Stage {
+  const { alias, commit, wasAvailable } = before;
+  const idle: WorkloadProgress = { alias, commit, ...defined({ wasAvailable }) };
+  const own = followed.pods.length - otherPods;
   // The timestamp is the end of the grace period. On a lost node, a pod stays beyond it.
-  const isReplacing = workload.leaving.some(
+  const isReplacing = leaving.some(
     ({ pod: { metadata } }) =>
       metadata?.deletionTimestamp !== undefined && nowMs - timeOf(metadata.deletionTimestamp) < terminationMs,
   );
-
   if (followed.error !== undefined)
-    return verdict(before, { state: "failed", failure: "cannot-follow" }, { message: followed.error });
+    return { timers: before, state: "failed", failure: "cannot-follow", problem: { message: followed.error } };
   if (readyPods >= wantedPods && otherPods === 0) {
     const arrived = wantedPods === 0 ? idle : { ...idle, wasAvailable: true };
-    if (followed.replicas !== undefined || wasAvailable === true) return verdict(arrived, { state: "available" });
+    if (followed.replicas !== undefined || wasAvailable === true) return { timers: arrived, state: "available" };
     // Its operator may be about to create further pods.
     const { wholeSinceMs = nowMs, ...earlier } = before;
-    if (isReplacing) return verdict(earlier, { state: "progressing" });
+    if (isReplacing) return { timers: earlier, state: "progressing" };
     const isWhole = nowMs - wholeSinceMs >= operatorMs;
-    return verdict(
-      { ...(isWhole ? arrived : earlier), wholeSinceMs },
-      { state: isWhole ? "available" : "progressing" },
-    );
+    return { timers: { ...(isWhole ? arrived : earlier), wholeSinceMs }, state: isWhole ? "available" : "progressing" };
   }
-  const pause = pauseOf(owner, own.length, readyPods, otherPods);
-  if (pause !== undefined) return verdict(idle, { state: "paused" }, { message: pause });
+  const pause = pauseOf(owner, own, readyPods, otherPods);
+  if (pause !== undefined) return { timers: idle, state: "paused", problem: { message: pause } };
+  // Further pods that find no node, or are starting, do not take back a rollout that has ended.
+  const isServing = countOf(engines, "troubled", "failed") === 0 && readyPods > 0 && otherPods === 0;
+  if (wasAvailable === true && isServing) return { timers: idle, state: "available" };
 
-  const hasAdvanced = hasFailed !== true && (sinceMs === undefined || readyPods > readyBefore);
-  const crashing = crashOf(facts, own, followed.leaving);
-  const crash = (hasAdvanced ? undefined : before.crash) ?? crashing;
-  const problem = crashing ?? crash ?? firstProblem(facts, pods, own);
-  const failed = verdict(
-    { ...idle, hasFailed: true, ...defined({ crash }) },
-    { state: "failed", failure: "deadline" },
-    problem ?? noProgress,
-  );
-  if (hasFailed === true) return failed;
-  const isSound = count("crashing", "unready") === 0 && (isBuiltIn(owner) || crash === undefined);
-  // Further pods that find no node say nothing about a commit that has worked, and would hold its rollout for ever.
-  const isServing = isSound && readyPods > 0 && otherPods === 0;
-  if (wasAvailable === true && (isAnyNew || isSound))
-    return verdict(idle, { state: isServing ? "available" : "progressing" }, problem);
-
-  const timer = hasAdvanced ? { sinceMs: nowMs, readyPods } : { sinceMs: sinceMs ?? nowMs, readyPods: readyBefore };
-  const running = { ...idle, ...timer, ...defined({ crash }) };
-  const waitedMs = nowMs - timer.sinceMs;
-  const deadlineMs = (deadlineSecondsOf(owner) ?? deadlineSecondsDefault) * 1000;
-  // Every pod that has got the commit runs well, so the wait says nothing about the version.
+  const deadlineMs = deadlineMsOf(owner);
   const isHeld =
-    !isBuiltIn(owner) &&
-    otherPods > 0 &&
-    readyPods === own.length &&
-    pods.length >= wantedPods &&
-    crash === undefined &&
-    !isReplacing;
-  if (isHeld) {
-    const { heldSinceMs = nowMs } = before;
-    // The deadline starts again when the operator goes on.
-    const held = { ...idle, heldSinceMs };
-    const heldMs = nowMs - heldSinceMs;
-    if (heldMs < deadlineMs)
-      return verdict(held, { state: "progressing" }, heldMs >= operatorMs ? notReplaced : undefined);
-    return verdict(
-      held,
-      own.length > 0 ? { state: "paused" } : { state: "failed", failure: "cannot-follow" },
-      notReplaced,
-    );
-  }
-  // These pods only need time to prove themselves.
-  const isSettling =
-    (count("settling") > 0 && (isBuiltIn(owner) || crash === undefined)) ||
-    (otherPods === 0 && own.filter(isReadyNow).length >= wantedPods);
-  const isOverdue = waitedMs >= deadlineMs && !isSettling;
-  const hasMissed = !hasAdvanced && (isOverdue || (wasAvailable !== true && hasTimedOut(owner, timer.sinceMs)));
-  // An outage of the controller or of the API server says nothing about the version, so the deadline starts again.
-  const wasKeptWaiting = facts.unassigned?.some(
-    ({ metadata }) => nowMs - timeOf(metadata?.creationTimestamp) >= operatorMs,
-  );
-  if (crash === undefined && (wasKeptWaiting === true || (hasMissed && facts.arePodsOutdated === true)))
-    return verdict({ ...running, sinceMs: nowMs }, { state: "progressing" }, problem);
-  return hasMissed ? failed : verdict(running, { state: "progressing" }, problem);
+    !isBuiltIn(owner) && otherPods > 0 && readyPods === own && followed.pods.length >= wantedPods && !isReplacing;
+  if (!isHeld) return timed(idle, before, engines, deadlineMs, nowMs);
+  const { heldSinceMs = nowMs } = before;
+  // The deadline starts again when the operator goes on.
+  const timers = { ...idle, heldSinceMs };
+  const heldMs = nowMs - heldSinceMs;
+  if (heldMs < deadlineMs)
+    return { timers, state: "progressing", problem: heldMs >= operatorMs ? notReplaced : undefined };
+  return {
+    timers,
+    problem: notReplaced,
+    ...(own > 0 ? { state: "paused" } : { state: "failed", failure: "cannot-follow" }),
+  };
+}
+
+/** Each further engine that starts or becomes ready is progress. */
+function timed(
+  idle: WorkloadProgress,
+  before: WorkloadProgress,
+  engines: readonly Engine[],
+  deadlineMs: number,
+  nowMs: number,
+): Stage {
+  const [ready, open, failed] = [
+    countOf(engines, "ready"),
+    countOf(engines, "starting", "troubled"),
+    countOf(engines, "failed"),
+  ];
+  const started = ready + open + failed;
+  const { readyPods = ready, startedEngines = started } = before;
+  const hasAdvanced = ready > readyPods || started > startedEngines;
+  const sinceMs = hasAdvanced ? nowMs : (before.sinceMs ?? nowMs);
+  const timers = {
+    ...idle,
+    sinceMs,
+    readyPods: Math.max(ready, readyPods),
+    startedEngines: Math.max(started, startedEngines),
+  };
+  // An engine's own deadline may end later.
+  const isOverdue = nowMs - sinceMs >= (open > 0 ? 2 * deadlineMs + operatorMs : deadlineMs);
+  const hasFailed = isOverdue || failed > ready + open || (before.hasFailed === true && !hasAdvanced);
+  return hasFailed ? { timers: { ...timers, hasFailed }, state: "failed" } : { timers, state: "progressing" };
+}
+
+function refusalOf({ status }: Owner) {
+  return status.conditions?.find(({ type, status }) => type === "ReplicaFailure" && status === "True");
+}
+
+/** Kubernetes cannot create its pods, e.g. because of a quota. */
+function isRefused(owner: Owner): boolean {
+  return refusalOf(owner) !== undefined;
 }
 
 const noProgress: WorkloadProblem = { message: "Kubernetes has not replaced its pods: see the workload's events" };
@@ -244,7 +333,9 @@ function podsByCommit({ workload, nowMs }: WorkloadFacts, followed: Followed): C
   return [...counts.values()].sort((a, b) => weight(b) - weight(a)).slice(0, workloadLimits.commitsMax);
 }
 
-function crashOf({ workload: { owner }, nowMs }: WorkloadFacts, own: readonly V1Pod[], leaving: readonly V1Pod[]) {
+function crashOf({ workload: { owner }, nowMs }: WorkloadFacts, followed: Followed) {
+  const own = ownPods(followed).map(({ pod }) => pod);
+  const leaving = followed.leaving.map(({ pod }) => pod);
   const crashed = [
     ...own.filter((pod) => healthOf(pod, owner, nowMs) === "crashing"),
     ...leaving.filter((pod) => pod.metadata?.deletionTimestamp !== undefined && hasRestarted(pod, nowMs)),
@@ -276,27 +367,17 @@ function pauseOf({ kind, spec }: Owner, ownPods: number, readyPods: number, othe
   return isAtPartition ? `its partition is ${partition}: lower it to replace the other pods` : undefined;
 }
 
-/** Kubernetes keeps the condition of an earlier commit until a later one makes progress. */
-function hasTimedOut(workload: Owner, sinceMs: number): boolean {
-  const conditions: readonly { reason?: string; lastUpdateTime?: Date }[] = workload.status.conditions ?? [];
-  const condition = conditions.find(({ reason }) => reason === "ProgressDeadlineExceeded");
-  return condition !== undefined && !isUnobserved(workload) && timeOf(condition.lastUpdateTime) > sinceMs;
-}
-
 /** Prefers the pods on the commit, and among them one that has crashed. An old pod can block a StatefulSet too. */
 function firstProblem(
   { workload: { owner: workload }, waiting, nowMs }: WorkloadFacts,
-  pods: readonly V1Pod[],
-  own: readonly V1Pod[],
+  followed: Followed,
 ): WorkloadProblem | undefined {
-  const worstOf = (group: readonly V1Pod[]): V1Pod | undefined => {
-    const byHealth = Map.groupBy(group.toSorted(byName), (pod) => healthOf(pod, workload, nowMs));
+  const worstOf = (group: readonly GroupedPod[]): V1Pod | undefined => {
+    const byHealth = Map.groupBy(group.map(({ pod }) => pod).sort(byName), (pod) => healthOf(pod, workload, nowMs));
     return (byHealth.get("crashing") ?? byHealth.get("pending") ?? byHealth.get("unready"))?.[0];
   };
-  const refusal = workload.status.conditions?.find(
-    ({ type, status }) => type === "ReplicaFailure" && status === "True",
-  );
-  const found = worstOf(own) ?? (refusal === undefined ? worstOf(pods) : undefined);
+  const refusal = refusalOf(workload);
+  const found = worstOf(ownPods(followed)) ?? (refusal === undefined ? worstOf(followed.pods) : undefined);
   if (found === undefined) return refusal && { message: refusal.message ?? "Kubernetes cannot create its pods" };
   const pod = `${workload.metadata.namespace}/${found.metadata?.name}`;
   return { pod, message: problemOf(found, waiting.get(pod), nowMs) };

@@ -21,13 +21,13 @@ import type { FollowingMetrics } from "./metrics.ts";
 import type { Target, WorkloadNames } from "./names.ts";
 import { isBuiltIn, type Owner } from "./objects.ts";
 import { type NamePlan, type Plan, planWorkload } from "./plan.ts";
-import { blockingPods, hasStarted } from "./pod-health.ts";
+import { blockingPods } from "./pod-health.ts";
 import {
   deadlineAnnotation,
   deadlineSecondsOf,
   earlierProgress,
   type Followed,
-  judgeWorkload,
+  observeWorkload,
   progressAnnotation,
 } from "./progress.ts";
 import { commitOf, isContradicted, leasesOf, type Mounts, ranksOf } from "./ranks.ts";
@@ -54,6 +54,8 @@ export type StepContext = {
   readonly mounts: Mounts;
   readonly waiting: ReadonlyMap<string, PendingPod>;
   readonly arePodsOutdated: boolean;
+  /** When the pods were last known to be current. */
+  readonly observedMs: number;
   readonly records: Records;
   /** Pods that were just deleted. A StatefulSet may create one as it was. */
   readonly deleted: { get(key: string): true | undefined; set(key: string, value: true): unknown };
@@ -75,7 +77,7 @@ export type StepResult = {
 };
 
 export async function followWorkload(workload: Workload, context: StepContext): Promise<StepResult> {
-  const { objects, mounts, waiting, arePodsOutdated, records, metrics, failed, clock } = context;
+  const { objects, mounts, waiting, arePodsOutdated, observedMs, records, metrics, failed, clock } = context;
   const { owner } = workload;
   const targets = await resolveNames(workload, context.names);
   const leases = [...workload.members, ...workload.leaving].flatMap((member) => leasesOf(member, mounts));
@@ -108,8 +110,7 @@ export async function followWorkload(workload: Workload, context: StepContext): 
   if (refusal !== undefined) findings.push(cannotFollow(refusal.message));
 
   const followed = followedAliases(workload, names, mounts, refusal?.message ?? stopped[0]?.message);
-  const unassigned = plan.assignments.map(({ member }) => member.pod).filter((pod) => !hasStarted(pod));
-  const judged = judgeWorkload({ workload, waiting, unassigned, arePodsOutdated, nowMs }, followed, before);
+  const judged = observeWorkload({ workload, waiting, arePodsOutdated, observedMs, nowMs }, followed, before);
   const unjudged = before.filter(({ alias }) => outage !== undefined && followed.every((each) => each.alias !== alias));
   remember([...judged.progress, ...unjudged], refusal === undefined ? plan.patched : record?.patched);
   for (const { problem, model, alias, commit } of judged.newlyFailed) {
@@ -243,11 +244,12 @@ function followedAliases(
         commit: commit?.slice(0, 64),
         error: failure ?? (wrong && `${wrong.message}: delete it`),
         leaving: ranksOf(workload.leaving, first.name, mounts, commit).flatMap((rank) =>
-          commitOf(rank) === commit ? rank.member.pod : [],
+          commitOf(rank) === commit ? rank.member : [],
         ),
         replicas,
         pods: members.map((member) => ({
           pod: member.pod,
+          group: member.group,
           commit: commits.get(member)?.slice(0, 64),
         })),
       };

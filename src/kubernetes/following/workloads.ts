@@ -23,6 +23,8 @@ export type ClusterObjects = {
   readonly pods: readonly V1Pod[];
   /** Their watch has failed, so `pods` are the last known ones. */
   readonly arePodsOutdated: boolean;
+  /** The time since `pods` were last known to be current. Default: 0. */
+  readonly podsAgeMs?: number;
   readonly owners: readonly Owner[];
   readonly volumes: readonly V1PersistentVolume[];
   /** By `kindName`: whether the objects of a watched kind are known yet. */

@@ -121,7 +121,7 @@ export function shownAlias({ next, heldAt, history, ...alias }: Alias, requester
 
 /** Undefined if the caller may not read the model, or a version that the name serves or loads anywhere. */
 export function shownRollout(
-  { previous, detail, aborted, ...rollout }: RolloutStatus,
+  { previous, lastGood, detail, aborted, ...rollout }: RolloutStatus,
   requester: Requester,
 ): RolloutStatus | undefined {
   const { series } = splitAlias(rollout.path);
@@ -143,6 +143,7 @@ export function shownRollout(
   return {
     ...rollout,
     ...(previous && isShown(previous) && { previous }),
+    ...(lastGood && isShown(lastGood) && { lastGood }),
     ...(isAdmin && defined({ detail })),
     ...(aborted && isShown(aborted) && { aborted: shownRejection(aborted) }),
     rejected: rollout.rejected.filter(isShown).map(shownRejection),

@@ -268,6 +268,7 @@ export const actions: ReadonlyMap<string, Action> = new Map(
       "abort",
       "Rejects the version that NAME is rolling out. The clusters that serve it go back.",
     ),
+    "retry-rollout": onRollout("Retry", "retry", "Sends the rejected version of NAME through its waves again."),
     pause: onRollout("Pause", "pause", "Keeps policies from moving NAME, here and at the sites. Loads continue."),
     resume: onRollout("Resume", "resume", "Lets policies move NAME again, and sites follow it."),
     budget,

@@ -4,6 +4,7 @@ import { isSameVersion, type ModelVersion, splitAlias } from "../../base/models/
 import { modelLabel } from "../../base/models/model-label.ts";
 import {
   describeAbort,
+  describeJudgement,
   describeOverwrite,
   describeState,
   describeUse,
@@ -76,6 +77,7 @@ function summaryOf(rollout: RolloutStatus): Content {
   const { path, startedMs, pauseLeftMs, aborted, cause } = rollout;
   const sentences = [
     describeState(rollout),
+    describeJudgement(rollout),
     startedMs === undefined ? undefined : `it started at ${timeText(startedMs)}`,
     pauseLeftMs === undefined ? undefined : `${formatDuration(pauseLeftMs)} of this wave are left`,
     aborted && describeAbort(path, aborted),
@@ -89,7 +91,7 @@ function timeText(timeMs: number): string {
 }
 
 function controls(visit: Visit, rollout: RolloutStatus): Content {
-  const { path, state, wave, waves, serving, next, rollingOut, pausedBy, previous } = rollout;
+  const { path, state, wave, waves, serving, next, rollingOut, pausedBy, previous, aborted } = rollout;
   const status = [badge(state, tones[state]), wave !== undefined && quiet(`wave ${wave} of ${waves}`)];
   if (!visit.may("admin", splitAlias(path).series)) return status;
   const action = (name: string, text: string, guards = {}): Content =>
@@ -101,6 +103,7 @@ function controls(visit: Visit, rollout: RolloutStatus): Content {
       ? action("resume", "Resume")
       : (next ?? rollingOut) !== undefined && action("pause", "Pause"),
     rollingOut !== undefined && action("abort", "Abort", { version: rollingOut.commit ?? rollingOut.path }),
+    aborted !== undefined && action("retry-rollout", "Retry", { version: aborted.commit ?? aborted.path }),
     // While a wave is ahead, a rollback would only do what an abort does.
     previous !== undefined &&
       !isSameVersion(previous, serving, splitAlias(path).series) &&

@@ -205,7 +205,7 @@ export class DesiredState {
       const model = isShared(atHome) ? modelForSite(atHome, audience) : undefined;
       if (model === undefined) return;
       // An older site would store the entry's tag without the fields that it does not know.
-      const { paused, keepsCommits, hasTags, ...rest } = format < 6 ? withListedContents(model, atHome) : model;
+      const { paused, keepsCommits, hasTags, good, ...rest } = format < 6 ? withListedContents(model, atHome) : model;
       const shown = {
         ...rest,
         ...(format >= 2 && { epoch: cluster }),
@@ -214,6 +214,7 @@ export class DesiredState {
           versions: model.versions.flatMap(({ contents: _, isOverwritten, ...each }) => (isOverwritten ? [] : each)),
         }),
         ...(format >= 4 && defined({ keepsCommits, hasTags })),
+        ...(format >= 6 && defined({ good })),
       };
       entries.push(tagged({ key: entryKeys.model(model.path), model: shown }));
     };
@@ -235,15 +236,19 @@ export class DesiredState {
 /** Only home publishes versions and moves aliases. The names of its users and of other sites stay there. */
 function forSite(policy: StoredPolicy, match: string[]): StoredPolicy {
   const {
-    alias: _alias,
-    marker: _marker,
-    owner: _owner,
-    sites: _sites,
-    waitForSitesMs: _ms,
-    waves: _waves,
-    autoAbort: _abort,
-    siteTo,
-    ...rest
+    name,
+    version,
+    changedMs,
+    to,
+    siteTo = to,
+    keep,
+    pin,
+    freeAfterMs,
+    makeRoom,
+    ttlMs,
+    priority,
+    selection,
   } = policy;
-  return { ...rest, match, changedBy: "home", ...(siteTo && { to: siteTo }) };
+  const loads = defined({ to: siteTo, keep, pin, freeAfterMs, makeRoom, ttlMs, priority, selection });
+  return { name, match, ...loads, version, changedMs, changedBy: "home" };
 }

@@ -17,6 +17,7 @@ import {
   type NameState,
   neededByRollout,
   rejectedBy,
+  retainedForAbort,
   targetAt,
 } from "../rollout/state.ts";
 import { isInStore, type Version } from "../rollout/versions.ts";
@@ -100,6 +101,7 @@ export function modelForSite(model: ModelAtHome, audience: Audience): HomeModel 
       ? [mainName]
       : []),
   ];
+  const good = names.flatMap((state) => retainedForAbort(state) ?? []).filter(isShared);
   return {
     path,
     versions: [...model.versions.values()].filter(isShared),
@@ -109,6 +111,7 @@ export function modelForSite(model: ModelAtHome, audience: Audience): HomeModel 
     ...defined({ isFromHub, mainAlias, keepsCommits, hasTags }),
     ...(rejected.length > 0 && { rejected }),
     ...(paused.length > 0 && { paused }),
+    ...(good.length > 0 && { good }),
     ...(epoch !== undefined && { held: heldNames(model, audience) }),
   };
 }

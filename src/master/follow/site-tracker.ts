@@ -330,7 +330,7 @@ function modelOf(version: Path): Path {
 }
 
 function cleanRow(
-  { state, bytesDone, bytesTotal, isRejected, reason, serving, next, outdated, workloads }: RolloutRow,
+  { state, bytesDone, bytesTotal, isRejected, reason, serving, next, outdated, workloads, engines }: RolloutRow,
   isShared: (version: ModelVersion) => boolean,
 ): RolloutRow {
   const clean = (version: ModelVersion | undefined) =>
@@ -341,7 +341,7 @@ function cleanRow(
     bytesTotal,
     isRejected,
     ...defined({ reason: reason && reportedText(reason), serving: clean(serving), next: clean(next) }),
-    ...defined({ workloads: workloads?.slice(0, rolloutLimits.siteWorkloadsMax).map(withCleanTexts) }),
+    ...defined({ engines, workloads: workloads?.slice(0, rolloutLimits.siteWorkloadsMax).map(withCleanTexts) }),
     outdated: outdated.flatMap((use) =>
       isShared(use.version)
         ? { ...use, version: withCleanTexts(use.version), holders: use.holders.map(reportedText) }

@@ -83,7 +83,7 @@ const summaries: Readonly<Record<keyof MasterMethods, string | typeof notOverHtt
   aliases: "Aliases and their history.",
   setAlias: "Atomically points an alias at a version.",
   rollouts: "What each name of a model serves and loads, here and at every site.",
-  changeRollout: "Promotes, pauses, resumes or aborts the rollout of a name.",
+  changeRollout: "Promotes, pauses, resumes, aborts or retries the rollout of a name.",
   removeAlias: "Removes an alias.",
   versions: "The model versions that policies or aliases manage.",
   policies: "The policies, and how many models each matches.",

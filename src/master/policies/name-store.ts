@@ -11,7 +11,16 @@ import { type Alias, isSameVersion, mainName, splitAlias, withoutContents } from
 import { Mutex } from "../../base/mutex.ts";
 import type { Path } from "../../base/path.ts";
 import { eventsOf } from "../rollout/events.ts";
-import { emptyName, isAmong, isUnnamed, type Name, type NameState, type Next, pathOf } from "../rollout/state.ts";
+import {
+  assertInvariants,
+  emptyName,
+  isAmong,
+  isUnnamed,
+  type Name,
+  type NameState,
+  type Next,
+  pathOf,
+} from "../rollout/state.ts";
 import type { Notices } from "../state/notices.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.ts";
 
@@ -21,7 +30,10 @@ const otherNamesMax = 200_000;
 /** `version` counts the changes that `Alias` shows. */
 export type StoredName = NameState & { readonly version?: number };
 type AliasDocument = Alias & {
-  readonly rollout?: Pick<NameState, "next" | "finishing" | "rejected" | "sites" | "pausedBy" | "epoch" | "notice">;
+  readonly rollout?: Pick<
+    NameState,
+    "next" | "finishing" | "watch" | "good" | "rejected" | "sites" | "pausedBy" | "epoch" | "notice"
+  >;
 };
 
 export type NameStoreParts = StoredDocumentsParts & {
@@ -80,6 +92,7 @@ export class NameStore {
       const shown = (state: NameState): string =>
         JSON.stringify([state.serving && withoutContents(state.serving), pendingOf(state)]);
       const version = after.serving === undefined ? 0 : (before.version ?? 0) + Number(shown(after) !== shown(before));
+      assertInvariants(after);
       this.#requirePossible(before, after);
       await this.#announce(before, after);
       try {
@@ -122,13 +135,16 @@ export class NameStore {
   /** If both documents exist, the alias's counts. So the order of the two commands makes a move between them atomic. */
   async #write(state: StoredName): Promise<void> {
     const path = pathOf(state);
-    const { next, finishing, rejected, sites, pausedBy, epoch, notice, serving } = state;
+    const { next, finishing, watch, good, rejected, sites, pausedBy, epoch, notice, serving } = state;
     const alias = isAlias(state) ? aliasOf(state) : undefined;
     const isPlain =
-      (next ?? finishing ?? pausedBy ?? epoch ?? notice) === undefined && rejected.length + sites.length === 0;
+      (next ?? finishing ?? watch ?? good ?? pausedBy ?? epoch ?? notice) === undefined &&
+      rejected.length + sites.length === 0;
     if (alias !== undefined) {
       await this.#aliases.change(path, () =>
-        isPlain ? alias : { ...alias, rollout: { next, finishing, rejected, sites, pausedBy, epoch, notice } },
+        isPlain
+          ? alias
+          : { ...alias, rollout: { next, finishing, watch, good, rejected, sites, pausedBy, epoch, notice } },
       );
     }
     await this.#others.change(path, () =>
@@ -181,6 +197,8 @@ function textOf({
   serving,
   next,
   finishing,
+  watch,
+  good,
   rejected,
   sites,
   heldAt,
@@ -189,5 +207,18 @@ function textOf({
   isFromHome,
   notice,
 }: NameState): string {
-  return JSON.stringify([serving, next, finishing, rejected, sites, heldAt, pausedBy, epoch, isFromHome, notice]);
+  return JSON.stringify([
+    serving,
+    next,
+    finishing,
+    watch,
+    good,
+    rejected,
+    sites,
+    heldAt,
+    pausedBy,
+    epoch,
+    isFromHome,
+    notice,
+  ]);
 }

@@ -53,5 +53,6 @@ function optionsOf(policy: Policy): Record<Exclude<keyof Policy, "match" | "wave
     siteTo: `--site-to ${policy.siteTo}`,
     waitForSitesMs: "--wait-for-sites",
     autoAbort: "--auto-abort",
+    abortWindowMs: `--abort-window ${formatDuration(policy.abortWindowMs ?? 0)}`,
   };
 }

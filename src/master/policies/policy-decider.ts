@@ -108,7 +108,9 @@ export class PolicyDecider {
 
   #scopeOf(rules: readonly Rule[], signal: AbortSignal): Scope {
     const { aliases, publishing, mirror } = this.#deps;
-    const ofHome = mirror.entries.all("model ").flatMap(({ model }) => model?.policies ?? []);
+    const ofHome = mirror.entries
+      .all("model ")
+      .flatMap(({ model }) => [model?.policies ?? [], model?.good ?? []].flat());
     return {
       rules,
       aliases: aliases.all(),

@@ -126,7 +126,9 @@ export class PolicyService {
     const { aliases, leadership } = this.#deps;
     if (policy?.alias === undefined) return;
     const isOwn = ({ name, next }: NameState): boolean => name === policy.alias && next?.by === `policy ${policy.name}`;
-    for (const name of aliases.names.all().filter((each) => isOwn(each) && each.next?.gates === undefined))
+    for (const name of aliases.names
+      .all()
+      .filter((each) => isOwn(each) && each.next?.kind === "policy" && each.next.gates === undefined))
       await aliases.names.change(name, (now) => withGates(now, gatesOf([policy]), leadership.proposer.nowMs()));
   }
 

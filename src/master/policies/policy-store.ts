@@ -64,6 +64,8 @@ export class PolicyStore {
       const remedy = "add --alias prod, or --alias main";
       throw new HeadpondError("invalid", `policy ${name} has --auto-abort, but moves no name: ${remedy}`);
     }
+    if (policy.abortWindowMs !== undefined && policy.autoAbort !== true)
+      throw new HeadpondError("invalid", `policy ${name} has --abort-window, but never aborts: add --auto-abort`);
     // Validates the alias name.
     if (policy.alias !== undefined) splitAlias(`/any@${policy.alias}` as Path);
     if (policy.owner !== undefined) {

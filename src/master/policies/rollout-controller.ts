@@ -43,6 +43,8 @@ import type { RolloutReports } from "./rollout-reports.ts";
 import type { VersionStore } from "./version-store.ts";
 
 const searchMs = 30_000;
+/** The pause between passes while a served version is watched. Sites report as often. */
+const watchMs = 5000;
 const remembersMax = 100_000;
 /** A version becomes READY, its name switches, and then nothing is left to do. What remains waits for the next pass. */
 const roundsMax = 3;
@@ -88,11 +90,11 @@ class TermState {
   /** The versions of the namespace and the mirror at the start of the last pass. */
   namespaceVersion = -1;
   mirrorRevision = 0;
-  /** Monotonic time when the next version is due to be freed. */
+  /** Monotonic time when the next version is due to be freed or judged. */
   againMs = never;
   /** Present if the last pass left nothing to do. */
   idle: { readonly tag: string; readonly changes: number; index: number } | undefined;
-  /** Counts cache changes that affect retained or outgoing content. */
+  /** Counts changes of workloads, and cache changes that affect retained or outgoing content. */
   changes = 0;
   readonly fulfilled = new Set<string>();
   readonly searchedMs = new BoundedMap<Path, number>({ entriesMax: remembersMax });
@@ -154,6 +156,12 @@ export class RolloutController implements PolicyDemands {
   noteChange(): void {
     this.#state().hasChanged = true;
     this.#deps.terms.current.notify();
+  }
+
+  /** The engines of a version may have become ready, or have failed. */
+  onWorkloadsChanged(): void {
+    this.#state().changes++;
+    this.noteChange();
   }
 
   onPass(listener: () => void): void {
@@ -264,7 +272,8 @@ export class RolloutController implements PolicyDemands {
     state.fulfilledTag = tag;
     state.isWaiting = waits;
     const nextMs = decisions.reduce((least, { againMs = least }) => Math.min(least, againMs), never);
-    state.againMs = clock.monotonicMs() + nextMs - proposer.nowMs();
+    const isWatching = verdicts.some(({ names }) => names.some(({ due }) => due.watch !== undefined));
+    state.againMs = clock.monotonicMs() + Math.min(nextMs - proposer.nowMs(), isWatching ? watchMs : never);
     this.#deps.retention.hold(decisions);
     const isEvicting = this.#deps.retention.free(decisions);
     const demands = [

@@ -1,11 +1,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { noEngines } from "../../base/models/engine-counts.ts";
 import type { Path } from "../../base/path.ts";
 import { advance, type Facts } from "./advance.ts";
 import { choose } from "./commands.ts";
 import type { Plan } from "./plan.ts";
 import type { SiteProgress } from "./site-progress.ts";
-import { emptyName, type Gates, isRestored, type NameState, switched } from "./state.ts";
+import { emptyName, type Gates, isRestored, type NameState, ofPolicy, switched } from "./state.ts";
 import { passWaves } from "./waves.ts";
 
 const v1 = { path: "/chat/v1" as Path };
@@ -55,7 +56,7 @@ test("a wave's time counts only while its site reports that it serves the versio
   let state = first;
   const gates = { waves: [{ sites: ["eu"], pauseMs: 10_000 }] };
   const causeAt = (seconds: number, report: Partial<SiteProgress>) => {
-    const next = state.next ?? { to: v2, kind: "policy", by, sites: ["eu"], gates };
+    const next = ofPolicy(state.next) ?? { to: v2, kind: "policy", by, sites: ["eu"], gates };
     const step = passWaves(state, next, { nowMs: seconds * 1000, sites: [siteWith(report)] });
     state = step.state;
     return step.wait?.cause;
@@ -74,7 +75,7 @@ test("a rollout of 0.9.0 takes its waves from the policy once, and keeps its app
   const stored: NameState = { ...first, next, sites: ["eu", "us"].map((site) => ({ site, to: v3 })) };
   const atSites = () => [siteWith({}), siteWith({ site: "us" })];
   const { state, wait } = advance(stored, { ...facts, plan: planWith({ gates: { waves }, atSites }) });
-  assert.deepEqual([wait?.cause, state.next?.approvals?.map(({ site }) => site)], ["promotion", ["eu"]]);
+  assert.deepEqual([wait?.cause, ofPolicy(state.next)?.approvals?.map(({ site }) => site)], ["promotion", ["eu"]]);
   assert.equal(advance(state, { ...facts, plan: planWith({ atSites }) }).wait?.cause, "promotion");
 });
 
@@ -90,7 +91,14 @@ test("a name leaves a deleted version although a wave awaits promotion, and the 
   assert.equal(advance(inWave, { ...lost, isRejected: (version) => version === v1 }).state.serving, v2);
 });
 
-const crashing = { workload: "w", state: "failed", hasMissedDeadline: true, wantedPods: 1, readyPods: 0 } as const;
+const crashing = {
+  workload: "w",
+  state: "failed",
+  hasMissedDeadline: true,
+  wantedPods: 1,
+  readyPods: 0,
+  engines: { ...noEngines, failed: 1 },
+} as const;
 
 function finishingWith(gates: Gates): NameState {
   return { ...switched(first, v2, by, 1), finishing: { to: v2, from: v1, by, gates, sites: ["eu"] } };
@@ -105,14 +113,15 @@ test("a version that has just aborted itself is not rolled out again, whatever t
   }
 });
 
-test("a missed deadline counts although its site is still loading further copies, or has fallen silent", () => {
+test("failed engines count while their site loads further copies, and only hold the rollout once it is silent", () => {
   for (const fields of [{ state: "loading" }, { state: "silent", isAwaited: false, ageMs: 400_000 }] as const) {
     const atSites = () => [siteWith({ ...fields, workloads: [crashing] }), siteWith({ site: "us" })];
     const gates = { waves: [{ sites: ["eu", "us"], pauseMs: 0 }] };
     const inWave = advance(first, { ...facts, plan: planWith({ gates, atSites, sites: ["eu", "us"] }) });
-    assert.equal(inWave.wait?.hasMissedDeadline, true);
+    const expected = ["workload-failed", fields.state === "loading" || undefined];
+    assert.deepEqual([inWave.wait?.cause, inWave.wait?.isBad], expected);
     const atEnd = advance(finishingWith({ waves: [] }), { ...facts, plan: planWith({ newest: v2, atSites }) });
-    assert.equal(atEnd.ending?.hasMissedDeadline, true);
+    assert.deepEqual([atEnd.ending?.cause, atEnd.ending?.isBad], expected);
   }
 });
 

@@ -10,27 +10,31 @@ import {
   withoutContents,
 } from "../../base/models/aliases.ts";
 import { describeState, type RolloutWorkload, versionText } from "../../base/models/rollouts.ts";
-import { type Abort, abort, returnOf } from "./commands.ts";
+import { type Abort, abort, lastGoodOf, revert, startOf } from "./commands.ts";
 import { finishingWait } from "./finishing.ts";
-import { gatesFor, isCleared, isFullyPromoted, wavesOf, withGates } from "./gates.ts";
+import { isCleared, isFullyPromoted, wavesOf, withGates } from "./gates.ts";
 import { heldTarget, isNewer } from "./holds.ts";
 import type { Plan } from "./plan.ts";
 import {
   type Finishing,
-  type Gates,
   isRestored,
   keepingSites,
   labelOf,
+  type ManualNext,
   type NameState,
   type Next,
+  ofPolicy,
+  type PolicyNext,
   pathOf,
   switched,
   targetAt,
   withoutFinishing,
   withoutNext,
+  withoutWatch,
 } from "./state.ts";
 import { hasLoaded, type Placement, withTargets } from "./targets.ts";
-import { isStuck, type LoadWait, pauseWait, restoreWait, type Step, type Wait } from "./waits.ts";
+import { type Cause, isStuck, type LoadWait, pauseWait, restoreWait, type Step, type Wait } from "./waits.ts";
+import { isArmed, isBaselineOpen, observe, watched, watchOf, withWatch } from "./watch.ts";
 import { passWaves } from "./waves.ts";
 
 export type Facts = {
@@ -58,28 +62,39 @@ export function advance(before: NameState, facts: Facts): Step {
   const previous = finish(before, facts);
   // The facts do not have the new rejection, so the same version would start again.
   if (previous.state.rejected !== before.rejected) return previous;
-  const step = proceed(previous.state, previous.ending, facts);
+  const step = proceed(previous, facts);
   const { state } = step.state.finishing === previous.state.finishing ? step : finish(step.state, facts);
   return { state, wait: step.wait, ending: previous.ending };
 }
 
-/** Ends the rollout that has already moved this cluster's name, or aborts it. */
-function finish(state: NameState, facts: Facts): Step {
-  const { finishing } = state;
-  const { plan } = facts;
-  if (finishing === undefined) return { state };
-  if (plan === undefined || isRestored(state, facts.epoch)) return { state: withoutFinishing(state) };
-  const { to, gates } = finishing;
-  const ending = finishingWait(state, finishing, plan.atSites(to, gates), facts.workloadsOn(to));
-  if (ending === undefined) return { state: withoutFinishing(state) };
-  const canReturn = (): boolean => returnOf(state, finishing, facts) !== undefined;
-  return mustAbort(state, gates, ending) && canReturn()
-    ? { ...aborted(state, finishing.by, ending, facts), ending }
-    : { state, ending };
+/** `awaited`: the served version, while the next one must wait for its workloads. */
+type Served = Step & { readonly awaited?: ModelVersion };
+
+/** Judges the served version. Ends its rollout and its watch, or aborts it. */
+function finish(before: NameState, facts: Facts): Served {
+  const { plan, nowMs, epoch } = facts;
+  const { serving } = before;
+  if (serving === undefined || plan === undefined || isRestored(before, epoch))
+    return { state: withoutWatch(withoutFinishing(before)) };
+  const state = withWatch(before);
+  const { finishing, watch } = state;
+  const seen = observe(state, serving, plan, facts.workloadsOn(serving));
+  const ending = finishing && finishingWait(finishing, seen);
+  if (watch !== undefined && seen.wait !== undefined && mustAbort(state, isArmed(state, plan), seen.wait)) {
+    const to = lastGoodOf(state, facts);
+    if (to !== undefined)
+      return { state: revert(state, watch, to, reasonOf(seen.wait), { by: watch.by, nowMs, epoch }), ending };
+  }
+  const isAwaited =
+    ending?.cause === "workloads" || (plan.gates.autoAbort === true && isBaselineOpen(state, seen, nowMs));
+  return {
+    state: watched(ending === undefined ? withoutFinishing(state) : state, seen, ending, nowMs),
+    ending,
+    ...(isAwaited && { awaited: serving }),
+  };
 }
 
-/** `ending`: what the previous rollout still waits for. */
-function proceed(before: NameState, ending: Wait | undefined, facts: Facts): Step {
+function proceed({ state: before, ending, awaited }: Served, facts: Facts): Step {
   const { plan, epoch, nowMs } = facts;
   let state = withoutWithdrawn(
     keepingSites(withGates(before, plan?.gates, nowMs), ({ to }) => !facts.isRejected(to)),
@@ -89,13 +104,13 @@ function proceed(before: NameState, ending: Wait | undefined, facts: Facts): Ste
   const goal = plan && goalOf(state, plan, facts);
   const obstacle = goal && obstacleTo(state, goal, facts);
   const { next, series } = state;
-  if (next !== undefined) {
+  if (next !== undefined && next.kind !== "home") {
+    const heldAt = next.kind === "manual" ? next.heldAt : undefined;
     const step = run(state, next, ending, facts);
     const isSuccessor = (other: ModelVersion | undefined): boolean =>
       goal !== undefined &&
       (other === undefined || !(isSameVersion(goal, other, series) || isNewer(other, goal, series)));
-    if (!isStuck(step.wait) || obstacle !== undefined || !isSuccessor(next.to) || !isSuccessor(next.heldAt))
-      return step;
+    if (!isStuck(step.wait) || obstacle !== undefined || !isSuccessor(next.to) || !isSuccessor(heldAt)) return step;
   }
   if (plan === undefined) return { state };
   if (obstacle !== undefined) return { state, wait: obstacle };
@@ -104,12 +119,11 @@ function proceed(before: NameState, ending: Wait | undefined, facts: Facts): Ste
     return { state: isFrozen ? state : keepingSites(state, ({ site }) => plan.leftOut.includes(site)) };
   }
   // Otherwise versions that come faster than pods start would never be tried, and an abort could not know a good one.
-  if (next === undefined && ending?.cause === "workloads" && facts.exists(ending.to) && !facts.isRejected(ending.to)) {
-    const reason = `it waits for the workloads to take up ${versionText(pathOf(state), ending.to)}`;
+  if (next === undefined && awaited !== undefined && facts.exists(awaited) && !facts.isRejected(awaited)) {
+    const reason = `it waits for the workloads to take up ${versionText(pathOf(state), awaited)}`;
     return { state, wait: { to: goal, cause: "queued", reason } };
   }
-  const gates = gatesFor(state, plan.gates);
-  const started: Next = { to: goal, kind: "policy", by: plan.by, sites: plan.sites, gates, startedMs: nowMs, epoch };
+  const started = startOf(state, goal, plan, nowMs, epoch);
   return run({ ...state, next: started }, started, ending, facts);
 }
 
@@ -134,7 +148,8 @@ function restartIfOverwritten(state: NameState, { presentOf, isLoadable, sites }
   const present = next && presentOf(next.to);
   // A rollback may lead to earlier contents on purpose.
   if (next === undefined || present === undefined || (next.kind === "manual" && isLoadable(next.to))) return state;
-  const { to, kind, by, gates, epoch } = next;
+  const { to, by, epoch } = next;
+  const gates = ofPolicy(next)?.gates;
   const [first] = wavesOf(next);
   if (hasSameContents(to, present))
     return to.contents === present.contents ? state : { ...state, next: { ...next, to: present } };
@@ -142,7 +157,7 @@ function restartIfOverwritten(state: NameState, { presentOf, isLoadable, sites }
   if (isSameVersion(present, serving, series)) return withoutNext(withoutTold(state, to));
   if (first === undefined || gates === undefined) return { ...state, next: { ...next, to: present } };
   const rest = keepingSites(state, (each) => !isSameVersion(each.to, to, series) || first.sites.includes(each.site));
-  return { ...rest, next: { to: present, kind, by, sites, gates, startedMs, epoch } };
+  return { ...rest, next: { to: present, kind: "policy", by, sites, gates, startedMs, epoch } };
 }
 
 /** Waves may take days, so a name whose version is gone returns to an earlier one while they go on. */
@@ -208,7 +223,7 @@ function obstacleTo(state: NameState, to: ModelVersion, facts: Facts): Wait | un
   };
 }
 
-function run(before: NameState, running: Next, ending: Wait | undefined, facts: Facts): Step {
+function run(before: NameState, running: PolicyNext | ManualNext, ending: Wait | undefined, facts: Facts): Step {
   const { plan, epoch, nowMs } = facts;
   const { to, kind } = running;
   if (isRestored(before, epoch) && running.epoch !== epoch) return { state: before, wait: restoreWait(before, to) };
@@ -217,7 +232,7 @@ function run(before: NameState, running: Next, ending: Wait | undefined, facts: 
   const state = next === running ? before : { ...before, next };
   const isLoaded = placements?.every((each) => hasLoaded(each, next.targets)) === true;
   const loading = (now: NameState): Step => ({ state: now, wait: { to, ...facts.loadWait(next) } });
-  if (kind === "manual") {
+  if (next.kind === "manual") {
     if (!isLoaded) return loading(state);
     return { state: { ...switched(state, to, next.by, nowMs), heldAt: next.heldAt ?? plan?.newest, epoch } };
   }
@@ -234,13 +249,17 @@ function run(before: NameState, running: Next, ending: Wait | undefined, facts: 
       ? passWaves(state, next, { nowMs, sites: plan.atSites(to, next.gates) })
       : { state };
   if (step.wait !== undefined)
-    return mustAbort(state, next.gates, step.wait) ? aborted(step.state, next.by, step.wait, facts) : step;
-  if (!isLoaded) return loading({ ...step.state, next: { ...(step.state.next ?? next), isCleared: true } });
+    return mustAbort(state, next.gates?.autoAbort === true, step.wait)
+      ? aborted(step.state, next.by, step.wait, facts)
+      : step;
+  const passed = ofPolicy(step.state.next) ?? next;
+  if (!isLoaded) return loading({ ...step.state, next: { ...passed, isCleared: true } });
   const finishing = isForward ? finishingOf(state, next, ending) : undefined;
-  return { state: { ...finished(step.state, next, plan, facts), finishing } };
+  const watch = finishing && watchOf(finishing, passed.peak);
+  return { state: { ...finished(step.state, next, plan, facts), finishing, watch } };
 }
 
-function withoutPolicy(state: NameState, next: Next, { nowMs, epoch }: Facts): Step {
+function withoutPolicy(state: NameState, next: PolicyNext, { nowMs, epoch }: Facts): Step {
   const { to, by } = next;
   if (isFullyPromoted(next)) return { state: { ...switched(withoutTold(state, to), to, by, nowMs), epoch } };
   const name = labelOf(state);
@@ -249,19 +268,27 @@ function withoutPolicy(state: NameState, next: Next, { nowMs, epoch }: Facts): S
 }
 
 /** An operator who has paused the name wants it left where it is. */
-function mustAbort({ pausedBy }: NameState, gates: Gates | undefined, wait: Wait): boolean {
-  return gates?.autoAbort === true && wait.hasMissedDeadline === true && pausedBy === undefined;
+function mustAbort({ pausedBy }: NameState, autoAbort: boolean, wait: Cause): boolean {
+  return autoAbort && wait.isBad === true && pausedBy === undefined;
+}
+
+function reasonOf(wait: Cause): string {
+  return describeState(wait) ?? wait.reason;
 }
 
 function aborted(state: NameState, by: string, wait: Wait, { isUsable, locate, nowMs, epoch }: Facts): Step {
-  const reason = describeState(wait) ?? wait.reason;
+  const reason = reasonOf(wait);
   return { state: abort(state, { version: wait.to, reason, isUsable, locate }, { by, nowMs, epoch }) };
 }
 
-/** A version whose workloads never became available is no place to return to. */
-function finishingOf({ serving, finishing }: NameState, next: Next, ending: Wait | undefined): Finishing | undefined {
+/** A bad version is no place to return to. */
+function finishingOf(
+  { serving, finishing }: NameState,
+  next: PolicyNext,
+  ending: Wait | undefined,
+): Finishing | undefined {
   const { to, by, gates, sites = [], startedMs } = next;
-  const from = finishing !== undefined && ending?.hasMissedDeadline === true ? finishing.from : serving;
+  const from = finishing !== undefined && ending?.isBad === true ? finishing.from : serving;
   return gates && { to, from, by, gates, sites, startedMs };
 }
 

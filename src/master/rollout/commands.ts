@@ -9,8 +9,8 @@ import {
   type ModelVersion,
   versionsServed,
 } from "../../base/models/aliases.ts";
-import { type Rejection, rolloutLimits } from "../../base/models/rollouts.ts";
-import { approveWaves, isFullyPromoted, wavesOf } from "./gates.ts";
+import { type Rejection, rolloutLimits, versionText } from "../../base/models/rollouts.ts";
+import { approveWaves, gatesFor, isFullyPromoted, wavesOf } from "./gates.ts";
 import { isNewer } from "./holds.ts";
 import type { Plan } from "./plan.ts";
 import {
@@ -19,11 +19,14 @@ import {
   keepingSites,
   labelOf,
   type NameState,
-  type Next,
+  type PolicyNext,
+  pathOf,
   switched,
+  type Watch,
   withoutFinishing,
   withoutNext,
   withoutVersion,
+  withoutWatch,
 } from "./state.ts";
 
 /** `epoch` is set while a restore holds names. A command that decides what a name means ends that hold. */
@@ -54,7 +57,7 @@ export function choose(
   const rejecting = isRollback ? reject(before, undone, to, operator) : keepingSites(before, () => false);
   // Choosing the served version again vouches for its present files.
   const confirmed = isThere && to.commit !== undefined && { serving: to };
-  const state = { ...withoutFinishing(accept(rejecting, to)), ...confirmed, notice: undefined, epoch };
+  const state = { ...withoutWatch(withoutFinishing(accept(rejecting, to))), ...confirmed, notice: undefined, epoch };
   if (isThere && next === undefined && before.epoch === epoch) return state;
   if (whenReady && serving !== undefined && !isThere) {
     const isRunning = next?.kind === "manual" && isSameVersion(next.to, to, series);
@@ -201,7 +204,7 @@ export function abort(state: NameState, { version, reason, ...returns }: Abort, 
     return isSameVersion(next?.to, version, series)
       ? withoutNext(reject(state, [version], state.serving, operator, why))
       : reject(state, [version], state.serving, operator, why);
-  const to = returnOf(state, finishing, returns);
+  const to = lastGoodOf(state, returns) ?? returnOf(state, finishing, returns);
   if (to === undefined) {
     const remedy = "publish a version, or choose one with `headpond rollback --to`";
     throw new HeadpondError("not-found", `${labelOf(state)} has no earlier version to return to: ${remedy}`);
@@ -212,8 +215,68 @@ export function abort(state: NameState, { version, reason, ...returns }: Abort, 
   return { ...switched(reject(state, undone, to, operator, why), to, operator.by, operator.nowMs), next };
 }
 
-/** The version that an abort returns to: the last one whose workloads did not fail, or else one before that. */
-export function returnOf(
+/** A policy rejects the served version, and no other. `to` is watched in turn, unless nothing is left to return to. */
+export function revert(
+  state: NameState,
+  watch: Watch,
+  to: ModelVersion,
+  reason: string,
+  operator: Operator,
+): NameState {
+  const rejecting = reject(state, [watch.to], to, operator, { isAbort: true, reason });
+  const back = { ...switched(rejecting, to, operator.by, operator.nowMs), next: state.next };
+  const [first, second] = back.good ?? [];
+  if (first === undefined || !isSameVersion(second, to, state.series)) return back;
+  const { by, windowMs, autoAbort } = watch;
+  return { ...back, good: [first], watch: { to, by, windowMs, autoAbort, hasWorked: true } };
+}
+
+/** The last version before the served one on which engines stayed ready, and which can still be served. */
+export function lastGoodOf(
+  { good = [], serving, series }: NameState,
+  { isUsable, locate = (version) => version }: Pick<Abort, "isUsable" | "locate">,
+): ModelVersion | undefined {
+  if (serving === undefined) return undefined;
+  return good
+    .filter((each) => !hasSameContents(each, serving) && !isNewer(each, serving, series))
+    .flatMap((each) => locate(each) ?? [])
+    .findLast((each) => !isSameVersion(each, serving, series) && isUsable(each));
+}
+
+/** Lifts a rejection, and starts the version's rollout at the first wave. Throws `invalid`. */
+export function retry(
+  state: NameState,
+  to: ModelVersion,
+  plan: Plan | undefined,
+  { nowMs, epoch }: Operator,
+): NameState {
+  const { serving, next, series } = state;
+  const text = (version: ModelVersion): string => versionText(pathOf(state), version);
+  const refusal = (why: string) => new HeadpondError("invalid", `${labelOf(state)} cannot retry ${text(to)}: ${why}`);
+  if (plan === undefined) throw refusal("no policy drives it, so use `headpond alias set`");
+  if (serving !== undefined && isNewer(serving, to, series))
+    throw refusal(`it serves the newer ${text(serving)}, so use \`headpond rollback --to\``);
+  if (next !== undefined) throw refusal(`it is moving to ${text(next.to)}, so wait for that or abort it`);
+  if (isSameVersion(serving, to, series)) return accept(state, to);
+  return {
+    ...accept(state, to),
+    heldAt: undefined,
+    next: { ...startOf(state, to, plan, nowMs, epoch), isRetry: true },
+  };
+}
+
+export function startOf(
+  state: NameState,
+  to: ModelVersion,
+  { by, sites, gates }: Plan,
+  startedMs: number,
+  epoch: string | undefined,
+): PolicyNext {
+  return { to, kind: "policy", by, sites, gates: gatesFor(state, gates), startedMs, epoch };
+}
+
+/** Without a good version, an operator's abort returns to the last one that was not bad, or else one before that. */
+function returnOf(
   { history, series }: NameState,
   { from, to }: Finishing,
   { isUsable, locate = (version) => version }: Pick<Abort, "isUsable" | "locate">,
@@ -236,8 +299,8 @@ export function resume(state: NameState, { epoch }: Operator): NameState {
   return { ...state, pausedBy: undefined, epoch };
 }
 
-function requireRollout(state: NameState): Next {
-  if (state.next !== undefined && state.next.kind !== "manual") return state.next;
+function requireRollout(state: NameState): PolicyNext {
+  if (state.next?.kind === "policy") return state.next;
   throw noRollout(state);
 }
 

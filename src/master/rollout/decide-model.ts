@@ -9,7 +9,7 @@ import type { HomeFacts, RolloutFacts } from "./facts.ts";
 import { isCleared } from "./gates.ts";
 import { differInChangeTimes } from "./holds.ts";
 import { mirroredName } from "./orders.ts";
-import { isAmong, type NameState, nameOfPolicy, rejectedBy } from "./state.ts";
+import { isAmong, type NameState, nameOfPolicy, rejectedBy, retainedForAbort } from "./state.ts";
 import type { ModelVersions, Version } from "./versions.ts";
 
 /** `lines`: one for each policy of the model. `assumeValid` takes unread files for sound, as previews do. */
@@ -23,18 +23,25 @@ export function decideModel(
     const own = restrictToHome(line, facts.home);
     if (own === undefined) return [];
     const policy = own.governing?.rule.policy;
-    return decide(withRollout(own, names, facts), {
-      nowMs: facts.nowMs,
-      lacksSpace: facts.lacksSpace,
-      isChecked: (version) => assumeValid || isChecked(version, facts),
-      useOf: (version) =>
-        useOf(
-          version,
-          own,
-          names.filter((name) => isMovedBy(name, policy)),
-          facts,
-        ),
-    });
+    const good =
+      policy?.owner === homeOwner
+        ? (facts.home.model(own.series)?.good ?? [])
+        : names.flatMap((name) => (isMovedBy(name, policy) ? (retainedForAbort(name) ?? []) : []));
+    return decide(
+      { ...withRollout(own, names, facts), good },
+      {
+        nowMs: facts.nowMs,
+        lacksSpace: facts.lacksSpace,
+        isChecked: (version) => assumeValid || isChecked(version, facts),
+        useOf: (version) =>
+          useOf(
+            version,
+            own,
+            names.filter((name) => isMovedBy(name, policy)),
+            facts,
+          ),
+      },
+    );
   });
   return decisions.map((decision) =>
     decision.governing === undefined ? releasing(decision, decisions, names) : decision,

@@ -2,6 +2,7 @@
 
 import { isSameVersion } from "../../base/models/aliases.ts";
 import type { BaseModel } from "../state/job-document.ts";
+import { isAmong } from "./state.ts";
 import { isInStore, type ModelVersions, type Version } from "./versions.ts";
 
 export type Decision = ModelVersions & {
@@ -104,7 +105,9 @@ export function decide(line: ModelVersions, inputs: PolicyInputs): Decision {
     staying.has(version) && isInStore(version) && (pin || version.isAliased || (version === newest && !isReady));
   const rest = versions.toReversed();
   const awaited = rest.filter((version) => version !== newest && isWanted(version) && useOf(version) === "next");
-  const spared = new Set(mustEvictPrevious ? [] : fromBefore.filter((version) => !isOver(version)));
+  // The store still has a good version, so it gives way to one that does not fit.
+  const good = complete.filter((each) => isAmong(line.good ?? [], each, line.series) && !lacksSpace(newest));
+  const spared = new Set(mustEvictPrevious ? [] : [...fromBefore, ...good].filter((version) => !isOver(version)));
   const served =
     useOf(newest) === undefined ? aliased.filter((each) => isWanted(each) && useOf(each) === "served") : [];
   // With `keep` 1 the version for a rollback is evictable, but only `makeRoom` frees it.

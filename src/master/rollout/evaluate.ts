@@ -104,7 +104,8 @@ function verdictOf(state: NameState, { state: due, wait, ending }: Step, loads: 
 function arrivalOf(decision: Decision, name: NameState | undefined, loads: NameLoads): View | undefined {
   const { newest: version, series, overQuota } = decision;
   if (name === undefined || version === undefined || stageOf(version) !== "published") return undefined;
-  const targets = isSameVersion(name.next?.to, version, series) ? name.next?.targets : undefined;
+  const targets =
+    name.next?.kind !== "home" && isSameVersion(name.next?.to, version, series) ? name.next?.targets : undefined;
   const view = { decision, version };
   const hasArrived = loads.ofPolicy(view).every((load) => hasLoaded(placementOf(load, loads), targets));
   return hasArrived && overQuota?.has(version) !== true ? view : undefined;

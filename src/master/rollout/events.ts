@@ -2,7 +2,7 @@
 
 import { isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
 import type { RolloutEvent } from "../state/notices.ts";
-import { isAmong, type NameState } from "./state.ts";
+import { isAmong, type NameState, ofPolicy } from "./state.ts";
 
 type Event = { readonly event: RolloutEvent; readonly version: ModelVersion; readonly wave?: number };
 
@@ -17,10 +17,11 @@ export function eventsOf(before: NameState, after: NameState): Event[] {
   const continues = before.next?.to.path === next?.to.path && before.next?.to.commit === next?.to.commit;
   const last = continues ? before.next : undefined;
   if (next !== undefined) {
-    const { to: version, opened: wave = 0 } = next;
+    const { to: version } = next;
+    const { opened: wave = 0, promoted, servedMs } = ofPolicy(next) ?? {};
     if (last === undefined) events.push({ event: "started", version });
-    if (next.promoted !== last?.promoted) events.push({ event: "promoted", version, wave });
-    if (next.servedMs !== undefined && next.servedMs !== last?.servedMs)
+    if (promoted !== ofPolicy(last)?.promoted) events.push({ event: "promoted", version, wave });
+    if (servedMs !== undefined && servedMs !== ofPolicy(last)?.servedMs)
       events.push({ event: "waiting", version, wave });
   }
   const version = next?.to ?? serving;

@@ -84,7 +84,8 @@ function approach(
     // Home may have rolled it back, and lost that in a restore.
     if (next.epoch !== epoch) return false;
     if (isSameVersion(next.to, to, series)) return true;
-    const isOverruled = isRejected(next.to) || chosenMs > (next.chosenMs ?? 0) || isNewer(next.to, to, series);
+    const knownMs = next.kind === "home" ? (next.chosenMs ?? 0) : 0;
+    const isOverruled = isRejected(next.to) || chosenMs > knownMs || isNewer(next.to, to, series);
     return !isOverruled && (facts.isCached(next.to) || facts.loadWait(next).cause !== "failed");
   };
   const next: Next =

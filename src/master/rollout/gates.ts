@@ -1,23 +1,24 @@
 /** The gates of a running rollout: its fixed waves, their approvals, and the time that a wave has served its version. */
 
 import { defined } from "../../base/defined.ts";
-import type { Policy } from "../../base/models/policies.ts";
+import { abortWindowMsDefault, type Policy } from "../../base/models/policies.ts";
 import { rolloutLimits, type Wave } from "../../base/models/rollouts.ts";
 import { siteReportLimits } from "../../base/status/site-reports.ts";
-import type { Gates, NameState, Next, Trial } from "./state.ts";
+import { type Gates, type NameState, type Next, ofPolicy, type PolicyNext, type Trial } from "./state.ts";
 
 /** A wave's time is journaled in this many parts, so an interruption loses at most one of them. */
 const trialParts = 20;
 const trialPartMsMin = 1000;
 
 export function wavesOf(next: Next | undefined): readonly Wave[] {
-  return next?.gates?.waves ?? [];
+  return ofPolicy(next)?.gates?.waves ?? [];
 }
 
 /** For a rollout that starts now. Of several policies, the first that has waves sets them. */
 export function gatesOf(policies: readonly Policy[]): Gates {
   return {
     waves: policies.find(({ waves }) => waves !== undefined)?.waves ?? [],
+    abortWindowMs: policies.find(({ autoAbort }) => autoAbort === true)?.abortWindowMs ?? abortWindowMsDefault,
     ...defined({
       waitForSitesMs: policies.find(({ waitForSitesMs }) => waitForSitesMs !== undefined)?.waitForSitesMs,
       autoAbort: policies.find(({ autoAbort }) => autoAbort === true)?.autoAbort,
@@ -41,7 +42,7 @@ export function withGates(state: NameState, gates: Gates | undefined, nowMs: num
 }
 
 /** Approves the sites of the first `count` waves. */
-export function approveWaves(next: Next, count: number, by: string, timeMs: number): Next {
+export function approveWaves(next: PolicyNext, count: number, by: string, timeMs: number): PolicyNext {
   const { approvals = [], promoted = 0 } = next;
   const added = wavesOf(next)
     .slice(0, count)
@@ -52,17 +53,17 @@ export function approveWaves(next: Next, count: number, by: string, timeMs: numb
   return { ...next, approvals: [...approvals, ...added], promoted: Math.max(promoted, count) };
 }
 
-export function isApproved({ approvals = [] }: Next, { sites }: Wave): boolean {
+export function isApproved({ approvals = [] }: PolicyNext, { sites }: Wave): boolean {
   return sites.every((site) => approvals.some((each) => each.site === site));
 }
 
-export function isFullyPromoted({ promoted = 0 }: Next): boolean {
+export function isFullyPromoted({ promoted = 0 }: PolicyNext): boolean {
   return promoted > rolloutLimits.wavesMax;
 }
 
 /** Whether no gate stands between a rollout and this cluster's name. */
 export function isCleared(next: Next): boolean {
-  return next.isCleared === true || wavesOf(next).length === 0 || isFullyPromoted(next);
+  return next.kind !== "policy" || next.isCleared === true || wavesOf(next).length === 0 || isFullyPromoted(next);
 }
 
 /** Advances a wave's time to `confirmedMs`, when it last reported that it serves the version. */
@@ -82,7 +83,7 @@ export function interrupted(trial: Trial | undefined): Trial | undefined {
 }
 
 /** The rest of the running wave's time; undefined unless that is being counted. */
-export function timeLeftMs(next: Next | undefined, nowMs: number): number | undefined {
+export function timeLeftMs(next: PolicyNext | undefined, nowMs: number): number | undefined {
   const pauseMs = wavesOf(next)[(next?.opened ?? 0) - 1]?.pauseMs;
   if (pauseMs === undefined || next?.trial === undefined) return undefined;
   const { countedMs, sinceMs = nowMs } = next.trial;

@@ -24,7 +24,7 @@ import type { Placement } from "./targets.ts";
 import { modifiedMsOf } from "./version-order.ts";
 import { isInStore, published, stageOf, type Version } from "./versions.ts";
 import type { LoadWait, Step } from "./waits.ts";
-import { judgeWorkloads } from "./workloads.ts";
+import { workloadsFrom } from "./workloads.ts";
 
 /** `names`: all of the model. */
 export function stepOf(state: NameState, names: readonly NameState[], loads: NameLoads): Step {
@@ -61,7 +61,7 @@ export function workloadsOn({ series, name }: NameState, version: ModelVersion, 
   const present = loads.views(version, series)[0]?.version;
   const commit = present?.commit ?? version.commit;
   const equivalents = rows.some((row) => row.commit !== commit) ? loads.facts.equivalentsOf?.(present ?? version) : [];
-  return judgeWorkloads(rows, commit, equivalents);
+  return workloadsFrom(rows, commit, equivalents);
 }
 
 export function placementOf(load: NameLoad, { facts }: NameLoads): Placement {
@@ -112,7 +112,8 @@ function factsOf(state: NameState, others: readonly NameState[], plan: Plan | un
   const placements = (next: Next): Placement[] | undefined => {
     const known = versionsOf(next.to);
     if (known.length === 0) return undefined;
-    if (next.kind === "manual") return loads.of(state, next).map((load) => placementOf(load, loads));
+    if (next.kind === "manual" || (next.kind === "policy" && next.isRetry === true))
+      return loads.of(state, next).map((load) => placementOf(load, loads));
     // A return to a version that was served before, because its successor is gone, does not wait.
     const wasServed = state.history.some(({ to }) => isSameOrChanged(to, next.to, series));
     if (wasServed && state.serving !== undefined && !exists(state.serving)) return [];

@@ -1,6 +1,7 @@
 /** Gives each version of a policy at most one obstacle. That of a version which a name waits for is the name's own wait. */
 
 import { isSameVersion } from "../../base/models/aliases.ts";
+import { retryAdvice } from "../../base/models/rollouts.ts";
 import { isTemporaryName } from "../../base/models/version-names.ts";
 import { baseName } from "../../base/path.ts";
 import type { ProblemCode } from "../../base/status/problem-codes.ts";
@@ -8,7 +9,7 @@ import type { Decision } from "./decisions.ts";
 import { isManual, isNewer } from "./holds.ts";
 import { checkWait, loadWait, problemOf } from "./load-waits.ts";
 import type { NameLoads } from "./name-loads.ts";
-import type { NameState } from "./state.ts";
+import { type NameState, pathOf } from "./state.ts";
 import { modifiedMsOf } from "./version-order.ts";
 import { stageOf, type Version } from "./versions.ts";
 import { type Cause, meanings, type Step, type VersionCause } from "./waits.ts";
@@ -58,6 +59,7 @@ function fromWait({ cause, problem, reason, code }: Cause): Problem {
 /** Without waves or `--wait-for-sites`, sites without workloads follow at their own pace, and report their own obstacles. */
 function isAwaited({ state, ending }: Step): boolean {
   const { waves = [], waitForSitesMs } = state.finishing?.gates ?? {};
+  if (ending?.cause === "workload-paused") return false;
   const isForWorkloads = ending?.detail !== undefined || ending?.cause === "workloads";
   return isForWorkloads || waves.length > 0 || waitForSitesMs !== undefined;
 }
@@ -88,13 +90,13 @@ function ofNewest(decision: Decision, version: Version, { state, wait }: Step, l
 }
 
 /** The newest complete version, if the policy is at another one. */
-function ofLatest({ rejection }: Version, newest: Version | undefined, { wait }: Step): Problem {
+function ofLatest({ rejection }: Version, newest: Version | undefined, { state, wait }: Step): Problem {
   if (rejection !== undefined) {
     if (wait?.problem === "alias") return fromWait(wait);
     const what = rejection.isAbort === true ? "aborted its rollout" : "set the alias by hand and rejected this version";
     return {
       cause: "held",
-      reason: `${rejection.by} ${what}, so the alias moves again only for a newer one`,
+      reason: `${rejection.by} ${what}, so the alias moves again only for a newer one; ${retryAdvice(pathOf(state))}`,
       wait: "rejected",
     };
   }

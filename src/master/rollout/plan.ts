@@ -115,6 +115,7 @@ function progressAtSites(
         ...progress,
         ...(mustSwitch && { isAwaited: true, state: stateOnDemand[row.state] ?? "ready" }),
         isServing,
+        engines: row?.engines,
         workloads: row?.workloads ?? (isIncomplete ? [unreported] : []),
       };
     });

@@ -13,6 +13,7 @@ import { workloadsOn } from "./names.ts";
 import { makingRoom } from "./site-progress.ts";
 import { isAmong, type NameState, rejectedBy, targetAt } from "./state.ts";
 import { meanings, type Step } from "./waits.ts";
+import { evidenceOf } from "./workloads.ts";
 
 const idle = { bytesDone: 0, bytesTotal: 0, outdated: [] };
 
@@ -32,7 +33,7 @@ export function ownRow({ state, wait }: Step, names: readonly NameState[], loads
     isRejected: serving !== undefined && isRejected(serving),
     outdated: outdatedUses(state, names, isRejected, loads),
     ...defined({ serving, next: next?.to ?? wait?.to, reason: wait && reportedText(wait.reason) }),
-    ...(workloads.length > 0 && { workloads }),
+    ...(workloads.length > 0 && { workloads, engines: evidenceOf([{ workloads }]).engines }),
   };
 }
 
@@ -57,7 +58,7 @@ export function siteRow(
     site,
     outdated: row?.outdated ?? [],
     isRejected: serving !== undefined && isRejected(serving),
-    ...defined({ serving, workloads: row?.workloads }),
+    ...defined({ serving, workloads: row?.workloads, engines: row?.engines }),
     ...(isBehind && !isStill && { maySwitch: true }),
   };
   if (silence !== undefined)

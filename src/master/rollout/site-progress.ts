@@ -1,9 +1,11 @@
 /** A version's progress at the sites, as a rollout sees it, and the site that it waits for. */
 
+import { type EngineCounts } from "../../base/models/engine-counts.ts";
 import type { SiteRollout } from "../../base/models/policies.ts";
 import type { RolloutWorkload } from "../../base/models/rollouts.ts";
 import { formatDuration } from "../../base/units.ts";
 import type { Cause } from "./waits.ts";
+import { type ClusterWorkloads } from "./workloads.ts";
 
 /** The cause with which a site reports a version that fits once the served one is freed. */
 export const makingRoom = "making-room";
@@ -13,6 +15,7 @@ export type SiteProgress = SiteRollout & {
   readonly isServing: boolean;
   /** Those that follow the name. They are judged against the version only if `isServing`. */
   readonly workloads: readonly RolloutWorkload[];
+  readonly engines?: EngineCounts | undefined;
 };
 
 /** A site whose workers do not match the policy reads the version on demand, and is never READY. */
@@ -20,9 +23,17 @@ export function hasSwitched({ state, isServing, wantedWorkers }: SiteProgress): 
   return isServing && (state === "ready" || (state === "blocked" && wantedWorkers === 0));
 }
 
-/** Whether the site's workloads count for the version. A missed deadline does even if the site is not READY, or is silent. */
-export function hasTried(site: SiteProgress): boolean {
-  return hasSwitched(site) || (site.isServing && site.workloads.some(({ hasMissedDeadline }) => hasMissedDeadline));
+/** Whether the site's workloads can hold up the version. Those of a silent site do only if they were failing on it. */
+export function hasTried({ isServing, state, workloads }: SiteProgress): boolean {
+  return isServing && (state !== "silent" || workloads.some(({ hasMissedDeadline }) => hasMissedDeadline));
+}
+
+/** The sites whose engines run the version, or may do so. */
+export function witnesses(sites: readonly SiteProgress[]): ClusterWorkloads[] {
+  return sites.flatMap((site): ClusterWorkloads[] => {
+    if (site.isServing) return [site];
+    return site.state === "silent" ? [{ state: site.state, workloads: [] }] : [];
+  });
 }
 
 /** `open`: the sites that `subject` waits for. Undefined if there is none. */

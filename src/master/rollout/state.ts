@@ -1,6 +1,7 @@
 /** The journaled state of one name of a model, and what all of its transitions share. */
 
-import { type AliasSwitch, isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
+import assert from "node:assert/strict";
+import { type AliasSwitch, isRejectedIn, isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
 import type { Rejection, Wave } from "../../base/models/rollouts.ts";
 import type { Path } from "../../base/path.ts";
@@ -13,6 +14,8 @@ export type Gates = {
   readonly waves: readonly Wave[];
   readonly waitForSitesMs?: number;
   readonly autoAbort?: boolean;
+  /** Absent only if a leader of 0.10.0 has started the rollout. */
+  readonly abortWindowMs?: number;
 };
 
 export type Approval = { readonly site: string; readonly by: string; readonly timeMs: number };
@@ -21,16 +24,35 @@ export type Approval = { readonly site: string; readonly by: string; readonly ti
 export type Trial = { readonly countedMs: number; readonly sinceMs?: number };
 
 /** A rollout that has not yet moved this cluster's name. */
-export type Next = {
+export type Next = PolicyNext | ManualNext | HomeNext;
+
+type Move = {
   readonly to: ModelVersion;
-  /** `home`: a site follows its home. */
-  readonly kind: "policy" | "manual" | "home";
   readonly by: string;
-  /** The workers that it waits for, and the placements that chose them. */
-  readonly targets?: { readonly workers: readonly string[]; readonly placement: string };
+  /** See `NameState`. At a site, the order's. */
+  readonly epoch?: string | undefined;
+};
+
+/** The workers that a rollout waits for, and the placements that chose them. */
+export type Targets = { readonly workers: readonly string[]; readonly placement: string };
+
+/** An operator's choice that waits for its load. */
+export type ManualNext = Move & {
+  readonly kind: "manual";
+  readonly targets?: Targets;
+  /** The hold that its switch sets. */
+  readonly heldAt?: ModelVersion | undefined;
+};
+
+/** A site follows its home. `chosenMs` is the order's at its start. */
+type HomeNext = Move & { readonly kind: "home"; readonly chosenMs?: number };
+
+export type PolicyNext = Move & {
+  readonly kind: "policy";
+  readonly targets?: Targets;
   /** The sites that had joined at its start. */
   readonly sites?: readonly string[];
-  /** `policy`: absent only if a leader of 0.9.0 has started it. */
+  /** Absent only if a leader of 0.9.0 has started it. */
   readonly gates?: Gates;
   readonly startedMs?: number;
   /** The number of waves that have been told to switch, and when each was. */
@@ -45,18 +67,29 @@ export type Next = {
   readonly trial?: Trial | undefined;
   /** It has passed all gates, and only waits for this cluster's own load. */
   readonly isCleared?: boolean;
-  /** `manual`: the hold that its switch sets. */
-  readonly heldAt?: ModelVersion | undefined;
-  /** `home`: the order's `chosenMs` at its start. */
-  readonly chosenMs?: number;
-  /** See `NameState`. `home`: the order's. */
-  readonly epoch?: string | undefined;
+  /** See `peakOf`. */
+  readonly peak?: number | undefined;
+  /** The version was rejected before, and may have been freed since it was READY. */
+  readonly isRetry?: boolean;
+};
+
+/** The served version, until engines have run it for `windowMs`. It outlasts the rollout. */
+export type Watch = {
+  readonly to: ModelVersion;
+  readonly by: string;
+  readonly windowMs: number;
+  readonly autoAbort?: boolean | undefined;
+  readonly trial?: Trial | undefined;
+  /** See `peakOf`. */
+  readonly peak?: number | undefined;
+  /** Most of its engines were ready when any last ran. */
+  readonly hasWorked?: boolean | undefined;
 };
 
 /** A rollout that has moved this cluster's name, until its last site has switched and its workloads are available. */
 export type Finishing = {
   readonly to: ModelVersion;
-  /** The version that an abort returns to. */
+  /** An operator's abort returns to this if no version is known to be good. */
   readonly from?: ModelVersion | undefined;
   readonly by: string;
   readonly gates: Gates;
@@ -79,6 +112,9 @@ export type NameState = {
   readonly next?: Next | undefined;
   /** If present, `finishing.to` is `serving`. The next rollout may already be in its waves. */
   readonly finishing?: Finishing | undefined;
+  readonly watch?: Watch | undefined;
+  /** Versions on which engines stayed ready. A second one is later, and was replaced before the end of its watch. */
+  readonly good?: readonly ModelVersion[] | undefined;
   /** Rolled back under this name. They count for every name of the model. */
   readonly rejected: readonly StoredRejection[];
   /** At home: the sites that are to serve another version, because their wave is ahead or the policy leaves them out. */
@@ -116,8 +152,32 @@ export function rejectedBy(names: readonly NameState[] = []): Rejection[] {
 }
 
 /** The versions that a name is about to serve, has a site serve, or returns to in an abort. */
-export function neededByRollout({ next, sites, finishing }: NameState): ModelVersion[] {
-  return [next?.to ?? [], sites.map(({ to }) => to), finishing?.from ?? []].flat();
+export function neededByRollout({ next, sites, finishing, good = [] }: NameState): ModelVersion[] {
+  return [next?.to ?? [], sites.map(({ to }) => to), finishing?.from ?? [], good].flat();
+}
+
+/** The version to protect from eviction for an automatic abort. Once the served one works, its successor gets that space. */
+export function retainedForAbort({ watch, good, next }: NameState): ModelVersion | undefined {
+  return watch?.autoAbort === true && (next === undefined || watch.hasWorked !== true) ? good?.at(-1) : undefined;
+}
+
+export function ofPolicy(next: Next | undefined): PolicyNext | undefined {
+  return next?.kind === "policy" ? next : undefined;
+}
+
+/** What the types cannot say. Checked before a state is journaled. */
+export function assertInvariants(state: NameState): void {
+  const { next, good = [] } = state;
+  const check = (holds: boolean, claim: string): void => assert(holds, `${pathOf(state)}: ${claim}`);
+  check(good.length <= 2, "at most two good versions are remembered");
+  if (next?.kind !== "policy" || next.gates === undefined) return;
+  const { gates, opened = 0, openedMs = [], approvals = [], trial, servedMs } = next;
+  check(openedMs.length <= opened, "only an opened wave has a time of opening");
+  check(opened > 0 || (trial ?? servedMs) === undefined, "only an opened wave serves the version");
+  check(
+    approvals.every(({ site }) => gates.waves.some(({ sites }) => sites.includes(site))),
+    "each approval is for a site of a wave",
+  );
 }
 
 export function emptyName(series: Path, name: string): NameState {
@@ -143,7 +203,7 @@ export function switched(state: NameState, to: ModelVersion, by: string, timeMs:
   if (isSameVersion(from, to, series)) return withoutNext(state);
   const step = { timeMs, by, ...(from && { from }), to };
   return {
-    ...state,
+    ...withoutWatch(state),
     serving: to,
     next: undefined,
     finishing: undefined,
@@ -158,6 +218,16 @@ export function withoutNext(state: NameState): NameState {
 
 export function withoutFinishing(state: NameState): NameState {
   return state.finishing === undefined ? state : { ...state, finishing: undefined };
+}
+
+/** Ends a watch early. Its version counts as good if it has worked so far. */
+export function withoutWatch(state: NameState): NameState {
+  const { watch, good = [], rejected, series } = state;
+  if (watch === undefined) return state;
+  const rest = good.filter((each) => !isRejectedIn(rejected, each, series) && !isSameVersion(each, watch.to, series));
+  const isGood = watch.hasWorked === true && !isRejectedIn(rejected, watch.to, series);
+  const known = isGood ? [...rest.slice(0, 1), watch.to] : rest;
+  return { ...state, watch: undefined, good: known.length > 0 ? known : undefined };
 }
 
 export function keepingSites(state: NameState, keeps: (entry: NameState["sites"][number]) => boolean): NameState {

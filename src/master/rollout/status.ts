@@ -3,16 +3,22 @@
 import { defined } from "../../base/defined.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { isRejectedIn, type ModelVersion } from "../../base/models/aliases.ts";
+import { type Judgement } from "../../base/models/engine-counts.ts";
 import type { Rejection, RolloutRow, RolloutStatus } from "../../base/models/rollouts.ts";
+import { lastGoodOf } from "./commands.ts";
 import { timeLeftMs, wavesOf } from "./gates.ts";
+import { judge } from "./judge.ts";
 import type { NameLoads } from "./name-loads.ts";
+import { isUsable } from "./names.ts";
 import { type Plan, planOf } from "./plan.ts";
-import { rollbackTarget } from "./returns.ts";
+import { locate, rollbackTarget } from "./returns.ts";
 import { ownRow, siteRow } from "./rows.ts";
-import { type NameState, pathOf, rejectedBy } from "./state.ts";
+import { witnesses } from "./site-progress.ts";
+import { type NameState, ofPolicy, pathOf, rejectedBy } from "./state.ts";
 import { storeFindings } from "./store-changes.ts";
-import { type Cause, isStuck, meanings, type Step } from "./waits.ts";
-import { workloadWait } from "./workloads.ts";
+import { type Cause, meanings, type Step } from "./waits.ts";
+import { isArmed, observe } from "./watch.ts";
+import { evidenceOf, workloadWait } from "./workloads.ts";
 
 type Summary = Pick<RolloutStatus, "state" | "reason" | "cause" | "detail">;
 
@@ -44,26 +50,53 @@ export function statusOf(step: Step, names: readonly NameState[], loads: NameLoa
   const idle = [wait, ending].find((each) => each?.isIdle === true);
   const hasWaves = (plan?.gates.waves.length ?? 0) > 0;
   const store = storeFindings(step, loads);
+  const isFollowed = rows.some(({ workloads }) => workloads !== undefined);
+  const served =
+    isFollowed && serving
+      ? { version: serving, ...observe(state, serving, plan, own.workloads ?? []).judgement }
+      : undefined;
+  const inWaves = isFollowed ? judgementInWaves(state, plan) : undefined;
   return {
     path,
     // A rollout that advances may be the remedy, and its callers wait for it.
     ...(store.defect !== undefined && wait === undefined
       ? { state: "failed", cause: "damaged", reason: store.defect }
-      : summaryOf(step, rows)),
+      : summaryOf(step, rows, served)),
     ...store,
     ...defined({ serving, next: next?.to ?? wait?.to, previous: rollbackTarget(state, isRejected, loads), pausedBy }),
     ...positionOf(state),
     ...defined({
-      pauseLeftMs: timeLeftMs(next, facts.nowMs),
+      pauseLeftMs: timeLeftMs(ofPolicy(next), facts.nowMs),
       rollingOut: abortable(step)[0],
-      startedMs: (next ?? finishing)?.startedMs,
+      startedMs: (ofPolicy(next) ?? finishing)?.startedMs,
       aborted: lastAbortOf(step),
+      judgement: inWaves ?? served,
+      lastGood: lastGoodOf(state, {
+        isUsable: (each) => isUsable(each, state, names, loads),
+        locate: (each) => locate(each, state, loads),
+      }),
+      armedMs: isFollowed && inWaves === undefined ? armedMsOf(state, plan, facts.nowMs) : undefined,
       idleMs: idle && pausedBy === undefined ? facts.waitedMs(path, idle.reason) : undefined,
     }),
     ...(hasWaves && present?.isCurrent === false && present.path !== series && { isOverwritten: true }),
     rejected,
     rows,
   };
+}
+
+function judgementInWaves({ next }: NameState, plan: Plan | undefined): RolloutStatus["judgement"] {
+  if (next?.kind !== "policy" || next.opened === undefined || plan === undefined) return undefined;
+  const released = wavesOf(next)
+    .slice(0, next.opened)
+    .flatMap(({ sites }) => sites);
+  const sites = plan.atSites(next.to, next.gates).filter(({ site }) => released.includes(site));
+  return { version: next.to, ...judge(evidenceOf(witnesses(sites)), next.peak) };
+}
+
+function armedMsOf(state: NameState, plan: Plan | undefined, nowMs: number): number | undefined {
+  if (state.watch === undefined || !isArmed(state, plan)) return undefined;
+  const { countedMs = 0, sinceMs = nowMs } = state.watch.trial ?? {};
+  return Math.max(0, Math.round(state.watch.windowMs - countedMs - (nowMs - sinceMs)));
 }
 
 /** The versions that an abort can reject, beginning with the one that it means by default. */
@@ -76,28 +109,31 @@ export function abortable({ state: { next, finishing }, wait }: Step): ModelVers
 /** The running wave. The last one has this cluster and all remaining sites. */
 export function positionOf({ next, finishing }: NameState): Pick<RolloutStatus, "wave" | "waves"> {
   const waves = (next === undefined ? (finishing?.gates.waves ?? []) : wavesOf(next)).length + 1;
-  const wave = next === undefined || next.isCleared === true ? waves : (next.opened ?? 0);
+  const wave = next === undefined || ofPolicy(next)?.isCleared === true ? waves : (ofPolicy(next)?.opened ?? 0);
   return wave > 0 && waves > 1 ? { wave, waves } : {};
 }
 
 /** A silent site keeps a rollout from completing only while it may serve a rejected version, or `ending` awaits its workloads. */
-function summaryOf({ state, wait, ending }: Step, rows: readonly RolloutRow[]): Summary {
-  if (wait !== undefined && wait.cause !== "queued") return summaryOfWait(wait);
+function summaryOf({ state, wait, ending }: Step, rows: readonly RolloutRow[], served: Judgement | undefined): Summary {
+  if (wait !== undefined && (wait.cause !== "queued" || ending === undefined)) return summaryOfWait(wait);
   if (state.pausedBy !== undefined)
     return { state: "paused", cause: "paused", reason: `${state.pausedBy} has paused it` };
   // Only a cluster that serves what it should can vouch for its pods.
   const settled = rows.filter((row) => row.state !== "silent" && row.maySwitch !== true && row.state !== "skipped");
-  const atWorkloads = workloadWait(
-    "the rollout",
-    settled.map(({ site, workloads = [] }) => ({ site, workloads })),
-  );
-  if (atWorkloads !== undefined && isStuck(atWorkloads)) return summaryOfWait(atWorkloads);
-  if (ending?.hasMissedDeadline === true) return summaryOfWait(ending);
+  const atWorkloads =
+    served &&
+    workloadWait(
+      "the rollout",
+      settled.map(({ site, workloads = [] }) => ({ site, workloads })),
+      served,
+    );
+  if (atWorkloads?.cause === "workload-failed") return summaryOfWait(atWorkloads);
+  if (ending?.cause === "workload-failed") return summaryOfWait(ending);
   const open = rows.filter((row) =>
     row.state === "silent" ? mayServeRejected(state, row) : row.state !== "current" && row.state !== "skipped",
   );
   const first = open.find((row) => row.state === "blocked") ?? open.find((row) => row.state !== "held") ?? open[0];
-  const pending = atWorkloads ?? (ending?.cause === "workloads" ? ending : undefined);
+  const pending = [atWorkloads, ending].find((each) => each?.cause === "workloads") ?? wait ?? atWorkloads;
   if (pending !== undefined && first?.site === undefined) return summaryOfWait(pending);
   if (first === undefined) return { state: "complete" };
   const reason = `${first.site === undefined ? "" : `site ${first.site}: `}${first.reason ?? "it is being loaded"}`;
@@ -123,10 +159,11 @@ function mayServeRejected(
 
 /** A cluster's wave, and when it was released and approved. */
 function scheduleOf(
-  { next, finishing, history, sites }: NameState,
+  { next: running, finishing, history, sites }: NameState,
   plan: Plan | undefined,
   site: string | undefined,
 ): Pick<RolloutRow, "wave" | "releasedMs" | "approvedBy" | "approvedMs"> {
+  const next = ofPolicy(running);
   const waves = (next?.gates ?? finishing?.gates ?? plan?.gates)?.waves ?? [];
   const index = waves.findIndex((wave) => site !== undefined && wave.sites.includes(site));
   const isLeftOut = site !== undefined && plan?.leftOut.includes(site) === true;

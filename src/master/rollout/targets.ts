@@ -1,6 +1,6 @@
 /** The workers that a rollout waits for: those that were there at its start, and still are. */
 
-import type { Next } from "./state.ts";
+import { type ManualNext, type PolicyNext, type Targets } from "./state.ts";
 
 /** What one policy or alias wants of a version, among the workers that are live now. */
 export type Placement = {
@@ -10,7 +10,11 @@ export type Placement = {
 };
 
 /** Fixes the targets. They are chosen again only if `placement` has changed, or a placement has lost all of them. */
-export function withTargets(next: Next, placements: readonly Placement[], placement: string): Next {
+export function withTargets(
+  next: PolicyNext | ManualNext,
+  placements: readonly Placement[],
+  placement: string,
+): PolicyNext | ManualNext {
   const fixed = new Set(next.targets?.workers);
   const members = placements.map(({ areas }) => areas.flatMap(({ workers }) => [...workers]));
   const isIntact = members.every((ids) => ids.length === 0 || ids.some((id) => fixed.has(id)));
@@ -19,7 +23,7 @@ export function withTargets(next: Next, placements: readonly Placement[], placem
 }
 
 /** Without `targets`, every worker counts. */
-export function hasLoaded({ areas, ready }: Placement, targets: Next["targets"]): boolean {
+export function hasLoaded({ areas, ready }: Placement, targets: Targets | undefined): boolean {
   const fixed = targets && new Set(targets.workers);
   let hasCopy = false;
   for (const { workers, copies } of areas) {

@@ -64,6 +64,8 @@ export type ModelVersions = {
   /** Undefined if only aliases refer to them. */
   readonly governing: Governing | undefined;
   readonly versions: readonly Version[];
+  /** The versions that an automatic abort would return to. */
+  readonly good?: readonly ModelVersion[];
   /** The version of the policy's running rollout. */
   readonly next?: ModelVersion | undefined;
 };

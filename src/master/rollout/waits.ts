@@ -31,6 +31,8 @@ export const meanings = {
   sites: { row: "waiting", status: "progressing", version: "progress" },
   "site-failed": { row: "waiting", status: "failed", version: "site", isStuck: true },
   workloads: { row: "waiting", status: "progressing", version: "progress" },
+  /** For a workload that was preempted, or was broken before. */
+  "workload-pending": { row: "waiting", status: "progressing", version: "progress", isStuck: true },
   "workload-paused": { row: "waiting", status: "paused", version: "held", isStuck: true },
   "workload-failed": { row: "waiting", status: "failed", version: "workload", isStuck: true },
   promotion: { row: "waiting", status: "awaiting-promotion", version: "progress" },
@@ -53,8 +55,8 @@ export type Wait = {
   readonly code?: ProblemCode;
   /** Names a workload and its pod, which not every reader of the model may see. */
   readonly detail?: string;
-  /** A workload has missed its progress deadline on `to`. */
-  readonly hasMissedDeadline?: boolean;
+  /** The verdict on `to` is bad. */
+  readonly isBad?: boolean;
   /** Nothing shows that it advances, and no other finding would say so. */
   readonly isIdle?: boolean;
 };

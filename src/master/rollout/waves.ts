@@ -1,12 +1,14 @@
 /** Takes a version through the waves of sites, up to the point where home and the remaining sites may switch. */
 
+import { type Judgement } from "../../base/models/engine-counts.ts";
 import type { Wave } from "../../base/models/rollouts.ts";
 import { formatDuration } from "../../base/units.ts";
 import { continued, interrupted, isApproved, isFullyPromoted, wavesOf } from "./gates.ts";
-import { hasSwitched, hasTried, makingRoom, type SiteProgress, siteWait } from "./site-progress.ts";
-import { labelOf, type NameState, type Next } from "./state.ts";
+import { judge, peakOf } from "./judge.ts";
+import { hasSwitched, hasTried, makingRoom, type SiteProgress, siteWait, witnesses } from "./site-progress.ts";
+import { labelOf, type NameState, type PolicyNext } from "./state.ts";
 import { type Cause, isStuck, type Step } from "./waits.ts";
-import { workloadWait } from "./workloads.ts";
+import { evidenceOf, isUndecided, workloadWait } from "./workloads.ts";
 
 export type WaveFacts = {
   readonly nowMs: number;
@@ -15,14 +17,14 @@ export type WaveFacts = {
 };
 
 /** Without a wait in the result, the name may switch. */
-export function passWaves(before: NameState, started: Next, facts: WaveFacts): Step {
+export function passWaves(before: NameState, started: PolicyNext, facts: WaveFacts): Step {
   const waves = wavesOf(started);
   if (isFullyPromoted(started) && waves.length > 0) return { state: before };
   const sites = facts.sites.filter(({ site }) => started.sites?.includes(site) === true);
   let state = before;
   let next = started;
-  const update = (changes: Partial<Next>): void => {
-    if (Object.entries(changes).every(([key, value]) => next[key as keyof Next] === value)) return;
+  const update = (changes: Partial<PolicyNext>): void => {
+    if (Object.entries(changes).every(([key, value]) => next[key as keyof PolicyNext] === value)) return;
     next = { ...next, ...changes };
     state = { ...state, next };
   };
@@ -35,7 +37,7 @@ export function passWaves(before: NameState, started: Next, facts: WaveFacts): S
       const released = sites.filter(({ site }) => names.has(site));
       state = withSites(state, next, released);
       const { changes, wait } = judgeWave(state, next, wave, released, facts.nowMs);
-      update(changes);
+      update({ ...changes, peak: peakOf(evidenceOf(witnesses(released)), next.peak) });
       if (wait !== undefined) return waiting(wait);
     }
     if (opened >= waves.length) break;
@@ -60,21 +62,24 @@ export function passWaves(before: NameState, started: Next, facts: WaveFacts): S
 /** `released`: the sites of this wave and of those before. Without a wait, the wave has succeeded. */
 function judgeWave(
   state: NameState,
-  next: Next,
+  next: PolicyNext,
   wave: Wave,
   released: readonly SiteProgress[],
   nowMs: number,
-): { readonly changes: Partial<Next>; readonly wait?: Cause } {
+): { readonly changes: Partial<PolicyNext>; readonly wait?: Cause } {
   const subject = `wave ${next.opened}`;
   const awaited = released.filter(({ isAwaited }) => isAwaited);
   const open = awaited.filter((each) => !hasSwitched(each));
   // A site that reads on demand is no longer awaited once it has switched, but its pods are.
-  const atWorkloads = workloadWait(subject, released.filter(hasTried));
+  const own = released.filter(({ site }) => wave.sites.includes(site));
+  const judgement = judge(evidenceOf(witnesses(released)), next.peak);
+  const atWorkloads = workloadWait(subject, holding(released, own, judgement), judgement);
   const atSites = siteWait(subject, open, next.gates?.waitForSitesMs);
-  const wait = isStuck(atWorkloads) ? atWorkloads : (atSites ?? atWorkloads);
+  const wait = atWorkloads?.isBad === true ? atWorkloads : (atSites ?? atWorkloads);
   if (wait !== undefined) {
     // A site may have got its first worker during the wave, and then has yet to try the version.
-    const startsAgain = isStuck(wait) || open.some((each) => each.state !== "silent" && !each.isServing);
+    const startsAgain =
+      wait.isBad === true || isStuck(atSites) || open.some((each) => each.state !== "silent" && !each.isServing);
     return {
       wait,
       changes: startsAgain ? { servedMs: undefined, trial: undefined } : { trial: interrupted(next.trial) },
@@ -82,7 +87,6 @@ function judgeWave(
   }
   const about = `${subject} (${wave.sites.join(", ")})`;
   const remedy = `continue with \`headpond rollout promote ${labelOf(state)}\``;
-  const own = released.filter(({ site }) => wave.sites.includes(site));
   const untried = whyUntried(about, own);
   if (untried !== undefined) {
     const changes = { trial: interrupted(next.trial) };
@@ -101,6 +105,20 @@ function judgeWave(
   return { changes, wait: { cause: "sites", reason: `${about} serves it for ${formatDuration(wave.pauseMs)} first` } };
 }
 
+/** The workloads that a wave waits for. Where the version is good, those that are at fault themselves are only reported. */
+function holding(
+  released: readonly SiteProgress[],
+  own: readonly SiteProgress[],
+  { verdict, engines }: Judgement,
+): SiteProgress[] {
+  const isInDoubt = verdict !== "good" && engines.failed > 0;
+  const isGoodHere = judge(evidenceOf(witnesses(own))).verdict === "good";
+  return released.filter(hasTried).map((site) => {
+    const needsAll = isInDoubt || site.state === "silent" || (!isGoodHere && own.includes(site));
+    return needsAll ? site : { ...site, workloads: site.workloads.filter(isUndecided) };
+  });
+}
+
 /** Time proves nothing about a wave in which nothing runs the version. */
 function whyUntried(about: string, own: readonly SiteProgress[]): string | undefined {
   if (own.length === 0) return `no site of ${about} has joined and is driven by the policy`;
@@ -108,11 +126,13 @@ function whyUntried(about: string, own: readonly SiteProgress[]): string | undef
   if (serving.length === 0) return `no site of ${about} serves it`;
   const workloads = serving.flatMap((each) => each.workloads);
   const isScaledToZero = workloads.length > 0 && workloads.every(({ wantedPods }) => wantedPods === 0);
-  return isScaledToZero ? `the workloads of ${about} have no pods` : undefined;
+  if (isScaledToZero) return `the workloads of ${about} have no pods`;
+  const isUnproven = workloads.length > 0 && evidenceOf(serving).engines.ready === 0;
+  return isUnproven ? `no engine of ${about} is ready on it` : undefined;
 }
 
 /** Tells these sites to serve the next version. */
-function withSites(state: NameState, { to }: Next, released: readonly SiteProgress[]): NameState {
+function withSites(state: NameState, { to }: PolicyNext, released: readonly SiteProgress[]): NameState {
   const sites = new Set(released.map(({ site }) => site));
   const isTold = (site: string): boolean =>
     state.sites.some((each) => each.site === site && each.to.path === to.path && each.to.commit === to.commit);

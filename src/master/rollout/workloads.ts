@@ -1,80 +1,152 @@
-/** Judges the workloads that follow a name, and finds the one that holds up its rollout. */
+/** Turns the reports of workloads into evidence for the judge, and finds the workload that holds up a rollout. */
 
 import { defined } from "../../base/defined.ts";
+import {
+  asUnobserved,
+  describeEngines,
+  type EngineCounts,
+  type Judgement,
+  noEngines,
+  sumEngines,
+} from "../../base/models/engine-counts.ts";
 import { describeWorkload, type RolloutWorkload } from "../../base/models/rollouts.ts";
 import { type WorkloadReportRow, workloadLimits } from "../../base/models/workload-report.ts";
 import { reportedText } from "../../base/status/site-reports.ts";
 import { formatDuration } from "../../base/units.ts";
+import { type Evidence, judge } from "./judge.ts";
 import type { Cause } from "./waits.ts";
 
 /** The workloads of one cluster. `site` is absent for this one. */
-export type ClusterWorkloads = { readonly site?: string | undefined; readonly workloads: readonly RolloutWorkload[] };
+export type ClusterWorkloads = {
+  readonly site?: string | undefined;
+  readonly workloads: readonly RolloutWorkload[];
+  /** Also those of the workloads that a site's report had no room for. */
+  readonly engines?: EngineCounts | undefined;
+  /** `silent`: the report is old or missing. */
+  readonly state?: string;
+};
 
-const worstFirst: readonly RolloutWorkload["state"][] = ["failed", "unknown", "paused", "progressing", "available"];
+type Row = WorkloadReportRow & { readonly ageMs: number };
 
-/** `commit` is the served one, if that is known. The worst come first. */
-export function judgeWorkloads(
-  rows: readonly (WorkloadReportRow & { readonly ageMs: number })[],
+/** The most relevant first. */
+const standings = ["awaited", "unknown", "failed", "pending", "broken", "paused", "available"] as const;
+/** The words with which a controller of 0.10.0, which counts no engines, names a pod that has started. */
+const startedPattern = /exited with code|has ended|runs, but is not ready/;
+
+/** `commit` is the served one, if that is known. The most relevant come first. */
+export function workloadsFrom(
+  rows: readonly Row[],
   commit: string | undefined,
   equivalents: readonly (string | undefined)[] = [],
 ): RolloutWorkload[] {
-  return rows
-    .map((row) => judged(row, equivalents.includes(row.commit) ? row.commit : commit))
-    .sort((a, b) => rankOf(a) - rankOf(b) || b.wantedPods - a.wantedPods);
+  const workloads = rows.map((row) => workloadFrom(row, equivalents.includes(row.commit) ? row.commit : commit));
+  // A home of 0.10.0 aborts as soon as it sees the flag.
+  const isBad = judge(evidenceOf([{ workloads }])).verdict === "bad";
+  return workloads
+    .map((each) => (isBad && enginesOf(each).failed > 0 ? { ...each, hasMissedDeadline: true } : each))
+    .sort((a, b) => rankOf(a, isBad) - rankOf(b, isBad) || b.wantedPods - a.wantedPods);
 }
 
-/** Undefined if all are available. `subject` is what waits, e.g. `wave 1`. */
-export function workloadWait(subject: string, clusters: readonly ClusterWorkloads[]): Cause | undefined {
+export function evidenceOf(clusters: readonly ClusterWorkloads[]): Evidence {
+  const counts = clusters.map(({ state, workloads, engines = sumEngines(workloads.map(enginesOf)) }) =>
+    state === "silent" ? asUnobserved(engines) : engines,
+  );
+  const isUnreported = ({ state, commit }: RolloutWorkload): boolean =>
+    state === "unknown" || (state === "progressing" && commit === undefined);
+  return {
+    engines: sumEngines(counts),
+    isPartial: clusters.some(({ state, workloads }) => state === "silent" || workloads.some(isUnreported)),
+  };
+}
+
+/** Undefined if all are available, apart from broken ones beside a good version. `subject` is e.g. `wave 1`. */
+export function workloadWait(
+  subject: string,
+  clusters: readonly ClusterWorkloads[],
+  { verdict, engines }: Judgement,
+): Cause | undefined {
+  const isBad = verdict === "bad";
   const [worst] = clusters
-    .flatMap(({ site, workloads }) => workloads.map((workload) => ({ site, workload })))
-    .sort((a, b) => rankOf(a.workload) - rankOf(b.workload));
+    .flatMap(({ site, state, workloads }) =>
+      workloads.map((each) => ({ site, workload: state === "silent" ? { ...each, isAwaited: false } : each })),
+    )
+    .filter(({ workload }) => verdict !== "good" || standingOf(workload) !== "broken")
+    .sort((a, b) => rankOf(a.workload, isBad) - rankOf(b.workload, isBad));
   if (worst === undefined) return undefined;
   const { site, workload } = worst;
   const which = site === undefined ? "a workload" : `a workload at site ${site}`;
   const detail = describeWorkload(workload);
   const stopped = (why: string): Cause => ({
     cause: "workload-failed",
-    reason: `${subject} has stopped, because ${why}`,
+    reason: `${subject} has stopped, because ${why} (${describeEngines(engines)})`,
     detail,
   });
+  if (isBad) return { ...stopped(`the version fails in ${which}`), isBad };
   switch (workload.state) {
     case "available":
       return undefined;
-    case "progressing":
-      return { cause: "workloads", reason: `${subject} waits for ${which}`, detail };
+    case "progressing": {
+      const cause = standingOf(workload) === "awaited" ? "workloads" : "workload-pending";
+      return { cause, reason: `${subject} waits for ${which}`, detail };
+    }
     case "paused":
       return { cause: "workload-paused", reason: `${subject} waits for ${which} that is paused`, detail };
     case "unknown":
-      return stopped(`the controller of ${which} does not report`);
+      return stopped(`${which} is not being observed`);
     case "failed":
-      return workload.hasMissedDeadline === true
-        ? { ...stopped(`${which} has missed its progress deadline`), hasMissedDeadline: true }
-        : stopped(`${which} cannot follow the name`);
+      return stopped(`${which} is not available, which does not show that the version is bad`);
     default:
       return workload.state satisfies never;
   }
 }
 
-function judged(row: WorkloadReportRow & { readonly ageMs: number }, commit = row.commit): RolloutWorkload {
-  const { workload, wantedPods, problem, failure, ageMs } = row;
+/** Whether a workload holds later waves even if most engines run the version, because its own result is open. */
+export function isUndecided(workload: RolloutWorkload): boolean {
+  const standing = standingOf(workload);
+  return standing === "awaited" || standing === "unknown" || (standing === "failed" && workload.engines === undefined);
+}
+
+function enginesOf({ engines, readyPods, hasMissedDeadline, state, reason = "" }: RolloutWorkload): EngineCounts {
+  if (engines !== undefined) return engines;
+  const started = Number(startedPattern.test(reason));
+  const counts = { ...noEngines, ready: readyPods, [hasMissedDeadline === true ? "failed" : "starting"]: started };
+  return state === "unknown" ? asUnobserved(counts) : counts;
+}
+
+function workloadFrom(row: Row, commit = row.commit): RolloutWorkload {
+  const { workload, wantedPods, problem, failure, ageMs, isAwaited, isBroken } = row;
   const isOnIt = row.commit === commit;
-  const base = { workload, wantedPods, readyPods: isOnIt ? row.readyPods : 0, ...defined({ commit: row.commit }) };
-  if (ageMs >= workloadLimits.staleMs) {
-    const remedy = "start the controller, or run `headpond kubernetes forget-workloads` if it is gone";
-    return { ...base, state: "unknown", reason: `no report for ${formatDuration(workloadLimits.staleMs)}: ${remedy}` };
-  }
-  // The report is from before the name moved, so its state is that of another version.
-  if (!isOnIt && failure !== "cannot-follow") return { ...base, state: "progressing" };
+  const engines = isOnIt ? row.engines : noEngines;
+  const base = {
+    workload,
+    wantedPods,
+    readyPods: isOnIt ? row.readyPods : 0,
+    ...defined({ commit: row.commit, engines }),
+  };
   const reason =
     problem && reportedText(problem.pod === undefined ? problem.message : `pod ${problem.pod}: ${problem.message}`);
+  if (ageMs >= workloadLimits.staleMs) {
+    const remedy = "start the controller, or run `headpond kubernetes forget-workloads` if it is gone";
+    const silence = `no report for ${formatDuration(workloadLimits.staleMs)}: ${remedy}`;
+    return { ...base, ...(engines && { engines: asUnobserved(engines) }), state: "unknown", reason: silence };
+  }
+  if (row.isOutdated === true) return { ...base, state: "unknown", ...defined({ reason }) };
+  // The report is from before the name moved, so its state is that of another version.
+  if (!isOnIt && failure !== "cannot-follow") return { ...base, state: "progressing" };
   return {
     ...base,
     state: row.state,
-    ...(failure === "deadline" && { hasMissedDeadline: true }),
-    ...defined({ reason }),
+    ...(failure === "deadline" && engines === undefined && { hasMissedDeadline: true }),
+    ...defined({ reason, isAwaited, isBroken }),
   };
 }
 
-function rankOf({ state, hasMissedDeadline }: RolloutWorkload): number {
-  return hasMissedDeadline === true ? -1 : worstFirst.indexOf(state);
+function standingOf({ state, isAwaited = true, isBroken }: RolloutWorkload): (typeof standings)[number] {
+  if (state !== "progressing" && state !== "failed") return state;
+  if (isBroken === true) return "broken";
+  return state === "failed" ? state : isAwaited ? "awaited" : "pending";
+}
+
+function rankOf(workload: RolloutWorkload, isBad: boolean): number {
+  return isBad && enginesOf(workload).failed > 0 ? -1 : standings.indexOf(standingOf(workload));
 }

@@ -1,10 +1,11 @@
-/** RPC handlers that show rollouts, with one row for each site and name, and that promote, pause, resume or abort them. */
+/** RPC handlers that show rollouts, with one row for each site and name, and that promote, pause, resume, abort or retry them. */
 
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type ModelVersion, mainName, mayHaveAlias, splitAlias } from "../../base/models/aliases.ts";
+import { verdicts } from "../../base/models/engine-counts.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
-import { type RolloutStatus, rolloutStates, versionText } from "../../base/models/rollouts.ts";
+import { describeLaggards, type RolloutStatus, rolloutStates, versionText } from "../../base/models/rollouts.ts";
 import { baseName, isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -16,11 +17,12 @@ import type { ModelFinder } from "../models/model-finder.ts";
 import type { VersionDirectories } from "../models/version-directories.ts";
 import { type AliasStore, absent } from "../policies/alias-store.ts";
 import type { Rollouts } from "../policies/make-rollouts.ts";
-import { abort, noRollout, type Operator, pause, promote, resume } from "../rollout/commands.ts";
+import { abort, accept, noRollout, type Operator, pause, promote, resume, retry } from "../rollout/commands.ts";
 import type { NameLoads } from "../rollout/name-loads.ts";
 import { isUsable, stepOf } from "../rollout/names.ts";
+import { planOf } from "../rollout/plan.ts";
 import { locate } from "../rollout/returns.ts";
-import { emptyName, isUnnamed, type NameState, pathOf } from "../rollout/state.ts";
+import { emptyName, isUnnamed, type Name, type NameState, pathOf, rejectedBy } from "../rollout/state.ts";
 import { abortable, positionOf, statusOf } from "../rollout/status.ts";
 import type { Step } from "../rollout/waits.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
@@ -75,6 +77,8 @@ export class RolloutService {
         status.state !== "complete" ||
         rejectedCount(status) > 0 ||
         status.aborted !== undefined ||
+        status.armedMs !== undefined ||
+        describeLaggards(status).length > 0 ||
         (status.defect ?? status.warning) !== undefined,
     );
     if (within === rootPath) this.#unsettled = unsettled;
@@ -101,7 +105,11 @@ export class RolloutService {
     const { loads } = (await this.#find(path, context.signal)).evaluation;
     const isHeldMain = action === "resume" && name.name === mainName;
     if (aliases.get(path) === undefined && loads.driving(name).length === 0 && !isHeldMain) throw absent(path);
-    if (action === "promote" || action === "abort") aliases.requireOwn(path);
+    if (action === "promote" || action === "abort" || action === "retry") aliases.requireOwn(path);
+    if (action === "retry") {
+      await this.#retry(name, request.version, loads, operator);
+      return {};
+    }
     const waitsOf = (now: NameState): Step => ({ ...stepOf(now, aliases.names.of(name.series), loads), state: now });
     const endsSiteRollback = action === "resume" && aliases.isManaged(path);
     const before = aliases.names.get(name);
@@ -127,6 +135,29 @@ export class RolloutService {
     // Another name may have rejected the version that home wants for this one.
     if (refused !== undefined) await aliases.accept(name.series, refused);
     return {};
+  }
+
+  /** Without `wanted`, the version that was rejected last. */
+  async #retry(name: Name, wanted: string | undefined, loads: NameLoads, operator: Operator): Promise<void> {
+    const { aliases } = this.#deps;
+    const rejection = rejectedBy(aliases.names.of(name.series)).findLast((each) => isCalled(each, wanted));
+    if (rejection === undefined) {
+      const what = wanted === undefined ? "no version" : `no version ${wanted}`;
+      throw new HeadpondError(
+        "not-found",
+        `${what} of ${modelLabel(name.series)} is rejected: see \`headpond models versions\``,
+      );
+    }
+    const { path, commit, contents } = rejection;
+    if (loads.facts.entriesIn(path) === undefined)
+      throw new HeadpondError("not-found", `${path} is no longer in the store: publish a new version`);
+    const to = { path, ...defined({ commit, contents }) };
+    const start = (now: NameState): NameState => retry(now, to, planOf(now, loads), operator);
+    // A refusal must lift no rejection, and that of another name would end the new rollout.
+    start(aliases.names.get(name));
+    for (const other of aliases.names.of(name.series))
+      if (other.name !== name.name) await aliases.names.change(other, (now) => accept(now, to));
+    await aliases.names.change(name, start);
   }
 
   /** Leaves pauses in place. */
@@ -183,19 +214,21 @@ export class RolloutService {
 function expectedVersion(step: Step, { action, version, wave }: Request<"changeRollout">): ModelVersion | undefined {
   const { wave: running = 0 } = positionOf(step.state);
   const candidates = abortable(step);
-  const commit = version?.replace(/^@/, "").toLowerCase() ?? "";
-  const isNamed = (to: ModelVersion): boolean =>
-    version === undefined ||
-    [to.path, modelLabel(to.path), baseName(to.path)].includes(version) ||
-    (commit.length >= 7 && to.commit?.startsWith(commit) === true);
   // An approval of the finishing rollout must not count for the next one.
-  const named = candidates.slice(0, action === "abort" ? undefined : 1).find(isNamed);
+  const named = candidates.slice(0, action === "abort" ? undefined : 1).find((each) => isCalled(each, version));
   if ((version === undefined || named !== undefined) && (wave ?? running) === running) return named;
   const path = pathOf(step.state);
   const [to] = candidates;
   const found =
     to === undefined ? "has no running rollout" : `is rolling out ${versionText(path, to)}, in wave ${running}`;
   throw new HeadpondError("version-mismatch", `${modelLabel(path)} ${found}: nothing was changed`);
+}
+
+/** By its name, its path or its commit. Without `text`, any version matches. */
+function isCalled({ path, commit }: ModelVersion, text: string | undefined): boolean {
+  if (text === undefined || [path, modelLabel(path), baseName(path)].includes(text)) return true;
+  const digits = text.replace(/^@/, "").toLowerCase();
+  return digits.length >= 7 && commit?.startsWith(digits) === true;
 }
 
 function rejectedCount({ rows }: RolloutStatus): number {
@@ -227,9 +260,19 @@ export function addRolloutStateMetrics(metrics: Metrics, service: Pick<RolloutSe
       }));
     },
   );
+  metrics.gaugeVector(
+    "headpond_master_rollout_verdicts",
+    "Names with workloads whose rollout is unsettled or whose abort is armed, by the verdict on their version (leader only)",
+    ["verdict"],
+    () =>
+      verdicts.map((verdict) => ({
+        labels: { verdict },
+        value: service.unsettled.filter(({ judgement }) => judgement?.verdict === verdict).length,
+      })),
+  );
   metrics.gauge(
     "headpond_master_rollouts_auto_aborted",
-    "Names whose last rollout a policy has aborted, because a workload missed its progress deadline (leader only)",
+    "Names whose last rollout a policy has aborted, because most engines failed on its version (leader only)",
     () => service.unsettled.filter(({ aborted }) => aborted?.reason !== undefined).length,
   );
   metrics.gauge(

@@ -137,9 +137,10 @@ const rolloutRemedies: Partial<Record<NonNullable<Problem["wait"]>, string | und
   "home-paused": "Run `headpond rollout resume` at home.",
   "no-policy": undefined,
   restored: undefined,
-  rejected: "Publish a newer version, or choose this one with `headpond alias set`, which skips the waves.",
+  rejected: "Publish a newer version, or send this one through its waves again with `headpond rollout retry`.",
   "site-failed": "Repair the site, or run `headpond rollout abort`.",
   workloads: statusRemedy,
+  "workload-pending": statusRemedy,
   "workload-paused": statusRemedy,
   "workload-failed": `${statusRemedy} Repair it, or run \`headpond rollout abort\`.`,
 };

@@ -71,7 +71,7 @@ export const versionMethods = {
       /** A name. To resume after a restore, also a model or a directory. */
       path: PathText,
       action: RolloutAction,
-      /** Fail with `version-mismatch` unless this version (its name, path or commit) and this wave are running. */
+      /** Fail with `version-mismatch` unless this version (its name, path or commit) and this wave are running. `retry`: the rejected version. */
       version: Type.Optional(PathText),
       wave: Type.Optional(Count),
       /** For `promote`: skip all remaining waves. */

@@ -3,6 +3,7 @@
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { type ModelVersion, versionBefore } from "../../base/models/aliases.ts";
+import { noEngines } from "../../base/models/engine-counts.ts";
 import { parseSpread } from "../../base/models/placement.ts";
 import type { StoredPolicy } from "../../base/models/policies.ts";
 import type { RolloutStatus } from "../../base/models/rollouts.ts";
@@ -57,6 +58,12 @@ export type Surroundings = {
   readonly crashing: Set<number>;
 };
 
+export function upload({ store, files }: Surroundings, version: number, modifiedMs: number): void {
+  const id = String(version);
+  files.set(version, [{ id, path: `${series}/v${id}/model.safetensors`, modifiedMs } as FileDescriptor]);
+  store.push(version);
+}
+
 export type Journal = {
   readonly names: ReadonlyMap<string, NameState>;
   /** When each published version became READY, or undefined. */
@@ -81,6 +88,8 @@ export abstract class SimulatedCluster {
   electionEndMs = 0;
   /** The version in its template and since when, and the one that its ready pods run. */
   readonly workload: { template: number; sinceMs: number; running: number } | undefined;
+  /** The last report of a controller, in place of `workload`. */
+  reported: { readonly rows: readonly WorkloadReportRow[]; readonly atMs: number } = { rows: [], atMs: 0 };
   /** Versions that cannot be loaded here. */
   readonly unloadable = new Set<number>();
   /** Of the last pass. */
@@ -122,6 +131,7 @@ export abstract class SimulatedCluster {
 
   /** Returns the events that webhooks would get. */
   write(state: NameState): ReturnType<typeof eventsOf> {
+    this.world.core.assertInvariants(state);
     const events = eventsOf(this.stateOf(state.name), state);
     this.journal = { ...this.journal, names: new Map(this.journal.names).set(state.name, state) };
     return events;
@@ -130,6 +140,9 @@ export abstract class SimulatedCluster {
   /** Only the journal survives. */
   elect(untilMs: number): void {
     for (const state of this.journal.names.values()) this.write(JSON.parse(JSON.stringify(state)) as NameState);
+    const blank = { wantedPods: 0, readyPods: 0, otherPods: 0, state: "progressing" } as const;
+    const rows = this.reported.rows.map(({ workload, model, alias }) => ({ workload, model, alias, ...blank }));
+    this.reported = { rows, atMs: untilMs };
     this.electionEndMs = untilMs;
     this.#idleSinceMs.clear();
   }
@@ -248,6 +261,7 @@ export abstract class SimulatedCluster {
       ...aliased,
       ...rollbacks,
       ...(this.links.home.model(series)?.policies.map(numberOf) ?? []),
+      ...(this.links.home.model(series)?.good?.map(numberOf) ?? []),
       ...names.flatMap((state) => world.core.neededByRollout(state).map(numberOf)),
     ];
     const versions = listed
@@ -303,7 +317,8 @@ export abstract class SimulatedCluster {
   }
 
   #workloadRows(): (WorkloadReportRow & { readonly ageMs: number })[] {
-    if (this.workload === undefined) return [];
+    const { rows, atMs } = this.reported;
+    if (this.workload === undefined) return rows.map((row) => ({ ...row, ageMs: this.world.nowMs - atMs }));
     const { template, running } = this.workload;
     const row = {
       workload: `Deployment/ml/${this.name}`,
@@ -313,10 +328,13 @@ export abstract class SimulatedCluster {
       wantedPods: 1,
       ageMs: 0,
     };
-    if (running === template) return [{ ...row, readyPods: 1, otherPods: 0, state: "available" }];
+    if (running === template)
+      return [{ ...row, readyPods: 1, otherPods: 0, state: "available", engines: { ...noEngines, ready: 1 } }];
     const unready = { ...row, readyPods: 0, otherPods: 1 };
     return [
-      this.isStartingPods ? { ...unready, state: "progressing" } : { ...unready, state: "failed", failure: "deadline" },
+      this.isStartingPods
+        ? { ...unready, state: "progressing", engines: { ...noEngines, starting: 1 } }
+        : { ...unready, state: "failed", failure: "deadline", engines: { ...noEngines, failed: 1 } },
     ];
   }
 }

@@ -2,10 +2,10 @@
  * Runs the core of rollouts (master/rollout/) for a home and up to 15 sites, from a seed, in virtual time. A history has
  * four phases: faults and commands; a calm in which everything must converge; a version that crashes its engines; and a
  * rush of versions and new nodes, during which every name must still advance. Stores, links, caches and pods are models.
+ * A second history (rollout-week.ts) tests the verdicts on versions.
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
-import type { FileDescriptor } from "../../base/file.ts";
 import { mainName } from "../../base/models/aliases.ts";
 import type { StoredPolicy } from "../../base/models/policies.ts";
 import type { RolloutStatus, Wave } from "../../base/models/rollouts.ts";
@@ -18,12 +18,14 @@ import {
   type Surroundings,
   series,
   tickMs,
+  upload,
   versionOf,
 } from "./rollout-cluster.ts";
 import { type RolloutCore, realCore } from "./rollout-core.ts";
 import { Home } from "./rollout-home.ts";
 import { check, RolloutOracle, Violation } from "./rollout-oracle.ts";
 import { type HomeTruth, Site } from "./rollout-site.ts";
+import { OrdinaryWeek } from "./rollout-week.ts";
 
 const faultTicks = 100;
 /** Enough for two rollouts through all waves on the slowest links. */
@@ -43,7 +45,30 @@ export function simulateRollouts(
   core: RolloutCore = realCore,
   trace?: (line: string) => void,
 ): RolloutHistory {
+  const first = simulateCommands(seed, core, trace);
+  if (first.violation !== undefined) return first;
+  const { ticks, violation, counts } = simulateWeek(seed, core, trace);
+  return { ticks: first.ticks + ticks, violation, counts: { ...first.counts, ...counts } };
+}
+
+export function simulateCommands(seed: number, core = realCore, trace?: (line: string) => void): RolloutHistory {
   return new World(seed, core, trace).run();
+}
+
+export function simulateWeek(seed: number, core = realCore, trace?: (line: string) => void): RolloutHistory {
+  const counts = {};
+  const week = new OrdinaryWeek(seed, core, counts, trace);
+  const violation = violationOf(() => week.run(), week);
+  return { ticks: week.nowMs / tickMs, violation, counts };
+}
+
+function violationOf(run: () => void, clock: { readonly nowMs: number }): string | undefined {
+  try {
+    return void run();
+  } catch (error) {
+    if (!(error instanceof Violation)) throw error;
+    return `at ${clock.nowMs / 1000} s: ${error.message}`;
+  }
 }
 
 class World {
@@ -94,8 +119,7 @@ class World {
   }
 
   run(): RolloutHistory {
-    let violation: string | undefined;
-    try {
+    const violation = violationOf(() => {
       const events = Object.entries(this.#events()).filter(() => this.#random.chance(0.6));
       for (let tick = 0; tick < faultTicks; tick++) {
         if (this.#script.length === 0 && this.#random.chance(0.1)) this.#publish();
@@ -107,10 +131,7 @@ class World {
       this.#converge();
       this.#crash();
       this.#rush();
-    } catch (error) {
-      if (!(error instanceof Violation)) throw error;
-      violation = `at ${this.#world.nowMs / 1000} s: ${error.message}`;
-    }
+    }, this.#world);
     return { ticks: this.#world.nowMs / tickMs, violation, counts: this.#counts };
   }
 
@@ -252,12 +273,10 @@ class World {
   }
 
   #publish(): number {
-    const { store, files, nowMs } = this.#world;
-    const id = String(++this.#published);
+    const { nowMs } = this.#world;
     // Uploads come before the other events of a tick, and the calm begins after the last.
     const modifiedMs = nowMs + (nowMs >= faultTicks * tickMs ? 2 : 0);
-    files.set(this.#published, [{ id, path: `${series}/v${id}/model.safetensors`, modifiedMs } as FileDescriptor]);
-    store.push(this.#published);
+    upload(this.#world, ++this.#published, modifiedMs);
     this.#oracle.uploaded(this.#published, this.#home.caches.live);
     return this.#published;
   }

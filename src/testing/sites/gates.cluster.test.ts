@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, before, describe, it } from "node:test";
+import { noEngines } from "../../base/models/engine-counts.ts";
 import type { Policy } from "../../base/models/policies.ts";
 import type { RolloutAction, RolloutStatus } from "../../base/models/rollouts.ts";
 import type { Path } from "../../base/path.ts";
@@ -163,7 +164,7 @@ describe("a rollout with waves", () => {
     await shows("progressing", "v1,v2,v1");
     await report({
       state: "failed",
-      failure: "deadline",
+      engines: { ...noEngines, failed: 1 },
       readyPods: 0,
       problem: { pod: "ml/chat-1", message: "exit code 1" },
     });
@@ -259,7 +260,7 @@ describe("a rollout with waves", () => {
     await shows("progressing", "v2,v1,v2");
     cut.clear();
     await shows("progressing", "v2,v2,v2");
-    await report({ state: "failed", failure: "deadline", readyPods: 0 });
+    await report({ state: "failed", engines: { ...noEngines, failed: 1 }, readyPods: 0 });
     await shows("progressing", "v1,v1,v1");
   });
 

@@ -314,7 +314,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning }
             exp_annotations:
-              summary: A policy has aborted a rollout, because its pods did not become available. headpond rollout status says why.
+              summary: A policy has rejected a version on which most engines failed. See headpond rollout status; headpond rollout retry undoes it.
               runbook: docs/operations/troubleshooting.md#an-alias-did-not-move
   - interval: 1m
     input_series:

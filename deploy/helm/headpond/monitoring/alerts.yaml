@@ -130,7 +130,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: A policy has aborted a rollout, because its pods did not become available. headpond rollout status says why.
+          summary: A policy has rejected a version on which most engines failed. See headpond rollout status; headpond rollout retry undoes it.
           runbook: docs/operations/troubleshooting.md#an-alias-did-not-move
       - alert: HeadpondVersionDamaged
         expr: max(headpond_master_findings{code="version-damaged"}) > 0

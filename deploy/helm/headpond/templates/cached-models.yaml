@@ -125,7 +125,11 @@ spec:
                         description: How long they serve a version before the next wave. By default, until it is promoted.
                 autoAbort:
                   type: boolean
-                  description: Rejects a version on which a workload that follows the alias misses its progress deadline.
+                  description: Rejects a version if most engines that try it fail, and returns to the last good one.
+                abortWindowSeconds:
+                  type: integer
+                  minimum: 0
+                  description: Keeps autoAbort armed until engines have run a version for this long. By default, 1800.
                 paused:
                   type: boolean
                   description: True keeps the alias where it is, and false resumes its rollout.
@@ -181,6 +185,7 @@ spec:
                     commit: { type: string, description: The commit that the alias serves. }
                     next: { type: string }
                     wave: { type: integer }
+                    verdict: { type: string, description: "Whether the version is good, bad or unknown, judged by its engines." }
                     gate: { type: string, description: The value for the annotation headpond.dev/promote or headpond.dev/abort. }
                     sites:
                       type: array

@@ -1,0 +1,58 @@
+/** The evidence on which a version is judged: how its engines fare, whatever runs them. All ranks of one count once. */
+
+import { Count, oneOf, type Static, Type } from "../schema.ts";
+
+/** Each engine is in one count. */
+export const EngineCounts = Type.Object({
+  /** They have stayed ready. */
+  ready: Count,
+  /** They have started or crashed, and their deadline has not passed. */
+  starting: Count,
+  /** They are not ready at their deadline, in a workload that ran the previous version and has not changed otherwise. */
+  failed: Count,
+  /** They fail, but their workload is at fault. */
+  excused: Count,
+  /** They wait for a node, an image or a volume. */
+  pending: Count,
+  /** They had started when they were last observed, which is too long ago. */
+  unobserved: Count,
+});
+export type EngineCounts = Static<typeof EngineCounts>;
+
+export const noEngines: EngineCounts = { ready: 0, starting: 0, failed: 0, excused: 0, pending: 0, unobserved: 0 };
+
+export const verdicts = ["good", "bad", "unknown"] as const;
+export const Judgement = Type.Object({ verdict: oneOf(...verdicts), engines: EngineCounts });
+export type Judgement = Static<typeof Judgement>;
+
+const labels: Readonly<Record<keyof EngineCounts, string>> = {
+  ready: "ready",
+  failed: "failed",
+  starting: "starting",
+  pending: "pending",
+  excused: "failing for other reasons",
+  unobserved: "not observed",
+};
+const kinds = Object.keys(labels) as (keyof EngineCounts)[];
+
+export function sumEngines(all: readonly EngineCounts[]): EngineCounts {
+  const sum = { ...noEngines };
+  for (const counts of all) for (const kind of kinds) sum[kind] += counts[kind];
+  return sum;
+}
+
+/** The engines that have tried the version, and count for or against it. */
+export function triedBy({ ready, starting, failed, unobserved }: EngineCounts): number {
+  return ready + starting + failed + unobserved;
+}
+
+/** What is left of an old observation. */
+export function asUnobserved(engines: EngineCounts): EngineCounts {
+  return { ...noEngines, unobserved: triedBy(engines) };
+}
+
+/** `engines: 7 ready, 1 failed` */
+export function describeEngines(engines: EngineCounts): string {
+  const counts = kinds.flatMap((kind) => (engines[kind] === 0 ? [] : `${engines[kind]} ${labels[kind]}`));
+  return counts.length === 0 ? "no engine runs it" : `engines: ${counts.join(", ")}`;
+}

@@ -1,0 +1,106 @@
+/**
+ * Decides whether a workload's failing engines count against their version. They do if the workload ran the previous
+ * version, and nothing else about it has changed since. No I/O.
+ */
+
+import { defined } from "../../base/defined.ts";
+import { type EngineCounts, noEngines } from "../../base/models/engine-counts.ts";
+import type { Baseline } from "../../base/models/workload-record.ts";
+import { countOf, type Engine } from "./engines.ts";
+
+const commitsMax = 8;
+/** After this many deadlines on a commit, engines that begin to fail show a fault of the workload to the next one. */
+const stableDeadlines = 3;
+/** The time within which an edit shows in the pods. */
+const editMs = 30_000;
+
+export type BaselineFacts = {
+  readonly commit: string;
+  readonly hasMoved: boolean;
+  /** A digest of everything else that makes up its pods. */
+  readonly setup: string;
+  readonly engines: readonly Engine[];
+  /** Those on other commits. */
+  readonly others: ReadonlyMap<string, readonly Engine[]>;
+  readonly isPaused: boolean;
+  readonly deadlineMs: number;
+  readonly nowMs: number;
+};
+
+export function nextBaseline(before: Baseline | undefined, facts: BaselineFacts): Baseline {
+  const { commit, hasMoved, setup, engines, others, deadlineMs, nowMs } = facts;
+  const next = withEdits({ setup, workedOn: [], ...before }, facts);
+  const hasWorked = next.workedOn.includes(commit);
+  if (hasMoved) {
+    // A return puts the failure down to the version that it leaves.
+    if (hasWorked && next.workedBefore === true) next.works = true;
+    if (next.works !== undefined) next.workedBefore = next.works;
+    next.failingBefore = next.failing ?? 0;
+    delete next.readyMs;
+  }
+  if (mostWork([...others.values()].flat())) next.workedBefore ??= true;
+
+  if (mostWork(engines)) {
+    const { readyMs = nowMs } = next;
+    const isStable = next.workedBefore !== true || nowMs - readyMs >= stableDeadlines * deadlineMs;
+    const workedOn = [...next.workedOn.filter((each) => each !== commit), commit].slice(-commitsMax);
+    return {
+      ...next,
+      works: true,
+      failing: countOf(engines, "failed"),
+      workedOn,
+      readyMs,
+      ...(isStable && { stableOn: commit }),
+    };
+  }
+  // A new version that is replaced before its verdict says nothing about the workload.
+  const isOpen = next.workedBefore === true && next.stableOn !== commit && countOf(engines, "failed") === 0;
+  return failingOf(engines) > 0 && !isOpen ? { ...next, works: false } : next;
+}
+
+/** Why its failures say nothing about the version. */
+export function excuseOf(
+  { workedBefore, editedMs, stableOn }: Baseline,
+  others: BaselineFacts["others"],
+): string | undefined {
+  const control = stableOn === undefined ? [] : (others.get(stableOn) ?? []);
+  if (failingOf(control) > countOf(control, "ready")) return "its pods on an earlier version fail too";
+  if (editedMs !== undefined) return "the workload has changed in other ways too";
+  return workedBefore === true ? undefined : "the workload did not run the previous version either";
+}
+
+/** It failed before this commit, and has never run it. */
+export function isBroken({ workedBefore, workedOn }: Baseline, commit: string): boolean {
+  return workedBefore === false && !workedOn.includes(commit);
+}
+
+export function countEngines(engines: readonly Engine[], baseline: Baseline, isExcused: boolean): EngineCounts {
+  const counts = { ...noEngines, ready: countOf(engines, "ready"), pending: countOf(engines, "pending", "blocked") };
+  if (isExcused) return { ...counts, starting: countOf(engines, "starting"), excused: failingOf(engines) };
+  const failed = countOf(engines, "failed");
+  // As many failed on the previous version, e.g. on a broken GPU.
+  const excused = failed <= (baseline.failingBefore ?? 0) ? failed : 0;
+  return { ...counts, starting: countOf(engines, "starting", "troubled"), failed: failed - excused, excused };
+}
+
+/** Notes an edit, and forgets it once engines have run with it. Older pods prove nothing, unless it has replaced none. */
+function withEdits(baseline: Baseline, facts: BaselineFacts): Baseline {
+  const { setup, hasMoved, engines, others, isPaused, deadlineMs, nowMs } = facts;
+  const { editedMs, editPodMs: knownMs, ...settled } = baseline;
+  if (setup !== baseline.setup) return { ...settled, setup, editedMs: nowMs };
+  if (editedMs === undefined) return baseline;
+  const all = [engines, ...others.values()].flat();
+  const open = all.flatMap(({ state, createdMs }) => (state === "ready" ? [] : createdMs));
+  const editPodMs = knownMs ?? (open.length > 0 ? Math.max(...open) : undefined);
+  const tried = all.filter(({ createdMs }) => createdMs >= (editPodMs ?? 0));
+  const isOver = !isPaused && nowMs - editedMs >= Math.max(editMs, hasMoved ? 0 : deadlineMs) && mostWork(tried);
+  return isOver ? settled : { ...baseline, ...defined({ editPodMs }) };
+}
+
+function mostWork(engines: readonly Engine[]): boolean {
+  return countOf(engines, "ready") > failingOf(engines);
+}
+
+function failingOf(engines: readonly Engine[]): number {
+  return countOf(engines, "troubled", "failed");
+}

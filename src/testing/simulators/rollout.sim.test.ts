@@ -1,0 +1,10 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { simulateRollouts } from "./rollout-simulator.ts";
+
+test("a few histories keep the rules of rollouts, reject no good version and catch the bad ones", () => {
+  for (let seed = 101; seed <= 108; seed++) {
+    const { violation } = simulateRollouts(seed);
+    assert.equal(violation, undefined, `${violation}\nreplay: npm run soak -- rollouts --seeds 1 --seed ${seed}`);
+  }
+});
