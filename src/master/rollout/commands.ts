@@ -225,10 +225,11 @@ export function revert(
 ): NameState {
   const rejecting = reject(state, [watch.to], to, operator, { isAbort: true, reason });
   const back = { ...switched(rejecting, to, operator.by, operator.nowMs), next: state.next };
-  const [first, second] = back.good ?? [];
-  if (first === undefined || !isSameVersion(second, to, state.series)) return back;
+  const { good = [] } = back;
+  const at = good.findIndex((each) => isSameVersion(each, to, state.series));
+  if (at < 1) return back;
   const { by, windowMs, autoAbort } = watch;
-  return { ...back, good: [first], watch: { to, by, windowMs, autoAbort, hasWorked: true } };
+  return { ...back, good: good.slice(0, at), watch: { to, by, windowMs, autoAbort, hasWorked: true } };
 }
 
 /** The last version before the served one on which engines stayed ready, and which can still be served. */

@@ -8,6 +8,8 @@ import type { Path } from "../../base/path.ts";
 
 /** Switches remembered per name. */
 const historyMax = 50;
+/** Good versions remembered per name: the oldest, and the latest others. */
+const goodMax = 4;
 
 /** The terms of a rollout, copied from its policies at its start. Later edits apply to the next rollout. */
 export type Gates = {
@@ -113,7 +115,7 @@ export type NameState = {
   /** If present, `finishing.to` is `serving`. The next rollout may already be in its waves. */
   readonly finishing?: Finishing | undefined;
   readonly watch?: Watch | undefined;
-  /** Versions on which engines stayed ready. A second one is later, and was replaced before the end of its watch. */
+  /** Versions on which engines stayed ready. Those after the first were replaced before the end of their watch. */
   readonly good?: readonly ModelVersion[] | undefined;
   /** Rolled back under this name. They count for every name of the model. */
   readonly rejected: readonly StoredRejection[];
@@ -169,7 +171,7 @@ export function ofPolicy(next: Next | undefined): PolicyNext | undefined {
 export function assertInvariants(state: NameState): void {
   const { next, good = [] } = state;
   const check = (holds: boolean, claim: string): void => assert(holds, `${pathOf(state)}: ${claim}`);
-  check(good.length <= 2, "at most two good versions are remembered");
+  check(good.length <= goodMax, "only a few good versions are remembered");
   if (next?.kind !== "policy" || next.gates === undefined) return;
   const { gates, opened = 0, openedMs = [], approvals = [], trial, servedMs } = next;
   check(openedMs.length <= opened, "only an opened wave has a time of opening");
@@ -226,7 +228,7 @@ export function withoutWatch(state: NameState): NameState {
   if (watch === undefined) return state;
   const rest = good.filter((each) => !isRejectedIn(rejected, each, series) && !isSameVersion(each, watch.to, series));
   const isGood = watch.hasWorked === true && !isRejectedIn(rejected, watch.to, series);
-  const known = isGood ? [...rest.slice(0, 1), watch.to] : rest;
+  const known = isGood ? [...rest.slice(0, 1), ...rest.slice(1).slice(2 - goodMax), watch.to] : rest;
   return { ...state, watch: undefined, good: known.length > 0 ? known : undefined };
 }
 

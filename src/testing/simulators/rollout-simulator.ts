@@ -64,7 +64,8 @@ export function simulateWeek(seed: number, core = realCore, trace?: (line: strin
 
 function violationOf(run: () => void, clock: { readonly nowMs: number }): string | undefined {
   try {
-    return void run();
+    run();
+    return undefined;
   } catch (error) {
     if (!(error instanceof Violation)) throw error;
     return `at ${clock.nowMs / 1000} s: ${error.message}`;

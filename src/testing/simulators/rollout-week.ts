@@ -256,8 +256,8 @@ export class OrdinaryWeek {
       ["apiOutages", "api", () => change(fleet, { isApiDown: true })],
       ["controllerOutages", "controller", () => change(fleet, { isControllerDown: true })],
       ["silentSites", "link", () => (cluster instanceof Site ? change(cluster, { isCut: true }) : undefined)],
-      ["reboots", "nodes", () => void production.reboot(this.nowMs)],
-      ["restartedMasters", "masters", () => void this.#home.elect(this.nowMs + 2 * tickMs)],
+      ["reboots", "nodes", () => once(() => production.reboot(this.nowMs))],
+      ["restartedMasters", "masters", () => once(() => this.#home.elect(this.nowMs + 2 * tickMs))],
     ];
   }
 
@@ -357,4 +357,9 @@ function change<T extends object>(target: T, fields: Partial<T>): () => void {
   const before = Object.fromEntries(Object.keys(fields).map((key) => [key, target[key as keyof T]]));
   Object.assign(target, fields);
   return () => void Object.assign(target, before);
+}
+
+/** An event without a duration. */
+function once(happen: () => void): undefined {
+  happen();
 }

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { findPlantedBug } from "./find-planted-bug.ts";
 import { edit, plantCopy } from "./planted-copy.ts";
 import { coreFiles, type RolloutCore } from "./rollout-core.ts";
-import { simulateRollouts } from "./rollout-simulator.ts";
+import { simulateCommands, simulateRollouts, simulateWeek } from "./rollout-simulator.ts";
 
 test("60 fixed seeds violate no rule of rollouts", () => {
   const totals = new Map<string, number>();
@@ -35,6 +35,7 @@ test("60 fixed seeds violate no rule of rollouts", () => {
     "autoAborts",
     "evictions",
     "stalls",
+    ...["lateFailures", "failuresAfterWindow", "badVersions", "brokenGpus", "preemptions", "apiOutages"],
   ]) {
     assert.ok((totals.get(name) ?? 0) > 5, `${name} occur`);
   }
@@ -102,7 +103,7 @@ const bugs: readonly (readonly [string, string, string, string, RegExp, number])
   ["an edit of the policy opens a gate", "gates", "stored.gates === undefined &&", "", /gate|turn/, 2],
   ["a wave's time runs without workers", "waves", "untried !== undefined", "false", /gate|turn/, 325],
   ["a wave does not wait for its workloads", "waves", "atSites ?? atWorkloads", "atSites", /pods crash/, 43],
-  ["a crashing version is not aborted", "advance", "gates?.autoAbort === true", "false", /stop itself/, 2],
+  ["a crashing version is not aborted", "advance", "autoAbort && wait.isBad === true", "false", /stop itself/, 2],
   [
     "a rollout is complete before its pods",
     "status",
@@ -118,15 +119,44 @@ const bugs: readonly (readonly [string, string, string, string, RegExp, number])
   ["home trusts a report from before its last change", "rows", "coming === undefined ||", "true ||", /complete/, 1],
 ];
 
-for (const [name, file, find, replace, expected, firstSeed] of bugs) {
+const following = "../../kubernetes/following";
+const rejectsGood = /the good v\d+ is rejected/;
+const verdictBugs: typeof bugs = [
+  ["pending pods count as failed", `${following}/engines`, 'return "blocked"', 'return "failed"', rejectsGood, 1],
+  [
+    "a new image counts against the version",
+    `${following}/baseline`,
+    "setup !== baseline.setup",
+    "false",
+    rejectsGood,
+    1,
+  ],
+  [
+    "a broken workload counts against the version",
+    `${following}/baseline`,
+    "return workedBefore === true",
+    "return true",
+    rejectsGood,
+    1,
+  ],
+  ["one failed engine rejects a version", "judge", "2 * failed > Math.max(tried, peak)", "failed > 0", rejectsGood, 1],
+  ["the abort is disarmed with the rollout's end", "watch", ">= watch.windowMs", ">= 0", /not rejected|cached/, 1],
+  ["the abort is never disarmed", "watch", ">= watch.windowMs", ">= Infinity", rejectsGood, 1],
+  ["the window runs without engines", "watch", "engines.ready > 0 ?", "true ?", /not rejected|cached/, 1],
+  ["the last good version is evictable", "decisions", "...fromBefore, ...good", "...fromBefore", /cached/, 1],
+];
+
+for (const bug of [...bugs, ...verdictBugs]) {
+  const [name, file, find, replace, expected, firstSeed] = bug;
+  const simulate = bugs.includes(bug) ? simulateCommands : simulateWeek;
   test(`the simulator detects when ${name}`, async (t) => {
     const load = plantCopy(name, [edit(`master/rollout/${file}`, find, replace)]);
     const core = Object.assign({}, ...(await Promise.all(coreFiles.map((each) => load(each))))) as RolloutCore;
     const search = {
       firstSeed,
       seedsMax: 150,
-      withBug: (seed: number) => simulateRollouts(seed, core),
-      withoutBug: (seed: number) => simulateRollouts(seed),
+      withBug: (seed: number) => simulate(seed, core),
+      withoutBug: (seed: number) => simulate(seed),
     };
     assert.match(await findPlantedBug(t, search), expected);
   });
