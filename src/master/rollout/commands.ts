@@ -15,6 +15,7 @@ import { isNewer } from "./holds.ts";
 import type { Plan } from "./plan.ts";
 import {
   type Finishing,
+  goodVersions,
   isAmong,
   keepingSites,
   labelOf,
@@ -229,16 +230,21 @@ export function revert(
   const at = good.findIndex((each) => isSameVersion(each, to, state.series));
   if (at < 1) return back;
   const { by, windowMs, autoAbort } = watch;
-  return { ...back, good: good.slice(0, at), watch: { to, by, windowMs, autoAbort, hasWorked: true } };
+  return {
+    ...back,
+    good: good.slice(0, at),
+    watch: { to, by, windowMs, autoAbort, peak: good[at]?.peak, hasWorked: true },
+  };
 }
 
 /** The last version before the served one on which engines stayed ready, and which can still be served. */
 export function lastGoodOf(
-  { good = [], serving, series }: NameState,
+  state: NameState,
   { isUsable, locate = (version) => version }: Pick<Abort, "isUsable" | "locate">,
 ): ModelVersion | undefined {
+  const { serving, series } = state;
   if (serving === undefined) return undefined;
-  return good
+  return goodVersions(state)
     .filter((each) => !hasSameContents(each, serving) && !isNewer(each, serving, series))
     .flatMap((each) => locate(each) ?? [])
     .findLast((each) => !isSameVersion(each, serving, series) && isUsable(each));

@@ -116,7 +116,7 @@ export type NameState = {
   readonly finishing?: Finishing | undefined;
   readonly watch?: Watch | undefined;
   /** Versions on which engines stayed ready. Those after the first were replaced before the end of their watch. */
-  readonly good?: readonly ModelVersion[] | undefined;
+  readonly good?: readonly (ModelVersion & Pick<Watch, "peak">)[] | undefined;
   /** Rolled back under this name. They count for every name of the model. */
   readonly rejected: readonly StoredRejection[];
   /** At home: the sites that are to serve another version, because their wave is ahead or the policy leaves them out. */
@@ -159,8 +159,15 @@ export function neededByRollout({ next, sites, finishing, good = [] }: NameState
 }
 
 /** The version to protect from eviction for an automatic abort. Once the served one works, its successor gets that space. */
-export function retainedForAbort({ watch, good, next }: NameState): ModelVersion | undefined {
-  return watch?.autoAbort === true && (next === undefined || watch.hasWorked !== true) ? good?.at(-1) : undefined;
+export function retainedForAbort(state: NameState): ModelVersion | undefined {
+  const { watch, next } = state;
+  return watch?.autoAbort === true && (next === undefined || watch.hasWorked !== true)
+    ? goodVersions(state).at(-1)
+    : undefined;
+}
+
+export function goodVersions({ good = [] }: NameState): ModelVersion[] {
+  return good.map(({ peak: _, ...version }) => version);
 }
 
 export function ofPolicy(next: Next | undefined): PolicyNext | undefined {
@@ -228,7 +235,9 @@ export function withoutWatch(state: NameState): NameState {
   if (watch === undefined) return state;
   const rest = good.filter((each) => !isRejectedIn(rejected, each, series) && !isSameVersion(each, watch.to, series));
   const isGood = watch.hasWorked === true && !isRejectedIn(rejected, watch.to, series);
-  const known = isGood ? [...rest.slice(0, 1), ...rest.slice(1).slice(2 - goodMax), watch.to] : rest;
+  const known = isGood
+    ? [...rest.slice(0, 1), ...rest.slice(1).slice(2 - goodMax), { ...watch.to, peak: watch.peak }]
+    : rest;
   return { ...state, watch: undefined, good: known.length > 0 ? known : undefined };
 }
 
