@@ -1,6 +1,6 @@
 /** The journaled state of one name of a model, and what all of its transitions share. */
 
-import assert from "node:assert/strict";
+import { assert } from "../../base/assert.ts";
 import { type AliasSwitch, isRejectedIn, isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
 import type { Rejection, Wave } from "../../base/models/rollouts.ts";
