@@ -13,11 +13,12 @@ import type { Leadership } from "../leader/leadership.ts";
 export function namingSilentStores(handlers: Handlers<MasterMethods>, leadership: Leadership): Handlers<MasterMethods> {
   const { clock, sync } = leadership;
   const watched = <T>(work: Promise<T>, path: Path, context: RequestContext): Promise<T> => {
+    const mount = leadership.mountOf(path);
+    if (mount === undefined) return work;
     const waitMs = answerWithinMs(context.remainingMs());
     return new Promise((resolve, reject) => {
       const timer = clock.timer(waitMs, () => {
-        const mount = leadership.mountOf(path);
-        if (mount !== undefined && sync.requests.silentMs(mount.id) > waitMs / 2)
+        if (sync.requests.silentMs(mount.id) > waitMs / 2)
           reject(silentStore(`${path}: the under store ${describeStore(mount)}`, "unknown"));
       });
       work.finally(() => timer.clear()).then(resolve, reject);
