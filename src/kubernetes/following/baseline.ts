@@ -55,7 +55,8 @@ export function nextBaseline(before: Baseline | undefined, facts: BaselineFacts)
   }
   // A new version that is replaced before its verdict says nothing about the workload.
   const isOpen = next.workedBefore === true && next.stableOn !== commit && countOf(engines, "failed") === 0;
-  return failingOf(engines) > 0 && !isOpen ? { ...next, works: false } : next;
+  const isFailing = failingOf(engines.filter(({ isRestarting }) => !isRestarting)) > 0;
+  return isFailing && !isOpen ? { ...next, works: false } : next;
 }
 
 /** Why its failures say nothing about the version. */

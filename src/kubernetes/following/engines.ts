@@ -28,6 +28,8 @@ export type Engine = {
   /** `blocked`: it lacks a node or an image. `troubled`: it has crashed or lost its readiness, and may still recover. */
   readonly state: "blocked" | "pending" | "starting" | "ready" | "troubled" | "failed";
   readonly createdMs: number;
+  /** It is `troubled` only by a single crash, as after a reboot of its node. */
+  readonly isRestarting: boolean;
 };
 
 export type EngineFacts = {
@@ -49,7 +51,8 @@ export function observeEngines(facts: EngineFacts, recorded: readonly EngineCras
     // Engines beyond the record's limit share the timer of the last one in it.
     const timed = own && !crashes.includes(own) ? { ...own, firstMs: crashes.at(-1)?.firstMs ?? own.firstMs } : own;
     const createdMs = Math.max(...pods.map(({ metadata }) => timeOf(metadata?.creationTimestamp)));
-    return { state: stateOf(pods, timed, facts), createdMs };
+    const state = stateOf(pods, timed, facts);
+    return { state, createdMs, isRestarting: state === "troubled" && own?.count === 1 };
   });
   return { engines, crashes };
 }

@@ -122,14 +122,14 @@ const bugs: readonly (readonly [string, string, string, string, RegExp, number])
 const following = "../../kubernetes/following";
 const rejectsGood = /the good v\d+ is rejected/;
 const verdictBugs: typeof bugs = [
-  ["pending pods count as failed", `${following}/engines`, 'return "blocked"', 'return "failed"', rejectsGood, 1],
+  ["pending pods count as failed", `${following}/engines`, 'return "blocked"', 'return "failed"', rejectsGood, 4],
   [
     "a new image counts against the version",
     `${following}/baseline`,
     "setup !== baseline.setup",
     "false",
     rejectsGood,
-    1,
+    32,
   ],
   [
     "a broken workload counts against the version",
@@ -137,9 +137,9 @@ const verdictBugs: typeof bugs = [
     "return workedBefore === true",
     "return true",
     rejectsGood,
-    1,
+    24,
   ],
-  ["one failed engine rejects a version", "judge", "2 * failed > Math.max(tried, peak)", "failed > 0", rejectsGood, 1],
+  ["one failed engine rejects a version", "judge", "2 * failed > Math.max(tried, peak)", "failed > 0", rejectsGood, 7],
   ["the abort is disarmed with the rollout's end", "watch", ">= watch.windowMs", ">= 0", /not rejected|cached/, 1],
   ["the abort is never disarmed", "watch", ">= watch.windowMs", ">= Infinity", rejectsGood, 1],
   ["the window runs without engines", "watch", "engines.ready > 0 ?", "true ?", /not rejected|cached/, 1],
