@@ -62,3 +62,5 @@ export function recognizeProblem(code: string | undefined, message: string | und
 
 /** Part of the problem that a worker of any release reports for a failed cache directory. */
 export const outOfService = "its files are out of service";
+/** The same for a stalled drive. */
+export const driveStalled = "its drive has completed no request";

@@ -144,3 +144,11 @@ test("a load does not wait for workers in a location that has none, except for t
   const early = planner("cloud=aws", [], [file(1, 10)]);
   assert.throws(() => early.refuseProblems(early.finish()), { code: "unavailable", retryable: true });
 });
+
+test("a load onto any one worker avoids a stalled drive, but moves nothing that is cached there", () => {
+  const files = [file(1, 300)];
+  const live = [worker("w1", { capacityBytes: 2000, hasStalledDrive: true }), worker("w2")];
+  const chosen = (held = {}): string => JSON.stringify(planner("1", live, files, held).finish().workers);
+  assert.match(chosen(), /"w2"/);
+  assert.match(chosen({ w1: files }), /"w1"/);
+});

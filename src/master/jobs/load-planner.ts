@@ -33,6 +33,7 @@ export type PlannedWorker = {
   readonly capacityBytes: number;
   /** Its capacity is smaller than usual. */
   readonly hasFailedDrive?: boolean;
+  readonly hasStalledDrive?: boolean;
   /** It sends and receives encoded blocks. */
   readonly encodes?: boolean;
   /** Cached bytes that cannot be evicted (pinned or being read). */
@@ -318,12 +319,13 @@ export class LoadPlanner {
     if (selector.count > live.length) {
       problems.push(`${selector.count} workers were asked for, ${live.length} are live`);
     }
-    // Minimize data movement: prefer workers where it fits, then most bytes cached, then most free space.
+    // Minimize data movement: prefer workers where it fits, then most bytes cached, then drives that answer, then most free space.
     const lacking = new Set(live.filter((worker) => this.#spaceProblem(worker) !== undefined));
     const byMerit = live.sort(
       (a, b) =>
         Number(lacking.has(a)) - Number(lacking.has(b)) ||
         this.#cachedOn(b) - this.#cachedOn(a) ||
+        Number(a.hasStalledDrive === true) - Number(b.hasStalledDrive === true) ||
         availableBytes(b) - availableBytes(a),
     );
     return byMerit.slice(0, selector.count).sort((a, b) => (a.id < b.id ? -1 : 1));

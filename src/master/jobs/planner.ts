@@ -17,7 +17,7 @@ import type { PlannedBase } from "../../base/models/planned-base.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 import { parsePlaceSelector } from "../../base/place.ts";
-import { outOfService } from "../../base/status/problem-codes.ts";
+import { driveStalled, outOfService } from "../../base/status/problem-codes.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { type Clock } from "../../io/clock.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
@@ -130,6 +130,7 @@ export class JobPlanner {
         labels,
         capacityBytes,
         hasFailedDrive: worker.problems.some((problem) => problem.includes(outOfService)),
+        hasStalledDrive: worker.problems.some((problem) => problem.includes(driveStalled)),
         keptBytes,
         quotaProblem: () => charge.check(id),
         owners: () => quotas?.owners(id, charge.team),

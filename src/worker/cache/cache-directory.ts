@@ -10,7 +10,7 @@
 
 import { errnoOf, HeadpondError, isHeadpondError, isMissingFile, messageOf } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
-import { outOfService } from "../../base/status/problem-codes.ts";
+import { driveStalled, outOfService } from "../../base/status/problem-codes.ts";
 import { formatBytes, GiB, KiB, MiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import { type Disk, type DiskLock, isFullDisk, replaceFile } from "../../io/disk/disk.ts";
@@ -604,7 +604,7 @@ export class CacheDirectory implements Tenant {
 }
 
 function noProgress(idleMs: number): string {
-  return `its drive has completed no request for ${Math.round(idleMs / 1000)} s`;
+  return `${driveStalled} for ${Math.round(idleMs / 1000)} s`;
 }
 
 function identityBytes(identity: CacheIdentity): Uint8Array {
