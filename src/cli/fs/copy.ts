@@ -246,7 +246,9 @@ class Copy {
     const body: Body = (_signal, pause) => paused(createReadStream(from, { highWaterMark: 1024 * 1024 }), pause);
     // `--timeout` must not count waits for the local file, which another thread would hide.
     const isTimed = this.#context.flags.timeout !== undefined;
-    const source = isTimed ? undefined : await SourceFile.at(from, { mayGrow: true }).catch(() => undefined);
+    const source = isTimed
+      ? undefined
+      : await SourceFile.at(from, { mayGrow: true, mayMove: true }).catch(() => undefined);
     await this.#write(to, body, { sizeBytes }, source);
     this.#files++;
   }
@@ -315,7 +317,7 @@ class Copy {
     const localFile = source && {
       source,
       onProgress: (position: number) => this.#reach(file, position),
-      beforeEnd: () => requireSameSize(source),
+      beforeEnd: async () => {},
     };
     return transferWithDeadline(this.#context, to, (signal, pause) => {
       const open = () => this.#counted(body(signal, pause), file);
@@ -408,10 +410,4 @@ async function* paused(chunks: AsyncIterable<Uint8Array>, pause: Pause): AsyncGe
   } finally {
     await iterator.return?.();
   }
-}
-
-async function requireSameSize({ location, sizeBytes }: SourceFile): Promise<void> {
-  const { size } = await stat(location);
-  if (size !== sizeBytes)
-    throw new HeadpondError("invalid", `${location} now has ${size} bytes, not ${sizeBytes}: copy it again`);
 }

@@ -14,6 +14,8 @@ import { KiB, MiB } from "../../base/units.ts";
 /** Can be posted to another thread. */
 export type SourceState = Pick<SourceFile, "location" | "sizeBytes" | "identity" | "mayGrow"> & {
   readonly modifiedNs: bigint;
+  /** As with `cp`, it may be renamed or removed while `chunks` reads it. It must keep its size. */
+  readonly mayMove: boolean;
 };
 
 const chunkBytes = MiB;
@@ -34,7 +36,7 @@ export class SourceFile {
     ({ location: this.location, sizeBytes: this.sizeBytes, identity: this.identity, mayGrow: this.mayGrow } = state);
   }
 
-  static async at(path: string, { mayGrow = false } = {}): Promise<SourceFile> {
+  static async at(path: string, { mayGrow = false, mayMove = false } = {}): Promise<SourceFile> {
     const location = await realpath(path);
     const status = await stat(location, { bigint: true });
     return new SourceFile({
@@ -42,6 +44,7 @@ export class SourceFile {
       sizeBytes: Number(status.size),
       identity: identityOf(status),
       modifiedNs: status.mtimeNs,
+      mayMove,
       mayGrow,
     });
   }
@@ -72,7 +75,9 @@ export class SourceFile {
       reading.catch(() => {});
       yield chunk;
     }
-    await this.requireUnchanged();
+    if (!this.state.mayMove) await this.requireUnchanged();
+    else if ((await file.stat()).size !== this.sizeBytes)
+      throw new HeadpondError("invalid", `${this.location} has grown beyond ${this.sizeBytes} bytes: copy it again`);
   }
 
   async read(position: number, length: number): Promise<Uint8Array> {

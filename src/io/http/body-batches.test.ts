@@ -42,6 +42,20 @@ const sha256 = (bytes: Uint8Array): string => digestHex("sha256", bytes);
 const put = (path: string, body: Buffer): Buffer =>
   Buffer.concat([Buffer.from(`PUT ${path} HTTP/1.1\r\nhost: a\r\ncontent-length: ${body.length}\r\n\r\n`), body]);
 
+it("a copied file may be removed while it is read, but not grow", async () => {
+  using directory = fs.mkdtempDisposableSync(join(tmpdir(), "headpond-upload-"));
+  const path = join(directory.path, "file");
+  const readWhile = async (change: () => void): Promise<void> => {
+    fs.writeFileSync(path, "x");
+    for await (const _ of (await SourceFile.at(path, { mayMove: true })).chunks()) change();
+  };
+  await readWhile(() => fs.rmSync(path));
+  await assert.rejects(
+    readWhile(() => fs.appendFileSync(path, "y")),
+    /has grown/,
+  );
+});
+
 for (const isSecure of [false, true]) {
   describe(isSecure ? "a large body with TLS" : "a large body", { skip }, () => {
     const clusterTls = isSecure ? new MutualTls({ ...issued, ca: authority.certificate, clock }) : undefined;

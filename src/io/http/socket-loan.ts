@@ -88,6 +88,8 @@ async function readDescriptor(descriptor: number, into: Uint8Array): Promise<num
     return filled < into.length;
   };
   const fd = present(await systemCalls(), "system calls").duplicate(descriptor);
+  // The process may be out of descriptors only for a moment.
+  if (fd < 0) return new Promise((resolve) => setTimeout(resolve, readMsMax, 0));
   const socket = new net.Socket({ fd, allowHalfOpen: true, onread: { buffer: first, callback } });
   const timer = setTimeout(full.resolve, readMsMax);
   socket.on("error", full.reject).on("end", () => full.reject(closed));

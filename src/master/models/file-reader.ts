@@ -26,6 +26,7 @@ type WorkerRequest = {
 };
 
 const workerTimeoutMs = 10_000;
+const belowReaders = 1;
 const askedMax = 3;
 /** 64 digests, and the spaces that a worker sends in five minutes of waiting. */
 const digestsBytesMax = 64 * 65 + 300;
@@ -82,7 +83,7 @@ export class FileReader {
     signal: AbortSignal,
   ): Promise<string[]> {
     const workers = [...new Set([...this.#holders(file), ...this.#holders(near), ...this.#deps.registry.serving()])];
-    const route = `${relayDigestsRoute}/${file.id}/${first}?${runParameter}=${count}`;
+    const route = `${relayDigestsRoute}/${file.id}/${first}?${runParameter}=${count}&urgency=${belowReaders}`;
     const body = await this.#get(file, workers.slice(0, askedMax), { route, bytesMax: digestsBytesMax, signal });
     const digests =
       Buffer.from(body)

@@ -95,6 +95,7 @@ export function makeModels(
     leadership,
     files,
     earlier,
+    unchanged,
     changes,
     finder,
     logger,

@@ -26,6 +26,7 @@ import type { ModelFinder } from "./model-finder.ts";
 import { listedContents, neededFiles } from "./needed-files.ts";
 import type { RetainedVersions } from "./retained-versions.ts";
 import type { TreeFiles } from "./tree-files.ts";
+import type { UnchangedWeights } from "./unchanged-weights.ts";
 
 type RetainedRevision = ReturnType<Leadership["namespace"]["revisions"]>[number];
 
@@ -61,6 +62,7 @@ type RevisionsDependencies = {
   readonly files: TreeFiles;
   readonly logger: Logger;
   readonly earlier: EarlierCommits;
+  readonly unchanged: Pick<UnchangedWeights, "reuseRewritten">;
   readonly changes: Pick<ChangedPaths, "isUnchanged">;
   readonly finder: Pick<ModelFinder, "isLongSeries">;
   readonly held: Pick<RetainedVersions, "has">;
@@ -194,15 +196,19 @@ export class Revisions {
     return isRetained() ? commit : undefined;
   }
 
-  /** Records that a retained commit of a version directory has these contents, whatever its etags say. */
+  /**
+   * Records that a retained commit of a version directory has these contents, whatever its etags say. Names then lead to
+   * it without a load, so it first takes over what the workers have cached of them.
+   */
   async equate(path: Path, commit: string, contents: string): Promise<void> {
-    const { leadership, earlier } = this.#deps;
+    const { leadership, earlier, unchanged } = this.#deps;
     const { namespace } = leadership;
     if (!earlier.isVersionDirectory(path) || (earlier.contentsOf(path, commit) ?? contents) === contents) return;
-    const files = committedFiles(namespace, path, commit).map((file) => ({
-      path: relativePath(file.path, path),
-      file,
-    }));
+    const originals = neededFiles({ path, files: earlier.filesWith(path, contents) ?? [] });
+    const committed = await unchanged.reuseRewritten(path, committedFiles(namespace, path, commit), [
+      ...originals.values(),
+    ]);
+    const files = committed.map((file) => ({ path: relativePath(file.path, path), file }));
     if (files.length > 0) await this.#store(path, namespace.stat(path).inodeId, commit, files, contents);
   }
 

@@ -19,6 +19,7 @@ import { untilAborted } from "../../base/until-aborted.ts";
 import { reusedBytesMin } from "../../io/hash/version-manifest.ts";
 import type { Logger } from "../../io/logger.ts";
 import { timeoutSignal } from "../../io/timeout-signal.ts";
+import { syncRowsMax } from "../../namespace/command.ts";
 import { namesMax } from "../../namespace/contents.ts";
 import { reuseLevel } from "../../namespace/feature-level.ts";
 import type { Leadership } from "../leader/leadership.ts";
@@ -38,7 +39,7 @@ const refusalsMax = 100_000;
 const pause = { forMs: 30_000, mountsMax: 1000 };
 
 type Dependencies = {
-  readonly leadership: Pick<Leadership, "namespace" | "mountById" | "leads" | "clock">;
+  readonly leadership: Pick<Leadership, "namespace" | "mountById" | "leads" | "clock" | "proposer">;
   readonly blockMap: Pick<BlockMap, "cachedBytes">;
   readonly directories: DirectoryIndex;
   readonly manifests: Pick<ManifestReader, "entriesOf">;
@@ -88,6 +89,34 @@ export class UnchangedWeights {
     return twins;
   }
 
+  /** Lets files reuse the cached `originals` of their paths, whose bytes they are known to have. Returns them as they then are. */
+  async reuseRewritten(
+    version: Path,
+    files: readonly FileDescriptor[],
+    originals: readonly FileDescriptor[],
+  ): Promise<FileDescriptor[]> {
+    const { leadership } = this.#deps;
+    const { namespace, proposer } = leadership;
+    const cached = new Map(originals.filter((each) => this.#isCached(each)).map((each) => [each.path, each]));
+    const current = (file: FileDescriptor): FileDescriptor => {
+      const now = this.#describe(file.path);
+      return now?.etag === file.etag ? now : file;
+    };
+    const shared = files.map(current).flatMap((file) => {
+      const { path, id, sizeBytes, mountId } = file;
+      const other = cached.get(path);
+      if (other?.sizeBytes !== sizeBytes || other.id === id || keepsOwnIds(leadership.mountById(mountId))) return [];
+      return this.#haveSameUsers(parentPath(version) ?? version, file, other) ? { path, id, ...reuseOf(other) } : [];
+    });
+    for (let at = 0; at < shared.length && namespace.featureLevel >= reuseLevel; at += syncRowsMax)
+      await proposer.propose({
+        kind: "share-contents",
+        files: shared.slice(at, at + syncRowsMax),
+        timeMs: proposer.nowMs(),
+      });
+    return files.map(current);
+  }
+
   /** The file with its entry in the manifest of its version. Throws if the store fails. */
   async evidenceOf(file: FileDescriptor): Promise<Evidence> {
     const found = this.#manifestAbove(file);
@@ -128,7 +157,7 @@ export class UnchangedWeights {
       const pair = `${file.id} ${other.id}`;
       if (this.#paused.has(file.mountId) || this.#refused.has(pair) || other.id === file.id) continue;
       if (await this.#comparing.run(`${pair} ${file.path}`, () => this.#mayReuse(model, file, other, pair)))
-        return { as: other.id, sameAs: other.sameAs ?? sha256Of(other) ?? other.etag };
+        return reuseOf(other);
     }
     return undefined;
   }
@@ -195,4 +224,8 @@ export class UnchangedWeights {
   #isCached({ inodeId, contentVersion, sizeBytes, blockSizeBytes }: FileDescriptor): boolean {
     return this.#deps.blockMap.cachedBytes(inodeId, contentVersion, sizeBytes, blockSizeBytes) === sizeBytes;
   }
+}
+
+function reuseOf(cached: FileDescriptor) {
+  return { as: cached.id, sameAs: cached.sameAs ?? sha256Of(cached) ?? cached.etag };
 }

@@ -66,6 +66,8 @@ type Seen = {
   /** Monotonic time of the earliest next check. */
   nextMs: number;
   isChecking: boolean;
+  /** A comparison with other versions may take long, and ends when the directory changes again. */
+  comparing?: AbortController;
   /** Undefined until its contents have been read. */
   inspected: { readonly defect: string | undefined } | undefined;
   /** The earlier commit, while some of its shards have been replaced and others have not. */
@@ -212,7 +214,8 @@ export class Publishing {
     } catch (thrown) {
       const error = toHeadpondError(thrown);
       seen.failure = error.message;
-      if (!signal.aborted) this.#deps.logger.warn("could not check whether a version is published", { path, error });
+      if (!signal.aborted && seen.comparing?.signal.aborted !== true)
+        this.#deps.logger.warn("could not check whether a version is published", { path, error });
     }
     seen.isChecking = false;
   }
@@ -243,9 +246,8 @@ export class Publishing {
     // This also stores the commit's file list.
     const found = await revisions.find(path, "main", signal);
     if (found.commit !== commit) return;
-    await copies.recognize(model, series, signal);
-    // The comparison may have taken long.
-    if (this.#state().seen.get(path) !== seen) return;
+    seen.comparing = new AbortController();
+    await copies.recognize(model, series, AbortSignal.any([signal, seen.comparing.signal]));
     notices.emit({ kind: "published", path, commit });
     await notices.kept;
     await versions.published(series, path, commit, requirementsOf(namesOf(model)));
@@ -264,6 +266,7 @@ export class Publishing {
   #see(path: Path, commit: string): Seen {
     const known = this.#state().seen.get(path);
     if (known?.commit === commit) return known;
+    known?.comparing?.abort();
     const sinceMs = this.#deps.clock.monotonicMs() - (known === undefined ? this.#starts.quietMs(path, commit) : 0);
     const seen = { commit, sinceMs, nextMs: 0, isChecking: false, inspected: undefined, failure: undefined };
     this.#state().seen.set(path, seen);

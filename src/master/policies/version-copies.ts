@@ -1,9 +1,11 @@
 /**
  * Recognizes a version directory that only repeats known contents under other etags, before it is published. Files that
  * were written again then restart no pod, and a copy shares the rejection of its original. A version that cannot be
- * compared counts as new.
+ * compared in a few attempts counts as new.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
+import { toHeadpondError } from "../../base/errors.ts";
 import { type ModelVersion, versionBefore } from "../../base/models/aliases.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
 import type { Path } from "../../base/path.ts";
@@ -33,9 +35,12 @@ type Candidate = { readonly original: ModelVersion; readonly fallback?: ModelVer
 
 /** Of a directory's earlier contents, and of each name's rejections. */
 const latestMax = 4;
+const attemptsMax = 4;
 
 export class VersionCopies {
   readonly #deps: VersionCopiesDependencies;
+  /** By commit. */
+  readonly #failures = new BoundedMap<string, number>({ entriesMax: 10_000 });
 
   constructor(dependencies: VersionCopiesDependencies) {
     this.#deps = dependencies;
@@ -47,10 +52,15 @@ export class VersionCopies {
     const { path, commit } = model;
     // The etags of registries and the Hub are digests already.
     if (path === series || snapshotOf(path) || isTagsDirectory(series, leadership.mountOf(series))) return;
-    for (const { original, fallback } of this.#candidates(path, series)) {
-      const contents = await this.#sharedContents(model, original, signal);
-      if (contents === undefined || (fallback && (await this.#sharedContents(model, fallback, signal)))) continue;
-      logger.info("a version has the same bytes as an earlier one", { path, commit, original: original.path });
+    for (const candidate of this.#candidates(path, series)) {
+      const contents = await this.#copiedContents(model, candidate, signal);
+      if (contents === undefined) continue;
+      signal.throwIfAborted();
+      logger.info("a version has the same bytes as an earlier one", {
+        path,
+        commit,
+        original: candidate.original.path,
+      });
       return revisions.equate(path, commit, contents);
     }
   }
@@ -59,11 +69,14 @@ export class VersionCopies {
     const { versions, aliases } = this.#deps;
     const own = versions.of(series).filter((each) => each.path === path);
     const others = aliases.names.of(series).flatMap((state): Candidate[] => {
-      const { serving, rejected, history } = state;
+      const { serving, next, rejected, history } = state;
       if (serving === undefined) return [];
       const before = versionBefore({ path: pathOf(state), target: serving, history: [...history] });
       return [
-        ...rejected.slice(-latestMax).map((original) => ({ original, fallback: serving })),
+        ...[...rejected.slice(-latestMax), ...(next ? [next.to] : [])].map((original) => ({
+          original,
+          fallback: serving,
+        })),
         ...(before === undefined ? [] : [{ original: serving, fallback: before }]),
       ];
     });
@@ -76,17 +89,31 @@ export class VersionCopies {
     ];
   }
 
-  /** The contents of `other`, if the model has the same bytes. */
-  async #sharedContents(model: Model, other: ModelVersion, signal: AbortSignal): Promise<string | undefined> {
-    const { earlier, comparison, logger } = this.#deps;
-    const { path, commit, contents = earlier.contentsOf(path, commit) } = other;
-    const files = contents === undefined ? undefined : earlier.filesWith(path, contents);
+  /** Throws if the comparison should be tried again. */
+  async #copiedContents(
+    model: Model,
+    { original, fallback }: Candidate,
+    signal: AbortSignal,
+  ): Promise<string | undefined> {
+    const { path, commit } = model;
     try {
-      return files !== undefined && (await comparison.areEqual(model, { path, files }, signal)) ? contents : undefined;
+      const contents = await this.#sharedContents(model, original, signal);
+      return contents && fallback && (await this.#sharedContents(model, fallback, signal)) ? undefined : contents;
     } catch (error) {
       signal.throwIfAborted();
-      logger.info("could not compare a version with an earlier one", { path: model.path, other: path, error });
+      const failures = (this.#failures.get(commit) ?? 0) + 1;
+      this.#failures.set(commit, failures);
+      if (toHeadpondError(error).retryable && failures < attemptsMax) throw error;
+      this.#deps.logger.info("could not compare a version with an earlier one", { path, other: original.path, error });
       return undefined;
     }
+  }
+
+  /** The contents of `other`, if the model has the same bytes. */
+  async #sharedContents(model: Model, other: ModelVersion, signal: AbortSignal): Promise<string | undefined> {
+    const { earlier, comparison } = this.#deps;
+    const { path, commit, contents = earlier.contentsOf(path, commit) } = other;
+    const files = contents === undefined ? undefined : earlier.filesWith(path, contents);
+    return files !== undefined && (await comparison.areEqual(model, { path, files }, signal)) ? contents : undefined;
   }
 }

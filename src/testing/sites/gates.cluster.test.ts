@@ -233,6 +233,11 @@ describe("a rollout with waves", () => {
     const { model, status, follow, shows } = await begin("encrypted", { waves });
     await follow();
     const before = (await status(eu))?.serving?.commit;
+    const cachedIds = async () =>
+      (await eu.master.client.call(methods.revision, { path: model, revision: "prod" })).files.map(
+        ({ file }) => file.id,
+      );
+    const ids = await cachedIds();
     home.put(`${model}/v1/model.safetensors`, safetensors([1000]), { etag: '"another key"' });
     for (const site of [eu, us]) {
       await home.until("the site has the new commit", async () => {
@@ -240,6 +245,7 @@ describe("a rollout with waves", () => {
         return equivalents?.[0] === before;
       });
     }
+    assert.deepEqual(await cachedIds(), ids);
     assert.equal((await shows("complete", "v1,v1,v1")).warning, undefined);
     assert.equal((await status(eu))?.rows[0]?.workloads?.[0]?.state, "available");
   });
