@@ -25,6 +25,8 @@ const EngineCrashes = Type.Object({
   lastMs: TimeMs,
   /** The time of the last by its node's clock, which identifies it. */
   endedMs: TimeMs,
+  /** It has stayed ready since the last. */
+  hasRecovered: Type.Optional(Type.Boolean()),
 });
 export type EngineCrashes = Static<typeof EngineCrashes>;
 
@@ -48,6 +50,10 @@ const Baseline = Type.Object({
   stableOn: Type.Optional(Type.String()),
   /** The creation time of the first pod that has tried the edit. */
   editPodMs: Type.Optional(TimeMs),
+  /** How long its first engine took to become ready on each of the last commits. */
+  startsMs: Type.Optional(Type.Array(Count)),
+  /** Its engines kept crashing on the present commit before any edit. */
+  hasCrashedUnedited: Type.Optional(Type.Boolean()),
 });
 export type Baseline = Static<typeof Baseline>;
 

@@ -13,6 +13,8 @@ const commitsMax = 8;
 const stableDeadlines = 3;
 /** The time within which an edit shows in the pods. */
 const editMs = 30_000;
+/** An engine that became ready later than this after its start had probably been ready before. */
+const startMsMax = 3_600_000;
 
 export type BaselineFacts = {
   readonly commit: string;
@@ -37,36 +39,52 @@ export function nextBaseline(before: Baseline | undefined, facts: BaselineFacts)
     if (next.works !== undefined) next.workedBefore = next.works;
     next.failingBefore = next.failing ?? 0;
     delete next.readyMs;
+    delete next.hasCrashedUnedited;
   }
   if (mostWork([...others.values()].flat())) next.workedBefore ??= true;
 
   if (mostWork(engines)) {
-    const { readyMs = nowMs } = next;
+    const { readyMs = nowMs, startsMs = [] } = next;
+    const startMs = Math.min(...engines.flatMap((each) => (each.state === "ready" ? each.startMs : [])));
+    if (!hasWorked && startMs <= startMsMax) next.startsMs = [...startsMs, startMs].slice(-commitsMax);
+    delete next.hasCrashedUnedited;
     const isStable = next.workedBefore !== true || nowMs - readyMs >= stableDeadlines * deadlineMs;
     const workedOn = [...next.workedOn.filter((each) => each !== commit), commit].slice(-commitsMax);
     return {
       ...next,
       works: true,
-      failing: countOf(engines, "failed"),
+      failing: engines.filter(({ isUnreliable }) => isUnreliable).length,
       workedOn,
       readyMs,
       ...(isStable && { stableOn: commit }),
     };
   }
+  // Where the commit has worked, a single engine may be what a preemption has left: the one on a broken GPU.
+  const looping = engines.filter(({ isLooping }) => isLooping).length;
+  if (
+    next.editedMs === undefined &&
+    looping > Math.max(Number(hasWorked), next.failingBefore ?? 0, countOf(engines, "ready", "starting"))
+  )
+    next.hasCrashedUnedited = true;
   // A new version that is replaced before its verdict says nothing about the workload.
   const isOpen = next.workedBefore === true && next.stableOn !== commit && countOf(engines, "failed") === 0;
   const isFailing = failingOf(engines.filter(({ isRestarting }) => !isRestarting)) > 0;
   return isFailing && !isOpen ? { ...next, works: false } : next;
 }
 
+/** The longest recent start, because a compile cache makes only some of them fast. */
+export function startMsOf(baseline: Baseline | undefined): number {
+  return Math.max(0, ...(baseline?.startsMs ?? []));
+}
+
 /** Why its failures say nothing about the version. */
 export function excuseOf(
-  { workedBefore, editedMs, stableOn }: Baseline,
+  { workedBefore, editedMs, stableOn, hasCrashedUnedited }: Baseline,
   others: BaselineFacts["others"],
 ): string | undefined {
   const control = stableOn === undefined ? [] : (others.get(stableOn) ?? []);
   if (failingOf(control) > countOf(control, "ready")) return "its pods on an earlier version fail too";
-  if (editedMs !== undefined) return "the workload has changed in other ways too";
+  if (editedMs !== undefined && hasCrashedUnedited !== true) return "the workload has changed in other ways too";
   return workedBefore === true ? undefined : "the workload did not run the previous version either";
 }
 

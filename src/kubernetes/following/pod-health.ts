@@ -43,11 +43,32 @@ export function healthOf(pod: V1Pod, { spec }: Owner, nowMs: number): PodHealth 
   return nowMs - timeOf(ready.lastTransitionTime) >= neededMs ? "ready" : "settling";
 }
 
-/** It lacks a node, an image or a Secret. */
+/** It lacks a node, an image or a Secret, or its node's runtime cannot start a container. */
 export function isBlocked(pod: V1Pod): boolean {
   if (conditionOf(pod, "PodScheduled")?.status === "False") return true;
   if (pod.metadata?.deletionTimestamp === undefined && isCutOff(pod)) return true;
-  return containersOf(pod).some(({ state }) => /Image|^CreateContainer/.test(state?.waiting?.reason ?? ""));
+  return containersOf(pod).some(({ state, lastState }) => {
+    const ending = state?.waiting === undefined ? state?.terminated : lastState?.terminated;
+    return /Image|^(Create|Run)Container/.test(state?.waiting?.reason ?? "") || ending?.reason === "StartError";
+  });
+}
+
+/** It existed before `timeMs`, and has yet to run any container. */
+export function hasWaitedSince(pod: V1Pod, timeMs: number): boolean {
+  const hasRun = containersOf(pod).some(({ state, restartCount }) => state?.running ?? restartCount > 0);
+  const hasEnded = pod.status?.containerStatuses?.some(({ state }) => state?.terminated) === true;
+  return !hasRun && !hasEnded && timeOf(pod.metadata?.creationTimestamp) < timeMs;
+}
+
+/** A container has restarted several times, and the pod has not been ready since the last. */
+export function keepsRestarting(pod: V1Pod, lagMs: number): boolean {
+  return (
+    !isReadyNow(pod) &&
+    containersOf(pod).some(
+      ({ ready, restartCount, lastState }) =>
+        !ready && restartCount > 1 && readinessChangedMs(pod) <= timeOf(lastState?.terminated?.finishedAt) + lagMs,
+    )
+  );
 }
 
 /** Its containers were last reported as ready, but it is not: its node is lost, or a readiness gate is closed. */
@@ -74,7 +95,7 @@ export function startedMsOf(pod: V1Pod): number {
   return Math.max(0, ...containersOf(pod).map(({ state }) => timeOf(state?.running?.startedAt)));
 }
 
-export function unreadySinceMs(pod: V1Pod): number {
+export function readinessChangedMs(pod: V1Pod): number {
   return timeOf(conditionOf(pod, "Ready")?.lastTransitionTime);
 }
 

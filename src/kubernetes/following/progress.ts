@@ -19,7 +19,7 @@ import {
 } from "../../base/models/workload-report.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import type { PendingPod } from "../../base/status/pods.ts";
-import { countEngines, excuseOf, isBroken, nextBaseline } from "./baseline.ts";
+import { countEngines, excuseOf, isBroken, nextBaseline, startMsOf } from "./baseline.ts";
 import { countOf, type Engine, type GroupedPod, observeEngines } from "./engines.ts";
 import { isBuiltIn, type Owner } from "./objects.ts";
 import { hasRestarted, hasStarted, healthOf, problemOf, timeOf } from "./pod-health.ts";
@@ -31,6 +31,8 @@ export const deadlineAnnotation = "headpond.dev/progress-deadline-seconds";
 /** Where the controller of 0.10.0 kept its timers (docs/formats/csi.md). */
 export const progressAnnotation = "headpond.dev/progress";
 const deadlineSecondsDefault = 600;
+/** The default deadline is at least this multiple of the time that the workload's engines have needed to start. */
+const startMargin = 1.5;
 const commitDigits = 12;
 /** How long an operator may take to react, e.g. to create pods after it has deleted all. */
 const operatorMs = 30_000;
@@ -125,8 +127,10 @@ function digitsOf(commit: string | undefined): string {
   return commit?.slice(0, commitDigits) ?? "";
 }
 
-function deadlineMsOf(owner: Owner): number {
-  return (deadlineSecondsOf(owner) ?? deadlineSecondsDefault) * 1000;
+/** The API server writes the default into each Deployment, so that value is nobody's choice. */
+function deadlineMsOf(owner: Owner, startMs: number): number {
+  const seconds = deadlineSecondsOf(owner) ?? deadlineSecondsDefault;
+  return Math.max(seconds * 1000, seconds === deadlineSecondsDefault ? startMargin * startMs : 0);
 }
 
 function ownPods({ pods, commit }: Followed): GroupedPod[] {
@@ -171,7 +175,8 @@ function observe(facts: WorkloadFacts, followed: Followed, last: WorkloadProgres
   const hasMoved = last?.commit !== commit;
   const known: WorkloadProgress = last === undefined || hasMoved ? { alias: followed.alias, commit } : last;
   const { crashes: recorded, crash: lastCrash, isStarved: _starved, outdatedSinceMs: _ms, ...before } = known;
-  const shared = { owner, deadlineMs: deadlineMsOf(owner), nowMs, observedMs };
+  const startMs = startMsOf(last?.baseline);
+  const shared = { owner, deadlineMs: deadlineMsOf(owner, startMs), startMs, nowMs, observedMs };
   const { engines, crashes } = observeEngines(
     { ...shared, pods: ownPods(followed), leaving: followed.leaving },
     recorded,
@@ -183,7 +188,7 @@ function observe(facts: WorkloadFacts, followed: Followed, last: WorkloadProgres
   const baseline = nextBaseline(last?.baseline, { ...shared, commit, hasMoved, setup, engines, others, isPaused });
 
   const pods = countPods(facts, followed);
-  const { timers, problem: obstacle, ...stage } = stageOf(facts, followed, before, pods, engines);
+  const { timers, problem: obstacle, ...stage } = stageOf(facts, followed, before, pods, engines, shared.deadlineMs);
   const isFailing = countOf(engines, "troubled", "failed") > 0;
   const crashing = crashOf(facts, followed);
   const crash = crashes.length > 0 ? (lastCrash ?? crashing) : undefined;
@@ -226,6 +231,7 @@ function stageOf(
   before: WorkloadProgress,
   { wantedPods, readyPods, otherPods }: ReturnType<typeof countPods>,
   engines: readonly Engine[],
+  deadlineMs: number,
 ): Stage {
   const { alias, commit, wasAvailable } = before;
   const idle: WorkloadProgress = { alias, commit, ...defined({ wasAvailable }) };
@@ -252,7 +258,6 @@ function stageOf(
   const isServing = countOf(engines, "troubled", "failed") === 0 && readyPods > 0 && otherPods === 0;
   if (wasAvailable === true && isServing) return { timers: idle, state: "available" };
 
-  const deadlineMs = deadlineMsOf(owner);
   const isHeld =
     !isBuiltIn(owner) && otherPods > 0 && readyPods === own && followed.pods.length >= wantedPods && !isReplacing;
   if (!isHeld) return timed(idle, before, engines, deadlineMs, nowMs);
