@@ -175,7 +175,7 @@ test("the abort stays armed after complete and an election, and a retry undoes i
 });
 
 test("after the policy's window, failing engines are only reported", async (t) => {
-  const { publish, report, settled, status } = await start(t, { autoAbort: true, abortWindowMs: 4000 });
+  const { call, publish, report, settled, status } = await start(t, { autoAbort: true, abortWindowMs: 4000 });
   publish();
   await settled();
   await report({ readyPods: 1, wantedPods: 1 });
@@ -183,6 +183,7 @@ test("after the policy's window, failing engines are only reported", async (t) =
   assert.equal((await status()).armedMs, undefined);
   await report(crashed);
   assert.equal(await settled(), "v2 failed workload-failed");
+  await assert.rejects(call(methods.changeRollout, { path, action: "abort" }), /headpond rollback/);
 });
 
 test("a retry undoes an operator's rollback, but never leads back past a newer version", async (t) => {
@@ -199,6 +200,20 @@ test("a retry undoes an operator's rollback, but never leads back past a newer v
   publish();
   await settled();
   await assert.rejects(call(methods.changeRollout, { path, action: "retry" }), /serves the newer v3/);
+});
+
+test("a retry means the name's own rejection, although another name has rejected a version since", async (t) => {
+  const { call, publish, settled, status } = await start(t);
+  publish();
+  await settled();
+  for (const action of ["abort", "pause"] as const) await call(methods.changeRollout, { path, action });
+  publish();
+  await settled();
+  await call(methods.setAlias, { path: `${model}@staging`, target: `${model}/v3` });
+  await call(methods.setAlias, { path: `${model}@staging`, target: `${model}/v1`, rollback: true });
+  for (const action of ["resume", "retry"] as const) await call(methods.changeRollout, { path, action });
+  assert.equal(await settled(), "v2 progressing workloads");
+  assert.partialDeepStrictEqual((await status()).rejected, [{ path: `${model}/v3` }]);
 });
 
 test("a paused, preempted or broken workload delays no later version, and a paused one fails no publish", async (t) => {

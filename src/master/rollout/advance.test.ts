@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { noEngines } from "../../base/models/engine-counts.ts";
 import type { Path } from "../../base/path.ts";
 import { advance, type Facts } from "./advance.ts";
-import { choose } from "./commands.ts";
+import { choose, promote } from "./commands.ts";
 import type { Plan } from "./plan.ts";
 import type { SiteProgress } from "./site-progress.ts";
 import { emptyName, type Gates, isRestored, type NameState, ofPolicy, switched } from "./state.ts";
@@ -67,6 +67,19 @@ test("a wave's time counts only while its site reports that it serves the versio
   assert.equal(causeAt(40, { ageMs: 13_000 }), "sites", "an old report proves nothing");
   assert.equal(causeAt(60, { state: "silent" }), "sites");
   assert.deepEqual([causeAt(70, {}), causeAt(73, {}), causeAt(74, {})], ["sites", "sites", undefined]);
+});
+
+test("a promotion takes a version past a wave whose workload is paused, unless an engine is in doubt", () => {
+  const causes = (engines = noEngines) => {
+    const workloads = [{ workload: "w", state: "paused", wantedPods: 2, readyPods: 0, engines } as const];
+    const gates = { waves: [{ sites: ["eu"], pauseMs: 0 }] };
+    const paused = { ...facts, plan: planWith({ gates, sites: ["eu"], atSites: () => [siteWith({ workloads })] }) };
+    const { state, wait } = advance(first, paused);
+    const promoted = promote(state, false, { by: "admin", nowMs: 2, epoch: undefined });
+    return [wait?.cause, advance(promoted, paused).wait?.cause];
+  };
+  assert.deepEqual(causes(), ["workload-paused", undefined]);
+  assert.deepEqual(causes({ ...noEngines, starting: 1 }), ["workload-paused", "workload-paused"]);
 });
 
 test("a rollout of 0.9.0 takes its waves from the policy once, and keeps its approvals", () => {

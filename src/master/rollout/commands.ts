@@ -311,7 +311,7 @@ function requireRollout(state: NameState): PolicyNext {
   throw noRollout(state);
 }
 
-export function noRollout(state: NameState): HeadpondError {
+export function noRollout(state: NameState, remedy = "see `headpond rollout status`"): HeadpondError {
   const found = state.finishing === undefined ? "no policy is rolling out a version" : "no wave is left in the rollout";
-  return new HeadpondError("not-found", `${found} of ${labelOf(state)}: see \`headpond rollout status\``);
+  return new HeadpondError("not-found", `${found} of ${labelOf(state)}: ${remedy}`);
 }

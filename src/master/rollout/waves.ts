@@ -73,7 +73,11 @@ function judgeWave(
   // A site that reads on demand is no longer awaited once it has switched, but its pods are.
   const own = released.filter(({ site }) => wave.sites.includes(site));
   const judgement = judge(evidenceOf(witnesses(released)), next.peak);
-  const atWorkloads = workloadWait(subject, holding(released, own, judgement), judgement);
+  const found = workloadWait(subject, holding(released, own, judgement), judgement);
+  // Like one without replicas, a paused workload will not try the version, so an operator may vouch for it.
+  const isOnlyPaused =
+    found?.cause === "workload-paused" && judgement.engines.failed + judgement.engines.starting === 0;
+  const atWorkloads = isOnlyPaused && isApproved(next, wave) ? undefined : found;
   const atSites = siteWait(subject, open, next.gates?.waitForSitesMs);
   const wait = atWorkloads?.isBad === true ? atWorkloads : (atSites ?? atWorkloads);
   if (wait !== undefined) {

@@ -18,6 +18,7 @@ import type { VersionDirectories } from "../models/version-directories.ts";
 import { type AliasStore, absent } from "../policies/alias-store.ts";
 import type { Rollouts } from "../policies/make-rollouts.ts";
 import { abort, accept, noRollout, type Operator, pause, promote, resume, retry } from "../rollout/commands.ts";
+import { isNewer } from "../rollout/holds.ts";
 import type { NameLoads } from "../rollout/name-loads.ts";
 import { isUsable, stepOf } from "../rollout/names.ts";
 import { planOf } from "../rollout/plan.ts";
@@ -118,7 +119,8 @@ export class RolloutService {
       const version = expectedVersion(waitsOf(now), request);
       if (action === "promote") return promote(now, full, operator);
       if (action === "abort") {
-        if (version === undefined) throw noRollout(now);
+        if (version === undefined)
+          throw noRollout(now, "see `headpond rollout status`, or leave the served version with `headpond rollback`");
         return abort(
           now,
           {
@@ -137,10 +139,12 @@ export class RolloutService {
     return {};
   }
 
-  /** Without `wanted`, the version that was rejected last. */
+  /** Without `wanted`, the last version that this name has rejected and not passed, or else the model's last. */
   async #retry(name: Name, wanted: string | undefined, loads: NameLoads, operator: Operator): Promise<void> {
     const { aliases } = this.#deps;
-    const rejection = rejectedBy(aliases.names.of(name.series)).findLast((each) => isCalled(each, wanted));
+    const { serving, rejected } = aliases.names.get(name);
+    const own = rejected.filter((each) => serving === undefined || !isNewer(serving, each, name.series));
+    const rejection = [...rejectedBy(aliases.names.of(name.series)), ...own].findLast((each) => isCalled(each, wanted));
     if (rejection === undefined) {
       const what = wanted === undefined ? "no version" : `no version ${wanted}`;
       throw new HeadpondError(
