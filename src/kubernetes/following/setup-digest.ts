@@ -11,8 +11,17 @@ export function setupDigest(spec: unknown): string {
 }
 
 function leavesOf(value: unknown, at: string): string[] {
-  if (typeof value !== "object") return [`${at}=${JSON.stringify(value)}`];
+  if (typeof value !== "object") return [`${at}=${JSON.stringify(quantityOf(value, at) ?? value)}`];
   return Object.entries(value ?? {}).flatMap(([key, each]) =>
     ignoredKeys.test(key) ? [] : leavesOf(each, `${at}/${key}`),
   );
+}
+
+/** An operator's webhook may respell a quantity at any write, e.g. 1 as "1", or 0.5 as "500m". */
+function quantityOf(value: unknown, at: string): number | undefined {
+  if (!/\/(?:limits|requests)\/|\/sizeLimit$/.test(at)) return undefined;
+  const [, digits, prefix = "", binary] = /^([\d.]+(?:e\d+)?)(?:([mkKMGTPE])(i)?)?$/.exec(String(value)) ?? [];
+  if (digits === undefined) return undefined;
+  const power = prefix === "m" ? -1 : ["", "K", "M", "G", "T", "P", "E"].indexOf(prefix.toUpperCase());
+  return Number((Number(digits) * (binary === undefined ? 1000 : 1024) ** power).toPrecision(15));
 }
