@@ -93,8 +93,15 @@ export function isBroken({ workedBefore, workedOn }: Baseline, commit: string): 
   return workedBefore === false && !workedOn.includes(commit);
 }
 
-export function countEngines(engines: readonly Engine[], baseline: Baseline, isExcused: boolean): EngineCounts {
+export function countEngines(
+  engines: readonly Engine[],
+  baseline: Baseline,
+  commit: string,
+  isExcused: boolean,
+): EngineCounts {
   const counts = { ...noEngines, ready: countOf(engines, "ready"), pending: countOf(engines, "pending", "blocked") };
+  // The starts of a broken workload are no trial, and must not dilute the later failures of the others.
+  if (isBroken(baseline, commit)) return { ...counts, excused: countOf(engines, "starting") + failingOf(engines) };
   if (isExcused) return { ...counts, starting: countOf(engines, "starting"), excused: failingOf(engines) };
   const failed = countOf(engines, "failed");
   // As many failed on the previous version, e.g. on a broken GPU.

@@ -195,7 +195,7 @@ function observe(facts: WorkloadFacts, followed: Followed, last: WorkloadProgres
   const found = obstacle ?? (isFailing ? (crashing ?? crash) : undefined) ?? firstProblem(facts, followed);
   const problem = found ?? (stage.state === "failed" ? noProgress : undefined);
   const excuse = isFailing ? excuseOf(baseline, others) : undefined;
-  const counts = countEngines(engines, baseline, excuse !== undefined);
+  const counts = countEngines(engines, baseline, commit, excuse !== undefined);
   const lacksNodes = (countOf(engines, "blocked") > 0 || isRefused(owner)) && counts.starting === 0;
   const isStarved = lacksNodes
     ? (last?.isStarved ?? timers.hasFailed ?? timers.wasAvailable) === true
