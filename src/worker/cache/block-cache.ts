@@ -304,8 +304,8 @@ export class BlockCache {
   }
 
   /** Call when the use of exported files may have changed. Retries the deferred frees of those no longer in use. */
-  freeAgain(): void {
-    this.#space.noteExports();
+  freeAgain(ids?: readonly FileVersionId[]): void {
+    this.#space.noteExports(ids?.flatMap((id) => this.get(id) ?? []));
     this.#frees.retry();
   }
 

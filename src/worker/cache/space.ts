@@ -141,12 +141,12 @@ export class CacheSpace {
     this.#releaseTimer ??= this.#deps.clock.timer(0, () => this.#releaseSurplus());
   }
 
-  /** Call when exports may have been leased, opened or closed. They do not report which. */
-  noteExports(): void {
+  /** Call when exports may have been leased, opened or closed. */
+  noteExports(files: Iterable<CachedFile> = this.#reservations.keys()): void {
     const exports = this.#deps.exports();
-    for (const file of this.#reservations.keys()) {
+    for (const file of files) {
       const isHeld = exports?.isHeld(file.id) === true;
-      if (isHeld || (this.#order.isInUse(file) && !isUsed(file))) this.#order.noteChange(file);
+      if (isHeld || (this.#order.isInUse(file) && !isUsed(file))) this.noteChange(file);
     }
   }
 

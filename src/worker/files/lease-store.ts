@@ -71,7 +71,9 @@ type Dependencies = { readonly clock: Clock; readonly logger: Logger };
 export class LeaseStore {
   readonly totals: LeaseTotals = { acquired: 0, released: 0, expired: 0, revoked: 0 };
   /** Called after a lease was added or has ended. */
-  onChange: () => void = () => {};
+  onChange: (files: readonly FileVersionId[]) => void = () => {};
+  /** The files of the leases that have begun or ended since `onChange`. */
+  readonly #touched: FileVersionId[] = [];
   /** Called when a holder gives up its key, which may have no lease yet. */
   onRelease: (key: string) => void = () => {};
   readonly #deps: Dependencies;
@@ -341,11 +343,12 @@ export class LeaseStore {
     if (!this.#folders.has(cacheDirectory)) return;
     addTo(this.#directories, directory, step);
     for (const [, id] of tree.files) addTo(this.#files, id, step);
+    for (const [, id] of tree.files) this.#touched.push(id);
   }
 
   #changed(): void {
     this.#scheduleExpiry();
-    this.onChange();
+    this.onChange(this.#touched.splice(0));
   }
 
   #remainingMs({ id, kind, createdMs, durationMs }: Lease): number {

@@ -89,10 +89,10 @@ export class ModelFiles implements CacheExports {
     const reconciler = new Reconciler({ ...dependencies, leases, ...listener });
     this.#reconciler = reconciler;
     this.#requests = new LeaseRequests({ ...dependencies, reconciler, leases, catalogue: () => this.#catalogue });
-    leases.onChange = () => {
+    leases.onChange = (files) => {
       for (const [id, { lease }] of this.#lost) if (!leases.has(lease)) this.#lost.delete(id);
       this.#onShown();
-      dependencies.cache.freeAgain();
+      dependencies.cache.freeAgain(files);
     };
   }
 
@@ -196,9 +196,10 @@ export class ModelFiles implements CacheExports {
 
   problems(): readonly string[] {
     const { trees } = this.#reconciler.state;
-    const unwanted = [...trees.values()].flatMap(({ record, use, isUnwanted }) => {
+    const waiting = [...trees.values()].filter(({ isUnwanted }) => isUnwanted);
+    const unwanted = waiting.map(({ record, use }) => {
       const why = use === "open" ? "a program has its files open" : "its files are linked from elsewhere";
-      return isUnwanted ? `${record.root}: to be freed, but ${why}` : [];
+      return `${record.root}: to be freed, but ${why}`;
     });
     for (const { descriptor } of this.#linkedElsewhere.values())
       if (!isLeftover(descriptor)) unwanted.push(`${descriptor.path}: to be freed, but it is linked from elsewhere`);
