@@ -298,7 +298,10 @@ for (const mount of ["/models", "/m"]) {
       put("2026-12-22");
       await blocked("2026-12-22", /do not say whether 2026-12-22 is newer than v7/);
       await publish("8");
-      put("V08");
+      // The master's time pauses while this process is stalled, so it can lag behind the store's.
+      const modifiedMs = (await prod())?.history[0]?.timeMs ?? assert.fail();
+      for (const [name, content] of Object.entries(model))
+        test.memory.put(`acme/chat/V08/${name}`, Buffer.from(content), { modifiedMs });
       await blocked("V08", /do not say whether V08 is newer than 8/);
       await setAlias("2026-12-22");
       await publish("2026-12-23");
