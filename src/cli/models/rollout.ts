@@ -56,9 +56,7 @@ export function addRollout({ program, signal }: Commands): void {
         throw new HeadpondError("not-found", `${versionLabel(path)} has no rollout: see \`headpond alias ls\``);
       }
       context.output.result(rollouts, () => showRollouts(context, rollouts));
-      const judged = waits
-        ? rollouts.filter((each) => word !== undefined || running.has(each.path) || each.next !== undefined)
-        : [];
+      const judged = waits ? rollouts.filter((each) => word !== undefined || running.has(each.path)) : [];
       if (judged.some(needsOperator)) return partlyDone;
       for (const laggard of judged.flatMap(describeLaggards)) context.output.note(`warning: ${laggard}`);
       return 0;
