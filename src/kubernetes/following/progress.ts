@@ -188,7 +188,11 @@ function observe(facts: WorkloadFacts, followed: Followed, last: WorkloadProgres
   const baseline = nextBaseline(last?.baseline, { ...shared, commit, hasMoved, setup, engines, others, isPaused });
 
   const pods = countPods(facts, followed);
-  const { timers, problem: obstacle, ...stage } = stageOf(facts, followed, before, pods, engines, shared.deadlineMs);
+  const {
+    timers,
+    problem: obstacle,
+    ...stage
+  } = stageOf(facts, followed, before, pods, { engines, crashes }, shared.deadlineMs);
   const isFailing = countOf(engines, "troubled", "failed") > 0;
   const crashing = crashOf(facts, followed);
   const crash = crashes.length > 0 ? (lastCrash ?? crashing) : undefined;
@@ -230,9 +234,10 @@ function stageOf(
   followed: Followed,
   before: WorkloadProgress,
   { wantedPods, readyPods, otherPods }: ReturnType<typeof countPods>,
-  engines: readonly Engine[],
+  observed: ReturnType<typeof observeEngines>,
   deadlineMs: number,
 ): Stage {
+  const { engines } = observed;
   const { alias, commit, wasAvailable } = before;
   const idle: WorkloadProgress = { alias, commit, ...defined({ wasAvailable }) };
   const own = followed.pods.length - otherPods;
@@ -260,7 +265,7 @@ function stageOf(
 
   const isHeld =
     !isBuiltIn(owner) && otherPods > 0 && readyPods === own && followed.pods.length >= wantedPods && !isReplacing;
-  if (!isHeld) return timed(idle, before, engines, deadlineMs, nowMs);
+  if (!isHeld) return timed(idle, before, observed, deadlineMs, nowMs);
   const { heldSinceMs = nowMs } = before;
   // The deadline starts again when the operator goes on.
   const timers = { ...idle, heldSinceMs };
@@ -278,7 +283,7 @@ function stageOf(
 function timed(
   idle: WorkloadProgress,
   before: WorkloadProgress,
-  engines: readonly Engine[],
+  { engines, crashes }: ReturnType<typeof observeEngines>,
   deadlineMs: number,
   nowMs: number,
 ): Stage {
@@ -297,8 +302,9 @@ function timed(
     readyPods: Math.max(ready, readyPods),
     startedEngines: Math.max(started, startedEngines),
   };
-  // An engine's own deadline may end later.
-  const isOverdue = nowMs - sinceMs >= (open > 0 ? 2 * deadlineMs + operatorMs : deadlineMs);
+  // An engine's own deadline may end later, also while its operator recreates it after a crash.
+  const isOverdue =
+    nowMs - sinceMs >= (open > 0 || crashes.length > failed + ready ? 2 * deadlineMs + operatorMs : deadlineMs);
   const hasFailed = isOverdue || failed > ready + open || (before.hasFailed === true && !hasAdvanced);
   return hasFailed ? { timers: { ...timers, hasFailed }, state: "failed" } : { timers, state: "progressing" };
 }
