@@ -34,7 +34,7 @@ export const driveMutations: readonly DriveMutation[] = [
   },
   {
     name: "the exports of a failed drive stay in service",
-    edits: [edit("worker/cache/block-cache", "this.#exports?.noteFailed(directory);", "")],
+    edits: [edit("worker/cache/drive-lifecycle", "exports()?.noteFailed(directory);", "")],
     faults: "^drive dies",
     symptom: /the start of \w+ (has failed|has made no progress|does not end)/,
   },

@@ -38,14 +38,14 @@ test("an upload is assembled once, even if the caller's permissions are refreshe
     completed: new BoundedMap({ entriesMax: 10 }),
   } as unknown as MultipartParts;
   const named = xmlElement("Part", xmlText("PartNumber", 1), xmlText("ETag", part.md5));
-  const stream = async function* (): AsyncGenerator<Uint8Array> {
+  const borrowedStream = async function* (): AsyncGenerator<Uint8Array> {
     yield Buffer.from(xmlDocument("CompleteMultipartUpload", named));
   };
   const complete = async (): Promise<string> => {
     let answer = "";
     const response = { headSent: false, bytes: (_status: number, bytes: Buffer) => (answer = String(bytes)) };
     const each: UploadRequest = {
-      request: { method: "POST", headers: {}, stream } as unknown as HttpRequest,
+      request: { method: "POST", headers: {}, borrowedStream } as unknown as HttpRequest,
       response: response as unknown as HttpResponse,
       checked: { caller: { name: "x", mayWrite: true }, payload: "UNSIGNED-PAYLOAD" },
       bucket: "b",
