@@ -48,6 +48,8 @@ const Baseline = Type.Object({
   readyMs: Type.Optional(TimeMs),
   /** The last commit that it has run for long. */
   stableOn: Type.Optional(Type.String()),
+  /** The previous commit, unless it had failed on that. It may have had no pod there. */
+  cameFrom: Type.Optional(Type.String()),
   /** The creation time of the first pod that has tried the edit. */
   editPodMs: Type.Optional(TimeMs),
   /** How long its first engine took to become ready on each of the last commits. */

@@ -19,6 +19,8 @@ const startMsMax = 3_600_000;
 export type BaselineFacts = {
   readonly commit: string;
   readonly hasMoved: boolean;
+  /** The commit of the previous pass. */
+  readonly lastCommit: string | undefined;
   /** A digest of everything else that makes up its pods. */
   readonly setup: string;
   readonly engines: readonly Engine[];
@@ -35,7 +37,10 @@ export function nextBaseline(before: Baseline | undefined, facts: BaselineFacts)
   const hasWorked = next.workedOn.includes(commit);
   if (hasMoved) {
     // A return puts the failure down to the version that it leaves.
-    if (hasWorked && next.workedBefore === true) next.works = true;
+    const isReturn = hasWorked || next.cameFrom === commit;
+    if (next.works === true && facts.lastCommit !== undefined) next.cameFrom = facts.lastCommit;
+    else delete next.cameFrom;
+    if (isReturn && next.workedBefore === true) next.works = true;
     if (next.works !== undefined) next.workedBefore = next.works;
     next.failingBefore = next.failing ?? 0;
     delete next.readyMs;

@@ -185,7 +185,16 @@ function observe(facts: WorkloadFacts, followed: Followed, last: WorkloadProgres
   for (const [other, pods] of Map.groupBy(followed.pods, (each) => digitsOf(each.commit)))
     if (other !== commit) others.set(other, observeEngines({ ...shared, pods, leaving: [] }).engines);
   const isPaused = owner.spec.paused === true || isRefused(owner);
-  const baseline = nextBaseline(last?.baseline, { ...shared, commit, hasMoved, setup, engines, others, isPaused });
+  const baseline = nextBaseline(last?.baseline, {
+    ...shared,
+    commit,
+    hasMoved,
+    lastCommit: last?.commit,
+    setup,
+    engines,
+    others,
+    isPaused,
+  });
 
   const pods = countPods(facts, followed);
   const {

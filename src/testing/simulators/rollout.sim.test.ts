@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { simulateRollouts } from "./rollout-simulator.ts";
 
 test("a few histories keep the rules of rollouts, reject no good version and catch the bad ones", () => {
-  for (const seed of [101, 102, 103, 104, 221, 240, 614, 1486]) {
+  for (const seed of [101, 102, 103, 104, 221, 240, 614, 1486, 3999]) {
     const { violation } = simulateRollouts(seed);
     assert.equal(violation, undefined, `${violation}\nreplay: npm run soak -- rollouts --seeds 1 --seed ${seed}`);
   }
