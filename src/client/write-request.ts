@@ -106,7 +106,10 @@ export class WriteSource {
     return this.#readCount === 0 || this.#body instanceof Uint8Array || typeof this.#body === "function";
   }
 
-  /** For one upload that may read `file` instead of `chunks`. */
+  /**
+   * For one upload that may read `file` instead of `chunks`.
+   * @internal
+   */
   counting(file: LocalUpload): LocalUpload {
     const onProgress = (position: number): void => {
       if (position === 0) this.#readCount++;

@@ -134,8 +134,8 @@ const verdictBugs: typeof bugs = [
   [
     "a broken workload counts against the version",
     `${following}/baseline`,
-    "return workedBefore === true",
-    "return true",
+    "next.workedBefore = next.works",
+    "next.workedBefore = true",
     rejectsGood,
     24,
   ],
