@@ -133,7 +133,7 @@ test("a worker that is killed while it links shows a whole model or none, and so
       await sleep(afterMs);
       await cluster.restartWorker(0);
       if (existsSync(name)) assert.deepEqual(digestsBelow(name), right);
-      assert.deepEqual(readdirSync(join(root, ".new")), []);
+      assert.deepEqual(existsSync(join(root, ".new")) ? readdirSync(join(root, ".new")) : [], []);
       await named(name, await loaded(cluster, "/models/acme/many"));
       assert.deepEqual(digestsBelow(name), right);
       assert.equal((await cluster.run("free", "/models/acme/many")).code, 0);
