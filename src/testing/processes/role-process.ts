@@ -152,9 +152,9 @@ export async function startConfiguredRole(
 
 /*
  * Port ranges for servers that are about to start. They lie below the ephemeral range, so a restarted server finds its
- * port free, and a client that retries meanwhile cannot connect to itself.
+ * port free, and a client that retries meanwhile cannot connect to itself. `fetch` refuses port 10080.
  */
-const singlePorts = { first: 10_000, end: 20_000, step: 1 };
+const singlePorts = { first: 10_100, end: 20_000, step: 1 };
 const portBlocks = { first: 20_000, end: 32_000, step: 100 };
 const reserved = new Set<number>();
 
