@@ -34,14 +34,24 @@ export function isImpliedPattern(pattern: string): boolean {
   return besideOnnx.includes(pattern);
 }
 
-/** A normalized selection as command-line options. Equal selections have equal texts. */
-export function describeSelection({ include = [], exclude = [], weights }: FileSelection): string {
+/** The values of `--weights`, `--include` and `--exclude` that give a normalized selection. */
+export function selectionOptions({ include = [], exclude = [], weights }: FileSelection): {
+  readonly weights: string | undefined;
+  readonly include: readonly string[];
+  readonly exclude: readonly string[];
+} {
   const isOnnx = weights === "auto" && besideOnnx.every((pattern) => exclude.includes(pattern));
-  const excluded = isOnnx ? exclude.filter((pattern) => !besideOnnx.includes(pattern)) : exclude;
+  if (!isOnnx) return { weights, include, exclude };
+  return { weights: "onnx", include, exclude: exclude.filter((pattern) => !besideOnnx.includes(pattern)) };
+}
+
+/** A normalized selection as command-line options. Equal selections have equal texts. */
+export function describeSelection(selection: FileSelection): string {
+  const { weights, include, exclude } = selectionOptions(selection);
   return [
-    ...(weights === undefined ? [] : [`--weights ${isOnnx ? "onnx" : weights}`]),
+    ...(weights === undefined ? [] : [`--weights ${weights}`]),
     ...include.map((pattern) => `--include '${pattern}'`),
-    ...excluded.map((pattern) => `--exclude '${pattern}'`),
+    ...exclude.map((pattern) => `--exclude '${pattern}'`),
   ].join(" ");
 }
 

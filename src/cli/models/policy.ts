@@ -23,10 +23,9 @@ import { type NamedPattern, selectionOfNames } from "../../client/models/name-pa
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelPattern } from "../core/hub-path.ts";
-import { selectionOfFlags, withSelectionFlags } from "../core/selection-flags.ts";
+import { collectPatterns, selectionOfFlags, withSelectionFlags } from "../core/selection-flags.ts";
 import { parseCount } from "../fs/list.ts";
-
-type Flags = Readonly<Record<string, unknown>>;
+import { type Flags, patchedFlags } from "./policy-patch.ts";
 
 const stepsShownMax = 50;
 
@@ -42,12 +41,14 @@ export function addPolicy({ program, signal }: Commands): void {
   const set = leaf(
     group,
     "set",
-    "Create or replace a policy",
+    "Create, replace or change a policy",
     "headpond policy set chat --match 'acme/*' --to region:2 --keep 2 --alias prod",
     { details: "The policy loads each newly published version of the matching models, and can move an alias to it." },
   )
     .argument("<name>", "Name of the policy")
-    .requiredOption("--match <pattern...>", "Models to match, e.g. acme/chat, acme/*, hf://org/name or /models/acme/**")
+    .option("--patch", "Change only the given options of an existing policy, and keep the others")
+    .option("--unset <options>", "With --patch, remove these options, e.g. wave,auto-abort", collectPatterns)
+    .option("--match <pattern...>", "Models to match, e.g. acme/chat, acme/*, hf://org/name or /models/acme/**")
     .option(
       "--to <places>",
       "Workers for the newest version: all, 3, cloud=aws, label:KEY=VALUE or region:2 (two per region)",
@@ -81,7 +82,8 @@ export function addPolicy({ program, signal }: Commands): void {
     .option("--plan", "Print the plan without setting the policy")
     .option("--yes", "Confirm a policy that matches every model or frees data now")
     .run(signal, async (context, flags, name: string) => {
-      const { policy, isEverything } = await policyOf(context, flags);
+      const before = await policyToPatch(context, name, flags, signal);
+      const { policy, isEverything } = await policyOf(context, flags, before);
       const client = context.client();
       const plan = await client.policies.plan({ policy: { name, ...policy } }, { signal });
       if (policy.to !== undefined) {
@@ -106,7 +108,7 @@ export function addPolicy({ program, signal }: Commands): void {
           `policy ${name} was not set, because ${why}: review the plan, then add --yes`,
         );
       }
-      const stored = await client.policies.set(name, policy, { signal });
+      const stored = await client.policies.set(name, policy, { signal, ...defined({ ifVersion: before?.version }) });
       if (policy.selection !== undefined && stored.selection === undefined) {
         context.output.note("the policy loads all files: selections need release 0.3.0 on the masters");
       }
@@ -151,13 +153,28 @@ export function addPolicy({ program, signal }: Commands): void {
     });
 }
 
+/** The stored policy with `--patch`, and nothing if the options describe a whole policy. */
+async function policyToPatch(context: Context, name: string, flags: Flags, signal: AbortSignal): Promise<PolicyStatus | undefined> {
+  if (flags["patch"] !== true) {
+    if (flags["unset"] !== undefined) throw new HeadpondError("invalid", "--unset needs --patch");
+    if (flags["match"] !== undefined) return undefined;
+    throw new HeadpondError("invalid", "required option '--match <pattern...>' not specified: to change an existing policy, add --patch");
+  }
+  const stored = (await context.client().policies.list({ signal })).find((policy) => policy.name === name);
+  if (stored !== undefined) return stored;
+  throw new HeadpondError("not-found", `there is no policy ${name} that you may change: see headpond policy ls, or create it without --patch`);
+}
+
 async function policyOf(
   context: Context,
-  flags: Flags,
+  given: Flags,
+  before: Policy | undefined,
 ): Promise<{ readonly policy: Policy; readonly isEverything: boolean }> {
-  const words = (flags["match"] as readonly string[]).flatMap((word) => word.split(","));
+  const words = ((given["match"] ?? []) as readonly string[]).flatMap((word) => word.split(","));
   const named: NamedPattern[] = [];
   for (const word of words) named.push(await modelPattern(context, word));
+  // A quantization in a given name takes precedence over the stored format.
+  const flags = before === undefined ? given : patchedFlags(before, { ...named[0]?.selection, ...given });
   const patterns = named.map(({ pattern }) => pattern);
   const number = (flag: string): number | undefined =>
     flags[flag] === undefined ? undefined : parseCount(String(flags[flag]), `--${flag}`);
@@ -169,7 +186,7 @@ async function policyOf(
   const priority = number("priority");
   const free = flags["free"] === true ? freeAfterMsDefault : parseDurationMs(String(flags["free"] ?? 0));
   const policy: Policy = {
-    match: [...new Set(patterns.map(({ text }) => text))],
+    match: before !== undefined && words.length === 0 ? before.match : [...new Set(patterns.map(({ text }) => text))],
     ...defined({ to, keep }),
     ...(flags["pin"] === false ? { pin: false } : {}),
     ...(flags["free"] === undefined ? {} : { freeAfterMs: free }),
