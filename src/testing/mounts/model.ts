@@ -1,5 +1,5 @@
 /**
- * The rules of docs/reference/consistency.md, as checks of a history. They hold for every order in which overlapping
+ * The consistency rules of docs/reference/fuse.md, as checks of a history. They hold for every order in which overlapping
  * calls may take effect, so they need no search. A log is only appended to, and each record is unique, which makes a
  * lost one visible for good. Any other path is replaced as a whole, each time with a unique content.
  */
