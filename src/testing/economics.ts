@@ -21,7 +21,7 @@ import { BlockMap } from "../master/workers/block-map.ts";
 const page = new URL("../../docs/reference/egress.md", import.meta.url);
 const machinesPerRegion = 16;
 const store = "aws/us-east-1" as PriceLocation;
-const gigabytes = [70, 140, 400, 1000];
+const gigabytes = [140, 1000];
 /** Large enough for every model in the table. */
 const capacityBytes = 2e12;
 
@@ -85,24 +85,6 @@ function caseTable(): string {
   ].join("\n");
 }
 
-function linkTable(): string {
-  const { regions } = fleets[0] as (typeof fleets)[number];
-  const { links = [] } = planOf(regions, 100e9).egress ?? {};
-  const clouds = new Map<string, { bytes: number; dollars: number }>();
-  for (const { from, to, bytes, dollars } of links) {
-    const [source = "", target = ""] = [from, to].map((location) => location.split("/")[0]);
-    const key = source === target ? `inside ${source}` : `${source} to ${target}`;
-    const sum = clouds.get(key) ?? { bytes: 0, dollars: 0 };
-    clouds.set(key, { bytes: sum.bytes + bytes, dollars: sum.dollars + dollars });
-  }
-  return [
-    "| Links | GB | Cost |",
-    "|---|---|---|",
-    ...[...clouds]
-      .sort(([a], [b]) => (a < b ? -1 : 1))
-      .map(([key, { bytes, dollars }]) => `| ${key} | ${Math.round(bytes / 1e9)} | ${formatDollars(dollars)} |`),
-  ].join("\n");
-}
 
 function priceTable(): string {
   const rows = priceLists.map(({ cloud, page: address, readIn = "", readOn, note, links }) => {
@@ -120,7 +102,7 @@ function priceTable(): string {
 
 /** The page with each table regenerated between its two marker comments. */
 export function withTables(text: string): string {
-  const tables = { prices: priceTable(), case: caseTable(), links: linkTable() };
+  const tables = { prices: priceTable(), case: caseTable() };
   return Object.entries(tables).reduce(
     (page_, [name, table]) =>
       page_.replace(

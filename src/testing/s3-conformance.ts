@@ -1,7 +1,7 @@
 /**
  * Runs a public suite against the S3 gateway: versitygw's own tests, in a small wrapper program
  * (`processes/go/versitygw-suite`). Each runs in its own process, because a failing test may end the others.
- * gateway/s3/testdata/conformance.txt lists those that pass, and docs/reference/s3-api.md says why the others do not.
+ * gateway/s3/testdata/conformance.txt lists those that pass, and docs/internals/interfaces.md explains the others.
  */
 
 import { spawn } from "node:child_process";
