@@ -95,11 +95,47 @@ Only {{ $room }} of {{ $replicas }} masters fit on their nodes with the requests
 {{- end -}}
 {{- end -}}
 
+{{/*
+The access mode that keeps several masters from sharing the journal's claim, if any, as YAML. `isEnforced` is false if
+they may share it anyway: Kubernetes confines ReadWriteOnce to one node only for volumes that it attaches, unlike NFS.
+*/}}
+{{- define "headpond.journalClaimLimit" -}}
+{{- $name := ((.Values.journal).zookeeper).existingClaim -}}
+{{- if and $name (gt (int .Values.masters.replicas) 1) -}}
+{{- with (lookup "v1" "PersistentVolumeClaim" .Release.Namespace $name).spec -}}
+{{- $modes := .accessModes -}}
+{{- $driver := "" -}}
+{{- if .volumeName -}}
+{{- with (lookup "v1" "PersistentVolume" "" .volumeName).spec -}}
+{{- $modes = .accessModes -}}
+{{- $driver = (.csi).driver -}}
+{{- end -}}
+{{- else if .storageClassName -}}
+{{- $driver = (lookup "storage.k8s.io/v1" "StorageClass" "" .storageClassName).provisioner -}}
+{{- end -}}
+{{- $isAttached := false -}}
+{{- range (lookup "storage.k8s.io/v1" "CSIDriver" "" "").items -}}
+{{- $isAttached = or $isAttached (and (eq .metadata.name ($driver | default "")) .spec.attachRequired) -}}
+{{- end -}}
+{{- if has "ReadWriteOncePod" .accessModes -}}
+{ mode: ReadWriteOncePod, isEnforced: true }
+{{- else if not (has "ReadWriteMany" $modes) -}}
+{{- $isOneEach := and (eq $.Values.masters.antiAffinity "required") (not $.Values.masters.affinity) -}}
+{{- dict "mode" (join " and " $modes) "isEnforced" (and $isAttached $isOneEach (not (has "ReadOnlyMany" $modes))) | toYaml -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{- define "headpond.storageProblem" -}}
 {{- if include "headpond.usesZooKeeper" . -}}
 {{- with ((.Values.journal).zookeeper).existingClaim -}}
 {{- if not (or $.Values.extraObjects (lookup "v1" "PersistentVolumeClaim" $.Release.Namespace .)) -}}
 The claim {{ . }} (journal.zookeeper.existingClaim) does not exist in the namespace {{ $.Release.Namespace }}.
+{{- end -}}
+{{- $limit := include "headpond.journalClaimLimit" $ | fromYaml -}}
+{{- if $limit.isEnforced -}}
+The claim {{ . }} (journal.zookeeper.existingClaim) is {{ $limit.mode }}, so only one of {{ $.Values.masters.replicas }} masters could mount it. Use a ReadWriteMany claim, or a bucket in journal.zookeeper.store.
 {{- end -}}
 {{- end -}}
 {{- else -}}
@@ -143,6 +179,11 @@ The namespace {{ .Release.Namespace }} enforces Pod Security {{ $level }}, which
 
 {{ $.Values.masters.replicas }} masters share {{ $system }} {{ ternary "node" "nodes" (eq (int $system) 1) }}, so the loss of one node can stop them. For production, give each its own, and set
 masters.antiAffinity=required.
+{{- end -}}
+{{- with and $.Release.IsInstall (include "headpond.journalClaimLimit" $ | fromYaml).mode }}
+
+The journal's claim is {{ . }}, so it may work only while all masters are on one node. For production, use a
+ReadWriteMany claim or a bucket.
 {{- end -}}
 {{- if not $hasGpuNode }}
 
