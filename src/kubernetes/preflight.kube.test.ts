@@ -19,11 +19,21 @@ function objectsByPath(claim: object): Record<string, object> {
     resources: Object.entries(kinds).map(([kind, name]) => ({ kind, name, namespaced: kind.endsWith("Claim") })),
   });
   const node = { metadata: {}, status: { allocatable: { cpu: "64", memory: "256Gi" } } };
-  const volume = (...accessModes: string[]) => ({ kind: "PersistentVolume", spec: { accessModes, csi: { driver: "disk" } } });
+  const volume = (...accessModes: string[]) => ({
+    kind: "PersistentVolume",
+    spec: { accessModes, csi: { driver: "disk" } },
+  });
   const driver = (name: string, attachRequired: boolean) => ({ metadata: { name }, spec: { attachRequired } });
   return {
     "/version": { major: "1", minor: "34", gitVersion: "v1.34.0" },
-    "/api/v1": resources({ Node: "nodes", Namespace: "namespaces", PersistentVolume: "persistentvolumes", PersistentVolumeClaim: "persistentvolumeclaims" }),
+    "/api": { kind: "APIVersions", versions: ["v1"] },
+    "/apis": { kind: "APIGroupList", groups: [] },
+    "/api/v1": resources({
+      Node: "nodes",
+      Namespace: "namespaces",
+      PersistentVolume: "persistentvolumes",
+      PersistentVolumeClaim: "persistentvolumeclaims",
+    }),
     "/api/v1/nodes": { kind: "NodeList", items: [node, node, node] },
     "/api/v1/namespaces/ml/persistentvolumeclaims/journal": { kind: "PersistentVolumeClaim", spec: claim },
     "/api/v1/persistentvolumes/single": volume("ReadWriteOnce"),
@@ -57,7 +67,7 @@ test("a journal's claim is refused only if the masters cannot share it", { skip:
     const journal = { type: "zookeeper", zookeeper: { servers: ["z:2181"], existingClaim: "journal" } };
     const input = JSON.stringify({ image: { repository: "registry.example/headpond" }, journal, masters });
     const args = ["install", "headpond", chart, "-n", "ml", "-f", "-", "--dry-run=server", api];
-    return run(join(toolsDirectory, "bin/helm"), args, { input, env: { HOME: directory, HELM_DRIVER: "memory" } });
+    return run(join(toolsDirectory, "bin/helm"), args, { input, env: { HOME: directory } });
   };
 
   const apart = { antiAffinity: "required" };

@@ -85,7 +85,6 @@ function caseTable(): string {
   ].join("\n");
 }
 
-
 function priceTable(): string {
   const rows = priceLists.map(({ cloud, page: address, readIn = "", readOn, note, links }) => {
     const least = Math.min(...links.map((it) => it.dollarsPerGb));

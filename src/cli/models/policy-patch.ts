@@ -15,7 +15,9 @@ export function patchedFlags(stored: Policy, { pin, ...others }: Flags): Flags {
   // A placement includes its count, so that `--to all` replaces `--to 3`.
   if (given["to"] !== undefined) kept["replicas"] = undefined;
   for (const option of (given["unset"] ?? []) as readonly string[]) {
-    const flag = option.replace(/^(--)?(no-(?=pin))?/, "").replace(/-(.)/g, (_, letter) => letter.toUpperCase());
+    const flag = option
+      .replace(/^(--)?(no-(?=pin))?/, "")
+      .replace(/-(.)/g, (_, letter: string) => letter.toUpperCase());
     if (!Object.hasOwn(kept, flag) || /^(--)?pin$/.test(option))
       throw new HeadpondError("invalid", `cannot unset ${option}: name an option of the policy, e.g. wave or no-pin`);
     if (given[flag] !== undefined) throw new HeadpondError("invalid", `${option} is both set and unset: choose one`);

@@ -154,15 +154,26 @@ export function addPolicy({ program, signal }: Commands): void {
 }
 
 /** The stored policy with `--patch`, and nothing if the options describe a whole policy. */
-async function policyToPatch(context: Context, name: string, flags: Flags, signal: AbortSignal): Promise<PolicyStatus | undefined> {
+async function policyToPatch(
+  context: Context,
+  name: string,
+  flags: Flags,
+  signal: AbortSignal,
+): Promise<PolicyStatus | undefined> {
   if (flags["patch"] !== true) {
     if (flags["unset"] !== undefined) throw new HeadpondError("invalid", "--unset needs --patch");
     if (flags["match"] !== undefined) return undefined;
-    throw new HeadpondError("invalid", "required option '--match <pattern...>' not specified: to change an existing policy, add --patch");
+    throw new HeadpondError(
+      "invalid",
+      "required option '--match <pattern...>' not specified: to change an existing policy, add --patch",
+    );
   }
   const stored = (await context.client().policies.list({ signal })).find((policy) => policy.name === name);
   if (stored !== undefined) return stored;
-  throw new HeadpondError("not-found", `there is no policy ${name} that you may change: see headpond policy ls, or create it without --patch`);
+  throw new HeadpondError(
+    "not-found",
+    `there is no policy ${name} that you may change: see headpond policy ls, or create it without --patch`,
+  );
 }
 
 async function policyOf(
