@@ -22,6 +22,7 @@ import { following } from "./following.ts";
 import { fullCache } from "./full-cache.ts";
 import { fuse } from "./fuse.ts";
 import { hub } from "./hub.ts";
+import { image } from "./image.ts";
 import { journalPeers } from "./journal-peers.ts";
 import { journals } from "./journals.ts";
 import type { Benchmark, BenchmarkContext, BenchmarkSize, Result } from "./lib/benchmark.ts";
@@ -59,6 +60,7 @@ import { writeBack } from "./write-back.ts";
 const benchmarks: readonly Benchmark[] = [
   start,
   warmRun,
+  image,
   failover,
   failoverWaits,
   slowMaster,

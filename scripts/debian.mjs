@@ -54,6 +54,7 @@ const programs = [
   { package: "fio", program: "fio", purpose: "verified writes to a FUSE mount", gates: ["system"] },
   { package: cargoPackage(), program: "cargo", purpose: "builds fsx and pjdfstest", gates: ["release"] },
   { package: "libacl1-dev", program: "/usr/include/sys/acl.h", purpose: "a library of pjdfstest", gates: ["release"] },
+  { package: "skopeo", program: "skopeo", purpose: "the peer of the image benchmark", gates: ["bench"] },
   { package: "iperf3", program: "iperf3", purpose: "the limit of the bulk read benchmark", gates: ["bench"] },
   { package: "chromium", program: "chromium", purpose: "the console in a browser", gates: ["browser"] },
   { package: "prometheus", program: "promtool", purpose: "alert rules and dashboards", gates: ["system"] },

@@ -19,31 +19,28 @@ async function assertLoads(client: HeadpondClient): Promise<void> {
   assert.ok((await read(client, `${path}/model.bin`)).equals(weights));
 }
 
-/** Answers the next `count` requests for the whole of a large blob. */
+/** Answers the next `count` requests for the range of a large blob that begins at `position`. */
 function onDownload(
   registry: FakeRegistry,
   count: number,
   respond: (bytes: Buffer, response: ServerResponse) => unknown,
+  position = MiB,
 ): { left: number } {
   const faults = { left: count };
-  registry.intercept = ({ server, url, headers }, response) => {
-    const bytes = registry.contents.get(url.pathname.slice("/v2/".length)) ?? new Uint8Array();
-    if (
-      server !== "storage" ||
-      bytes.length < MiB ||
-      headers.range !== `bytes=0-${bytes.length - 1}` ||
-      faults.left === 0
-    )
-      return false;
+  registry.intercept = ({ server, url, headers: { range = "" } }, response) => {
+    if (server !== "storage" || !range.startsWith(`bytes=${position}-`) || faults.left === 0) return false;
+    const blob = registry.contents.get(url.pathname.slice("/v2/".length)) ?? assert.fail();
+    const bytes = Buffer.from(blob.subarray(position, Number(range.split("-")[1]) + 1));
+    const headers = { "content-length": bytes.length, "content-range": `${range.replace("=", " ")}/${blob.length}` };
     faults.left--;
-    respond(Buffer.from(bytes), response.writeHead(200, { "content-length": bytes.length }));
+    respond(bytes, response.writeHead(206, headers));
     return true;
   };
   return faults;
 }
 
 function flipBit(bytes: Buffer, response: ServerResponse): void {
-  bytes.writeUInt8(bytes.readUInt8(MiB) ^ 1, MiB);
+  bytes.writeUInt8(bytes.readUInt8(1000) ^ 1, 1000);
   response.end(bytes);
 }
 
@@ -97,24 +94,26 @@ test("with verifyTar=false, a file of a plain tar costs only its own bytes", asy
   await assertLoads(client);
 });
 
-test("a broken download resumes after its token has expired, and callers see its progress", async (context) => {
+test("a broken range holds up no other, resumes alone after its token has expired, and callers see its progress", async (context) => {
   const { registry, cluster, mount } = await start(context);
   const bytes = pushImage(registry, name, [model]);
   let breakOff = (): void => {};
-  onDownload(registry, 1, (blob, response) => {
-    response.write(blob.subarray(0, 9 * MiB));
+  const sendHalf = (range: Buffer, response: ServerResponse): void => {
+    response.write(range.subarray(0, MiB / 2));
     breakOff = () => response.destroy();
-  });
+  };
+  onDownload(registry, 1, sendHalf, 9 * MiB);
   assert.match((await mount()).warning ?? "", /indexing 1 layer/);
+  await cluster.until("all other ranges are sent", () => registry.blobBytes === bytes - MiB);
   const onWait = ({ message }: Error): void => {
-    if (!/: 9(\.0+)? MiB of 17/.test(message)) return;
+    if (!/: 9\.50? MiB of 17/.test(message)) return;
     registry.expire();
     breakOff();
   };
   await using client = connect({ masters: cluster.masters, onWait });
   for await (const _ of client.sync(path, { recursive: true }));
   await assertLoads(client);
-  assert.equal(registry.blobBytes, bytes - 9 * MiB);
+  assert.equal(registry.blobBytes, bytes - MiB / 2);
 });
 
 test("another worker takes over a layer whose owner has stopped", async (context) => {
@@ -167,7 +166,35 @@ test("a plain tar is read whole if the registry ignores ranges", async (context)
   pushImage(registry, name, [model], "none");
   await mount();
   await assertLoads(client);
-  assert.equal(registry.gets("storage").length, 2);
+  assert.equal(registry.gets("storage").length, 3, "the leader and the worker each try one range");
+});
+
+test("a download continues if the registry begins to ignore ranges", async (context) => {
+  const { registry, client, mount } = await start(context);
+  pushImage(registry, name, [model]);
+  registry.intercept = () => {
+    registry.ignoresRanges = registry.gets("storage").length > 1;
+    return false;
+  };
+  await mount();
+  await assertLoads(client);
+});
+
+test("the ranges of a layer keep to the mount's concurrency limit", async (context) => {
+  const { registry, client, mount } = await start(context);
+  pushImage(registry, name, [model]);
+  const open = { now: 0, most: 0 };
+  registry.intercept = ({ server }, response) => {
+    if (server !== "storage") return false;
+    open.most = Math.max(open.most, ++open.now);
+    const end = response.end.bind(response);
+    const endLater = (body: Uint8Array) => setTimeout(() => end(body) && open.now--, 30);
+    Object.assign(response, { end: endLater });
+    return false;
+  };
+  await mount({ originRequests: "3", originRate: "1GB/s" });
+  await assertLoads(client);
+  assert.ok(open.most <= 3, `${open.most} requests at once`);
 });
 
 test("a ModelKit shows its model's directory, and a compressed file its content", async (context) => {

@@ -58,6 +58,8 @@ export type WorkerLimits = {
   readonly warmBlocksMax: number;
   /** Extra blocks that readers have received but a slow disk has not yet written. Allocated on demand. */
   readonly surgeBlocksMax: number;
+  /** For the ranges of layers that arrive ahead of their turn. Allocated on demand. */
+  readonly layerBufferBytes: number;
   /** Blocks lent to sockets for zero-copy sends at once; their buffers are unavailable for fills. */
   readonly lentBlocksMax: number;
   /** Number and size of pooled send buffers. A stream that gets none allocates 64 KiB. */
@@ -112,6 +114,7 @@ export const workerLimits: WorkerLimits = {
   http: { stallTimeoutMs: 60_000, idleTimeoutMs: 330_000 },
   warmBlocksMax: 6,
   surgeBlocksMax: 128,
+  layerBufferBytes: 256 * 1024 * 1024,
   lentBlocksMax: 12,
   piecesMax: 48,
   pieceBytes: 1024 * 1024,

@@ -32,6 +32,7 @@ const memoryShares = {
   writeBehind: 1 / 16,
   reserve: 1 / 16,
   fuseReadWindow: 1 / 16,
+  layers: 1 / 32,
   responses: 1 / 32,
   encoding: 1 / 64,
   /** Each of the three kinds of write. */
@@ -79,6 +80,7 @@ export function scaledLimits({
   | "cache"
   | "encoding"
   | "piecesMax"
+  | "layerBufferBytes"
   | "fetcher"
   | "claims"
   | "peerConnectionsMax"
@@ -133,6 +135,7 @@ export function scaledLimits({
       ...encoding,
       blocksMax: fitting(memoryShares.encoding, 3.2 * blockBytes, 1, scaled(encoding.blocksMax, 2, 64)),
     },
+    layerBufferBytes: Math.min(workerLimits.layerBufferBytes, memoryBytes * memoryShares.layers),
     piecesMax: fitting(memoryShares.responses, pieceBytes, 8, piecesMax),
     fetcher: {
       ...fetcher,

@@ -62,10 +62,12 @@ export class BlobReads {
     this.#inOrderUntilMs = clock.monotonicMs() + inOrderMs;
   }
 
-  readBlob(blob: StoredBlob, read: BlobRead): Promise<void> {
+  async readBlob(blob: StoredBlob, read: BlobRead): Promise<void> {
     const name = blobName(blob);
+    const takesWhole = read.isSequential || read.length === blob.sizeBytes;
+    if (!takesWhole && this.#deps.clock.monotonicMs() < this.#inOrderUntilMs) throw new RangesIgnored(name);
     return this.#deps.client.readBlob(name, { ...read, etag: blob.sha256 }, (lengthBytes) => {
-      if (read.isSequential || read.length === blob.sizeBytes) return lengthBytes ?? blob.sizeBytes;
+      if (takesWhole) return lengthBytes ?? blob.sizeBytes;
       throw new RangesIgnored(name);
     });
   }

@@ -12,6 +12,7 @@ import { cpuTimes } from "../../io/system/cpu-times.ts";
 import type { FileRange, OriginProbeReply } from "../../rpc/bench-schemas.ts";
 import type { Allowances } from "../egress/allowances.ts";
 import type { EgressMeter } from "../egress/meter.ts";
+import { admitRead } from "../egress/read-admission.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
 import type { OriginShares } from "../origin/shares.ts";
 import type { UnderStores } from "../origin/under-stores.ts";
@@ -93,35 +94,27 @@ function* split(parts: readonly Piece[], connections: number): Generator<Piece> 
 }
 
 async function readPiece(
-  { stores, origins, allowances, egress }: OriginProbeDependencies,
+  deps: OriginProbeDependencies,
   piece: Piece,
   signal: AbortSignal,
   onBytes: (bytes: number) => void,
 ): Promise<void> {
   signal.throwIfAborted();
   const { file, position, length } = piece;
-  const movement = { file, from: stores.locationOf(file.mountId), store: true, read: piece };
+  const { stores, origins } = deps;
   const share = origins.of(file.mountId);
   const store = await stores.get(file.mountId);
-  const leaveBudget = await allowances.enter({ ...movement, bytes: length, priority, signal });
-  try {
-    share.want();
-    await share.slots.run({ priority, signal }, async () => {
-      const endEgress = await egress.begin({ ...movement, bytes: length });
-      const { limitRate, ...budget } = share.budget(priority, signal);
-      const onChunk = ({ length: bytes }: Uint8Array): Promise<void> | undefined => {
-        egress.moved({ ...movement, bytes });
-        onBytes(bytes);
-        return limitRate(bytes);
-      };
-      const onUnused = (bytes: number): void => egress.moved({ ...movement, bytes });
-      try {
-        await store.read(file.key, { position, length, etag: file.etag, signal, budget, onChunk, onUnused });
-      } finally {
-        endEgress();
-      }
-    });
-  } finally {
-    leaveBudget?.();
-  }
+  const from = stores.locationOf(file.mountId);
+  using admission = await admitRead(deps, { file, from, store: true, bytes: () => length, priority, signal });
+  share.want();
+  await share.slots.run({ priority, signal }, async () => {
+    const { limitRate, ...budget } = share.budget(priority, signal);
+    const onChunk = ({ length: bytes }: Uint8Array): Promise<void> | undefined => {
+      admission.moved(bytes);
+      onBytes(bytes);
+      return limitRate(bytes);
+    };
+    const onUnused = (bytes: number): void => admission.moved(bytes);
+    await store.read(file.key, { position, length, etag: file.etag, signal, budget, onChunk, onUnused });
+  });
 }

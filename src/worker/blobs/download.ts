@@ -1,15 +1,12 @@
-/** Downloads a whole blob in order, within the egress budgets and the origin rate limit, and resumes it after failures. */
+/**
+ * Downloads a whole blob in order from parallel ranges, because the stores behind registries limit each connection. A
+ * range that breaks is resumed alone. If the registry ignores ranges, one request reads the rest.
+ */
 
-import { HeadpondError, throwIfCancelled, toHeadpondError } from "../../base/errors.ts";
-import type { MountId } from "../../base/ids.ts";
-import { ProgressDeadline } from "../../base/progress-deadline.ts";
+import { HeadpondError, isHeadpondError, throwIfCancelled, toHeadpondError } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
-import type { Clock } from "../../io/clock.ts";
 import type { BlobRequest } from "../../rpc/blob-owners.ts";
-import { type EgressDependencies } from "../origin/reader.ts";
-import { type OriginShares } from "../origin/shares.ts";
-import { type UnderStores } from "../origin/under-stores.ts";
-import { readerPriority } from "../slots.ts";
+import { type RangeDependencies, readStoredRange } from "./stored-range.ts";
 
 /** See `BlobWait`. */
 export type DownloadProgress = { receivedBytes: number; position: number; problem: string | undefined };
@@ -21,96 +18,151 @@ export type Download = (
   signal: AbortSignal,
 ) => Promise<void>;
 
-type Dependencies = EgressDependencies & {
-  readonly stores: Pick<UnderStores, "get" | "locationOf">;
-  readonly origins: Pick<OriginShares, "of">;
-  readonly clock: Clock;
-  readonly onBytes: (mountId: MountId, bytes: number) => void;
+const rangesMax = 32;
+const rangeBytesMin = MiB;
+const rangeBytesMax = 8 * MiB;
+/** Each chunk is hashed in one turn of the event loop. */
+const chunkBytesMax = MiB;
+
+/** The bytes of a worker's range buffers that are not in use. Each download may have one buffer beyond them. */
+type Memory = { freeBytes: number };
+
+type Range = {
+  readonly buffer: Buffer;
+  readonly length: number;
+  filled: number;
+  problem?: string | undefined;
+  failure?: HeadpondError;
+  /** Never rejects. */
+  ended: Promise<void>;
 };
 
-/** Announced to the budgets and the meter at a time. */
-const stepBytes = 16 * MiB;
-
-export function downloader(deps: Dependencies): Download {
-  const { clock, stores, origins, allowances, egress } = deps;
-  return async (file, progress, onChunk, signal) => {
-    const { mountId, blob } = file;
-    const priority = () => readerPriority;
-    const deadline = new ProgressDeadline(clock.monotonicMs());
-    const read = {};
-    let step = new DisposableStack();
-    let admittedTo = 0;
-    let position = 0;
-    const admit = async (): Promise<void> => {
-      if (position < admittedTo || position === blob.sizeBytes) return;
-      step.dispose();
-      step = new DisposableStack();
-      const movement = {
-        file,
-        from: stores.locationOf(mountId),
-        bytes: Math.min(stepBytes, blob.sizeBytes - position),
-        read,
-      };
-      const leave = await allowances.enter({ ...movement, priority, signal });
-      step.defer(() => leave?.());
-      step.defer(await egress.begin({ ...movement, store: true }));
-      admittedTo = position + movement.bytes;
-    };
-    const count = (bytes: number): void => {
-      progress.receivedBytes += bytes;
-      progress.problem = undefined;
-      deps.onBytes(mountId, bytes);
-      egress.moved({ file, from: stores.locationOf(mountId), store: true, bytes, read });
-    };
-    const readRest = async (): Promise<void> => {
-      const store = await stores.get(mountId);
-      if (store.readBlob === undefined) throw new HeadpondError("invalid", `${store.uri} has no blobs`);
-      const share = origins.of(mountId);
-      const budget = share.budget(priority, signal);
-      const take = async (chunk: Uint8Array): Promise<void> => {
-        count(chunk.length);
-        position += chunk.length;
-        progress.position = position;
-        await onChunk(chunk);
-        await budget.limitRate(chunk.length);
-        await admit();
-        deadline.progressed(clock.monotonicMs());
-      };
-      // A failed read may end while its last chunk is still in use.
-      let taking = Promise.resolve();
-      await admit();
-      share.want();
-      try {
-        await store.readBlob(blob, {
-          position,
-          length: blob.sizeBytes - position,
-          isSequential: true,
-          signal,
-          budget,
-          onUnused: count,
-          onChunk: (chunk) => (taking = take(chunk)),
-        });
-      } finally {
-        await taking;
-      }
+export function downloader(deps: RangeDependencies, bufferBytes: number): Download {
+  const memory = { freeBytes: bufferBytes };
+  return async (request, progress, onChunk, signal) => {
+    const deliver = (chunk: Uint8Array): Promise<void> => {
+      progress.position += chunk.length;
+      return onChunk(chunk);
     };
     progress.position = 0;
     try {
-      while (position < blob.sizeBytes) {
-        await readRest().catch(async (thrown: unknown) => {
-          throwIfCancelled(signal);
-          const error = toHeadpondError(thrown);
-          // A new mount may not have reached this worker yet, and a changed one closes its store.
-          const retryable =
-            error.retryable || error.code === "cancelled" || (error.code === "no-mount" && file.index !== undefined);
-          const pauseMs = deadline.retryAfterMs({ retryable }, clock.monotonicMs());
-          if (pauseMs === undefined) throw error;
-          progress.problem = error.message;
-          await clock.sleep(pauseMs, signal);
-        });
-      }
-    } finally {
-      step.dispose();
+      await using window = new RangeWindow({ deps, memory, request, progress, signal });
+      return await window.deliverAll(deliver);
+    } catch (error) {
+      if (!isHeadpondError(error, "unsupported")) throw error;
     }
+    await readStoredRange(deps, request, {
+      position: progress.position,
+      end: request.blob.sizeBytes,
+      isSequential: true,
+      signal,
+      onChunk: deliver,
+      onRetry: (problem) => (progress.problem = problem),
+      onReceived: (bytes) => {
+        progress.receivedBytes += bytes;
+        progress.problem = undefined;
+      },
+    });
   };
+}
+
+type WindowParts = {
+  readonly deps: RangeDependencies;
+  readonly memory: Memory;
+  readonly request: BlobRequest;
+  readonly progress: DownloadProgress;
+  readonly signal: AbortSignal;
+};
+
+/** The ranges of one download that have been requested and not yet delivered. */
+class RangeWindow implements AsyncDisposable {
+  readonly #parts: WindowParts;
+  readonly #rangeBytes: number;
+  readonly #ranges: Range[] = [];
+  readonly #stop = new AbortController();
+  #spare: Buffer | undefined;
+  #requestedTo = 0;
+  /** Until then there is one request, because each ignored range starts a whole download. */
+  #hasAnswer = false;
+  #wake = (): void => {};
+
+  constructor(parts: WindowParts) {
+    this.#parts = parts;
+    const evenBytes = Math.ceil(parts.request.blob.sizeBytes / rangesMax);
+    this.#rangeBytes = Math.min(rangeBytesMax, Math.max(rangeBytesMin, evenBytes));
+  }
+
+  async deliverAll(deliver: (chunk: Uint8Array) => Promise<void>): Promise<void> {
+    const { memory, progress, signal } = this.#parts;
+    for (let delivered = 0; ; ) {
+      throwIfCancelled(signal);
+      this.#extend();
+      const [first] = this.#ranges;
+      progress.problem = first?.problem;
+      if (first === undefined) return;
+      if (delivered < first.filled) {
+        const chunk = first.buffer.subarray(delivered, Math.min(first.filled, delivered + chunkBytesMax));
+        delivered += chunk.length;
+        await deliver(chunk);
+      } else if (delivered === first.length) {
+        await first.ended;
+        this.#spare = this.#ranges.shift()?.buffer;
+        memory.freeBytes += this.#rangeBytes;
+        delivered = 0;
+      } else if (first.failure !== undefined) throw first.failure;
+      else await new Promise<void>((resolve) => (this.#wake = resolve));
+    }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#stop.abort();
+    await Promise.all(this.#ranges.map(({ ended }) => ended));
+    this.#parts.memory.freeBytes += this.#ranges.length * this.#rangeBytes;
+  }
+
+  #extend(): void {
+    const { deps, memory, request } = this.#parts;
+    const mayReadAhead = (): boolean =>
+      this.#hasAnswer &&
+      this.#ranges.length < rangesMax &&
+      memory.freeBytes >= this.#rangeBytes &&
+      deps.origins.of(request.mountId).takesLayerRead;
+    while (this.#requestedTo < request.blob.sizeBytes && (this.#ranges.length === 0 || mayReadAhead())) this.#begin();
+  }
+
+  #begin(): void {
+    const { deps, memory, request, progress, signal } = this.#parts;
+    const position = this.#requestedTo;
+    const length = Math.min(this.#rangeBytes, request.blob.sizeBytes - position);
+    const range: Range = {
+      buffer: this.#spare ?? Buffer.allocUnsafeSlow(length),
+      length,
+      filled: 0,
+      ended: Promise.resolve(),
+    };
+    this.#spare = undefined;
+    this.#requestedTo += length;
+    this.#ranges.push(range);
+    memory.freeBytes -= this.#rangeBytes;
+    const noteChange = (problem?: string): void => {
+      range.problem = problem;
+      if (range === this.#ranges[0]) this.#wake();
+    };
+    range.ended = readStoredRange(deps, request, {
+      position,
+      end: position + length,
+      isSequential: false,
+      signal: AbortSignal.any([signal, this.#stop.signal]),
+      onReceived: (bytes) => (progress.receivedBytes += bytes),
+      onRetry: noteChange,
+      onChunk: (chunk) => {
+        range.buffer.set(chunk, range.filled);
+        range.filled += chunk.length;
+        this.#hasAnswer = true;
+        noteChange();
+      },
+    })
+      .catch((error: unknown) => void (range.failure = toHeadpondError(error)))
+      .finally(() => this.#wake());
+  }
 }

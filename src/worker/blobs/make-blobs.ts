@@ -21,11 +21,14 @@ export function makeBlobs(
   const owned = new OwnedBlobs({
     clock,
     scratch: cache.scratch,
-    download: downloader({
-      ...origin,
-      clock,
-      onBytes: (mountId, bytes) => metrics.layerBytes(bytes, stores.path(mountId)),
-    }),
+    download: downloader(
+      {
+        ...origin,
+        clock,
+        onBytes: (mountId, bytes) => metrics.layerBytes(bytes, stores.path(mountId)),
+      },
+      context.limits.layerBufferBytes,
+    ),
     onPassEnded: ({ mountId, blob }, error) => {
       const mount = stores.path(mountId);
       metrics.layerPass(mount, error?.code ?? "ok");

@@ -19,8 +19,10 @@ import type { CachedFile } from "../cache/cached-file.ts";
 import { commitTogether, type SmallContent } from "../cache/packed-files.ts";
 import type { Allowances } from "../egress/allowances.ts";
 import type { EgressMeter } from "../egress/meter.ts";
+import { admitRead, ReadAdmission } from "../egress/read-admission.ts";
 import type { OriginShares } from "../origin/shares.ts";
 import type { Members } from "../peers/members.ts";
+import { loadPriority } from "../slots.ts";
 import type { CrossRegionSources } from "./cross-region-sources.ts";
 import type { GroupRequest } from "./peer-client.ts";
 
@@ -43,7 +45,7 @@ export type GroupFetchDependencies = {
   ) => Promise<ReadonlyMap<FileVersionId, readonly WorkerId[]> | undefined>;
   readonly outside: Pick<CrossRegionSources, "isCheap" | "readerOf">;
   readonly egress: Pick<EgressMeter, "begin" | "moved">;
-  readonly allowances: Pick<Allowances, "concerns">;
+  readonly allowances: Pick<Allowances, "concerns" | "enter">;
   readonly placeOf: (mountId: MountId) => PriceLocation;
   readonly comesAlone: (file: CachedFile) => boolean;
   readonly onBlock: (source: "origin" | "peer" | "region", file: CachedFile) => void;
@@ -196,17 +198,14 @@ export class GroupFetch {
     const isBudgeted = files.some(({ descriptor }) => allowances.concerns(descriptor, placeOf(mountId)));
     // Rate-limited or budgeted files are requested individually, in priority order.
     if (store.readWhole === undefined || share.isLimited || isBudgeted) return;
-    const endCount = await this.#beginCount(files, placeOf(mountId), true);
+    using _admission = await this.#admit(files, placeOf(mountId), true);
     const late = new AbortController();
     const timer = origin.clock.timer(store.traits.silenceMsMax ?? origin.limits.stallTimeoutMs, () =>
       late.abort(new HeadpondError("timeout", `${store.uri} returned none of ${files.length} files`)),
     );
     const end = AbortSignal.any([signal, late.signal]);
     const wanted = files.map(({ descriptor: { key, sizeBytes, etag } }) => ({ key, sizeBytes, etag }));
-    const read = await untilAborted(store.readWhole(wanted, end), end).finally(() => {
-      timer.clear();
-      endCount();
-    });
+    const read = await untilAborted(store.readWhole(wanted, end), end).finally(() => timer.clear());
     const found: SmallContent<CachedFile>[] = [];
     for (const [at, file] of files.entries()) {
       const bytes = read[at];
@@ -218,7 +217,7 @@ export class GroupFetch {
   }
 
   async #fromPeer(worker: WorkerId, files: readonly CachedFile[], heldOnly: boolean): Promise<void> {
-    const { members, peers, signal, egress } = this.#deps;
+    const { members, peers, signal } = this.#deps;
     const address = members.address(worker);
     const domain = members.domainOf(worker);
     if (address === undefined || domain === undefined) return;
@@ -226,13 +225,9 @@ export class GroupFetch {
     const { allowances } = this.#deps;
     if (isElsewhere && files.some(({ descriptor }) => allowances.concerns(descriptor, domain))) return;
     const waiting = isElsewhere ? { waiting: [members.domain] } : {};
-    const [{ descriptor }] = files as readonly [CachedFile];
-    // In the rare group that spans several models, the first is charged for all.
-    const onBytes = (bytes: number): void =>
-      egress.moved({ file: descriptor, from: domain, store: false, bytes, read: files });
-    const request = { address, worker, files, heldOnly, ...waiting, ...(isElsewhere ? { onBytes } : {}) };
-    const endCount = isElsewhere ? await this.#beginCount(files, domain, false) : undefined;
-    const answers = await peers.readGroup(request, signal).finally(endCount);
+    using admission = isElsewhere ? await this.#admit(files, domain, false) : undefined;
+    const counting = admission && { onBytes: (bytes: number) => admission.moved(bytes) };
+    const answers = await peers.readGroup({ address, worker, files, heldOnly, ...waiting, ...counting }, signal);
     // Corrupt files are fetched again individually, which also logs the sender.
     await this.#keep(
       answers.filter(({ bytes, checksum }) => equalBytes(xxh64(bytes), checksum)),
@@ -240,11 +235,12 @@ export class GroupFetch {
     );
   }
 
-  /** Waits until the transfer of the files is allowed. Returns the function to call when the read has ended. */
-  #beginCount(files: readonly CachedFile[], from: PriceLocation, store: boolean): Promise<() => void> {
+  /** In the rare group that spans several models, the first is charged for all. */
+  #admit(files: readonly CachedFile[], from: PriceLocation, store: boolean): Promise<ReadAdmission> {
+    const { signal } = this.#deps;
     const [{ descriptor: file }] = files as readonly [CachedFile];
     const bytes = files.reduce((sum, { descriptor }) => sum + descriptor.sizeBytes, 0);
-    return this.#deps.egress.begin({ file, from, store, bytes, read: files });
+    return admitRead(this.#deps, { file, from, store, bytes: () => bytes, priority: () => loadPriority(0), signal });
   }
 
   /** Stores the files, each separately if there are no packs. Files that the disk refuses stay missing. */

@@ -7,12 +7,13 @@ import type { WorkerId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import { encodingHeader } from "../../rpc/worker-service.ts";
+import { type EgressDependencies } from "../egress/read-admission.ts";
 import { type EncodedRead, type EncodedReads, UnusableBase } from "../encoding/encoded-reads.ts";
 import type { Fill } from "../fill/fill.ts";
 import type { FillCapacity, FillResources } from "../fill/resources.ts";
 import { type OnBlock, type ReceiveOptions, Run } from "../fill/run.ts";
 import { type ManifestChecks } from "../origin/differing-blocks.ts";
-import { beginEgress, type EgressDependencies, enterBudget } from "../origin/reader.ts";
+import { admissionOf, announce } from "../origin/reader.ts";
 import type { PeerBandwidth } from "../peers/bandwidth.ts";
 import type { Members } from "../peers/members.ts";
 import type { ThroughputMonitor } from "../peers/throughput-monitor.ts";
@@ -101,22 +102,24 @@ export class PeerReader {
       const counted = stored.then(() => events.onPeerBlock(resources.fill, worker, elsewhere?.domain));
       onBlock(resources, counted);
     };
-    const leaveBudget = elsewhere && (await enterBudget(this.#deps, first, elsewhere.domain, elsewhere.budgetSignal));
+    using admission =
+      elsewhere &&
+      admissionOf(this.#deps, first, { from: elsewhere.domain, store: false, signal: elsewhere.budgetSignal });
+    if (admission !== undefined) await admission.reserve();
     // A peer that may itself be waiting for the blocks is given no resources until its head arrives.
     const mayWait = source.claimant !== undefined || elsewhere !== undefined || blocks.length > 1;
     if (!mayWait) await begin(new Run(blocks, onVerified));
     first.keepLastByteMissing();
     await this.#request(fills, address, source, encoded, async (response) => {
       const run = new Run(blocks.slice(0, response.blockCount), onVerified);
-      const endEgress = elsewhere && (await beginEgress(this.#deps, first, elsewhere.domain, false));
+      if (admission !== undefined) await announce(admission, first);
       try {
         await begin(run);
         await this.#receive(run, response, worker, encoded);
       } finally {
         run.end();
-        endEgress?.();
       }
-    }).finally(leaveBudget);
+    });
   }
 
   async #receive(run: Run, blocks: BlockResponse, worker: WorkerId, encoded: EncodedRead | undefined): Promise<void> {

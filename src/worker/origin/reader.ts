@@ -8,8 +8,7 @@ import type { PriceLocation } from "../../base/egress/prices.ts";
 import type { MountId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
-import type { Allowances } from "../egress/allowances.ts";
-import type { EgressMeter } from "../egress/meter.ts";
+import { type EgressDependencies, ReadAdmission } from "../egress/read-admission.ts";
 import type { Fill } from "../fill/fill.ts";
 import type { FillResources } from "../fill/resources.ts";
 import { type OnBlock, Run } from "../fill/run.ts";
@@ -18,11 +17,6 @@ import { AlternatePaths } from "./alternate-paths.ts";
 import { changedContent, type OriginDependencies, readOrigin, type StallPolicy, silentAttemptsMax } from "./source.ts";
 import { SlotYielded, StalledFiles } from "./stalled-files.ts";
 import { StragglerReads } from "./straggler-reads.ts";
-
-export type EgressDependencies = {
-  readonly egress: Pick<EgressMeter, "begin" | "moved">;
-  readonly allowances: Pick<Allowances, "enter">;
-};
 
 export type OriginReaderDependencies = EgressDependencies & {
   readonly origin: OriginDependencies;
@@ -95,8 +89,8 @@ export class OriginReader {
     const { mountId } = run.file.descriptor;
     // By mount: an under store that hangs keeps its own slots only.
     const share = origin.shares.of(mountId);
-    const budget = new LinkBudget((from) => enterBudget(this.#deps, run, from, signal));
-    const admit = (relay?: PriceLocation): Promise<void> => budget.use(relay ?? placeOf(mountId));
+    using admission = admissionOf(this.#deps, run, { from: placeOf(mountId), store: true, signal });
+    const admit = (relay?: PriceLocation): Promise<void> => admission.reserve(relay);
     try {
       await admit();
     } catch (error) {
@@ -104,23 +98,19 @@ export class OriginReader {
       const store = await origin.underStore(mountId).catch(() => undefined);
       if (signal.aborted || store?.readBlocks === undefined) throw error;
     }
-    let endEgress: (() => void) | undefined;
     try {
       share.want();
       await run.begin(share.slots);
       if (run.file.isStale) throw changedContent(run);
-      endEgress = await beginEgress(this.#deps, run, placeOf(mountId), true);
+      await announce(admission, run);
       await readOrigin(run, origin, { admit, ...this.#stallPolicy(run) }, signal);
       return true;
     } catch (error) {
       // An attempt that was aborted or never began says nothing about the store.
-      if (endEgress !== undefined) this.#stalled.failed(run, signal.aborted ? undefined : error);
+      if (admission.isAnnounced) this.#stalled.failed(run, signal.aborted ? undefined : error);
       if (!(error instanceof SlotYielded)) throw error;
       run.giveUp();
       return false;
-    } finally {
-      endEgress?.();
-      budget.end();
     }
   }
 
@@ -137,62 +127,26 @@ export class OriginReader {
   }
 }
 
-/** The reservation of one read, which moves with it between an under store and its relays. */
-class LinkBudget {
-  readonly #enter: (from: PriceLocation) => Promise<() => void> | undefined;
-  #link: { readonly from: PriceLocation; readonly leave: (() => void) | undefined } | undefined;
-  #hasEnded = false;
-
-  constructor(enter: (from: PriceLocation) => Promise<() => void> | undefined) {
-    this.#enter = enter;
-  }
-
-  async use(from: PriceLocation): Promise<void> {
-    if (this.#link?.from === from) return;
-    this.#leave();
-    const leave = await this.#enter(from);
-    // An attempt that was abandoned may have entered meanwhile.
-    this.#leave();
-    this.#link = { from, leave };
-    if (this.#hasEnded) this.#leave();
-  }
-
-  end(): void {
-    this.#hasEnded = true;
-    this.#leave();
-  }
-
-  #leave(): void {
-    this.#link?.leave?.();
-    this.#link = undefined;
-  }
-}
-
-/** Undefined, or a function to call when the read ends. Rejects when an egress budget forbids the read. */
-export function enterBudget(
-  { allowances }: EgressDependencies,
+export function admissionOf(
+  dependencies: EgressDependencies,
   run: Fill | Run,
-  from: PriceLocation,
-  signal: AbortSignal,
-): Promise<() => void> | undefined {
-  const { file, filledBytes, length } = run;
+  { from, store, signal }: { readonly from: PriceLocation; readonly store: boolean; readonly signal: AbortSignal },
+): ReadAdmission {
+  const bytes = (): number => run.length - run.filledBytes;
   const priority = (): Priority => run.priority;
-  return allowances.enter({ file: file.descriptor, from, bytes: length - filledBytes, read: run, priority, signal });
+  return new ReadAdmission(dependencies, {
+    file: run.file.descriptor,
+    from,
+    store,
+    bytes,
+    read: run,
+    priority,
+    signal,
+  });
 }
 
-/** Announces the rest of the transfer to the egress meter. Resolves with a function to call when the read ends. */
-export async function beginEgress(
-  { egress }: EgressDependencies,
-  run: Fill | Run,
-  from: PriceLocation,
-  store: boolean,
-): Promise<() => void> {
-  const { file, filledBytes, length } = run;
-  const bytes = length - filledBytes;
+/** The wait for the meter's disk does not count against the source. */
+export async function announce(admission: ReadAdmission, run: Fill | Run): Promise<void> {
   run.awaitsResources = true;
-  try {
-    return await egress.begin({ file: file.descriptor, from, store, bytes, read: run });
-  } finally {
-    run.awaitsResources = false;
-  }
+  await admission.announce().finally(() => (run.awaitsResources = false));
 }

@@ -33,6 +33,9 @@ export class OriginShare {
   readonly mountId: MountId;
   /** Reads at once. */
   readonly slots: Slots;
+  /** Requests for layers. They take no slots, because the reads that wait for a layer may have all of them. */
+  layerReads = 0;
+  #readsLimit = 1;
   readonly #clock: Clock;
   readonly #readsMax: number;
   readonly #bytes: RateLimiter;
@@ -81,7 +84,12 @@ export class OriginShare {
   }
 
   get isWanted(): boolean {
-    return this.slots.takenCount + this.slots.waiterCount > 0;
+    return this.slots.takenCount + this.slots.waiterCount + this.layerReads > 0;
+  }
+
+  /** Whether the concurrency limit allows another of the `layerReads`. */
+  get takesLayerRead(): boolean {
+    return this.layerReads < this.#readsLimit;
   }
 
   /** When the lease is next renewed; undefined if there is no demand to report. */
@@ -168,7 +176,8 @@ export class OriginShare {
     const isHeldBack = this.#wasHeldBack || this.#bytes.waiterCount + this.#requests.waiterCount > 0;
     this.#wasHeldBack = false;
     this.#isKnownToWant = this.isWanted;
-    const { takenCount: active, waiterCount: waiting } = this.slots;
+    const active = Math.max(this.slots.takenCount, this.layerReads);
+    const waiting = this.slots.waiterCount + (this.takesLayerRead ? 0 : this.layerReads);
     const used = {
       bytesPerSecond: this.#usedBytes.rate(),
       requests: active,
@@ -215,6 +224,7 @@ export class OriginShare {
     // The leased quota is a hard bound, which readers must keep too.
     const quota = requests ?? Number.POSITIVE_INFINITY;
     const limit = Math.min(this.#readsMax, quota);
+    this.#readsLimit = limit;
     this.slots.setLimit(limit, { forReaders: readerReads, total: quota - limit });
     this.#bytes.setRate(bytesPerSecond);
     this.#requests.setRate(requestsPerSecond);

@@ -1,0 +1,109 @@
+/**
+ * The time from `mount` until a program has read a model that is an image with one gzip layer. The registry answers after
+ * 40 ms and limits each response. References: the same files as raw layers, and `skopeo copy` followed by `tar`.
+ * `--only MB_PER_SECOND` sets the limit.
+ */
+
+import { readdir, readFile, rm } from "node:fs/promises";
+import type { ServerResponse } from "node:http";
+import { join } from "node:path";
+import { pipeline } from "node:stream/promises";
+import { setTimeout as sleep } from "node:timers/promises";
+import { formatBytes, KiB, MiB } from "../src/base/units.ts";
+import { digestOf, FakeRegistry } from "../src/testing/under-stores/fake-registry.ts";
+import { type Benchmark, type BenchmarkContext, bySize } from "./lib/benchmark.ts";
+import { emitTurns, inTurn } from "./lib/in-turns.ts";
+import { withDirectory } from "./lib/processes.ts";
+import { headpond, readShards, shardNames, startNode, timeScript, writeShards } from "./lib/start-rig.ts";
+
+export const image: Benchmark = {
+  name: "image",
+  description: "cold start from an image with one layer, vs. raw layers and skopeo",
+  run: (context) => withDirectory((directory) => run(context, directory)),
+};
+
+const firstByteMs = 40;
+const chunkBytes = 256 * KiB;
+const type = "application/vnd.oci.image";
+
+async function run({ size, only = "10", emit }: BenchmarkContext, directory: string): Promise<void> {
+  const shardBytes = bySize(size, { full: 128, quick: 32, smoke: 2 }) * MiB;
+  const work = join(directory, "work");
+  const environment = { PATH: process.env["PATH"], HOME: directory };
+  await writeShards(join(directory, "models"), shardBytes);
+  await timeScript(`cd '${directory}'; tar -c models | tee layer.tar | gzip -1 > layer.tgz`, environment);
+  using started = new DisposableStack();
+  const registry = started.adopt(await FakeRegistry.start(), (each) => each.close());
+  const layer = await push(registry, directory);
+  registry.intercept = ({ url, headers }, response) => {
+    const blob = url.pathname.includes("/blobs/") && registry.contents.get(url.pathname.slice("/v2/".length));
+    if (blob) sendPaced(blob, headers.range, response, 1000 * Number(only)).catch(() => response.destroy());
+    else if (url.pathname === "/v2/") response.end();
+    else response.setHeader("content-type", `${type}.manifest.v1+json`);
+    return Boolean(blob) || response.writableEnded;
+  };
+  const repository = `${registry.host()}/acme/model`;
+  const start = async (tag: string): Promise<number> => {
+    await using node = await startNode(work, undefined);
+    const mount = `${headpond} mount /models/acme/model oci://${repository}:${tag} --option plainHttp=true`;
+    return await timeScript(
+      `${mount}; at=$(${headpond} load acme/model --path); ${readShards("$at")}`,
+      node.environment,
+    );
+  };
+  const copy = `skopeo --insecure-policy copy -q --src-tls-verify=false docker://${repository}:image dir:.`;
+  const systems = new Map([
+    ["headpond", () => start("image")],
+    ["raw layers", () => start("raw")],
+    [
+      "skopeo",
+      () =>
+        timeScript(`mkdir '${work}'; cd '${work}'; ${copy}; tar -xf ${layer}; ${readShards("models")}`, environment),
+    ],
+  ]);
+  const turns = new Map(Array.from(systems.keys(), (name) => [name, [] as number[]]));
+  for (let turn = 0; turn < bySize(size, { full: 5, quick: 3, smoke: 1 }); turn++) {
+    for (const [name, time] of inTurn(systems, turn)) {
+      turns.get(name)?.push(await time());
+      await rm(work, { recursive: true });
+    }
+  }
+  const conditions = `${formatBytes(shardNames.length * shardBytes)}, ${only} MB/s per response`;
+  emitTurns(emit, { metric: "image_start_s", unit: "s", conditions }, turns, ["raw layers", "skopeo"]);
+}
+
+/** Pushes the tags `raw` and `image`. Returns the SHA-256 of the layer. */
+async function push(registry: FakeRegistry, directory: string): Promise<string> {
+  const files: Record<string, Buffer> = {};
+  for (const name of await readdir(join(directory, "models")))
+    files[name] = await readFile(join(directory, "models", name));
+  registry.push("acme/model:raw", files);
+  const blob = (mediaType: string, bytes: Buffer) => {
+    const digest = digestOf(bytes);
+    registry.contents.set(`acme/model/blobs/${digest}`, bytes);
+    return { mediaType, digest, size: bytes.length };
+  };
+  const rootfs = { type: "layers", diff_ids: [digestOf(await readFile(join(directory, "layer.tar")))] };
+  const config = blob(
+    `${type}.config.v1+json`,
+    Buffer.from(JSON.stringify({ architecture: "amd64", os: "linux", rootfs })),
+  );
+  const layer = blob(`${type}.layer.v1.tar+gzip`, await readFile(join(directory, "layer.tgz")));
+  registry.pushManifest("acme/model:image", { config, layers: [layer] });
+  return layer.digest.slice("sha256:".length);
+}
+
+async function sendPaced(blob: Uint8Array, range: string | undefined, response: ServerResponse, bytesPerMs: number) {
+  const [first = 0, last = blob.length - 1] = range?.match(/\d+/g)?.map(Number) ?? [];
+  const part = blob.subarray(first, last + 1);
+  await sleep(firstByteMs);
+  if (range !== undefined) response.setHeader("content-range", `bytes ${first}-${last}/${blob.length}`);
+  response.writeHead(range === undefined ? 200 : 206, { "content-length": part.length });
+  const beganMs = performance.now();
+  await pipeline(async function* () {
+    for (let at = 0; at < part.length; at += chunkBytes) {
+      await sleep(Math.max(0, beganMs + at / bytesPerMs - performance.now()));
+      yield part.subarray(at, at + chunkBytes);
+    }
+  }, response);
+}
