@@ -8,6 +8,8 @@ export const archiveLimits = {
   entriesMax: 500_000,
   /** In the model's directory, of one layer and of the whole model. */
   modelEntriesMax: 20_000,
+  /** Directories outside the model's that its links lead to. */
+  linkedDirectoriesMax: 16,
   pathBytesMax: 1024,
   pathDepthMax: 16,
   unpackedBytesMax: 8192 * GiB,
@@ -25,9 +27,13 @@ export type StoredBlob = Static<typeof StoredBlob>;
 /** Where a file starts in the unpacked bytes of a blob. Without `blob`, the file is a blob itself, named by its etag. */
 export type BlobPart = { readonly blob?: StoredBlob; readonly offset: number };
 
-/** `directory`: the part of a tar archive that is wanted, `""` for all of it. Absent: the blob is a single file. */
+const Directory = Type.String({ maxLength: archiveLimits.pathBytesMax });
+
 export const IndexOrder = Type.Object({
-  directory: Type.Optional(Type.String({ maxLength: archiveLimits.pathBytesMax })),
+  /** The part of a tar archive that is wanted, `""` for all of it. Absent: the blob is a single file. */
+  directory: Type.Optional(Directory),
+  /** Further parts. If this is given, even as an empty list, the answer may cover the whole archive. */
+  linked: Type.Optional(Type.Array(Directory, { maxItems: archiveLimits.linkedDirectoriesMax })),
 });
 export type IndexOrder = Static<typeof IndexOrder>;
 
@@ -44,6 +50,9 @@ export const ArchiveEntry = Type.Union([
   Type.Object({ kind: oneOf("directory", "other"), path: Type.String() }),
 ]);
 export type ArchiveEntry = Static<typeof ArchiveEntry>;
+
+/** `isWhole`: it has every entry of its archive, and so serves all orders. */
+export type ArchiveIndex = { readonly entries: ArchiveEntry[]; readonly isWhole: boolean };
 
 export function unpackedBytesMaxOf({ sizeBytes, compression }: StoredBlob): number {
   const { unpackedBytesMax, expansionMax, expansionBytes } = archiveLimits;

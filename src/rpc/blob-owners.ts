@@ -43,7 +43,12 @@ export type BlobWait = Static<typeof BlobWait>;
 
 const BlobDocument = Type.Union([
   BlobWait,
-  Type.Object({ kind: Type.Literal("index"), entries: Type.Array(ArchiveEntry) }),
+  // A worker that sends no `isWhole` has ignored `linked`.
+  Type.Object({
+    kind: Type.Literal("index"),
+    entries: Type.Array(ArchiveEntry),
+    isWhole: Type.Optional(Type.Boolean()),
+  }),
   Type.Object({ kind: Type.Literal("presence"), isPresent: Type.Boolean() }),
   Type.Object({ kind: Type.Literal("failed"), error: Type.Unknown() }),
 ]);

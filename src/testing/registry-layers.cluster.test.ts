@@ -12,6 +12,10 @@ import { load, name, path, read, start, untilServed } from "./under-stores/regis
 
 const weights = randomBytes(17 * MiB + 5);
 const model = { "models/config.json": "{}", "models/empty": "", "models/model.bin": weights };
+const hubCache = {
+  "hub/blobs/1": weights,
+  "hub/snapshots/c/model.bin": { type: "SymbolicLink", linkpath: "../../blobs/1" },
+} as const;
 const three = { workers: [{}, {}, {}] };
 
 async function assertLoads(client: HeadpondClient): Promise<void> {
@@ -226,4 +230,22 @@ test("an image without the model's directory is refused, and a tag that moves to
   await load(client, path);
   pushImage(registry, name, [{ "opt/model.bin": { type: "SymbolicLink", linkpath: "../etc/hosts" } }]);
   await load(client, path);
+});
+
+test("a layer is downloaded once for all directories, also for a snapshot that links to the blobs of a Hub cache", async (context) => {
+  const { registry, client, mount } = await start(context);
+  const bytes = pushImage(registry, "acme/chat:v1", [hubCache]);
+  await mount({}, "*");
+  await assert.rejects(client.list(`${path}/v1`).next(), /no files in \/models/);
+  await mount({ directory: "/hub/snapshots/c" }, "*");
+  assert.ok((await read(client, `${path}/v1/model.bin`)).equals(weights));
+  assert.equal(registry.blobBytes, bytes);
+});
+
+test("a layer that cannot be indexed whole is indexed again for the targets of links", async (context) => {
+  const { registry, client, mount } = await start(context);
+  const older = { ...hubCache, "hub/blobs/1": "replaced" };
+  pushImage(registry, name, [older, { "var/log/lastlog": { type: "SparseFile" }, "hub/blobs/1": weights }]);
+  await mount({ directory: "/hub/snapshots/c" });
+  await assertLoads(client);
 });

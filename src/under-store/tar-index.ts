@@ -1,13 +1,14 @@
 /**
- * Lists the entries of a tar archive that decide what one of its directories contains. The `tar` package decodes the
- * headers. This file steps from one to the next, so that a source with ranges can skip the contents.
+ * Lists the entries of a tar archive. The `tar` package decodes the headers. This file steps from one to the next,
+ * so that a source with ranges can skip the contents.
  */
 
 import { Header, Pax } from "tar";
-import { type ArchiveEntry, archiveLimits } from "../base/blobs.ts";
+import { type ArchiveEntry, type ArchiveIndex, archiveLimits, type IndexOrder } from "../base/blobs.ts";
 import { HeadpondError, messageOf } from "../base/errors.ts";
 import { quote } from "../base/quote.ts";
 import { formatBytes, MiB } from "../base/units.ts";
+import { isOrdered, orderedEntries } from "./archive-parts.ts";
 
 /** Positions only increase. */
 export type ArchiveSource = {
@@ -19,14 +20,12 @@ export type ArchiveSource = {
   readonly bytesMax: number;
 };
 
-/** In an image's layer, these names delete a sibling, or all siblings, of the layers below. */
-export const whiteoutPrefix = ".wh.";
-export const opaqueWhiteout = ".wh..wh..opq";
-
 const blockBytes = 512;
 const extensionBytesMax = MiB;
 /** Of one entry: a long name, a long link, and a local and a global PAX header. */
 const extensionsMax = 4;
+/** In GNU's own format, these bytes say that the map of a sparse file continues in a further block. */
+const sparseMapFlag = { inHeader: 482, inMap: 504 };
 
 const kinds: Readonly<Record<string, ArchiveEntry["kind"]>> = {
   File: "file",
@@ -48,14 +47,45 @@ type Member = {
   readonly sizeBytes: number;
 };
 
-/** In the archive's order. Throws `unsupported` beyond a limit, and `corrupt` for a damaged archive. */
-export async function indexTar(source: ArchiveSource, directory: string): Promise<ArchiveEntry[]> {
-  const { entriesMax, modelEntriesMax, pathBytesMax } = archiveLimits;
-  const entries: ArchiveEntry[] = [];
+/**
+ * In the archive's order. Lists all of it, or only the ordered parts if it has too many entries or an unusable one
+ * elsewhere. Throws `unsupported` beyond a limit, and `corrupt` for a damaged archive.
+ */
+export async function indexTar(source: ArchiveSource, order: IndexOrder): Promise<ArchiveIndex> {
+  const { modelEntriesMax, pathBytesMax } = archiveLimits;
+  let entries: ArchiveEntry[] = [];
+  let isWhole = true;
+  for await (const { type, name, target, offset, sizeBytes } of tarMembers(source)) {
+    const path = archivePath(name);
+    if (path === undefined) throw unsupported(`the name ${quote(name)} leaves the archive: pack it without ".."`);
+    if (path === "") continue;
+    const kind = kinds[type];
+    const isLong = Math.max(Buffer.byteLength(path), Buffer.byteLength(target)) > pathBytesMax;
+    if (isWhole && (kind === undefined || isLong || entries.length === modelEntriesMax)) {
+      isWhole = false;
+      entries = orderedEntries(entries, order);
+    }
+    if (!isWhole && !isOrdered(path, order)) continue;
+    if (isLong) throw unsupported(`${quote(name)} has a path of more than ${pathBytesMax} bytes: shorten it`);
+    if (entries.length === modelEntriesMax)
+      throw unsupported(
+        `it has more than ${modelEntriesMax} entries in /${order.directory}: name the model's directory in option directory`,
+      );
+    if (kind === undefined) throw unsupported(`${quote(name)} has the type ${type}: pack it as a regular file`);
+    if (kind === "file") {
+      const sha256 = await source.sha256?.(offset, sizeBytes);
+      entries.push({ kind, path, offset, sizeBytes, ...(sha256 && { sha256 }) });
+    } else entries.push(kind === "symlink" || kind === "hardlink" ? { kind, path, target } : { kind, path });
+  }
+  return { entries, isWhole };
+}
+
+async function* tarMembers(source: ArchiveSource): AsyncGenerator<Member, void> {
+  const { entriesMax } = archiveLimits;
   for (let position = 0, count = 1; ; count++) {
     const member = await readMember(source, position);
-    if (member === undefined) return entries;
-    const { type, name, target, offset, sizeBytes } = member;
+    if (member === undefined) return;
+    const { name, offset, sizeBytes } = member;
     if (count > entriesMax)
       throw unsupported(`it has more than ${entriesMax} entries: build the image from a smaller base`);
     if (offset + sizeBytes > source.bytesMax)
@@ -63,21 +93,7 @@ export async function indexTar(source: ArchiveSource, directory: string): Promis
         `${quote(name)} ends after ${formatBytes(source.bytesMax)}, the most that a layer of its size may unpack to`,
       );
     position = offset + padded(sizeBytes);
-    const path = archivePath(name);
-    if (path === undefined) throw unsupported(`the name ${quote(name)} leaves the archive: pack it without ".."`);
-    if (path === "" || !concerns(path, directory)) continue;
-    if (Math.max(Buffer.byteLength(path), Buffer.byteLength(target)) > pathBytesMax)
-      throw unsupported(`${quote(name)} has a path of more than ${pathBytesMax} bytes: shorten it`);
-    if (entries.length === modelEntriesMax)
-      throw unsupported(
-        `it has more than ${modelEntriesMax} entries in /${directory}: name the model's directory in option directory`,
-      );
-    const kind = kinds[type];
-    if (kind === undefined) throw unsupported(`${quote(name)} has the type ${type}: pack it as a regular file`);
-    if (kind === "file") {
-      const sha256 = await source.sha256?.(offset, sizeBytes);
-      entries.push({ kind, path, offset, sizeBytes, ...(sha256 && { sha256 }) });
-    } else entries.push(kind === "symlink" || kind === "hardlink" ? { kind, path, target } : { kind, path });
+    yield member;
   }
 }
 
@@ -87,28 +103,20 @@ export function archivePath(name: string): string | undefined {
   return names.includes("..") ? undefined : names.join("/");
 }
 
-/** Whether the entry is in the directory, or replaces or deletes it or one of its parents. */
-function concerns(path: string, directory: string): boolean {
-  const parent = path.slice(0, path.lastIndexOf("/") + 1);
-  const name = path.slice(parent.length);
-  const affected =
-    name === opaqueWhiteout
-      ? parent
-      : `${parent}${name.startsWith(whiteoutPrefix) ? name.slice(whiteoutPrefix.length) : name}/`;
-  return directory === "" || path.startsWith(`${directory}/`) || `${directory}/`.startsWith(affected);
-}
-
 /** Reads a header and the extensions before it. Undefined at the end of the archive. */
 async function readMember(source: ArchiveSource, start: number): Promise<Member | undefined> {
   const extended: { name?: string; target?: string; sizeBytes?: number; type?: string } = {};
   for (let position = start, count = 0; count <= extensionsMax; count++) {
-    const header = decode(await source.read(position, blockBytes), position);
+    const block = await source.read(position, blockBytes);
+    const header = decode(block, position);
     if (header === undefined) {
       if (Object.keys(extended).length > 0) break;
       return undefined;
     }
     const { type, size = 0 } = header;
-    const offset = position + blockBytes;
+    let offset = position + blockBytes;
+    for (let hasMore = type === "SparseFile" && block[sparseMapFlag.inHeader]; hasMore; offset += blockBytes)
+      hasMore = (await source.read(offset, blockBytes))[sparseMapFlag.inMap];
     if (!/ExtendedHeader$|^NextFileHasLong/.test(type)) {
       const member = {
         type,
@@ -134,6 +142,9 @@ async function readMember(source: ArchiveSource, start: number): Promise<Member 
       if (linkpath !== undefined) extended.target = linkpath;
       if (stated !== undefined) extended.sizeBytes = stated;
       if (/^\d+ GNU\.sparse\./m.test(text)) extended.type = "SparseFile";
+      // The header of a sparse file has a made-up name, which may lie in another directory.
+      const [, sparseName] = /^\d+ GNU\.sparse\.name=(.*)$/m.exec(text) ?? [];
+      if (sparseName !== undefined) extended.name = sparseName;
     }
   }
   throw damaged(start, "its size or its extended header is invalid");

@@ -4,7 +4,7 @@
  */
 
 import { exponentialMs } from "../../base/backoff.ts";
-import type { ArchiveEntry } from "../../base/blobs.ts";
+import type { ArchiveEntry, ArchiveIndex } from "../../base/blobs.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -20,6 +20,7 @@ import type { Logger } from "../../io/logger.ts";
 import { registriesLevel } from "../../namespace/feature-level.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { BlobOwners } from "../../rpc/blob-owners.ts";
+import { orderedEntries } from "../../under-store/archive-parts.ts";
 import type { IndexRequest } from "../../under-store/under-store.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { Terms } from "../state/term.ts";
@@ -111,7 +112,8 @@ export class LayerIndexes {
       );
     }
     const pending = this.#pending(mountId, requests);
-    if (pending.length === 0) return requests.map((request) => this.#store.get(keyOf(request)) ?? []);
+    if (pending.length === 0)
+      return requests.map((request) => orderedEntries(this.#store.get(this.#storedKey(request) ?? "") ?? [], request));
     const totalBytes = requests.reduce((sum, { blob }) => sum + blob.sizeBytes, 0);
     const amount = `${formatBytes(totalBytes - remainingBytes(pending))} of ${formatBytes(totalBytes)}`;
     const message = `indexing ${formatCount(requests.length, "layer")} of ${requests[0]?.repository}: ${amount}`;
@@ -125,10 +127,14 @@ export class LayerIndexes {
     );
   }
 
+  #storedKey(request: IndexRequest): string | undefined {
+    return [keyOf(request), wholeKeyOf(request)].find((key) => this.#store.has(key));
+  }
+
   /** Starts what is missing. Throws a recent failure. */
   #pending(mountId: MountId, requests: readonly IndexRequest[]): Work[] {
     const { running, failures } = this.#state();
-    const missing = requests.filter((request) => !this.#store.has(keyOf(request)));
+    const missing = requests.filter((request) => this.#storedKey(request) === undefined);
     for (const request of missing) {
       const failure = failures.get(keyOf(request));
       if (failure !== undefined && this.#deps.clock.monotonicMs() < failure.untilMs) throw failure.error;
@@ -155,8 +161,8 @@ export class LayerIndexes {
     };
     const run = async (): Promise<void> => {
       const release = await slots.take({ store: mountId, signal });
-      const entries = await this.#index(request, work, signal).finally(release);
-      await this.#store.set(key, entries);
+      const { entries, isWhole } = await this.#index(request, work, signal).finally(release);
+      await this.#store.set(isWhole ? wholeKeyOf(request) : key, entries);
       this.endedCount++;
       logger.info("indexed a layer", { ...about, entries: entries.length });
     };
@@ -179,7 +185,8 @@ export class LayerIndexes {
     return work;
   }
 
-  async #index({ blob, directory }: IndexRequest, work: Work, signal: AbortSignal): Promise<ArchiveEntry[]> {
+  async #index({ blob, directory, linked }: IndexRequest, work: Work, signal: AbortSignal): Promise<ArchiveIndex> {
+    const order = defined({ directory, linked });
     const { stores, owners, clock } = this.#deps;
     const { mountId } = work;
     const advance = (position: number): void => {
@@ -189,16 +196,23 @@ export class LayerIndexes {
     };
     advance(0);
     if (blob.compression === "none" && directory !== undefined) {
-      const entries = await indexByRanges(blob, directory, (position, length) => {
+      const index = await indexByRanges(blob, order, (position, length) => {
         advance(position);
         return stores.readBlobRange(this.#mount(mountId), blob, { position, length, signal });
       });
-      if (entries !== undefined) return entries;
+      if (index !== undefined) return index;
     }
     for (let receivedBytes = 0; ; ) {
       const path = joinPath(this.#mount(mountId).path, blob.sha256);
-      const answer = await owners.ask({ mountId, path, blob, index: defined({ directory }) }, signal);
-      if (answer.kind === "index") return answer.entries;
+      const answer = await owners.ask({ mountId, path, blob, index: order }, signal);
+      if (answer.kind === "index") {
+        if (answer.isWhole === undefined && (linked?.length ?? 0) > 0)
+          throw new HeadpondError(
+            "unsupported",
+            `links that leave /${directory} need a newer worker: finish the upgrade`,
+          );
+        return { entries: answer.entries, isWhole: answer.isWhole === true };
+      }
       if (answer.kind !== "wait") continue;
       if (answer.receivedBytes !== receivedBytes) advance(answer.position);
       receivedBytes = answer.receivedBytes;
@@ -213,8 +227,15 @@ export class LayerIndexes {
   }
 }
 
-function keyOf({ repository, blob, directory }: IndexRequest): string {
-  return digestHex("sha256", JSON.stringify([repository, blob.sha256, blob.sizeBytes, blob.compression, directory]));
+function keyOf({ repository, blob, directory, linked = [] }: IndexRequest): string {
+  return digestHex(
+    "sha256",
+    JSON.stringify([repository, blob.sha256, blob.sizeBytes, blob.compression, directory, ...linked]),
+  );
+}
+
+function wholeKeyOf(request: IndexRequest): string {
+  return keyOf(request.directory === undefined ? request : { ...request, directory: "", linked: [] });
 }
 
 function remainingBytes(all: readonly Work[]): number {

@@ -1,6 +1,6 @@
 /** Indexes a plain tar archive by reading only its headers. */
 
-import { type ArchiveEntry, blobName, type StoredBlob, unpackedBytesMaxOf } from "../../base/blobs.ts";
+import { type ArchiveIndex, blobName, type IndexOrder, type StoredBlob, unpackedBytesMaxOf } from "../../base/blobs.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { KiB } from "../../base/units.ts";
 
@@ -16,9 +16,9 @@ const readWhole = new Error("the archive must be read whole");
 /** Undefined if a worker has to read the blob: ranges do not work or do not pay, or a header is damaged. */
 export async function indexByRanges(
   blob: StoredBlob,
-  directory: string,
+  order: IndexOrder,
   readRange: (position: number, length: number) => Promise<Uint8Array>,
-): Promise<ArchiveEntry[] | undefined> {
+): Promise<ArchiveIndex | undefined> {
   let requestsLeft = Math.min(requestsMax, requestsMin + Math.floor(blob.sizeBytes / bytesPerRequest));
   let window: Uint8Array = new Uint8Array();
   let start = 0;
@@ -43,7 +43,7 @@ export async function indexByRanges(
       ),
   };
   try {
-    return await (await import("../../under-store/tar-index.ts")).indexTar(source, directory);
+    return await (await import("../../under-store/tar-index.ts")).indexTar(source, order);
   } catch (error) {
     if (error === readWhole || isHeadpondError(error, "corrupt")) return undefined;
     throw isHeadpondError(error, "unsupported")

@@ -27,6 +27,11 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
     ["base/blobs.ts#pathDepthMax", "Levels in that path", "`unsupported`"],
     ["base/blobs.ts#entriesMax", "Entries in one tar layer", "`unsupported`"],
     ["base/blobs.ts#modelEntriesMax", "Entries in the model's directory of an image or archive", "`unsupported`"],
+    [
+      "base/blobs.ts#linkedDirectoriesMax",
+      "Other directories of an image that a model's links lead to",
+      "`unsupported`",
+    ],
     ["base/blobs.ts#unpackedBytesMax", "An unpacked layer or image", "`unsupported`"],
     [
       "base/blobs.ts#expansionMax",

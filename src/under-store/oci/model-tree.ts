@@ -16,15 +16,20 @@ const rootMarkers = ["config.json", "model_index.json"];
 /** Of all layers together, which may replace each other's files. */
 const layerEntriesMax = 10 * archiveLimits.modelEntriesMax;
 
-/** `named` is the mount's option `directory`. Throws `unsupported`, and the errors of `index`. */
+/** `named` is the mount's option `directory`, and `linked` is for the recursion. Throws `unsupported`, and the errors of `index`. */
 export async function modelTree(
-  { files, archives, isImage }: ModelLayers,
+  model: ModelLayers,
   named: string | undefined,
   index: Index,
+  linked: string[] = [],
 ): Promise<FileTree> {
+  const { files, archives, isImage } = model;
   const directory = named ?? (isImage ? imageDirectory : "");
   const compressed = files.filter(({ blob }) => blob.compression !== "none");
-  const requests = [...archives.map(({ blob }) => ({ blob, directory })), ...compressed.map(({ blob }) => ({ blob }))];
+  const requests = [
+    ...archives.map(({ blob }) => ({ blob, directory, linked })),
+    ...compressed.map(({ blob }) => ({ blob })),
+  ];
   const raw = files.flatMap(({ path, blob }): OverlayFile[] =>
     blob.compression === "none"
       ? [{ kind: "file", path, blob, offset: 0, sizeBytes: blob.sizeBytes, sha256: blob.sha256 }]
@@ -44,7 +49,14 @@ export async function modelTree(
   ];
   const isImplied = named === undefined && !isImage && archives.length > 0;
   const top = isImplied ? impliedDirectory(layers, (i) => archives[i]?.isExtra === true) : directory;
-  const found = overlay(layers, top, { hasWhiteouts: isImage });
+  const { files: found, lacking } = overlay(layers, top, { hasWhiteouts: isImage, indexed: { directory, linked } });
+  const { linkedDirectoriesMax, pathBytesMax } = archiveLimits;
+  const wider = [...linked, ...lacking].sort();
+  if (wider.length > linkedDirectoriesMax || wider.some(({ length }) => length > pathBytesMax)) {
+    const limit = `more than ${linkedDirectoriesMax} directories outside /${top}, or to a path of more than ${pathBytesMax} bytes`;
+    throw new HeadpondError("unsupported", `its links lead to ${limit}: replace them with copies`);
+  }
+  if (lacking.size > 0) return modelTree(model, named, index, wider);
   if (found.length > 0) return treeOf(found);
   throw new HeadpondError(
     "unsupported",

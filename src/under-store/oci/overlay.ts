@@ -1,13 +1,14 @@
 /**
  * Applies layers in order, as the OCI image specification says, and gives the files below one directory. A link becomes
- * a copy of its target, and refuses the model if it leads out of that directory or nowhere. Does no I/O.
+ * a copy of its target, and refuses the model if it leads out of the image or nowhere. Does no I/O.
  */
 
-import { type ArchiveEntry, archiveLimits, type StoredBlob } from "../../base/blobs.ts";
+import { type ArchiveEntry, archiveLimits, type IndexOrder, type StoredBlob } from "../../base/blobs.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { quote } from "../../base/quote.ts";
 import { formatBytes } from "../../base/units.ts";
-import { archivePath, opaqueWhiteout, whiteoutPrefix } from "../tar-index.ts";
+import { isOrdered, opaqueWhiteout, whiteoutPrefix } from "../archive-parts.ts";
+import { archivePath } from "../tar-index.ts";
 import { isValidName } from "../under-store.ts";
 
 export type IndexedLayer = { readonly blob: StoredBlob; readonly entries: readonly ArchiveEntry[] };
@@ -17,6 +18,10 @@ type Directory = { readonly kind: "directory"; readonly children: Map<string, No
 /** A `hardlink` is one without a known target. */
 type Node = Directory | OverlayFile | Extract<ArchiveEntry, { target: string }>;
 
+/** `lacking`: directories that links lead to, and that the layers' entries do not cover. Until then, files are missing. */
+type Overlay = { readonly files: OverlayFile[]; readonly lacking: ReadonlySet<string> };
+type Image = { readonly root: Directory; readonly indexed: IndexOrder; readonly lacking: Set<string> };
+
 /** As in Linux. */
 const linksFollowedMax = 40;
 
@@ -24,8 +29,8 @@ const linksFollowedMax = 40;
 export function overlay(
   layers: readonly IndexedLayer[],
   directory: string,
-  { hasWhiteouts }: { readonly hasWhiteouts: boolean },
-): OverlayFile[] {
+  { hasWhiteouts, indexed }: { readonly hasWhiteouts: boolean; readonly indexed: IndexOrder },
+): Overlay {
   const root = newDirectory();
   for (const { blob, entries } of layers) {
     const isWhiteout = ({ path }: ArchiveEntry): boolean => hasWhiteouts && `/${path}`.includes(`/${whiteoutPrefix}`);
@@ -33,7 +38,8 @@ export function overlay(
     for (const entry of entries) if (isWhiteout(entry)) applyWhiteout(root, entry.path);
     for (const entry of entries) if (!isWhiteout(entry)) applyEntry(root, entry, blob);
   }
-  return filesBelow(root, namesOf(directory));
+  const lacking = new Set<string>();
+  return { files: filesBelow({ root, indexed, lacking }, directory), lacking };
 }
 
 function applyWhiteout(root: Directory, path: string): void {
@@ -68,7 +74,7 @@ function applyEntry(root: Directory, entry: ArchiveEntry, blob: StoredBlob): voi
   else if (children.get(name)?.kind !== "directory") children.set(name, newDirectory());
 }
 
-function filesBelow(root: Directory, top: readonly string[]): OverlayFile[] {
+function filesBelow(image: Image, top: string): OverlayFile[] {
   const { modelEntriesMax, pathDepthMax, pathBytesMax, unpackedBytesMax } = archiveLimits;
   const files: OverlayFile[] = [];
   let count = 0;
@@ -84,11 +90,10 @@ function filesBelow(root: Directory, top: readonly string[]): OverlayFile[] {
         );
       if (!isValidName(name) || name.includes("\ufffd"))
         throw unsupported(`${quote(path)} is not a valid name in UTF-8: rename it`);
-      const found = resolve(root, top, real, name);
+      const found = resolve(image, real, name);
+      if (found === "lacking") continue;
       if (found === undefined)
-        throw unsupported(
-          `the link ${quote(path)} leads to no file in the model's directory /${top.join("/")}: replace it with a copy`,
-        );
+        throw unsupported(`the link ${quote(path)} leads to no file in the image: replace it with a copy`);
       if (found.node.kind === "directory") visit(found.node, found.names, [...shown, name]);
       else {
         files.push({ ...found.node, path });
@@ -96,23 +101,29 @@ function filesBelow(root: Directory, top: readonly string[]): OverlayFile[] {
       }
     }
   };
-  const start = nodeAt(root, top);
-  if (start?.kind === "symlink")
-    throw unsupported(`/${start.path} is a link to ${quote(start.target)}: name that in option directory`);
-  if (start?.kind === "directory") visit(start, top, []);
+  const start = resolve(image, [], top);
+  if (start !== "lacking" && start?.node.kind === "directory") visit(start.node, start.names, []);
   if (bytes > unpackedBytesMax) throw unsupported(`the model has more than ${formatBytes(unpackedBytesMax)}`);
   return files;
 }
 
-/** Follows links from the entry `name` of the directory `from`. Undefined unless they end at or below `top`. */
-function resolve(root: Directory, top: readonly string[], from: readonly string[], name: string) {
+/** Follows `path` and its links from the directory `from`. Undefined if they leave the image, or lead nowhere. */
+function resolve({ root, indexed, lacking }: Image, from: readonly string[], path: string) {
+  const lacks = (part: readonly string[]): "lacking" => {
+    lacking.add(part.join("/"));
+    return "lacking";
+  };
+  /** The links of a model usually lead into one directory. */
+  const lacksParent = (target: readonly string[]) => lacks(target.length > 1 ? target.slice(0, -1) : target);
   let names = [...from];
-  const pending = [name];
+  const pending = namesOf(path);
   for (let links = 0, next = pending.shift(); next !== undefined; next = pending.shift()) {
     if (next === "..") {
       if (names.pop() === undefined) return undefined;
       continue;
     }
+    if (!isOrdered([...names, next].join("/"), indexed))
+      return lacksParent([...names, next, ...(pending.includes("..") ? [] : pending)]);
     const node = nodeAt(root, [...names, next]);
     if (node === undefined || (node.kind === "file" && pending.length > 0)) return undefined;
     if (node.kind !== "symlink") names.push(next);
@@ -122,7 +133,11 @@ function resolve(root: Directory, top: readonly string[], from: readonly string[
       pending.unshift(...namesOf(node.target));
     }
   }
-  const node = top.every((each, i) => names[i] === each) ? nodeAt(root, names) : undefined;
+  const node = nodeAt(root, names);
+  const target = node?.kind === "hardlink" ? archivePath(node.target) : undefined;
+  if (target && !isOrdered(target, indexed)) return lacksParent(namesOf(target));
+  // The parents of an indexed directory are known, but not their other entries. No entry has this name.
+  if (node?.kind === "directory" && !isOrdered([...names, "\0"].join("/"), indexed)) return lacks(names);
   return node?.kind === "file" || node?.kind === "directory" ? { node, names } : undefined;
 }
 

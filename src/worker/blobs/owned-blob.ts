@@ -7,8 +7,10 @@
 import { type ArchiveEntry, blobName, type IndexOrder } from "../../base/blobs.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, throwIfCancelled, toHeadpondError } from "../../base/errors.ts";
+import { isWeightsName } from "../../base/models/model-files.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { BlobAnswer, BlobRequest } from "../../rpc/blob-owners.ts";
+import { isOrdered, orderedEntries } from "../../under-store/archive-parts.ts";
 import type { ScratchSpace } from "../cache/scratch-space.ts";
 import type { Download, DownloadProgress } from "./download.ts";
 import { Segments, segmentBytes } from "./segments.ts";
@@ -40,11 +42,14 @@ const ownedBlobLimits = {
 /** The demand of a request that needs the whole blob. */
 const end = Number.POSITIVE_INFINITY;
 
+const keyOf = ({ directory, linked = [] }: IndexOrder): string => JSON.stringify([directory, linked]);
+const wholeKey = keyOf({ directory: "" });
+
 export class OwnedBlob {
   readonly #deps: OwnedBlobDependencies;
   readonly #segments: Segments;
-  /** By `IndexOrder.directory`. */
-  readonly #indexes = new Map<IndexOrder["directory"], ArchiveEntry[]>();
+  /** By `keyOf` their order. */
+  readonly #indexes = new Map<string, ArchiveEntry[]>();
   /** When each segment was last waited for. */
   readonly #demands = new Map<number, number>();
   readonly #waiters = new Set<() => void>();
@@ -71,8 +76,8 @@ export class OwnedBlob {
         range === undefined || (range.isVerified && !this.#segments.isVerified)
           ? end
           : Math.floor(range.position / segmentBytes);
-      const entries = request.index && this.#indexes.get(request.index.directory);
-      if (entries !== undefined) return { kind: "index", entries };
+      const index = request.index && this.#indexFor(request.index);
+      if (index !== undefined) return index;
       if (range !== undefined && range.position + range.length > this.#unpackedBytes)
         throw new HeadpondError("invalid", `${blobName(request.blob)} has only ${this.#unpackedBytes} bytes`);
       if (range !== undefined && this.#segments.has(wanted)) {
@@ -113,6 +118,13 @@ export class OwnedBlob {
     await this.#segments.clear();
   }
 
+  #indexFor(order: IndexOrder): BlobAnswer | undefined {
+    const whole = order.directory === undefined ? undefined : this.#indexes.get(wholeKey);
+    if (whole !== undefined && order.linked !== undefined) return { kind: "index", entries: whole, isWhole: true };
+    const entries = whole ?? this.#indexes.get(keyOf(order));
+    return entries && { kind: "index", entries: orderedEntries(entries, order), isWhole: false };
+  }
+
   #served(segment: number, bytes: Uint8Array): BlobAnswer {
     this.#servedMs = this.#deps.clock.monotonicMs();
     this.#demands.delete(segment);
@@ -134,20 +146,20 @@ export class OwnedBlob {
     const { download, onPassEnded } = this.#deps;
     const { blob, index } = request;
     try {
-      const { sizeBytes, entries } = await unpack({
+      const { sizeBytes, entries, isWhole } = await unpack({
         blob,
         index,
         download: (onChunk) => download(request, this.#progress, onChunk, stop.signal),
         onSegment: (at, bytes) => this.#store(at, bytes, stop),
       });
       // A layer of the base image.
-      if (index !== undefined && !entries.some(({ kind }) => kind === "file") && this.#servedMs < 0)
+      if (index !== undefined && !entries.some((entry) => mayBeLoaded(entry, index)) && this.#servedMs < 0)
         await this.#segments.clear();
       this.#unpackedBytes = sizeBytes;
       this.#segments.isVerified = true;
       this.#wasCorrupt = false;
       this.#demands.delete(end);
-      if (index !== undefined) this.#indexes.set(index.directory, entries);
+      if (index !== undefined) this.#indexes.set(isWhole ? wholeKey : keyOf(index), entries);
       onPassEnded(request, undefined);
     } catch (thrown) {
       if (stop.signal.aborted) return onPassEnded(request, new HeadpondError("cancelled", "no reader needs the rest"));
@@ -217,4 +229,11 @@ export class OwnedBlob {
   #wake(): void {
     for (const wake of [...this.#waiters]) wake();
   }
+}
+
+/** Weights elsewhere may be the target of another layer's link, or of the mount once its `directory` is corrected. */
+function mayBeLoaded(entry: ArchiveEntry, order: IndexOrder): boolean {
+  if (entry.kind === "directory") return false;
+  const isSmall = entry.kind === "file" && entry.sizeBytes < segmentBytes;
+  return isOrdered(entry.path, order) || (!isSmall && isWeightsName(entry.path.replace(/.*\//s, "")));
 }

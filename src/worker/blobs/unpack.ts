@@ -1,6 +1,6 @@
 /** One pass over a blob: verifies and decompresses it, cuts it into segments, and indexes it on request. */
 
-import { type ArchiveEntry, type IndexOrder, type StoredBlob, unpackedBytesMaxOf } from "../../base/blobs.ts";
+import { type ArchiveIndex, type IndexOrder, type StoredBlob, unpackedBytesMaxOf } from "../../base/blobs.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { formatBytes } from "../../base/units.ts";
 import { decompressed } from "../../io/decompress.ts";
@@ -18,18 +18,20 @@ type Pass = {
 };
 
 /** Throws `corrupt` for wrong bytes, and `unsupported` beyond a limit. */
-export async function unpack(pass: Pass): Promise<{ readonly sizeBytes: number; readonly entries: ArchiveEntry[] }> {
+export async function unpack(pass: Pass): Promise<ArchiveIndex & { readonly sizeBytes: number }> {
   const { blob, index } = pass;
   const chunks = unpackedChunks(pass);
   const source = new StreamSource(chunks, unpackedBytesMaxOf(blob));
   try {
     const { directory } = index ?? {};
-    const entries =
-      directory === undefined ? [] : await (await import("../../under-store/tar-index.ts")).indexTar(source, directory);
+    const { entries, isWhole }: ArchiveIndex =
+      index?.directory === undefined
+        ? { entries: [], isWhole: false }
+        : await (await import("../../under-store/tar-index.ts")).indexTar(source, index);
     const digest = index !== undefined && directory === undefined ? new Digest("sha256") : undefined;
     const sizeBytes = await source.advance(Number.POSITIVE_INFINITY, (bytes) => digest?.update(bytes));
     if (digest !== undefined) entries.push({ kind: "file", path: "", offset: 0, sizeBytes, sha256: digest.hex() });
-    return { sizeBytes, entries };
+    return { sizeBytes, entries, isWhole };
   } finally {
     await chunks.return();
   }
