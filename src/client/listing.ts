@@ -15,7 +15,7 @@ const failuresMax = 10;
 export async function* listRows(
   masters: MasterCalls,
   request: Request,
-  options: ReadOptions,
+  options: ReadOptions & { readonly onUnindexed?: ((path: string) => void) | undefined },
 ): AsyncGenerator<FileStatus, void, undefined> {
   let { afterName, limit } = request;
   let failures = 0;
@@ -25,6 +25,7 @@ export async function* listRows(
     if (limit !== undefined) rest.limit = limit;
     try {
       for await (const page of masters.openStream(masterService.methods.list, rest, options)) {
+        if (page.unindexed !== undefined) options.onUnindexed?.(page.unindexed);
         for (const row of reportReadInfo(page, options).entries) {
           yield row;
           failures = 0;

@@ -249,3 +249,43 @@ test("a layer that cannot be indexed whole is indexed again for the targets of l
   await mount({ directory: "/hub/snapshots/c" });
   await assertLoads(client);
 });
+
+test("an overview or a sync of many tags downloads none of them, and a listing for a copy gets all", async (context) => {
+  const { registry, client, mount } = await start(context);
+  for (const tag of ["v1", "v2"]) pushImage(registry, `acme/chat:${tag}`, [{ "models/model.bin": tag }]);
+  registry.push("acme/chat:v3", { "model.bin": "raw" });
+  await mount({}, "*");
+  const listed = async (directory: string, recursive: boolean, isOverview = true): Promise<string[]> => {
+    const names: string[] = [];
+    const onUnindexed = isOverview ? (tag: string) => names.push(`not ${tag}`) : undefined;
+    for await (const row of client.list(directory, { recursive, onUnindexed }))
+      if (row.kind === "file") names.push(row.path);
+    return names.map((each) => each.replace(`${path}/`, "")).sort();
+  };
+  for await (const _ of client.sync(path, { recursive: true }));
+  assert.deepEqual(await listed("/models", true), ["not v1", "not v2", "v3/model.bin"]);
+  assert.deepEqual(await listed(`${path}/v1`, false), ["not v1"]);
+  assert.equal(registry.blobBytes, 0);
+  assert.deepEqual(await listed(`${path}/v2`, true), ["v2/model.bin"]);
+  assert.deepEqual(await listed(path, true), ["not v1", "v2/model.bin", "v3/model.bin"]);
+  assert.deepEqual(await listed(path, true, false), ["v1/model.bin", "v2/model.bin", "v3/model.bin"]);
+});
+
+test("a ModelKit with a parent is refused, unless the mount asks for its own files", async (context) => {
+  const { registry, client, mount } = await start(context);
+  const layers = [pushLayer(registry, name, "kitops.modelkit.modelpart.v1.tar", tarOf({ "lora/adapter.bin": "one" }))];
+  const kitfile = (model: object): Buffer => Buffer.from(JSON.stringify({ model }));
+  const config = (model: object) => pushLayer(registry, name, "kitops.modelkit.config.v1+json", kitfile(model));
+  const parent = { path: "acme/base:v1" };
+  const annotations = { "ml.kitops.modelkit.kitfile": kitfile(parent).toString() };
+  for (const fields of [{ annotations }, { config: config(parent) }]) {
+    registry.pushManifest(name, { ...fields, layers });
+    await assert.rejects(mount(), /the ModelKit "acme\/base:v1", whose files it lacks/);
+  }
+  await mount({ directory: "/lora" });
+  assert.equal(String(await read(client, `${path}/adapter.bin`)), "one");
+  await client.unmount(path);
+  registry.pushManifest(name, { config: config({ parts: [{ path: "lora" }] }), layers });
+  await mount();
+  assert.equal(String(await read(client, `${path}/adapter.bin`)), "one");
+});

@@ -118,10 +118,11 @@ export type IndexRequest = IndexOrder & {
   readonly blob: StoredBlob;
 };
 
-/** The entries of each archive. Throws `inProgress` while some are still being read. */
+/** The entries of each archive. Throws `inProgress` while some are missing. */
 export type ArchiveIndexes = (
   requests: readonly IndexRequest[],
   signal: AbortSignal,
+  ifMissing: "make" | "leave",
 ) => Promise<(readonly ArchiveEntry[])[]>;
 
 /** `isSequential`: if the server ignores the range, the bytes before it are skipped. Otherwise that is `unsupported`. */
@@ -268,6 +269,9 @@ export interface UnderStore {
 
   /** For a store with archives, which it cannot list until this was called. */
   useIndexes?(indexes: ArchiveIndexes): void;
+
+  /** Whether a listing of the directory would have to read its archives first. */
+  lacksIndex?(directoryKey: string, signal: AbortSignal): Promise<boolean>;
 
   /** Reads whole blocks with their checksums. Throws like `read`. Blocks that are still missing then need `read`. */
   readBlocks?(key: string, read: BlocksRead): Promise<void>;

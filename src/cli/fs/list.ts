@@ -63,7 +63,8 @@ export function addFsList({ fs, signal }: Commands): void {
       const path = parsePath(word ?? "/");
       context.output.message({ path }, path);
       const visit = async (directory: FileStatus["path"], level: number): Promise<void> => {
-        for await (const row of context.client().list(directory, { signal })) {
+        const onUnindexed = level > 1 ? noteUnindexed(context) : undefined;
+        for await (const row of context.client().list(directory, { signal, onUnindexed })) {
           context.output.item(row, () => {
             const size = row.kind === "directory" ? "/" : arrow(row) || `  ${formatBytes(row.sizeBytes)}`;
             context.output.line(`${"  ".repeat(level)}${baseName(row.path)}${size}`);
@@ -90,7 +91,9 @@ export function addFsList({ fs, signal }: Commands): void {
       if (kind === undefined)
         throw new HeadpondError("invalid", `--type ${String(flags["type"])}: file, directory or link`);
       const least = flags["minSize"] === undefined ? 0 : parseSizeBytes(String(flags["minSize"]));
-      for await (const row of context.client().list(parsePath(word), { recursive: true, signal })) {
+      for await (const row of context
+        .client()
+        .list(parsePath(word), { recursive: true, signal, onUnindexed: noteUnindexed(context) })) {
         if (pattern !== undefined && !pattern.test(baseName(row.path))) continue;
         if (row.sizeBytes < least || (kind !== "any" && typeOf(row) !== kind)) continue;
         context.output.item(row, () => context.output.line(row.path));
@@ -184,7 +187,8 @@ async function listAll(
   const ownRows = await collect(files);
   if (ownRows.length > 0) output.table(ownRows, rowColumns);
   for (const path of directories) {
-    const rows = await collect(client.list(path, { recursive, signal }));
+    const onUnindexed = recursive ? noteUnindexed(context) : undefined;
+    const rows = await collect(client.list(path, { recursive, signal, onUnindexed }));
     if (output.json) continue;
     if (paths.length > 1) output.line(`${ownRows.length > 0 || path !== directories[0] ? "\n" : ""}${path}:`);
     const name = { title: "PATH", value: (row: FileStatus): string => relativePath(row.path, path) + arrow(row) };
@@ -207,9 +211,16 @@ async function usage(
   const status = await context.client().stat(path, { signal });
   add(status);
   if (status.kind === "directory") {
-    for await (const row of context.client().list(path, { recursive: true, signal })) add(row);
+    for await (const row of context
+      .client()
+      .list(path, { recursive: true, signal, onUnindexed: noteUnindexed(context) }))
+      add(row);
   }
   return sum;
+}
+
+function noteUnindexed({ output }: Context): (path: string) => void {
+  return (path) => output.note(`left out ${path}, whose layers have not been read: list it by name to read them`);
 }
 
 function describeStatus(status: FileStatus): readonly (readonly [string, string])[] {

@@ -53,6 +53,11 @@ export type ListOptions = ReadOptions & {
    * @internal
    */
   readonly forVersion?: string;
+  /**
+   * If given, the tags of a registry whose layers would have to be downloaded appear empty, and this is called with the
+   * path of each. The root of a recursive listing is always read.
+   */
+  readonly onUnindexed?: ((path: string) => void) | undefined;
 };
 /** Options of `create`. */
 export type CreateOptions = ChangeOptions & {
@@ -204,7 +209,12 @@ export abstract class NamespaceApi {
    */
   async *list(path: string, options: ListOptions = {}): AsyncGenerator<FileStatus, void, undefined> {
     const { recursive, afterName, limit, forVersion } = options;
-    const request = { path, ...defined({ recursive, afterName, limit, forVersion }), ...readFields(options) };
+    const skipsUnindexed = options.onUnindexed && true;
+    const request = {
+      path,
+      ...defined({ recursive, afterName, limit, forVersion, skipsUnindexed }),
+      ...readFields(options),
+    };
     yield* listRows(this.#core.masters, request, options);
   }
 

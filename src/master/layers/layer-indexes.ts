@@ -93,7 +93,12 @@ export class LayerIndexes {
   }
 
   /** See `ArchiveIndexes`. */
-  async get(mountId: MountId, requests: readonly IndexRequest[], signal: AbortSignal): Promise<ArchiveEntry[][]> {
+  async get(
+    mountId: MountId,
+    requests: readonly IndexRequest[],
+    signal: AbortSignal,
+    ifMissing: "make" | "leave",
+  ): Promise<ArchiveEntry[][]> {
     const { clock, namespace } = this.#deps;
     if (namespace.featureLevel < registriesLevel) {
       const remedy = "finish the upgrade, then run `headpond cluster confirm-upgrade`";
@@ -102,6 +107,8 @@ export class LayerIndexes {
         `tar and compressed layers need feature level ${registriesLevel}: ${remedy}`,
       );
     }
+    if (ifMissing === "leave" && requests.some((request) => this.#storedKey(request) === undefined))
+      throw inProgress("its layers are not indexed", 0);
     const begun = this.#pending(mountId, requests);
     const waitMs = (begun[0]?.beganMs ?? Number.NEGATIVE_INFINITY) + awaitedMs - clock.monotonicMs();
     if (waitMs > 0) {

@@ -29,6 +29,10 @@ export function makeLayers(parts: BaseParts & WorkerParts) {
   };
   const blobOwners = new BlobOwners({ http, clock, workers });
   const layerIndexes = new LayerIndexes({ ...parts, owners: blobOwners });
-  stores.indexWith((mountId) => (requests, signal) => layerIndexes.get(mountId, requests, signal));
+  stores.indexWith(
+    (mountId) =>
+      (...asked) =>
+        layerIndexes.get(mountId, ...asked),
+  );
   return { blobOwners, layerIndexes };
 }

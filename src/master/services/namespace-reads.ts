@@ -63,14 +63,21 @@ export class NamespaceReads {
       yield { entries: [this.#withCached(status)] };
       return;
     }
+    const unindexed = new Set<Path>();
+    const omits = async (directory: Path): Promise<boolean> => {
+      const mount = request.skipsUnindexed === true && !unindexed.has(directory) && leadership.mountOf(directory);
+      if (mount && (await leadership.sync.lacksIndex(directory, mount, context.signal))) unindexed.add(directory);
+      return unindexed.has(directory);
+    };
     // No await between the last mount check and the first page: a root that has just been switched is still empty.
     for (let roots: string | undefined; !relaxed && roots !== leadership.rootsWithin(path); ) {
       roots = leadership.rootsWithin(path);
-      if (request.recursive === true) await this.#syncTree(path, context.signal);
-      else await this.#syncDirectory(path, context.signal);
+      if (request.recursive === true) await this.#syncTree(path, context.signal, omits);
+      else if (!(await omits(path))) await this.#syncDirectory(path, context.signal);
     }
-    if (request.recursive === true) {
+    if (request.recursive === true || unindexed.size > 0) {
       yield* this.#listTree(path, left, context.signal);
+      for (const directory of unindexed) yield { entries: [], unindexed: directory };
       return;
     }
     const { forVersion, afterName = "" } = request;
@@ -144,15 +151,15 @@ export class NamespaceReads {
   }
 
   /** Lists directories that were never listed. Only the leader can do this for trees with mounts. */
-  async #syncTree(path: Path, signal: AbortSignal): Promise<void> {
+  async #syncTree(path: Path, signal: AbortSignal, omits: (directory: Path) => Promise<boolean>): Promise<void> {
     const leadership = this.#leadership;
     const mounts = leadership.mountsWithin(path);
     if (mounts.length === 0) return;
     leadership.requireLeader();
     await this.#syncDirectory(path, signal);
     for (const { path: root, mount } of mounts) {
-      await leadership.sync.ensureTree(root, mount, signal);
-      await leadership.sync.followTree(root, mount, signal);
+      await leadership.sync.ensureTree(root, mount, signal, { omits });
+      await leadership.sync.followTree(root, mount, signal, { omits });
     }
   }
 }

@@ -40,7 +40,8 @@ export async function* syncNamespace(
   const totals = { directories: 0, files: 0, added: 0, changed: 0, removed: 0, skipped: 0 };
   for (const each of mounts) {
     let last = { ...totals, done: false };
-    for await (const progress of leadership.sync.sync(each.path, each.mount, recursive, context.signal)) {
+    const omits = (directory: typeof path) => leadership.sync.lacksIndex(directory, each.mount, context.signal);
+    for await (const progress of leadership.sync.sync(each.path, each.mount, recursive, context.signal, { omits })) {
       last = { ...addUp(totals, progress), done: false };
       yield last;
     }

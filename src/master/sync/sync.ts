@@ -215,6 +215,13 @@ export class MetadataSync {
     }
   }
 
+  /** Whether the directory was never listed, and its listing would download an image. Errors are left to the listing. */
+  async lacksIndex(path: Path, mount: SyncedMount, signal: AbortSignal): Promise<boolean> {
+    if (this.#deps.view.inode(path)?.syncedMs !== 0) return false;
+    const store = await this.#deps.storeOf(mount);
+    return (await store.lacksIndex?.(keyOf(mount, path), signal).catch(() => false)) === true;
+  }
+
   /** Syncs one path or its whole subtree now. Ends with `done: true`. */
   async *sync(
     path: Path,

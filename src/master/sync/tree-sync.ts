@@ -37,12 +37,14 @@ export type Tree = {
   readonly startedMs?: number;
   /** Selects the subtrees to visit, by path relative to the root. */
   readonly isWanted?: (relative: string) => boolean;
+  /** Leaves out a subdirectory, with its subtree, just before it would be listed. */
+  readonly omits?: (directory: Path) => Promise<boolean>;
   /** Names the subdirectories to visit, once a directory is synced. Undefined: all of them. */
   readonly subdirectories?: (directory: Path) => Promise<readonly string[] | undefined>;
 };
 
 /** The parts of a tree that a sync visits. */
-export type TreeChoice = Pick<Tree, "isWanted" | "subdirectories" | "startedMs">;
+export type TreeChoice = Pick<Tree, "isWanted" | "omits" | "subdirectories" | "startedMs">;
 
 /** `isWhole`: `names` is the complete list. */
 type Cursor = { readonly path: Path; names: string[]; afterName: string | undefined; readonly isWhole: boolean };
@@ -128,6 +130,7 @@ export class TreeSync {
         if (++this.#skipped % skippedPerSlice === 0) await slices.pause(this.#signal);
         return;
       }
+      if (path !== this.#tree.path && (await this.#tree.omits?.(path))) return;
       const synced = await directories.run(mount, path, directoryId, {
         signal: this.#signal,
         mustBeCurrent: skip === undefined,

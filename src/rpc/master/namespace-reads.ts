@@ -50,8 +50,10 @@ export const namespaceReadMethods = {
       ...read,
       /** Lets the masters leave out what a publisher of this version ("": the next) need not know. */
       forVersion: Type.Optional(Type.String({ maxLength: 255 })),
+      /** Download no image for this listing, unless it is the root of a recursive one. Each such tag is named in `unindexed`. */
+      skipsUnindexed: Type.Optional(Type.Boolean()),
     }),
-    Type.Object({ entries: Type.Array(FileStatus), ...readInfo }),
+    Type.Object({ entries: Type.Array(FileStatus), ...readInfo, unindexed: Type.Optional(PathSchema) }),
   ),
   mounts: unary("mounts", Type.Object(read), Type.Object({ mounts: Type.Array(MountInfo), ...readInfo })),
   /** Any master. Namespace changes from `fromIndex` (default: now). Throws `compacted` if they are gone. */

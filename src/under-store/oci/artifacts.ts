@@ -2,13 +2,14 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, ignoring, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
-import { inProgress } from "../../base/in-progress.ts";
+import { inProgress, isInProgress } from "../../base/in-progress.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { FileTree } from "../file-tree.ts";
 import { type Answer, ResponseCache } from "../requests/response-cache.ts";
 import type { ArchiveIndexes } from "../under-store.ts";
 import type { ManifestDocument, RegistryClient } from "./client.ts";
+import { requireOwnModel } from "./kitfile.ts";
 import { type ModelLayers, parseManifest } from "./manifest.ts";
 import { modelTree } from "./model-tree.ts";
 import { formatReference, type OciReference } from "./reference.ts";
@@ -61,7 +62,7 @@ export class Artifacts {
     return document.digest;
   }
 
-  /** Reads no blob. Throws `unsupported` for an unusable manifest. */
+  /** Reads no layer. Throws `unsupported` for an unusable manifest. */
   async layers(digest: string, signal: AbortSignal | undefined): Promise<ModelLayers> {
     const found = await this.#layers.get(
       digest,
@@ -81,18 +82,28 @@ export class Artifacts {
 
   /** Also throws `inProgress` while its archives are being indexed. */
   files(digest: string, signal: AbortSignal | undefined): Promise<Artifact> {
-    const { reference, directory } = this.#deps;
-    const repository = `${reference.registry}/${reference.repository}`;
     return this.#trees.get(digest, signal, async (until) => {
       const layers = await this.layers(digest, until);
-      const tree = await modelTree(layers, directory, (requests) =>
-        this.indexes(
-          requests.map((request) => ({ ...request, repository })),
-          until,
-        ),
-      );
+      const tree = await this.#treeOf(layers, until, "make");
       return { value: { ...tree, createdMs: layers.createdMs }, ttlMs: Number.POSITIVE_INFINITY };
     });
+  }
+
+  /** Whether `files` would have to index a layer. Starts nothing. */
+  async lacksIndex(digest: string, signal: AbortSignal): Promise<boolean> {
+    return this.#treeOf(await this.layers(digest, signal), signal, "leave").then(() => false, isInProgress);
+  }
+
+  #treeOf(layers: ModelLayers, signal: AbortSignal, ifMissing: "make" | "leave"): Promise<FileTree> {
+    const { reference, directory } = this.#deps;
+    const repository = `${reference.registry}/${reference.repository}`;
+    return modelTree(layers, directory, (requests) =>
+      this.indexes(
+        requests.map((request) => ({ ...request, repository })),
+        signal,
+        ifMissing,
+      ),
+    );
   }
 
   /** Undefined if they would need a request or an index. */
@@ -108,7 +119,12 @@ export class Artifacts {
 
   async #readLayers(digest: string, depth: number, signal: AbortSignal): Promise<ModelLayers> {
     const manifest = parseManifest((await this.#document(digest, signal)).text, this.#deps.platform);
-    if (manifest.kind === "files") return manifest;
+    if (manifest.kind === "files") {
+      const { client, directory } = this.#deps;
+      if (manifest.kitfile !== undefined && directory === undefined)
+        await requireOwnModel(manifest.kitfile, client, signal);
+      return manifest;
+    }
     if (depth < nestedIndexesMax) return this.#readLayers(manifest.digest, depth + 1, signal);
     throw new HeadpondError("unsupported", `it has too many nested indexes: mount @${manifest.digest}`);
   }

@@ -4,10 +4,12 @@
  */
 
 import { archiveLimits, type StoredBlob } from "../../base/blobs.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { quote } from "../../base/quote.ts";
 import { isValidName } from "../under-store.ts";
 import { type Fields, fieldsOf, parseFields, textOf } from "./json.ts";
+import { type Kitfile, kitfileOf } from "./kitfile.ts";
 import { isDigest } from "./reference.ts";
 
 type LayerFile = { readonly path: string; readonly blob: StoredBlob };
@@ -22,7 +24,7 @@ export type ModelLayers = {
 };
 
 type Manifest =
-  | ({ readonly kind: "files" } & ModelLayers)
+  | ({ readonly kind: "files"; readonly kitfile?: Kitfile } & ModelLayers)
   /** An index, with the manifest that was chosen from it. */
   | { readonly kind: "index"; readonly digest: string };
 
@@ -98,6 +100,7 @@ export function parseManifest(text: string, platform?: string): Manifest {
     archives,
     isImage: isImage && archives.length > 0,
     createdMs: createdMs > 0 ? createdMs : 0,
+    ...defined({ kitfile: kitfileOf(fieldsOf(config), fieldsOf(annotations), used) }),
   };
 }
 

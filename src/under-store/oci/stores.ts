@@ -72,6 +72,11 @@ export class TagsStore extends OciUnderStore {
     }
   }
 
+  async lacksIndex(key: string, signal: AbortSignal): Promise<boolean> {
+    const digest = key === "" || key.includes("/") ? undefined : await this.digestOf(key, signal);
+    return digest !== undefined && this.artifacts.lacksIndex(digest, signal);
+  }
+
   protected override filesOf(digest: string, signal: AbortSignal | undefined): Promise<Artifact> {
     return super.filesOf(digest, signal).catch((error: unknown) => {
       throw asUnusable(error);
