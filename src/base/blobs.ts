@@ -64,6 +64,11 @@ export function blobOf({ blob }: BlobPart, file: { readonly etag: string; readon
   return blob ?? { sha256: file.etag, sizeBytes: file.sizeBytes, compression: "none" };
 }
 
+/** The etag of the file that starts at `offset` in the unpacked bytes. */
+export function etagAt({ sha256, compression, sizeBytes }: StoredBlob, offset: number): string {
+  return compression === "none" && offset === 0 ? sha256 : [sha256, compression, sizeBytes, offset].join(".");
+}
+
 export function blobName({ sha256 }: Pick<StoredBlob, "sha256">): string {
   return `layer sha256:${sha256.slice(0, 12)}`;
 }

@@ -147,11 +147,27 @@ test("an index outlives its mount, and a transfer that is damaged afterwards is 
   assert.equal(faults.left, 0);
 });
 
-test("a model loads into a cache that has no space for its layer beside it", async (context) => {
-  const { registry, client, mount } = await start(context, { workers: [{ capacityBytes: 64 * MiB }] });
-  const bytes = pushImage(registry, name, [{ "models/z.bin": randomBytes(42 * MiB), ...model }]);
+// A gzip layer is read before its files are known, and a plain one after the load has reserved their space.
+for (const compression of ["gzip", "none"] as const) {
+  test(`a model that just fits the cache is downloaded and stored once (compression: ${compression})`, async (context) => {
+    const { registry, cluster, client, mount } = await start(context, { workers: [{ capacityBytes: 64 * MiB }] });
+    const bytes = pushImage(registry, name, [{ "models/z.bin": randomBytes(42 * MiB), ...model }], compression);
+    await mount();
+    await assertLoads(client);
+    assert.equal((registry.blobBytes / bytes).toFixed(2), "1.00");
+    const { cache } = cluster.workers[0]?.worker ?? assert.fail();
+    await cluster.until("the second copy is gone", () => cache.usage().reservedBytes < 60 * MiB);
+    await cache.free(Array.from(cache.list(), ({ id }) => id));
+    await assertLoads(client);
+    assert.equal((registry.blobBytes / bytes).toFixed(2), "2.00");
+  });
+}
+
+test("a file is read from a layer that is larger than the cache", async (context) => {
+  const { registry, client, mount } = await start(context, { workers: [{ capacityBytes: 24 * MiB }] });
+  const bytes = pushImage(registry, name, [{ "models/z.bin": randomBytes(60 * MiB), ...model }]);
   await mount();
-  await assertLoads(client);
+  assert.ok((await read(client, `${path}/model.bin`)).equals(weights));
   assert.ok(registry.blobBytes <= 4 * bytes, `${registry.blobBytes / bytes} passes`);
 });
 

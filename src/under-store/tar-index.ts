@@ -16,6 +16,8 @@ export type ArchiveSource = {
   read(position: number, length: number): Promise<Uint8Array>;
   /** Absent if the contents are skipped. */
   sha256?(position: number, length: number): Promise<string>;
+  /** Called for every entry, when its header has been read. */
+  onMember?(offset: number, sizeBytes: number): void;
   /** No entry may end after this. */
   readonly bytesMax: number;
 };
@@ -80,7 +82,8 @@ export async function indexTar(source: ArchiveSource, order: IndexOrder): Promis
   return { entries, isWhole };
 }
 
-async function* tarMembers(source: ArchiveSource): AsyncGenerator<Member, void> {
+/** Throws like `indexTar`. */
+export async function* tarMembers(source: ArchiveSource): AsyncGenerator<Member, void> {
   const { entriesMax } = archiveLimits;
   for (let position = 0, count = 1; ; count++) {
     const member = await readMember(source, position);
@@ -93,6 +96,7 @@ async function* tarMembers(source: ArchiveSource): AsyncGenerator<Member, void> 
         `${quote(name)} ends after ${formatBytes(source.bytesMax)}, the most that a layer of its size may unpack to`,
       );
     position = offset + padded(sizeBytes);
+    source.onMember?.(offset, sizeBytes);
     yield member;
   }
 }

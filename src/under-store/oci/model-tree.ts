@@ -1,6 +1,6 @@
 /** The files of a manifest, with etags that say where their bytes are (docs/formats/layers.md). */
 
-import { type ArchiveEntry, archiveLimits, type BlobPart, type StoredBlob } from "../../base/blobs.ts";
+import { type ArchiveEntry, archiveLimits, type BlobPart, etagAt, type StoredBlob } from "../../base/blobs.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type FileTree, FileTreeBuilder } from "../file-tree.ts";
 import type { IndexRequest } from "../under-store.ts";
@@ -78,9 +78,8 @@ export function packedPart(etag: string): Required<BlobPart> | undefined {
 function treeOf(files: readonly OverlayFile[]): FileTree {
   const builder = new FileTreeBuilder();
   for (const { path, blob, offset, sizeBytes, sha256 } of files) {
-    const isRaw = blob.compression === "none" && offset === 0;
-    const etag = isRaw ? blob.sha256 : [blob.sha256, blob.compression, blob.sizeBytes, offset].join(".");
-    builder.add(path, { sizeBytes, etag, isSha256: isRaw, sha256 });
+    const etag = etagAt(blob, offset);
+    builder.add(path, { sizeBytes, etag, isSha256: etag === blob.sha256, sha256 });
   }
   return builder.finish();
 }

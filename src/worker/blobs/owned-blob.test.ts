@@ -6,7 +6,8 @@ import { parsePath } from "../../base/path.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { OwnedBlob } from "./owned-blob.ts";
-import { segmentBytes } from "./segments.ts";
+
+const segmentBytes = 2 ** 22;
 
 test("unpacking counts as progress while nothing is downloaded", async (context) => {
   const stored = zstdCompressSync(Buffer.alloc(2 * segmentBytes));
@@ -15,6 +16,8 @@ test("unpacking counts as progress while nothing is downloaded", async (context)
   const owned = new OwnedBlob({
     clock: new NodeClock(),
     scratch: {
+      blockSizeBytes: segmentBytes,
+      offer: async () => {},
       store: () => {
         storing.resolve();
         return disk.promise;

@@ -4,21 +4,23 @@
  * starts again for those that it has left behind.
  */
 
-import { type ArchiveEntry, blobName, type IndexOrder } from "../../base/blobs.ts";
+import { type ArchiveEntry, blobName, etagAt, type IndexOrder } from "../../base/blobs.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, throwIfCancelled, toHeadpondError } from "../../base/errors.ts";
+import type { BlockIndex } from "../../base/ids.ts";
 import { isWeightsName } from "../../base/models/model-files.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { BlobAnswer, BlobRequest } from "../../rpc/blob-owners.ts";
 import { isOrdered, orderedEntries } from "../../under-store/archive-parts.ts";
-import type { ScratchSpace } from "../cache/scratch-space.ts";
+import { type ContentBlock, largeFileBytes, type ScratchSpace } from "../cache/scratch-space.ts";
 import type { Download, DownloadProgress } from "./download.ts";
-import { Segments, segmentBytes } from "./segments.ts";
+import { type Cut, SegmentCutter } from "./segment-cutter.ts";
+import { Segments } from "./segments.ts";
 import { unpack } from "./unpack.ts";
 
 export type OwnedBlobDependencies = {
   readonly clock: Clock;
-  readonly scratch: Pick<ScratchSpace, "store">;
+  readonly scratch: Pick<ScratchSpace, "store" | "offer" | "blockSizeBytes">;
   readonly download: Download;
   readonly onPassEnded: (request: BlobRequest, error: HeadpondError | undefined) => void;
 };
@@ -50,7 +52,7 @@ export class OwnedBlob {
   readonly #segments: Segments;
   /** By `keyOf` their order. */
   readonly #indexes = new Map<string, ArchiveEntry[]>();
-  /** When each segment was last waited for. */
+  /** When each position was last waited for. */
   readonly #demands = new Map<number, number>();
   readonly #waiters = new Set<() => void>();
   readonly #progress: DownloadProgress = { receivedBytes: 0, position: 0, problem: undefined };
@@ -72,17 +74,14 @@ export class OwnedBlob {
     this.#askedMs = clock.monotonicMs();
     for (const untilMs = this.#askedMs + ownedBlobLimits.pollMs; ; ) {
       throwIfCancelled(signal);
-      const wanted =
-        range === undefined || (range.isVerified && !this.#segments.isVerified)
-          ? end
-          : Math.floor(range.position / segmentBytes);
+      const wanted = range === undefined || (range.isVerified && !this.#segments.isVerified) ? end : range.position;
       const index = request.index && this.#indexFor(request.index);
       if (index !== undefined) return index;
       if (range !== undefined && range.position + range.length > this.#unpackedBytes)
         throw new HeadpondError("invalid", `${blobName(request.blob)} has only ${this.#unpackedBytes} bytes`);
-      if (range !== undefined && this.#segments.has(wanted)) {
+      if (range !== undefined && wanted !== end && this.#segments.has(this.#segments.indexAt(wanted))) {
         const bytes = await this.#segments.read(range.position, range.length);
-        if (bytes !== undefined && bytes.length > 0) return this.#served(wanted, bytes);
+        if (bytes !== undefined) return this.#served(wanted, bytes);
       }
       const nowMs = clock.monotonicMs();
       if (this.#failure !== undefined && nowMs < this.#failure.untilMs) throw this.#failure.error;
@@ -125,9 +124,9 @@ export class OwnedBlob {
     return entries && { kind: "index", entries: orderedEntries(entries, order), isWhole: false };
   }
 
-  #served(segment: number, bytes: Uint8Array): BlobAnswer {
+  #served(position: number, bytes: Uint8Array): BlobAnswer {
     this.#servedMs = this.#deps.clock.monotonicMs();
-    this.#demands.delete(segment);
+    this.#demands.delete(position);
     this.#wake();
     return { kind: "bytes", bytes };
   }
@@ -143,18 +142,30 @@ export class OwnedBlob {
 
   /** Never rejects. */
   async #run(request: BlobRequest, stop: AbortController): Promise<void> {
-    const { download, onPassEnded } = this.#deps;
-    const { blob, index } = request;
+    const { download, onPassEnded, scratch } = this.#deps;
+    const { mountId, blob, index } = request;
+    const fileStarts = new Set<number>();
+    const contentAt = (start: number) => ({ mountId, etag: etagAt(blob, start) });
+    const cutter = new SegmentCutter(scratch.blockSizeBytes, (cut) => {
+      if (cut.fileStart === undefined) return this.#store(cut, undefined, stop);
+      const block = ((cut.start - cut.fileStart) / scratch.blockSizeBytes) as BlockIndex;
+      fileStarts.add(cut.fileStart);
+      return this.#store(cut, { ...contentAt(cut.fileStart), block }, stop);
+    });
     try {
       const { sizeBytes, entries, isWhole } = await unpack({
         blob,
         index,
         download: (onChunk) => download(request, this.#progress, onChunk, stop.signal),
-        onSegment: (at, bytes) => this.#store(at, bytes, stop),
+        cutter,
       });
       // A layer of the base image.
       if (index !== undefined && !entries.some((entry) => mayBeLoaded(entry, index)) && this.#servedMs < 0)
         await this.#segments.clear();
+      const digests = new Map(
+        entries.filter((each) => each.kind === "file").map(({ offset, sha256 }) => [offset, sha256]),
+      );
+      for (const start of fileStarts) await scratch.offer(contentAt(start), digests.get(start));
       this.#unpackedBytes = sizeBytes;
       this.#segments.isVerified = true;
       this.#wasCorrupt = false;
@@ -190,23 +201,27 @@ export class OwnedBlob {
     if (!this.#segments.isVerified) await this.#segments.clear();
   }
 
-  async #store(index: number, bytes: Uint8Array, stop: AbortController): Promise<void> {
+  async #store(cut: Cut, of: ContentBlock | undefined, stop: AbortController): Promise<void> {
+    const { index, bytes } = cut;
     const { clock } = this.#deps;
     const { demandMs, quietMs, pollMs } = ownedBlobLimits;
     // A few stored bytes can take long to unpack, and that is no stall.
     this.#progress.receivedBytes += bytes.length;
-    await this.#segments.check(index, bytes);
-    while (!(await this.#segments.add(index, bytes))) {
+    await this.#segments.check(cut);
+    while (!(await this.#segments.add(cut, of))) {
       throwIfCancelled(stop.signal);
       const nowMs = clock.monotonicMs();
-      for (const [segment, sinceMs] of this.#demands) if (nowMs - sinceMs > demandMs) this.#demands.delete(segment);
-      const wanted = [...this.#demands.keys()].filter((segment) => !this.#segments.has(segment));
+      for (const [position, sinceMs] of this.#demands) if (nowMs - sinceMs > demandMs) this.#demands.delete(position);
+      const demanded = new Set(
+        Array.from(this.#demands.keys(), (at) => (at === end ? end : this.#segments.indexAt(at))),
+      );
+      const wanted = [...demanded].filter((segment) => !this.#segments.has(segment));
       const ahead = wanted.filter((segment) => segment >= index);
       // Loads begin near the start, so that is the part to keep.
       if (ahead.length === 1 && ahead[0] === end) return;
       const isQuiet = nowMs - this.#servedMs >= quietMs;
       const mayDrop = (segment: number, wasRead: boolean): boolean =>
-        !this.#demands.has(segment) && (wasRead || (isQuiet && ahead.length > 0));
+        !demanded.has(segment) && (wasRead || (isQuiet && ahead.length > 0));
       if (await this.#segments.dropOne(mayDrop)) continue;
       if (isQuiet && wanted.length > 0 && ahead.length === 0) stop.abort();
       else await this.#change(pollMs);
@@ -234,6 +249,6 @@ export class OwnedBlob {
 /** Weights elsewhere may be the target of another layer's link, or of the mount once its `directory` is corrected. */
 function mayBeLoaded(entry: ArchiveEntry, order: IndexOrder): boolean {
   if (entry.kind === "directory") return false;
-  const isSmall = entry.kind === "file" && entry.sizeBytes < segmentBytes;
+  const isSmall = entry.kind === "file" && entry.sizeBytes < largeFileBytes;
   return isOrdered(entry.path, order) || (!isSmall && isWeightsName(entry.path.replace(/.*\//s, "")));
 }

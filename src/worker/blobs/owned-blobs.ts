@@ -7,7 +7,7 @@ import { crc32 } from "../../io/hash/hash.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import { type BlobAnswer, type BlobRequest, blobChecksumHeader, parseBlobRequest } from "../../rpc/blob-owners.ts";
-import { type Scratch } from "../cache/scratch-space.ts";
+import { type ContentBlock, type Scratch } from "../cache/scratch-space.ts";
 import { OwnedBlob, type OwnedBlobDependencies } from "./owned-blob.ts";
 
 const sweepMs = 10_000;
@@ -34,11 +34,12 @@ export class OwnedBlobs {
     const { mountId, blob, range, index } = request;
     const key = [mountId, blob.sha256, blob.sizeBytes, blob.compression].join();
     if (range === undefined && index === undefined) return { kind: "presence", isPresent: this.#blobs.has(key) };
-    const owned = getOrCreate(
-      this.#blobs,
-      key,
-      () => new OwnedBlob({ ...this.#deps, scratch: { store: (bytes) => this.#store(bytes) } }),
-    );
+    const scratch: OwnedBlobDependencies["scratch"] = {
+      blockSizeBytes: this.#deps.scratch.blockSizeBytes,
+      offer: (...file) => this.#deps.scratch.offer(...file),
+      store: (bytes, of) => this.#store(bytes, of),
+    };
+    const owned = getOrCreate(this.#blobs, key, () => new OwnedBlob({ ...this.#deps, scratch }));
     this.#blobs.delete(key);
     this.#blobs.set(key, owned);
     this.#timer ??= this.#deps.clock.timer(sweepMs, () => this.#sweep());
@@ -63,9 +64,9 @@ export class OwnedBlobs {
     await this.#closing;
   }
 
-  async #store(bytes: Uint8Array): Promise<Scratch | undefined> {
+  async #store(bytes: Uint8Array, of: ContentBlock | undefined): Promise<Scratch | undefined> {
     for (;;) {
-      const stored = await this.#deps.scratch.store(bytes);
+      const stored = await this.#deps.scratch.store(bytes, of);
       const [key, oldest] =
         (stored === undefined && [...this.#blobs].find(([, blob]) => blob.isResting(yieldMs))) || [];
       if (key === undefined) return stored;

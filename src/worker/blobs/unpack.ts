@@ -1,35 +1,42 @@
 /** One pass over a blob: verifies and decompresses it, cuts it into segments, and indexes it on request. */
 
 import { type ArchiveIndex, type IndexOrder, type StoredBlob, unpackedBytesMaxOf } from "../../base/blobs.ts";
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { formatBytes } from "../../base/units.ts";
 import { decompressed } from "../../io/decompress.ts";
 import { Digest } from "../../io/hash/hash.ts";
 import type { ArchiveSource } from "../../under-store/tar-index.ts";
-import { segmentBytes } from "./segments.ts";
+import type { SegmentCutter } from "./segment-cutter.ts";
 
 type Pass = {
   readonly blob: StoredBlob;
   readonly index: IndexOrder | undefined;
   /** Delivers the stored bytes. The caller stops it if the pass fails. */
   readonly download: (onChunk: (chunk: Uint8Array) => Promise<void>) => Promise<void>;
-  /** `bytes` are reused afterwards. The last segment comes only when the blob has matched its digest. */
-  readonly onSegment: (index: number, bytes: Uint8Array) => Promise<void>;
+  /** Its last segment comes only when the blob has matched its digest. */
+  readonly cutter: SegmentCutter;
 };
 
 /** Throws `corrupt` for wrong bytes, and `unsupported` beyond a limit. */
 export async function unpack(pass: Pass): Promise<ArchiveIndex & { readonly sizeBytes: number }> {
-  const { blob, index } = pass;
+  const { blob, index, cutter } = pass;
+  const { indexTar, tarMembers } = await import("../../under-store/tar-index.ts");
   const chunks = unpackedChunks(pass);
-  const source = new StreamSource(chunks, unpackedBytesMaxOf(blob));
+  const digest = index !== undefined && index.directory === undefined ? new Digest("sha256") : undefined;
+  const source = new StreamSource(chunks, unpackedBytesMaxOf(blob), cutter, digest);
+  /** Only the cutter needs the entries, and the blob may be no archive. */
+  const walk = async (): Promise<ArchiveIndex> => {
+    try {
+      for await (const _ of tarMembers(source));
+    } catch (error) {
+      if (source.hasFailed || !isHeadpondError(error, "corrupt", "unsupported")) throw error;
+    }
+    return { entries: [], isWhole: false };
+  };
   try {
-    const { directory } = index ?? {};
-    const { entries, isWhole }: ArchiveIndex =
-      index?.directory === undefined
-        ? { entries: [], isWhole: false }
-        : await (await import("../../under-store/tar-index.ts")).indexTar(source, index);
-    const digest = index !== undefined && directory === undefined ? new Digest("sha256") : undefined;
-    const sizeBytes = await source.advance(Number.POSITIVE_INFINITY, (bytes) => digest?.update(bytes));
+    const { entries, isWhole } = await (index?.directory === undefined ? walk() : indexTar(source, index));
+    const sizeBytes = await source.advance(Number.POSITIVE_INFINITY);
+    await cutter.flush();
     if (digest !== undefined) entries.push({ kind: "file", path: "", offset: 0, sizeBytes, sha256: digest.hex() });
     return { sizeBytes, entries, isWhole };
   } finally {
@@ -37,7 +44,7 @@ export async function unpack(pass: Pass): Promise<ArchiveIndex & { readonly size
   }
 }
 
-async function* unpackedChunks({ blob, download, onSegment }: Pass): AsyncGenerator<Uint8Array, void> {
+async function* unpackedChunks({ blob, download }: Pass): AsyncGenerator<Uint8Array, void> {
   const bytesMax = unpackedBytesMaxOf(blob);
   const digest = new Digest("sha256");
   const chunks = decompressed(blob.compression, (write) =>
@@ -47,40 +54,43 @@ async function* unpackedChunks({ blob, download, onSegment }: Pass): AsyncGenera
       return written;
     }),
   );
-  const segment = Buffer.allocUnsafeSlow(Math.min(segmentBytes, bytesMax));
-  let index = 0;
-  let filled = 0;
+  let sizeBytes = 0;
   for await (const chunk of chunks) {
-    if (index * segmentBytes + filled + chunk.length > bytesMax)
+    sizeBytes += chunk.length;
+    if (sizeBytes > bytesMax)
       throw new HeadpondError(
         "unsupported",
         `it unpacks to more than ${formatBytes(bytesMax)}, the most for a layer of its size`,
       );
-    for (let rest = chunk; rest.length > 0; ) {
-      if (filled === segmentBytes) {
-        await onSegment(index++, segment);
-        filled = 0;
-      }
-      const part = rest.subarray(0, segmentBytes - filled);
-      segment.set(part, filled);
-      filled += part.length;
-      rest = rest.subarray(part.length);
-    }
     yield chunk;
   }
   if (digest.hex() !== blob.sha256) throw new HeadpondError("corrupt", "its bytes do not match its digest");
-  await onSegment(index, segment.subarray(0, filled));
 }
 
 class StreamSource implements ArchiveSource {
   readonly bytesMax: number;
+  /** An error has come from the stream or the cutter, and not from the format. */
+  hasFailed = false;
   readonly #chunks: AsyncIterator<Uint8Array, void>;
+  readonly #cutter: SegmentCutter;
+  readonly #digest: Digest | undefined;
   #rest: Uint8Array = new Uint8Array();
   #position = 0;
 
-  constructor(chunks: AsyncIterator<Uint8Array, void>, bytesMax: number) {
+  constructor(
+    chunks: AsyncIterator<Uint8Array, void>,
+    bytesMax: number,
+    cutter: SegmentCutter,
+    digest: Digest | undefined,
+  ) {
     this.#chunks = chunks;
     this.bytesMax = bytesMax;
+    this.#cutter = cutter;
+    this.#digest = digest;
+  }
+
+  onMember(offset: number, sizeBytes: number): void {
+    this.#cutter.noteMember(offset, sizeBytes);
   }
 
   async read(position: number, length: number): Promise<Uint8Array> {
@@ -101,6 +111,7 @@ class StreamSource implements ArchiveSource {
 
   /** Returns the new position, which is before `to` at the end of the stream. */
   async advance(to: number, onBytes?: (bytes: Uint8Array) => unknown): Promise<number> {
+    this.hasFailed = true;
     while (this.#position < to) {
       if (this.#rest.length === 0) {
         const next = await this.#chunks.next();
@@ -109,9 +120,12 @@ class StreamSource implements ArchiveSource {
       }
       const part = this.#rest.subarray(0, to - this.#position);
       onBytes?.(part);
+      this.#digest?.update(part);
+      await this.#cutter.add(part);
       this.#position += part.length;
       this.#rest = this.#rest.subarray(part.length);
     }
+    this.hasFailed = false;
     return this.#position;
   }
 }

@@ -21,8 +21,8 @@ type Dependencies = {
   readonly blockSizeBytesMax: number;
   /** The cached file. Throws if its id names other content. */
   readonly known: (descriptor: FileDescriptor) => CachedFile | undefined;
-  /** Moves a matching staged file or leftover into the cache. */
-  readonly promote: (descriptor: FileDescriptor) => Promise<CachedFile | undefined>;
+  /** Moves a matching staged file, leftover or unpacked file into the cache. */
+  readonly promote: (descriptor: FileDescriptor, home: CacheDirectory | undefined) => Promise<CachedFile | undefined>;
   readonly add: (directory: CacheDirectory, descriptor: FileDescriptor) => CachedFile;
   readonly evict: (files: readonly CachedFile[]) => Promise<void>;
 };
@@ -65,7 +65,7 @@ export class Admission {
 
   async #reserve(descriptor: FileDescriptor, request: SpaceRequest): Promise<CachedFile> {
     const { known, promote, space, add, evict } = this.#deps;
-    const cached = known(descriptor) ?? (await promote(descriptor));
+    const cached = known(descriptor) ?? (await promote(descriptor, request.home));
     if (cached !== undefined && !space.isStray(cached, request.home)) {
       if (await this.#grow(cached, request)) return cached;
       if (!cached.isGone && !(request.evicts === "models" && space.canMove(cached))) {

@@ -110,8 +110,15 @@ export class BlockCache {
       add: (directory, state) => this.#table.add(directory, state),
       drop: (file) => this.#table.drop(file),
     });
+    this.scratch = new ScratchSpace({
+      blockSizeBytes: this.limits.blockSizeBytesMax,
+      admission: this.#admission,
+      space: this.#space,
+      add: (directory, state) => this.#table.add(directory, state),
+    });
     this.#table = new FileTable({
       ...options,
+      scratch: this.scratch,
       limits: this.limits,
       pageCache: this.pageCache,
       admission: this.#admission,
@@ -136,7 +143,6 @@ export class BlockCache {
       relist: (file) => this.#table.announce(this.#table.list(file)),
       erase: (forgotten) => this.#table.erase(forgotten),
     });
-    this.scratch = new ScratchSpace({ admission: this.#admission, space: this.#space });
     this.uploads = new UploadCacheSpace({
       directories: this.#directories,
       admission: this.#admission,
@@ -181,9 +187,11 @@ export class BlockCache {
       space: this.#space,
       blockSizeBytesMax: this.limits.blockSizeBytesMax,
       known: (descriptor) => this.#known(descriptor),
-      promote: async (descriptor) =>
+      promote: async (descriptor, home) =>
         this.hungDrives.restore(descriptor.id) ??
         (await this.staging.promote(descriptor)) ??
+        // A volume can mount only one drive, so an unpacked file must not split its model.
+        (await this.scratch.adopt(descriptor, this.#directories.length === 1 ? this.#directories[0] : home)) ??
         (this.#owner.unclaimed.size === 0 ? this.#leftovers.adopt(descriptor) : undefined),
       add: (directory, descriptor) =>
         this.hungDrives.restore(descriptor.id) ?? this.#table.add(directory, emptyIndexState(descriptor)),

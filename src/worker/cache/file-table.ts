@@ -15,6 +15,7 @@ import type { BlockCacheLimits } from "./limits.ts";
 import { wholePages } from "./pack-format.ts";
 import type { PackPlace } from "./packs.ts";
 import type { PageCacheBudget } from "./page-cache-budget.ts";
+import type { ScratchSpace } from "./scratch-space.ts";
 import type { CacheSpace } from "./space.ts";
 
 type Dependencies = {
@@ -24,6 +25,7 @@ type Dependencies = {
   readonly pageCache: PageCacheBudget;
   readonly admission: Mutex;
   readonly space: CacheSpace;
+  readonly scratch: ScratchSpace;
   readonly leftovers: Leftovers;
   readonly onForgotten: (file: CachedFile) => void;
   /** Called when the last user of a file has left. Returns whether that has removed the file. */
@@ -89,6 +91,7 @@ export class FileTable {
           if (change.added !== undefined) this.#hold(changed, changed.blockLength(change.added));
           if (change.removed !== undefined) this.#hold(changed, -changed.blockLength(change.removed));
           this.#deps.space.noteChange(changed, change.added);
+          if (change.added !== undefined) this.#deps.scratch.noteBlock(changed, change.added);
           if (!isLeftover(changed.descriptor)) this.events.onChange(changed, change);
         },
         onDamaged: (changed, block) => {
@@ -116,7 +119,10 @@ export class FileTable {
           this.events.onLost(lost);
           this.remove([lost]).catch(() => {});
         },
-        onUse: (used) => this.#deps.space.noteUse(used),
+        onUse: (used) => {
+          this.#deps.space.noteUse(used);
+          this.#deps.scratch.noteUse(used);
+        },
         onIdle: (idle) => this.#noteIdle(idle),
       },
       state,
@@ -129,6 +135,7 @@ export class FileTable {
   list(file: CachedFile): CachedFile {
     this.#files.set(file.id, file);
     if (isLeftover(file.descriptor)) this.#deps.leftovers.add(file);
+    else this.#deps.scratch.noteListed(file);
     this.#hold(file, file.heldBytes);
     this.#deps.space.add(file);
     return file;
@@ -164,6 +171,7 @@ export class FileTable {
       this.#files.delete(file.id);
       this.#idle.delete(file);
       this.#deps.onForgotten(file);
+      this.#deps.scratch.noteForgotten(file);
       this.#usedBytes -= file.heldBytes;
       file.directory.noteDeleted(wholePages(file.heldBytes));
       const reservation = this.#deps.space.remove(file);

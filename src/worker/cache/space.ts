@@ -278,8 +278,11 @@ export class CacheSpace {
   }
 
   /** Like `makeSpace`, but scratch files do not displace each other. Undefined if there is no space. */
-  async makeScratchSpace(bytes: number): Promise<CacheDirectory | undefined> {
-    for (const directory of this.#healthy().toSorted((a, b) => b.freeBytes - a.freeBytes)) {
+  async makeScratchSpace(bytes: number, preferred?: CacheDirectory): Promise<CacheDirectory | undefined> {
+    const ordered = this.#healthy().toSorted(
+      (a, b) => Number(b === preferred) - Number(a === preferred) || b.freeBytes - a.freeBytes,
+    );
+    for (const directory of ordered) {
       if (directory.shortageFor(bytes) > this.#order.evictableBytes(directory)) continue;
       if (await this.evictFor(directory, () => bytes)) return directory;
     }
@@ -431,7 +434,7 @@ export class CacheSpace {
   }
 }
 
-function isUsed(file: CachedFile): boolean {
+export function isUsed(file: CachedFile): boolean {
   return file.isPinned || file.isOpen || file.isProtected;
 }
 
