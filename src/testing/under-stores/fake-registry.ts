@@ -210,6 +210,7 @@ export class FakeRegistry {
   #forward({ method, url, headers: { accept, range } }: RegistryRequest, response: http.ServerResponse): void {
     const options = { method, headers: defined({ accept, range }), agent: false };
     const outgoing = http.request(`http://${this.#upstream}${url.pathname}`, options, (reply) => {
+      if (response.destroyed) return void reply.destroy();
       if (url.pathname.includes("/blobs/")) reply.on("data", (chunk: Buffer) => (this.blobBytes += chunk.length));
       pipeline(reply, response.writeHead(reply.statusCode ?? 502, reply.headers), () => {});
     });
