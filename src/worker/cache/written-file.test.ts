@@ -4,9 +4,11 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId, InodeId, MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { NodeClock } from "../../io/node-clock.ts";
+import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { testSeed } from "../../testing/seed.ts";
 import { BlockCache } from "./block-cache.ts";
@@ -18,9 +20,9 @@ const blockBytes = 8192;
 const sizeBytes = 230 * blockBytes + 77;
 const id = "5-1" as FileVersionId;
 
-function open(): Promise<BlockCache> {
+function open(disk: Disk = new MemoryDisk()): Promise<BlockCache> {
   return BlockCache.open({
-    disk: new MemoryDisk(),
+    disk,
     clock,
     logger: silentLogger,
     directories: [{ path: "/c", capacityBytes: 2 ** 40 }],
@@ -126,3 +128,28 @@ test("a copy counts only the blocks that its source also has", async () => {
   assert.equal(file.has(20 as BlockIndex), false);
   await Promise.all([cache.close(), source.close()]);
 });
+
+for (const ending of ["discarded", "adopted"]) {
+  test(`a follower that leaves during the last write of a file that is ${ending} does not fail the drive`, async () => {
+    const disk = new FaultyDisk({ disk: new MemoryDisk(), clock });
+    const cache = await open(disk);
+    const bytes = new Random(seed).bytes(sizeBytes);
+    const file = (await cache.staging.receive(id, "a", sizeBytes, "elsewhere")) ?? assert.fail();
+    const following = file.follow();
+    const { promise: until, resolve: resume } = Promise.withResolvers<void>();
+    const skip = Math.floor(sizeBytes / blockBytes);
+    disk.inject({ operation: "write", path: /\.data$/, skip, effect: { kind: "hang", until } });
+    await file.add(bytes);
+    file.confirm(contentOf(describe(bytes)));
+    const ended = ending === "adopted" ? cache.staging.adopt(describe(bytes)) : cache.staging.discard(file);
+    do await clock.sleep(1);
+    while (!file.isGone);
+    await following.close();
+    resume();
+    await ended;
+    assert.notEqual(file.directory.state, "failed");
+    assert.equal((await disk.list("/c/versions")).includes(`${id}.data`), ending === "adopted");
+    assert.equal(cache.get(id)?.isComplete === true, ending === "adopted");
+    await cache.close();
+  });
+}

@@ -95,6 +95,8 @@ export class WrittenFile {
   #isStored = false;
   readonly #followers = new Set<{ readonly fromBytes: number; readonly wake: () => void }>();
   #followerCount = 0;
+  /** No write or sync needs the handles any more, so the last follower closes them. */
+  #isReleased = false;
 
   constructor(options: WrittenFileOptions) {
     const { id, sizeBytes, blockSizeBytes, directory, pool, buffers, isCopy } = options;
@@ -228,6 +230,7 @@ export class WrittenFile {
     if (durable.count === 0 || !(this.#isStored || (await this.#sync()))) return undefined;
     this.#giveBuffers();
     this.#wakeFollowers();
+    this.#isReleased = true;
     await this.#closeUnused();
     const state = { ...emptyIndexState(descriptor), durable };
     state.checksums.set(this.#checksums);
@@ -246,7 +249,7 @@ export class WrittenFile {
       read: (buffer, position) => this.#read(buffer, position),
       close: async () => {
         this.#followerCount--;
-        if (this.#isAbandoned || this.#isTaken) await this.#closeUnused();
+        await this.#closeUnused();
       },
     };
   }
@@ -256,6 +259,7 @@ export class WrittenFile {
     this.#abandon();
     await this.#writing;
     this.#giveBuffers();
+    this.#isReleased = true;
     await this.#closeUnused();
     if (this.directory.state !== "failed") {
       await unlinkIfThere(this.directory.disk, this.directory.dataPath(this.id)).catch((error: unknown) =>
@@ -408,7 +412,7 @@ export class WrittenFile {
   }
 
   async #closeUnused(): Promise<void> {
-    if (this.#followerCount > 0) return;
+    if (!this.#isReleased || this.#followerCount > 0) return;
     const files = this.#files;
     this.#files = undefined;
     if (files === undefined) return;
