@@ -4,8 +4,10 @@ import os from "node:os";
 import path from "node:path";
 import { test } from "node:test";
 import { Random } from "../../base/random.ts";
+import { MiB } from "../../base/units.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { silentLogger } from "../../io/logger.ts";
+import { BufferPool } from "../../io/system/aligned-buffer.ts";
 import {
   bodyOf,
   bytesOf,
@@ -237,4 +239,21 @@ test("local: a root that vanished is a fault of the store, not an empty director
   fs.mkdirSync(root);
   await rejectsWith("under-store", store.list(""));
   await close();
+});
+
+claim("aligned and unaligned batches make one file, also if it is moved meanwhile", async ({ store, root }) => {
+  const memory = new BufferPool({ bufferBytes: 16 * MiB, countMax: 1, isShared: true }).tryTake() ?? assert.fail();
+  memory.set(new Random(1).bytes(memory.length));
+  const ends = [5, MiB, 5 * MiB, 5 * MiB + 1, 8 * MiB, 12 * MiB, 12 * MiB + 7];
+  for (const isMoved of [false, true]) {
+    const key = `${isMoved}/weights`;
+    fs.mkdirSync(path.join(root, String(isMoved)));
+    const handle = await store.staging.begin(key);
+    async function* body(): AsyncGenerator<Uint8Array> {
+      if (isMoved) fs.renameSync(path.join(root, "true", handle), path.join(root, handle));
+      yield* ends.map((end, i) => memory.subarray(ends[i - 1] ?? 0, end));
+    }
+    await store.staging.publish(key, handle, await store.staging.stage(key, handle, { body: body() }));
+    assert.ok(fs.readFileSync(path.join(root, key)).equals(memory.subarray(0, ends.at(-1))));
+  }
 });

@@ -35,12 +35,13 @@ import {
   type WriteOptions,
 } from "../under-store.ts";
 import { ignoreAbsence } from "./errors.ts";
+import { fill } from "./fill.ts";
 import { entriesPassedBy, findLinks } from "./links.ts";
 import { isTemporaryName, LocalListings } from "./listings.ts";
 import { LocalReads } from "./reads.ts";
 import type { LocalRootOptions } from "./root.ts";
 import { LocalRoot } from "./root.ts";
-import { fill, LocalStaging } from "./staging.ts";
+import { LocalStaging } from "./staging.ts";
 
 export type LocalUnderStoreDependencies = LocalRootOptions & { readonly logger: Logger };
 
@@ -145,7 +146,7 @@ export class LocalUnderStore implements UnderStore {
       if (ifAbsent && kind !== "absent") throw new HeadpondError("already-exists", `${key} already exists`);
       const temporary = await this.#root.createTemporary(directory);
       try {
-        const stat = await fill(temporary, key, options);
+        const stat = await fill(this.#disk, temporary, key, options);
         throwIfCancelled(signal);
         return await this.staging.moveIntoPlace(temporary.path, directory, this.#root.infoOf(key, stat), ifAbsent);
       } catch (error) {

@@ -4,7 +4,7 @@ import { HeadpondError, throwIfCancelled } from "../../base/errors.ts";
 import { fileSystemEtag, isSameFile } from "../../base/file-system-etag.ts";
 import type { Random } from "../../base/random.ts";
 import { Slots } from "../../base/slots.ts";
-import { closeAfter, type Disk, type DiskFile, type FileStat, unlinkIfThere } from "../../io/disk/disk.ts";
+import { closeAfter, type Disk, type DiskFile, unlinkIfThere } from "../../io/disk/disk.ts";
 import {
   type CopySource,
   checkNotReserved,
@@ -17,15 +17,9 @@ import {
   stagedName,
   stagedObjectGone,
 } from "../staging.ts";
-import {
-  bodyChunks,
-  checkFileKey,
-  type ListEntry,
-  lastName,
-  type ObjectInfo,
-  type WriteOptions,
-} from "../under-store.ts";
+import { checkFileKey, type ListEntry, lastName, type ObjectInfo } from "../under-store.ts";
 import { ignoreAbsence } from "./errors.ts";
+import { fill } from "./fill.ts";
 import { isTemporaryName } from "./listings.ts";
 import { checkEtag } from "./reads.ts";
 import { LocalRoot, never } from "./root.ts";
@@ -103,7 +97,7 @@ export class LocalStaging implements ObjectStaging {
     if (file === undefined)
       throw new HeadpondError("under-store", `${this.#root.uri} is gone: is its file system mounted?`);
     try {
-      const stat = await fill(file, key, options);
+      const stat = await fill(this.#disk, file, key, options);
       await this.#disk.syncDirectory(file.path.slice(0, -name.length - 1) || "/").catch(ignoreAbsence);
       throwIfCancelled(options.signal);
       return { sizeBytes: stat.sizeBytes, receipt: fileSystemEtag(stat, never) };
@@ -195,20 +189,5 @@ export class LocalStaging implements ObjectStaging {
     } catch (error) {
       throw this.#root.failure(error, key);
     }
-  }
-}
-
-/** Writes the body, makes it durable, and closes the file. */
-export async function fill(file: DiskFile, key: string, options: WriteOptions): Promise<FileStat> {
-  try {
-    let position = 0;
-    for await (const chunk of bodyChunks(key, options)) {
-      await file.write(chunk, position);
-      position += chunk.length;
-    }
-    await file.datasync();
-    return await file.stat();
-  } finally {
-    await file.close();
   }
 }
