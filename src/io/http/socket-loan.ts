@@ -1,12 +1,13 @@
 /**
  * Lends the input of an accepted connection to I/O threads, which read it into shared memory. A read is never aborted,
- * because the bytes that it had taken would be lost to the connection's framing. It ends by itself within `readMsMax`.
+ * because the bytes that it had taken would be lost to the connection's framing. It ends when it is full or slow.
  */
 
 import { readSync } from "node:fs";
 import net from "node:net";
 import { present } from "../../base/assert.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
+import { MiB } from "../../base/units.ts";
 import type { IoThreads, Operation } from "../io-threads.ts";
 import { nodeFeatures, plainDescriptor, suspendReads } from "../system/node-internals.ts";
 import { type BytesRef, bytesAt, copy, refOf } from "../system/shared-buffers.ts";
@@ -25,8 +26,12 @@ type ReadOrder = {
   readonly into: BytesRef;
 };
 
-/** A slow body is passed on in smaller batches, because replicas and deadlines follow it as it arrives. */
-const readMsMax = 200;
+/**
+ * A read ends after a period with fewer bytes than this, because replicas and deadlines follow a slow body as it
+ * arrives. Others fill their batch, since only whole blocks are written without a copy.
+ */
+const periodBytesMin = 2 * MiB;
+const periodMs = 200;
 
 /** Undefined if it cannot be lent. Otherwise the socket has emitted all that it had received, and emits no more. */
 export async function lendSocket(socket: net.Socket, threads: IoThreads): Promise<SocketLoan | undefined> {
@@ -89,15 +94,15 @@ async function readDescriptor(descriptor: number, into: Uint8Array): Promise<num
   };
   const fd = present(await systemCalls(), "system calls").duplicate(descriptor);
   // The process may be out of descriptors only for a moment.
-  if (fd < 0) return new Promise((resolve) => setTimeout(resolve, readMsMax, 0));
+  if (fd < 0) return new Promise((resolve) => setTimeout(resolve, periodMs, 0));
   const socket = new net.Socket({ fd, allowHalfOpen: true, onread: { buffer: first, callback } });
-  const timer = setTimeout(full.resolve, readMsMax);
+  const timer = whenSlow(() => filled, full.resolve);
   socket.on("error", full.reject).on("end", () => full.reject(closed));
   try {
     await full.promise;
     return filled;
   } finally {
-    clearTimeout(timer);
+    clearInterval(timer);
     socket.destroy();
   }
 }
@@ -108,7 +113,7 @@ function readConnection(id: number, into: Uint8Array): Promise<number> {
   return new Promise((resolve) => {
     let filled = 0;
     const finish = (): void => {
-      clearTimeout(timer);
+      clearInterval(timer);
       socket.off("data", onData).pause();
       resolve(filled);
     };
@@ -119,9 +124,17 @@ function readConnection(id: number, into: Uint8Array): Promise<number> {
       if (filled === into.length) finish();
       if (count < chunk.length) socket.unshift(chunk.subarray(count));
     };
-    const timer = setTimeout(finish, readMsMax);
+    const timer = whenSlow(() => filled, finish);
     socket.on("data", onData).resume();
   });
+}
+
+function whenSlow(receivedBytes: () => number, onSlow: () => void): NodeJS.Timeout {
+  let before = 0;
+  return setInterval(() => {
+    if (receivedBytes() - before < periodBytesMin) onSlow();
+    before = receivedBytes();
+  }, periodMs);
 }
 
 const closed = new HeadpondError("cancelled", "the connection is closed");
