@@ -1,5 +1,5 @@
 /**
- * One record of damage per file version, which decides where its blocks may come from next. No I/O.
+ * One record of damage per file version or layer, which decides where its blocks may come from next. No I/O.
  *
  *     event             record before            record after
  *     peer-mismatch     any                      has failed
@@ -10,6 +10,12 @@
  *                       second for this block    peers only for `refusedMs`; then the blocks are forgotten
  *     dropped           any                      only what the digest has shown remains, and peers are trusted
  *     intact            any                      no record
+ *
+ * Damage in transfer differs each time. So a run counts the transfers of a block that differ from a manifest:
+ *
+ *     2 with equal bytes    suspect: the leader checks whether the file has changed
+ *     3 with equal bytes    repeated: they are the store's own, and count as the second `origin-differs`
+ *     8 of any kind         exhausted: the run fails
  *
  * A repair knows the checksums of its blocks, so a wrong block from the origin never keeps it from asking peers. A
  * digest does not say which block is wrong, and peers may have copied that block, so it rules them out.
@@ -25,6 +31,8 @@ export const damageLimits = {
   /** Versions with a record. The one that was noted longest ago is forgotten. */
   filesMax: 10_000,
 };
+
+export const wrongTransferLimits = { equalMax: 3, anyMax: 8 } as const;
 
 export type DamageEvent =
   /** The whole file has failed its digest here, or on a peer. */
@@ -58,10 +66,10 @@ type DamageRecord = {
 
 const anySource: NextSource = { kind: "any" };
 
-export class DamageRecords {
+export class DamageRecords<Id extends string = FileVersionId> {
   readonly #nowMs: () => number;
   readonly #refusedMs: number;
-  readonly #records: BoundedMap<FileVersionId, DamageRecord>;
+  readonly #records: BoundedMap<Id, DamageRecord>;
 
   /** `nowMs` must be monotonic. */
   constructor(nowMs: () => number, { refusedMs, filesMax } = damageLimits) {
@@ -70,7 +78,7 @@ export class DamageRecords {
     this.#records = new BoundedMap({ entriesMax: filesMax });
   }
 
-  note(id: FileVersionId, event: DamageEvent): void {
+  note(id: Id, event: DamageEvent): void {
     const known = this.#current(id);
     if (event.kind === "intact" || (event.kind === "dropped" && known?.hasFailed !== true)) {
       this.#records.delete(id);
@@ -111,7 +119,7 @@ export class DamageRecords {
     this.#records.set(id, record);
   }
 
-  nextSource(id: FileVersionId): NextSource {
+  nextSource(id: Id): NextSource {
     const record = this.#current(id);
     if (record === undefined) return anySource;
     const { refusedUntilMs, originRefusedUntilMs, originRefusals } = record;
@@ -123,17 +131,17 @@ export class DamageRecords {
   }
 
   /** Whether the last check of the file's digest has failed, here or on a peer. */
-  hasFailed(id: FileVersionId): boolean {
+  hasFailed(id: Id): boolean {
     return this.#records.get(id)?.hasFailed === true;
   }
 
   /** Whether the origin has recently sent this block wrong. */
-  hasDiffered(id: FileVersionId, block: BlockIndex): boolean {
+  hasDiffered(id: Id, block: BlockIndex): boolean {
     return this.#current(id)?.differing.has(block) === true;
   }
 
   /** With the refusals ended that are over. */
-  #current(id: FileVersionId): DamageRecord | undefined {
+  #current(id: Id): DamageRecord | undefined {
     const record = this.#records.get(id);
     if (record === undefined) return undefined;
     const nowMs = this.#nowMs();
@@ -149,6 +157,16 @@ export class DamageRecords {
     }
     return record;
   }
+}
+
+/** `checksums`: of the wrong transfers of one block, the latest last. */
+export function judgeWrongTransfers(checksums: readonly string[]) {
+  const equal = checksums.filter((each) => each === checksums.at(-1)).length;
+  return {
+    isSuspect: equal > 1,
+    isRepeated: equal >= wrongTransferLimits.equalMax,
+    isExhausted: checksums.length >= wrongTransferLimits.anyMax,
+  };
 }
 
 function emptyRecord(): DamageRecord {

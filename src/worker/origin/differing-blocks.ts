@@ -5,11 +5,12 @@
 
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import { describeReplaced, type ManifestAnswer } from "../../base/models/published-files.ts";
 import { withOriginFailures } from "../../base/origin-failures.ts";
 import type { ProblemCode } from "../../base/status/problem-codes.ts";
 import { BlockDiffers } from "../cache/block-differs.ts";
-import type { DamageRecords } from "../cache/damage-records.ts";
+import { type DamageRecords, judgeWrongTransfers, wrongTransferLimits } from "../cache/damage-records.ts";
 import type { Fill } from "../fill/fill.ts";
 
 /** See fetch/manifest-entries.ts. */
@@ -20,14 +21,12 @@ export type ManifestChecks = {
 
 /** The leader's description of a file's damage, for later runs. */
 const damageOf = new WeakMap<Fill["file"], ManifestAnswer>();
-const equalTransfersMax = 3;
-const wrongTransfersMax = 8;
 
 /** The wrong transfers of one run. */
 export class DifferingBlocks {
   readonly #damage: DamageRecords;
   readonly #manifests: ManifestChecks | undefined;
-  readonly #wrong: { readonly block: number; readonly checksum: string }[] = [];
+  readonly #wrong = new Map<number, string[]>();
 
   constructor(damage: DamageRecords, manifests: ManifestChecks | undefined) {
     this.#manifests = manifests;
@@ -36,15 +35,13 @@ export class DifferingBlocks {
 
   /** Throws if the block should not be requested again. Calls `onDamage` unless the file has only changed. */
   async note({ file, block, ring, ringBlock }: Fill, onDamage: () => void): Promise<void> {
-    const checksum = ring?.checksumOf(ringBlock).join() ?? "";
-    this.#wrong.push({ block, checksum });
-    const ofBlock = this.#wrong.filter((each) => each.block === block);
-    const equal = ofBlock.filter((each) => each.checksum === checksum).length;
-    const answer = await this.#manifests?.recheck(file, equal > 1 ? block : undefined);
-    if (file.knownChecksum(block) === undefined && ofBlock.length < wrongTransfersMax) return;
+    const checksums = getOrCreate(this.#wrong, block, () => []);
+    checksums.push(ring?.checksumOf(ringBlock).join() ?? "");
+    const { isSuspect, isRepeated, isExhausted } = judgeWrongTransfers(checksums);
+    const answer = await this.#manifests?.recheck(file, isSuspect ? block : undefined);
+    if (file.knownChecksum(block) === undefined && !isExhausted) return;
     onDamage();
     if (answer?.problem !== undefined) damageOf.set(file, answer);
-    const isRepeated = equal >= equalTransfersMax;
     if (isRepeated && answer === undefined && file.published !== undefined) {
       const why = "no leader could check whether the file has changed or is damaged: try again";
       throw new HeadpondError("unavailable", `${file.descriptor.path} differs from its manifest, and ${why}`);
@@ -52,7 +49,7 @@ export class DifferingBlocks {
     // The second note for a block refuses the origin.
     if (file.published === undefined || isRepeated || !this.#damage.hasDiffered(file.id, block))
       this.#damage.note(file.id, { kind: "origin-differs", block });
-    if (ofBlock.length >= wrongTransfersMax) throw withOriginFailures(new BlockDiffers(file, block), 1);
+    if (isExhausted) throw withOriginFailures(new BlockDiffers(file, block), 1);
   }
 
   throwIfRefused({ file, block }: Fill): void {
@@ -60,7 +57,7 @@ export class DifferingBlocks {
     if (file.published === undefined) throw new BlockDiffers(file, block);
     const { reason, problem } = damageOf.get(file) ?? {};
     if (reason !== undefined) throw notAsPublished(reason, problem);
-    const evidence = `${equalTransfersMax} transfers of a block had the same bytes, but not those in the manifest`;
+    const evidence = `${wrongTransferLimits.equalMax} transfers of a block had the same bytes, but not those in the manifest`;
     throw notAsPublished(
       describeReplaced(file.descriptor.path, file.published.version, evidence),
       "file-replaced" satisfies ProblemCode,
