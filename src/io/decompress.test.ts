@@ -2,6 +2,8 @@ import assert from "node:assert/strict";
 import { buffer } from "node:stream/consumers";
 import { test } from "node:test";
 import { gzipSync, zstdCompressSync } from "node:zlib";
+import { Random } from "../base/random.ts";
+import { MiB } from "../base/units.ts";
 import { decompressed } from "./decompress.ts";
 
 const parts = ["one", "two".repeat(500_000), "three"];
@@ -11,13 +13,24 @@ const samples = {
   zstd: Buffer.concat(parts.flatMap((part) => [zstdCompressSync(part), skippableFrame])),
 };
 
-function decode(compression: "gzip" | "zstd", bytes: Buffer, step: number): Promise<Buffer> {
-  return buffer(
-    decompressed(compression, async (write) => {
-      for (let at = 0; at < bytes.length; at += step) await write(bytes.subarray(at, at + step));
-    }),
-  );
+async function decode(compression: "gzip" | "zstd" | "none", bytes: Buffer, step: number): Promise<Buffer> {
+  const chunks = decompressed(compression, async (write) => {
+    for (let at = 0; at < bytes.length; at += step) await write(bytes.subarray(at, at + step));
+  });
+  const copies: Uint8Array[] = [];
+  for await (const chunk of chunks) copies.push(new Uint8Array(chunk));
+  return Buffer.concat(copies);
 }
+
+test("freeing chunks damages neither the input nor later output", async () => {
+  const bytes = Buffer.from(new Random(1).bytes(3 * MiB));
+  const stored = { none: bytes, gzip: gzipSync(bytes, { level: 0 }), zstd: zstdCompressSync(bytes) };
+  for (const compression of ["none", "gzip", "zstd"] as const) {
+    for (const step of [70_001, MiB, 4 * MiB])
+      assert.ok((await decode(compression, stored[compression], step)).equals(bytes), `${compression}, ${step}`);
+  }
+  assert.equal(bytes.length, 3 * MiB);
+});
 
 for (const compression of ["gzip", "zstd"] as const) {
   test(`all frames of ${compression} are read, wherever the chunks end`, async () => {

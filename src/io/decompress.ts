@@ -5,28 +5,38 @@ import { finished } from "node:stream/promises";
 import { createGunzip, createZstdDecompress, type Zlib } from "node:zlib";
 import type { StoredBlob } from "../base/blobs.ts";
 import { HeadpondError } from "../base/errors.ts";
-import { KiB } from "../base/units.ts";
+import { MiB } from "../base/units.ts";
 
-const options = { chunkSize: 256 * KiB };
+const options = { chunkSize: MiB };
+/** Lets the decoder work while the consumer does. */
+const chunksAhead = 8;
 
 /** `produce` passes the stored bytes to `write`, and may reuse a chunk once that has resolved. */
 type Produce = (write: (chunk: Uint8Array) => Promise<void>) => Promise<void>;
 
-/** Ends only after `produce` has, and throws its error. Throws `corrupt` for bytes that cannot be decompressed. */
+/**
+ * Ends only after `produce` has, and throws its error. Throws `corrupt` for bytes that cannot be decompressed. A chunk
+ * is valid until the next one is requested.
+ */
 export async function* decompressed(
   compression: StoredBlob["compression"],
   produce: Produce,
 ): AsyncGenerator<Uint8Array, void> {
-  const output = new PassThrough();
+  const output = new PassThrough({ objectMode: true, highWaterMark: chunksAhead / 2 });
   const decoder = compression === "none" ? undefined : new Decoder(compression, output);
-  const write = (chunk: Uint8Array): Promise<void> => decoder?.write(chunk) ?? written(output, Buffer.from(chunk));
+  const write = (chunk: Uint8Array): Promise<void> => decoder?.write(chunk) ?? written(output, new Uint8Array(chunk));
   produce(write)
     .then(() => decoder?.end())
     .then(
       () => void output.end(),
       (error: Error) => void output.destroy(error),
     );
-  yield* output;
+  for await (const chunk of output as AsyncIterable<Uint8Array<ArrayBuffer>>) {
+    yield chunk;
+    // The decoder has left a buffer that it has filled. Unless they are freed at once, these cause full garbage collections.
+    const { buffer, byteOffset, length } = chunk;
+    if (buffer.byteLength === options.chunkSize && byteOffset + length === buffer.byteLength) buffer.transfer(0);
+  }
 }
 
 /** Node's decoder may stop after a frame, but a layer in the format `zstd:chunked` has some for each file. */

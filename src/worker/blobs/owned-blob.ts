@@ -12,6 +12,7 @@ import { isWeightsName } from "../../base/models/model-files.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { BlobAnswer, BlobRequest } from "../../rpc/blob-owners.ts";
 import { isOrdered, orderedEntries } from "../../under-store/archive-parts.ts";
+import { DamageRecords, damageLimits } from "../cache/damage-records.ts";
 import { type ContentBlock, largeFileBytes, type ScratchSpace } from "../cache/scratch-space.ts";
 import type { Download, DownloadProgress } from "./download.ts";
 import { type Cut, SegmentCutter } from "./segment-cutter.ts";
@@ -36,9 +37,8 @@ const ownedBlobLimits = {
   unfinishedMs: 120_000,
   loadedMs: 600_000,
   unreadMs: 24 * 3_600_000,
-  /** How long a failure is given to further requests: any, and one that a new pass would repeat. */
+  /** How long a failure is given to further requests, unless a new pass would repeat it. */
   failedMs: 1000,
-  refusedMs: 60_000,
 } as const;
 
 /** The demand of a request that needs the whole blob. */
@@ -58,13 +58,14 @@ export class OwnedBlob {
   readonly #progress: DownloadProgress = { receivedBytes: 0, position: 0, problem: undefined };
   #pass: { readonly stop: AbortController; readonly ended: Promise<void> } | undefined;
   #failure: { readonly error: HeadpondError; readonly untilMs: number } | undefined;
-  #wasCorrupt = false;
+  readonly #damage: DamageRecords<string>;
   #unpackedBytes = Number.POSITIVE_INFINITY;
   #askedMs = 0;
   #servedMs = Number.NEGATIVE_INFINITY;
 
   constructor(dependencies: OwnedBlobDependencies) {
     this.#deps = dependencies;
+    this.#damage = new DamageRecords(() => dependencies.clock.monotonicMs());
     this.#segments = new Segments(dependencies.scratch);
   }
 
@@ -168,13 +169,16 @@ export class OwnedBlob {
       for (const start of fileStarts) await scratch.offer(contentAt(start), digests.get(start));
       this.#unpackedBytes = sizeBytes;
       this.#segments.isVerified = true;
-      this.#wasCorrupt = false;
+      this.#damage.note(blob.sha256, { kind: "intact" });
       this.#demands.delete(end);
       if (index !== undefined) this.#indexes.set(isWhole ? wholeKey : keyOf(index), entries);
       onPassEnded(request, undefined);
     } catch (thrown) {
-      if (stop.signal.aborted) return onPassEnded(request, new HeadpondError("cancelled", "no reader needs the rest"));
+      const wasStopped = stop.signal.aborted;
       stop.abort();
+      this.#wake();
+      await cutter.settled();
+      if (wasStopped) return onPassEnded(request, new HeadpondError("cancelled", "no reader needs the rest"));
       const error = toHeadpondError(thrown);
       onPassEnded(request, error);
       await this.#fail(request, error);
@@ -188,16 +192,15 @@ export class OwnedBlob {
       this.#failure = { error, untilMs: nowMs + ownedBlobLimits.failedMs };
       return;
     }
-    // The first damage may be that of the transfer.
-    if (code === "unsupported" || this.#wasCorrupt) {
+    if (code === "corrupt") this.#damage.note(blob.sha256, { kind: "digest-mismatch" });
+    if (code === "unsupported" || this.#damage.nextSource(blob.sha256).kind === "none") {
       const remedy = code === "corrupt" ? " (read twice): push it again" : "";
       const refusal = new HeadpondError(code, `${blobName(blob)}: ${message}${remedy}`, {
         cause: error,
         retryable: false,
       });
-      this.#failure = { error: refusal, untilMs: nowMs + ownedBlobLimits.refusedMs };
+      this.#failure = { error: refusal, untilMs: nowMs + damageLimits.refusedMs };
     }
-    this.#wasCorrupt = code === "corrupt";
     if (!this.#segments.isVerified) await this.#segments.clear();
   }
 

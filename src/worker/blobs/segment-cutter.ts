@@ -15,7 +15,10 @@ export type Cut = {
 };
 
 export class SegmentCutter {
-  readonly #buffer: Buffer;
+  /** One is filled while the other is stored. */
+  #buffer: Buffer;
+  #spare: Buffer;
+  #storing = Promise.resolve();
   readonly #onCut: (cut: Cut) => Promise<void>;
   #index = 0;
   #start = 0;
@@ -26,6 +29,7 @@ export class SegmentCutter {
 
   constructor(blockBytes: number, onCut: (cut: Cut) => Promise<void>) {
     this.#buffer = Buffer.allocUnsafeSlow(blockBytes);
+    this.#spare = Buffer.allocUnsafeSlow(blockBytes);
     this.#onCut = onCut;
   }
 
@@ -39,7 +43,7 @@ export class SegmentCutter {
     for (let rest = bytes; rest.length > 0; ) {
       const leftInFile = this.#file.end - this.#start - this.#filled;
       const fileStart = leftInFile > 0 ? this.#file.start : undefined;
-      if (fileStart !== this.#fileStart || this.#filled === this.#buffer.length) await this.flush();
+      if (fileStart !== this.#fileStart || this.#filled === this.#buffer.length) await this.#flush();
       this.#fileStart = fileStart;
       const part = rest.subarray(
         0,
@@ -51,10 +55,24 @@ export class SegmentCutter {
     }
   }
 
-  async flush(): Promise<void> {
+  async end(): Promise<void> {
+    await this.#flush();
+    await this.#storing;
+  }
+
+  /** Resolves when no segment is being stored, also after a failure. */
+  settled(): Promise<void> {
+    return this.#storing.catch(() => {});
+  }
+
+  async #flush(): Promise<void> {
+    await this.#storing;
     if (this.#filled === 0) return;
     const bytes = this.#buffer.subarray(0, this.#filled);
-    await this.#onCut({ index: this.#index++, start: this.#start, bytes, fileStart: this.#fileStart });
+    this.#storing = this.#onCut({ index: this.#index++, start: this.#start, bytes, fileStart: this.#fileStart });
+    // The next flush throws its error.
+    void this.settled();
+    [this.#buffer, this.#spare] = [this.#spare, this.#buffer];
     this.#start += this.#filled;
     this.#filled = 0;
   }

@@ -36,7 +36,7 @@ export async function unpack(pass: Pass): Promise<ArchiveIndex & { readonly size
   try {
     const { entries, isWhole } = await (index?.directory === undefined ? walk() : indexTar(source, index));
     const sizeBytes = await source.advance(Number.POSITIVE_INFINITY);
-    await cutter.flush();
+    await cutter.end();
     if (digest !== undefined) entries.push({ kind: "file", path: "", offset: 0, sizeBytes, sha256: digest.hex() });
     return { sizeBytes, entries, isWhole };
   } finally {
@@ -96,7 +96,7 @@ class StreamSource implements ArchiveSource {
   async read(position: number, length: number): Promise<Uint8Array> {
     const parts: Uint8Array[] = [];
     await this.advance(position);
-    await this.advance(position + length, (bytes) => parts.push(bytes));
+    await this.advance(position + length, (bytes) => parts.push(new Uint8Array(bytes)));
     return Buffer.concat(parts);
   }
 
