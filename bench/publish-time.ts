@@ -16,7 +16,7 @@ import { headpondBin, type ServerProcess } from "../src/testing/processes/role-p
 import { type Benchmark, type BenchmarkContext, bySize } from "./lib/benchmark.ts";
 import { makeCertificate } from "./lib/certificates.ts";
 import { emitTurns, inTurn } from "./lib/in-turns.ts";
-import { usageOf } from "./lib/process-usage.ts";
+import { peakMemoryMib, usageOf } from "./lib/process-usage.ts";
 import { withDirectory } from "./lib/processes.ts";
 import { headpond, readShards, shardNames, timeScript, writeShards } from "./lib/start-rig.ts";
 import { touchMemory } from "./lib/touch-memory.ts";
@@ -125,11 +125,10 @@ async function publishOnce(
   await cluster.json("free", `/models/${name}`);
   if (reads) await cluster.json("fs", "rm", "-r", `/models/${name}`);
   const [main = 0, peakMib = 0] = readFileSync(join(directory, "usage"), "utf8").split(" ").map(Number);
-  const peakKib = Number(/VmHWM:\s+(\d+)/.exec(readFileSync(`/proc/${worker.pid}/status`, "utf8"))?.[1]);
   return {
     seconds: result.seconds,
     cpu: usages.reduce((sum, { cpuSeconds }) => sum + cpuSeconds, result.cpu),
-    worker: { main: usages[0]?.mainSeconds ?? 0, peakMib: peakKib / 1024 },
+    worker: { main: usages[0]?.mainSeconds ?? 0, peakMib: peakMemoryMib(worker) },
     client: { main, peakMib },
   };
 }

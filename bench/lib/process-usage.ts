@@ -49,3 +49,7 @@ function snapshot(process: ServerProcess): { cpuSeconds: number; readBytes: numb
   const readBytes = Number(/^read_bytes: ([0-9]+)$/m.exec(read("io"))?.[1]);
   return { cpuSeconds: cpuSeconds(process), readBytes, threads };
 }
+
+export function peakMemoryMib({ pid }: ServerProcess): number {
+  return Number(/VmHWM:\s+(\d+)/.exec(readFileSync(`/proc/${pid}/status`, "utf8"))?.[1]) / 1024;
+}
