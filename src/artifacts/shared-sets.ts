@@ -23,10 +23,12 @@ export type WantedSet = {
 
 /** The files from which engines take a model's architecture and quantization. */
 const configurationNames = [
-  ...["config.json", "params.json", "adapter_config.json"],
+  ...["config.json", "params.json"],
   ...["hf_quant_config.json", "quantize_config.json", "quant_config.json"],
 ];
 const configurationBytesMax = 16 * MiB;
+/** Stands for every adapter. Engines compile for the limits in their options, and not for the adapters that they load. */
+export const anyAdapter = "adapter";
 
 export type ModelFile = { readonly sizeBytes: number; readonly read: () => Promise<Uint8Array> };
 
@@ -48,7 +50,8 @@ export async function configurationOf(
     if (file.sizeBytes > configurationBytesMax) return commit;
     digests.push(`${name} ${digestHex("sha256", await file.read())}`);
   }
-  return digests.join(" ") || commit;
+  if (digests.length > 0) return digests.join(" ");
+  return (await fileOf("adapter_config.json")) === undefined ? commit : anyAdapter;
 }
 
 /** The keys to look for, the best first. */

@@ -195,6 +195,16 @@ export class Leases {
     return this.#release({ ...lease }, options);
   }
 
+  /**
+   * Lets the worker evict or free the files of a lease, which then only keeps its version from being pruned. Acquiring
+   * it again with its key undoes that. Needs no master.
+   * @internal
+   */
+  makeEvictable(lease: LeaseKey, options: CallOptions = {}): Promise<void> {
+    const contact = { ...lease };
+    return this.#retrying(options, (call) => this.#send(workerService.methods.makeLeaseEvictable, contact, call));
+  }
+
   /** Lists the leases of the attached workers, oldest first: all, or those at or below `path`, or on one worker. */
   async list(
     options: CallOptions & { readonly path?: string; readonly worker?: WorkerId } = {},

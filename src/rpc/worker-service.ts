@@ -194,6 +194,8 @@ export const workerService = service("headpond.worker", 1, {
   renewLease: unary("renewLease", LeaseKey, Type.Object({})),
   /** Succeeds if the lease has ended. */
   releaseLease: unary("releaseLease", LeaseKey, Type.Object({})),
+  /** The lease stays listed, but protects no file until it is acquired again. Succeeds if it has ended. */
+  makeLeaseEvictable: unary("makeLeaseEvictable", LeaseKey, Type.Object({})),
   /**
    * For the leader: stages the content `id` in the under store of a mount, for an archive. Reports its progress twice a
    * second. The last item has the receipt. Since 0.6.0.

@@ -214,10 +214,10 @@ test(
 );
 
 test(
-  "on a pod's mirror main is the volume's commit, and downloads are leased until the volume is removed",
+  "on a pod's mirror main is the volume's commit, and downloads are leased until they are replaced or the volume is removed",
   options,
   async () => {
-    await withNode(async ({ node, store }) => {
+    await withNode(async ({ node, admin, store }) => {
       const headers = { authorization: `Bearer ${node.defaultToken}` };
       const download = async (path: string): Promise<string> =>
         (await fetch(`${node.mirrorOf("pod")}/${path}`, { headers })).text();
@@ -231,6 +231,17 @@ test(
       await until("the adapter is leased", () => node.leaseCount() === 2);
       await node.restartDriver();
       assert.equal(await download("acme/a/resolve/main/config.json"), "{}");
+      for (const version of ["second", "the third"]) {
+        await writeModel(join(store, "acme/sql"), { "adapter_model.safetensors": version });
+        await until(
+          "it is served",
+          async () => (await download("acme/sql/resolve/main/adapter_model.safetensors")) === version,
+        );
+      }
+      await until("only the version from before the restart is evictable", async () => {
+        const leases = await admin.leases.list({ path: "/models/acme/sql" });
+        return leases.map(({ isEvictable = false }) => isEvictable).join() === "true,false,false";
+      });
       await node.unpublish("pod");
       await until("all leases are released", () => node.leaseCount() === 0);
       assert.match(await download("acme/a/resolve/main/config.json"), /has no model volume/);

@@ -44,5 +44,12 @@ export const LeaseStatus = Type.Object({
   owner: Type.Optional(Type.String()),
   /** The team whose quota it counts against. Since 0.8.0. */
   team: Type.Optional(Type.String()),
+  /** It only keeps its version from being pruned, and `directory` may be gone. Set for replaced adapters. */
+  isEvictable: Type.Optional(Type.Boolean()),
 });
 export type LeaseStatus = Static<typeof LeaseStatus>;
+
+/** Whether a lease keeps its files on its worker. */
+export function protectsFiles({ isEvictable }: Pick<LeaseStatus, "isEvictable">): boolean {
+  return isEvictable !== true;
+}

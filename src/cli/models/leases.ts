@@ -85,7 +85,12 @@ function leaseColumns({ clock }: Context): readonly Column<LeaseStatus>[] {
     { title: "ID", value: ({ id }) => id },
     { title: "MODEL", value: ({ path }) => modelLabel(path) },
     { title: "COMMIT", dropOrder: 3, value: ({ commit }) => commit.slice(0, 12) },
-    { title: "SIZE", dropOrder: 2, value: ({ bytes }) => formatBytes(bytes), align: "right" },
+    {
+      title: "SIZE",
+      dropOrder: 2,
+      value: ({ bytes, isEvictable }) => (isEvictable ? "evictable" : formatBytes(bytes)),
+      align: "right",
+    },
     { title: "WORKER", value: ({ worker }) => worker },
     { title: "HOLDER", value: ({ holder, owner }) => (owner === undefined ? holder : `${holder} (${owner})`) },
     { title: "SINCE", dropOrder: 1, value: ({ createdMs }) => formatTime(createdMs) },

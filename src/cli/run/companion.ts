@@ -5,7 +5,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import { normalizeSelection } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 
-export type Companion = FileSelection & { readonly word: string };
+export type Companion = FileSelection & { readonly word: string; readonly isPassedByPath?: boolean };
 
 /** What `weights=none` leaves out. */
 const allWeights = [

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { normalizeSelection, selectFiles } from "../../base/models/selection.ts";
 import {
+  adaptersByPath,
   companionWeights,
   enginePackageOf,
   impliedCompanions,
@@ -106,4 +107,14 @@ test("names that only Headpond understands are companions where an engine takes 
   assert.deepEqual(of('e --lora-modules {"name":"a/n@1","path":"a/x@v1"} --tokenizer=a/t@v2'), ["a/x@v1", "a/t@v2"]);
   assert.deepEqual(of("llama-server -hf a/b -hfd a/draft:Q8_0 -c 1"), ["a/draft:Q8_0"]);
   assert.deepEqual(of("scp a/b@host:file ."), []);
+});
+
+test("adapters are passed by path, unless that would be their name or the engine spans nodes", () => {
+  const of = (line: string): string[] => adaptersByPath(argv(line));
+  assert.deepEqual(of('e --lora-modules x=a/x@prod {"name":"y","path":"a/y"} z=/a/z --tokenizer=a/t@v2'), [
+    "a/x@prod",
+    "a/y",
+  ]);
+  assert.deepEqual(of("e --lora-paths a/x@prod"), []);
+  assert.deepEqual(of("e --lora-modules x=a/x@prod --nnodes 2"), []);
 });

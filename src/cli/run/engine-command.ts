@@ -13,6 +13,7 @@ type NamedModel = {
   readonly name: string;
   readonly commit: string;
   readonly directory?: string | undefined;
+  readonly isPassedByPath?: boolean;
 };
 
 const parallelOptions = [
@@ -36,9 +37,10 @@ const pickleFormats = new Map([
 /** Options whose repository is read only for its tokenizer or configuration. */
 const tokenizerOptions = ["--tokenizer", "--tokenizer-path", "--tokenizer-name", "--hf-config-path"];
 const llamaDraftOptions = ["-hfd", "-hfrd", "--hf-repo-draft"];
+const adapterOptions = ["--lora-modules", "--lora-paths", "--default-mm-loras"];
 /** The options of vLLM, SGLang and llama.cpp that take repositories beside the model. */
 const companionOptions = [
-  ...["--lora-modules", "--lora-paths", "--default-mm-loras", "--speculative-draft-model-path"],
+  ...[...adapterOptions, "--speculative-draft-model-path"],
   ...["--speculative-config", "--speculative-config.model", "-sc", ...tokenizerOptions, ...llamaDraftOptions],
 ];
 /** In JSON, as for vLLM's `--speculative-config`. A `name` is what clients request. */
@@ -125,6 +127,21 @@ export function impliedCompanions(argv: readonly string[]): string[] {
   return [...new Set(named.map(({ value }) => value))];
 }
 
+/**
+ * The adapters in the engine's options for which it can be given a directory. SGLang serves an adapter without a name
+ * under its path, and the nodes of one engine may have an adapter on different drives.
+ */
+export function adaptersByPath(argv: readonly string[]): string[] {
+  const spansNodes =
+    Number(optionValue(argv, ["--nnodes"]) ?? 1) > 1 ||
+    optionValue(argv, ["--data-parallel-address", "-dpa"]) !== undefined;
+  const adapters = valuesOf(argv)
+    .filter(({ option, value }) => adapterOptions.includes(option) && !argv.includes(`${option}=${value}`))
+    .map(({ value }) => value)
+    .filter((value) => /^(?:hf:\/\/)?\w[\w.-]*\/[\w.-]+(?:@[^:]+)?$/i.test(value) && !argv.includes(value));
+  return spansNodes ? [] : [...new Set(adapters)];
+}
+
 /** Every value in the arguments, with the last option before it. */
 function valuesOf(argv: readonly string[]): { readonly option: string; readonly value: string }[] {
   let option = "";
@@ -183,7 +200,8 @@ export function withModels([program = "", ...args]: readonly string[], models: r
     const { model, quantization } = splitQuantization(value);
     const found = models.find(({ word }) => splitQuantization(word).model === model);
     if (found === undefined) return undefined;
-    const hasName = models.find(({ name }) => name === found.name)?.commit === found.commit;
+    const main = models.find(({ name, isPassedByPath }) => name === found.name && !isPassedByPath);
+    const hasName = !found.isPassedByPath && main?.commit === found.commit;
     return `${hasName ? found.name : (found.directory ?? found.name)}${quantization === undefined ? "" : `:${quantization}`}`;
   };
   const fill = (arg: string): string => {

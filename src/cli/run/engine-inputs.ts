@@ -19,9 +19,9 @@ const replicaVariable = /_(HOST|IP|PORT|API_KEY)(_|$)/;
 export function inputsOf(
   argv: readonly string[],
   environment: Environment,
-  models: readonly { readonly word: string; readonly name: string }[],
+  models: readonly { readonly word: string; readonly name: string; readonly isPassedByPath?: boolean }[],
 ): unknown {
-  const named = models.map(({ word, name }) => ({ word, name, commit: "", directory: directoryPlaceholder }));
+  const named = models.map((model) => ({ ...model, commit: "", directory: directoryPlaceholder }));
   const [program = "", ...args] = withModels(argv, named);
   const isReplicaOption = (word = ""): boolean => replicaOptions.includes(word.replaceAll("_", "-"));
   const variables = Object.entries(environment).filter(

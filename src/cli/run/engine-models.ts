@@ -2,7 +2,7 @@
 
 import { existsSync } from "node:fs";
 import { basename, join } from "node:path";
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, messageOf } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { versionOfPath } from "../../base/models/hub-layout.ts";
 import { type HubRepository, repositoryKinds } from "../../base/models/hub-uri.ts";
@@ -22,6 +22,7 @@ import { selectionOfFlags } from "../core/selection-flags.ts";
 import { type Companion, companionSelection, parseCompanion } from "./companion.ts";
 import { copiedBytesMax, copyRepository, sizeOf } from "./copied-repository.ts";
 import {
+  adaptersByPath,
   companionWeights,
   impliedCompanions,
   optionValue,
@@ -32,8 +33,13 @@ import { hubModeOf } from "./engine-environment.ts";
 import type { HandedLease } from "./handover.ts";
 import { loadAndLease } from "./leased-model.ts";
 
-/** `word` is how the user wrote it. */
-export type EngineModel = NamedRepository & { readonly word: string; readonly source: { readonly path: Path } };
+export type EngineModel = NamedRepository & {
+  /** How the user wrote it. */
+  readonly word: string;
+  readonly source: { readonly path: Path };
+  /** The engine gets this adapter's directory, which never changes. Its name stays free for later versions. */
+  readonly isPassedByPath?: boolean;
+};
 
 export type Start = {
   readonly context: Context;
@@ -61,7 +67,8 @@ export function companionsOf(flags: Flags, word: string, argv: readonly string[]
   const implied = impliedCompanions(argv).filter(
     (each) => !known.has(splitQuantization(each).model) && !existsSync(each),
   );
-  return [...given, ...implied.map((each) => ({ word: each }))];
+  const adapters = adaptersByPath(argv);
+  return [...given, ...implied.map((each) => ({ word: each, isPassedByPath: adapters.includes(each) }))];
 }
 
 export async function provideMain(start: Start, written: string): Promise<EngineModel> {
@@ -79,7 +86,33 @@ export async function provideMain(start: Start, written: string): Promise<Engine
   return lease(start, word, resolved, selection);
 }
 
+/**
+ * Fixes the versions of the adapters that the engine's arguments give by a plain name, such as `sql=acme/sql`. The
+ * engine can fetch those by itself, so a failure is only reported.
+ */
+export async function providePlainAdapters(start: Start, models: readonly EngineModel[]): Promise<EngineModel[]> {
+  const { context, argv } = start;
+  // The name may mean a repository of the engine's own Hub.
+  if (hubModeOf(process.env) === "open") return [];
+  const fixed = new Set(models.flatMap(({ word, name, isPassedByPath }) => (isPassedByPath ? word : [word, name])));
+  const provided: EngineModel[] = [];
+  for (const word of adaptersByPath(argv).filter((each) => !fixed.has(each) && !existsSync(each))) {
+    try {
+      provided.push(await provideCompanion(start, { word, isPassedByPath: true }));
+    } catch (error) {
+      if (context.signal.aborted) throw error;
+      context.output.note(`headpond: the engine must fetch ${word} by itself: ${messageOf(error)}`);
+    }
+  }
+  return provided;
+}
+
 export async function provideCompanion(start: Start, companion: Companion): Promise<EngineModel> {
+  const model = await leaseOrCopy(start, companion);
+  return companion.isPassedByPath && model.directory !== undefined ? { ...model, isPassedByPath: true } : model;
+}
+
+async function leaseOrCopy(start: Start, companion: Companion): Promise<EngineModel> {
   const { context, flags, argv } = start;
   const word = await unambiguous(context, companion.word);
   const resolved = await resolveModel(context, splitQuantization(word).model);

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
-import { mkdir, mkdtemp, readFile, rm, utimes, writeFile } from "node:fs/promises";
+import { mkdir, mkdtemp, readdir, readFile, rename, rm, symlink, utimes, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
-import { ownHubCache, releaseHubCache, removeAbandonedCaches } from "./hub-cache.ts";
+import { linkFiles, ownHubCache, releaseHubCache, removeAbandonedCaches, removeSnapshot } from "./hub-cache.ts";
 
 const commit = "1".repeat(40);
 
@@ -46,4 +46,34 @@ test("a run removes the caches of other models whose helper was killed long ago"
     [killed, running, released].map(({ path }) => existsSync(path)),
     [false, true, true],
   );
+});
+
+test("a removed version takes along the copies that only it has, and never the worker's files", async (t) => {
+  const { root, modelsOf } = await setUp(t);
+  const [first = assert.fail()] = modelsOf("a/b");
+  const second = { ...first, commit: "2".repeat(40) };
+  const { path } = await ownHubCache(root, [first, second]);
+  const blobs = join(path, "models--a--b/blobs");
+  await mkdir(blobs);
+  for (const [name, owner] of [
+    ["own", first],
+    ["shared", first],
+    ["shared", second],
+  ] as const) {
+    await writeFile(join(blobs, name), name);
+    await symlink(`../../blobs/${name}`, join(blobs, "../snapshots", owner.commit, name));
+  }
+  await removeSnapshot(path, first);
+  assert.deepEqual(await readdir(blobs), ["shared"]);
+  await removeSnapshot(path, second);
+  assert.deepEqual([await readdir(path), await readdir(first.directory)], [[], ["model.safetensors"]]);
+});
+
+test("the links of a version that has returned on another drive lead there", async (t) => {
+  const { root, modelsOf } = await setUp(t);
+  const [model = assert.fail()] = modelsOf("a/b");
+  const { path } = await ownHubCache(root, [model]);
+  await rename(model.directory, `${model.directory}-2`);
+  await linkFiles(path, { ...model, directory: `${model.directory}-2` });
+  assert.equal(await readFile(join(path, "models--a--b/snapshots", commit, "model.safetensors"), "utf8"), "weights");
 });

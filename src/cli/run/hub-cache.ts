@@ -11,6 +11,7 @@
  */
 
 import { randomUUID } from "node:crypto";
+import { existsSync } from "node:fs";
 import {
   mkdir,
   mkdtemp,
@@ -25,7 +26,7 @@ import {
   utimes,
   writeFile,
 } from "node:fs/promises";
-import { basename, dirname, isAbsolute, join } from "node:path";
+import { basename, dirname, isAbsolute, join, resolve } from "node:path";
 import { errnoOf } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { directoryOfRepository, refPath, snapshotPath } from "../../base/models/hub-layout.ts";
@@ -145,10 +146,44 @@ export async function linkFiles(
   for (const [name, target] of await filesBelow(model.directory)) {
     if (!isWanted(name)) continue;
     await mkdir(dirname(join(snapshot, name)), { recursive: true });
-    await symlink(target, join(snapshot, name)).catch((error: unknown) => {
-      if (errnoOf(error) !== "EEXIST") throw error;
-    });
+    await link(target, join(snapshot, name));
   }
+}
+
+/** Leaves a client's own copy alone. Replaces our earlier link, because an evicted version can return on another drive. */
+async function link(target: string, path: string): Promise<void> {
+  try {
+    await symlink(target, path);
+  } catch (error) {
+    if (errnoOf(error) !== "EEXIST") throw error;
+    if (existsSync(path)) return;
+    const staged = join(dirname(path), `.new-${randomUUID()}`);
+    await symlink(target, staged);
+    await rename(staged, path);
+  }
+}
+
+/** Removes one version that the engine has downloaded: its links, and the copies that no other version shares. */
+export async function removeSnapshot(
+  cache: string,
+  model: Pick<NamedRepository, "kind" | "name" | "commit">,
+): Promise<void> {
+  const remove = (path: string): Promise<void> => rm(path, { recursive: true, force: true });
+  const repository = join(cache, directoryOfRepository(model));
+  const snapshot = snapshotPath(repository, model.commit);
+  const own = await linkTargets(snapshot);
+  await remove(snapshot);
+  if ((await readdir(dirname(snapshot))).length === 0) {
+    await remove(join(cache, ".locks", basename(repository)));
+    return remove(repository);
+  }
+  const shared = await linkTargets(dirname(snapshot));
+  for (const path of own) if (!shared.has(path) && dirname(path) === resolve(repository, "blobs")) await remove(path);
+}
+
+async function linkTargets(directory: string): Promise<Set<string>> {
+  const targetOf = async (path: string) => resolve(dirname(path), await readlink(path).catch(() => path));
+  return new Set(await Promise.all(Array.from((await filesBelow(directory)).values(), targetOf)));
 }
 
 /** Renames a finished directory. Does nothing if another process has been first. */

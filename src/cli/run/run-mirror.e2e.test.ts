@@ -11,6 +11,7 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { test } from "node:test";
 import { connect } from "../../client/connect.ts";
+import { safetensors } from "../../testing/fixtures/weight-files.ts";
 import { startFakeHub } from "../../testing/hub/fake-hub.ts";
 import { type TestCluster, withCluster, writeModel } from "../../testing/processes/cluster.ts";
 import { headpondBin } from "../../testing/processes/role-process.ts";
@@ -67,6 +68,7 @@ test("an engine under run stays online", async (t) => {
     "original/consolidated.00.pth": "meta",
   };
   const tagged = hub.addCommit("acme/m", { ...formats, "config.json": "tagged" });
+  hub.setTraits("acme/m", { license: "mit", tags: ["transformers"] });
   hub.addTag("acme/m", "v1", tagged);
   hub.addCommit("acme/m", { ...formats, "config.json": "newer" });
   hub.addCommit("acme/base", { ...formats, "tokenizer.json": "words" });
@@ -79,6 +81,7 @@ test("an engine under run stays online", async (t) => {
       "adapter_model.safetensors": `weights of ${name}`,
     });
     await writeModel(join(store, "acme/sql/v1"), adapter("v1"));
+    await writeModel(join(store, "acme/plain"), adapter("plain"));
     const kernel = { "refs/v1": "0".repeat(40), [`snapshots/${"0".repeat(40)}/build/a.py`]: "pass" };
     await writeModel(join(cluster.directory, "image/hub/kernels--image--fast"), kernel);
     await using client = connect({ masters: cluster.masterAddress, ...cluster.security?.client });
@@ -130,11 +133,12 @@ test("an engine under run stays online", async (t) => {
       },
     );
 
-    const args = "--lora-modules sql=acme/sql@prod --tokenizer acme/base";
+    const args = "--lora-modules sql=acme/sql@prod plain=acme/plain none=acme/none --tokenizer acme/base";
     await using engine = await startEngine(cluster, "acme/m@v1 --with acme/base --exclude original/", args);
 
     await t.test("main is the named version, with the selected files, and a skipped one can be asked for", async () => {
-      assert.equal(JSON.parse(await engine.text("/api/models/acme/m")).sha, tagged);
+      const info = JSON.parse(await engine.text("/api/models/acme/m"));
+      assert.deepEqual([info.sha, info.pipeline_tag], [tagged, "text-generation"]);
       assert.deepEqual(await engine.listed("acme/m"), ["config.json", "model.safetensors"]);
       const part = await engine.get("/acme/m/resolve/main/config.json", { headers: { range: "bytes=1-3" } });
       assert.deepEqual([part.status, await part.text()], [206, "agg"]);
@@ -142,9 +146,15 @@ test("an engine under run stays online", async (t) => {
       assert.equal(await engine.text("/acme/m/resolve/main/pytorch_model.bin"), "pickle");
     });
 
-    await t.test("an alias in the arguments is a companion, and a tokenizer loads no weights", async () => {
-      assert.equal(engine.filled, "--lora-modules sql=acme/sql --tokenizer acme/base");
-      assert.equal(await engine.text("/acme/sql/resolve/main/adapter_config.json"), "v1");
+    await t.test("adapters in the arguments become directories, and a tokenizer loads no weights", async () => {
+      const filled = /^--lora-modules sql=(\S+) plain=(\S+) none=acme\/none --tokenizer acme\/base$/.exec(
+        engine.filled ?? "",
+      );
+      const configurations = filled?.slice(1).map((each) => readFileSync(join(each, "adapter_config.json"), "utf8"));
+      assert.deepEqual(configurations, ["v1", "plain"]);
+      await writeModel(join(store, "acme/sql/v2"), adapter("v2"));
+      await client.aliases.set("/models/acme/sql@prod", "/models/acme/sql/v2");
+      assert.equal(await engine.text("/acme/sql/resolve/prod/adapter_config.json"), "v2");
       assert.deepEqual(await engine.listed("acme/base"), ["tokenizer.json"]);
       assert.ok(!(await leased()).some((path) => path.includes("base")));
     });
@@ -163,6 +173,41 @@ test("an engine under run stays online", async (t) => {
       assert.equal((await client.free("/models/acme/later")).bytes, 0);
       assert.equal(readFileSync(link, "utf8"), "weights of later");
     });
+
+    await t.test(
+      "a replaced adapter can be freed but not pruned, and returns when the engine asks for it",
+      async () => {
+        const load = async (version: string): Promise<string> => {
+          const name = `acme/rl.at.${version}`;
+          const { sha } = JSON.parse(await engine.text(`/api/models/${name}`));
+          await engine.get(`/${name}/resolve/${sha}/adapter_model.safetensors`, { method: "HEAD" });
+          const link = join(
+            engine.cache,
+            `models--${name.replace("/", "--")}/snapshots/${sha}/adapter_model.safetensors`,
+          );
+          await until(`${version} is linked`, () => existsSync(link));
+          return link;
+        };
+        const weightsOf = (n: number) => safetensors([100], n);
+        for (const n of [1, 2, 3])
+          await writeModel(join(store, `acme/rl/v${n}`), {
+            ...adapter("{}"),
+            "adapter_model.safetensors": weightsOf(n),
+          });
+        const links = [await load("v1"), await load("v2"), await load("v3")] as const;
+        await cluster.restartWorker(0);
+        await until("the leases are back", async () => (await leased()).includes("/models/acme/rl/v1"));
+        await client.free("/models/acme/rl");
+        await until("v1 is freed", () => !existsSync(links[0]));
+        assert.deepEqual(links.map(existsSync), [false, true, true]);
+        const needs = [];
+        for await (const { neededBy } of client.policies.planPrune("/models/acme/rl", { keep: 1 }))
+          needs.push(neededBy?.kind);
+        assert.deepEqual(needs, ["lease", "lease"]);
+        assert.ok(readFileSync(await load("v1")).equals(weightsOf(1)));
+        assert.equal((await client.free("/models/acme/rl/v1")).bytes, 0);
+      },
+    );
 
     await t.test("datasets are served, but not uploads, nor anything without the secret", async () => {
       assert.equal(await engine.text("/datasets/acme/data/resolve/main/train.csv"), "rows");

@@ -5,12 +5,11 @@
 
 import { timingSafeEqual } from "node:crypto";
 import { closeSync, writeFileSync } from "node:fs";
-import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { isModelWeights } from "../../base/models/model-files.ts";
-import type { AcquiredModel } from "../../client/connect.ts";
-import { EngineMirror, type FetchedModel } from "../../gateway/hub/engine-mirror.ts";
+import { EngineMirror } from "../../gateway/hub/engine-mirror.ts";
 import type { NamedRepository } from "../../gateway/hub/engine-repositories.ts";
+import { FetchedLeases } from "../../gateway/hub/fetched-leases.ts";
 import { HubProxy, normalEndpoint } from "../../gateway/hub/hub-proxy.ts";
 import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
 import { parseAuthorization } from "../../io/http/shown-tokens.ts";
@@ -18,9 +17,9 @@ import { silentLogger } from "../../io/logger.ts";
 import { readOutboundSettings } from "../../io/outbound/settings.ts";
 import type { Context } from "../core/context.ts";
 import { localHubSettings } from "../core/hub-path.ts";
-import { holderHere } from "../core/model-directory.ts";
+import { DownloadedModels } from "./downloaded-models.ts";
 import { hubModeOf } from "./engine-environment.ts";
-import { linkFiles, type OwnHubCache, releaseHubCache, removeAbandonedCaches, touchHubCache } from "./hub-cache.ts";
+import { type OwnHubCache, releaseHubCache, removeAbandonedCaches, touchHubCache } from "./hub-cache.ts";
 
 export type MirrorPlan = {
   /** The engine's own cache of links. */
@@ -45,7 +44,6 @@ export type RunMirror = {
 
 const publicHub = "https://huggingface.co";
 const touchMs = 60_000;
-const releaseTimeoutMs = 10_000;
 
 export async function startRunMirror(
   context: Context,
@@ -53,28 +51,17 @@ export async function startRunMirror(
   { descriptor, isSocket, prefix }: MirrorListener,
 ): Promise<RunMirror> {
   const { clock, output } = context;
-  const { cache, named, worker } = plan;
+  const { cache, named, worker, holder } = plan;
   const closing = new AbortController();
   const { signal } = closing;
   const client = context.client();
-  const acquisitions: Promise<AcquiredModel | undefined>[] = [];
-  const lease = async (model: FetchedModel): Promise<void> => {
-    const onLost = ({ message }: Error): void => output.note(`headpond: ${model.name} may now be evicted: ${message}`);
-    const acquiring = client.acquireModel(model, { worker, holder: holderHere(plan.holder), signal, onLost });
-    acquisitions.push(acquiring.catch(() => undefined));
-    try {
-      const { commit, directory } = await acquiring;
-      // The client may be writing the other files at this moment.
-      await linkFiles(cache.path, { kind: "model", name: model.name, commit, directory }, isModelWeights);
-    } catch (error) {
-      const why = toHeadpondError(error).message;
-      if (!signal.aborted) output.note(`headpond: ${model.name} is not leased, so the engine downloads a copy: ${why}`);
-      throw error;
-    }
-  };
+  const downloads = new DownloadedModels({ context, cache, worker, holder, signal });
+  const leases = new FetchedLeases({ host: downloads, clock });
+  const onAdapterMoved = (warning: string): void => output.note(`headpond: ${warning}`);
   const { proxy, ownEndpoint } = hubProxyOf(context);
   const refusal = "headpond run serves only downloads; with HF_HUB_OFFLINE=0 it passes other requests to the Hub";
-  const mirror = new EngineMirror({ named, lease, proxy, ownEndpoint, refusal, clock, hub: localHubSettings(context) });
+  const hub = localHubSettings(context);
+  const mirror = new EngineMirror({ named, leases, onAdapterMoved, proxy, ownEndpoint, refusal, clock, hub });
   const handler: HttpHandler = async (request, response) => {
     if (!startsWithSecret(request.path, `${prefix}/`)) throw new HeadpondError("not-found", "there is nothing here");
     await mirror.handle(prefix, { client, hubToken: parseAuthorization(request.headers).hub }, request, response);
@@ -95,10 +82,9 @@ export async function startRunMirror(
   const close = async (): Promise<void> => {
     closing.abort();
     await Promise.all([touching, sweeping, server.close(0), proxy?.close()]);
-    const acquired = await Promise.all(acquisitions);
+    await downloads.settled();
     await releaseHubCache(cache, named).catch(() => {});
-    // An unreachable worker lets the leases expire.
-    await Promise.allSettled(acquired.map(async (each) => each?.release({ timeoutMs: releaseTimeoutMs })));
+    await downloads.releaseAll();
   };
   return { close };
 }

@@ -25,6 +25,7 @@ import {
   holderOf,
   provideCompanion,
   provideMain,
+  providePlainAdapters,
   type Start,
 } from "./engine-models.ts";
 import { newRunVariable } from "./engine-processes.ts";
@@ -79,6 +80,7 @@ export function addRun(commands: Commands): void {
     try {
       models = [await provideMain(start, word)];
       for (const companion of companions) models.push(await provideCompanion(start, companion));
+      models.push(...(await providePlainAdapters(start, models)));
       hub = await files.write((directory) => prepareHub(start, models, directory));
     } finally {
       // It also releases the leases if this process fails.
@@ -96,7 +98,8 @@ export function addRun(commands: Commands): void {
 }
 
 /** Builds the cache of links, and plans the mirror unless the engine is to stay offline. */
-async function prepareHub({ worker, holder }: Start, models: readonly EngineModel[], directory: string) {
+async function prepareHub({ worker, holder }: Start, all: readonly EngineModel[], directory: string) {
+  const models = all.filter(({ isPassedByPath }) => !isPassedByPath);
   const root = join(directory, "models");
   const kernels = await installedKernels(process.env);
   // The `kernels` library looks in one cache, and named kernels are in the run's.

@@ -84,19 +84,15 @@ export function summaryDocument(repository: Repository): object {
 
 type NamedCommit = { readonly name: string; readonly commit: string };
 
-/** `ofHub`: the Hub's refs by their full names. This cluster's own take precedence, as they do in lookups. */
-export function refsDocument(
-  { commit: main }: HubCommit<ListedFile>,
-  {
-    tags,
-    branches,
-    ofHub,
-  }: {
-    readonly tags: readonly NamedCommit[];
-    readonly branches: readonly NamedCommit[];
-    readonly ofHub: readonly { readonly ref: string; readonly commit: string }[];
-  },
-): object {
+/** `ofHub`: the Hub's refs by their full names. */
+export type Refs = {
+  readonly tags: readonly NamedCommit[];
+  readonly branches: readonly NamedCommit[];
+  readonly ofHub: readonly { readonly ref: string; readonly commit: string }[];
+};
+
+/** This cluster's own refs take precedence, as they do in lookups. */
+export function refsDocument({ commit: main }: HubCommit<ListedFile>, { tags, branches, ofHub }: Refs): object {
   const heads = [{ name: "main", commit: main }, ...branches];
   const taken = new Set([...heads, ...tags].map(({ name }) => name));
   const list = (prefix: string, own: readonly NamedCommit[]): object[] => {

@@ -1,19 +1,16 @@
 /**
  * The Hub mirror of one engine: that of a `headpond run`, or of a pod with volumes. On it `main` of a named repository
- * is the named version (engine-repositories.ts), and the weights that the engine downloads are leased for its life.
+ * is the named version (engine-repositories.ts), and the weights that the engine downloads are leased (fetched-leases.ts).
  * Its host authenticates the requests, and owns the leases.
  */
 
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { HubRepository } from "../../base/models/hub-uri.ts";
-import type { ResolvedModel } from "../../client/connect.ts";
 import { within } from "../../client/within.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import { AbortedDownloads } from "../aborted-downloads.ts";
-import type { HubCommit, ListedFile } from "./commit.ts";
-import { agentHarnessesDocument, refsDocument } from "./documents.ts";
+import { agentHarnessesDocument, type Refs } from "./documents.ts";
 import {
   type ClusterCommit,
   type EngineAccess,
@@ -21,20 +18,17 @@ import {
   type EngineRepositoriesParts,
 } from "./engine-repositories.ts";
 import { entryNotFound, HubError, sendHubError, uploadRemedy } from "./error.ts";
-import { weightsToLease } from "./fetched-weights.ts";
+import type { FetchedLeases, FetchedModel } from "./fetched-leases.ts";
+import { isReplaceable, weightsToLease } from "./fetched-weights.ts";
 import type { HubProxy } from "./hub-proxy.ts";
-import { listingLimitsDefault, revisionOf, sendListing } from "./listings.ts";
+import { type ListedRevision, listingLimitsDefault, revisionOf, sendListing } from "./listings.ts";
 import { sendLocalFile } from "./local-files.ts";
 import { organizationDocument } from "./publishers.ts";
 import { sendClusterFile } from "./resolve.ts";
 import { type HubRoute, parseHubRoute } from "./routes.ts";
 
-/** Weights that the engine is about to download. */
-export type FetchedModel = ResolvedModel & { readonly name: string; readonly commit: string };
-
 type Dependencies = EngineRepositoriesParts & {
-  /** Loads the files onto this machine and leases them. After a failure, the next download tries again. */
-  readonly lease: (model: FetchedModel, access: EngineAccess) => Promise<void>;
+  readonly leases: FetchedLeases;
   /** Gets uploads, and whatever the cluster does not provide. If absent, those requests are refused with `refusal`. */
   readonly proxy?: HubProxy | undefined;
   readonly refusal: string;
@@ -45,8 +39,6 @@ type Exchange = { readonly access: EngineAccess; readonly request: HttpRequest; 
 /** Clients time out after ten seconds. They then download a copy of their own, while the load continues. */
 const leaseWaitMs = 6000;
 const firstBytesMs = 8000;
-/** Models that one engine leases by downloading them. It gets copies of further ones. */
-const fetchedLeasesMax = 2048;
 /** The start of a path that changes a repository. It may be that of a branch or a tag. */
 const changedRepository = /^\/api\/\w+\/[^/]+\/[^/]+/;
 
@@ -54,8 +46,6 @@ export class EngineMirror {
   readonly #deps: Dependencies;
   readonly #repositories: EngineRepositories;
   readonly #refused: AbortedDownloads;
-  /** By commit and selection. */
-  readonly #leases = new Map<string, Promise<void>>();
   /** The engine must read its own uploads, of which the cluster learns only later. By `changedRepository`. */
   readonly #changed = new Set<string>();
 
@@ -127,28 +117,32 @@ export class EngineMirror {
         await this.#listed(route.repository, "main", access);
         response.json(200, {});
         break;
-      case "refs":
-        response.json(200, await this.#refs(route.repository, access));
-        break;
       case "resolve":
         await this.#download(route, exchange);
         break;
       default: {
-        const commit = await this.#listed(route.repository, revisionOf(route), access);
-        await sendListing({ route, commit, notes: {}, limits: listingLimitsDefault }, request, response);
+        const listed = await this.#listed(route.repository, revisionOf(route), access);
+        await sendListing({ route, limits: listingLimitsDefault, ...listed }, request, response);
       }
     }
     return true;
   }
 
-  async #listed(repository: HubRepository, revision: string, access: EngineAccess): Promise<HubCommit<ListedFile>> {
+  async #listed(repository: HubRepository, revision: string, access: EngineAccess): Promise<ListedRevision> {
     const repositories = this.#repositories;
+    const refs = () => this.#refs(repository, access);
     const named = repositories.named(repository, revision);
-    if (named === undefined) return (await repositories.resolve(repository, revision, access)).commit;
-    return repositories.local(named) ?? (await repositories.inCluster(named, "selected", access)).commit;
+    if (named !== undefined) {
+      const commit =
+        (await repositories.local(named)) ?? (await repositories.inCluster(named, "selected", access)).commit;
+      return { commit, refs, notes: async () => (named.source ? repositories.notes(named.source.path, access) : {}) };
+    }
+    const found = await repositories.resolve(repository, revision, access);
+    await this.#waitFor(this.#deps.leases.noteRequested(fetchedModel(repository, found), access), leaseWaitMs / 3);
+    return { commit: found.commit, refs, notes: () => repositories.notes(found.commit.directory, access) };
   }
 
-  async #refs(repository: HubRepository, access: EngineAccess): Promise<object> {
+  async #refs(repository: HubRepository, access: EngineAccess): Promise<Refs> {
     const { client, hubToken: token } = access;
     const versions = this.#repositories.versionsOf(repository);
     const branches = versions.flatMap(({ refs, commit }) =>
@@ -158,11 +152,10 @@ export class EngineMirror {
       const { commit } = await this.#repositories.resolve(repository, "main", access);
       return commit.isOfHub ? client.hubRefs(commit.directory, { token, timeoutMs: firstBytesMs }) : [];
     };
-    const main = await this.#listed(repository, "main", access);
     const ofHub = await (versions.length === 0
       ? ofCluster()
       : within(ofCluster(), this.#deps.clock, { timeoutMs: leaseWaitMs }, "refs").catch(() => []));
-    return refsDocument(main, { tags: [], branches, ofHub });
+    return { tags: [], branches, ofHub };
   }
 
   async #download(route: Extract<HubRoute, { kind: "resolve" }>, exchange: Exchange): Promise<void> {
@@ -187,25 +180,25 @@ export class EngineMirror {
   }
 
   /** Never fails: without the lease, the engine gets a copy. */
-  async #lease(
-    { name }: HubRepository,
-    { commit, resolved }: ClusterCommit,
-    file: string,
-    { access, request }: Exchange,
-  ) {
-    const { lease, clock } = this.#deps;
+  async #lease(repository: HubRepository, found: ClusterCommit, file: string, { access, request }: Exchange) {
+    const { files, commit } = found.commit;
     const isDownload = request.method === "GET" && request.headers["range"] === undefined;
-    const wanted = weightsToLease(commit.files, file, isDownload);
+    const wanted = weightsToLease(files, file, isDownload);
     if (wanted === undefined) return;
-    const key = JSON.stringify([name, commit.commit, wanted]);
-    if (this.#leases.size >= fetchedLeasesMax && !this.#leases.has(key)) return;
-    const leased = getOrCreate(this.#leases, key, () =>
-      lease({ ...resolved, name, commit: commit.commit, ...wanted }, access).catch(() => void this.#leases.delete(key)),
-    );
+    const model = { ...fetchedModel(repository, found), ...wanted };
+    const isNamed = this.#repositories.named(repository, commit) !== undefined;
+    const leased = this.#deps.leases.lease(model, !isNamed && isReplaceable(model, files), access);
     // A client that sends GET has decided to make its own copy, and waits for the first bytes.
-    const timeoutMs = request.method === "HEAD" ? leaseWaitMs : leaseWaitMs / 3;
-    await within(leased, clock, { timeoutMs }, "the lease").catch(() => {});
+    await this.#waitFor(leased, request.method === "HEAD" ? leaseWaitMs : leaseWaitMs / 3);
   }
+
+  #waitFor(leased: Promise<void>, timeoutMs: number): Promise<void> {
+    return within(leased, this.#deps.clock, { timeoutMs }, "the lease").catch(() => {});
+  }
+}
+
+function fetchedModel({ name }: HubRepository, { commit, resolved }: ClusterCommit): FetchedModel {
+  return { ...resolved, name, commit: commit.commit };
 }
 
 /** Not during an outage: a repository of the Hub must not stand in for one of the cluster that has the same name. */

@@ -57,3 +57,19 @@ test("during an outage a name never leads to a version that the local worker kno
   await writeFile(`${cache}/files/.rejected`, "/models/acme/sql/v1\n/models/acme/sql/v2\n");
   await assert.rejects(latest(), /acme\/sql was rolled back, and no master responds/);
 });
+
+test("the user is warned each time that an adapter's name leads to another version", async () => {
+  let commit = first;
+  const files = [{ path: "adapter_config.json", file: { etag: first, sizeBytes: 1, modifiedMs: 0 } }];
+  const client = {
+    serverInfo: async () => ({}),
+    revision: async (path: string) => ({ path, commit, current: true, files }),
+  } as unknown as HeadpondClient;
+  const warnings: string[] = [];
+  const onAdapterMoved = (warning: string): void => void warnings.push(warning);
+  const repositories = new EngineRepositories({ named: [], clock: new NodeClock(), onAdapterMoved });
+  for (commit of [first, first, second, second])
+    await repositories.resolve(adapter, "main", { client, hubToken: undefined });
+  assert.equal(warnings.length, 1);
+  assert.match(warnings.join(), /from commit 1+ to 2+, .* acme\/sql\.at\.VERSION/);
+});

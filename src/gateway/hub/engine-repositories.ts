@@ -10,7 +10,7 @@ import { getOrCreate, getOrRequest } from "../../base/maps.ts";
 import { isOnRejectedList, snapshotOf } from "../../base/models/hub-layout.ts";
 import { type HubSettings, hubRootsDefault, hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { formatHubUri, type HubRepository, isRepositoryNamePart } from "../../base/models/hub-uri.ts";
-import { normalRevision } from "../../base/models/name.ts";
+import { normalRevision, splitSpelledRevision } from "../../base/models/name.ts";
 import { usable } from "../../base/models/published-files.ts";
 import { selectFiles } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
@@ -19,8 +19,10 @@ import type { HeadpondClient, ResolvedModel } from "../../client/connect.ts";
 import { HubMount } from "../../client/models/hub-mount.ts";
 import { type FoundRevision, type HubLookup, ModelResolver } from "../../client/models/resolve.ts";
 import type { Clock } from "../../io/clock.ts";
+import type { HubNotes } from "./callers.ts";
 import { HubCommit } from "./commit.ts";
 import { asHubAnswers, HubError, repositoryNotFound, revisionNotFound } from "./error.ts";
+import { isAdapter } from "./fetched-weights.ts";
 import { normalEndpoint } from "./hub-proxy.ts";
 import { type LocalFile, localCommit, localRejectedList } from "./local-files.ts";
 import { isTrustedPublisher, organizationNotFound } from "./publishers.ts";
@@ -49,6 +51,8 @@ export type EngineRepositoriesParts = {
   readonly hub?: Partial<HubSettings> | undefined;
   /** The Hub that the engine was configured to use. If the cluster's is another, that has other repositories by these names. */
   readonly ownEndpoint?: string | undefined;
+  /** Gets a warning for the user when the name of an adapter has led the engine to another version than before. */
+  readonly onAdapterMoved?: (warning: string) => void;
   readonly clock: Clock;
 };
 
@@ -58,6 +62,8 @@ const call = { timeoutMs: 8000 };
 const unselectedMs = 60_000;
 /** An engine is blocked while it looks up an adapter. After one lookup has found no master, others do not wait. */
 const outageMs = 30_000;
+/** The notes are optional, so a listing does not wait long for them. */
+const notesTimeoutMs = 3000;
 const commitsMax = 4096;
 /** Versions of one name that can stand in during an outage, if the later ones were rolled back. */
 const answersMax = 4;
@@ -73,6 +79,8 @@ export class EngineRepositories {
   readonly #announced = new BoundedMap<string, ClusterCommit>({ entriesMax: commitsMax });
   /** What each branch, tag or alias has meant, the latest first. */
   readonly #last = new BoundedMap<string, readonly ClusterCommit[]>({ entriesMax: commitsMax });
+  readonly #notes = new BoundedMap<Path, HubNotes>({ entriesMax: commitsMax });
+  readonly #noteRequests: BoundedMap<Path, Promise<void>>;
   #outageEndMs = Number.NEGATIVE_INFINITY;
   #isProbing = false;
   #settings: HubSettings | undefined;
@@ -82,6 +90,7 @@ export class EngineRepositories {
     this.#named = Map.groupBy(dependencies.named, (each) => keyOf(each));
     const expiry = { afterMs: unselectedMs, nowMs: () => dependencies.clock.monotonicMs() };
     this.#unselected = new BoundedMap({ entriesMax: commitsMax, expiry });
+    this.#noteRequests = new BoundedMap({ entriesMax: commitsMax, expiry });
   }
 
   versionsOf(repository: HubRepository): readonly NamedRepository[] {
@@ -133,6 +142,18 @@ export class EngineRepositories {
     return getOrCreate(this.#unselected, key, () => this.inCluster(named, "allowed", access).catch(() => undefined));
   }
 
+  /** What the Hub says of the repository with this directory, such as its task. Empty if that cannot be learned now. */
+  async notes(directory: Path, { client, hubToken: token }: EngineAccess): Promise<HubNotes> {
+    const request = (): Promise<void> =>
+      client.authorize(directory, { to: "names", token, orMount: true, timeoutMs: notesTimeoutMs }).then(
+        (notes) => this.#notes.set(directory, notes),
+        () => {},
+      );
+    if (!this.#notes.has(directory) && this.#deps.clock.monotonicMs() >= this.#outageEndMs)
+      await getOrCreate(this.#noteRequests, directory, request);
+    return this.#notes.get(directory) ?? {};
+  }
+
   /** Resolves a version that was not named. Throws the Hub's errors. */
   async resolve(repository: HubRepository, revision: string, access: EngineAccess): Promise<ClusterCommit> {
     if (!repository.name.split("/").every(isRepositoryNamePart)) throw repositoryNotFound(repository.name);
@@ -177,6 +198,9 @@ export class EngineRepositories {
       const commit = new HubCommit({ ...usable(listed), commit: found.commit }, found.source === "hub");
       const answer = { commit, resolved: { ...located, version: listed.commit } };
       this.#announced.set(keyOf(repository, found.commit), answer);
+      const before = this.#last.get(key)?.[0]?.commit.commit ?? found.commit;
+      if (before !== found.commit && isAdapter(commit.files))
+        this.#deps.onAdapterMoved?.(movedWarning(repository, before, found.commit));
       const earlier = this.#last.get(key)?.filter(({ resolved }) => resolved.commit !== found.commit) ?? [];
       this.#last.set(key, [answer, ...earlier].slice(0, answersMax));
       this.#outageEndMs = Number.NEGATIVE_INFINITY;
@@ -238,6 +262,12 @@ export class EngineRepositories {
     this.#settings ??= { ...hubSettingsDefault, ...(await client.serverInfo(call)).hub, ...this.#deps.hub };
     return this.#settings;
   }
+}
+
+function movedWarning(repository: HubRepository, before: string, now: string): string {
+  const { name } = splitSpelledRevision(repository)?.repository ?? repository;
+  const change = `the adapter ${repository.name} has changed from commit ${before.slice(0, 12)} to ${now.slice(0, 12)}`;
+  return `${change}, and vLLM's prefix cache can mix the two: publish each version under a new name, and load it as ${name}.at.VERSION`;
 }
 
 /** Those that an engine may ask for by name. The format `safetensors` promises that no pickle is loaded. */

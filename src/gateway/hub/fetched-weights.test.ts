@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { GiB, MiB } from "../../base/units.ts";
-import { weightsToLease } from "./fetched-weights.ts";
+import { isReplaceable, weightsToLease } from "./fetched-weights.ts";
 
 const filesOf = (sizes: Record<string, number>) =>
   Object.entries(sizes).map(([path, sizeBytes]) => ({ path, file: { sizeBytes } }));
@@ -19,4 +19,12 @@ test("of a large repository only the requested weights are leased, and a test fo
   assert.deepEqual(weightsToLease(files, "b-00002-of-00002.gguf", true), {
     selection: { include: ["b-?????-of-00002.gguf"] },
   });
+});
+
+test("only an adapter that its store can deliver again may leave the cache", () => {
+  const files = filesOf({ "adapter_config.json": 1 });
+  const byCommit = { name: `a/b.at.${"1".repeat(40)}`, repository: "/models/a/b", path: "/models/a/b/v1" };
+  assert.ok(isReplaceable(byCommit, files));
+  assert.ok(!isReplaceable({ ...byCommit, path: "/models/a/b" }, files));
+  assert.ok(!isReplaceable(byCommit, filesOf({ "config.json": 1 })));
 });

@@ -19,10 +19,12 @@ import type { FileSender } from "../../io/sendfile/file-sender.ts";
 import { AbortedDownloads } from "../aborted-downloads.ts";
 import type { GatewayCallers } from "../gateway-callers.ts";
 import { HubCallers } from "./callers.ts";
-import { agentHarnessesDocument, refsDocument, summaryDocument, whoamiDocument } from "./documents.ts";
+import { agentHarnessesDocument, summaryDocument, whoamiDocument } from "./documents.ts";
 import { HubError, sendHubError, uploadRemedy } from "./error.ts";
 import {
+  type ListedRevision,
   type ListingLimits,
+  type ListingRoute,
   listingLimitsDefault,
   nextLink,
   pageLimit,
@@ -145,16 +147,6 @@ export class HuggingFaceGateway {
       }
       case "repositories":
         return this.#listRepositories(route.of, caller, request, response);
-      case "refs": {
-        const { repository } = route;
-        const commit = await this.#repositories.commit(repository, "main", caller);
-        const [tags, branches, ofHub] = await Promise.all([
-          this.#repositories.tags(repository),
-          this.#repositories.branches(repository, commit),
-          this.#repositories.hubRefs(repository, commit, caller),
-        ]);
-        return response.json(200, refsDocument(commit, { tags, branches, ofHub }));
-      }
       case "auth-check":
         await this.#repositories.commit(route.repository, "main", { ...caller, to: "bytes" });
         return response.json(200, {});
@@ -162,12 +154,9 @@ export class HuggingFaceGateway {
       case "commits":
       case "manifest":
       case "tree":
-      case "paths-info": {
-        const { repository } = route;
-        const commit = await this.#repositories.commit(repository, revisionOf(route), caller);
-        const notes = route.kind === "info" ? await this.#repositories.notes(repository, commit, caller) : {};
-        return sendListing({ route, commit, notes, limits: this.#limits }, request, response);
-      }
+      case "refs":
+      case "paths-info":
+        return sendListing({ route, limits: this.#limits, ...(await this.#listed(route, caller)) }, request, response);
       case "resolve": {
         const parts = {
           client: this.#client,
@@ -183,6 +172,20 @@ export class HuggingFaceGateway {
       case "unknown":
         throw new HubError(404, `${request.path} is not served by this mirror`);
     }
+  }
+
+  async #listed(route: ListingRoute, caller: MirrorCaller): Promise<ListedRevision> {
+    const { repository } = route;
+    const commit = await this.#repositories.commit(repository, revisionOf(route), caller);
+    const refs = async () => {
+      const [tags, branches, ofHub] = await Promise.all([
+        this.#repositories.tags(repository),
+        this.#repositories.branches(repository, commit),
+        this.#repositories.hubRefs(repository, commit, caller),
+      ]);
+      return { tags, branches, ofHub };
+    };
+    return { commit, refs, notes: () => this.#repositories.notes(repository, commit, caller) };
   }
 
   /** Identifies the caller for metadata access. Downloads are authorized separately (resolve.ts). */

@@ -1,4 +1,4 @@
-/** The responses of the Hub's API that describe one commit. The caller has resolved and authorized it. */
+/** The responses of the Hub's API that describe a repository, for the mirrors of workers and of engines. */
 
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpHeaders, HttpResponse } from "../../io/http/response.ts";
@@ -6,7 +6,7 @@ import { publicAddress } from "../public-address.ts";
 import { encodePath } from "../request-path.ts";
 import type { HubNotes } from "./callers.ts";
 import type { HubCommit, ListedFile } from "./commit.ts";
-import { commitsDocument, repositoryDocument, treeEntry } from "./documents.ts";
+import { commitsDocument, type Refs, refsDocument, repositoryDocument, treeEntry } from "./documents.ts";
 import { entryNotFound, HubError } from "./error.ts";
 import { ggufManifest, ggufNames } from "./gguf-manifest.ts";
 import type { HubRoute } from "./routes.ts";
@@ -18,14 +18,19 @@ export type ListingLimits = {
   readonly pathsMax: number;
 };
 
-type ListingRoute = Extract<HubRoute, { kind: "info" | "commits" | "manifest" | "tree" | "paths-info" }>;
+export type ListingRoute = Extract<
+  HubRoute,
+  { kind: "info" | "refs" | "commits" | "manifest" | "tree" | "paths-info" }
+>;
 
-type Listing<Route = ListingRoute> = {
-  readonly route: Route;
+/** A revision that a mirror has resolved and authorized, and what else the mirror knows of its repository. */
+export type ListedRevision = {
   readonly commit: HubCommit<ListedFile>;
-  readonly notes: HubNotes;
-  readonly limits: ListingLimits;
+  readonly notes: () => Promise<HubNotes>;
+  readonly refs: () => Promise<Refs>;
 };
+
+type Listing<Route = ListingRoute> = ListedRevision & { readonly route: Route; readonly limits: ListingLimits };
 type ListingOf<Kind> = Listing<Extract<HubRoute, { kind: Kind }>>;
 
 export const listingLimitsDefault: ListingLimits = { pageEntriesMax: 1_000_000, pathsMax: 10_000 };
@@ -42,12 +47,14 @@ export function revisionOf(route: HubRoute): string {
 }
 
 export async function sendListing(listing: Listing, request: HttpRequest, response: HttpResponse): Promise<void> {
-  const { route, commit, notes } = listing;
+  const { route, commit, notes, refs } = listing;
   switch (route.kind) {
     case "info": {
       const blobs = isTrue(request.query.get("blobs"));
-      return response.json(200, repositoryDocument(route.repository, commit, { blobs, notes }));
+      return response.json(200, repositoryDocument(route.repository, commit, { blobs, notes: await notes() }));
     }
+    case "refs":
+      return response.json(200, refsDocument(commit, await refs()));
     case "commits":
       return response.json(200, commitsDocument(commit));
     case "manifest":

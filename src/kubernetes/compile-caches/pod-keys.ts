@@ -4,7 +4,7 @@ import type { CoreV1Api, V1Pod, V1Volume } from "@kubernetes/client-node";
 import { artifactKey } from "../../artifacts/artifact-key.ts";
 import { type findAccelerators, findCpuFeatures } from "../../artifacts/gpu.ts";
 import { configurationIn } from "../../artifacts/local-configuration.ts";
-import { configurationOf, type WantedSet, wantedSet } from "../../artifacts/shared-sets.ts";
+import { anyAdapter, configurationOf, type WantedSet, wantedSet } from "../../artifacts/shared-sets.ts";
 import { compareText } from "../../base/compare.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -80,7 +80,9 @@ export class PodKeys {
       spec.selection,
       spec.layout,
     ]);
-    const commits = [...models.values()].filter(({ spec }) => spec.layout === "hub").map(({ commit }) => commit);
+    const commits = [...models.values()]
+      .filter(({ spec, configuration }) => spec.layout === "hub" && configuration !== anyAdapter)
+      .map(({ commit }) => commit);
     return wantedSet(
       parsePath(`/${cache.pod.namespace}/${cache.name}`),
       artifactKey({ engine: "pod", gpu: hardware.name, layout: `worker${engine.workerIndex}` }),

@@ -1,6 +1,6 @@
 /**
  * The Hub mirror of each pod that has volumes, at `/pods/POD_UID`: `main` of a volume's model is the mounted commit, and
- * the weights that the pod downloads are leased until its volumes are removed.
+ * the weights that the pod downloads are leased until its volumes are removed, or newer adapters replace them.
  *
  * The address is no secret. With access control on, each request needs a token that may read the volumes' models, and
  * the cluster is asked with that token.
@@ -8,11 +8,13 @@
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import type { ConnectOptions, HeadpondClient } from "../../client/connect.ts";
 import { type GatewayCaller, GatewayCallers, needsToken } from "../../gateway/gateway-callers.ts";
-import { EngineMirror, type FetchedModel } from "../../gateway/hub/engine-mirror.ts";
+import { EngineMirror } from "../../gateway/hub/engine-mirror.ts";
 import type { EngineAccess, NamedRepository } from "../../gateway/hub/engine-repositories.ts";
 import { sendHubError } from "../../gateway/hub/error.ts";
+import { FetchedLeases, type FetchedModel, type LeaseHost } from "../../gateway/hub/fetched-leases.ts";
 import { gatewayMetrics } from "../../gateway/measured.ts";
 import type { Clock } from "../../io/clock.ts";
 import { digestHex } from "../../io/hash/hash.ts";
@@ -59,6 +61,8 @@ export class PodMirrors {
   readonly #callers: GatewayCallers;
   /** By pod, caller, Hub token and mounted models, oldest first. */
   readonly #sessions = new Map<string, Session>();
+  /** By the first volume of a pod, whose sessions share them. */
+  readonly #leases = new WeakMap<Volume, FetchedLeases>();
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
@@ -103,8 +107,8 @@ export class PodMirrors {
     if (session === undefined) {
       this.#dropOldSessions();
       const latest = { token: own };
-      const lease = (model: FetchedModel, access: EngineAccess): Promise<void> => this.#lease(first, model, access);
-      const mirror = new EngineMirror({ named, lease, refusal, clock });
+      const onAdapterMoved = (warning: string): void => first.warn("AdapterChanged", warning);
+      const mirror = new EngineMirror({ named, leases: this.#leasesOf(first), onAdapterMoved, refusal, clock });
       session = { pod, latest, mirror, client: caller.isLimited ? connectAs(() => latest.token) : undefined };
       this.#sessions.set(key, session);
     }
@@ -127,10 +131,19 @@ export class PodMirrors {
     }
   }
 
-  async #lease(volume: Volume, model: FetchedModel, { client }: EngineAccess): Promise<void> {
+  #leasesOf(volume: Volume): FetchedLeases {
+    const { worker, clock } = this.#deps;
+    const host: LeaseHost = {
+      acquire: (id, model, access) => this.#lease(volume, id, model, access),
+      makeEvictable: async (id) => volume.retireFetched(id, await worker(), "makeEvictable"),
+      release: async (id) => volume.retireFetched(id, await worker(), "release"),
+    };
+    return getOrCreate(this.#leases, volume, () => new FetchedLeases({ host, clock, earlier: volume.record.fetched }));
+  }
+
+  async #lease(volume: Volume, id: string, model: FetchedModel, { client }: EngineAccess): Promise<void> {
     const { worker, logger } = this.#deps;
     const { pod, target } = volume.record;
-    const id = digestHex("sha256", JSON.stringify([model.path, model.commit, model.selection])).slice(0, 16);
     try {
       const terms = {
         worker: await worker(),

@@ -8,7 +8,7 @@
 
 import { exponentialMs } from "../../base/backoff.ts";
 import { HeadpondError, isHeadpondError, isOutage, toHeadpondError } from "../../base/errors.ts";
-import { type JobId } from "../../base/ids.ts";
+import { type JobId, type WorkerId } from "../../base/ids.ts";
 import type { JobStatus } from "../../base/jobs.ts";
 import { exportProblemOf } from "../../base/models/export-problems.ts";
 import { Mutex } from "../../base/mutex.ts";
@@ -136,10 +136,27 @@ export class Volume {
     const { signal } = this.#removal;
     signal.throwIfAborted();
     const { fetched = [] } = this.#record;
-    const recorded = this.#update({ fetched: [...new Set([...fetched, id])] });
+    const recorded = this.#update({ fetched: [...fetched.filter((each) => each !== id), id] });
     const fetch = recorded.then(() => acquire(fetchedLeaseKey(this.#record, id), signal));
     this.#fetches.add(fetch);
     await fetch.finally(() => this.#fetches.delete(fetch));
+  }
+
+  /** Ends a lease of `leaseFetched`, or only its claim on the cache. */
+  async retireFetched(id: string, worker: WorkerId, how: "release" | "makeEvictable"): Promise<void> {
+    const { leases, workerAddress: address } = this.#deps;
+    const { signal } = this.#removal;
+    const lease = { worker, address, key: fetchedLeaseKey(this.#record, id) };
+    await leases[how](lease, { signal, timeoutMs: volumeLimits.workerTimeoutMs });
+    // The record of a removed volume must not be written again.
+    if (how !== "release" || signal.aborted) return;
+    const saved = this.#update({ fetched: (this.#record.fetched ?? []).filter((each) => each !== id) });
+    this.#fetches.add(saved);
+    await saved.finally(() => this.#fetches.delete(saved));
+  }
+
+  warn(reason: string, message: string): void {
+    this.#event("Warning", reason, message);
   }
 
   /** Like `stop`, and no further lease is acquired. */

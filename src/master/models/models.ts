@@ -11,6 +11,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { verificationOf } from "../../base/models/export-problems.ts";
+import { protectsFiles } from "../../base/models/leases.ts";
 import { type IsSeries, modelRoots } from "../../base/models/model-roots.ts";
 import { isExportOf, type ModelStatus, type SelectionStatus } from "../../base/models/model-status.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
@@ -249,7 +250,7 @@ export class Models {
           ...exportOf(each.id),
         }),
       );
-    const leases = all.filter((lease) => lease.path === path);
+    const leases = all.filter((lease) => lease.path === path && protectsFiles(lease));
     return {
       worker: id,
       place: address.place,

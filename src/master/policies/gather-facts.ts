@@ -3,7 +3,7 @@
 import { isHeadpondError } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
-import type { LeaseStatus } from "../../base/models/leases.ts";
+import { type LeaseStatus, protectsFiles } from "../../base/models/leases.ts";
 import type { WorkloadRow } from "../../base/models/workload-report.ts";
 import { type Path, parentPath } from "../../base/path.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -105,7 +105,7 @@ export function gatherFacts(sources: FactSources): RolloutFacts {
 /** A leased path is a model that is overwritten in place, or a version of one. */
 function leasesByModel(registry: FactSources["registry"]): Map<Path, LeaseStatus[]> {
   const byModel = new Map<Path, LeaseStatus[]>();
-  for (const lease of registry.serving().flatMap(({ leases = [] }) => leases)) {
+  for (const lease of registry.serving().flatMap(({ leases = [] }) => leases.filter(protectsFiles))) {
     for (const model of [lease.path, snapshotOf(lease.path)?.repository ?? parentPath(lease.path)])
       getOrCreate(byModel, model as Path, () => []).push(lease);
   }

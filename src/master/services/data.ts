@@ -4,6 +4,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { type FileVersionId, type MasterId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
 import { appendTo } from "../../base/maps.ts";
+import { protectsFiles } from "../../base/models/leases.ts";
 import { normalizeSelection } from "../../base/models/selection.ts";
 import { isWithin, type Path, parsePath } from "../../base/path.ts";
 import { notFollowed } from "../../base/symlinks.ts";
@@ -253,7 +254,10 @@ export class DataService {
   }
 
   #isLeased(worker: WorkerId, path: Path): boolean {
-    return this.#deps.registry.get(worker)?.leases?.some((lease) => isWithin(path, lease.path)) === true;
+    return (
+      this.#deps.registry.get(worker)?.leases?.some((lease) => protectsFiles(lease) && isWithin(path, lease.path)) ===
+      true
+    );
   }
 
   /** Whether a program on the worker's machine has opened the model that contains the file. */

@@ -99,7 +99,12 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
     ["base/models/leases.ts#workerLeasesMax", "Leases on one worker", "`overloaded`"],
     ["base/models/leases.ts#leaseDurationMaxMs", "A lease's duration without renewal", "`invalid`"],
     [
-      "gateway/hub/engine-mirror.ts#fetchedLeasesMax",
+      "gateway/hub/fetched-leases.ts#evictableVersionsMax",
+      "Replaced versions of one adapter that an engine keeps from being pruned",
+      "The least recently requested is released",
+    ],
+    [
+      "gateway/hub/fetched-leases.ts#fetchedLeasesMax",
       "Models that one engine leases by downloading them",
       "It gets copies of further ones",
     ],

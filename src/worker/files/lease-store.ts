@@ -11,7 +11,7 @@ import type { SizedFile, TeamLease } from "../../base/auth/quotas.ts";
 import { defined } from "../../base/defined.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
-import { type LeaseKind, type LeaseStatus, workerLeasesMax } from "../../base/models/leases.ts";
+import { type LeaseKind, type LeaseStatus, protectsFiles, workerLeasesMax } from "../../base/models/leases.ts";
 import { KeyedMutex } from "../../base/mutex.ts";
 import type { Path } from "../../base/path.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
@@ -59,6 +59,8 @@ type LeaseFile = Omit<LeaseRequest, "key" | "endsWithBoot"> &
     readonly format: 1;
     readonly keySha256: string;
     readonly createdMs: number;
+    /** It is reported to the masters, but protects nothing here. */
+    readonly isEvictable?: boolean;
   };
 
 export type Lease = LeaseFile & { readonly id: string; readonly cacheDirectory: string };
@@ -110,6 +112,11 @@ export class LeaseStore {
     return [...this.#leases.values()];
   }
 
+  /** Without the evictable ones. */
+  get protecting(): readonly Lease[] {
+    return this.all.filter(protectsFiles);
+  }
+
   hasDirectory(directory: string): boolean {
     return this.#directories.has(directory);
   }
@@ -127,7 +134,7 @@ export class LeaseStore {
   /** Each directory once for each team that leases it. Returns the same array until something changes. */
   ofTeams(): TeamLease[] {
     this.#ofTeams ??= [
-      ...new Map(this.all.map((lease) => [`${lease.directory} ${lease.team}`, lease])).values(),
+      ...new Map(this.protecting.map((lease) => [`${lease.directory} ${lease.team}`, lease])).values(),
     ].flatMap(({ team, path, files = [], cacheDirectory }) =>
       team === undefined || !this.#folders.has(cacheDirectory) ? [] : { team, path, files },
     );
@@ -249,6 +256,18 @@ export class LeaseStore {
     return this.#end(this.withKey(key), "released");
   }
 
+  /** Does nothing if the lease has ended. Throws disk errors. */
+  async makeEvictable(key: string): Promise<void> {
+    const before = this.withKey(key);
+    if (before === undefined) return;
+    const lease = { ...before, isEvictable: true };
+    this.#forget(before);
+    this.#remember(lease);
+    this.#changed();
+    // A failed cache directory gets its leases when it returns.
+    if (this.#folders.has(lease.cacheDirectory)) await this.#store(lease, false);
+  }
+
   /** Ends a lease without its key, on the leader's order. */
   revoke(id: string): Promise<void> {
     return this.#end(this.#leases.get(id), "revoked");
@@ -337,10 +356,10 @@ export class LeaseStore {
     this.#count(lease, -1);
   }
 
-  #count({ directory, tree, cacheDirectory }: Lease, step: number): void {
+  #count({ directory, tree, cacheDirectory, isEvictable }: Lease, step: number): void {
     this.#statuses = undefined;
     this.#ofTeams = undefined;
-    if (!this.#folders.has(cacheDirectory)) return;
+    if (isEvictable || !this.#folders.has(cacheDirectory)) return;
     addTo(this.#directories, directory, step);
     for (const [, id] of tree.files) addTo(this.#files, id, step);
     for (const [, id] of tree.files) this.#touched.push(id);
@@ -427,6 +446,7 @@ export function leaseStatus(lease: Lease, worker: WorkerId): LeaseStatus {
     kind,
     holder,
     createdMs,
+    ...defined({ isEvictable: lease.isEvictable }),
     ...(kind === "timed" ? { expiresMs: createdMs + durationMs } : {}),
     ...defined({ owner, team }),
   };

@@ -115,7 +115,7 @@ export class ModelFiles implements CacheExports {
     await leases.close();
     for (const directory of cache.directories) {
       const { path, disk } = directory;
-      if (leases.all.some(({ cacheDirectory }) => cacheDirectory === path)) {
+      if (leases.protecting.some(({ cacheDirectory }) => cacheDirectory === path)) {
         const remedy = "set worker.files: ready until the leases have ended";
         logger.warn(`leased model files stay on disk, outside the cache's capacity: ${remedy}`, { directory: path });
         continue;
@@ -155,7 +155,7 @@ export class ModelFiles implements CacheExports {
   /** A cached file has left the cache. It may still be truncated afterwards. */
   noteGone(file: CachedFile): void {
     if (!file.wasExported || !(this.isLeased(file.id) || file.directory.state === "failed")) return;
-    for (const lease of this.leases.all.filter(({ tree }) => tree.files.some(([, id]) => id === file.id))) {
+    for (const lease of this.leases.protecting.filter(({ tree }) => tree.files.some(([, id]) => id === file.id))) {
       // The tree of a failed drive is forgotten. Any other may have another copy of the file.
       if ((this.#reconciler.state.trees.get(lease.directory)?.held.get(file.id) ?? file) !== file) continue;
       getOrCreate(this.#lost, lease.id, () => ({ lease, files: new Set<CachedFile>() })).files.add(file);
@@ -207,7 +207,7 @@ export class ModelFiles implements CacheExports {
       const remedy = "free old versions, or give their policy --free";
       unwanted.unshift(`only the newest ${shownModelsMax} of its ${trees.size} models can be started: ${remedy}`);
     }
-    const ofLeases = this.leases.all.flatMap((lease) => this.#problemOf(lease) ?? []);
+    const ofLeases = this.leases.protecting.flatMap((lease) => this.#problemOf(lease) ?? []);
     const unverified = this.verifications().map(({ message }) => message);
     return [...ofLeases, ...unverified, ...this.#reconciler.problems.values(), ...unwanted];
   }

@@ -143,7 +143,7 @@ export class Reconciler {
     const queue = new DriveQueue(directory, clock, onCaughtUp);
     try {
       await this.drives.get(path)?.queue.drained();
-      const own = leases.all.filter(({ cacheDirectory }) => cacheDirectory === path);
+      const own = leases.protecting.filter(({ cacheDirectory }) => cacheDirectory === path);
       const { events, names } = await recoverTrees(directory, own, { ...this.#deps, trees });
       await queue.run(async () => {
         this.drives.set(path, { directory, trees, queue });
@@ -173,7 +173,7 @@ export class Reconciler {
     for (const [path, { trees, queue }] of this.drives) {
       const kept = (): TreeRecord[] => [
         ...[...this.state.trees.values()].flatMap(({ drive, record }) => (drive === path ? [] : record)),
-        ...leases.all.flatMap(({ cacheDirectory, tree }) => (cacheDirectory === path ? [] : tree)),
+        ...leases.protecting.flatMap(({ cacheDirectory, tree }) => (cacheDirectory === path ? [] : tree)),
       ];
       await queue.runBriefly(() => trees.keepParts(kept)).catch(warn);
     }

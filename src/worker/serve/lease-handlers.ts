@@ -16,7 +16,7 @@ import type { Admission } from "./admission.ts";
 
 type LeaseHandlers = Pick<
   Handlers<WorkerMethods>,
-  "awaitExport" | "acquireLease" | "leaseVersion" | "renewLease" | "releaseLease"
+  "awaitExport" | "acquireLease" | "leaseVersion" | "renewLease" | "releaseLease" | "makeLeaseEvictable"
 >;
 
 type Dependencies = {
@@ -78,6 +78,11 @@ export function leaseHandlers({ id, admission, files, report, askLeader, readAhe
     },
     releaseLease: async ({ worker, key }) => {
       await filesOf(worker).leases.release(key);
+      await report();
+      return {};
+    },
+    makeLeaseEvictable: async ({ worker, key }) => {
+      await filesOf(worker).leases.makeEvictable(key);
       await report();
       return {};
     },
