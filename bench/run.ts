@@ -54,6 +54,7 @@ import { start } from "./start.ts";
 import { tlsCost } from "./tls.ts";
 import { tracingCost } from "./tracing.ts";
 import { upload } from "./upload.ts";
+import { versionChurn } from "./version-churn.ts";
 import { warmRun } from "./warm-run.ts";
 import { writeBack } from "./write-back.ts";
 
@@ -92,6 +93,7 @@ const benchmarks: readonly Benchmark[] = [
   loadSmall,
   adapters,
   manyVersions,
+  versionChurn,
   fullCache,
   loadUnshaped,
   fastLinks,
