@@ -42,6 +42,7 @@ import { readCached } from "./read-cached.ts";
 import { readMiss } from "./read-miss.ts";
 import { readPeer } from "./read-peer.ts";
 import { readRelease } from "./read-release.ts";
+import { reload } from "./reload.ts";
 import { rollback } from "./rollback.ts";
 import { s3Clients } from "./s3-clients.ts";
 import { s3Read } from "./s3-read.ts";
@@ -82,6 +83,7 @@ const benchmarks: readonly Benchmark[] = [
   podStart,
   following,
   compileCache,
+  reload,
   s3Read,
   s3Clients,
   siteLink,

@@ -3,6 +3,7 @@
 import { defined } from "../base/defined.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
 import type { WorkerId } from "../base/ids.ts";
+import type { EngineReply, EngineReport } from "../base/models/engine-report.ts";
 import { exportProblemOf } from "../base/models/export-problems.ts";
 import { holderLengthMax, type LeaseKind, type LeaseStatus, leaseDurationMaxMs } from "../base/models/leases.ts";
 import { formatDuration } from "../base/units.ts";
@@ -220,6 +221,25 @@ export class Leases {
    */
   revoke(id: string, options: CallOptions = {}): Promise<LeaseStatus> {
     return this.#parts.masters.call(methods.revokeLease, { id }, options);
+  }
+
+  /**
+   * Reports how the holder of a lease follows an alias.
+   * @internal
+   */
+  reportEngine(report: EngineReport, options: CallOptions): Promise<EngineReply> {
+    return this.#parts.masters.call(methods.reportEngine, report, { ...options, retryUnknown: true });
+  }
+
+  /**
+   * Returns the tag of an alias of the model at `path`, when it differs from `tag` or after some seconds.
+   * @internal
+   */
+  async awaitAlias(
+    request: { readonly path: string; readonly alias: string; readonly tag?: string },
+    options: CallOptions,
+  ): Promise<string> {
+    return (await this.#parts.masters.call(methods.awaitAlias, request, { ...options, retryUnknown: true })).tag;
   }
 
   /**

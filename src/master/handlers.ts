@@ -54,6 +54,7 @@ import type { Sites } from "./sites/make-sites.ts";
 import type { EventLog } from "./state/events.ts";
 import type { ReadLeases } from "./state/read-leases.ts";
 import type { MasterLists } from "./workers/master-lists.ts";
+import type { EngineTable } from "./workloads/engine-table.ts";
 import type { WorkloadTable } from "./workloads/workload-table.ts";
 
 export type Services = {
@@ -85,6 +86,7 @@ export type Services = {
   readonly waits: Waits;
   readonly kubernetes: KubernetesReports;
   readonly workloads: WorkloadTable;
+  readonly engines: EngineTable;
   readonly mountHealth: () => MountHealth[];
   readonly archiver: Archiver;
   readonly events: EventLog;
@@ -239,6 +241,8 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
 
     leases: settled((request) => services.leases.list(request)),
     prepareLease: read((request, context) => services.leases.prepare(request, context)),
+    reportEngine: read((report, context) => services.engines.receive(report, services.leases.ownerOf(context))),
+    awaitAlias: read((request, context) => services.engines.awaitAlias(request, context.signal)),
     revokeLease: settled((request, context) => services.leases.revoke(request, context)),
 
     quotas: settled((request, context) => quotas.list(request, context)),

@@ -49,6 +49,7 @@ import { makeSites } from "./sites/make-sites.ts";
 import { makeState } from "./state/make-state.ts";
 import type { LeaderDuty } from "./state/term.ts";
 import { makeWorkers } from "./workers/make-workers.ts";
+import { EngineTable } from "./workloads/engine-table.ts";
 import { WorkloadTable } from "./workloads/workload-table.ts";
 
 export type MasterParts = ReturnType<typeof makeMaster>;
@@ -118,6 +119,7 @@ export function makeMaster(context: MasterContext) {
   const isRemoved = (path: Path): boolean =>
     namespace.find(path) === undefined || namespace.intentAbove(path)?.kind === "remove";
   const aliases = new AliasStore({ ...state, isRemoved }, mirror);
+  const engines = new EngineTable({ ...core, aliases, onChange: (): void => rollouts.controller.onWorkloadsChanged() });
   const rollouts = makeRollouts({
     ...core,
     ...models,
@@ -131,7 +133,7 @@ export function makeMaster(context: MasterContext) {
     publishingLimits: limits.publishing,
     intervalMs: limits.replication?.intervalMs ?? replicationLimits.intervalMs,
     orders,
-    workloads,
+    workloads: { of: (model) => [...workloads.of(model), ...engines.rows(model)] },
     mirror,
     withinQuotas: (decisions, isBinding) => quotas.restrict(decisions, isBinding),
     sites: {
@@ -212,6 +214,7 @@ export function makeMaster(context: MasterContext) {
     uses,
     layers,
     workloads,
+    engines,
     follow,
     sites,
     state,
@@ -287,6 +290,7 @@ export function makeMaster(context: MasterContext) {
     sites.membership,
     follow.tracker,
     follow.follower,
+    engines,
     rollouts.controller,
     replication.manager,
     housekeeping,

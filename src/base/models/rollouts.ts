@@ -78,6 +78,8 @@ export const RolloutWorkload = Type.Object({
   isAwaited: Type.Optional(Type.Boolean()),
   /** It failed before it got this version, and has never run it. */
   isBroken: Type.Optional(Type.Boolean()),
+  /** Only for an engine under `run --reload`, which counts as one pod: e.g. `serves v12`. */
+  activity: Type.Optional(Type.String({ maxLength: 300 })),
 });
 export type RolloutWorkload = Static<typeof RolloutWorkload>;
 
@@ -198,9 +200,18 @@ export function describeUse(alias: Path, { version, isRejected, leases, holders 
   return `${which} is still in use by ${formatCount(leases, "lease")}${named}`;
 }
 
-export function describeWorkload({ workload, state, readyPods, wantedPods, reason }: RolloutWorkload): string {
+export function describeWorkload({
+  workload,
+  state,
+  readyPods,
+  wantedPods,
+  reason,
+  activity,
+}: RolloutWorkload): string {
+  const why = reason === undefined ? "" : `: ${reason}`;
+  if (activity !== undefined) return `${workload || "an engine"} ${activity}${why}`;
   const pods = state === "unknown" ? "" : `, ${readyPods} of ${formatCount(wantedPods, "pod")} ready`;
-  return `${workload || "a workload"} is ${state}${pods}${reason === undefined ? "" : `: ${reason}`}`;
+  return `${workload || "a workload"} is ${state}${pods}${why}`;
 }
 
 /** The reason for a rollout's state, with the workload behind it. */

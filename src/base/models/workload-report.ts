@@ -97,4 +97,6 @@ export type WorkloadRow = WorkloadReportRow & {
    * workload only from the journal. The row is then `progressing`, without a commit or pods.
    */
   readonly ageMs?: number;
+  /** See `RolloutWorkload`. */
+  readonly activity?: string;
 };

@@ -51,7 +51,7 @@ export async function engineKey(
 }
 
 /** Returns the engine's name and version, followed by the versions of its compilers. */
-async function installedEngine(program: string, argv: readonly string[]): Promise<readonly string[]> {
+export async function installedEngine(program: string, argv: readonly string[]): Promise<readonly string[]> {
   const name = enginePackageOf(argv);
   if (name === undefined) return [];
   const compilers = `[d.version for n in ${JSON.stringify(compilerPackages)} for d in m.distributions(name=n)]`;

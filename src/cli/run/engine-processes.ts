@@ -44,6 +44,10 @@ export class EngineProcesses {
   }
 }
 
+export function isGroupRunning(group: number): boolean {
+  return listProcesses().some((pid) => statusOf(pid)[1] === String(group));
+}
+
 function listProcesses(): string[] {
   try {
     return readdirSync("/proc").filter((name) => /^\d+$/.test(name));
@@ -52,13 +56,17 @@ function listProcesses(): string[] {
   }
 }
 
-/** Undefined if the process has exited, even if no parent has collected its status. */
 function startTimeOf(pid: string): string | undefined {
+  return statusOf(pid)[18];
+}
+
+/** Empty if the process has exited, even if no parent has collected its status. */
+function statusOf(pid: string): string[] {
   // The fields after the program's name, which may contain anything: see proc_pid_stat(5).
   const [state, ...fields] = readProcess(pid, "stat")
     .replace(/^.*\) /s, "")
     .split(" ");
-  return state === "Z" ? undefined : fields[18];
+  return state === "Z" ? [] : fields;
 }
 
 /** Empty if the process has exited, or belongs to another user. */

@@ -32,6 +32,7 @@ type Wanted = {
 const namedFilesMax = 4;
 /** A slow store must not hold up a cached model for the sake of a note. */
 const listingTimeoutMs = 3000;
+const releaseTimeoutMs = 1000;
 
 export async function loadAndLease(context: Context, model: ResolvedModel, wanted: Wanted): Promise<LeasedModel> {
   // The load's own errors say more.
@@ -39,7 +40,7 @@ export async function loadAndLease(context: Context, model: ResolvedModel, wante
   const key = randomUUID();
   const holder = holderHere(wanted.holder);
   using scope = new DisposableStack();
-  const acquired = await context.client().acquireModel(model, {
+  const acquiring = context.client().acquireModel(model, {
     ...waitOptions(context),
     ...wanted,
     holder,
@@ -50,6 +51,15 @@ export async function loadAndLease(context: Context, model: ResolvedModel, wante
       return followLoad(context, job);
     },
     onNote: (message) => context.output.note(`headpond: ${message}`),
+  });
+  const acquired = await acquiring.catch(async (error: unknown) => {
+    // The worker may have granted the request that was cancelled.
+    if (context.signal.aborted)
+      await context
+        .client()
+        .leases.release({ worker: wanted.worker, key }, { timeoutMs: releaseTimeoutMs })
+        .catch(() => {});
+    throw error;
   });
   const { worker, path, commit, directory, lease } = acquired;
   await requireVisible(acquired).catch(async (error: unknown) => {

@@ -4,6 +4,7 @@
  */
 
 import { join } from "node:path";
+import { Option } from "commander";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
 import { isFullDisk } from "../../io/disk/disk.ts";
@@ -33,6 +34,7 @@ import { findWorker } from "./find-worker.ts";
 import { startLeaseHolder } from "./handover.ts";
 import { ownHubCache, sharedHubCache } from "./hub-cache.ts";
 import { installedKernels } from "./installed-kernels.ts";
+import { detachSnapshot, readLaunch } from "./reload/engine-child.ts";
 import { RunDirectory } from "./run-directory.ts";
 
 export function addRun(commands: Commands): void {
@@ -43,7 +45,7 @@ export function addRun(commands: Commands): void {
     "Start an inference engine on a cached model",
     "headpond run org/name -- vllm serve org/name",
     {
-      details: `Loads the model onto this machine's worker, keeps it there until the engine exits, and shares compile caches. The engine finds the model under its Hub name, or at ${directoryPlaceholder} in its arguments. What it downloads later, such as adapters, comes through the cluster and is kept too. It replaces this process, so signals and the exit code are its own.`,
+      details: `Loads the model onto this machine's worker, keeps it there until the engine exits, and shares compile caches. The engine finds the model under its Hub name, or at ${directoryPlaceholder} in its arguments. What it downloads later, such as adapters, comes through the cluster and is kept too. It replaces this process, so signals and the exit code are its own. With --reload it stays, and gives vLLM each version that the alias moves to.`,
     },
   )
     .argument("<model>", modelHelp)
@@ -54,6 +56,19 @@ export function addRun(commands: Commands): void {
       "Another repository to provide before the start, with its own selection after ?, e.g. 'org/base?weights=none' (repeatable)",
       (word: string, before: readonly string[] | undefined) => [...(before ?? []), word],
     )
+    .option(
+      "--reload",
+      "Follow the aliases of the model and of --lora-modules: reload vLLM's weights, or restart it if more has changed. Needs VLLM_SERVER_DEV_MODE=1",
+    )
+    .option(
+      "--drain-timeout <duration>",
+      "With --reload: abort requests that delay a switch for this long (default: 10m)",
+    )
+    .option(
+      "--reload-timeout <duration>",
+      "With --reload: a reload or start has failed after this long (default: 10m, or 1.5 times the longest start)",
+    )
+    .addOption(new Option("--supervised", "Start the engine on the models that --reload has leased").hideHelp())
     .option("--no-artifacts", "Do not restore or save compile caches")
     .option("--engine <name>", "Engine and version for compile caches (default: the installed vLLM or SGLang)")
     .option("--gpu <name>", "GPU model for compile caches (default: this machine's)")
@@ -62,13 +77,18 @@ export function addRun(commands: Commands): void {
   run.hintOnError(publishHint);
   withCacheFlags(run).run<[string, readonly string[]]>(signal, async (context, flags, word, argv) => {
     const executable = findProgram(argv[0] ?? "");
-    const companions = companionsOf(flags, word, argv);
+    const launch = flags["supervised"] === true ? readLaunch() : undefined;
+    if (flags["reload"] !== true && (flags["drainTimeout"] ?? flags["reloadTimeout"]) !== undefined)
+      throw new HeadpondError("invalid", "--drain-timeout and --reload-timeout need --reload");
+    if (flags["reload"] === true && launch === undefined)
+      return (await import("./reload/run-reloading.ts")).runReloading(context, flags, word, argv);
+    const companions = launch === undefined ? companionsOf(flags, word, argv) : [];
     const start: Start = {
       context,
       flags,
       argv,
       startedMs: context.clock.monotonicMs(),
-      worker: await findWorker(context),
+      worker: launch?.worker ?? (await findWorker(context)),
       holder: holderOf(argv),
       leases: [],
     };
@@ -78,7 +98,7 @@ export function addRun(commands: Commands): void {
     let hub: Awaited<ReturnType<typeof prepareHub>> | undefined;
     let endpoint: string | undefined;
     try {
-      models = [await provideMain(start, word)];
+      models = launch === undefined ? [await provideMain(start, word)] : [...launch.models];
       for (const companion of companions) models.push(await provideCompanion(start, companion));
       models.push(...(await providePlainAdapters(start, models)));
       hub = await files.write((directory) => prepareHub(start, models, directory));
@@ -88,23 +108,26 @@ export function addRun(commands: Commands): void {
       if (start.leases.length > 0 || hub?.mirror !== undefined)
         endpoint = await files.write((directory) => startLeaseHolder(context, directory, handover));
     }
-    const [{ directory }] = models;
+    const [main, ...others] = models;
+    const directory = launch === undefined ? main.directory : await detachSnapshot(hub.cache, main);
+    if (hubModeOf(process.env) === "offline") endpoint = undefined;
     const caches = flags["artifacts"] === false ? {} : await compileCaches(context, flags, executable, argv, models);
     const given = { ...caches, ...process.env, HEADPOND_MODEL_DIR: directory, [runVariable]: "1" };
     const environment = engineEnvironment({ ...hub, endpoint }, given);
-    return execEngine(context, executable, withModels(argv, models), environment);
+    return execEngine(context, executable, withModels(argv, [{ ...main, directory }, ...others]), environment);
   });
   explainForeignOptions(run);
 }
 
 /** Builds the cache of links, and plans the mirror unless the engine is to stay offline. */
-async function prepareHub({ worker, holder }: Start, all: readonly EngineModel[], directory: string) {
+async function prepareHub({ worker, holder, flags }: Start, all: readonly EngineModel[], directory: string) {
   const models = all.filter(({ isPassedByPath }) => !isPassedByPath);
   const root = join(directory, "models");
   const kernels = await installedKernels(process.env);
   // The `kernels` library looks in one cache, and named kernels are in the run's.
   const kernelsCache = models.some(({ kind }) => kind === "kernel") ? undefined : kernels?.cache;
-  if (hubModeOf(process.env) === "offline")
+  // `--reload` changes the links, so it cannot share them.
+  if (hubModeOf(process.env) === "offline" && flags["reload"] !== true)
     return { cache: await sharedHubCache(root, models), kernelsCache, mirror: undefined };
   const cache = await ownHubCache(root, models);
   const mirror = { cache, named: [...models, ...(kernels?.versions ?? [])], worker, holder };

@@ -157,6 +157,8 @@ const summaries: Readonly<Record<keyof MasterMethods, string | typeof notOverHtt
   copiers: notOverHttp,
   keepers: notOverHttp,
   admitLease: notOverHttp,
+  reportEngine: notOverHttp,
+  awaitAlias: notOverHttp,
   signpost: notOverHttp,
   workerChanges: notOverHttp,
 };

@@ -50,6 +50,8 @@ export class NameStore {
   readonly #mutex = new Mutex();
   /** Counts this master's attempts to change a name. */
   revision = 0;
+  /** Called after each of them. */
+  onChange: (name: Pick<NameState, "series" | "name">) => void = () => {};
 
   constructor(parts: NameStoreParts) {
     this.#parts = parts;
@@ -99,6 +101,7 @@ export class NameStore {
         await this.#write({ ...after, version });
       } finally {
         this.revision++;
+        this.onChange(name);
       }
       return this.get(name);
     });

@@ -9,7 +9,7 @@ import type { Area, PlacedWorker } from "../../base/models/placement.ts";
 import type { SiteRollout, StoredPolicy } from "../../base/models/policies.ts";
 import type { RolloutRow } from "../../base/models/rollouts.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
-import type { WorkloadReportRow } from "../../base/models/workload-report.ts";
+import type { WorkloadRow } from "../../base/models/workload-report.ts";
 import type { Path } from "../../base/path.ts";
 import type { ProblemCode } from "../../base/status/problem-codes.ts";
 import type { NameState } from "./state.ts";
@@ -103,7 +103,7 @@ export type RolloutFacts = {
   /** On the model's versions. */
   readonly leasesOf: (series: Path) => readonly LeaseStatus[];
   /** `ageMs`: since the controller confirmed the row, or since this leader began to wait for that. */
-  readonly workloadsOf: (series: Path) => readonly (WorkloadReportRow & { readonly ageMs: number })[];
+  readonly workloadsOf: (series: Path) => readonly (WorkloadRow & { readonly ageMs: number })[];
   /** Why the last transition of a name could not be journaled. */
   readonly errorOf: (name: Path) => string | undefined;
   /** For how long a name has waited with this reason. */

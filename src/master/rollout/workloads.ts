@@ -10,7 +10,7 @@ import {
   sumEngines,
 } from "../../base/models/engine-counts.ts";
 import { describeWorkload, type RolloutWorkload } from "../../base/models/rollouts.ts";
-import { type WorkloadReportRow, workloadLimits } from "../../base/models/workload-report.ts";
+import { type WorkloadRow, workloadLimits } from "../../base/models/workload-report.ts";
 import { reportedText } from "../../base/status/site-reports.ts";
 import { formatDuration } from "../../base/units.ts";
 import { type Evidence, judge } from "./judge.ts";
@@ -26,7 +26,7 @@ export type ClusterWorkloads = {
   readonly state?: string;
 };
 
-type Row = WorkloadReportRow & { readonly ageMs: number };
+type Row = WorkloadRow & { readonly ageMs: number };
 
 /** The most relevant first. */
 const standings = ["awaited", "unknown", "failed", "pending", "broken", "paused", "available"] as const;
@@ -121,7 +121,7 @@ function workloadFrom(row: Row, commit = row.commit): RolloutWorkload {
     workload,
     wantedPods,
     readyPods: isOnIt ? row.readyPods : 0,
-    ...defined({ commit: row.commit, engines }),
+    ...defined({ commit: row.commit, engines, activity: row.activity }),
   };
   const reason =
     problem && reportedText(problem.pod === undefined ? problem.message : `pod ${problem.pod}: ${problem.message}`);

@@ -51,15 +51,20 @@ export class LeaseService {
     const { registry, access } = this.#deps;
     const found = registry.get(worker);
     if (found === undefined) throw new HeadpondError("unavailable", `worker ${worker} is not attached`);
-    const caller = access.policy.isOn ? access.requesterOf(context).caller : undefined;
     const team = access.teamOf(context) ?? named;
     return {
       path: parsePath(path),
       address: found.address.data,
       isPermanent,
-      ...(caller?.isPart === false && { owner: caller.name }),
-      ...defined({ team }),
+      ...defined({ owner: this.ownerOf(context), team }),
     };
+  }
+
+  /** The `owner` of the caller's leases. */
+  ownerOf(context: RequestContext): string | undefined {
+    const { access } = this.#deps;
+    const caller = access.policy.isOn ? access.requesterOf(context).caller : undefined;
+    return caller?.isPart === false ? caller.name : undefined;
   }
 
   async revoke({ id }: Request<"revokeLease">, context: RequestContext): Promise<LeaseStatus> {

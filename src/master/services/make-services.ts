@@ -50,6 +50,7 @@ import type { ReplicationParts } from "../replication/make-replication.ts";
 import type { Sites } from "../sites/make-sites.ts";
 import type { StateParts } from "../state/make-state.ts";
 import type { WorkerParts } from "../workers/make-workers.ts";
+import type { EngineTable } from "../workloads/engine-table.ts";
 import type { WorkloadTable } from "../workloads/workload-table.ts";
 import { Activity } from "./activity.ts";
 import { AdapterBases } from "./adapter-bases.ts";
@@ -111,6 +112,7 @@ export type Components = {
   readonly selections: SelectionStore;
   readonly uses: RecordedUses;
   readonly workloads: WorkloadTable;
+  readonly engines: EngineTable;
   readonly forgotten: ForgottenWorkers;
   readonly quotas: Quotas;
   readonly rollouts: Rollouts;
@@ -290,7 +292,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     aliases,
     rollouts,
     finder: parts.models.finder,
-    workloads: parts.workloads,
+    workloads: { all: () => [...parts.workloads.all(), ...parts.engines.rows()] },
     versionDirectories: parts.models.versionDirectories,
     leadership,
     access,
@@ -396,6 +398,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     waits,
     kubernetes,
     workloads: parts.workloads,
+    engines: parts.engines,
     mountHealth: health,
     archiver,
     activity,

@@ -4,6 +4,7 @@ import type { Static } from "typebox";
 import { TeamName } from "../../base/auth/quotas.ts";
 import { DrainStatus } from "../../base/cluster.ts";
 import { JobStatus, LoadPlan } from "../../base/jobs.ts";
+import { EngineReply, EngineReport } from "../../base/models/engine-report.ts";
 import { LoadEstimate } from "../../base/models/estimate.ts";
 import { LeaseIdSchema, LeaseStatus } from "../../base/models/leases.ts";
 import { ModelStatus } from "../../base/models/model-status.ts";
@@ -179,4 +180,16 @@ export const jobMethods = {
   ),
   /** Replies when the worker has ended the lease. */
   revokeLease: unary("revokeLease", Type.Object({ id: LeaseIdSchema }), LeaseStatus),
+  /** For `run --reload`, like the following. */
+  reportEngine: unary("reportEngine", EngineReport, EngineReply),
+  /** Replies when the alias no longer has this tag, or after some seconds. */
+  awaitAlias: unary(
+    "awaitAlias",
+    Type.Object({
+      path: PathText,
+      alias: Type.String({ maxLength: 64 }),
+      tag: Type.Optional(Type.String({ maxLength: 200 })),
+    }),
+    Type.Object({ tag: Type.String() }),
+  ),
 };

@@ -34,6 +34,7 @@ import { addRolloutStateMetrics } from "../../master/services/rollouts.ts";
 import { addReuseMetrics } from "../../master/services/store-copies.ts";
 import { addWaitMetrics } from "../../master/services/waits.ts";
 import { addSiteMetrics } from "../../master/sites/make-sites.ts";
+import { EngineTable } from "../../master/workloads/engine-table.ts";
 import { rpcServerMetrics } from "../../rpc/server-metrics.ts";
 import { makeMetrics } from "../../server/serve.ts";
 import { underStoreMetrics } from "../../under-store/metrics.ts";
@@ -60,6 +61,7 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
     addRolloutMetrics(metrics, inert()),
     differenceCounter(metrics),
     addRolloutStateMetrics(metrics, inert()),
+    new EngineTable(inert({ metrics })),
     addPinMetrics(metrics, inert()),
     addPruningMetrics(metrics, inert()),
     addReuseMetrics(metrics, inert(), inert()),

@@ -123,6 +123,11 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
   "Policies and webhooks": [
     ["master/policies/policy-store.ts#policiesMax", "Policies", "A new one is refused"],
     ["master/policies/name-store.ts#aliasesMax", "Aliases", "A new one is refused"],
+    [
+      "base/models/engine-report.ts#enginesMax",
+      "Engines that follow one alias with `run --reload`",
+      "Rollouts ignore further ones",
+    ],
     ["base/models/policies.ts#keepMax", "A policy's `keep`", "`invalid`"],
     ["master/policies/version-store.ts#versionsMax", "Published versions of a model", "The oldest is forgotten"],
     ["master/rollout/state.ts#historyMax", "Steps in an alias's history", "The oldest is forgotten"],

@@ -64,13 +64,17 @@ export function filesOf(directory: string): Record<string, Buffer> {
 }
 
 /** `bin` has the engine's programs. */
-export async function withEngineNode(bin: string, use: (node: EngineNode) => Promise<void>): Promise<void> {
+export async function withEngineNode(
+  bin: string,
+  use: (node: EngineNode) => Promise<void>,
+  capacity = cacheBytes,
+): Promise<void> {
   const hub = await startFakeHub();
   hub.xet = false;
   const [mirrorPort] = await freePorts(1);
   const worker = (_: number, directory: string) => ({
     files: "ready",
-    dirs: [{ path: join(directory, "node/cache"), capacity: cacheBytes }],
+    dirs: [{ path: join(directory, "node/cache"), capacity }],
   });
   const environment = { HEADPOND_HUB_ENDPOINT: hub.endpoint, HEADPOND_GATEWAYS_HF: `127.0.0.1:${mirrorPort}` };
   const onCluster = async (cluster: TestCluster): Promise<void> => {

@@ -9,13 +9,13 @@ import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { ArtifactSets } from "../../artifacts/artifact-sets.ts";
 import { parsePath, rootPath } from "../../base/path.ts";
-import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { writeModel } from "../processes/cluster.ts";
 import { installForRelease } from "../release-check.ts";
 import { cacheBytes, type EngineNode, filesOf, until, withEngineNode } from "./engine-node.ts";
 import { findLlamaCpp, findPythonEngines, type Installed } from "./install.ts";
+import { adapter } from "./lora-adapter.ts";
 import { readmeCommand } from "./readme-commands.ts";
 
 const python = await findPythonEngines();
@@ -54,29 +54,6 @@ function assertOneCopy({ hub, diskBytes }: EngineNode, readBytes: number, t: Tes
   t.diagnostic(`of the bytes that the engine reads: fetched ${fetched.toFixed(4)}, on disk ${stored.toFixed(4)}`);
   assert.ok(fetched >= 1 && fetched <= 1.02, `fetched ${fetched} times`);
   assert.ok(stored >= 1 && stored <= 1.05, `stored ${stored} times`);
-}
-
-/** A LoRA adapter for SmolLM2 with random weights, large enough to change its answers. */
-function adapter(seed: number): Record<string, Buffer | string> {
-  const [rank, width, random] = [8, 576, new Random(seed)];
-  const tensorBytes = rank * width * 4;
-  const names = Array.from({ length: 30 }, (_, layer) => `base_model.model.model.layers.${layer}.self_attn.q_proj`);
-  const shapes = names.flatMap((module) => [
-    [`${module}.lora_A.weight`, [rank, width]] as const,
-    [`${module}.lora_B.weight`, [width, rank]] as const,
-  ]);
-  const entries = shapes.map(([key, shape], i) => [
-    key,
-    { dtype: "F32", shape, data_offsets: [i * tensorBytes, (i + 1) * tensorBytes] },
-  ]);
-  const header = Buffer.from(JSON.stringify(Object.fromEntries(entries)));
-  const length = Buffer.alloc(8);
-  length.writeBigUInt64LE(BigInt(header.length));
-  const values = Float32Array.from({ length: shapes.length * rank * width }, () => random.float() - 0.5);
-  return {
-    "adapter_config.json": JSON.stringify({ peft_type: "LORA", r: rank, lora_alpha: rank, target_modules: ["q_proj"] }),
-    "adapter_model.safetensors": Buffer.concat([length, header, Buffer.from(values.buffer)]),
-  };
 }
 
 engineTest(

@@ -174,6 +174,9 @@ export const jobRules: RulesOf<typeof jobMethods> = {
       ticket: ticket({ lease: reply.path, isPermanent: reply.isPermanent }, undefined, { team: reply.team }),
     }),
   },
+  // workloads/engine-table.ts also requires a lease of the caller.
+  reportEngine: { ...to("read"), audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
+  awaitAlias: { ...to("read"), audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
   // services/leases.ts checks the lease's owner and path.
   revokeLease: { ...member, audit: "change", workerCertificate: "deny", aliases: "ignore" },
 };

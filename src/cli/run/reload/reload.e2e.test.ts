@@ -1,0 +1,134 @@
+/** `run --reload` with real processes and the chart's security, as a user without `admin`. The engine is a stand-in. */
+
+import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+import { waitForRollout } from "../../../client/models/rollout.ts";
+import { NodeClock } from "../../../io/node-clock.ts";
+import { type Engine, withEngineNode } from "../../../testing/engines/engine-node.ts";
+import { withTraffic } from "../../../testing/engines/reloads.ts";
+import { safetensors } from "../../../testing/fixtures/weight-files.ts";
+import { writeModel } from "../../../testing/processes/cluster.ts";
+import { polling } from "../../../testing/until.ts";
+
+const until = polling({ timeoutMs: 90_000, intervalMs: 20 });
+const standIn = join(import.meta.dirname, "../../../testing/engines/vllm-stand-in.ts");
+
+/** Undefined while it is down. */
+function pidOf({ url }: Engine): Promise<string | undefined> {
+  return fetch(`${url}/health`)
+    .then((response) => response.text())
+    .catch(() => undefined);
+}
+
+test("an engine under --reload follows its aliases", { timeout: 400_000 }, (t) =>
+  withEngineNode("/nonexistent", async ({ cluster, client, start }) => {
+    const at = (name: string): string => join(cluster.directory, name);
+    writeFileSync(at("bin/vllm"), `#!/bin/sh\nexec '${process.execPath}' '${standIn}' "$@"\n`, { mode: 0o755 });
+    const headpond = async (...words: string[]): Promise<string> => {
+      const { code, stdout, stderr } = await cluster.run(...words);
+      assert.equal(code, 0, stdout + stderr);
+      return stdout;
+    };
+    /** As `publish --wait` does, without a process. */
+    const rollOut = async (name: string): Promise<void> => {
+      const version = await client.publish(at(name), `acme/${name}`);
+      const rollout = await waitForRollout(client, version, {
+        clock: new NodeClock(),
+        signal: t.signal,
+        onWaiting: () => {},
+      });
+      assert.equal(rollout.state, "done", JSON.stringify(rollout));
+    };
+    const write = (value: number, kind = "a", sizes = [64]) =>
+      writeModel(at("chat"), {
+        "config.json": JSON.stringify({ kind }),
+        "model.safetensors": safetensors(sizes, value),
+      });
+    const publish = async (...version: Parameters<typeof write>): Promise<void> => {
+      await write(...version);
+      await rollOut("chat");
+    };
+    const publishAdapter = async (value: number, modules: string[]): Promise<void> => {
+      const config = JSON.stringify({ target_modules: modules });
+      await writeModel(at("sql"), {
+        "adapter_config.json": config,
+        "adapter_model.safetensors": safetensors([8], value),
+      });
+      await rollOut("sql");
+    };
+    const run = (flags: string, options = ""): Promise<Engine> =>
+      start(
+        `VLLM_SERVER_DEV_MODE=1 headpond run --reload --no-artifacts ${flags} acme/chat@prod -- vllm serve acme/chat ${options}`,
+      );
+    const leased = async (): Promise<number> => (await client.leases.list({ path: "/models/acme/chat" })).length;
+    const policy = { match: ["/models/acme/*"], to: "all", alias: "prod", freeAfterMs: 0, autoAbort: true };
+    await client.policies.set("all", policy);
+    await Promise.all([publish(1, "a", [64, 64]), publishAdapter(101, ["q", "v"])]);
+    const engine = await run("--drain-timeout 3s", "--api-key secret --lora-modules sql=acme/sql@prod");
+    const ask = (): Promise<string> => engine.complete("acme/chat");
+    const expect = async (answer: string): Promise<void> => assert.equal(await ask(), answer, engine.process.log);
+
+    await t.test("a missing tensor and a failed reload each restart it, with the reason", async () => {
+      await publish(2);
+      await expect("a/2");
+      await publish(66);
+      await expect("a/66");
+      assert.match(engine.process.log, /on acme\/chat v2 .*: the tensor \S+ is missing/);
+      assert.match(engine.process.log, /on acme\/chat v3 .*: the reload failed: .*500.*out of memory/);
+    });
+
+    await t.test("twenty quick versions, a rollback and restarts of the cluster fail no request", async () => {
+      const pid = await pidOf(engine);
+      const { answers, failures } = await withTraffic(ask, 5, async () => {
+        for (let value = 4; value < 23; value++) {
+          await write(value);
+          await client.publish(at("chat"), "acme/chat");
+        }
+        await publish(23);
+        await expect("a/23");
+        await Promise.all([cluster.restartWorker(0, "SIGKILL"), cluster.restartMaster("SIGKILL")]);
+        await publish(24);
+        await expect("a/24");
+        await headpond("rollback", "acme/chat@prod", "--wait");
+        await expect("a/23");
+      });
+      assert.deepEqual([failures, answers.filter((answer) => !/^a\/\d+$/.test(answer))], [[], []]);
+      assert.equal(await pidOf(engine), pid);
+      await until("one version is leased", async () => (await leased()) === 1);
+      assert.match(await headpond("rollout", "status", "acme/chat@prod"), /Engine\/\S+:\d+ serves v23/);
+    });
+
+    await t.test("an adapter is replaced without a restart, even behind an endless request", async () => {
+      const pid = await pidOf(engine);
+      const endless = engine.complete("sql", 100_000);
+      await until("it runs", () => engine.process.log.includes("a long request"));
+      await publishAdapter(102, ["v", "q"]);
+      assert.deepEqual([await endless, await engine.complete("sql"), await pidOf(engine)], ["cut", "a/23+102", pid]);
+    });
+
+    const other = await run("");
+    await t.test("a version that crashes takes down one of two engines, and is rejected", async () => {
+      const pids = await Promise.all([engine, other].map(pidOf));
+      await write(25, "crashing");
+      const { code, stderr } = await cluster.run("publish", at("chat"), "acme/chat", "--wait");
+      assert.notEqual(code, 0, stderr);
+      for (const each of [engine, other])
+        await until("it is back", async () => (await each.complete("acme/chat").catch(() => "")) === "a/23");
+      const now = await Promise.all([engine, other].map(pidOf));
+      assert.equal(now.filter((pid) => pids.includes(pid)).length, 1);
+    });
+
+    await t.test("a signal during a reload ends the engine, even SIGKILL", async () => {
+      await write(67);
+      await client.publish(at("chat"), "acme/chat");
+      const loading = async () => (await headpond("rollout", "status", "acme/chat@prod")).match(/ loads v26/g)?.length;
+      await until("both reloads hang", async () => (await loading()) === 2);
+      await Promise.all([engine.process.stop(), other.process.stop("SIGKILL")]);
+      assert.deepEqual([engine.process.child.exitCode, await pidOf(engine), await loading()], [143, undefined, 1]);
+      await until("the other has ended", async () => (await pidOf(other)) === undefined);
+      assert.deepEqual(await client.leases.list({ path: "/models/acme/sql" }), []);
+    });
+  }),
+);

@@ -1,0 +1,290 @@
+/** The shell around machine.ts. It does what each state asks for, and feeds the results back as events. */
+
+import { present } from "../../../base/assert.ts";
+import { HeadpondError, toHeadpondError } from "../../../base/errors.ts";
+import { engineLimits, type PhaseTiming } from "../../../base/models/engine-report.ts";
+import { reportedText } from "../../../base/status/site-reports.ts";
+import { formatDuration } from "../../../base/units.ts";
+import type { Context } from "../../core/context.ts";
+import type { Launch } from "./engine-child.ts";
+import type { EngineControl } from "./engine-control.ts";
+import type { FollowedAlias, HeldVersion, Timed } from "./followed-alias.ts";
+import { type Commits, type Event, initial, missing, plannedRestart, type State, standingOf, step } from "./machine.ts";
+
+type Parts = {
+  readonly context: Context;
+  readonly engine: EngineControl;
+  /** In `rollout status`. */
+  readonly name: string;
+  readonly launchOf: (versions: readonly HeldVersion[]) => Launch;
+};
+
+const retryMs = 1000;
+const backoffMsMax = 30_000;
+/** An engine that has served for this long is not in a crash loop. */
+const stableMs = 60_000;
+/** A fetch that fails for this long stops the rollout. A worker's restart is shorter. */
+const blockedMs = 60_000;
+const lastReportMs = 2000;
+const timedPhases: Partial<Record<State["phase"], PhaseTiming["phase"]>> = {
+  starting: "start",
+  draining: "drain",
+  reloading: "reload",
+  resuming: "resume",
+  stopping: "stop",
+};
+
+export class Supervisor {
+  readonly #parts: Parts;
+  readonly #aliases: readonly FollowedAlias[];
+  #state: State<HeldVersion>;
+  readonly #held: Set<HeldVersion>;
+  /** Requests that were queued during a switch still name the adapter's previous directory. */
+  readonly #replacedAdapters = new Map<FollowedAlias, HeldVersion>();
+  readonly #tasks = new Set<Promise<unknown>>();
+  readonly #timings: PhaseTiming[] = [];
+  /** Those of the running switch, for the log. */
+  readonly #durationsMs = new Map<string, number>();
+  readonly #ended = Promise.withResolvers<void>();
+  #phase = new AbortController();
+  #phaseBeganMs = 0;
+  #fetching = new AbortController();
+  #fetchProblem: { readonly message: string; readonly sinceMs: number } | undefined;
+  /** Fires when there is something to report. */
+  #changed = new AbortController();
+  #exitCode = 0;
+
+  constructor(parts: Parts, first: readonly HeldVersion[]) {
+    this.#parts = parts;
+    this.#aliases = first.map(({ alias }) => alias);
+    this.#state = initial(first);
+    this.#held = new Set(first);
+  }
+
+  /** Returns the engine's exit code, after it has released all versions. */
+  async run(): Promise<number> {
+    const { signal } = this.#parts.context;
+    const ending = new AbortController();
+    const onMove = (): void => this.#dispatch({ kind: "moved", wanted: this.#aliases.map(({ commit }) => commit) });
+    const interrupt = (): void => this.#dispatch({ kind: "interrupted" });
+    this.#enter(this.#state);
+    signal.addEventListener("abort", interrupt);
+    if (signal.aborted) interrupt();
+    onMove();
+    for (const [index, alias] of this.#aliases.entries()) {
+      this.#track(alias.watch(onMove, ending.signal));
+      this.#track(this.#keepReporting(index, ending.signal));
+    }
+    await this.#ended.promise;
+    ending.abort();
+    while (this.#tasks.size > 0) await Promise.all(this.#tasks);
+    await Promise.all(Array.from(this.#held, ({ held }) => held.release()));
+    return this.#exitCode;
+  }
+
+  #dispatch(event: Event<HeldVersion>): void {
+    const before = this.#state;
+    const state = step(before, event);
+    this.#state = state;
+    if (state.next !== before.next && standingOf(state, 0).turn === "wanted")
+      this.#note(`waiting for a turn to restart on ${describe(state.next ?? [])}: ${plannedRestart(state)}`);
+    if (state.phase !== before.phase) {
+      const hasFailed = event.kind === "failed" || (event.kind === "exited" && before.phase !== "stopping");
+      const phase = timedPhases[before.phase];
+      if (phase !== undefined) this.#record(phase, this.#phaseBeganMs, hasFailed);
+      if (event.kind === "done" && (phase === "start" || phase === "resume")) this.#noteServing();
+      this.#enter(before);
+    }
+    const wanted = missing(state);
+    if (wanted?.join() !== missing(before)?.join()) {
+      this.#fetching = renewed(this.#fetching);
+      this.#fetchProblem = undefined;
+      if (wanted !== undefined) this.#track(this.#fetch(wanted, this.#fetching.signal));
+    }
+    this.#releaseUnused();
+    this.#changed = renewed(this.#changed);
+  }
+
+  #enter(before: State<HeldVersion>): void {
+    this.#phase = renewed(this.#phase);
+    this.#phaseBeganMs = this.#parts.context.clock.monotonicMs();
+    const { signal } = this.#phase;
+    const what = timedPhases[this.#state.phase];
+    const result = this.#work(before, signal).catch(
+      (error: unknown) =>
+        ({ kind: "failed", reason: `the ${what} failed: ${toHeadpondError(error).message}` }) as const,
+    );
+    this.#track(result.then((event) => event && !signal.aborted && this.#dispatch(event)));
+  }
+
+  async #work(before: State<HeldVersion>, signal: AbortSignal): Promise<Event<HeldVersion> | undefined> {
+    const { engine, context } = this.#parts;
+    const { phase, current, reason, crashes, isEnding } = this.#state;
+    switch (phase) {
+      case "starting":
+        return { kind: "done", obstacle: await this.#start(signal) };
+      case "serving":
+        await context.clock.sleep(stableMs, signal);
+        break;
+      case "draining":
+        await engine.drain(signal);
+        break;
+      case "reloading": {
+        for (const old of before.current)
+          if (!current.includes(old) && old.alias.terms.adapters.length > 0) this.#replacedAdapters.set(old.alias, old);
+        const changed = current.filter((each) => !before.current.includes(each));
+        await engine.reload(changed, signal);
+        break;
+      }
+      case "resuming":
+        await engine.resume(signal);
+        break;
+      case "stopping":
+        if (!isEnding) this.#note(`restarting the engine on ${describe(current)}: ${reason}`);
+        return engine.stop(before.phase !== "serving") ? undefined : { kind: "exited", reason: "it had not started" };
+      case "down":
+        this.#note(`restarting the engine in ${formatDuration(backoffMs(crashes))}: ${reason}`);
+        await context.clock.sleep(backoffMs(crashes), signal);
+        break;
+      case "ended":
+        this.#ended.resolve();
+    }
+    return { kind: "done" };
+  }
+
+  async #start(signal: AbortSignal): Promise<string | undefined> {
+    const { engine, context, launchOf } = this.#parts;
+    const { current } = this.#state;
+    this.#replacedAdapters.clear();
+    const deadline = context.clock.timer(engine.deadlineMs, () => this.#dispatch({ kind: "overdue" }));
+    signal.addEventListener("abort", () => deadline.clear());
+    // The files may still be there. If not, the engine says so.
+    await Promise.allSettled(current.map(({ held }) => held.restore(signal)));
+    await engine.untilAddressIsFree(signal);
+    signal.throwIfAborted();
+    const launch = launchOf(current);
+    void engine.launch(launch).then(({ code, reason }) => {
+      this.#exitCode = code;
+      this.#dispatch({ kind: "exited", reason });
+    });
+    return engine.untilReady(launch.models[0].commit, signal);
+  }
+
+  async #fetch(wanted: Commits, signal: AbortSignal): Promise<void> {
+    const { clock } = this.#parts.context;
+    const timed: Timed = async (phase, work) => {
+      const beganMs = clock.monotonicMs();
+      const [{ status }] = await Promise.allSettled([work]);
+      if (!signal.aborted) this.#record(phase, beganMs, status === "rejected");
+      return work;
+    };
+    const find = (alias: FollowedAlias, i: number): HeldVersion | undefined =>
+      [...this.#state.current, ...this.#held].find((each) => each.alias === alias && each.commit === wanted[i]);
+    // The event must not arrive within the dispatch that has started this.
+    await Promise.resolve();
+    for (let failures = 1; !signal.aborted; failures++) {
+      try {
+        for (const [i, alias] of this.#aliases.entries())
+          if (find(alias, i) === undefined) this.#held.add(await alias.fetch(timed, signal));
+        const parts = this.#aliases.flatMap((alias, i) => find(alias, i) ?? []);
+        if (parts.length < wanted.length) throw new HeadpondError("unavailable", "the worker has leased another one");
+        return this.#dispatch({ kind: "fetched", parts });
+      } catch (error) {
+        this.#releaseUnused();
+        if (signal.aborted) return;
+        const { message } = toHeadpondError(error);
+        if (message !== this.#fetchProblem?.message) this.#note(`cannot fetch the next version yet: ${message}`);
+        this.#fetchProblem = { message, sinceMs: this.#fetchProblem?.sinceMs ?? clock.monotonicMs() };
+        await clock.sleep(backoffMs(failures), signal).catch(() => {});
+      }
+    }
+  }
+
+  #releaseUnused(): void {
+    const { current, next = [], wanted } = this.#state;
+    const used = [...current, ...next, ...this.#replacedAdapters.values()];
+    for (const version of this.#held) {
+      if (used.includes(version) || version.commit === wanted[this.#aliases.indexOf(version.alias)]) continue;
+      this.#held.delete(version);
+      this.#track(version.held.release());
+    }
+  }
+
+  /** A restart needs a turn among the engines of the first alias. */
+  async #keepReporting(index: number, signal: AbortSignal): Promise<void> {
+    const { context, name } = this.#parts;
+    const version = (): HeldVersion => present(this.#state.current[index], "a version of each alias");
+    const news = () => ({ engine: name, commit: this.#state.wanted[index] ?? "", timings: this.#timings.splice(0) });
+    let hasWarned = false;
+    while (this.#state.phase !== "ended") {
+      const changed = this.#changed.signal;
+      const standing = this.#standing(index);
+      let waitMs = retryMs;
+      try {
+        const call = { signal, timeoutMs: engineLimits.reportMs };
+        const { isCounted, mayRestart } = await version().alias.report(version(), { ...news(), standing }, call);
+        hasWarned = false;
+        if (!isCounted) await version().held.restore(changed);
+        else if (standing.turn !== "wanted") waitMs = engineLimits.reportMs;
+        else if (mayRestart) this.#dispatch({ kind: "granted" });
+      } catch (error) {
+        if (!hasWarned && !changed.aborted)
+          this.#note(`cannot report to the masters: ${toHeadpondError(error).message}`);
+        hasWarned = true;
+      }
+      await context.clock.sleep(waitMs, changed).catch(() => {});
+    }
+    // Otherwise the leader notices the silence.
+    await Promise.allSettled([version().alias.report(version(), news(), { timeoutMs: lastReportMs })]);
+  }
+
+  #standing(index: number): ReturnType<typeof standingOf> {
+    const { reason, crashes } = this.#state;
+    const standing = { ...standingOf(this.#state, index), ...(index > 0 && { turn: "none" as const }) };
+    if (standing.state === "draining" && this.#parts.engine.isPausedByOthers) return { ...standing, state: "paused" };
+    if (standing.state === "fetching" && this.#fetchProblem !== undefined) {
+      const isBlocked = this.#parts.context.clock.monotonicMs() - this.#fetchProblem.sinceMs >= blockedMs;
+      return {
+        ...standing,
+        state: isBlocked ? "blocked" : "fetching",
+        problem: reportedText(this.#fetchProblem.message),
+      };
+    }
+    const isTroubled = standing.state === "failed" || (standing.state === "starting" && crashes > 0);
+    return isTroubled && reason !== undefined ? { ...standing, problem: reportedText(reason) } : standing;
+  }
+
+  #record(phase: PhaseTiming["phase"], beganMs: number, hasFailed: boolean): void {
+    const durationMs = Math.round(this.#parts.context.clock.monotonicMs() - beganMs);
+    if (this.#timings.length < engineLimits.timingsMax) this.#timings.push({ phase, durationMs, hasFailed });
+    this.#durationsMs.set(phase, durationMs);
+  }
+
+  #noteServing(): void {
+    const phases = Array.from(this.#durationsMs, ([phase, durationMs]) => `${phase} ${formatDuration(durationMs)}`);
+    this.#note(`serving ${describe(this.#state.current)} (${phases.join(", ")})`);
+    this.#durationsMs.clear();
+  }
+
+  #note(message: string): void {
+    this.#parts.context.output.note(`headpond: ${message}`);
+  }
+
+  #track(task: Promise<unknown>): void {
+    const tracked = task.finally(() => this.#tasks.delete(tracked));
+    this.#tasks.add(tracked);
+  }
+}
+
+function describe(versions: readonly HeldVersion[]): string {
+  return versions.map(({ held, label }) => `${held.model.name} ${label}`).join(" and ");
+}
+
+function backoffMs(failures: number): number {
+  return Math.min(backoffMsMax, retryMs * 2 ** (failures - 1));
+}
+
+function renewed(controller: AbortController): AbortController {
+  controller.abort();
+  return new AbortController();
+}

@@ -1,0 +1,35 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { readVllmCommand } from "./vllm-command.ts";
+
+const development = { VLLM_SERVER_DEV_MODE: "1" };
+const read = (options: string, config = {}) =>
+  readVllmCommand(`vllm serve a/b ${options}`.split(" "), config, development);
+
+test("other engines, engines that span nodes, and vLLM without its development mode are refused", () => {
+  assert.throws(() => readVllmCommand(["sglang", "serve"], {}, development), /only with `vllm serve`/);
+  assert.throws(() => readVllmCommand(["vllm", "serve"], {}, { VLLM_SERVER_DEV_MODE: "0" }), /VLLM_SERVER_DEV_MODE=1/);
+  for (const options of ["--nnodes=2", "--headless", "-dp 4 -dpl 2", "--distributed_executor_backend ray"])
+    assert.throws(() => read(options), /spans nodes/, options);
+  assert.throws(() => read("", { nnodes: 2 }), /spans nodes/);
+  assert.equal(read("--nnodes 1 -tp 8 -dp 2 -dpl 2 -asc 1", { headless: false }).obstacle, undefined);
+});
+
+test("the address comes from the command line, and then from the configuration file", () => {
+  const reached = (...given: Parameters<typeof read>) => [read(...given).address, read(...given).isExposed];
+  assert.deepEqual(reached(""), [{ host: "127.0.0.1", port: 8000 }, true]);
+  assert.deepEqual(reached("--port=1", { port: 2, host: "::1" }), [{ host: "::1", port: 1 }, false]);
+  assert.deepEqual(reached("--uds /run/v"), [{ socketPath: "/run/v" }, false]);
+});
+
+test("quantization, other loaders and several API servers need restarts", () => {
+  for (const options of ["-q fp8", "--load-format runai_streamer", "-dp 2", "--api-server-count 2"])
+    assert.ok(read(options).obstacle, options);
+});
+
+test("adapters are read in both forms", () => {
+  assert.deepEqual(read('--lora-modules x=a/x@prod {"name":"y","path":"a/y@prod"} --port 1').adapters, [
+    { name: "x", path: "a/x@prod" },
+    { name: "y", path: "a/y@prod" },
+  ]);
+});

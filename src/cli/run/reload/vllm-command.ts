@@ -1,0 +1,123 @@
+/** Reads from vLLM's command line how to reach it and what it serves, and refuses what `--reload` cannot control. Pure. */
+
+import { isLoopback } from "../../../base/address.ts";
+import { HeadpondError } from "../../../base/errors.ts";
+import type { Environment } from "../../artifacts/engine-process.ts";
+import { enginePackageOf, optionValue } from "../engine-command.ts";
+
+export type VllmAddress = { readonly socketPath: string } | { readonly host: string; readonly port: number };
+/** An entry of `--lora-modules`. */
+export type LoraModule = { readonly name: string; readonly path: string; readonly is_3d_lora_weight?: boolean };
+
+export type VllmCommand = {
+  readonly address: VllmAddress;
+  readonly isTls: boolean;
+  /** It listens beyond loopback. */
+  readonly isExposed: boolean;
+  readonly apiKey: string | undefined;
+  /** The words that may name its model. */
+  readonly models: readonly string[];
+  readonly hasRevision: boolean;
+  readonly adapters: readonly LoraModule[];
+  readonly mayLoadAdapters: boolean;
+  /** Why every version needs a restart. */
+  readonly obstacle: string | undefined;
+};
+
+/** With these, further ranks run in other commands or behind other ports. */
+const spanningOptions = [
+  ...["--headless", "--data-parallel-rank", "-dpn", "--data-parallel-start-rank", "-dpr"],
+  ...["--data-parallel-hybrid-lb", "-dph", "--data-parallel-external-lb", "-dpe"],
+  ...["--data-parallel-multi-port-external-lb", "-dpm"],
+];
+const reloadableFormats = ["auto", "hf", "safetensors", "fastsafetensors", "mistral"];
+const dataParallel = ["--data-parallel-size", "-dp"];
+
+export function refusal(why: string): HeadpondError {
+  return new HeadpondError("invalid", `--reload ${why}`);
+}
+
+/** `config` is the content of its `--config` file. Throws `invalid`. */
+export function readVllmCommand(argv: readonly string[], config: object, environment: Environment): VllmCommand {
+  const serves = argv.includes("serve") || argv.some((word) => /^vllm\..*\.api_server\b/.test(word));
+  if (enginePackageOf(argv) !== "vllm" || !serves)
+    throw refusal(
+      `works only with \`vllm serve\`, not with ${argv[0]}: start vLLM directly after --, or drop --reload`,
+    );
+  // The command line has precedence.
+  const words = [...Object.entries(config).flatMap(asOption), ...argv];
+  const value = (...names: string[]): string | undefined => optionValue(words, names);
+  const spanning = spanningOption(words);
+  if (spanning !== undefined)
+    throw refusal(`cannot control an engine that spans nodes or commands, as with ${spanning}: drop --reload`);
+  if (words.includes("--grpc")) throw refusal("needs vLLM's HTTP server: remove --grpc");
+  if (value("--ssl-cert-reqs") === "2")
+    throw refusal("has no client certificate for --ssl-cert-reqs 2: check certificates in a proxy instead");
+  if (!Number(environment["VLLM_SERVER_DEV_MODE"])) {
+    const risk = "Its routes let any client pause the engine or replace its weights, even with --api-key";
+    throw refusal(`needs vLLM's development mode: set VLLM_SERVER_DEV_MODE=1. ${risk}, so guard the engine's port`);
+  }
+  const [socketPath, host, port] = [value("--uds"), value("--host") || "0.0.0.0", Number(value("--port") ?? 8000)];
+  if (socketPath === undefined && !(Number.isInteger(port) && port > 0 && port < 65_536))
+    throw refusal(`needs a fixed port, not --port ${value("--port")}`);
+  const local = host === "0.0.0.0" ? "127.0.0.1" : host === "::" ? "::1" : host;
+  const first = optionValue(argv, ["serve"]) ?? "-";
+  return {
+    address: socketPath === undefined ? { host: local, port } : { socketPath },
+    isTls: value("--ssl-certfile") !== undefined,
+    isExposed: socketPath === undefined && !isLoopback({ host, port }),
+    apiKey: value("--api-key") ?? environment["VLLM_API_KEY"],
+    models: first.startsWith("-") ? [value("--model") ?? argv].flat() : [first],
+    hasRevision: value("--revision") !== undefined,
+    adapters: loraModules(argv),
+    mayLoadAdapters: /^\s*(?:1|true)\s*$/i.test(environment["VLLM_ALLOW_RUNTIME_LORA_UPDATING"] ?? ""),
+    obstacle: obstacleOf(words),
+  };
+}
+
+function asOption([key, value]: [string, unknown]): string[] {
+  if (typeof value === "boolean" || value === null) return value === true ? [`--${key}`] : [];
+  return [`--${key}`, ...[value].flat().map((each) => (typeof each === "string" ? each : JSON.stringify(each)))];
+}
+
+function nameOf(word: string): string {
+  return word.replace(/[=.].*/s, "").replaceAll("_", "-");
+}
+
+function spanningOption(words: readonly string[]): string | undefined {
+  const value = (...names: string[]): string | undefined => optionValue(words, names);
+  if (Number(value("--nnodes", "-n")) > 1) return "--nnodes";
+  if (Number(value("--data-parallel-size-local", "-dpl")) < Number(value(...dataParallel)))
+    return "--data-parallel-size-local";
+  const backends = [value("--distributed-executor-backend"), value("--data-parallel-backend", "-dpb")];
+  const backend = backends.find((each) => each === "ray" || each === "external_launcher");
+  return backend ? `the backend ${backend}` : words.map(nameOf).find((name) => spanningOptions.includes(name));
+}
+
+function obstacleOf(words: readonly string[]): string | undefined {
+  const quantizes = (word: string): boolean =>
+    ["--quantization", "-q", "--quantization-config"].includes(nameOf(word)) || word.includes("quantization_config");
+  if (words.some(quantizes)) return "the engine quantizes the model";
+  const format = optionValue(words, ["--load-format"]) ?? "auto";
+  if (!reloadableFormats.includes(format)) return `vLLM cannot reload with --load-format ${format}`;
+  // A pause clears the caches of only the server that gets it.
+  if (Number(optionValue(words, ["--api-server-count", "-asc"]) ?? optionValue(words, dataParallel)) > 1)
+    return "the engine has several API servers (set --api-server-count 1)";
+  return undefined;
+}
+
+function loraModules(argv: readonly string[]): LoraModule[] {
+  const at = argv.findLastIndex((word) => nameOf(word) === "--lora-modules");
+  if (at < 0) return [];
+  const end = argv.findIndex((word, i) => i > at && word.startsWith("-"));
+  const entries = [argv[at]?.replace(/^[^=]*=?/, "") ?? "", ...argv.slice(at + 1, end < 0 ? undefined : end)];
+  return entries.flatMap((entry) => {
+    const [, name, path = ""] = /^([^{=]+)=(.*)$/s.exec(entry) ?? [];
+    try {
+      return name === undefined ? { ...(JSON.parse(entry) as LoraModule) } : { name, path };
+    } catch {
+      // vLLM explains what is wrong with it.
+      return [];
+    }
+  });
+}

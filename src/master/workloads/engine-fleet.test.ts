@@ -1,0 +1,35 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { WorkerId } from "../../base/ids.ts";
+import { engineLimits } from "../../base/models/engine-report.ts";
+import { type Engine, EngineFleet } from "./engine-fleet.ts";
+
+const { silentMs } = engineLimits;
+const terms = { engine: "e", worker: "w" as WorkerId, lease: "1", version: "v1", commit: "c", isExcused: false };
+const queued: Engine = { ...terms, state: "queued", turn: "wanted" };
+
+test("a silent engine is forgotten, but one that was restarting keeps its row and its turn until its lease ends", () => {
+  const fleet = new EngineFleet(0, 0);
+  fleet.report("ready", { ...terms, state: "ready", turn: "none" }, 0);
+  fleet.report("restarting", { ...terms, state: "starting", turn: "held" }, 0);
+  assert.ok(fleet.expire(silentMs, () => true));
+  assert.deepEqual(
+    fleet.rows().map(({ engines }) => engines?.unobserved),
+    [1],
+  );
+  assert.equal(fleet.report("next", queued, silentMs).mayRestart, false);
+  assert.ok(fleet.expire(silentMs, () => false));
+  assert.equal(fleet.report("next", queued, silentMs).mayRestart, true);
+});
+
+test("a new leader waits for the engines that its predecessor knew, but not for ever", () => {
+  const fleet = new EngineFleet(2, 0);
+  assert.deepEqual(
+    fleet.rows().map(({ state }) => state),
+    ["progressing"],
+  );
+  assert.equal(fleet.report("a", queued, 1).mayRestart, false);
+  fleet.expire(silentMs, () => true);
+  assert.equal(fleet.report("a", queued, silentMs).mayRestart, true);
+  assert.equal(fleet.rows().length, 1);
+});

@@ -1,0 +1,121 @@
+/** The engines that follow one alias under `run --reload`: their rows for rollouts, and their turns to restart. No I/O. */
+
+import { defined } from "../../base/defined.ts";
+import { asUnobserved, noEngines } from "../../base/models/engine-counts.ts";
+import { type EngineReport, type EngineStanding, engineLimits } from "../../base/models/engine-report.ts";
+import type { WorkloadRow } from "../../base/models/workload-report.ts";
+
+export type Engine = Pick<EngineReport, "engine" | "worker" | "lease" | "version" | "commit"> & EngineStanding;
+type Entry = { readonly engine: Engine; readonly reportedMs: number; readonly hasTurn: boolean; isSilent?: true };
+type Row = Omit<WorkloadRow, "model" | "alias">;
+
+const restartingShareMax = 1 / 4;
+
+const meanings = {
+  fetching: { row: "progressing", count: "pending", activity: "fetches the next version, and has" },
+  blocked: { row: "failed", count: "pending", activity: "cannot fetch the next version, and has" },
+  queued: { row: "progressing", count: "pending", activity: "waits for its turn to restart, and serves" },
+  paused: { row: "paused", count: "pending", activity: "was paused by another program, and has" },
+  draining: { row: "progressing", count: "pending", activity: "finishes its requests on" },
+  reloading: { row: "progressing", count: "starting", activity: "loads" },
+  starting: { row: "progressing", count: "starting", activity: "starts on" },
+  ready: { row: "available", count: "ready", activity: "serves" },
+  failed: { row: "failed", count: "failed", activity: "fails on" },
+} as const;
+
+export class EngineFleet {
+  readonly #entries = new Map<string, Entry>();
+  readonly #sinceMs: number;
+  /** The engines that the previous leader knew, until they have reported or have had the time to. */
+  #expected: number;
+  #turns = 0;
+
+  constructor(expected: number, nowMs: number) {
+    this.#expected = expected;
+    this.#sinceMs = nowMs;
+  }
+
+  get size(): number {
+    return Math.max(this.#entries.size, this.#expected);
+  }
+
+  has(key: string): boolean {
+    return this.#entries.has(key);
+  }
+
+  report(key: string, engine: Engine, nowMs: number): { readonly hasChanged: boolean; readonly mayRestart: boolean } {
+    const before = this.#entries.get(key);
+    const turnsMax = Math.max(1, Math.floor(this.size * restartingShareMax));
+    // An engine that has not reported yet may hold a turn.
+    const isFree = this.#expected === 0 && this.#turns < turnsMax;
+    const hadTurn = before?.hasTurn === true;
+    // A service manager may have restarted `run` together with its engine.
+    const isDown = engine.state === "starting" || engine.state === "failed";
+    const hasTurn = engine.turn === "held" || (engine.turn === "wanted" ? hadTurn || isFree : hadTurn && isDown);
+    this.#turns += Number(hasTurn) - Number(hadTurn);
+    this.#entries.set(key, { engine, reportedMs: nowMs, hasTurn });
+    if (this.#entries.size >= this.#expected) this.#expected = 0;
+    const hasChanged = before?.isSilent === true || JSON.stringify(before?.engine) !== JSON.stringify(engine);
+    return { hasChanged, mayRestart: hasTurn };
+  }
+
+  remove(key: string): void {
+    if (this.#entries.get(key)?.hasTurn === true) this.#turns--;
+    this.#entries.delete(key);
+  }
+
+  /**
+   * Forgets silent engines, and returns whether a row has changed. One that was trying a version, which may be what
+   * silenced it, stays for as long as its lease.
+   */
+  expire(nowMs: number, isLeased: (engine: Engine) => boolean): boolean {
+    let hasChanged = this.#expected > 0 && nowMs - this.#sinceMs >= engineLimits.silentMs;
+    if (hasChanged) this.#expected = 0;
+    for (const [key, entry] of this.#entries) {
+      if (nowMs - entry.reportedMs < engineLimits.silentMs) continue;
+      const { engine, hasTurn, isSilent } = entry;
+      const wasTrying = !engine.isExcused && ["starting", "failed"].includes(meanings[engine.state].count);
+      if ((hasTurn || wasTrying) && isLeased(engine)) entry.isSilent = true;
+      else this.remove(key);
+      hasChanged ||= isSilent !== true || !this.has(key);
+    }
+    return hasChanged;
+  }
+
+  rows(): Row[] {
+    const entries = [...this.#entries.values()];
+    const holders = entries.filter(({ hasTurn }) => hasTurn);
+    const isStuck =
+      holders.length > 0 && holders.every(({ engine, isSilent }) => isSilent ?? engine.state === "failed");
+    const rows = entries.map((entry) => rowOf(entry, isStuck)).sort((a, b) => (a.workload < b.workload ? -1 : 1));
+    if (this.#expected === 0) return rows;
+    const activity = "has not reported to this leader yet";
+    const pods = { wantedPods: this.#expected - entries.length, readyPods: 0, otherPods: 0 };
+    return [...rows, { workload: "Engine/*", state: "progressing", activity, ageMs: 0, ...pods }];
+  }
+}
+
+/** `isStuck`: no turn will become free, so a corrected version must not wait for the queue. */
+function rowOf({ engine, isSilent }: Entry, isStuck: boolean): Row {
+  const { row, count, activity } = meanings[engine.state];
+  const isBroken = count === "failed" && engine.isExcused;
+  const engines = { ...noEngines, [isBroken ? "excused" : count]: 1 };
+  const message = isSilent
+    ? `it has stopped reporting: if it is gone, run \`headpond leases release ${engine.lease}\``
+    : engine.problem;
+  return {
+    workload: `Engine/${engine.engine}`,
+    commit: engine.commit,
+    wantedPods: 1,
+    readyPods: engines.ready,
+    otherPods: engines.pending,
+    state: row,
+    engines: isSilent ? asUnobserved(engines) : engines,
+    activity: `${activity} ${engine.version}`,
+    ageMs: 0,
+    ...defined({ isOutdated: isSilent }),
+    ...(message !== undefined && { problem: { message } }),
+    ...(isBroken && { isBroken }),
+    ...(isStuck && engine.state === "queued" && { isAwaited: false }),
+  };
+}
