@@ -1,5 +1,5 @@
 /**
- * Publishes, starts and prunes 5,000 versions of one model, of which twenty exist at a time. Reports by tenths of the run
+ * Publishes, starts and prunes 5,000 versions of one model, of which about twenty exist at a time. Reports by tenths of the run
  * what the master and each worker hold after a garbage collection, and what a version costs. Neither should rise in the second half.
  * A policy follows the model. The loop waits for its alias only after each tenth, so it skips versions.
  */
@@ -18,10 +18,12 @@ import { cpuSeconds, residentBytes, startMaster, startWorker, withDirectory } fr
 
 const model = "/models/acme/rl";
 const workers = ["w1", "w2"] as WorkerId[];
-const liveVersions = 20;
-const prunedAtOnce = 5;
+const keptVersions = 17;
+const prunedAtOnce = 10;
 /** Too large to be packed with other files. */
 const weightBytes = 128 * KiB;
+/** A larger cache keeps deleted versions for ten minutes, so its contents would depend on the speed of the loop. */
+const cacheCapacity = "4MiB";
 const rolloutTimeoutMs = 120_000;
 
 export const versionChurn: Benchmark = {
@@ -37,8 +39,10 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
   const master = await startMaster(directory, environment);
   const servers = new Map([["master", master.process]]);
   closing.defer(async () => void (await Promise.all(Array.from(servers.values(), (each) => each.stop()))));
-  for (const id of workers)
-    servers.set(id, (await startWorker(directory, master.address, {}, id, environment, { files: "ready" })).process);
+  for (const id of workers) {
+    const settings = { files: "ready", dirs: [{ path: join(directory, id), capacity: cacheCapacity }] };
+    servers.set(id, (await startWorker(directory, master.address, {}, id, environment, settings)).process);
+  }
   const client = closing.use(connect({ masters: [master.address] }));
   const [store, saved] = [join(directory, "store"), join(directory, "saved")];
   for (const each of [store, saved]) await mkdir(each);
@@ -78,7 +82,7 @@ async function cycle(client: HeadpondClient, saved: string, version: number): Pr
   await (await client.acquireModel(`acme/rl@${published.version}`, { holder: "benchmark", worker })).release();
   if (version % prunedAtOnce !== 0) return;
   const plan = [];
-  for await (const old of client.policies.planPrune(model, { keep: liveVersions })) plan.push(old);
+  for await (const old of client.policies.planPrune(model, { keep: keptVersions })) plan.push(old);
   for await (const _ of client.policies.prune(plan));
 }
 

@@ -46,3 +46,14 @@ test("an entry expires counted from its last set, and reading does not extend it
   nowMs = 199;
   assert.equal(map.touch("a"), undefined);
 });
+
+test("a map keeps every entry of what exists, and few of what has come and gone", () => {
+  let newest = 0;
+  const exists = (key: number): boolean => key < 100 || key > newest - 100;
+  const map = new BoundedMap<number, true>({ entriesMax: 100_000, isObsolete: (key) => !exists(key) });
+  while (newest < 10_000) {
+    map.set(newest++, true);
+    assert.ok(map.size <= 600);
+  }
+  assert.equal([...map].filter(([key]) => exists(key)).length, 199);
+});

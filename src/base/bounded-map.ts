@@ -10,17 +10,29 @@ export type BoundedMapOptions<Key, Value> = {
   readonly weight?: { readonly max: number; readonly of: (value: Value) => number };
   /** Entries expire `afterMs` after their last `set` or `touch`. `nowMs` must be monotonic. */
   readonly expiry?: { readonly afterMs: number; readonly nowMs: () => number };
-  /** Called for entries that a limit or the expiry removes; not for `delete`, `clear` or a replaced value. */
+  /**
+   * Whether an entry is about something that no longer exists. Each new key has a few entries checked, so the map stays
+   * in proportion to what exists, however much has come and gone. An obsolete entry can still be read until its turn.
+   */
+  readonly isObsolete?: (key: Key, value: Value) => boolean;
+  /** Called for entries that a limit, the expiry or `isObsolete` removes; not for `delete`, `clear` or a replaced value. */
   readonly onEvict?: (value: Value, key: Key) => void;
 };
 
 type Entry<Value> = { readonly value: Value; readonly weight: number; readonly expiresMs: number };
+
+/** The map settles at about twice its useful entries. */
+const checksPerKey = 2;
+/** A smaller map is not worth checking. */
+const checkedSizeMin = 64;
 
 export class BoundedMap<Key, Value> {
   /** Oldest first, so `expiresMs` never decreases along the map. */
   readonly #entries = new Map<Key, Entry<Value>>();
   readonly #options: BoundedMapOptions<Key, Value>;
   #weight = 0;
+  /** The rest of this round of `isObsolete`. A paused iterator would keep the map's former tables alive. */
+  #unchecked: Key[] = [];
 
   constructor(options: BoundedMapOptions<Key, Value>) {
     this.#options = options;
@@ -53,7 +65,7 @@ export class BoundedMap<Key, Value> {
   set(key: Key, value: Value): void {
     const { expiry, weight: limit } = this.#options;
     this.#expire();
-    this.delete(key);
+    if (!this.delete(key)) this.#dropObsolete();
     const weight = limit?.of(value) ?? 0;
     if (limit !== undefined && weight > limit.max) return;
     const expiresMs = expiry === undefined ? Infinity : expiry.nowMs() + expiry.afterMs;
@@ -69,6 +81,7 @@ export class BoundedMap<Key, Value> {
 
   clear(): void {
     this.#entries.clear();
+    this.#unchecked = [];
     this.#weight = 0;
   }
 
@@ -81,6 +94,18 @@ export class BoundedMap<Key, Value> {
   #isOverLimit(): boolean {
     const { entriesMax, weight } = this.#options;
     return this.#entries.size > entriesMax || (weight !== undefined && this.#weight > weight.max);
+  }
+
+  #dropObsolete(): void {
+    const { isObsolete } = this.#options;
+    if (isObsolete === undefined || this.#entries.size < checkedSizeMin) return;
+    if (this.#unchecked.length === 0) this.#unchecked = [...this.#entries.keys()].reverse();
+    for (const key of this.#unchecked.splice(-checksPerKey)) {
+      const entry = this.#entries.get(key);
+      if (entry === undefined || !isObsolete(key, entry.value)) continue;
+      this.delete(key);
+      this.#options.onEvict?.(entry.value, key);
+    }
   }
 
   #expire(): void {

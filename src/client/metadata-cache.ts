@@ -82,6 +82,10 @@ export class MetadataCache {
     return Promise.race([fresh, fallback]).finally(() => settled.abort());
   }
 
+  forget(key: string): void {
+    this.#entries.delete(key);
+  }
+
   async #refresh<T>(key: string, ask: () => Promise<T>, options: AnswerOptions<T>, isRetry = false): Promise<T> {
     try {
       const value = await ask();

@@ -36,6 +36,10 @@ export class OutageCache {
     this.#cache = new MetadataCache(parts);
   }
 
+  forget(key: string): void {
+    this.#cache.forget(key);
+  }
+
   /** Throws `unavailable` if no master is reachable and no usable reply is cached. */
   read<T>({ key, subject, ask, staysValid, needsLast, weigh }: MetadataRead<T>): Promise<T> {
     if (this.#mode === "stale") return this.#cache.answer(key, ask, { weigh });

@@ -6,6 +6,7 @@ import type { Fetcher } from "./fetch/fetcher.ts";
 import type { ModelFiles } from "./files/model-files.ts";
 import type { WorkerHistory } from "./history.ts";
 import type { StreamPrefetcher } from "./loads/stream-prefetcher.ts";
+import type { Descriptors } from "./masters/descriptors.ts";
 import type { MasterLinks } from "./masters/master-links.ts";
 import type { WorkerMetrics } from "./metrics.ts";
 import type { UnderStores } from "./origin/under-stores.ts";
@@ -17,6 +18,7 @@ import type { FileRepairs } from "./verify/file-repairs.ts";
 
 type Listeners = {
   readonly links: MasterLinks;
+  readonly descriptors: Descriptors;
   readonly stores: UnderStores;
   readonly fetcher: Fetcher;
   readonly streams: StreamPrefetcher;
@@ -30,16 +32,16 @@ type Listeners = {
   readonly held: HeldFiles;
 };
 
-export function listenToCache(
-  cache: BlockCache,
-  { links, stores, fetcher, streams, digests, repairs, files, held, damage, damageLog, metrics, history }: Listeners,
-): void {
+export function listenToCache(cache: BlockCache, listeners: Listeners): void {
+  const { links, stores, fetcher, streams, digests, repairs, files, held } = listeners;
+  const { descriptors, damage, damageLog, metrics, history } = listeners;
   cache.listen({
     onChange: (file, change) => {
       const isGone = "gone" in change;
       if (isGone) {
         damage.note(file.id, { kind: "dropped" });
         fetcher.noteGone(file);
+        descriptors.noteGone(file.id);
         streams.forget(file.id);
         files?.noteGone(file);
         metrics.forgetFile(file.id);

@@ -111,6 +111,7 @@ export function makeWorker(opened: OpenedWorker) {
     handler: (request, response) => admin.serve(request, response),
   });
   listenToCache(cache, {
+    descriptors,
     links,
     stores: origin.stores,
     streams: loading.streams,

@@ -27,9 +27,11 @@ const filesAtOnce = 4;
 export class Inspection<File extends InspectedFile = FileDescriptor> {
   readonly #reader: Reader<File>;
   readonly #indexes: ShardIndexes;
-  readonly #results = new BoundedMap<string, { readonly defect: string | undefined }>({ entriesMax: resultsMax });
+  readonly #results: BoundedMap<string, { readonly id: File["id"]; readonly defect: string | undefined }>;
 
-  constructor(reader: Reader<File>, indexes = new ShardIndexes()) {
+  /** `exists` says whether the result for a content is still worth keeping. */
+  constructor(reader: Reader<File>, indexes = new ShardIndexes(), exists: (id: File["id"]) => boolean = () => true) {
+    this.#results = new BoundedMap({ entriesMax: resultsMax, isObsolete: (_, { id }) => !exists(id) });
     this.#indexes = indexes;
     this.#reader = reader;
   }
@@ -67,6 +69,7 @@ export class Inspection<File extends InspectedFile = FileDescriptor> {
     const key = `${file.id} ${name}`;
     const read = (position: number, length: number) => this.#reader.read(file, position, length, signal);
     const result = this.#results.get(key) ?? {
+      id: file.id,
       defect: await defectOf(name, { sizeBytes: file.sizeBytes, read }, this.#indexes.parse),
     };
     this.#results.set(key, result);

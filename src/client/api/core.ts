@@ -77,6 +77,10 @@ export class ClientCore {
     return this.#outage === undefined ? read.ask(undefined) : this.#outage.read(read);
   }
 
+  forgetLastKnown(key: string): void {
+    this.#outage?.forget(key);
+  }
+
   async close(): Promise<void> {
     await this.leased?.close();
     await this.session.close();

@@ -336,7 +336,7 @@ export abstract class ModelsApi extends FilesApi {
   ): Promise<Revision> {
     const { selection } = options;
     const { isImmutable: _, ...found } = await this.#core.lastKnown<Revision & { readonly isImmutable?: boolean }>({
-      key: `revision ${revision} ${JSON.stringify(selection)} ${path}`,
+      key: revisionKey(path, revision, selection),
       subject: `revision ${revision} of ${path}`,
       ask: async (last) => {
         const request = {
@@ -353,6 +353,14 @@ export abstract class ModelsApi extends FilesApi {
       weigh: (answer) => answer.files.length,
     });
     return found;
+  }
+
+  /**
+   * Drops the reply of `revision` that is kept for an outage.
+   * @internal
+   */
+  forgetRevision(path: string, revision: string, selection: FileSelection | undefined): void {
+    this.#core.forgetLastKnown(revisionKey(path, revision, selection));
   }
 
   /**
@@ -450,4 +458,8 @@ export abstract class ModelsApi extends FilesApi {
     } as const;
     return (await this.#core.read(methods.authorize, request, options)).vacant;
   }
+}
+
+function revisionKey(path: string, revision: string, selection: FileSelection | undefined): string {
+  return `revision ${revision} ${JSON.stringify(selection)} ${path}`;
 }

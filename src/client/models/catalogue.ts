@@ -2,6 +2,7 @@
  * The master queries that a worker needs to expose READY models as files: the models, their files, aliases and Hub refs.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { defined } from "../../base/defined.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
@@ -17,8 +18,17 @@ import type { ModelsApi } from "../api/models.ts";
 const timeoutMs = 10_000;
 /** Enough for a commit id and trailing whitespace. */
 const refBytesMax = 128;
+const listingsMax = 10_000;
 
 export function modelCatalogue(client: ModelsApi, worker: WorkerId): ModelCatalogue {
+  let here = new Set<string>();
+  let aliased = new Set<string>();
+  // The client keeps each listing for an outage, which is of no use once the model has left this worker.
+  const listings = new BoundedMap<string, Parameters<ModelsApi["forgetRevision"]>>({
+    entriesMax: listingsMax,
+    isObsolete: (_, [path]) => !here.has(path) && !aliased.has(path),
+    onEvict: (listing) => client.forgetRevision(...listing),
+  });
   return {
     ready: async (repository) => {
       const models = await client.models({
@@ -26,6 +36,7 @@ export function modelCatalogue(client: ModelsApi, worker: WorkerId): ModelCatalo
         timeoutMs,
         ...(repository && { path: repository }),
       });
+      if (repository === undefined) here = new Set(models.map(({ path }) => path));
       return models.map(({ path, version, bytes, places: [place] }) => {
         const selections = place?.selections ?? [];
         return { path, version, selections, isPartial: selections.length > 0 && place?.bytes !== bytes };
@@ -33,6 +44,8 @@ export function modelCatalogue(client: ModelsApi, worker: WorkerId): ModelCatalo
     },
     files: async (path, version, selection) => {
       const { files } = usable(await client.revision(path, version, { timeoutMs, selection }));
+      here.add(path);
+      listings.set(JSON.stringify([path, version, selection]), [path, version, selection]);
       return files.map((entry) => [entry.path, entry.file.id]);
     },
     aliases: async (onRejected) => {
@@ -41,6 +54,7 @@ export function modelCatalogue(client: ModelsApi, worker: WorkerId): ModelCatalo
         if (isHeadpondError(error, "unsupported")) return { aliases: [], rejected: [] };
         throw error;
       });
+      aliased = new Set(aliases.flatMap(({ path, target }) => [path, target.path]));
       await onRejected(rejected);
       return aliases.map(({ path: name, target: { path, commit }, servedCommit }) => {
         const isOverwritten = commit !== undefined && splitAlias(name).series === path;

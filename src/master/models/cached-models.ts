@@ -1,7 +1,7 @@
 /** Finds the models of which workers cache weights, starting from the block map. Other models cost nothing. */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import type { FileVersionId, WorkerId } from "../../base/ids.ts";
+import { type FileVersionId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
 import { marksModel } from "../../base/models/model-roots.ts";
 import { baseName, type Path, parentPath, rootPath } from "../../base/path.ts";
 import { namesMax } from "../../namespace/contents.ts";
@@ -20,14 +20,17 @@ export type CachedModelsDependencies = {
   readonly namespace: Pick<Namespace, "places" | "find">;
   readonly files: Pick<TreeFiles, "describe">;
   readonly changes: Pick<ChangedPaths, "index" | "contentsIndex" | "since">;
-  readonly blockMap: Pick<BlockMap, "heldBy" | "slice">;
+  readonly blockMap: Pick<BlockMap, "heldBy" | "holders" | "slice">;
   readonly slices: Pick<TimeSlices, "forEach">;
 };
 
 export class CachedModels {
   readonly #deps: CachedModelsDependencies;
   /** The directories in which each content is a weight file, or was. */
-  readonly #directories = new BoundedMap<FileVersionId, readonly Path[]>({ entriesMax: contentsMax });
+  readonly #directories = new BoundedMap<FileVersionId, readonly Path[]>({
+    entriesMax: contentsMax,
+    isObsolete: (id) => !this.#isCached(id),
+  });
   #seenIndex = 0;
 
   constructor(dependencies: CachedModelsDependencies) {
@@ -59,6 +62,11 @@ export class CachedModels {
       yield* versions;
       cursor = next;
     } while (cursor !== 0);
+  }
+
+  #isCached(id: FileVersionId): boolean {
+    const { inodeId, contentVersion } = parseFileVersionId(id);
+    return this.#deps.blockMap.holders(inodeId, contentVersion).length > 0;
   }
 
   #lookUp(id: FileVersionId): readonly Path[] {

@@ -64,7 +64,10 @@ export type DirectoryIndexDependencies = {
 
 export class DirectoryIndex {
   readonly #deps: DirectoryIndexDependencies;
-  readonly #entries = new BoundedMap<Path, Entry>({ entriesMax: directoriesMax });
+  readonly #entries = new BoundedMap<Path, Entry>({
+    entriesMax: directoriesMax,
+    isObsolete: (path) => this.#deps.namespace.find(path) === undefined,
+  });
   #seenIndex = 0;
 
   constructor(dependencies: DirectoryIndexDependencies) {

@@ -52,9 +52,13 @@ const equivalentsMax = 100;
 
 export class EarlierCommits {
   readonly #deps: Dependencies;
-  readonly #present = new BoundedMap<Path, Present>({ entriesMax: directoriesMax });
-  readonly #listed = new BoundedMap<string, string>({ entriesMax: directoriesMax });
-  readonly #copies = new BoundedMap<Path, Copies>({ entriesMax: directoriesMax });
+  readonly #isGone = (path: Path): boolean => this.#deps.leadership.namespace.find(path) === undefined;
+  readonly #present = new BoundedMap<Path, Present>({ entriesMax: directoriesMax, isObsolete: this.#isGone });
+  readonly #listed = new BoundedMap<string, string>({
+    entriesMax: directoriesMax,
+    isObsolete: (key) => this.#isGone(key.slice(key.indexOf(" ") + 1) as Path),
+  });
+  readonly #copies = new BoundedMap<Path, Copies>({ entriesMax: directoriesMax, isObsolete: this.#isGone });
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;

@@ -39,7 +39,7 @@ export function makeModels(
   const { terms, leadership, blockMap, registry, rules } = parts;
   const { closing } = lifecycle;
   const fileReader = new FileReader(parts);
-  const reader = new ManifestReader({ reader: fileReader, slices, logger, closing });
+  const reader = new ManifestReader({ reader: fileReader, namespace, slices, logger, closing });
   const { changes } = events;
   const directories = new DirectoryIndex({ namespace, changes, slices, hubRoot });
   const digestTimeoutMs = limits.sync.digestTimeoutMs ?? syncLimits.digestTimeoutMs;
@@ -68,7 +68,7 @@ export function makeModels(
   const held = new RetainedVersions(terms);
   const files = new TreeFiles({ leadership, blockMap, slices, contents, held });
   const shardIndexes = new ShardIndexes(parseOffThread);
-  const inspection = new Inspection(fileReader, shardIndexes);
+  const inspection = new Inspection(fileReader, shardIndexes, (id) => namespace.isUsed(id));
   const stored = new StoredFiles({
     contents: fileReader,
     reader,

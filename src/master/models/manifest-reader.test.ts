@@ -23,6 +23,7 @@ test("the manifest of 1.5 TB in 300 files is read in small parts, once for all w
   const slices = new TimeSlices({ clock: new NodeClock() });
   const reader = new ManifestReader({
     reader: { read },
+    namespace: { isUsed: () => true },
     slices,
     logger: silentLogger,
     closing: new AbortController().signal,

@@ -3,6 +3,7 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
+import type { FileVersionId } from "../../base/ids.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
 import { KiB, MiB } from "../../base/units.ts";
 import {
@@ -12,6 +13,7 @@ import {
   parseManifestHeader,
 } from "../../io/hash/version-manifest.ts";
 import type { Logger } from "../../io/logger.ts";
+import type { Namespace } from "../../namespace/namespace.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { FileReader } from "./file-reader.ts";
 
@@ -20,6 +22,7 @@ type Index = { readonly entries: ReadonlyMap<string, ManifestEntry> | undefined;
 
 type Dependencies = {
   readonly reader: Pick<FileReader, "read">;
+  readonly namespace: Pick<Namespace, "isUsed">;
   readonly slices: Pick<TimeSlices, "forEach">;
   readonly logger: Logger;
   readonly closing: AbortSignal;
@@ -34,11 +37,13 @@ const readsMax = 3;
 
 export class ManifestReader {
   readonly #deps: Dependencies;
-  readonly #indexes = new PartCache<Index>(({ start }) => start.length);
-  readonly #checksums = new PartCache<Uint8Array>(({ length }) => length);
+  readonly #indexes: PartCache<Index>;
+  readonly #checksums: PartCache<Uint8Array>;
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
+    this.#indexes = new PartCache(dependencies.namespace, ({ start }) => start.length);
+    this.#checksums = new PartCache(dependencies.namespace, ({ length }) => length);
   }
 
   /** By name. Undefined if the manifest is of a later release. */
@@ -92,8 +97,12 @@ class PartCache<Part> {
   readonly #parts: BoundedMap<string, Part>;
   readonly #reading = new SingleFlight<string, Part>();
 
-  constructor(bytesOf: (part: Part) => number) {
-    this.#parts = new BoundedMap({ entriesMax: cachedPartsMax, weight: { max: cachedBytesMax, of: bytesOf } });
+  constructor(namespace: Dependencies["namespace"], bytesOf: (part: Part) => number) {
+    this.#parts = new BoundedMap({
+      entriesMax: cachedPartsMax,
+      weight: { max: cachedBytesMax, of: bytesOf },
+      isObsolete: (key) => !namespace.isUsed(key.slice(0, key.indexOf(" ")) as FileVersionId),
+    });
   }
 
   async get({ id, path }: FileDescriptor, name: string, read: (isFirst: boolean) => Promise<Part>): Promise<Part> {

@@ -47,6 +47,7 @@ export class ModelFinder {
   readonly #deps: ModelFinderDependencies;
   readonly #scans = new BoundedMap<Path, Scan>({
     entriesMax: scansMax,
+    isObsolete: (path) => this.#deps.leadership.namespace.find(path) === undefined,
     weight: { max: scannedFilesMax, of: ({ weight }) => weight },
   });
   /** Files read by scans since this master started. */

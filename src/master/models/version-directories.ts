@@ -55,7 +55,10 @@ export type VersionDirectoriesDependencies = {
 export class VersionDirectories {
   readonly #deps: VersionDirectoriesDependencies;
   /** Where each commit of a model was last found. A Hub client names the commit for each file. */
-  readonly #found = new BoundedMap<string, string>({ entriesMax: commitsRememberedMax });
+  readonly #found = new BoundedMap<string, Path>({
+    entriesMax: commitsRememberedMax,
+    isObsolete: (_, path) => this.#deps.leadership.namespace.find(path) === undefined,
+  });
 
   constructor(dependencies: VersionDirectoriesDependencies) {
     this.#deps = dependencies;
@@ -171,7 +174,7 @@ export class VersionDirectories {
     function* candidates(): Generator<string> {
       yield* newestVersions(listing, shortSeriesMax).reverse();
       if (listing.versionCount <= shortSeriesMax) return;
-      if (last !== undefined) yield last;
+      if (last !== undefined) yield baseName(last);
       yield* newestVersions(listing, listing.versionCount).reverse();
     }
     const found = new Map<string, Path>();
@@ -182,7 +185,7 @@ export class VersionDirectories {
           found.set(commit, path);
       }
       if (found.has(prefix)) {
-        this.#found.set(key, name);
+        this.#found.set(key, path);
         break;
       }
       await slices.pauseIfDue();

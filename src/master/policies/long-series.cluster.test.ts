@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
+import { BoundedMap } from "../../base/bounded-map.ts";
 import type { Policy } from "../../base/models/policies.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { eventually, FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
@@ -137,4 +138,27 @@ test("an alias that is set during a deletion never leads to a deleted version", 
     ]);
     assert.equal(alias.status === "fulfilled", master.memory.peek(`rl/v${i}/model.safetensors`) !== undefined, `v${i}`);
   }
+});
+
+test("the master's caches forget pruned versions", async (t) => {
+  const { mock } = t.mock.method(BoundedMap.prototype, "set");
+  const { client, put, set, serves } = await start(t, 1);
+  await set();
+  const count = 160;
+  for (let last = 10; last <= count; last += 10) {
+    for (let i = Math.max(2, last - 9); i <= last; i++) put(i);
+    await serves(last);
+    const { versions } = await client.call(methods.planPrune, { path, keep: 3 });
+    const names = versions.map((each) => each.path.slice(path.length + 1));
+    await client.call(methods.pruneVersions, { path, versions: names });
+  }
+  const maps = [...new Set(mock.calls.map((call) => call.this as BoundedMap<unknown, unknown>))];
+  const large = maps
+    .map((map) => [...map].filter(([key]) => String(key).includes(`${path}/v`)))
+    .filter(({ length }) => length > 100);
+  // Only the marks of the removals, which keep earlier results about these directories from being used.
+  assert.deepEqual(
+    large.map((entries) => [Object.keys(entries[0]?.[1] ?? {}), entries.length < 2 * count]),
+    [[["within", "inherited"], true]],
+  );
 });

@@ -31,6 +31,7 @@ function start() {
       logger: silentLogger,
       documents: () => ({ setting: (key: string) => settings.get(key), settings: () => [] }),
       proposer: { nowMs: () => clock.wallMs(), propose },
+      namespace: { find: () => ({}) },
       files: { collect: async () => [], mountsOf: () => "store" },
       inspection: { defectOf: async () => undefined },
       revisions: { find: async () => ({ commit: current }) },

@@ -91,7 +91,7 @@ type Due = {
 };
 
 export type PublishingDependencies = StoredDocumentsParts & {
-  readonly namespace: Pick<Namespace, "mountWithSecrets">;
+  readonly namespace: Pick<Namespace, "mountWithSecrets" | "find">;
   readonly files: Pick<TreeFiles, "collect" | "mountsOf">;
   readonly inspection: Pick<Inspection, "defectOf">;
   readonly revisions: Pick<Revisions, "find">;
@@ -107,9 +107,13 @@ export type PublishingDependencies = StoredDocumentsParts & {
 };
 
 class TermState {
-  readonly seen = new BoundedMap<Path, Seen>({ entriesMax: seenMax });
+  readonly seen: BoundedMap<Path, Seen>;
   /** Versions that wait for a slot to be checked in. */
   readonly due = new Map<Path, Due>();
+
+  constructor({ namespace }: PublishingDependencies) {
+    this.seen = new BoundedMap({ entriesMax: seenMax, isObsolete: (path) => namespace.find(path) === undefined });
+  }
 }
 
 export class Publishing {
@@ -122,7 +126,7 @@ export class Publishing {
   readonly #state: () => TermState;
 
   constructor(dependencies: PublishingDependencies) {
-    this.#state = dependencies.terms.local(() => new TermState());
+    this.#state = dependencies.terms.local(() => new TermState(dependencies));
     this.#deps = dependencies;
     this.#starts = new QuietStarts(dependencies);
     this.#limits = { ...publishingLimits, ...dependencies.limits };

@@ -3,6 +3,7 @@
  * pinned, has a replica target, is being loaded, or belongs to a retained version.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { parseFileVersionId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
@@ -40,11 +41,17 @@ export type RetentionDependencies = {
 };
 
 class TermState {
-  /** Monotonic times of the last free orders. */
-  readonly freedMs = new Map<FileVersionId, number>();
+  /** The contents with a recent free order. */
+  readonly freed: BoundedMap<FileVersionId, true>;
   leaving: ReadonlySet<FileVersionId> = new Set();
-  /** Monotonic times when outgoing content was cached again: a client loaded it and is about to open it. */
-  readonly reloadedMs = new Map<FileVersionId, number>();
+  /** Outgoing content that was just cached again: a client loaded it and is about to open it. */
+  readonly reloaded: BoundedMap<FileVersionId, true>;
+
+  constructor(clock: Clock) {
+    const nowMs = (): number => clock.monotonicMs();
+    this.freed = new BoundedMap({ entriesMax: remembersMax, expiry: { afterMs: freeAgainMs, nowMs } });
+    this.reloaded = new BoundedMap({ entriesMax: remembersMax, expiry: { afterMs: freeAfterMsDefault, nowMs } });
+  }
 }
 
 export class Retention {
@@ -52,15 +59,13 @@ export class Retention {
   readonly #state: () => TermState;
 
   constructor(dependencies: RetentionDependencies) {
-    this.#state = dependencies.terms.local(() => new TermState());
+    this.#state = dependencies.terms.local(() => new TermState(dependencies.clock));
     this.#deps = dependencies;
   }
 
   /** Called when a worker has completed a file. */
   onCached(id: FileVersionId): void {
-    if (!this.#state().leaving.has(id)) return;
-    if (this.#state().reloadedMs.size >= remembersMax) this.#state().reloadedMs.clear();
-    this.#state().reloadedMs.set(id, this.#deps.clock.monotonicMs());
+    if (this.#state().leaving.has(id)) this.#state().reloaded.set(id, true);
   }
 
   /** Whether the last `free` marked the content for removal from all workers. */
@@ -69,8 +74,7 @@ export class Retention {
   }
 
   wasJustFreed({ files }: Pick<Version, "files">): boolean {
-    const sinceMs = this.#deps.clock.monotonicMs() - freeAgainMs;
-    return files.some(({ id }) => (this.#state().freedMs.get(id) ?? sinceMs) > sinceMs);
+    return files.some(({ id }) => this.#state().freed.has(id));
   }
 
   /** A policy retains copies within its placement. An overwritten version cannot be loaded again, so all of its count. */
@@ -92,8 +96,8 @@ export class Retention {
 
   /** Returns whether any content remains to be freed. */
   free(decisions: readonly Decision[]): boolean {
-    const { pins, clock, jobs, logger } = this.#deps;
-    const nowMs = clock.monotonicMs();
+    const { pins, jobs, logger } = this.#deps;
+    const { freed, reloaded } = this.#state();
     const loading = new Set(decisions.some(({ leaving }) => leaving.length > 0) ? jobs.runningVersions() : []);
     const going: FileVersionId[] = [];
     const left = new Set<FileVersionId>();
@@ -108,16 +112,13 @@ export class Retention {
           left.add(id);
           if (!this.#isCached(id) || this.#isWantedByOthers(id, path)) return [];
           isEvicting = true;
-          const isOrderedRecently = nowMs - (this.#state().freedMs.get(id) ?? -freeAgainMs) < freeAgainMs;
-          const isWantedNow = nowMs - (this.#state().reloadedMs.get(id) ?? -freeAfterMsDefault) < freeAfterMsDefault;
-          return isOrderedRecently || isWantedNow || loading.has(id) ? [] : id;
+          return freed.has(id) || reloaded.has(id) || loading.has(id) ? [] : id;
         });
         if (ids.length === 0) continue;
         logger.info("freeing a replaced version", { path, commit, files: ids.length });
         for (const id of ids) {
           going.push(id);
-          if (this.#state().freedMs.size >= remembersMax) this.#state().freedMs.clear();
-          this.#state().freedMs.set(id, nowMs);
+          freed.set(id, true);
         }
       }
     }

@@ -20,7 +20,7 @@ const configsMax = 100_000;
 
 export type AdapterBasesDependencies = {
   readonly reader: Pick<FileReader, "readCached">;
-  readonly namespace: Pick<Namespace, "find" | "mounts">;
+  readonly namespace: Pick<Namespace, "find" | "mounts" | "isUsed">;
   readonly versionDirectories: Pick<VersionDirectories, "ofRevision">;
   readonly hubRoot: Path;
 };
@@ -28,7 +28,10 @@ export type AdapterBasesDependencies = {
 export class AdapterBases {
   readonly #deps: AdapterBasesDependencies;
   /** By content. */
-  readonly #bases = new BoundedMap<string, { readonly base: Base | undefined }>({ entriesMax: configsMax });
+  readonly #bases = new BoundedMap<FileDescriptor["id"], { readonly base: Base | undefined }>({
+    entriesMax: configsMax,
+    isObsolete: (id) => !this.#deps.namespace.isUsed(id),
+  });
 
   constructor(dependencies: AdapterBasesDependencies) {
     this.#deps = dependencies;

@@ -38,7 +38,14 @@ class TermState {
   readonly running = new SingleFlight<Path, Links>();
   readonly recent = new BoundedMap<Path, { readonly links: Links; readonly untilMs: number }>({ entriesMax: 16 });
   /** By the model that is pruned and the commit that was searched. A link that changes gives another commit. */
-  readonly passed = new BoundedMap<string, readonly string[]>({ entriesMax: searchedMax });
+  readonly passed: BoundedMap<string, { readonly path: Path; readonly entries: readonly string[] }>;
+
+  constructor({ namespace }: Leadership) {
+    this.passed = new BoundedMap({
+      entriesMax: searchedMax,
+      isObsolete: (_, { path }) => namespace.find(path) === undefined,
+    });
+  }
 }
 
 export class VersionLinks {
@@ -47,7 +54,7 @@ export class VersionLinks {
 
   constructor(dependencies: VersionLinksDependencies) {
     this.#deps = dependencies;
-    this.#state = dependencies.leadership.terms.local(() => new TermState());
+    this.#state = dependencies.leadership.terms.local(() => new TermState(dependencies.leadership));
   }
 
   /** Returns a lookup by version name. The `newest` versions are searched now, even if a slow search is reused. */
@@ -82,13 +89,13 @@ export class VersionLinks {
     if (target.entriesPassed === undefined) return [];
     const key = `${series} ${model.commit} ${model.path}`;
     const known = this.#state().passed.get(key);
-    if (known !== undefined) return known;
+    if (known !== undefined) return known.entries;
     const source = await stores.of(from);
     const paths = model.files.flatMap(({ key: file, mountId }) =>
       mountId === from.id ? (source.localPath?.(file) ?? []) : [],
     );
     const entries = await target.entriesPassed(keyOf(to, series), paths, { signal });
-    this.#state().passed.set(key, entries);
+    this.#state().passed.set(key, { path: model.path, entries });
     return entries;
   }
 

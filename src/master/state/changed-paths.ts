@@ -3,6 +3,7 @@
  * change. It is more exact than the events for watchers (events.ts): a sync names the entries, not their directory.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { joinPath, type Path, parentPath } from "../../base/path.ts";
 import type { Command, CommandResult } from "../../namespace/command.ts";
@@ -32,7 +33,12 @@ export class ChangedPaths {
   /** The ring has every change after this index. */
   #ringIndex = 0;
   /** Filled from the ring on demand, which keeps applying cheap. It has the changes in (`#floorIndex`, `#markedIndex`]. */
-  readonly #marks = new Map<Path, Marks>();
+  readonly #marks = new BoundedMap<Path, Marks>({
+    // Evicting a mark would hide a change, so `#mark` limits their number.
+    entriesMax: Number.POSITIVE_INFINITY,
+    // The mark of a removed directory stands for those of its files.
+    isObsolete: (path, { within }) => this.#inheritedBy(path) >= within,
+  });
   #floorIndex = 0;
   #markedIndex = 0;
   #contentsIndex = 0;
@@ -58,11 +64,15 @@ export class ChangedPaths {
   isUnchanged(path: Path, index: number): boolean {
     this.#mark();
     if (index < Math.max(this.#floorIndex, this.#contentsIndex) || index > this.index) return false;
-    if ((this.#marks.get(path)?.within ?? 0) > index) return false;
-    for (let at = parentPath(path); at !== undefined; at = parentPath(at)) {
-      if ((this.#marks.get(at)?.inherited ?? 0) > index) return false;
-    }
-    return true;
+    return (this.#marks.get(path)?.within ?? 0) <= index && this.#inheritedBy(path) <= index;
+  }
+
+  /** The last change of an ancestor that concerns all of its descendants. */
+  #inheritedBy(path: Path): number {
+    let index = 0;
+    for (let at = parentPath(path); at !== undefined; at = parentPath(at))
+      index = Math.max(index, this.#marks.get(at)?.inherited ?? 0);
+    return index;
   }
 
   /** The changes after `index`, newest first. Undefined if they are no longer known. */

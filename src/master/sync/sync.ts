@@ -120,11 +120,12 @@ export class MetadataSync {
     this.#limits = { ...syncLimits, ...dependencies.limits };
     const { backgroundMax: limit, backgroundPerMount: perStore } = this.#limits;
     this.#background = new Slots({ name: "background refreshes", limit, reserve: { perStore } });
-    const size = { entriesMax: this.#limits.rememberedMax };
-    this.#absent = dependencies.terms.local(() => new BoundedMap(size));
-    this.#checked = dependencies.terms.local(() => new BoundedMap(size));
-    this.#fresh = dependencies.terms.local(() => new BoundedMap(size));
-    const { clock } = dependencies;
+    const { clock, terms, view } = dependencies;
+    const times = (isObsolete: (path: Path, timeMs: number) => boolean) =>
+      terms.local(() => new BoundedMap({ entriesMax: this.#limits.rememberedMax, isObsolete }));
+    this.#absent = times((_, untilMs) => untilMs <= clock.monotonicMs());
+    this.#checked = times((path) => view.inode(path) === undefined);
+    this.#fresh = times((_, untilMs) => untilMs <= clock.monotonicMs());
     this.requests = new RecentStoreRequests(() => clock.monotonicMs());
     const onListed = ({ id }: SyncedMount): void => void this.listedWallMs.set(id, Math.round(clock.wallMs()));
     this.#directories = new DirectorySync({ ...dependencies, requests: this.requests, onListed });

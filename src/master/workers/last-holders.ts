@@ -2,14 +2,18 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
+import type { Namespace } from "../../namespace/namespace.ts";
 import type { BlockMap } from "./block-map.ts";
+
+type Dependencies = { readonly blockMap: Pick<BlockMap, "onChange">; readonly namespace: Pick<Namespace, "isUsed"> };
 
 const versionsMax = 100_000;
 
 export class LastHolders {
-  readonly #holders = new BoundedMap<FileVersionId, Set<WorkerId>>({ entriesMax: versionsMax });
+  readonly #holders: BoundedMap<FileVersionId, Set<WorkerId>>;
 
-  constructor({ blockMap }: { readonly blockMap: Pick<BlockMap, "onChange"> }) {
+  constructor({ blockMap, namespace }: Dependencies) {
+    this.#holders = new BoundedMap({ entriesMax: versionsMax, isObsolete: (id) => !namespace.isUsed(id) });
     blockMap.onChange(({ worker, version: { id }, after, wasPinned }) => {
       if (after.complete) this.#holders.get(id)?.delete(worker);
       else if (wasPinned) this.#note(id, worker);

@@ -23,5 +23,5 @@ export function makeWorkers(parts: BaseParts & { readonly leads: () => boolean }
     clock,
     terms: parts.terms,
   });
-  return { blockMap, registry, lists, known, lastHolders: new LastHolders({ blockMap }) };
+  return { blockMap, registry, lists, known, lastHolders: new LastHolders({ blockMap, namespace }) };
 }

@@ -13,6 +13,8 @@ import { SingleFlight } from "../../base/single-flight.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 
 const knownMax = 20_000;
+/** A reader may return to an evicted file while no master responds. Most files that have left are never read again. */
+const goneMax = 1000;
 const descriptorBytesMax = 16 * 1024;
 const checkDescriptor = Compile(FileDescriptor);
 
@@ -20,6 +22,10 @@ export class Descriptors {
   readonly #cache: BlockCache;
   readonly #describe: (id: FileVersionId) => Promise<FileDescriptor>;
   readonly #known = new BoundedMap<FileVersionId, FileDescriptor>({ entriesMax: knownMax });
+  readonly #gone = new BoundedMap<FileVersionId, true>({
+    entriesMax: goneMax,
+    onEvict: (_, id) => this.#known.delete(id),
+  });
   readonly #asking = new SingleFlight<FileVersionId, FileDescriptor>();
 
   /** `describe` asks the masters: throws `not-found`, or `unavailable` when none answers. */
@@ -33,6 +39,12 @@ export class Descriptors {
 
   learn(descriptor: FileDescriptor): void {
     this.#known.set(descriptor.id, descriptor);
+    this.#gone.delete(descriptor.id);
+  }
+
+  /** The file has left the cache. */
+  noteGone(id: FileVersionId): void {
+    this.#gone.set(id, true);
   }
 
   /** Call when the cluster changes, because version ids are per cluster. */
