@@ -34,6 +34,7 @@ test("the manifest of 1.5 TB in 300 files is read in small parts, once for all w
   for (const { name, checksums } of files) {
     const ask = () => reader.checksumsOf(manifest, entries?.get(name) ?? assert.fail(name));
     assert.deepEqual([...(await Promise.all([ask(), ask()])), await ask()], [checksums, checksums, checksums]);
+    assert.equal((await ask()).buffer.byteLength, checksums.length, "a cached part holds no more than its own bytes");
   }
   assert.ok(lengths.length <= 301 && Math.max(...lengths) <= 128 * KiB);
 });

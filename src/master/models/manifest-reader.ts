@@ -57,7 +57,7 @@ export class ManifestReader {
     return this.#checksums.get(manifest, entry.name, async (isFirst) => {
       const isRead = isFirst && end <= start.length;
       const digits = isRead ? start.subarray(entry.position, end) : await this.#read(manifest, entry.position, end);
-      return parseBlockChecksums(digits, entry);
+      return unpooled(parseBlockChecksums(digits, entry));
     });
   }
 
@@ -69,7 +69,7 @@ export class ManifestReader {
       const header = parseManifestHeader(first, sizeBytes);
       if (header === undefined) {
         logger.warn("a manifest of a later release is ignored: upgrade this cluster", { path });
-        return { entries: undefined, start: first };
+        return { entries: undefined, start: unpooled(first) };
       }
       const start = Buffer.concat([first, await this.#read(manifest, first.length, header.indexEnd)]);
       const entries = new Map<string, ManifestEntry>();
@@ -78,7 +78,7 @@ export class ManifestReader {
         (entry) => entries.set(entry.name, entry),
         closing,
       );
-      return { entries, start };
+      return { entries, start: unpooled(start) };
     });
   }
 
@@ -90,6 +90,11 @@ export class ManifestReader {
 /** Tells a manifest that is not valid from a store that has failed. */
 export function isDamagedManifest(error: unknown): error is HeadpondError {
   return isHeadpondError(error) && error.details?.["problem"] === "damaged-manifest";
+}
+
+/** A small buffer keeps a whole slab of Node's pool alive, which the cache's limit would not count. */
+function unpooled(bytes: Uint8Array): Uint8Array {
+  return Buffer.from(new Uint8Array(bytes).buffer);
 }
 
 /** Reads each part once for all callers. Failures are not remembered. */

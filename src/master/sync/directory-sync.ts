@@ -33,6 +33,8 @@ export type SyncedDirectory = {
   readonly directories: readonly string[] | undefined;
 };
 
+type Listed = { readonly directory: Path; readonly key: string; readonly beganMs: number };
+
 type Flight = {
   readonly promise: Promise<SyncedDirectory>;
   readonly controller: AbortController;
@@ -63,7 +65,7 @@ export class DirectorySync {
   readonly #deps: DirectorySyncDependencies;
   readonly #flights: () => Map<InodeId, Flight>;
   /** The last listing of recent directories, unless it was empty or partial: its key, and when it began (monotonic). */
-  readonly #listed: () => BoundedMap<InodeId, { readonly key: string; readonly beganMs: number }>;
+  readonly #listed: () => BoundedMap<InodeId, Listed>;
   /** The number of names that each directory's last listing skipped, if any. */
   readonly #leftOut = new Map<Path, number>();
   #rowCount = 0;
@@ -71,7 +73,8 @@ export class DirectorySync {
 
   constructor(dependencies: DirectorySyncDependencies) {
     this.#deps = dependencies;
-    this.#listed = dependencies.terms.local(() => new BoundedMap({ entriesMax: listedMax }));
+    const isObsolete = (id: InodeId, { directory }: Listed) => dependencies.view.inode(directory)?.inodeId !== id;
+    this.#listed = dependencies.terms.local(() => new BoundedMap({ entriesMax: listedMax, isObsolete }));
     this.#flights = dependencies.terms.local(() => {
       const flights = new Map<InodeId, Flight>();
       const term = dependencies.terms.current;
@@ -233,7 +236,8 @@ export class DirectorySync {
       const ending = this.#removeGone(directoryId, listingBeganVersion, gone, true, counts);
       await (isConfirmation ? this.#briefly(ending) : ending);
     }
-    if (isComplete && counts.files + directories.length > 0) this.#listed().set(directoryId, { key, beganMs });
+    if (isComplete && counts.files + directories.length > 0)
+      this.#listed().set(directoryId, { directory, key, beganMs });
     else this.#listed().delete(directoryId);
     if (counts.skipped === 0) this.#leftOut.delete(directory);
     else if (this.#leftOut.size < leftOutDirectoriesMax) this.#leftOut.set(directory, counts.skipped);
