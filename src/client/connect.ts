@@ -23,7 +23,7 @@ import type { ClientParts } from "./api/core.ts";
 import { HeadpondClient } from "./client.ts";
 import { describeRaise, withFeatureLevelRaising } from "./feature-level.ts";
 import { LocalDataPort, type LocalReader, type LocalWriter } from "./local-data-port.ts";
-import { type MasterCalls, withCheckedPaths } from "./master-calls.ts";
+import { type MasterCalls, withCheckedPaths, withStoreTimeout } from "./master-calls.ts";
 import type { OutageMode } from "./outage-cache.ts";
 import { UploadThreads } from "./upload-threads.ts";
 import { WorkerDataPort } from "./worker-data-port.ts";
@@ -181,6 +181,11 @@ export type ConnectOptions = {
    * @internal
    */
   readonly localWriter?: LocalWriter;
+  /**
+   * How long listings wait for a silent under store. Default: as long as the masters retry.
+   * @internal
+   */
+  readonly storeTimeoutMs?: number;
   /** This client's name in the masters' logs. Default `headpond-sdk`. */
   readonly clientName?: string;
   /**
@@ -299,7 +304,7 @@ function clientParts(
     localReader === undefined || preferredWorker === undefined
       ? others
       : new LocalDataPort({ address: preferredWorker.data, reader: localReader, writer: options.localWriter, others });
-  const calls = withCheckedPaths(masters);
+  const calls = withCheckedPaths(withStoreTimeout(masters, options.storeTimeoutMs));
   const { raiseFeatureLevel = true, onFeatureLevelRaised = warnOfRaise } = options;
   return {
     masters: raiseFeatureLevel ? withFeatureLevelRaising(calls, onFeatureLevelRaised) : calls,

@@ -67,6 +67,23 @@ export function withCheckedPaths(masters: MasterCalls): MasterCalls {
   };
 }
 
+/** Wraps `masters` so that listings, which have no deadline, give up on a silent under store. */
+export function withStoreTimeout(masters: MasterCalls, timeoutMs: number | undefined): MasterCalls {
+  if (timeoutMs === undefined) return masters;
+  return {
+    call: (method, request, options) => masters.call(method, request, options),
+    openStream: (method, request, options) => {
+      const waitsForStore = method.name === "list";
+      return masters.openStream(
+        method,
+        waitsForStore ? { ...request, storeTimeoutMs: Math.ceil(timeoutMs) } : request,
+        options,
+      );
+    },
+    close: () => masters.close(),
+  };
+}
+
 function pathProblem(request: unknown): HeadpondError | undefined {
   const { path, from, to } = request as { path?: unknown; from?: unknown; to?: unknown };
   return textProblem(path) ?? textProblem(from) ?? textProblem(to);

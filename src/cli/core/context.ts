@@ -193,6 +193,7 @@ export class Context {
     this.#client ??= this.connect({
       masters: this.masters(),
       timeoutMs: this.timeoutMs,
+      ...(this.flags.timeout !== undefined && { storeTimeoutMs: this.timeoutMs }),
       onWait: (reason, remainingMs) => {
         const { message } = reason;
         if (isInProgress(reason)) return this.#noteProgress(message);

@@ -58,3 +58,19 @@ test("a store is not blamed for a journal that hangs", async (t) => {
   t.mock.method(master.journal, "propose", (payload: Uint8Array) => recovery.promise.then(() => propose(payload)));
   await assert.rejects(client.call(methods.pin, { path: "/m/chat", pinned: true }, call), /deadline/);
 });
+
+test("listings give up on a silent store only if they state a timeout", async (t) => {
+  const { master, client, recovery } = await start(t);
+  master.store.inject({ operation: "list", fault: { kind: "wait", until: recovery.promise } });
+  const list = async (asked: { readonly path: string }): Promise<string[]> => {
+    const paths: string[] = [];
+    for await (const { entries } of client.openStream(methods.list, asked))
+      paths.push(...entries.map(({ path }) => path));
+    return paths;
+  };
+  const patient = list({ path: "/m" });
+  const request = { path: "/", recursive: true, storeTimeoutMs: 40_000 };
+  await assert.rejects(list(request), isSilentStore);
+  recovery.resolve();
+  assert.deepEqual(await patient, ["/m/chat"]);
+});

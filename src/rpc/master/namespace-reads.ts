@@ -52,6 +52,8 @@ export const namespaceReadMethods = {
       forVersion: Type.Optional(Type.String({ maxLength: 255 })),
       /** Download no image for this listing, unless it is the root of a recursive one. Each such tag is named in `unindexed`. */
       skipsUnindexed: Type.Optional(Type.Boolean()),
+      /** Fail after waiting this long for a silent under store. A deadline would also end a stream that advances. */
+      storeTimeoutMs: Type.Optional(Count),
     }),
     Type.Object({ entries: Type.Array(FileStatus), ...readInfo, unindexed: Type.Optional(PathSchema) }),
   ),
