@@ -260,9 +260,13 @@ test("a layer is downloaded once for all directories, also for a snapshot that l
 
 test("a layer that cannot be indexed whole is indexed again for the targets of links", async (context) => {
   const { registry, client, mount } = await start(context);
-  const older = { ...hubCache, "hub/blobs/1": "replaced" };
+  const older = {
+    ...hubCache,
+    "hub/blobs/1": "replaced",
+    models: { type: "SymbolicLink", linkpath: "hub/snapshots/c" },
+  } as const;
   pushImage(registry, name, [older, { "var/log/lastlog": { type: "SparseFile" }, "hub/blobs/1": weights }]);
-  await mount({ directory: "/hub/snapshots/c" });
+  await mount();
   await assertLoads(client);
 });
 
@@ -304,4 +308,81 @@ test("a ModelKit with a parent is refused, unless the mount asks for its own fil
   registry.pushManifest(name, { config: config({ parts: [{ path: "lora" }] }), layers });
   await mount();
   assert.equal(String(await read(client, `${path}/adapter.bin`)), "one");
+});
+
+test("a Kitfile is read from a proxy that ignores ranges and states no length", async (context) => {
+  const { registry, client, mount } = await start(context);
+  registry.pushManifest(name, {
+    config: pushLayer(registry, name, "kitops.modelkit.config.v1+json", Buffer.from("{}")),
+    layers: [pushLayer(registry, name, "kitops.modelkit.modelpart.v1.tar", tarOf({ "adapter.bin": "one" }))],
+  });
+  registry.ignoresRanges = true;
+  registry.intercept = ({ server }, response) => {
+    if (server === "storage") response.setHeader("transfer-encoding", "chunked");
+    return false;
+  };
+  await mount();
+  assert.equal(String(await read(client, `${path}/adapter.bin`)), "one");
+});
+
+const shard = weights.subarray(0, 2 * MiB);
+
+for (const status of [400, 416]) {
+  test(`a layer is read from its start if later ranges get ${status}`, async (context) => {
+    const { registry, client, mount } = await start(context);
+    pushImage(registry, name, [{ "models/model.bin": shard }]);
+    registry.redirects = false;
+    registry.intercept = ({ headers }, response) =>
+      /^bytes=[1-9]/.test(headers.range ?? "") && response.writeHead(status).end().writableEnded;
+    await mount();
+    assert.ok((await read(client, `${path}/model.bin`)).equals(shard));
+  });
+}
+
+test("a layer's refusal for one directory does not apply to the corrected one", async (context) => {
+  const { registry, client, mount } = await start(context);
+  pushImage(registry, "acme/chat:v1", [{ "var/log/lastlog": { type: "SparseFile" }, "models/model.bin": "one" }]);
+  await mount({ directory: "/" }, "*");
+  await assert.rejects(client.list(`${path}/v1`).next(), /SparseFile/);
+  await mount({ directory: "/models" }, "*");
+  assert.equal(String(await read(client, `${path}/v1/model.bin`)), "one");
+});
+
+for (const [what, layers] of [
+  [
+    "its blobs have a layer of their own",
+    [{ "hub/blobs/1": shard }, { "hub/snapshots/c/model.bin": hubCache["hub/snapshots/c/model.bin"] }],
+  ],
+  [
+    "its layer cannot be indexed whole",
+    [{ "var/log/lastlog": { type: "SparseFile" }, ...hubCache, "hub/blobs/1": shard }],
+  ],
+] as const) {
+  test(`a Hub cache is downloaded once if ${what}`, async (context) => {
+    const { registry, client, mount } = await start(context);
+    const bytes = pushImage(registry, name, layers);
+    await mount({ directory: "/hub/snapshots/c" });
+    assert.ok((await read(client, `${path}/model.bin`)).equals(shard));
+    assert.equal(registry.blobBytes, bytes);
+  });
+}
+
+test("an image's libraries take no cache space, unless the model links to them", async (context) => {
+  const { registry, cluster, client, mount } = await start(context);
+  const link = { type: "SymbolicLink", linkpath: "/usr/lib/libcublas.so.12" } as const;
+  pushImage(registry, name, [{ "usr/lib/libcublas.so.12": shard, "models/kernels.so": shard, "models/link": link }]);
+  await mount();
+  await client.revision(path, "main");
+  assert.equal(Math.floor((cluster.workers[0]?.worker.cache.usage().reservedBytes ?? 0) / MiB), 2);
+  assert.ok((await read(client, `${path}/link`)).equals(shard));
+});
+
+test("a model that needs both drives of a worker is downloaded once", async (context) => {
+  const workers = [{ capacityBytes: 5 * MiB, directories: ["/a", "/b"] }];
+  const { registry, client, mount } = await start(context, { workers });
+  const shards = [1, 2, 3, 4].map((n) => [`models/${n}.bin`, randomBytes(2 * MiB)] as const);
+  const bytes = pushImage(registry, name, [Object.fromEntries(shards)]);
+  await mount();
+  await load(client, path);
+  assert.equal(registry.blobBytes, bytes);
 });

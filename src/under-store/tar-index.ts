@@ -17,7 +17,7 @@ export type ArchiveSource = {
   /** Absent if the contents are skipped. */
   sha256?(position: number, length: number): Promise<string>;
   /** Called for every entry, when its header has been read. */
-  onMember?(offset: number, sizeBytes: number): void;
+  onMember?(offset: number, sizeBytes: number, path: string): void;
   /** No entry may end after this. */
   readonly bytesMax: number;
 };
@@ -96,7 +96,7 @@ export async function* tarMembers(source: ArchiveSource): AsyncGenerator<Member,
         `${quote(name)} ends after ${formatBytes(source.bytesMax)}, the most that a layer of its size may unpack to`,
       );
     position = offset + padded(sizeBytes);
-    source.onMember?.(offset, sizeBytes);
+    source.onMember?.(offset, sizeBytes, archivePath(name) ?? "");
     yield member;
   }
 }

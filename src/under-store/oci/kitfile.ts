@@ -44,7 +44,7 @@ async function read({ sha256, sizeBytes }: Exclude<Kitfile, string>, client: Reg
   const chunks: Buffer[] = [];
   const onChunk = (chunk: Uint8Array): void => void chunks.push(Buffer.from(chunk));
   await client
-    .readBlob("the Kitfile", { position: 0, length: sizeBytes, etag: sha256, signal, onChunk })
+    .readBlob("the Kitfile", { position: 0, length: sizeBytes, etag: sha256, signal, onChunk }, () => sizeBytes)
     .catch(ignoring("not-found"));
   const bytes = Buffer.concat(chunks);
   // A missing Kitfile is no sign of a parent.

@@ -1,6 +1,6 @@
 /**
  * Downloads a whole blob in order from parallel ranges, because the stores behind registries limit each connection. A
- * range that breaks is resumed alone. If the registry ignores ranges, one request reads the rest.
+ * range that breaks is resumed alone. If the registry ignores or refuses ranges, one request reads the rest.
  */
 
 import { HeadpondError, isHeadpondError, throwIfCancelled, toHeadpondError } from "../../base/errors.ts";
@@ -24,8 +24,8 @@ const rangeBytesMax = 8 * MiB;
 /** Each chunk is hashed in one turn of the event loop. */
 const chunkBytesMax = MiB;
 
-/** The bytes of a worker's range buffers that are not in use. Each download may have one buffer beyond them. */
-type Memory = { freeBytes: number };
+/** A worker's range buffers, which its downloads share evenly. Each may have one buffer beyond them. */
+type Memory = { readonly totalBytes: number; freeBytes: number; downloadCount: number };
 
 type Range = {
   readonly buffer: Buffer;
@@ -38,25 +38,33 @@ type Range = {
 };
 
 export function downloader(deps: RangeDependencies, bufferBytes: number): Download {
-  const memory = { freeBytes: bufferBytes };
+  const memory = { totalBytes: bufferBytes, freeBytes: bufferBytes, downloadCount: 0 };
   return async (request, progress, onChunk, signal) => {
     const deliver = (chunk: Uint8Array): Promise<void> => {
       progress.position += chunk.length;
       return onChunk(chunk);
     };
     progress.position = 0;
+    let position = 0;
     try {
       await using window = new RangeWindow({ deps, memory, request, progress, signal });
       return await window.deliverAll(deliver);
     } catch (error) {
-      if (!isHeadpondError(error, "unsupported")) throw error;
+      // A server that refuses a part may still send the whole.
+      const isRefused = isHeadpondError(error, "invalid", "under-store") && !error.retryable;
+      if (isHeadpondError(error, "unsupported")) position = progress.position;
+      else if (!isRefused) throw error;
     }
     await readStoredRange(deps, request, {
-      position: progress.position,
+      position,
       end: request.blob.sizeBytes,
       isSequential: true,
       signal,
-      onChunk: deliver,
+      onChunk: async (chunk) => {
+        const unseen = chunk.subarray(progress.position - position);
+        position += chunk.length;
+        if (unseen.length > 0) await deliver(unseen);
+      },
       onRetry: (problem) => (progress.problem = problem),
       onReceived: (bytes) => {
         progress.receivedBytes += bytes;
@@ -88,6 +96,7 @@ class RangeWindow implements AsyncDisposable {
 
   constructor(parts: WindowParts) {
     this.#parts = parts;
+    parts.memory.downloadCount++;
     const evenBytes = Math.ceil(parts.request.blob.sizeBytes / rangesMax);
     this.#rangeBytes = Math.min(rangeBytesMax, Math.max(rangeBytesMin, evenBytes));
   }
@@ -116,6 +125,7 @@ class RangeWindow implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#stop.abort();
+    this.#parts.memory.downloadCount--;
     await Promise.all(this.#ranges.map(({ ended }) => ended));
     this.#parts.memory.freeBytes += this.#ranges.length * this.#rangeBytes;
   }
@@ -125,6 +135,7 @@ class RangeWindow implements AsyncDisposable {
     const mayReadAhead = (): boolean =>
       this.#hasAnswer &&
       this.#ranges.length < rangesMax &&
+      this.#ranges.length * this.#rangeBytes < memory.totalBytes / memory.downloadCount &&
       memory.freeBytes >= this.#rangeBytes &&
       deps.origins.of(request.mountId).takesLayerRead;
     while (this.#requestedTo < request.blob.sizeBytes && (this.#ranges.length === 0 || mayReadAhead())) this.#begin();

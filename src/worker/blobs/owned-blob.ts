@@ -8,13 +8,13 @@ import { type ArchiveEntry, blobName, etagAt, type IndexOrder } from "../../base
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, throwIfCancelled, toHeadpondError } from "../../base/errors.ts";
 import type { BlockIndex } from "../../base/ids.ts";
-import { isWeightsName } from "../../base/models/model-files.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { BlobAnswer, BlobRequest } from "../../rpc/blob-owners.ts";
-import { isOrdered, orderedEntries } from "../../under-store/archive-parts.ts";
+import { orderedEntries } from "../../under-store/archive-parts.ts";
 import { DamageRecords, damageLimits } from "../cache/damage-records.ts";
-import { type ContentBlock, largeFileBytes, type ScratchSpace } from "../cache/scratch-space.ts";
+import { type ContentBlock, type ScratchSpace } from "../cache/scratch-space.ts";
 import type { Download, DownloadProgress } from "./download.ts";
+import { isUnwantedSoftware, mayBeLoaded, withLikelyLinks } from "./likely-files.ts";
 import { type Cut, SegmentCutter } from "./segment-cutter.ts";
 import { Segments } from "./segments.ts";
 import { unpack } from "./unpack.ts";
@@ -57,7 +57,10 @@ export class OwnedBlob {
   readonly #waiters = new Set<() => void>();
   readonly #progress: DownloadProgress = { receivedBytes: 0, position: 0, problem: undefined };
   #pass: { readonly stop: AbortController; readonly ended: Promise<void> } | undefined;
-  #failure: { readonly error: HeadpondError; readonly untilMs: number } | undefined;
+  /** With `orderKey`, it concerns only that index. */
+  #failure:
+    | { readonly error: HeadpondError; readonly untilMs: number; readonly orderKey?: string | undefined }
+    | undefined;
   readonly #damage: DamageRecords<string>;
   #unpackedBytes = Number.POSITIVE_INFINITY;
   #askedMs = 0;
@@ -85,7 +88,8 @@ export class OwnedBlob {
         if (bytes !== undefined) return this.#served(wanted, bytes);
       }
       const nowMs = clock.monotonicMs();
-      if (this.#failure !== undefined && nowMs < this.#failure.untilMs) throw this.#failure.error;
+      const isConcerned = [undefined, request.index && keyOf(request.index)].includes(this.#failure?.orderKey);
+      if (isConcerned && this.#failure !== undefined && nowMs < this.#failure.untilMs) throw this.#failure.error;
       this.#demands.set(wanted, nowMs);
       this.#pass ??= this.#begin(request);
       const { problem, ...progress } = this.#progress;
@@ -144,11 +148,17 @@ export class OwnedBlob {
   /** Never rejects. */
   async #run(request: BlobRequest, stop: AbortController): Promise<void> {
     const { download, onPassEnded, scratch } = this.#deps;
-    const { mountId, blob, index } = request;
+    const { mountId, blob } = request;
+    const index = request.index && withLikelyLinks(request.index);
+    const unwantedStarts = new Set<number>();
     const fileStarts = new Set<number>();
     const contentAt = (start: number) => ({ mountId, etag: etagAt(blob, start) });
-    const cutter = new SegmentCutter(scratch.blockSizeBytes, (cut) => {
+    const cutter = new SegmentCutter(scratch.blockSizeBytes, async (cut) => {
+      // A few stored bytes can take long to unpack, and that is no stall.
+      this.#progress.receivedBytes += cut.bytes.length;
+      await this.#segments.check(cut);
       if (cut.fileStart === undefined) return this.#store(cut, undefined, stop);
+      if (unwantedStarts.has(cut.fileStart)) return;
       const block = ((cut.start - cut.fileStart) / scratch.blockSizeBytes) as BlockIndex;
       fileStarts.add(cut.fileStart);
       return this.#store(cut, { ...contentAt(cut.fileStart), block }, stop);
@@ -159,6 +169,9 @@ export class OwnedBlob {
         index,
         download: (onChunk) => download(request, this.#progress, onChunk, stop.signal),
         cutter,
+        onMember: (path, offset) => {
+          if (index !== undefined && isUnwantedSoftware(path, index)) unwantedStarts.add(offset);
+        },
       });
       // A layer of the base image.
       if (index !== undefined && !entries.some((entry) => mayBeLoaded(entry, index)) && this.#servedMs < 0)
@@ -171,7 +184,8 @@ export class OwnedBlob {
       this.#segments.isVerified = true;
       this.#damage.note(blob.sha256, { kind: "intact" });
       this.#demands.delete(end);
-      if (index !== undefined) this.#indexes.set(isWhole ? wholeKey : keyOf(index), entries);
+      for (const order of [request.index, index])
+        if (order !== undefined) this.#indexes.set(isWhole ? wholeKey : keyOf(order), entries);
       onPassEnded(request, undefined);
     } catch (thrown) {
       const wasStopped = stop.signal.aborted;
@@ -185,7 +199,7 @@ export class OwnedBlob {
     }
   }
 
-  async #fail({ blob }: BlobRequest, error: HeadpondError): Promise<void> {
+  async #fail({ blob, index }: BlobRequest, error: HeadpondError): Promise<void> {
     const { code, message } = error;
     const nowMs = this.#deps.clock.monotonicMs();
     if (code !== "corrupt" && code !== "unsupported") {
@@ -199,18 +213,16 @@ export class OwnedBlob {
         cause: error,
         retryable: false,
       });
-      this.#failure = { error: refusal, untilMs: nowMs + damageLimits.refusedMs };
+      const orderKey = code === "unsupported" ? index && keyOf(index) : undefined;
+      this.#failure = { error: refusal, untilMs: nowMs + damageLimits.refusedMs, orderKey };
     }
     if (!this.#segments.isVerified) await this.#segments.clear();
   }
 
   async #store(cut: Cut, of: ContentBlock | undefined, stop: AbortController): Promise<void> {
-    const { index, bytes } = cut;
+    const { index } = cut;
     const { clock } = this.#deps;
     const { demandMs, quietMs, pollMs } = ownedBlobLimits;
-    // A few stored bytes can take long to unpack, and that is no stall.
-    this.#progress.receivedBytes += bytes.length;
-    await this.#segments.check(cut);
     while (!(await this.#segments.add(cut, of))) {
       throwIfCancelled(stop.signal);
       const nowMs = clock.monotonicMs();
@@ -247,11 +259,4 @@ export class OwnedBlob {
   #wake(): void {
     for (const wake of [...this.#waiters]) wake();
   }
-}
-
-/** Weights elsewhere may be the target of another layer's link, or of the mount once its `directory` is corrected. */
-function mayBeLoaded(entry: ArchiveEntry, order: IndexOrder): boolean {
-  if (entry.kind === "directory") return false;
-  const isSmall = entry.kind === "file" && entry.sizeBytes < largeFileBytes;
-  return isOrdered(entry.path, order) || (!isSmall && isWeightsName(entry.path.replace(/.*\//s, "")));
 }

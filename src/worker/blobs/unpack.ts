@@ -15,6 +15,8 @@ type Pass = {
   readonly download: (onChunk: (chunk: Uint8Array) => Promise<void>) => Promise<void>;
   /** Its last segment comes only when the blob has matched its digest. */
   readonly cutter: SegmentCutter;
+  /** Called for each entry of an archive, before its contents are cut. */
+  readonly onMember: (path: string, offset: number) => void;
 };
 
 /** Throws `corrupt` for wrong bytes, and `unsupported` beyond a limit. */
@@ -23,7 +25,7 @@ export async function unpack(pass: Pass): Promise<ArchiveIndex & { readonly size
   const { indexTar, tarMembers } = await import("../../under-store/tar-index.ts");
   const chunks = unpackedChunks(pass);
   const digest = index !== undefined && index.directory === undefined ? new Digest("sha256") : undefined;
-  const source = new StreamSource(chunks, unpackedBytesMaxOf(blob), cutter, digest);
+  const source = new StreamSource(chunks, unpackedBytesMaxOf(blob), pass, digest);
   /** Only the cutter needs the entries, and the blob may be no archive. */
   const walk = async (): Promise<ArchiveIndex> => {
     try {
@@ -72,25 +74,21 @@ class StreamSource implements ArchiveSource {
   /** An error has come from the stream or the cutter, and not from the format. */
   hasFailed = false;
   readonly #chunks: AsyncIterator<Uint8Array, void>;
-  readonly #cutter: SegmentCutter;
+  readonly #pass: Pass;
   readonly #digest: Digest | undefined;
   #rest: Uint8Array = new Uint8Array();
   #position = 0;
 
-  constructor(
-    chunks: AsyncIterator<Uint8Array, void>,
-    bytesMax: number,
-    cutter: SegmentCutter,
-    digest: Digest | undefined,
-  ) {
+  constructor(chunks: AsyncIterator<Uint8Array, void>, bytesMax: number, pass: Pass, digest: Digest | undefined) {
     this.#chunks = chunks;
     this.bytesMax = bytesMax;
-    this.#cutter = cutter;
+    this.#pass = pass;
     this.#digest = digest;
   }
 
-  onMember(offset: number, sizeBytes: number): void {
-    this.#cutter.noteMember(offset, sizeBytes);
+  onMember(offset: number, sizeBytes: number, path: string): void {
+    this.#pass.onMember(path, offset);
+    this.#pass.cutter.noteMember(offset, sizeBytes);
   }
 
   async read(position: number, length: number): Promise<Uint8Array> {
@@ -121,7 +119,7 @@ class StreamSource implements ArchiveSource {
       const part = this.#rest.subarray(0, to - this.#position);
       onBytes?.(part);
       this.#digest?.update(part);
-      await this.#cutter.add(part);
+      await this.#pass.cutter.add(part);
       this.#position += part.length;
       this.#rest = this.#rest.subarray(part.length);
     }

@@ -300,9 +300,17 @@ export class BlockCache {
     return this.#admissions.reserve(descriptor, { evicts: "models", home });
   }
 
-  /** For files that are about to be opened together: the directory of each one's model, if one can hold all of it. */
+  /**
+   * For files that are about to be opened together: the directory of each one's model, if one can hold all of it.
+   * Otherwise an unpacked file stays where it is.
+   */
   homesOf(descriptors: readonly FileDescriptor[]): ReadonlyMap<FileVersionId, CacheDirectory> {
-    return this.#space.homesOf(descriptors, (id) => this.get(id));
+    const homes = new Map(this.#space.homesOf(descriptors, (id) => this.get(id)));
+    for (const descriptor of descriptors) {
+      const directory = homes.get(descriptor.id) ?? this.scratch.directoryOf(descriptor);
+      if (directory !== undefined) homes.set(descriptor.id, directory);
+    }
+    return homes;
   }
 
   /** See `FreeRequests.free`. */

@@ -111,6 +111,12 @@ export class ScratchSpace {
     if (unpacked?.file !== undefined && (await unpacked.file.sync())) unpacked.offer = { sha256 };
   }
 
+  /** Where `adopt` could take the file. */
+  directoryOf(content: Content): CacheDirectory | undefined {
+    const { file, offer } = this.#unpacked.get(keyOf(content)) ?? {};
+    return offer && file?.directory;
+  }
+
   /** Moves an offered file into the cache, if all of it is in `directory`. Needs the admission lock. */
   async adopt(descriptor: FileDescriptor, directory: CacheDirectory | undefined): Promise<CachedFile | undefined> {
     const { sizeBytes, blockSizeBytes, digest } = descriptor;
