@@ -386,3 +386,28 @@ test("a model that needs both drives of a worker is downloaded once", async (con
   await load(client, path);
   assert.equal(registry.blobBytes, bytes);
 });
+
+test("a load outlasts the restart of the only worker while that indexes a layer", async (context) => {
+  const { registry, cluster, client, mount } = await start(context);
+  pushImage(registry, "acme/chat:v1", [{ "models/model.bin": shard }]);
+  await mount({ sync: "1h" }, "*");
+  await client.stat(`${path}/v1`);
+  onDownload(registry, 1, () => {});
+  const untilListing = (message: RegExp): Promise<void> =>
+    cluster.until(`a listing says ${message}`, async () => {
+      const stop = new AbortController();
+      const onWait = (reason: Error): void => stop.abort(reason);
+      await using other = connect({ masters: cluster.masters, onWait });
+      await assert.rejects(other.list(`${path}/v1`, { signal: stop.signal }).next());
+      return message.test(String(stop.signal.reason));
+    });
+  const restart = async (): Promise<void> => {
+    await untilListing(/1 MiB of 2/);
+    const { worker, wire } = cluster.workers.pop() ?? assert.fail();
+    await worker.close();
+    await wire.close();
+    await untilListing(/no worker reads/);
+    await cluster.addWorker({ id: "w1" });
+  };
+  await Promise.all([load(client, `${path}/v1`), restart()]);
+});

@@ -7,10 +7,11 @@ import { exponentialMs } from "../../base/backoff.ts";
 import type { ArchiveEntry, ArchiveIndex } from "../../base/blobs.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { defined } from "../../base/defined.ts";
-import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
 import { inProgress } from "../../base/in-progress.ts";
 import { joinPath } from "../../base/path.ts";
+import { ProgressDeadline } from "../../base/progress-deadline.ts";
 import { Slots } from "../../base/slots.ts";
 import { waitLimits } from "../../base/status/waits.ts";
 import { formatBytes, formatCount, formatDuration } from "../../base/units.ts";
@@ -127,7 +128,8 @@ export class LayerIndexes {
     const stuck = pending.find(
       ({ advancedMs }) => advancedMs !== undefined && clock.monotonicMs() - advancedMs >= waitLimits.stuckMs,
     );
-    if (stuck === undefined) throw inProgress(message, this.#steps);
+    const [problem] = pending.flatMap((work) => work.problem ?? []);
+    if (stuck === undefined) throw inProgress(problem === undefined ? message : `${message}: ${problem}`, this.#steps);
     throw new HeadpondError(
       "under-store",
       `${message}: ${stuck.problem ?? `the registry has sent nothing for ${formatDuration(waitLimits.stuckMs)}`}`,
@@ -209,9 +211,20 @@ export class LayerIndexes {
       });
       if (index !== undefined) return index;
     }
+    const deadline = new ProgressDeadline(clock.monotonicMs());
+    let furthest = 0;
     for (let receivedBytes = 0; ; ) {
       const path = joinPath(this.#mount(mountId).path, blob.sha256);
-      const answer = await owners.ask({ mountId, path, blob, index: order }, signal);
+      const answer = await owners.ask({ mountId, path, blob, index: order }, signal).catch(async (error: unknown) => {
+        // The only worker may be restarting, and a failure here would end the load jobs that wait.
+        if (furthest === 0 || !isHeadpondError(error, "unavailable")) throw error;
+        const pauseMs = deadline.retryAfterMs(error, clock.monotonicMs());
+        if (pauseMs === undefined) throw error;
+        work.problem = error.message;
+        work.advancedMs = clock.monotonicMs();
+        await clock.sleep(Math.min(pauseMs, retryMs), signal);
+      });
+      if (answer === undefined) continue;
       if (answer.kind === "index") {
         if (answer.isWhole === undefined && (linked?.length ?? 0) > 0)
           throw new HeadpondError(
@@ -222,6 +235,8 @@ export class LayerIndexes {
       }
       if (answer.kind !== "wait") continue;
       if (answer.receivedBytes !== receivedBytes) advance(answer.position);
+      if (answer.position > furthest) deadline.progressed(clock.monotonicMs());
+      furthest = Math.max(furthest, answer.position);
       receivedBytes = answer.receivedBytes;
       work.problem = answer.problem;
     }
