@@ -64,11 +64,11 @@ export class DownloadedModels implements LeaseHost {
     const download = this.#downloads.get(id);
     if (download === undefined) return;
     this.#downloads.delete(id);
-    const { model, lease } = download;
+    const { model } = download;
     try {
       await removeSnapshot(this.#parts.cache.path, { ...model, kind: "model" });
     } finally {
-      await lease?.release(call);
+      await this.#endLease(download);
     }
   }
 
@@ -79,7 +79,13 @@ export class DownloadedModels implements LeaseHost {
 
   /** An unreachable worker lets the leases expire. */
   async releaseAll(): Promise<void> {
-    await Promise.allSettled(Array.from(this.#downloads.values(), async ({ lease }) => lease?.release(call)));
+    await Promise.allSettled(Array.from(this.#downloads.values(), (download) => this.#endLease(download)));
+  }
+
+  /** The worker may have granted a request that was cancelled, or whose answer was lost. */
+  #endLease({ lease, key }: Download): Promise<void> {
+    const { context, worker } = this.#parts;
+    return lease?.release(call) ?? context.client().leases.release({ worker, key }, call);
   }
 
   async #leaseAndLink(download: Download, model: FetchedModel): Promise<void> {
