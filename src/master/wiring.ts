@@ -157,8 +157,9 @@ export function makeMaster(context: MasterContext) {
   registry.listen({
     onLive: (worker) => {
       orders.pushListSoon();
-      jobs.workerLive(worker);
+      // First, so that an earlier `free` does not undo a load.
       pins.checkWorker(worker.id);
+      jobs.workerLive(worker);
       replication.manager.workerLive();
       rollouts.controller.noteChange();
     },

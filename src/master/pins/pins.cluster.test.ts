@@ -206,3 +206,25 @@ test("a policy pins copies only within its placement, also after that has change
     await master.close();
   }
 });
+
+test("a free reaches a worker that was restarting, except for what has been pinned since", async () => {
+  const master = await TestMaster.start({ virtual: true });
+  await master.mount();
+  for (const key of ["a", "b"]) master.memory.put(key, Buffer.from(key));
+  const worker = await FakeWorker.attach(master, { id: "w1", keeps: true });
+  try {
+    const { file: a } = await master.client.call(methods.open, { path: "/m/a" });
+    const { file: b } = await master.client.call(methods.open, { path: "/m/b" });
+    for (const file of [a, b]) await worker.have(file);
+    await worker.detach();
+    await master.clock.sleep(100);
+    assert.equal((await master.client.call(methods.free, { path: "/m" })).files, 2);
+    await master.client.call(methods.pin, { path: "/m/b", pinned: true });
+    await worker.restart();
+    await master.until("a is freed", () => !worker.held.has(a.id));
+    assert.ok(worker.held.has(b.id));
+  } finally {
+    await worker.close();
+    await master.close();
+  }
+});

@@ -51,6 +51,8 @@ class Marks {
   readonly copies = new Map<FileVersionId, Set<WorkerId>>();
   readonly paths = new Set<Path>();
   readonly workers = new Set<WorkerId>();
+  /** Copies that a caller has freed while their worker was reconnecting. Forgotten when the worker is lost. */
+  readonly unsentFrees = new Map<WorkerId, Set<FileVersionId>>();
   /** At first, because the previous leader's last orders may not have arrived. */
   everything = true;
   /** Scans have their own loop, so that a long one does not delay the pin of a file that was just loaded. */
@@ -88,6 +90,7 @@ export class PinReconciler {
     };
     let sweep = this.#everything();
     term.loop("pin-sweep", every, () => {
+      this.#sendDeferredFrees();
       if (this.#reconcileSlice(sweep, { isSweep: true })) sweep = this.#everything();
     });
   }
@@ -99,6 +102,7 @@ export class PinReconciler {
 
   /** Call when a worker has registered: it may have missed orders. */
   checkWorker(id: WorkerId): void {
+    this.#sendDeferredFrees();
     if (this.#marks().workers.size >= markedWorkersMax) this.checkAll();
     else this.#mark("scans", ({ workers }) => workers.add(id));
   }
@@ -124,9 +128,11 @@ export class PinReconciler {
     const verdicts = new Map<FileVersionId, (worker: WorkerId) => boolean>();
     const freed: ByWorker = new Map();
     for (const [worker, ids] of copies) {
+      const isDeferred = isRequested && this.#deps.registry.get(worker)?.sink === undefined;
       for (const id of ids) {
-        if (!getOrCreate(verdicts, id, () => this.mustKeep(parseFileVersionId(id)))(worker))
-          appendTo(freed, worker, id);
+        if (getOrCreate(verdicts, id, () => this.mustKeep(parseFileVersionId(id)))(worker)) continue;
+        if (isDeferred) getOrCreate(this.#marks().unsentFrees, worker, () => new Set()).add(id);
+        else appendTo(freed, worker, id);
       }
     }
     // A worker does not free a pinned file, and its last pin may not be reported yet.
@@ -138,6 +144,17 @@ export class PinReconciler {
     const copies: ByWorker = new Map();
     for (const id of ids) for (const worker of this.#holdersOf(parseFileVersionId(id))) appendTo(copies, worker, id);
     this.free(copies);
+  }
+
+  /** Decides again, because a copy may have become protected. */
+  #sendDeferredFrees(): void {
+    const { unsentFrees } = this.#marks();
+    for (const [id, versions] of unsentFrees) {
+      const { state = "lost", sink } = this.#deps.registry.get(id) ?? {};
+      const isBack = sink !== undefined && isServing(state);
+      if (isBack || state === "lost") unsentFrees.delete(id);
+      if (isBack) this.free(new Map([[id, [...versions]]]), { isRequested: true });
+    }
   }
 
   #mark(loop: "files" | "scans", add: (marks: Marks) => void): void {
