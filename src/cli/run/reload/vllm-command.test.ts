@@ -33,3 +33,15 @@ test("adapters are read in both forms", () => {
     { name: "y", path: "a/y@prod" },
   ]);
 });
+
+test("a KV cache that would outlive a version is refused", () => {
+  const lasting = [
+    '--kv-transfer-config {"kv_connector":"LMCacheConnectorV1"}',
+    "--kv-transfer-config.kv_connector=NixlConnector",
+    "--kv-offloading-size 8 --kv-offloading-backend lmcache",
+  ];
+  for (const options of lasting) assert.throws(() => read(options), /KV cache/, options);
+  assert.throws(() => read("", { kv_transfer_config: { kv_connector: "FlexKVConnectorV1" } }), /FlexKV/);
+  for (const options of ["--kv-offloading-size 8", '--kv-transfer-config {"kv_connector":"OffloadingConnector"}'])
+    assert.equal(read(options).obstacle, undefined);
+});

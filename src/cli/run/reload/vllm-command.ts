@@ -31,6 +31,8 @@ const spanningOptions = [
   ...["--data-parallel-multi-port-external-lb", "-dpm"],
 ];
 const reloadableFormats = ["auto", "hf", "safetensors", "fastsafetensors", "mistral"];
+/** A pause empties their caches. Most others ignore it, or share their entries with engines on another version. */
+const privateConnectors = ["OffloadingConnector", "SimpleCPUOffloadConnector"];
 const dataParallel = ["--data-parallel-size", "-dp"];
 
 export function refusal(why: string): HeadpondError {
@@ -50,6 +52,9 @@ export function readVllmCommand(argv: readonly string[], config: object, environ
   const spanning = spanningOption(words);
   if (spanning !== undefined)
     throw refusal(`cannot control an engine that spans nodes or commands, as with ${spanning}: drop --reload`);
+  const connector = sharedConnector(words);
+  if (connector !== undefined)
+    throw refusal(`cannot empty the KV cache of ${connector}, so answers would mix versions: remove that connector`);
   if (words.includes("--grpc")) throw refusal("needs vLLM's HTTP server: remove --grpc");
   if (value("--ssl-cert-reqs") === "2")
     throw refusal("has no client certificate for --ssl-cert-reqs 2: check certificates in a proxy instead");
@@ -92,6 +97,14 @@ function spanningOption(words: readonly string[]): string | undefined {
   const backends = [value("--distributed-executor-backend"), value("--data-parallel-backend", "-dpb")];
   const backend = backends.find((each) => each === "ray" || each === "external_launcher");
   return backend ? `the backend ${backend}` : words.map(nameOf).find((name) => spanningOptions.includes(name));
+}
+
+/** A restart would not help: such caches know a model only by its name. */
+function sharedConnector(words: readonly string[]): string | undefined {
+  if (optionValue(words, ["--kv-offloading-backend"]) === "lmcache") return "LMCache";
+  const inJson = /"kv_connector"\s*:\s*"([^"]+)"/.exec(optionValue(words, ["--kv-transfer-config"]) ?? "")?.[1];
+  const name = optionValue(words, ["--kv-transfer-config.kv-connector"]) ?? inJson;
+  return name === undefined || privateConnectors.includes(name) ? undefined : name;
 }
 
 function obstacleOf(words: readonly string[]): string | undefined {
