@@ -109,7 +109,7 @@ export function addRun(commands: Commands): void {
         endpoint = await files.write((directory) => startLeaseHolder(context, directory, handover));
     }
     const [main, ...others] = models;
-    const directory = launch === undefined ? main.directory : await detachSnapshot(hub.cache, main);
+    const directory = hub.mirror?.named[0]?.detached ?? main.directory;
     if (hubModeOf(process.env) === "offline") endpoint = undefined;
     const caches = flags["artifacts"] === false ? {} : await compileCaches(context, flags, executable, argv, models);
     const given = { ...caches, ...process.env, HEADPOND_MODEL_DIR: directory, [runVariable]: "1" };
@@ -130,6 +130,9 @@ async function prepareHub({ worker, holder, flags }: Start, all: readonly Engine
   if (hubModeOf(process.env) === "offline" && flags["reload"] !== true)
     return { cache: await sharedHubCache(root, models), kernelsCache, mirror: undefined };
   const cache = await ownHubCache(root, models);
+  const [main] = models;
+  if (main !== undefined && flags["reload"] === true)
+    models[0] = { ...main, detached: await detachSnapshot(cache.path, main) };
   const mirror = { cache, named: [...models, ...(kernels?.versions ?? [])], worker, holder };
   return { cache: cache.path, kernelsCache, mirror };
 }

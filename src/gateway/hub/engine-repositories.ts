@@ -24,7 +24,7 @@ import { HubCommit } from "./commit.ts";
 import { asHubAnswers, HubError, repositoryNotFound, revisionNotFound } from "./error.ts";
 import { isAdapter } from "./fetched-weights.ts";
 import { normalEndpoint } from "./hub-proxy.ts";
-import { type LocalFile, localCommit, localRejectedList } from "./local-files.ts";
+import { detachedCommit, type LocalFile, localCommit, localRejectedList } from "./local-files.ts";
 import { isTrustedPublisher, organizationNotFound } from "./publishers.ts";
 
 /** A version that an engine was started with. Of several versions of one repository, `main` is the first. */
@@ -34,6 +34,8 @@ export type NamedRepository = HubRepository & {
   readonly refs: readonly string[];
   /** The selected files on this machine. Absent if they must be read from the cluster. */
   readonly directory?: string | undefined;
+  /** Stands in for a `directory` that is released while the engine runs. It has copies of the small files, and links to the others. */
+  readonly detached?: string | undefined;
   /** Where the cluster has the commit, and its own id of it. Absent if it does not come from there. */
   readonly source?: { readonly path: Path; readonly version: string } | undefined;
   readonly selection?: FileSelection | undefined;
@@ -110,7 +112,11 @@ export class EngineRepositories {
     const directories = same.flatMap(({ directory }) => directory ?? []);
     if (directories.length === 0) return undefined;
     const key = keyOf(named, named.commit);
-    return getOrRequest(this.#local, key, () => localCommit(named.commit, directories));
+    return getOrRequest(this.#local, key, () =>
+      named.detached === undefined
+        ? localCommit(named.commit, directories)
+        : detachedCommit(named.commit, named.detached),
+    );
   }
 
   /** The files of a named version in the cluster: the selected ones, or else all that the selection does not forbid. */

@@ -1,5 +1,6 @@
 /** Lists and sends the files of a commit that are in a directory of this machine. Needs neither a master nor the Hub. */
 
+import { errnoOf } from "../../base/errors.ts";
 import { cacheDirectoryOf, rejectedListName } from "../../base/models/hub-layout.ts";
 import { rootPath } from "../../base/path.ts";
 import { copyLocalRange, filesBelow, readLocalText, statLocalFile } from "../../io/disk/local-tree.ts";
@@ -14,11 +15,24 @@ export type LocalFile = ListedFile & { readonly location: string };
 /** Each directory has one selection of the commit's files. */
 export async function localCommit(commit: string, directories: readonly string[]): Promise<HubCommit<LocalFile>> {
   const locations = new Map((await Promise.all(directories.map(filesBelow))).flatMap((files) => [...files]));
-  const files = [...locations].map(async ([path, location]) => {
-    const etag = digestHex("sha1", `${commit}\0${path}`);
-    return { path, file: { location, etag, ...(await statLocalFile(location)) } };
-  });
+  const files = [...locations].map((each) => listedFile(commit, each));
   return new HubCommit({ path: rootPath, commit, files: await Promise.all(files) });
+}
+
+/** Leaves out the links whose files have been evicted. */
+export async function detachedCommit(commit: string, directory: string): Promise<HubCommit<LocalFile>> {
+  const files = [...(await filesBelow(directory))].map((each) =>
+    listedFile(commit, each).catch((error: unknown) => {
+      if (errnoOf(error) !== "ENOENT") throw error;
+      return [];
+    }),
+  );
+  return new HubCommit({ path: rootPath, commit, files: (await Promise.all(files)).flat() });
+}
+
+async function listedFile(commit: string, [path, location]: readonly [string, string]) {
+  const etag = digestHex("sha1", `${commit}\0${path}`);
+  return { path, file: { location, etag, ...(await statLocalFile(location)) } };
 }
 
 /** The list of rejected versions of the worker that exports one of these directories. Empty if there is none. */
