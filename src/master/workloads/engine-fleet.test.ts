@@ -33,3 +33,26 @@ test("a new leader waits for the engines that its predecessor knew, but not for 
   assert.equal(fleet.report("a", queued, silentMs).mayRestart, true);
   assert.equal(fleet.rows().length, 1);
 });
+
+test("an engine that joins does not delay the next version, and a broken one stays broken until it serves", () => {
+  const fleet = new EngineFleet(0, 0);
+  const flagsAfter = (state: Engine["state"], isExcused = true) => {
+    fleet.report("a", { ...terms, state, isExcused, turn: "none" }, 0);
+    const [{ isAwaited = true, isBroken = false } = {}] = fleet.rows();
+    return { isAwaited, isBroken };
+  };
+  assert.deepEqual(flagsAfter("starting"), { isAwaited: false, isBroken: false });
+  for (const state of ["failed", "fetching", "starting"] as const) assert.ok(flagsAfter(state).isBroken, state);
+  flagsAfter("ready");
+  assert.deepEqual(flagsAfter("starting", false), { isAwaited: true, isBroken: false });
+});
+
+test("the next version does not wait for an engine whose fetch is failing", () => {
+  const fleet = new EngineFleet(0, 0);
+  fleet.report("a", { ...terms, engine: "a", state: "fetching", turn: "none" }, 0);
+  fleet.report("b", { ...terms, engine: "b", state: "fetching", turn: "none", problem: "the cache is full" }, 0);
+  assert.deepEqual(
+    fleet.rows().map(({ isAwaited = true }) => isAwaited),
+    [true, false],
+  );
+});

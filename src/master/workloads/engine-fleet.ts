@@ -6,7 +6,14 @@ import { type EngineReport, type EngineStanding, engineLimits } from "../../base
 import type { WorkloadRow } from "../../base/models/workload-report.ts";
 
 export type Engine = Pick<EngineReport, "engine" | "worker" | "lease" | "version" | "commit"> & EngineStanding;
-type Entry = { readonly engine: Engine; readonly reportedMs: number; readonly hasTurn: boolean; isSilent?: true };
+type Entry = {
+  readonly engine: Engine;
+  readonly reportedMs: number;
+  readonly hasTurn: boolean;
+  /** It has failed through no fault of a version, and has not served since. */
+  readonly isBroken: boolean;
+  isSilent?: true;
+};
 type Row = Omit<WorkloadRow, "model" | "alias">;
 
 const restartingShareMax = 1 / 4;
@@ -53,7 +60,11 @@ export class EngineFleet {
     const isDown = engine.state === "starting" || engine.state === "failed";
     const hasTurn = engine.turn === "held" || (engine.turn === "wanted" ? hadTurn || isFree : hadTurn && isDown);
     this.#turns += Number(hasTurn) - Number(hadTurn);
-    this.#entries.set(key, { engine, reportedMs: nowMs, hasTurn });
+    const isBroken =
+      engine.state === "failed"
+        ? engine.isExcused
+        : before?.isBroken === true && (isDown || engine.state === "fetching");
+    this.#entries.set(key, { engine, reportedMs: nowMs, hasTurn, isBroken });
     if (this.#entries.size >= this.#expected) this.#expected = 0;
     const hasChanged = before?.isSilent === true || JSON.stringify(before?.engine) !== JSON.stringify(engine);
     return { hasChanged, mayRestart: hasTurn };
@@ -95,11 +106,17 @@ export class EngineFleet {
   }
 }
 
-/** `isStuck`: no turn will become free, so a corrected version must not wait for the queue. */
-function rowOf({ engine, isSilent }: Entry, isStuck: boolean): Row {
+/** Whether the next version waits for it. `isStuck`: no turn will become free. */
+function isAwaited({ state, isExcused, problem }: Engine, isStuck: boolean): boolean {
+  if (state === "queued") return !isStuck;
+  if (state === "fetching") return problem === undefined;
+  // In a large fleet, some engine is always joining or recovering.
+  return state !== "starting" || !isExcused;
+}
+
+function rowOf({ engine, isSilent, isBroken }: Entry, isStuck: boolean): Row {
   const { row, count, activity } = meanings[engine.state];
-  const isBroken = count === "failed" && engine.isExcused;
-  const engines = { ...noEngines, [isBroken ? "excused" : count]: 1 };
+  const engines = { ...noEngines, [isBroken && count === "failed" ? "excused" : count]: 1 };
   const message = isSilent
     ? `it has stopped reporting: if it is gone, run \`headpond leases release ${engine.lease}\``
     : engine.problem;
@@ -116,6 +133,6 @@ function rowOf({ engine, isSilent }: Entry, isStuck: boolean): Row {
     ...defined({ isOutdated: isSilent }),
     ...(message !== undefined && { problem: { message } }),
     ...(isBroken && { isBroken }),
-    ...(isStuck && engine.state === "queued" && { isAwaited: false }),
+    ...(!isAwaited(engine, isStuck) && { isAwaited: false }),
   };
 }

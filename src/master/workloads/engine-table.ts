@@ -82,7 +82,8 @@ export class EngineTable {
 
   /** `owner` is the caller, as its leases name it. */
   async receive(report: EngineReport, owner: string | undefined): Promise<EngineReply> {
-    const { engine, worker, lease, version, commit, standing, timings } = report;
+    const { engine, worker, lease, version, commit, timings } = report;
+    const standing = this.#standingOf(report);
     const alias = pathOf(report);
     const key = JSON.stringify([owner, worker, engine]);
     const nowMs = this.#deps.clock.monotonicMs();
@@ -120,6 +121,12 @@ export class EngineTable {
       waiters.delete(check);
       if (waiters.size === 0) this.#waiters.delete(alias);
     }
+  }
+
+  /** The engine itself waits a minute for its worker before it reports a problem. */
+  #standingOf({ standing, worker }: EngineReport): EngineReport["standing"] {
+    const isCutOff = standing?.state === "fetching" && this.#deps.registry.get(worker)?.state === "lost";
+    return isCutOff ? { ...standing, problem: `worker ${worker} is lost` } : standing;
   }
 
   #admits(report: EngineReport, alias: Path, owner: string | undefined): boolean {

@@ -65,6 +65,7 @@ async function complete({ model, max_tokens }: Body): Promise<string> {
 
 const routes: Record<string, (body: Body, query: string) => unknown> = {
   "/health": () => ({ pid: process.pid }),
+  "/mirror": () => process.env["HF_ENDPOINT"],
   "/is_paused": () => ({ is_paused: engine.isPaused }),
   "/pause": async (_, query) => {
     engine.isPaused = true;
@@ -83,6 +84,8 @@ const routes: Record<string, (body: Body, query: string) => unknown> = {
   "/v1/load_lora_adapter": ({ lora_name, lora_path }) => adapters.set(lora_name, lora_path),
   "/v1/completions": async (body) => ({ choices: [{ text: await complete(body) }] }),
 };
+
+if (option("--shutdown-timeout") !== undefined) process.on("SIGTERM", () => {});
 
 createServer((request, response) => {
   const [path = "", query = ""] = request.url?.split("?") ?? [];

@@ -79,16 +79,18 @@ export function plannedRestart({ current, next, obstacle }: State): string | und
 
 /** How the engine fares on the alias with this index. */
 export function standingOf(state: State, index: number): EngineStanding {
-  const { current, baseline, hasTurn } = state;
+  const { current, wanted, baseline, hasTurn } = state;
   const isOnlyChange = baseline?.every((commit, i) => (commit !== current[i]?.commit) === (i === index)) === true;
-  const turn = hasTurn ? "held" : isQueued(state) ? "wanted" : "none";
-  return { state: progressOf(state, index), isExcused: !isOnlyChange, turn };
+  const isBehind = current[index]?.commit !== wanted[index];
+  // The engines of the first alias share the turns.
+  const turn = hasTurn ? "held" : index === 0 && isQueued(state) ? "wanted" : "none";
+  return { state: progressOf(state, isBehind), isExcused: isBehind || !isOnlyChange, turn };
 }
 
-function progressOf(state: State, index: number): EngineStanding["state"] {
-  const { phase, current, wanted, crashes, isOverdue } = state;
-  if (current[index]?.commit !== wanted[index])
-    return phase === "draining" ? phase : isQueued(state) ? "queued" : "fetching";
+function progressOf(state: State, isBehind: boolean): EngineStanding["state"] {
+  const { phase, next, crashes, isOverdue } = state;
+  const waitsForStart = phase === "starting" && next !== undefined;
+  if (isBehind && !waitsForStart) return phase === "draining" ? phase : isQueued(state) ? "queued" : "fetching";
   if (crashes >= crashesMax || isOverdue) return "failed";
   if (phase === "reloading" || phase === "resuming") return "reloading";
   return phase === "serving" || phase === "draining" ? "ready" : "starting";

@@ -100,6 +100,22 @@ test("an engine under --reload follows its aliases", { timeout: 400_000 }, (t) =
       assert.match(await headpond("rollout", "status", "acme/chat@prod"), /Engine\/\S+:\d+ serves v23/);
     });
 
+    await t.test("its mirror still serves the small files of the version that it started on", async () => {
+      const mirror = (await (await fetch(`${engine.url}/mirror`)).json()) as string;
+      assert.deepEqual(await (await fetch(`${mirror}/acme/chat/resolve/main/config.json`)).json(), { kind: "a" });
+    });
+
+    await t.test("an engine leaves the rollout when its shutdown begins", async () => {
+      const leaving = await run("", "--shutdown-timeout 600");
+      const isListed = async () =>
+        (await headpond("rollout", "status", "acme/chat@prod")).includes(`:${new URL(leaving.url).port} `);
+      await until("it is listed", isListed);
+      leaving.process.child.kill("SIGTERM");
+      await until("it has left", async () => !(await isListed()));
+      assert.notEqual(await pidOf(leaving), undefined);
+      await leaving.process.stop("SIGKILL");
+    });
+
     await t.test("an adapter is replaced without a restart, even behind an endless request", async () => {
       const pid = await pidOf(engine);
       const endless = engine.complete("sql", 100_000);

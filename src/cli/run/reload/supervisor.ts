@@ -50,6 +50,8 @@ export class Supervisor {
   #phaseBeganMs = 0;
   #fetching = new AbortController();
   #fetchProblem: { readonly message: string; readonly sinceMs: number } | undefined;
+  /** Across versions, which may come more often than `blockedMs`. */
+  #fetchesFailSinceMs: number | undefined;
   /** Fires when there is something to report. */
   #changed = new AbortController();
   #exitCode = 0;
@@ -99,7 +101,8 @@ export class Supervisor {
     if (wanted?.join() !== missing(before)?.join()) {
       this.#fetching = renewed(this.#fetching);
       this.#fetchProblem = undefined;
-      if (wanted !== undefined) this.#track(this.#fetch(wanted, this.#fetching.signal));
+      if (wanted === undefined) this.#fetchesFailSinceMs = undefined;
+      else this.#track(this.#fetch(wanted, this.#fetching.signal));
     }
     this.#releaseUnused();
     this.#changed = renewed(this.#changed);
@@ -194,7 +197,9 @@ export class Supervisor {
         if (signal.aborted) return;
         const { message } = toHeadpondError(error);
         if (message !== this.#fetchProblem?.message) this.#note(`cannot fetch the next version yet: ${message}`);
-        this.#fetchProblem = { message, sinceMs: this.#fetchProblem?.sinceMs ?? clock.monotonicMs() };
+        this.#fetchesFailSinceMs ??= clock.monotonicMs();
+        this.#fetchProblem = { message, sinceMs: this.#fetchesFailSinceMs };
+        this.#changed = renewed(this.#changed);
         await clock.sleep(backoffMs(failures), signal).catch(() => {});
       }
     }
@@ -210,13 +215,13 @@ export class Supervisor {
     }
   }
 
-  /** A restart needs a turn among the engines of the first alias. */
+  /** An engine that is shutting down leaves its rollouts at once, because it may be killed before it has finished. */
   async #keepReporting(index: number, signal: AbortSignal): Promise<void> {
     const { context, name } = this.#parts;
     const version = (): HeldVersion => present(this.#state.current[index], "a version of each alias");
     const news = () => ({ engine: name, commit: this.#state.wanted[index] ?? "", timings: this.#timings.splice(0) });
     let hasWarned = false;
-    while (this.#state.phase !== "ended") {
+    while (this.#state.phase !== "ended" && !this.#state.isEnding) {
       const changed = this.#changed.signal;
       const standing = this.#standing(index);
       let waitMs = retryMs;
@@ -240,7 +245,7 @@ export class Supervisor {
 
   #standing(index: number): ReturnType<typeof standingOf> {
     const { reason, crashes } = this.#state;
-    const standing = { ...standingOf(this.#state, index), ...(index > 0 && { turn: "none" as const }) };
+    const standing = standingOf(this.#state, index);
     if (standing.state === "draining" && this.#parts.engine.isPausedByOthers) return { ...standing, state: "paused" };
     if (standing.state === "fetching" && this.#fetchProblem !== undefined) {
       const isBlocked = this.#parts.context.clock.monotonicMs() - this.#fetchProblem.sinceMs >= blockedMs;
