@@ -399,6 +399,10 @@ export class Jobs {
       document: JSON.stringify(seed),
       ...stampOf(request, proposer.nowMs()),
     });
+    // A session repeats a request only while its caller waits. The result for a `requestId` is final.
+    const { reason } = this.#history().statuses.get(jobId) ?? {};
+    if (request.requestId === undefined && this.#planner.haveWorkersReturned(request.to, reason))
+      this.#history().delete(jobId);
     if (!this.#running().has(jobId) && !this.#history().statuses.has(jobId)) {
       const document = await untilAborted(this.#planAndBegin(jobId, seed, listedSinceMs), signal);
       return { job: this.status(jobId), plan: document.plan };

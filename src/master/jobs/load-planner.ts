@@ -69,6 +69,8 @@ export type LoadRates = {
 
 /** Problems that the error of a refused load spells out. There can be one for each worker. */
 const problemsNamedMax = 3;
+/** Ends the problem of a plan that names absent workers. */
+export const notLive = "not live";
 
 type SpaceProblem = { readonly reason: string; readonly code?: ProblemCode };
 
@@ -313,7 +315,7 @@ export class LoadPlanner {
     if (selector.kind === "all") return live;
     if (selector.kind === "workers") {
       const absent = selector.ids.filter((id) => !this.#live.has(id as WorkerId));
-      if (absent.length > 0) problems.push(`${absent.join(", ")} ${absent.length === 1 ? "is" : "are"} not live`);
+      if (absent.length > 0) problems.push(`${absent.join(", ")} ${absent.length === 1 ? "is" : "are"} ${notLive}`);
       return live.filter(({ id }) => selector.ids.includes(id));
     }
     if (selector.count > live.length) {

@@ -40,7 +40,7 @@ import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import { type CommitFiles } from "./commit-files.ts";
 import type { EncodingSurvey, Survey } from "./encoding-survey.ts";
 import { type EstimateInputs, estimateLoad } from "./estimate.ts";
-import { LoadPlanner, type LoadRates, type PlannedWorker } from "./load-planner.ts";
+import { LoadPlanner, type LoadRates, notLive, type PlannedWorker } from "./load-planner.ts";
 import type { LoadPrices } from "./load-price.ts";
 import { loadingWorkers } from "./status.ts";
 
@@ -139,6 +139,13 @@ export class JobPlanner {
         ...defined({ fileBytesMax }),
       };
     });
+  }
+
+  /** Whether a load has failed with this reason only because named workers were absent, and all of them are live now. */
+  haveWorkersReturned(to: string, reason: string | undefined): boolean {
+    const selector = reason?.endsWith(notLive) === true ? parsePlaceSelector(to) : undefined;
+    const isLive = (id: string): boolean => this.#deps.registry.get(id as WorkerId)?.state === "live";
+    return selector?.kind === "workers" && selector.ids.every(isLive);
   }
 
   /** A dry run. Throws `not-found` and similar errors, but not for the problems that the plan lists. */

@@ -150,3 +150,19 @@ test("a job whose reported success never reached the journal succeeds again unde
   await untilSucceeded(master, job);
   assert.equal((await master.client.call(methods.jobs, {})).jobs.length, 1);
 });
+
+test("a load that its client is still repeating begins when its worker has registered", async (t) => {
+  const { master } = await begin(t);
+  const { sessionId } = await master.client.call(methods.openSession, { client: "start" });
+  const request = { path, to: "worker=w2", origin: { sessionId, sequence: 1, acknowledged: 0 } };
+  const load = () => master.client.call(methods.load, request, { timeoutMs: 2000 });
+  await assert.rejects(load(), /w2 is not live/);
+  const worker = await FakeWorker.attach(master, { id: "w2" });
+  try {
+    const [first, second] = await Promise.all([load(), load()]);
+    assert.equal(first.job.id, second.job.id);
+    await untilSucceeded(master, first.job);
+  } finally {
+    await worker.close();
+  }
+});
