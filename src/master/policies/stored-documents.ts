@@ -90,6 +90,7 @@ export class StoredDocuments<T extends object> {
         value,
         timeMs: proposer.nowMs(),
       });
+      if (following === undefined) this.#parsed.delete(this.#keyOf(name));
       if (now === undefined) this.#state().freeEntries--;
       else if (following === undefined) this.#state().freeEntries++;
       return following;
