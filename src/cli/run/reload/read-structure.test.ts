@@ -27,6 +27,7 @@ const reasonFor = async (changes: Files) =>
 
 test("new values, a trainer's records and the formatting of the configuration need no restart", async () => {
   const records = { "README.md": "x", "trainer_state.json": "{}", "optimizer.pt": "x", "training_args.bin": "x" };
+  assert.equal(await reasonFor({ "pytorch_model.bin": "x" }), undefined);
   const config = '{ "b": 2, "a": 1, "_name_or_path": "step-7" }';
   assert.equal(
     await reasonFor({ ...records, "config.json": config, "model.safetensors": safetensors([8, 8], 2) }),
@@ -53,6 +54,7 @@ test("any other difference is named", async () => {
     [{ "config.json": '{"a":1,"b":3}' }, /config.json has changed/],
     [{ "tokenizer.json": "[]" }, /tokenizer.json has changed/],
     [{ "chat_template.jinja": "x" }, /chat_template.jinja is new/],
+    [{ "sparse_linear.pt": "x" }, /sparse_linear.pt is new/],
     [{ "modeling.py": "x" }, /modeling.py is new/],
     [{ "model.safetensors": safetensors([8]) }, /tensor .* is missing/],
     [{ "model.safetensors": safetensors([8, 16]) }, /tensor .* has changed from/],

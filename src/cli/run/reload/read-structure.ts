@@ -21,6 +21,7 @@ type Header = Record<
 const indexName = "model.safetensors.index.json";
 const embeddingName = /(?:embed_tokens|embed_in|wte|embeddings?|shared)\.weight$/;
 const outputName = /(?:lm_head|embed_out|^output)\.weight$/;
+const mainWeightsName = /^(?:(?:pytorch_|tf_|flax_|adapter_)?model|consolidated)[.-]|\.(?:gguf|onnx)$/;
 const configurations = ["config.json", "params.json", "generation_config.json", "adapter_config.json"];
 /** They record where and by what a checkpoint was saved. */
 const provenance = ["_name_or_path", "base_model_name_or_path", "peft_version"];
@@ -61,8 +62,8 @@ export async function readStructure(directory: string, isOnCpu: boolean): Promis
       files.set(name, text);
     } else if (/^(?:hf_)?quant(?:ize|ization)?_config\.json$/.test(basename(name))) {
       return unfit("the model is quantized");
-    } else if (dirname(name) !== "." || !(isModelWeights(name) || name.endsWith(".index.json"))) {
-      // Also weights in a folder, such as a pooling layer, which vLLM reads only at its start.
+    } else if (!isOtherFormat(name)) {
+      // Also further weights, such as a pooling layer or a second head, which vLLM reads only at its start.
       files.set(name, await digestOf(path));
     }
   }
@@ -72,6 +73,12 @@ export async function readStructure(directory: string, isOnCpu: boolean): Promis
   for (const [key, digest] of isOnCpu && isTied ? embeddings : [])
     files.set(`the tied embedding ${key}, which vLLM cannot reload on a CPU,`, await digest());
   return { files, tensors };
+}
+
+/** An index, or the model's main weights in a form that the engine does not load. */
+function isOtherFormat(name: string): boolean {
+  if (dirname(name) !== ".") return false;
+  return name.endsWith(".index.json") || (isModelWeights(name) && mainWeightsName.test(name));
 }
 
 /** vLLM ignores a shard that the index does not name. */
