@@ -9,6 +9,7 @@ import { findPythonEngines } from "../src/testing/engines/install.ts";
 import { checkpoint, isSameAnswer, logProbability, smallServer, withTraffic } from "../src/testing/engines/reloads.ts";
 import { writeModel } from "../src/testing/processes/cluster.ts";
 import { type Benchmark, type BenchmarkContext, bySize, emitBeside, median } from "./lib/benchmark.ts";
+import { touchMemory } from "./lib/touch-memory.ts";
 
 const layers = 30;
 const promptTokens = 4;
@@ -45,6 +46,7 @@ async function run({ size, emit, note }: BenchmarkContext, { cluster, client, st
       if (way === "restart") files["config.json"] = String(files["config.json"]).replace("{", `{"step":${step},`);
       await writeModel(directory, files);
       const before = await logProbability(engine.url, promptTokens);
+      await touchMemory(GiB);
       const beganMs = performance.now();
       const switched = Promise.withResolvers<number>();
       const ask = async (): Promise<void> => {
