@@ -66,7 +66,8 @@ test("of all RPC methods, a worker certificate may call exactly these", () => {
     holders signpost masters members renewCertificate identify openSession keepSession closeSession stat list mounts
     watch sync open location workers authorize confirm revision models aliases create complete abandon beginWrite
     renewWrite commitWrite abortWrite mkdir symlink remove setAttributes clusterStatus journalStatus serverInfo drains versions
-    planLoad load jobs job watchJob leases prepareLease ttl rename persist admitLease admitSite admitRelayPass rollouts`;
+    planLoad load jobs job watchJob leases prepareLease ttl rename persist admitLease admitSite admitRelayPass rollouts
+    reportEngine awaitAlias`;
   assert.deepEqual(
     callable({ name: "gpu", isNode: true, limitedTo: "worker" }).sort(),
     expected.trim().split(/\s+/).sort(),

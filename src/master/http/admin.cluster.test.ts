@@ -148,6 +148,8 @@ describe("a master over HTTP", () => {
         "readLeaseRecalls",
         "releaseReadLeases",
         "lookAtStores",
+        "reportEngine",
+        "awaitAlias",
       ].includes(name);
       assert.equal(Object.hasOwn(document.paths, `/api/v1/rpc/${name}`), !isWorkers, name);
     }
