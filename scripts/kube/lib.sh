@@ -6,6 +6,7 @@ dir=$(realpath -m "${KUBE_DIR:?the directory of the cluster}")
 tools=$(realpath -m "${KUBE_TOOLS:?the directory of the programs}")
 path=$tools/bin:/usr/sbin:/usr/bin:/sbin:/bin
 controllers="cpu cpuacct cpuset memory devices freezer blkio pids systemd"
+go="GOGC=400 GOMAXPROCS=1" # Twenty Go programs share the CPUs, so each collects less garbage and has no spinning threads.
 control=10.200.0.1 # API server, DNS and router. Node N is 10.200.0.(10+N), and its pods are in 10.244.N.0/24.
 
 fail() { echo "${0##*/}: $*" >&2; exit 1; }
@@ -33,7 +34,7 @@ on() { # on HOST COMMAND...: runs with a clean environment, without this machine
   local pid; pid=$(pid_of "$1") || fail "$1 is not running"
   (join "$1/system"; shift; exec env -i PATH="$path" HOME=/run TMPDIR=/run nsenter -t "$pid" -m -n -u -i -p -C "$@")
 }
-daemon() { on "$1" setsid -f "${@:2}" </dev/null >>"$dir/$1/$2.log" 2>&1; }
+daemon() { on "$1" env $go setsid -f "${@:2}" </dev/null >>"$dir/$1/$2.log" 2>&1; }
 
 start_host() {
   local home=$dir/$1

@@ -5,7 +5,6 @@ import { mkdir, mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import type { V1PodList } from "@kubernetes/client-node";
 import { safetensors } from "../testing/fixtures/weight-files.ts";
 import { eventually, openCluster, type TestCluster } from "../testing/kubernetes/cluster.ts";
 import { createNamespace, describePods, podWithModel, Release } from "../testing/kubernetes/release.ts";
@@ -71,7 +70,7 @@ test("a version that crashes its engine is rejected at the canary, whose workloa
     for await (const _ of home.admin.sync("/models", { recursive: true }));
   };
   const rollout = async () => (await home.admin.rollouts.list({ path: alias }))[0] ?? assert.fail();
-  const pods = async () => (await cluster.get<V1PodList>("pods", "-n", "team")).items;
+  const pods = () => cluster.pods("team");
   const until = <T>(what: string, check: () => Promise<T | undefined | false>) =>
     eventually(what, check, 300_000).catch(async (cause: unknown) => {
       throw new Error(`${JSON.stringify(await rollout())}\n${await describePods(cluster, "team")}`, { cause });

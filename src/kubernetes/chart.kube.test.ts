@@ -43,8 +43,7 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
 
   const uids = async (): Promise<string[]> => {
     const selector = "app.kubernetes.io/component in (master,worker)";
-    const { items } = await cluster.get<V1PodList>("pods", "-n", "headpond", "-l", selector);
-    return items.map(({ metadata }) => metadata?.uid ?? "");
+    return (await cluster.pods("headpond", selector)).map(({ metadata }) => metadata?.uid ?? "");
   };
 
   /** Starts a pod that is configured as the manual says. */
@@ -199,7 +198,9 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
     assert.deepEqual(await uids(), earlier);
   });
 
-  test("an upgrade to five masters and a rollback to three restart every pod, and lose no change, cache or credential", async () => {
+  test("an upgrade to five masters and a rollback to three restart every pod, and lose no change, cache or credential", {
+    skip: releaseOnly,
+  }, async () => {
     await release.headpond("load", "hf://acme/tiny", "--to", "all");
     const earlier = { status: await status(), secrets: await secrets(), uids: await uids(), cdnBytes: origin.cdnBytes };
     // A client in another namespace makes changes throughout, and stops at its first failure.
@@ -274,7 +275,9 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
     assert.match(await release.headpond("mounts"), /^\/runs +workers:.*copies=2/m);
   });
 
-  test("an upgrade with a misspelled setting is refused before it changes anything", async () => {
+  test("an upgrade with a misspelled setting is refused before it changes anything", {
+    skip: releaseOnly,
+  }, async () => {
     const generations = () =>
       cluster.kubectl("get", "statefulsets,daemonsets", "-n", "headpond", "-o", "jsonpath={..metadata.generation}");
     const before = await generations();
@@ -308,7 +311,9 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
     }
   });
 
-  test("a master whose disk is lost replaces itself, and until then no upgrade restarts the others", async () => {
+  test("a master whose disk is lost replaces itself, and until then no upgrade restarts the others", {
+    skip: releaseOnly,
+  }, async () => {
     await release.headpond("fs", "mkdir", "/before-the-loss");
     const spare = await cluster.kubectl(
       "get",
@@ -342,11 +347,16 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
     await eventually("the worker serves", async () => (await download("team")).digest === weightsDigest);
   });
 
-  test("after the loss of all masters' disks, one upgrade restores the cluster, and new pods start from the caches", async () => {
+  test("the backup job succeeds", async () => {
     chmodSync(cluster.pathOnNode(systemNode, backupDisk), 0o777);
     assert.equal((await download("team")).digest, weightsDigest);
     await cluster.kubectl("create", "job", "backup", "--from=cronjob/headpond-backup", "-n", "headpond");
     await cluster.kubectl("wait", "job/backup", "-n", "headpond", "--for=condition=Complete", "--timeout=2m");
+  });
+
+  test("after the loss of all masters' disks, one upgrade restores that backup, and new pods start from the caches", {
+    skip: releaseOnly,
+  }, async () => {
     const [{ clusterId }, { cdnBytes }] = [await status(), origin];
     const workerPods = (): Promise<string[]> => Promise.all(gpuNodes.map((node) => release.workerPod(node)));
     const pods = await workerPods();

@@ -8,8 +8,12 @@ import { eventually, openCluster } from "../testing/kubernetes/cluster.ts";
 import { ClusterHub } from "../testing/kubernetes/hub.ts";
 import { createNamespace, describePods, idlePod, reset } from "../testing/kubernetes/release.ts";
 import { checkout, whyNoCluster } from "../testing/kubernetes/scripts.ts";
+import { isReleaseCheck, releaseOnly } from "../testing/release-check.ts";
 
-test("the plain manifests apply over those of 0.2.0, and keep metadata and caches", {
+const current = ["deploy/kubernetes/masters.yaml", "deploy/kubernetes/workers.yaml"];
+const released = ["src/kubernetes/testdata/masters-0.2.0.yaml", "src/kubernetes/testdata/workers-0.2.0.yaml"];
+
+test("the plain manifests give a cluster that loads a model", {
   skip: whyNoCluster(),
 }, async (context) => {
   const cluster = await openCluster();
@@ -42,22 +46,28 @@ test("the plain manifests apply over those of 0.2.0, and keep metadata and cache
     }
   };
 
-  await apply("src/kubernetes/testdata/masters-0.2.0.yaml", "src/kubernetes/testdata/workers-0.2.0.yaml");
+  await apply(...(isReleaseCheck ? released : current));
   await headpond("load", "hf://acme/tiny", "--to", "all");
-  const facts = ({ clusterId, masters, workers }: ClusterStatus) => ({
-    clusterId,
-    masters: masters.map(({ id }) => id),
-    workers: workers.map(({ id, files, state }) => [id, files, state]),
-  });
-  const earlier = facts(await status());
+  await context.test(
+    "they apply over those of 0.2.0, and keep metadata and caches",
+    { skip: releaseOnly },
+    async () => {
+      const facts = ({ clusterId, masters, workers }: ClusterStatus) => ({
+        clusterId,
+        masters: masters.map(({ id }) => id),
+        workers: workers.map(({ id, files, state }) => [id, files, state]),
+      });
+      const earlier = facts(await status());
 
-  // The kubelet describes this Service to later pods in variables that look like settings.
-  await cluster.kubectl("create", "service", "clusterip", "headpond-worker", "--tcp=7083", "-n", "headpond");
-  await apply("deploy/kubernetes/masters.yaml", "deploy/kubernetes/workers.yaml");
-  await eventually("the cluster is as before", async () => {
-    assert.deepEqual(facts(await status()), earlier);
-    return true;
-  });
+      // The kubelet describes this Service to later pods in variables that look like settings.
+      await cluster.kubectl("create", "service", "clusterip", "headpond-worker", "--tcp=7083", "-n", "headpond");
+      await apply(...current);
+      await eventually("the cluster is as before", async () => {
+        assert.deepEqual(facts(await status()), earlier);
+        return true;
+      });
+    },
+  );
   const path = (await headpond("load", "hf://acme/tiny", "--path")).trim();
   assert.match(await cluster.onNode(2, "ls", path), /model\.safetensors/);
 

@@ -6,7 +6,6 @@ import { mkdir, mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import type { V1PodList } from "@kubernetes/client-node";
 import { MiB } from "../base/units.ts";
 import { safetensors } from "../testing/fixtures/weight-files.ts";
 import { eventually, gpuNodes, openCluster } from "../testing/kubernetes/cluster.ts";
@@ -14,7 +13,7 @@ import { createNamespace, describePods, podWithModel, Release } from "../testing
 import { whyNoCluster } from "../testing/kubernetes/scripts.ts";
 import { sha256, writeModel } from "../testing/processes/cluster.ts";
 import { startSecureHome } from "../testing/processes/secure-home.ts";
-import { releaseOnly } from "../testing/release-check.ts";
+import { isReleaseCheck, releaseOnly } from "../testing/release-check.ts";
 
 test("a site joins by helm install, and its pod mounts a version that was published at home", {
   skip: whyNoCluster(),
@@ -35,6 +34,8 @@ test("a site joins by helm install, and its pod mounts a version that was publis
   const { invitation } = await home.admin.sites.invite("tokyo", ["/models"], { address });
   const release = await Release.install(cluster, {
     site: { invitation },
+    // Only the tests of the release check need several.
+    masters: { replicas: isReleaseCheck ? 3 : 1 },
     controller: { followAliases: true },
     grants: [{ namespace: "team", right: "load", path: "/models" }],
   });
@@ -102,7 +103,7 @@ test("a site joins by helm install, and its pod mounts a version that was publis
     };
     const serves = (config: string) =>
       eventually(`the Deployment's only pod has a commit, and the configuration ${config}`, async () => {
-        const [pod, other] = (await cluster.get<V1PodList>("pods", "-n", "team", "-l", "app=chat")).items;
+        const [pod, other] = await cluster.pods("team", "app=chat");
         const commit =
           pod?.metadata?.annotations?.["headpond.dev/commit"] ??
           pod?.spec?.volumes?.[0]?.csi?.volumeAttributes?.["commit"];

@@ -16,7 +16,7 @@ type Rendered = V1ConfigMap & { readonly spec?: { readonly template?: { readonly
 function template(values: Values, release = "cache", namespace = "ml"): Promise<string> {
   const input = JSON.stringify({ image: { repository: "registry.example/headpond", tag: "new" }, ...values });
   const args = ["template", release, chartDirectory, "--namespace", namespace, "--values", "-"];
-  return run(join(toolsDirectory, "bin/helm"), args, { input });
+  return run(join(toolsDirectory, "bin/helm"), args, { input, env: { ...process.env, GOGC: "800" } });
 }
 
 async function render(values: Values) {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { after, before, describe, test } from "node:test";
-import type { CoreV1EventList } from "@kubernetes/client-node";
+import type { CoreV1Event } from "@kubernetes/client-node";
 import type { ArtifactSet } from "../../artifacts/artifact-sets.ts";
 import { eventually, gpuNodes, openCluster, type TestCluster } from "../../testing/kubernetes/cluster.ts";
 import { ClusterHub } from "../../testing/kubernetes/hub.ts";
@@ -61,7 +61,7 @@ describe("compile cache volumes", { skip: whyNoCluster() }, () => {
   };
   const eventsLike = (pattern: RegExp): Promise<string[]> =>
     eventually(`there is an event like ${pattern}`, async () => {
-      const { items } = await cluster.get<CoreV1EventList>("events", "--all-namespaces");
+      const items = await cluster.list<CoreV1Event>("/api/v1/events?fieldSelector=metadata.namespace!=headpond");
       const lines = items.map(({ involvedObject, reason, message }) => `${involvedObject.name} ${reason}: ${message}`);
       const found = lines.filter((line) => pattern.test(line));
       assert.ok(found.length > 0, lines.filter((line) => line.includes("CompileCache")).join("\n"));

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { rmSync } from "node:fs";
 import { after, before, describe, test } from "node:test";
-import type { V1Node, V1NodeList } from "@kubernetes/client-node";
+import type { V1Node } from "@kubernetes/client-node";
 import type { ClusterStatus } from "../../base/cluster.ts";
 import type { ModelStatus } from "../../base/models/model-status.ts";
 import type { PolicyStatus } from "../../base/models/policies.ts";
@@ -10,6 +10,7 @@ import { eventually, openCluster, type TestCluster } from "../../testing/kuberne
 import { ClusterHub } from "../../testing/kubernetes/hub.ts";
 import { cacheDisk, createNamespace, Release } from "../../testing/kubernetes/release.ts";
 import { whyNoCluster } from "../../testing/kubernetes/scripts.ts";
+import { isReleaseCheck, releaseOnly } from "../../testing/release-check.ts";
 import type { CachedModel } from "./cached-model.ts";
 
 const weights = randomBytes(8 << 20);
@@ -37,7 +38,7 @@ describe("the controller", { skip: whyNoCluster() }, () => {
   const statusOf = async (namespace: string) =>
     (await cluster.get<CachedModel>("cachedmodel/tiny", "-n", namespace)).status;
   const labelled = async (namespace: string): Promise<string> => {
-    const { items } = await cluster.get<V1NodeList>("nodes", "-l", `model.headpond.dev/${namespace}.tiny=ready`);
+    const items = await cluster.list<V1Node>(`/api/v1/nodes?labelSelector=model.headpond.dev/${namespace}.tiny=ready`);
     return items.map(({ metadata }) => metadata?.name).join();
   };
   const workers = async (): Promise<string> =>
@@ -56,6 +57,8 @@ describe("the controller", { skip: whyNoCluster() }, () => {
     commit = origin.hub.addCommit("acme/tiny", files);
     release = await Release.install(cluster, {
       hub: { endpoint: origin.hub.endpoint },
+      // Only the tests of the release check need several.
+      masters: { replicas: isReleaseCheck ? 3 : 1 },
       grants: [
         { namespace: "team", right: "load", path: "/hub" },
         { namespace: "others", serviceAccount: "vllm", right: "load", path: "/hub/models--acme--tiny" },
@@ -121,7 +124,7 @@ describe("the controller", { skip: whyNoCluster() }, () => {
     await wait("team", "jsonpath={.status.nodes}=3/3");
   });
 
-  test("a node that loses power and is deleted raises no alarm on any master", async () => {
+  test("a node that loses power and is deleted raises no alarm on any master", { skip: releaseOnly }, async () => {
     isNodeStopped = true;
     await cluster.stopNode(4);
     await cluster.kubectl("delete", "node/node-4");
@@ -141,7 +144,9 @@ describe("the controller", { skip: whyNoCluster() }, () => {
     assert.match(metrics, /headpond_controller_cached_models\{state="ready"\} 1/);
   });
 
-  test("a new node gets the model from its neighbours, and then loses its startup taint", async () => {
+  test("a new node gets the model from its neighbours, and then loses its startup taint", {
+    skip: releaseOnly,
+  }, async () => {
     const { cdnBytes } = origin;
     rmSync(cluster.pathOnNode(4, `${cacheDisk}/headpond`), { recursive: true });
     const labels = { [zone]: "a", "topology.kubernetes.io/region": "test", "nvidia.com/gpu.present": "true" };
@@ -150,7 +155,7 @@ describe("the controller", { skip: whyNoCluster() }, () => {
     isNodeStopped = false;
     await cluster.startNode(4);
     const { metadata } = await eventually("the taint is gone", async () => {
-      const node = await cluster.get<V1Node>("node/node-4");
+      const node = JSON.parse(await cluster.read("/api/v1/nodes/node-4")) as V1Node;
       return node.spec?.taints?.some(({ key }) => key === taints[0]?.key) !== true && node;
     });
     assert.equal(metadata?.labels?.["model.headpond.dev/team.tiny"], "ready");

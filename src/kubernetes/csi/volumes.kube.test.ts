@@ -3,7 +3,7 @@ import { createHash, randomBytes } from "node:crypto";
 import { mkdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, describe, test } from "node:test";
-import type { CoreV1EventList, V1Pod } from "@kubernetes/client-node";
+import type { CoreV1Event, V1Pod } from "@kubernetes/client-node";
 import { parseAllDocuments } from "yaml";
 import type { ClusterStatus } from "../../base/cluster.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
@@ -13,7 +13,7 @@ import { ClusterHub } from "../../testing/kubernetes/hub.ts";
 import { createNamespace, describePods, idlePod, podWithModel, Release } from "../../testing/kubernetes/release.ts";
 import { checkout, whyNoCluster } from "../../testing/kubernetes/scripts.ts";
 import { findGoProgram } from "../../testing/processes/go-program.ts";
-import { installForRelease } from "../../testing/release-check.ts";
+import { installForRelease, isReleaseCheck, releaseOnly } from "../../testing/release-check.ts";
 
 const weights = randomBytes(24 * MiB);
 const digest = createHash("sha256").update(weights).digest("hex");
@@ -36,17 +36,20 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
       });
   const shell = (pod: string, script: string): Promise<string> => cluster.exec("team", pod, "sh", "-ec", script);
   const leases = (): Promise<LeaseStatus[]> => release.json("leases", "ls");
+  const statusOf = async (namespace: string, pod: string) =>
+    (JSON.parse(await cluster.read(`/api/v1/namespaces/${namespace}/pods/${pod}`)) as V1Pod).status;
+  const deleteColdPods = (): Promise<string> =>
+    cluster.kubectl("delete", "pods", ...gpuNodes.map((node) => `cold-${node}`), "-n", "team", "--ignore-not-found");
   const eventOf = (pod: string, pattern: RegExp, namespace = "team") =>
     eventually(`${pod} has an event like ${pattern}`, async () => {
-      const selector = `--field-selector=involvedObject.name=${pod}`;
-      const { items } = await cluster.get<CoreV1EventList>("events", "-n", namespace, selector);
+      const selector = `fieldSelector=involvedObject.name=${pod}`;
+      const items = await cluster.list<CoreV1Event>(`/api/v1/namespaces/${namespace}/events?${selector}`);
       return items.find(({ reason, message }) => pattern.test(`${reason}: ${message}`));
     });
 
   /** Sends SIGKILL to each container of one of Headpond's pods, and waits until they have restarted. */
   const killContainers = async (pod: string, node: number): Promise<void> => {
-    const statuses = async () =>
-      (await cluster.get<V1Pod>("pod", pod, "-n", "headpond")).status?.containerStatuses ?? [];
+    const statuses = async () => (await statusOf("headpond", pod))?.containerStatuses ?? [];
     for (const { containerID = "" } of await statuses()) {
       await cluster.onNode(
         node,
@@ -71,6 +74,8 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
     commit = origin.hub.addCommit("acme/tiny", { "config.json": "{}", "model.safetensors": weights });
     release = await Release.install(cluster, {
       hub: { endpoint: origin.hub.endpoint },
+      // Only the tests of the release check need several.
+      masters: { replicas: isReleaseCheck ? 3 : 1 },
       cache: { capacity: "64MiB" },
       csi: { lazy: { enabled: true } },
       grants: [{ namespace: "team", right: "load", path: "/" }],
@@ -136,7 +141,7 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
       spec: { ...spec, initContainers: [{ ...spec?.containers[0], name: "wait", command: wait?.command }] },
     });
     await eventually("the init container runs", async () => {
-      const { status } = await cluster.get<V1Pod>("pod/early", "-n", "team");
+      const status = await statusOf("team", "early");
       return status?.initContainerStatuses?.[0]?.state?.running;
     });
     await eventOf("early", /^ModelLoading: Loading hf:\/\/acme\/slow: .* of 8.* MiB \(\d+ %\), .*\/s, .* left/);
@@ -199,14 +204,15 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
     assert.match(node, /SUCCESS! -- 8 Passed \| 0 Failed/);
   });
 
-  test("a pod reads on through free, eviction, killed drivers and workers, a lost leader and an upgrade", async (context) => {
+  test("a pod reads on through free, eviction, killed drivers and workers, a lost leader and an upgrade", {
+    skip: releaseOnly,
+  }, async (context) => {
     const loop = `while sleep 0.2; do echo "${digest}  /model/model.safetensors" | sha256sum -c 2>&1; done`;
     await create(podWithModel(cluster, "reader", 2, tiny, {}, { command: ["sh", "-c", loop] }));
     await running("reader");
-    await cluster.kubectl("delete", "pods", ...gpuNodes.map((node) => `cold-${node}`), "-n", "team");
+    await deleteColdPods();
     await eventually("only the reader has a lease", async () => (await leases()).length === 1);
-    const reads = async (): Promise<string[]> =>
-      (await cluster.kubectl("logs", "reader", "-n", "team")).trim().split("\n");
+    const reads = async (): Promise<string[]> => (await cluster.logs("team", "reader")).trim().split("\n");
     const pressure = async (round: string): Promise<void> => {
       await eventually("free is deferred", async () => /leased/.test(await release.headpond("free", tiny.model)));
       // Two of these fit only if the reader's model is evicted.
@@ -235,13 +241,15 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
     await eventually("the lease is released", async () => (await leases()).length === 0);
   });
 
-  test("a lazy pod starts during the load, and reads on while worker, driver and keeper are killed, upgraded and deleted", async (context) => {
+  test("a lazy pod starts during the load", async (context) => {
+    await deleteColdPods();
+    await eventually("the earlier pods' leases are released", async () => (await leases()).length === 0);
     const [first, second] = ["model-00001-of-00002.safetensors", "model-00002-of-00002.safetensors"];
-    const small = randomBytes(5 * MiB);
+    const [small, large] = [randomBytes(5 * MiB), randomBytes(24 * MiB)];
     origin.hub.addCommit("acme/lazy", {
       "config.json": "{}",
       [first]: small,
-      [second]: weights,
+      [second]: large,
       "model.onnx": "other",
     });
     const resume = origin.hub.hold({ server: "cdn", path: second });
@@ -259,8 +267,7 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
     context.diagnostic((await eventOf("lazy", /^ModelMounted: .* through FUSE/)).message ?? "");
     assert.match(await shell("lazy", "grep ' /model ' /proc/mounts"), / fuse\.headpond ro,nosuid,nodev/);
     assert.equal(await shell("lazy", "ls /model | xargs"), `config.json ${first} ${second}\n`);
-    const lines = async (): Promise<string[]> =>
-      (await cluster.kubectl("logs", "lazy", "-n", "team")).trim().split("\n");
+    const lines = async (): Promise<string[]> => (await cluster.logs("team", "lazy")).trim().split("\n");
     const smallLine = `${createHash("sha256").update(small).digest("hex")}  -`;
     const readsOn = async (): Promise<void> => {
       const count = (await lines()).length;
@@ -269,36 +276,45 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
     };
     const pods = () => Promise.all([release.podOf("worker", 3), release.podOf("keeper", 3)]);
     const [worker, keeper] = await pods();
-    await eventually("the keeper sees the pod's process", async () =>
-      /mount is slow/.test(
-        /.*"process":"sha256sum".*/.exec(await cluster.kubectl("logs", worker, "-n", "headpond"))?.[0] ?? "",
-      ),
-    );
     await readsOn();
     const status = await cluster.exec("headpond", keeper, "headpond", "fuse", "status");
     assert.match(status, /pod +team\/lazy/);
     context.diagnostic(/passthrough .*/.exec(status)?.[0] ?? "");
 
-    for (const pod of [worker, keeper]) {
-      await killContainers(pod, 3);
-      await readsOn();
-    }
-    await release.upgrade({
-      config: { log: { level: "warn" } },
-      csi: { resources: { requests: { cpu: "40m" } }, lazy: { mountOptions: ["timeout=20m"] } },
-    });
-    const replaced = (old: readonly string[]) =>
-      eventually("both pods are replaced", async () => (await pods()).every((pod) => !old.includes(pod)));
-    await replaced([worker, keeper]);
-    await readsOn();
-    const upgraded = await pods();
-    await cluster.kubectl("delete", "pods", ...upgraded, "-n", "headpond");
-    await replaced(upgraded);
-    await readsOn();
+    await context.test(
+      "it reads on while worker, driver and keeper are killed, upgraded and deleted",
+      { skip: releaseOnly },
+      async () => {
+        await eventually("the keeper sees the pod's process", async () =>
+          /mount is slow/.test(
+            /.*"process":"sha256sum".*/.exec(await cluster.kubectl("logs", worker, "-n", "headpond"))?.[0] ?? "",
+          ),
+        );
+        for (const pod of [worker, keeper]) {
+          await killContainers(pod, 3);
+          await readsOn();
+        }
+        await release.upgrade({
+          config: { log: { level: "warn" } },
+          csi: { resources: { requests: { cpu: "40m" } }, lazy: { mountOptions: ["timeout=20m"] } },
+        });
+        const replaced = (old: readonly string[]) =>
+          eventually("both pods are replaced", async () => (await pods()).every((pod) => !old.includes(pod)));
+        await replaced([worker, keeper]);
+        await readsOn();
+        const upgraded = await pods();
+        await cluster.kubectl("delete", "pods", ...upgraded, "-n", "headpond");
+        await replaced(upgraded);
+        await readsOn();
+      },
+    );
 
     resume();
     await eventually("the waiting read has ended", async () => (await lines()).some((line) => line !== smallLine));
-    assert.deepEqual(new Set(await lines()), new Set([smallLine, `${digest}  ${second}`]));
+    assert.deepEqual(
+      new Set(await lines()),
+      new Set([smallLine, `${createHash("sha256").update(large).digest("hex")}  ${second}`]),
+    );
     await eventOf("lazy", /^ModelLoaded: /);
     assert.equal((await leases()).length, 1);
     await cluster.kubectl("delete", "pod/lazy", "-n", "team");

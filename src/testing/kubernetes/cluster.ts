@@ -10,11 +10,14 @@
 import { type ChildProcess, spawn } from "node:child_process";
 import { createHash } from "node:crypto";
 import { once } from "node:events";
-import { closeSync, existsSync, openSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { closeSync, existsSync, openSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import http from "node:http";
 import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
+import type { V1Pod } from "@kubernetes/client-node";
 import { assembleImage, buildImage, imageRepository, writeBaseImage, writePauseImage } from "./images.ts";
 import { checkout, installTools, run, runScript } from "./scripts.ts";
 
@@ -25,7 +28,7 @@ export const gpuNodes: readonly number[] = [2, 3, 4];
 /** The address at which pods reach the control plane, and the servers of a test. */
 const controlAddress = "10.200.0.1";
 const pollMs = 300;
-const pollMsMax = 2000;
+const pollMsMax = 3000;
 const waitMsDefault = 180_000;
 
 export type StartOptions = {
@@ -65,7 +68,7 @@ export async function eventually<T>(
     if (found !== undefined && found !== false) return found;
     if (performance.now() > endMs) throw new Error(`timed out waiting until ${what}`, { cause });
     // A check often starts a program in a pod, which takes CPU time from the work that it waits for.
-    await sleep(Math.min(Math.max(pollMs, performance.now() - startMs), pollMsMax));
+    await sleep(Math.min(Math.max(pollMs, 3 * (performance.now() - startMs)), pollMsMax));
   }
 }
 
@@ -79,7 +82,12 @@ export class TestCluster {
 
   get isRunning(): boolean {
     if (!existsSync(this.#path("ready"))) return false;
-    return existsSync(`/proc/${readFileSync(this.#path("control/pid"), "utf8").trim()}`);
+    return existsSync(`/proc/${this.controlPid}`);
+  }
+
+  /** A process in the namespaces of the control plane, for `nsenter`. */
+  get controlPid(): string {
+    return readFileSync(this.#path("control/pid"), "utf8").trim();
   }
 
   /** The Headpond image that all nodes have. It also has Node.js and Debian's basic commands. */
@@ -97,6 +105,18 @@ export class TestCluster {
     const nodes = Promise.all([systemNode, ...gpuNodes].map((node) => this.startNode(node)));
     await Promise.all([nodes, this.#updateImage(builds, nodes)]);
     writeFileSync(this.#path("ready"), "");
+  }
+
+  /** Starts a second cluster with the same images and one GPU node. It ends with this process at the latest. */
+  async startAnother(name: string): Promise<TestCluster> {
+    const other = new TestCluster(`${this.directory}-${name}`);
+    await other.stop();
+    await other.#script("up", String(process.pid));
+    for (const image of readdirSync(this.#path("images")).sort())
+      await other.#script("import", this.#path(`images/${image}`));
+    writeFileSync(other.#path("tag"), this.image.tag);
+    await Promise.all([systemNode, ...gpuNodes.slice(0, 1)].map((node) => other.startNode(node)));
+    return other;
   }
 
   async stop(): Promise<void> {
@@ -137,11 +157,10 @@ export class TestCluster {
 
   /** Starts a program of this machine in the control plane's network, as an administrator. It logs to `control/NAME.log`. */
   startProgram(name: string, command: readonly string[], variables: NodeJS.ProcessEnv): ChildProcess {
-    const pid = readFileSync(this.#path("control/pid"), "utf8").trim();
     const log = openSync(this.#path(`control/${name}.log`), "w");
     const env = { PATH: process.env["PATH"], KUBECONFIG: this.#path("pki/admin.conf"), ...variables };
     // In its PID namespace too, so that it ends with the cluster. `nsenter` then forks, so stop the whole process group.
-    const child = spawn("nsenter", ["-t", pid, "-n", "-p", ...command], {
+    const child = spawn("nsenter", ["-t", this.controlPid, "-n", "-p", ...command], {
       env,
       detached: true,
       stdio: ["ignore", log, log],
@@ -186,6 +205,29 @@ export class TestCluster {
     return JSON.parse(await this.kubectl("get", ...args, "--output", "json")) as T;
   }
 
+  /** Gets a path of the API. It starts no program, so use it for polling. */
+  async read(path: string): Promise<string> {
+    const request = http.get({ socketPath: this.#path("api.sock"), path, agent: false });
+    const [response] = (await once(request, "response")) as [http.IncomingMessage];
+    const body = await text(response);
+    if (response.statusCode !== 200) throw new Error(`GET ${path} returned ${response.statusCode}: ${body}`);
+    return body;
+  }
+
+  /** Like `read`, for a collection. */
+  async list<T>(path: string): Promise<T[]> {
+    return (JSON.parse(await this.read(path)) as { items: T[] }).items;
+  }
+
+  /** In the order of their names. */
+  pods(namespace: string, labelSelector = ""): Promise<V1Pod[]> {
+    return this.list(`/api/v1/namespaces/${namespace}/pods?labelSelector=${encodeURIComponent(labelSelector)}`);
+  }
+
+  logs(namespace: string, pod: string): Promise<string> {
+    return this.read(`/api/v1/namespaces/${namespace}/pods/${pod}/log`);
+  }
+
   /** `target` is a pod, or e.g. `daemonset/NAME`. */
   exec(namespace: string, target: string, ...command: readonly string[]): Promise<string> {
     return this.kubectl("exec", "--quiet", "--namespace", namespace, target, "--", ...command);
@@ -195,8 +237,7 @@ export class TestCluster {
   async listen(): Promise<{ readonly server: net.Server; readonly address: string }> {
     // A socket stays in the network namespace in which it was created.
     const source = `const server = net.createServer().listen(0, "${controlAddress}", () => process.send("", server, () => process.exit()))`;
-    const pid = readFileSync(this.#path("control/pid"), "utf8").trim();
-    const child = spawn("nsenter", ["-t", pid, "-n", process.execPath, "-e", source], {
+    const child = spawn("nsenter", ["-t", this.controlPid, "-n", process.execPath, "-e", source], {
       stdio: ["ignore", "inherit", "inherit", "ipc"],
     });
     const [, server] = (await once(child, "message")) as [unknown, net.Server];
@@ -204,7 +245,7 @@ export class TestCluster {
   }
 
   /** Like `listen`, for a server on this machine's loopback. `onBytes` counts what that server sends. */
-  async forward(to: net.TcpNetConnectOpts, onBytes?: (count: number) => void): ReturnType<TestCluster["listen"]> {
+  async forward(to: net.NetConnectOpts, onBytes?: (count: number) => void): ReturnType<TestCluster["listen"]> {
     const listening = await this.listen();
     listening.server.on("connection", (near) => {
       const far = net.connect(to).on("data", (chunk) => onBytes?.(chunk.length));

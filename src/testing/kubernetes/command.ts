@@ -1,6 +1,7 @@
 /** `npm run kube`: keeps a Kubernetes cluster for this checkout, which `.kube.test.ts` files then use. */
 
 import { parseArgs } from "node:util";
+import { isReleaseCheck } from "../release-check.ts";
 import { defaultCluster } from "./cluster.ts";
 import { whyNoCluster } from "./scripts.ts";
 
@@ -28,7 +29,7 @@ if (command !== "up" && command !== "image" && command !== "down") {
   console.error(obstacle);
   process.exitCode = owner === undefined ? 1 : 0;
 } else if (owner !== undefined) {
-  await cluster.start({ ownerPid: Number(owner), builds: true });
+  await cluster.start({ ownerPid: Number(owner), builds: isReleaseCheck });
 } else {
   if (command === "up" && !cluster.isRunning) await cluster.start({ builds: values.build });
   else await cluster.updateImage(values.build);

@@ -2,13 +2,15 @@
 
 import { mkdir, rm } from "node:fs/promises";
 import { join } from "node:path";
-import type { V1PodList, V1PodTemplateSpec } from "@kubernetes/client-node";
+import type { V1PodTemplateSpec } from "@kubernetes/client-node";
 import { safetensors } from "../fixtures/weight-files.ts";
 import { writeModel } from "../processes/cluster.ts";
 import { eventually, type TestCluster } from "./cluster.ts";
 import { createNamespace, describePods, podWithModel, Release, type Values } from "./release.ts";
 
 const model = "acme/chat@prod";
+/** Has all pods, and the only worker. */
+const node = 2;
 
 /** Returns once the alias leads to `v1`. The namespace `team` may load the model. */
 export async function installFollowing(cluster: TestCluster, controller: Values = {}) {
@@ -22,13 +24,14 @@ export async function installFollowing(cluster: TestCluster, controller: Values 
   await mkdir(store);
   const release = await Release.install(cluster, {
     masters: { replicas: 1 },
+    workers: { nodeSelector: { "kubernetes.io/hostname": `node-${node}` } },
     controller: { followAliases: true, ...controller },
     grants: [{ namespace: "team", right: "load", path: "/models/acme/chat" }],
     volumes: [{ name: "store", hostPath: { path: store } }],
     volumeMounts: [{ name: "store", mountPath: "/store" }],
     mounts: [{ path: "/models", uri: "file:///store", options: { sync: "1s" } }],
   });
-  await Promise.all([createNamespace(cluster, "team"), release.untilWorkersLive()]);
+  await Promise.all([createNamespace(cluster, "team"), release.untilWorkersLive(1)]);
   /** Adds a version, and leads the alias to it. */
   const publish = async (version: string): Promise<void> => {
     await write(version);
@@ -37,7 +40,7 @@ export async function installFollowing(cluster: TestCluster, controller: Values 
     );
   };
   await publish("v1");
-  const pods = async (app: string) => (await cluster.get<V1PodList>("pods", "-n", "team", "-l", `app=${app}`)).items;
+  const pods = (app: string) => cluster.pods("team", `app=${app}`);
   return {
     release,
     publish,
@@ -47,10 +50,9 @@ export async function installFollowing(cluster: TestCluster, controller: Values 
       eventually(`the pods of ${app} read ${versions.join()}`, async () => {
         const all = await pods(app);
         if (all.length !== versions.length || all.some(({ status }) => status?.phase !== "Running")) return false;
+        const logs = await Promise.all(all.map(({ metadata }) => cluster.logs("team", metadata?.name ?? "")));
         return (
-          (await cluster.kubectl("logs", "-n", "team", "-l", `app=${app}`, "--prefix"))
-            .split("\n")
-            .sort()
+          logs
             .join()
             .match(/(?<=")v\d+/g)
             ?.join() === versions.join()
@@ -64,6 +66,6 @@ export async function installFollowing(cluster: TestCluster, controller: Values 
 /** Its pods follow the alias, and log the version that they read. */
 export function followingTemplate(cluster: TestCluster, app: string): Required<V1PodTemplateSpec> {
   const command = ["sh", "-c", "cat /model/config.json; echo; exec sleep infinity"];
-  const { spec = { containers: [] } } = podWithModel(cluster, app, 2, { model }, {}, { command });
+  const { spec = { containers: [] } } = podWithModel(cluster, app, node, { model }, {}, { command });
   return { metadata: { labels: { app }, annotations: { "headpond.dev/model": model } }, spec };
 }

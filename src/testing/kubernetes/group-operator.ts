@@ -5,6 +5,7 @@
  */
 
 import { setTimeout as sleep } from "node:timers/promises";
+import { isDeepStrictEqual } from "node:util";
 import type { V1StatefulSet } from "@kubernetes/client-node";
 import { eventually, type TestCluster } from "./cluster.ts";
 import { type Manifest, ownedBy } from "./workload-objects.ts";
@@ -54,8 +55,9 @@ export class GroupOperator implements AsyncDisposable {
 
   async #run(): Promise<void> {
     for (; !this.#isStopped; await sleep(1000)) {
-      const { items } = await this.#cluster.get<{ items: Manifest[] }>("groupsets,statefulsets", "-n", "team");
-      for (const parent of items.filter(({ kind }) => kind === groupSetKind.kind)) await this.#reconcile(parent, items);
+      const parents = await this.#cluster.list<Manifest>(`/apis/${groupSetKind.apiVersion}/namespaces/team/groupsets`);
+      const children = await this.#cluster.list<Manifest>("/apis/apps/v1/namespaces/team/statefulsets");
+      for (const parent of parents) await this.#reconcile(parent, children);
     }
   }
 
@@ -69,7 +71,7 @@ export class GroupOperator implements AsyncDisposable {
       const selection = ["statefulset", name, "-n", "team"];
       if (child === undefined) {
         await this.#create(parent, name);
-      } else if (JSON.stringify(child.spec?.template) !== stored) {
+      } else if (!isDeepStrictEqual(child.spec?.template, JSON.parse(stored ?? "null"))) {
         this.restoredCount++;
         await this.#cluster.kubectl(
           "patch",

@@ -21,7 +21,7 @@ export type Values = Readonly<Record<string, unknown>>;
 
 /** Marks the namespaces that `reset` removes. */
 const testLabel = { "headpond.dev/test": "true" };
-const testSelector = "headpond.dev/test";
+export const testSelector = "headpond.dev/test";
 const volumeCount = 6;
 
 export class Release {
@@ -48,10 +48,12 @@ export class Release {
   }
 
   /** Helm does not wait for the workers, because these tests allow all of them to be unavailable. */
-  async untilWorkersLive(): Promise<void> {
-    await eventually("every GPU node has a live worker", async () => {
+  async untilWorkersLive(count = gpuNodes.length): Promise<void> {
+    await eventually(`${count} workers are live`, async () => {
+      const pods = await this.#cluster.pods(releaseName, "app.kubernetes.io/component=worker");
+      if (pods.filter(isReady).length < count) return false;
       const { workers } = await this.json<ClusterStatus>("cluster", "status");
-      return workers.filter(({ state }) => state === "live").length === gpuNodes.length;
+      return workers.filter(({ state }) => state === "live").length === count;
     });
   }
 
@@ -143,11 +145,17 @@ export class Release {
   }
 }
 
+export function isReady({ status }: V1Pod): boolean {
+  return status?.conditions?.some((each) => each.type === "Ready" && each.status === "True") === true;
+}
+
 /** Creates a namespace that enforces a Pod Security level. The next `reset` removes it. */
 export async function createNamespace(cluster: TestCluster, name: string, level = "restricted"): Promise<void> {
   const labels = { ...testLabel, "pod-security.kubernetes.io/enforce": level };
   await cluster.apply([{ apiVersion: "v1", kind: "Namespace", metadata: { name, labels } }]);
-  await eventually(`${name} has its service account`, () => cluster.kubectl("get", "-n", name, "sa/default"));
+  await eventually(`${name} has its service account`, () =>
+    cluster.read(`/api/v1/namespaces/${name}/serviceaccounts/default`),
+  );
 }
 
 /**
@@ -203,7 +211,7 @@ export async function reset(cluster: TestCluster): Promise<void> {
   await cluster.helm(["uninstall", releaseName, "--namespace", releaseName, "--ignore-not-found", "--no-hooks"]);
   await cluster.apply([{ apiVersion: "v1", kind: "Namespace", metadata: { name: releaseName } }]);
   const kinds = "statefulsets,daemonsets,jobs,pods,services,persistentvolumeclaims,secrets,configmaps";
-  await cluster.kubectl("delete", kinds, "--all", "--namespace", releaseName, "--timeout=3m");
+  await cluster.kubectl("delete", kinds, "--all", "--namespace", releaseName, "--grace-period=2", "--timeout=3m");
   await cluster.kubectl("delete", "persistentvolumes", "--all", "--timeout=3m");
   for (const node of [systemNode, ...gpuNodes]) {
     for (const disk of [cacheDisk, "/mnt/volumes"].map((path) => cluster.pathOnNode(node, path))) {
@@ -211,6 +219,11 @@ export async function reset(cluster: TestCluster): Promise<void> {
       for (const name of readdirSync(disk)) rmSync(join(disk, name), { recursive: true });
     }
   }
+  await provideVolumes(cluster);
+}
+
+/** The cluster has no provisioner for the masters' claims. */
+export async function provideVolumes(cluster: TestCluster): Promise<void> {
   await cluster.apply(Array.from({ length: volumeCount }, () => newVolume(cluster, systemNode)));
 }
 
