@@ -32,8 +32,9 @@ const rows: Record<string, { readonly shardMib: number; readonly mbPerSecond: nu
   slow: { shardMib: 16, mbPerSecond: 2 },
   /** Two cores cannot keep up with all connections. */
   fast: { shardMib: 128, mbPerSecond: 10 },
-  /** Ten times `slow`, once and without references. */
-  large: { shardMib: 160, mbPerSecond: 2, isAlone: true },
+  /** One size and ten times that, once and without references. `slow` is too small to fill a worker's buffers. */
+  medium: { shardMib: 48, mbPerSecond: 2, isAlone: true },
+  large: { shardMib: 480, mbPerSecond: 2, isAlone: true },
 };
 
 const firstByteMs = 40;

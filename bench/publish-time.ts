@@ -4,7 +4,7 @@
  * whole `publish`, less that for a model of 4 MiB. `--only` takes other rows:
  *
  * - `tls`: the main threads of an upload to an S3 store, with TLS on both connections.
- * - `large`: one round with ten times the bytes, without the reference.
+ * - `large`: ten times the bytes, which with their copies exceed the page cache of a small machine.
  */
 
 import { readFileSync } from "node:fs";
@@ -67,9 +67,9 @@ async function run(
   const fixed = await own("small", "acme/small");
   const systems = [
     async (turn: number) => rounds.push(await own("model", `acme/model${turn}`)),
-    ...(only === "directory" ? [async () => references.push(await copyByHand(directory))] : []),
+    ...(only !== "tls" ? [async () => references.push(await copyByHand(directory))] : []),
   ];
-  for (let turn = 0; turn < (only === "large" ? 1 : bySize(size, { full: 5, quick: 2, smoke: 1 })); turn++) {
+  for (let turn = 0; turn < bySize(size, { full: 5, quick: 2, smoke: 1 }); turn++) {
     for (const system of inTurn(systems, turn)) await prepare().then(() => system(turn));
     note(JSON.stringify([rounds.at(-1), references.at(-1)]));
   }
