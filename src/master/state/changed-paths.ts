@@ -27,7 +27,7 @@ const keptMaxDefault = 65_536;
 const seriesDocument = /^(?:versions\/(\/.*)|alias\/(\/.*)@[^/@]*|(?:versions|alias)\/~.*)$/s;
 
 export class ChangedPaths {
-  readonly #namespace: Pick<Namespace, "applied" | "get">;
+  readonly #namespace: Pick<Namespace, "applied" | "get" | "find">;
   readonly #keptMax: number;
   #ring: ChangeRing;
   /** The ring has every change after this index. */
@@ -36,14 +36,16 @@ export class ChangedPaths {
   readonly #marks = new BoundedMap<Path, Marks>({
     // Evicting a mark would hide a change, so `#mark` limits their number.
     entriesMax: Number.POSITIVE_INFINITY,
-    // The mark of a removed directory stands for those of its files.
-    isObsolete: (path, { within }) => this.#inheritedBy(path) >= within,
+    isObsolete: (path) => this.#namespace.find(path) === undefined,
+    onEvict: ({ within }) => (this.#removedIndex = Math.max(this.#removedIndex, within)),
   });
+  /** Stands for the marks of all paths that no longer exist. A path that returns gets a new mark. */
+  #removedIndex = 0;
   #floorIndex = 0;
   #markedIndex = 0;
   #contentsIndex = 0;
 
-  constructor(namespace: Pick<Namespace, "applied" | "get">, keptMax = keptMaxDefault) {
+  constructor(namespace: Pick<Namespace, "applied" | "get" | "find">, keptMax = keptMaxDefault) {
     this.#namespace = namespace;
     this.#keptMax = keptMax;
     this.#ring = new ChangeRing(keptMax);
@@ -55,6 +57,10 @@ export class ChangedPaths {
     return this.#namespace.applied.index;
   }
 
+  get markCount(): number {
+    return this.#marks.size;
+  }
+
   /** The last command that may have given other content ids to files at any path. It has changed no names. */
   get contentsIndex(): number {
     return this.#contentsIndex;
@@ -64,6 +70,7 @@ export class ChangedPaths {
   isUnchanged(path: Path, index: number): boolean {
     this.#mark();
     if (index < Math.max(this.#floorIndex, this.#contentsIndex) || index > this.index) return false;
+    if (index < this.#removedIndex && this.#namespace.find(path) === undefined) return false;
     return (this.#marks.get(path)?.within ?? 0) <= index && this.#inheritedBy(path) <= index;
   }
 

@@ -7,7 +7,7 @@ import { Namespace } from "../../namespace/namespace.ts";
 import { MemoryStore } from "../../testing/memory/memory-store.ts";
 import { EventLog } from "./events.ts";
 
-test("a result about a directory stays valid until something changes there, or at an unknown path", () => {
+function start() {
   const namespace = new Namespace({ store: new MemoryStore(), backgroundFlush: false });
   const events = new EventLog({ namespace });
   const apply = (command: Command): void => {
@@ -19,6 +19,11 @@ test("a result about a directory stays valid until something changes there, or a
       ...{ kind: "mkdir", path: path as Path, recursive: true, exclusive: false, attributes: {}, timeMs: 1 },
       ...{ mode: 0o755, owner: "", group: "" },
     });
+  return { namespace, events, apply, mkdir };
+}
+
+test("a result about a directory stays valid until something changes there, or at an unknown path", () => {
+  const { namespace, events, apply, mkdir } = start();
   const models = "/models" as Path;
   mkdir("/models/a");
   const { index } = namespace.applied;
@@ -33,4 +38,21 @@ test("a result about a directory stays valid until something changes there, or a
   assert.ok(events.changes.isUnchanged(models, later));
   mkdir("/models/b");
   assert.ok(!events.changes.isUnchanged(models, later));
+});
+
+test("removed directories take no memory, and still count as changed", () => {
+  const { namespace, events, apply, mkdir } = start();
+  for (const path of ["/kept", "/models/v0/returns", "/models/v0/lost", "/models/v1"]) mkdir(path);
+  const { index } = namespace.applied;
+  for (let version = 0; version < 1000; version++) {
+    mkdir(`/models/v${version}`);
+    apply({ kind: "remove", path: `/models/v${version}` as Path, recursive: true, timeMs: 2 });
+    assert.ok(events.changes.isUnchanged("/kept" as Path, index));
+  }
+  assert.ok(events.changes.markCount < 100, `${events.changes.markCount} marks`);
+  mkdir("/models/v0/returns");
+  for (const path of ["/models", "/models/v0", "/models/v0/returns", "/models/v0/lost", "/models/v1"] as Path[]) {
+    assert.ok(!events.changes.isUnchanged(path, index), path);
+    assert.ok(events.changes.isUnchanged(path, namespace.applied.index), path);
+  }
 });
