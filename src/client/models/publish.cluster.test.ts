@@ -8,6 +8,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import { manifestName, uploadMarker } from "../../base/models/model-files.ts";
 import { SourceFile, shortDigest } from "../../io/disk/source-file.ts";
 import { clusterWithClient, localModel, versionKey, versionPath } from "../../testing/fixtures/published.ts";
+import { polling } from "../../testing/until.ts";
 
 const denied = { kind: "error", error: new HeadpondError("denied", "the role may not") } as const;
 
@@ -143,4 +144,14 @@ test("configuration under an unknown name makes a new version, unlike a trainer'
   assert.equal(await publish(), "v3");
   rmSync(join(directory, "bpe.codes"));
   assert.equal(await publish(), "v4");
+});
+
+test("a published version is rolled out without waiting for the leader's next regular pass", async (context) => {
+  const { client } = await clusterWithClient(context, { limits: { replication: { intervalMs: 3_600_000 } } });
+  await client.policies.set("chat", { match: ["/models/acme/chat"], to: "all", alias: "prod" });
+  // Small files are not cached by their upload, and the end of their load does wait for a pass.
+  await client.publish(localModel(context).directory, "acme/chat", { include: ["model.onnx"] });
+  await polling({ timeoutMs: 60_000, intervalMs: 20 })(
+    async () => (await client.aliases.list())[0]?.target.path === versionPath,
+  );
 });

@@ -123,6 +123,7 @@ export class Publishing {
   readonly #starts: QuietStarts;
   /** Since this master started. */
   publishedCount = 0;
+  #onPublished: () => void = () => {};
   readonly #state: () => TermState;
 
   constructor(dependencies: PublishingDependencies) {
@@ -132,6 +133,10 @@ export class Publishing {
     this.#limits = { ...publishingLimits, ...dependencies.limits };
     const limit = this.#limits.checksAtOnce;
     this.#checks = new Slots({ name: "checks", limit, reserve: { perStore: 1 }, waitersMax: Number.POSITIVE_INFINITY });
+  }
+
+  onPublished(listener: () => void): void {
+    this.#onPublished = listener;
   }
 
   /** The reason why the version is incomplete; undefined if it appears complete. `served`: see `Waits`. */
@@ -256,6 +261,7 @@ export class Publishing {
     await notices.kept;
     await versions.published(series, path, commit, requirementsOf(namesOf(model)));
     this.publishedCount++;
+    this.#onPublished();
   }
 
   #filesOf(path: Path, commit: string): readonly { readonly path: string; readonly id: FileVersionId }[] {

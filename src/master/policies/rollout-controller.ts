@@ -6,6 +6,7 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { JobStatus } from "../../base/jobs.ts";
+import { manifestName } from "../../base/models/model-files.ts";
 import { describeSelection } from "../../base/models/selection.ts";
 import type { Path } from "../../base/path.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -52,7 +53,7 @@ const roundsMax = 3;
 export type RolloutControllerDependencies = Pick<RetentionDependencies, "terms" | "held" | "clock"> & {
   readonly retention: Retention;
   readonly namespace: Pick<Namespace, "applied" | "version">;
-  readonly events: Pick<EventLog, "changes">;
+  readonly events: Pick<EventLog, "changes" | "onPlacement">;
   readonly policies: PolicyStore;
   readonly aliases: AliasStore;
   readonly versions: VersionStore;
@@ -73,7 +74,7 @@ export type RolloutControllerDependencies = Pick<RetentionDependencies, "terms" 
   readonly slices: Pick<TimeSlices, "forEach" | "pauseIfDue">;
   readonly proposer: Pick<Proposer, "nowMs">;
   readonly mirror: Pick<HomeMirror, "revision">;
-  /** Minimum interval between passes. */
+  /** The pause between passes, unless `wake` ends it. */
   readonly intervalMs: number;
 };
 
@@ -112,6 +113,8 @@ export class RolloutController implements PolicyDemands {
   constructor(dependencies: RolloutControllerDependencies) {
     this.#state = dependencies.terms.local(() => new TermState());
     this.#deps = dependencies;
+    dependencies.events.onPlacement((path) => path.endsWith(manifestName) && this.wake());
+    dependencies.publishing.onPublished(() => this.wake());
     dependencies.blockMap.onChange(({ version, before, after }) => {
       this.noteChange();
       if (before.complete === after.complete) return;

@@ -46,7 +46,7 @@ export class EventLog {
   #firstIndex = 1;
   #lastIndex = 0;
   readonly #watchers = new Set<Watcher>();
-  #onPlacement: (path: Path) => void = () => {};
+  readonly #placementListeners: ((path: Path) => void)[] = [];
 
   constructor({ namespace, limits, onApplied }: EventLogDependencies) {
     this.#namespace = namespace;
@@ -87,9 +87,13 @@ export class EventLog {
     this.end(this.#compacted());
   }
 
-  /** Sets the only listener for paths whose files may have another pin state: written, moved, pinned or unpinned. */
+  /** Adds a listener for paths that were written, moved, pinned or unpinned. */
   onPlacement(listener: (path: Path) => void): void {
-    this.#onPlacement = listener;
+    this.#placementListeners.push(listener);
+  }
+
+  #onPlacement(path: Path): void {
+    for (const listener of this.#placementListeners) listener(path);
   }
 
   /** Ends all watchers. */

@@ -1,7 +1,10 @@
-/** Makes a loop rest after each pass, in proportion to what its passes usually cost. */
+/** Makes a loop rest in proportion to what its passes usually cost. */
 
 import type { Clock } from "../../io/clock.ts";
 import { restAfter } from "./loop.ts";
+
+/** A loop may owe this much rest, so that the few passes of one change follow each other at once. */
+const owedMsMax = 2000;
 
 export class PassPacing {
   readonly #clock: Pick<Clock, "monotonicMs">;
@@ -18,7 +21,7 @@ export class PassPacing {
 
   /** 0 once the rest is over. */
   get restMs(): number {
-    return Math.max(0, this.#restUntilMs - this.#clock.monotonicMs());
+    return Math.max(0, this.#restUntilMs - owedMsMax - this.#clock.monotonicMs());
   }
 
   async measure(pass: () => Promise<void>): Promise<void> {
@@ -30,7 +33,7 @@ export class PassPacing {
       const costMs = this.#coldPasses-- > 0 ? 0 : this.#clock.monotonicMs() - beganMs - this.#waitedMs;
       this.#costsMs = [...this.#costsMs.slice(1), costMs];
       const [, usualMs = 0] = this.#costsMs.toSorted((a, b) => a - b);
-      this.#restUntilMs = this.#clock.monotonicMs() + restAfter(usualMs);
+      this.#restUntilMs = Math.max(this.#restUntilMs + costMs, this.#clock.monotonicMs()) + restAfter(usualMs);
     }
   }
 
