@@ -10,12 +10,14 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { MasterStatus } from "../base/cluster.ts";
 import { Random } from "../base/random.ts";
-import { runCli, withMasters } from "../testing/processes/cluster.ts";
 import type { MasterNode } from "../testing/processes/master-group.ts";
+import { reusedCli } from "../testing/processes/reused-cli.ts";
 import { freePorts, startRole } from "../testing/processes/role-process.ts";
 import { releaseOnly } from "../testing/release-check.ts";
 import { testSeed } from "../testing/seed.ts";
 import { polling } from "../testing/until.ts";
+
+const { runCli, withMasters } = reusedCli();
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 100 });
 

@@ -7,10 +7,12 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { connect } from "../client/connect.ts";
-import { runCli } from "../testing/processes/cluster.ts";
+import { reusedCli } from "../testing/processes/reused-cli.ts";
 import { freePorts, headpondBin, ServerProcess } from "../testing/processes/role-process.ts";
 import { releaseOnly } from "../testing/release-check.ts";
 import { polling } from "../testing/until.ts";
+
+const { runCli } = reusedCli();
 
 const all = [0, 1, 2];
 

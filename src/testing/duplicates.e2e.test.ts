@@ -6,8 +6,11 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { ClusterStatus } from "../base/cluster.ts";
-import { runCli, withCluster, writeModel } from "./processes/cluster.ts";
+import { writeModel } from "./processes/cluster.ts";
+import { reusedCli } from "./processes/reused-cli.ts";
 import { startRole } from "./processes/role-process.ts";
+
+const { runCli, withCluster } = reusedCli();
 
 type Settings = Record<string, Record<string, unknown>>;
 

@@ -12,6 +12,7 @@ import { connect } from "../client/connect.ts";
 import { xxh64Hex } from "../io/hash/hash.ts";
 import { type ClusterOptions, type TestCluster, withCluster } from "./processes/cluster.ts";
 import { FaultOrigin } from "./processes/fault-origin.ts";
+import { releaseOnly } from "./release-check.ts";
 
 const content = new Random(19).bytes(64 * MiB + 777);
 const digest = xxh64Hex(content);
@@ -90,6 +91,7 @@ test("repeated I/O thread crashes fail some requests, but neither a load nor a w
 });
 
 test("a load outlives an origin that goes away and a worker that is killed, beside readers that stall and crowds", {
+  skip: releaseOnly,
   timeout: 180_000,
 }, async () => {
   await withThreads(async (cluster, origin) => {

@@ -54,7 +54,7 @@ for (const [name, release, older] of Object.entries(releases).flatMap((each) =>
 
 for (const name of ["0.9.0", "0.10.0"] as const) {
   test(`a rollout that waits at a gate in ${name} still waits there after the upgrade, whatever its policy becomes`, {
-    skip: (name === "0.9.0" && releaseOnly) || whyNoRelease(releases[name]),
+    skip: releaseOnly || whyNoRelease(releases[name]),
     timeout: 300_000,
   }, async () => {
     await using started = new AsyncDisposableStack();
@@ -88,7 +88,7 @@ for (const name of ["0.9.0", "0.10.0"] as const) {
 
 for (const older of ["site", "home"]) {
   test(`a pending canary rejects nothing and a crashing one does, with a ${older} of 0.10.0`, {
-    skip: whyNoRelease(releases["0.10.0"]),
+    skip: releaseOnly || whyNoRelease(releases["0.10.0"]),
     timeout: 300_000,
   }, async (t) => {
     await using started = new AsyncDisposableStack();

@@ -8,11 +8,14 @@ import type { ModelStatus } from "../base/models/model-status.ts";
 import { Random } from "../base/random.ts";
 import { MiB } from "../base/units.ts";
 import { startFakeHub } from "./hub/fake-hub.ts";
-import { type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
+import { type TestCluster, writeModel } from "./processes/cluster.ts";
 import { clientEnvironment, digestsBelow, pythonClient, run, sha256 } from "./processes/hf-clients.ts";
+import { reusedCli } from "./processes/reused-cli.ts";
 import { whyNoMounts, withSmallDisk } from "./processes/small-disk.ts";
 import { installForRelease, isReleaseCheck } from "./release-check.ts";
 import { polling } from "./until.ts";
+
+const { withCluster } = reusedCli();
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 200 });
 

@@ -10,9 +10,13 @@ import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { parse } from "yaml";
 import { metricsReference } from "./docs/metrics-reference.ts";
-import { withCluster, writeModel } from "./processes/cluster.ts";
+import { writeModel } from "./processes/cluster.ts";
+import { reusedCli } from "./processes/reused-cli.ts";
 import { freePorts } from "./processes/role-process.ts";
+import { releaseOnly } from "./release-check.ts";
 import { polling } from "./until.ts";
+
+const { withCluster } = reusedCli();
 
 const root = fileURLToPath(new URL("../../", import.meta.url));
 const monitoring = join(root, "deploy/monitoring");
@@ -64,7 +68,7 @@ test("promtool accepts the rules, and their tests pass", { skip }, () => {
 });
 
 test("for a cluster in trouble, Prometheus raises the expected alerts and has data for every panel", {
-  skip,
+  skip: releaseOnly || skip,
   timeout: 500_000,
 }, async () => {
   await withCluster(2, async (cluster) => {

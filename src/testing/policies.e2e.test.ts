@@ -8,8 +8,11 @@ import type { VersionStatus } from "../base/models/policies.ts";
 import { Random } from "../base/random.ts";
 import { MiB } from "../base/units.ts";
 import { safetensors } from "./fixtures/weight-files.ts";
-import { withCluster, writeModel } from "./processes/cluster.ts";
+import { writeModel } from "./processes/cluster.ts";
+import { reusedCli } from "./processes/reused-cli.ts";
 import { polling } from "./until.ts";
+
+const { withCluster } = reusedCli();
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 100 });
 

@@ -39,7 +39,7 @@ function gatewaysOf({ workers, masterAddress }: TestCluster, clients: readonly H
       name: `S3 ${index}`,
       read: async () => {
         const { status, body } = await sendSigned(`http://${gateway(endpoints, "s3")}`, "GET", `/models/${name}`);
-        assert.equal(status, 200, String(body).slice(0, 500));
+        assert.equal(status, 200, String(body.subarray(0, 500)));
         return body;
       },
     },
@@ -58,7 +58,7 @@ function gateway(endpoints: Readonly<Record<string, string>>, kind: string): str
 async function get(url: string): Promise<Uint8Array> {
   const response = await fetch(url);
   const body = Buffer.from(await response.arrayBuffer());
-  assert.equal(response.status, 200, `${url}: ${String(body).slice(0, 500)}`);
+  assert.equal(response.status, 200, `${url}: ${String(body.subarray(0, 500))}`);
   return body;
 }
 

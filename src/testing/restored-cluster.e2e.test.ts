@@ -13,8 +13,11 @@ import { MiB } from "../base/units.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { assertDiagnosedByCli } from "./diagnosed.ts";
 import { eventually } from "./kubernetes/cluster.ts";
-import { type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
+import { type TestCluster, writeModel } from "./processes/cluster.ts";
+import { reusedCli } from "./processes/reused-cli.ts";
 import { sendSigned } from "./signed-s3-requests.ts";
+
+const { withCluster } = reusedCli();
 
 const random = new Random(7);
 const weights = random.bytes(9 * MiB + 5);

@@ -6,10 +6,13 @@ import { isHeadpondError } from "../base/errors.ts";
 import { Random } from "../base/random.ts";
 import { KiB, MiB } from "../base/units.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
-import { type TestCluster, withCluster } from "./processes/cluster.ts";
+import { type TestCluster } from "./processes/cluster.ts";
+import { reusedCli } from "./processes/reused-cli.ts";
 import { testSeed } from "./seed.ts";
 import { sendSigned } from "./signed-s3-requests.ts";
 import { polling } from "./until.ts";
+
+const { withCluster } = reusedCli();
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 100 });
 
@@ -25,7 +28,7 @@ function gatewayOf({ workers }: TestCluster, index: number, kind = "s3"): string
 
 async function put(cluster: TestCluster, index: number, target: string, body: Uint8Array): Promise<void> {
   const answer = await sendSigned(gatewayOf(cluster, index), "PUT", target, { body });
-  assert.equal(answer.status, 200, String(answer.body));
+  assert.equal(answer.status, 200, String(answer.body.subarray(0, 500)));
 }
 
 /** Bytes that a worker has got from others. */

@@ -20,6 +20,7 @@ import { RpcClient } from "../../rpc/client.ts";
 import { workerService } from "../../rpc/worker-service.ts";
 import { runCli, type TestCluster, withCluster, writeModel } from "../../testing/processes/cluster.ts";
 import { headpondBin } from "../../testing/processes/role-process.ts";
+import { releaseOnly } from "../../testing/release-check.ts";
 import type { Measurements } from "./measure.ts";
 import type { BenchPlan } from "./plan.ts";
 import type { Verdict } from "./verdict.ts";
@@ -107,7 +108,10 @@ test("a benchmark asks before it spends, measures every resource, evicts nothing
   );
 });
 
-test("a slow load is stopped at its time limit or by Ctrl-C, and its blocks are freed", { timeout }, async () => {
+test("a slow load is stopped at its time limit or by Ctrl-C, and its blocks are freed", {
+  skip: releaseOnly,
+  timeout,
+}, async () => {
   await withCluster(2, async (cluster) => {
     const { json, masterAddress } = cluster;
     await mountModels(cluster, "originRate=2MB/s");
@@ -174,7 +178,7 @@ test("with access control on, only administrators can measure", { timeout }, asy
   );
 });
 
-test("links are measured through TLS", { timeout }, async () => {
+test("links are measured through TLS", { skip: releaseOnly, timeout }, async () => {
   const nowMs = Date.now();
   const authority = await makeAuthority("test", nowMs, 2);
   const { certificate, key } = await issue(authority, {

@@ -3,7 +3,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
-import { runCli } from "../../testing/processes/cluster.ts";
+import { reusedCli } from "../../testing/processes/reused-cli.ts";
+
+const { runCli } = reusedCli();
 
 test("prices can be set in common spellings, shown as they apply, and removed", { timeout: 60_000 }, async () => {
   const master = await TestMaster.start();

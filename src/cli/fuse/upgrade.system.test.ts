@@ -5,10 +5,11 @@ import { readerInContainer, readSteadily } from "../../testing/fuse/container.ts
 import { whyNoFuse } from "../../testing/fuse/mount-namespace.ts";
 import { MountStage, until } from "../../testing/fuse/mount-stage.ts";
 import { buildRelease, whyNoRelease } from "../../testing/processes/earlier-release.ts";
+import { releaseOnly } from "../../testing/release-check.ts";
 
 /** Release 0.3.0. */
 const commit = "5da5c874";
-const options = { skip: whyNoFuse() || whyNoRelease(commit), timeout: 600_000 };
+const options = { skip: releaseOnly || whyNoFuse() || whyNoRelease(commit), timeout: 600_000 };
 
 test(
   "upgrading worker and keeper from 0.3.0, in either order, fails no call in a container, with and without passthrough",

@@ -5,12 +5,14 @@ import { mkdir, mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import { runCli, withCluster, withMasters } from "../../testing/processes/cluster.ts";
 import type { MasterNode } from "../../testing/processes/master-group.ts";
+import { reusedCli } from "../../testing/processes/reused-cli.ts";
 import { freePorts, startConfiguredRole } from "../../testing/processes/role-process.ts";
 import { findS3Server, startS3Server } from "../../testing/processes/s3-server.ts";
 import { hasZooKeeper, withZooKeeper } from "../../testing/processes/zookeeper-ensemble.ts";
 import { releaseOnly } from "../../testing/release-check.ts";
+
+const { runCli, withCluster, withMasters } = reusedCli();
 
 const timeout = 180_000;
 
@@ -210,7 +212,7 @@ test("masters over a shared directory are backed up, restored, repaired, compare
 
 test("masters over a bucket are backed up, restored, repaired, compared and inspected", {
   timeout,
-  skip: "missing" in s3 ? s3.missing : noZooKeeper,
+  skip: releaseOnly || ("missing" in s3 ? s3.missing : noZooKeeper),
 }, async () => {
   const directory = await mkdtemp(join(tmpdir(), "headpond-tools-"));
   const server = await startS3Server(s3 as Extract<typeof s3, { binary: string }>);

@@ -8,9 +8,11 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { connect } from "../../client/connect.ts";
 import { startFakeHub } from "../../testing/hub/fake-hub.ts";
-import { runCli } from "../../testing/processes/cluster.ts";
+import { reusedCli } from "../../testing/processes/reused-cli.ts";
 import { freePortBlock, type ServerProcess, startRole } from "../../testing/processes/role-process.ts";
 import { polling } from "../../testing/until.ts";
+
+const { runCli } = reusedCli();
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 50 });
 

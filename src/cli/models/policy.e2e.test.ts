@@ -6,8 +6,10 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import type { Policy, StoredPolicy } from "../../base/models/policies.ts";
-import { runCli } from "../../testing/processes/cluster.ts";
+import { reusedCli } from "../../testing/processes/reused-cli.ts";
 import { freePortBlock, startRole } from "../../testing/processes/role-process.ts";
+
+const { runCli } = reusedCli();
 
 test("policy set", { timeout: 120_000 }, async (context) => {
   const directory = await mkdtemp(join(tmpdir(), "headpond-policy-"));

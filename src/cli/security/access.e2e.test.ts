@@ -7,9 +7,12 @@ import { join } from "node:path";
 import { after, before, test } from "node:test";
 import type { RecordedEntry } from "../../base/auth/audit.ts";
 import type { AccessState } from "../../client/connect.ts";
-import { type CliResult, runCli, writeModel } from "../../testing/processes/cluster.ts";
+import { type CliResult, writeModel } from "../../testing/processes/cluster.ts";
+import { reusedCli } from "../../testing/processes/reused-cli.ts";
 import { freePortBlock, type ServerProcess, startRole } from "../../testing/processes/role-process.ts";
 import { type SentRequest, sendSigned } from "../../testing/signed-s3-requests.ts";
+
+const { runCli } = reusedCli();
 
 let directory: string;
 let portBase: number;

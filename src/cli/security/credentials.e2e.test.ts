@@ -11,8 +11,10 @@ import { after, before, test } from "node:test";
 import { exportJWK, generateKeyPair, SignJWT } from "jose";
 import { newSecretKey } from "../../io/crypto/seal.ts";
 import { Authority, hasOpenSsl } from "../../testing/processes/certificates.ts";
-import { runCli } from "../../testing/processes/cluster.ts";
+import { reusedCli } from "../../testing/processes/reused-cli.ts";
 import { type StartedRole, startConfiguredRole } from "../../testing/processes/role-process.ts";
+
+const { runCli } = reusedCli();
 
 const skip = hasOpenSsl() ? false : "needs openssl";
 const nodeSecret = "a-secret-of-more-than-thirty-two-letters";

@@ -9,9 +9,12 @@ import { type TestContext, test } from "node:test";
 import * as hub from "@huggingface/hub";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
-import { withCluster, writeModel } from "../../testing/processes/cluster.ts";
+import { writeModel } from "../../testing/processes/cluster.ts";
 import { clientEnvironment, digestsBelow, findHfClient, run, sha256 } from "../../testing/processes/hf-clients.ts";
+import { reusedCli } from "../../testing/processes/reused-cli.ts";
 import { testSeed } from "../../testing/seed.ts";
+
+const { withCluster } = reusedCli();
 
 const seed = testSeed();
 const random = new Random(seed);

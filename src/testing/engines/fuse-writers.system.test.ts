@@ -17,7 +17,7 @@ const savers = {
   seek_back: "writers that seek back or map their file work: numpy.savez and open_memmap",
 };
 
-test("real programs write to a mount", { skip: whyNoFuse(), timeout: 3_600_000 }, async (t) => {
+test("real programs write to a mount", { skip: releaseOnly || whyNoFuse(), timeout: 3_600_000 }, async (t) => {
   const [engines, hub] = [await findPythonEngines(), await pythonClient("hf-2.4.0", ["huggingface_hub==2.4.0"])];
   await WriteStage.with({}, async (writing) => {
     const { namespace, cluster, origin, user } = writing.stage;
@@ -36,7 +36,7 @@ test("real programs write to a mount", { skip: whyNoFuse(), timeout: 3_600_000 }
 
     await t.test(
       "torchrun on two mounts is killed during a save, and resumes from its last checkpoint",
-      { ...step, skip: releaseOnly },
+      step,
       async (t) => {
         if ("missing" in engines) return t.skip(engines.missing);
         const tensorBoard = await findTensorBoard(engines.bin);

@@ -8,8 +8,11 @@ import type { FileStatus } from "../../base/file.ts";
 import type { JobStatus } from "../../base/jobs.ts";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
-import { sha256, withCluster } from "../processes/cluster.ts";
+import { sha256 } from "../processes/cluster.ts";
+import { reusedCli } from "../processes/reused-cli.ts";
 import { findS3Server, startS3Server } from "../processes/s3-server.ts";
+
+const { withCluster } = reusedCli();
 
 const found = await findS3Server();
 

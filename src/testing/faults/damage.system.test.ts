@@ -7,9 +7,12 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
-import { runCli, sha256, withCluster, writeModel } from "../processes/cluster.ts";
+import { sha256, writeModel } from "../processes/cluster.ts";
+import { reusedCli } from "../processes/reused-cli.ts";
 import { startRole } from "../processes/role-process.ts";
 import { testSeed } from "../seed.ts";
+
+const { runCli, withCluster } = reusedCli();
 
 async function flip(file: string, offset: number): Promise<void> {
   const handle = await open(file, "r+");

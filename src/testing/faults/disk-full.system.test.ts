@@ -10,10 +10,13 @@ import { isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import { connect } from "../../client/connect.ts";
-import { sha256, withCluster, writeModel } from "../processes/cluster.ts";
+import { sha256, writeModel } from "../processes/cluster.ts";
+import { reusedCli } from "../processes/reused-cli.ts";
 import { whyNoMounts, withSmallDisk } from "../processes/small-disk.ts";
 import { testSeed } from "../seed.ts";
 import { polling } from "../until.ts";
+
+const { withCluster } = reusedCli();
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 500 });
 

@@ -11,6 +11,7 @@ import { test } from "node:test";
 import { Random } from "../../base/random.ts";
 import { HistoryClients } from "../linearizability/history-clients.ts";
 import { freePortBlock, type StartedRole, startConfiguredRole } from "../processes/role-process.ts";
+import { releaseOnly } from "../release-check.ts";
 import { testSeed } from "../seed.ts";
 import { move, pausesText, requireLinearizable } from "./journal-move.ts";
 
@@ -18,6 +19,7 @@ const seed = testSeed();
 console.log(`seed ${seed}`);
 
 test("one master goes from the local journal to Raft, back and again while clients work, and is killed in between", {
+  skip: releaseOnly,
   timeout: 240_000,
 }, async () => {
   const directory = await mkdtemp(join(tmpdir(), "headpond-move-"));

@@ -8,6 +8,7 @@ import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { withCluster } from "../processes/cluster.ts";
+import { releaseOnly } from "../release-check.ts";
 import { testSeed } from "../seed.ts";
 
 const seed = testSeed();
@@ -85,7 +86,10 @@ async function check(client: HeadpondClient, fates: Fates): Promise<void> {
   }
 }
 
-test("workers are killed in turn while workers:// files are written", { timeout: 590_000 }, async () => {
+test("workers are killed in turn while workers:// files are written", {
+  skip: releaseOnly,
+  timeout: 590_000,
+}, async () => {
   await withCluster(4, async (cluster) => {
     await using client = connect({ masters: cluster.masterAddress });
     await client.mount("/runs", "workers://");

@@ -12,10 +12,13 @@ import type { JobStatus } from "../../base/jobs.ts";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import { connect } from "../../client/connect.ts";
-import { runCli, sha256, type TestCluster, withCluster } from "../processes/cluster.ts";
+import { sha256, type TestCluster } from "../processes/cluster.ts";
 import { FaultOrigin } from "../processes/fault-origin.ts";
+import { reusedCli } from "../processes/reused-cli.ts";
 import { testSeed } from "../seed.ts";
 import { polling } from "../until.ts";
+
+const { runCli, withCluster } = reusedCli();
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 200 });
 

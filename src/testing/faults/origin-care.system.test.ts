@@ -14,6 +14,7 @@ import { sha256, type TestCluster, withCluster } from "../processes/cluster.ts";
 import { FaultOrigin } from "../processes/fault-origin.ts";
 import { freePorts } from "../processes/role-process.ts";
 import { ShapedOrigin } from "../processes/shaped-origin.ts";
+import { releaseOnly } from "../release-check.ts";
 import { polling } from "../until.ts";
 
 const until = polling({ timeoutMs: 60_000, intervalMs: 100 });
@@ -38,7 +39,10 @@ test("all workers together keep to a mount's rate limit, and all pause when the 
   }
 });
 
-test("a store with low throughput per connection is read over more connections", { timeout: 180_000 }, async () => {
+test("a store with low throughput per connection is read over more connections", {
+  skip: releaseOnly,
+  timeout: 180_000,
+}, async () => {
   const [port = 0] = await freePorts(1);
   const origin = await ShapedOrigin.start({ address: "127.0.0.1", port, prefix: [], fileBytes: [480 * MiB] });
   try {

@@ -8,8 +8,11 @@ import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { JobStatus } from "../../base/jobs.ts";
 import { MiB } from "../../base/units.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
-import { sha256, type TestCluster, withCluster } from "../processes/cluster.ts";
+import { sha256, type TestCluster } from "../processes/cluster.ts";
 import { type Fault, FaultOrigin } from "../processes/fault-origin.ts";
+import { reusedCli } from "../processes/reused-cli.ts";
+
+const { withCluster } = reusedCli();
 
 /** Nothing hangs: every question is answered, or its connection cut, within this time. */
 const timeoutMs = 90_000;

@@ -4,6 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { runInNamespaces, whyNoNamespaces } from "../processes/network-namespaces.ts";
+import { releaseOnly } from "../release-check.ts";
 
 type Load = { wrong: string[] } & Record<
   "modelBytes" | "plannedDollars" | "ledgerDollars" | "storeBytes" | "zoneBytes",
@@ -14,7 +15,7 @@ type Load = { wrong: string[] } & Record<
 const dollarsPerByte = 0.02 / 2 ** 30;
 
 test("in three zones, the plan and the ledger match the price of the bytes on the links", {
-  skip: whyNoNamespaces(),
+  skip: releaseOnly || whyNoNamespaces(),
   timeout: 400_000,
 }, async (t) => {
   const directory = await mkdtemp(join(tmpdir(), "headpond-zones-"));

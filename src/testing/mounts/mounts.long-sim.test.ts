@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { kernelNames } from "../fuse/kernels.ts";
 import type { MountProduct } from "../fuse/sim-mount.ts";
+import { releaseOnly } from "../release-check.ts";
 import { findPlantedBug } from "../simulators/find-planted-bug.ts";
 import { plantCopy } from "../simulators/planted-copy.ts";
 import { mountMutations } from "./mutations.ts";
@@ -36,7 +37,7 @@ test("a seed determines the history, in which writers conflict", async () => {
 });
 
 for (const { name, edit, programs, symptom, kernel = "current" } of mountMutations) {
-  test(`the checker finds that ${name}`, async (t) => {
+  test(`the checker finds that ${name}`, { skip: releaseOnly }, async (t) => {
     const load = plantCopy(name, [edit]);
     const product = {
       ...(await load<Pick<MountProduct, "Session">>("gateway/fuse/session.ts")),

@@ -61,7 +61,7 @@ const bugs = [
 ] as const;
 
 for (const [name, change, violation, seed] of bugs) {
-  test(`the simulator finds that ${name}`, async () => {
+  test(`the simulator finds that ${name}`, { skip: releaseOnly }, async () => {
     const load = plantCopy(name, [change]);
     const planted = {
       ...(await load<Product>("worker/cache/block-cache.ts")),

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { releaseOnly } from "../release-check.ts";
 import { findPlantedBug } from "./find-planted-bug.ts";
 import { edit, plantCopy } from "./planted-copy.ts";
 import { coreFiles, type RolloutCore } from "./rollout-core.ts";
@@ -149,7 +150,7 @@ const verdictBugs: typeof bugs = [
 for (const bug of [...bugs, ...verdictBugs]) {
   const [name, file, find, replace, expected, firstSeed] = bug;
   const simulate = bugs.includes(bug) ? simulateCommands : simulateWeek;
-  test(`the simulator detects when ${name}`, async (t) => {
+  test(`the simulator detects when ${name}`, { skip: releaseOnly }, async (t) => {
     const load = plantCopy(name, [edit(`master/rollout/${file}`, find, replace)]);
     const core = Object.assign({}, ...(await Promise.all(coreFiles.map((each) => load(each))))) as RolloutCore;
     const search = {

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { releaseOnly } from "../release-check.ts";
 import { testSeed } from "../seed.ts";
 import { findPlantedBug } from "./find-planted-bug.ts";
 import { simulateWrites } from "./write-simulator.ts";
@@ -25,7 +26,7 @@ test("a seed always gives the same history of writes", async () => {
 });
 
 for (const mutation of writeMutations) {
-  test(`the write simulator detects when ${mutation.name}`, async (t) => {
+  test(`the write simulator detects when ${mutation.name}`, { skip: releaseOnly }, async (t) => {
     const parts = await plantInWrites(mutation);
     const options = { ticks: 2000, profile: mutation.profile };
     await findPlantedBug(t, {

@@ -7,8 +7,11 @@ import { test } from "node:test";
 import type { JobStatus } from "../../base/jobs.ts";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
-import { withCluster, withMasters, writeModel } from "../../testing/processes/cluster.ts";
+import { writeModel } from "../../testing/processes/cluster.ts";
+import { reusedCli } from "../../testing/processes/reused-cli.ts";
 import { testSeed } from "../../testing/seed.ts";
+
+const { withCluster, withMasters } = reusedCli();
 
 const seed = testSeed();
 const random = new Random(seed);
