@@ -69,7 +69,8 @@ const programs = [
 
 /** Programs of the gates that are not installed. */
 export function missingPrograms(gates) {
-  return programs.filter((entry) => entry.gates.some((gate) => gates.includes(gate)) && !isInstalled(entry));
+  const kinds = gates.includes("compatibility") ? [...gates, "e2e"] : gates;
+  return programs.filter((entry) => entry.gates.some((gate) => kinds.includes(gate)) && !isInstalled(entry));
 }
 
 /**

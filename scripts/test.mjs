@@ -22,6 +22,7 @@ import { buildProgram } from "./build.mjs";
 import { installPrograms } from "./debian.mjs";
 import { findFiles, runProgram, runTests } from "./gates.mjs";
 import { projectEnvironment, root, setup } from "./setup.mjs";
+import { runReleasedTests } from "./test-compatibility.mjs";
 import { testEnvironment } from "./test-environment.mjs";
 import { kindOf, planJobs, testKinds } from "./test-plan.mjs";
 import { failUnexpectedSkips } from "./test-skips.mjs";
@@ -36,7 +37,7 @@ const staticGates = [
 ];
 
 const staticNames = staticGates.map(({ name }) => name);
-const gateNames = [...staticNames, "audit", ...testKinds, "bench"];
+const gateNames = [...staticNames, "audit", ...testKinds, "compatibility", "bench"];
 const tiers = {
   quick: [...staticNames, "unit"],
   main: [...staticNames, "audit", "unit", "simulation", "smoke"],
@@ -85,6 +86,11 @@ await gate("kubernetes", ["kubernetes"], runOnKubernetes);
 // The kinds share one run, so that CPU-bound files overlap with idle ones.
 await testGate("tests", otherKinds, { ...whileIdle, atOnceMin: isBackground ? 1 : Math.min(4, 2 * cpuCount) });
 await lightTests;
+await gate("compatibility", ["compatibility"], async () => {
+  await prepare();
+  const directory = join(builtDirectory, "released-tests");
+  return runReleasedTests({ ...whileIdle, atOnceMin: 2, node, root, directory, paths, env: environment });
+});
 await testGate("soak", ["soak"], { atOnceMin: 1, atOnceMax: 1, timeoutMs: 600_000 });
 await gate("bench", ["bench"], () => endOfBenches?.());
 await installs;
@@ -126,7 +132,7 @@ for (const [tier, command] of [
   const left = tiers[tier].filter((name) => !wanted.includes(name));
   if (left.length > 0) console.log(`not run: ${left.join(", ")} (${command})`);
 }
-const forRelease = ["soak", "bench"].filter((name) => !wanted.includes(name));
+const forRelease = ["compatibility", "soak", "bench"].filter((name) => !wanted.includes(name));
 if (total.deferred > 0) forRelease.push(`${total.deferred} slow tests`);
 if (forRelease.length > 0) console.log(`not run: ${forRelease.join(", ")} (npm run test:release)`);
 const isTooFlaky = isRelease && total.flaky.length > 0;

@@ -20,6 +20,7 @@ function makeRepository(t: TestContext) {
   const write = (path: string, text: string): void => writeFileSync(join(cwd, path), text);
   write("CHANGELOG.md", `## Unreleased\n\n## ${current}\n`);
   write("docs/format.md", `Since ${current}.`);
+  write("scripts/compatibility-exceptions.json", '{ "changed": [{}] }');
   write("scripts/test.mjs", "process.exit(7);");
   const options = { cwd, encoding: "utf8", env: { PATH: process.env["PATH"], GIT_CONFIG_NOSYSTEM: "1" } } as const;
   const git = (...args: string[]): string => execFileSync("git", args, options).trim();
@@ -57,6 +58,7 @@ test("a release sets the version everywhere, stops at a failed check, and can be
   assert.deepEqual([git("rev-parse", "v99.0.0^{commit}"), git("rev-parse", "HEAD~")], [released, released]);
   assert.deepEqual(Object.entries(JSON.parse(read(releasesPath)) as object).at(-1), ["99.0.0", released.slice(0, 8)]);
   assert.equal(read("CHANGELOG.md"), dated.replace(")", `, commit ${released.slice(0, 8)})`));
+  assert.deepEqual(JSON.parse(read("scripts/compatibility-exceptions.json")), { changed: [], cannotRun: [] });
   assert.match(release(1, "99.0.0", "--only", "package"), /v99\.0\.0 names another commit/);
 });
 

@@ -1,0 +1,85 @@
+/**
+ * Runs the CLI and SDK tests of the last release, unchanged, in a copy of the present sources. A test that was adapted
+ * together with the product would hide a break. docs/internals/releasing.md describes the list of exceptions.
+ */
+
+import { execFileSync } from "node:child_process";
+import { cpSync, existsSync, mkdirSync, readFileSync, symlinkSync } from "node:fs";
+import { join } from "node:path";
+import { runTests } from "./gates.mjs";
+import { kindOf, planJobs } from "./test-plan.mjs";
+
+const releasesPath = "src/testing/processes/releases.json";
+const exceptionsPath = "scripts/compatibility-exceptions.json";
+const testFolders = ["src/cli", "src/client"];
+/** These helpers pass options and settings as a user does, so they are the release's too. The others use internals. */
+const helperFolder = "src/testing/processes";
+/** Too slow to run twice: a file of these kinds that has not changed is left to its own gate. */
+const slowKinds = ["system", "soak"];
+
+/** Returns a gate's result (`gates.mjs`). `directory` receives the copy. `paths` narrows the tests, unless it is empty. */
+export async function runReleasedTests({ root, directory, paths, ...runner }) {
+  const read = (path) => readFileSync(join(root, path), "utf8");
+  const git = (...args) => execFileSync("git", args, { cwd: root, encoding: "utf8" }).split("\n").filter(Boolean);
+  const [release, commit] = Object.entries(JSON.parse(read(releasesPath))).at(-1);
+  const { changed = [], cannotRun = [] } = JSON.parse(read(exceptionsPath));
+  const isChosen = (file) => paths.length === 0 || paths.some((path) => file.startsWith(path));
+
+  const released = git("ls-tree", "-r", "--name-only", commit, ...testFolders).filter((file) =>
+    file.endsWith(".test.ts"),
+  );
+  const edited = git("diff", "--name-only", "--no-renames", commit, "--", ...testFolders);
+  const left = released.filter((file) => isChosen(file) && slowKinds.includes(kindOf(file)) && !edited.includes(file));
+  const files = released.filter((file) => isChosen(file) && !left.includes(file));
+  console.log(`${files.length} files of ${release}`);
+  for (const file of left) console.log(`  unchanged, and run by the ${kindOf(file)} gate: ${file}`);
+  if (files.length === 0) return undefined;
+
+  copyCheckout(root, directory, git("ls-files", "--cached", "--others", "--exclude-standard"));
+  const archive = execFileSync("git", ["archive", commit, helperFolder, ...files], { cwd: root, maxBuffer: Infinity });
+  execFileSync("tar", ["-x", "-C", directory], { input: archive });
+
+  // The plan reads the present files. And only outside a batch is a failure to load reported under the file's name.
+  const isAlone = (file) => edited.includes(file) || cannotRun.some((entry) => entry.file === file);
+  const others = files.filter((file) => !isAlone(file));
+  const jobs = [...files.filter(isAlone), ...planJobs(others)];
+  const result = await runTests({ ...runner, jobs, cwd: directory });
+  return applyExceptions(result, {
+    changed: changed.filter(({ file }) => isChosen(file)),
+    cannotRun: cannotRun.filter(({ file }) => isChosen(file)),
+    news: read("CHANGELOG.md").split(`\n## ${release} `)[0],
+  });
+}
+
+/** The copy is a clone, because some tests build earlier releases from the history. */
+function copyCheckout(root, directory, files) {
+  execFileSync("git", ["clone", "--quiet", "--shared", "--no-checkout", root, directory]);
+  const shared = ["node_modules", ".cache"];
+  for (const file of files) {
+    if (existsSync(join(root, file)) && !shared.includes(file)) cpSync(join(root, file), join(directory, file));
+  }
+  for (const name of shared) {
+    mkdirSync(join(root, name), { recursive: true });
+    symlinkSync(join(root, name), join(directory, name));
+  }
+}
+
+/** Removes the expected failures, and adds one for each stale exception. `news` is the changelog since the release. */
+function applyExceptions(result, { changed, cannotRun, news }) {
+  const failures = new Set(result.failures);
+  const reject = (name, message) => failures.add({ name, file: exceptionsPath, message });
+  const excuse = (isExpected) => failures.delete(result.failures.find(isExpected));
+  for (const { file, test, error, changelog } of changed) {
+    if (!excuse((each) => each.file === file && each.name === test && each.message?.includes(error)))
+      reject(test, `it no longer fails with "${error}": remove or correct its exception`);
+    else if (!changelog || !news.includes(changelog))
+      reject(test, `CHANGELOG.md lacks "${changelog}" since the last release: describe the change there`);
+    else console.log(`expected to fail: ${test} (${file})\n  ${changelog}`);
+  }
+  for (const { file, reason } of cannotRun) {
+    if (excuse((each) => each.file === file && each.name.endsWith(file)))
+      console.log(`cannot run: ${file}\n  ${reason}`);
+    else reject(file, "it no longer fails to load: remove its exception");
+  }
+  return { ...result, failed: failures.size, failures: [...failures] };
+}
