@@ -341,8 +341,9 @@ export class ClaimSession {
     const { file, members, inFlight } = this.#deps;
     const inFlightNow = inFlight();
     const reading = new Set(inFlightNow.filter(({ fromOrigin }) => fromOrigin).map(({ block }) => block));
-    // This worker may start reading its claimed blocks at any moment from now on.
-    if (!this.#leaving) for (const block of this.#own()) reading.add(block);
+    // This worker may start reading its claimed blocks at any moment from now on. If it leaves, only those with a fill.
+    for (const block of this.#own())
+      if (!this.#leaving || inFlightNow.some((fill) => fill.block === block)) reading.add(block);
     for (const block of this.#failed) reading.delete(block);
     const lost = [...this.#lost, ...[...this.#failed].map((block) => [block, members.self] as const)];
     return {

@@ -426,3 +426,23 @@ test("the table of a queued file waits longer for the workers of a large load, b
   pass(claims, 1100, 1300, (nowMs) => claims.report(report(a, [], queued), nowMs));
   assert.ok(claims.claimedCount > 0);
 });
+
+test("a worker that leaves remains the source of its blocks until it fails to deliver, dies or returns", () => {
+  const endings: ((claims: PromptTable) => void)[] = [
+    (claims) => claims.report(report(b, [20], { lost: [[21, a]] }), 50),
+    (claims) => claims.drop(a),
+    (claims) => claims.report(report(a, [], { session: "next" }), 50),
+  ];
+  for (const end of endings) {
+    const claims = table(3);
+    const reading = [30, 31, 32, 35];
+    claims.report(report(a, [20, 21, 22], { reading: [...reading, 38] }), 0);
+    claims.report(report(b, [20]), 10);
+    for (const nowMs of [20, 30]) claims.report(report(a, [20, 21, 22], { reading, leaves: true }), nowMs);
+    assert.deepEqual(claimsOf(claims, a), [21, 22, ...reading]);
+    claims.report(report(b, [20], { lost: [[31, a]] }), 40);
+    assert.deepEqual(claimsOf(claims, a), [21, 22, 30, 35]);
+    end(claims);
+    assert.deepEqual([claimsOf(claims, a), claims.claimedCount], [[], 0]);
+  }
+});

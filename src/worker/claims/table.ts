@@ -8,6 +8,7 @@
  * A dead worker's claim goes to the worker with most of the block's bytes. A claim taken from a live worker waits until
  * that worker confirms that it has stopped reading. A worker that is only silent keeps its claims: waiting for a dead
  * worker costs time, but replacing a live one doubles the origin traffic.
+ * A worker that leaves remains the claimant of what only it has or is reading, until it fails to deliver.
  *
  * The table is lost with its coordinator. The next one starts empty and waits for the workers' reports.
  */
@@ -18,6 +19,7 @@ import { compareRanks } from "../../base/compare.ts";
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import { ClaimLateness } from "./lateness.ts";
 import { ClaimLead } from "./lead.ts";
+import { Leavers } from "./leavers.ts";
 import { newParticipant, noteProgress, type Participant } from "./participant.ts";
 import type { ClaimReport, ClaimUpdate, WindowSize } from "./report.ts";
 import { judge, type LagLimits, leaveLateOnesApart, ringOf, tailedMax } from "./ring.ts";
@@ -119,6 +121,7 @@ export class ClaimTable {
   readonly #wantedElsewhere = new Set<number>();
   readonly #urgent = new Set<number>();
   readonly #waits = new ClaimWaits();
+  readonly #leavers = new Leavers();
   /** Blocks that a worker could not get from their claimant, and since when. */
   readonly #unreachableClaims = new Map<number, number>();
   #claimed = 0;
@@ -221,7 +224,8 @@ export class ClaimTable {
       return this.tick(nowMs);
     }
     if (report.leaves) {
-      this.drop(report.worker);
+      if (this.#participants.has(report.worker)) this.#leavers.add(report);
+      this.#remove(report.worker);
       return this.tick(nowMs);
     }
     if (report.succeeds) this.#succeed(report, nowMs);
@@ -255,19 +259,29 @@ export class ClaimTable {
 
   /** Removes a dead worker: frees its claims and links its neighbours. */
   drop(worker: WorkerId): void {
+    this.#reassign(this.#leavers.forget(worker), worker);
+    this.#remove(worker);
+  }
+
+  #remove(worker: WorkerId): void {
     this.#awaited?.delete(worker);
     if (this.#waits.forget(worker)) this.#version++;
     const participant = this.#participants.get(worker);
     if (participant === undefined) return;
     this.#participants.delete(worker);
     this.#claimed -= participant.claims.size;
-    for (let block = 0; block < this.blockCount; block++) {
+    this.#reassign(this.#claimants.keys(), worker);
+    this.#replan();
+  }
+
+  /** Finds another source for those of the blocks whose claimant is `worker`. */
+  #reassign(blocks: Iterable<number>, worker: WorkerId): void {
+    for (const block of blocks) {
       if (this.#claimants[block] !== worker) continue;
       const holder = this.#holder(block);
-      if (holder === undefined) this.#release(block);
-      else this.#setClaimant(block, holder.worker);
+      if (holder !== undefined) this.#setClaimant(block, holder.worker);
+      else if (!this.#leavers.offers(worker, block)) this.#release(block);
     }
-    this.#replan();
   }
 
   /** The worker did not answer a liveness probe, but its kernel accepts connections. */
@@ -371,6 +385,7 @@ export class ClaimTable {
   #join({ worker, have }: ClaimReport, nowMs: number): Participant {
     const known = this.#participants.get(worker);
     if (known !== undefined) return known;
+    this.#reassign(this.#leavers.forget(worker), worker);
     const participant = newParticipant(worker, this.#rankOf(worker), this.blockCount, nowMs);
     // A late worker would delay its successors until it has caught up.
     participant.apart = nowMs > this.#begunMs + (this.#participants.size < tailedMax ? 0 : lateMs);
@@ -452,10 +467,7 @@ export class ClaimTable {
       } else {
         // The block was damaged or freed, and must be fetched again.
         participant.have.delete(block);
-        if (this.#claimants[block] !== participant.worker) continue;
-        const holder = this.#holder(block);
-        if (holder !== undefined) this.#setClaimant(block, holder.worker);
-        else this.#release(block);
+        this.#reassign([block], participant.worker);
       }
     }
   }
@@ -463,7 +475,7 @@ export class ClaimTable {
   #lost(block: number, named: WorkerId, requester: Participant, nowMs: number): void {
     if (block >= this.blockCount || this.#claimants[block] !== named) return;
     const claimant = this.#participants.get(named);
-    if (claimant === undefined) return;
+    if (claimant === undefined) return this.#reassign(this.#leavers.lose(named, block), named);
     if (claimant === requester) return this.#giveBack(block, claimant);
     // Silent workers are handled elsewhere, so this claimant is alive. A short failure may be transient.
     const sinceMs = this.#unreachableClaims.get(block) ?? nowMs;

@@ -123,11 +123,11 @@ export class Fill {
   }
 
   /**
-   * The signal of a peer that still waits. Undefined for a load's own fill: the workers of a cancelled load wait for each
-   * other, and a peer that still needs the block asks again.
+   * The signal of a peer that still waits. Undefined for a block that a load only forwards: the workers of a cancelled
+   * load wait for each other, and a peer that still needs the block asks further upstream.
    */
   get waiter(): AbortSignal | undefined {
-    return this.#isOfLoad ? undefined : this.#waiters?.find(({ aborted }) => !aborted);
+    return this.#isOfLoad && !this.readsOrigin ? undefined : this.#waiters?.find(({ aborted }) => !aborted);
   }
 
   /** See `FetchOptions.waiter`. */

@@ -1,0 +1,39 @@
+/** What workers that have left a load can still deliver, so that the origin need not send it again; pure. */
+
+import type { BlockIndex, WorkerId } from "../../base/ids.ts";
+import type { ClaimReport } from "./report.ts";
+
+type Offer = { readonly have: ClaimReport["have"]; readonly reading: Set<number> };
+
+export class Leavers {
+  readonly #offers = new Map<WorkerId, Offer>();
+
+  /** Takes a worker's last report. */
+  add({ worker, have, reading }: ClaimReport): void {
+    this.#offers.set(worker, { have, reading: new Set(reading) });
+  }
+
+  offers(worker: WorkerId, block: number): boolean {
+    const offer = this.#offers.get(worker);
+    return offer !== undefined && (offer.reading.has(block) || offer.have.has(block as BlockIndex));
+  }
+
+  /**
+   * The worker did not deliver a block. Returns the blocks to expect no longer: the rest of the run if it was still
+   * reading that one, and otherwise all, because it has freed the file or cannot be reached.
+   */
+  lose(worker: WorkerId, block: number): readonly number[] {
+    const reading = this.#offers.get(worker)?.reading;
+    const rest: number[] = [];
+    for (let next = block; reading?.delete(next) === true; next++) rest.push(next);
+    return rest.length > 0 ? rest : this.forget(worker);
+  }
+
+  /** Returns the blocks that it offered. */
+  forget(worker: WorkerId): readonly number[] {
+    const length = this.#offers.get(worker)?.have.length ?? 0;
+    const offered = Array.from({ length }, (_, block) => block).filter((block) => this.offers(worker, block));
+    this.#offers.delete(worker);
+    return offered;
+  }
+}
