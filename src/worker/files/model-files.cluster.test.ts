@@ -168,6 +168,31 @@ test("a file that a program has open is neither evicted nor freed until it is cl
   });
 });
 
+test("a model is not exported again while it is being evicted, although the masters still list it", async () => {
+  await withCluster(async (cluster) => {
+    const links = new NodeLinks();
+    const worker = await cluster.addWorker("w1", { ...quick, links, capacityBytes: modelBytes });
+    const catalogue = new Catalogue();
+    worker.showModels(catalogue);
+    const { directory } = await exported(cluster, worker, catalogue, addModel(cluster, "/models/org/old"));
+    // Between the removal of the export and that of its files, the eviction looks for foreign links.
+    const lstat = links.lstat.bind(links);
+    let pauses = 0;
+    let isPaused = false;
+    links.lstat = async (path) => {
+      if (path.endsWith(".data") && !existsSync(directory) && !isPaused) {
+        pauses++;
+        isPaused = true;
+        await followed(cluster, catalogue);
+        isPaused = false;
+      }
+      return lstat(path);
+    };
+    await load(cluster, worker, addModel(cluster, "/models/org/new"));
+    assert.deepEqual([existsSync(directory), pauses], [false, 1]);
+  });
+});
+
 test("space that foreign hard links hold does not count as reclaimable", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1", quick);

@@ -262,6 +262,7 @@ export class ModelFiles implements CacheExports {
 
   async release(files: readonly CachedFile[], why: "evict" | "free"): Promise<ReadonlySet<FileVersionId>> {
     const { state } = this.#reconciler;
+    using _ = this.#reconciler.pauseExports(files.map(({ id }) => id));
     for (const tree of new Set(files.flatMap((file) => treesLinking(state, file))))
       await this.#reconciler.remove(tree, why);
     for (const file of files) {

@@ -5,6 +5,7 @@
 
 import { assert, present } from "../../base/assert.ts";
 import { errnoOf, messageOf } from "../../base/errors.ts";
+import type { FileVersionId } from "../../base/ids.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Links } from "../../io/disk/links.ts";
 import { watchedLinks } from "../../io/disk/watched-disk.ts";
@@ -41,7 +42,7 @@ type Dependencies = {
   readonly limits: ReconcilerLimits;
   /** The listed trees or their use may have changed. */
   readonly onReport: () => void;
-  /** A drive takes changes again. */
+  /** Changes that were skipped can be made now. */
   readonly onCaughtUp: () => void;
 };
 
@@ -55,6 +56,7 @@ export class Reconciler {
   verifier: { readonly guard: ExportGuard; readonly passes: VerificationPasses } | undefined;
   readonly #deps: Dependencies;
   readonly #queuedChecks = new Map<Tree, Promise<unknown>>();
+  readonly #pauses = new Set<{ readonly ids: ReadonlySet<FileVersionId>; hasSkipped: boolean }>();
   #change = Promise.withResolvers<void>();
   #timer: Timer | undefined;
   #isClosed = false;
@@ -114,6 +116,11 @@ export class Reconciler {
     await drive?.queue[isForStart ? "run" : "runBriefly"](async () => {
       const { path } = drive.directory;
       if (this.#isClosed || homeOf(cachedFiles(cache, record) ?? new Map()) !== path) return;
+      const pause = [...this.#pauses].find(({ ids }) => record.files.some(([, id]) => ids.has(id)));
+      if (pause !== undefined && !isForStart) {
+        pause.hasSkipped = true;
+        return;
+      }
       const directory = drive.trees.pathOf(record);
       this.note({ kind: "planned", identity: { directory, drive: path, record, clusterId } });
       const tree = present(this.state.trees.get(directory), "the planned tree");
@@ -121,6 +128,18 @@ export class Reconciler {
       await this.#run([{ kind: "inspect", tree }]);
     });
     return this.state.current.get(keyOf(record));
+  }
+
+  /** Until disposal, only a start exports these files. The masters list a model as READY while it is being evicted. */
+  pauseExports(ids: readonly FileVersionId[]): Disposable {
+    const pause = { ids: new Set(ids), hasSkipped: false };
+    this.#pauses.add(pause);
+    return {
+      [Symbol.dispose]: () => {
+        this.#pauses.delete(pause);
+        if (pause.hasSkipped) this.#deps.onCaughtUp();
+      },
+    };
   }
 
   /** Removes the tree unless it must stay. Never rejects. */
