@@ -61,7 +61,7 @@ async function untilExited({ clock }: Context, engine: EngineProcesses): Promise
   while (engine.isRunning) await clock.sleep(pollMs);
 }
 
-async function hold(context: Context, handed: HandedLease, isEngineRunning: () => boolean): Promise<void> {
+export async function hold(context: Context, handed: HandedLease, isEngineRunning: () => boolean): Promise<void> {
   const { clock, output } = context;
   const { leases } = context.client();
   const call = { timeoutMs: requestTimeoutMs };

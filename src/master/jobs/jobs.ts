@@ -602,13 +602,15 @@ export class Jobs {
         });
     };
     // In the background: a sync can queue behind a model's data, and the next tick may have a start to end.
-    const { writes, failures } = this.#state();
+    const { writes, failures, loop } = this.#state();
     const writing: Promise<void> = Promise.allSettled([
       ...over.filter(({ run }) => run.isOver).map((job) => this.#end(job, job.run.verdict)),
       ...changed.filter(({ ending }) => !ending).map(mark),
     ]).then((results) => {
       writes.delete(writing);
       failures.push(...results.filter((result) => result.status === "rejected"));
+      // After the last job, no tick is due.
+      if (failures.length > 0) loop?.wake();
     });
     writes.add(writing);
     const [failure] = failures.splice(0);

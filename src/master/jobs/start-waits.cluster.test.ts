@@ -138,6 +138,16 @@ test("a start ends while the record of its progress waits for the journal", asyn
   }
 });
 
+test("a journal write that fails in the background counts as a failure of the leader's loop", async (t) => {
+  const { master, lastByte } = await begin(t);
+  await master.client.call(methods.load, { path, to: "all" });
+  t.mock.method(master.journal, "propose", () => Promise.reject(new HeadpondError("no-space", "the journal is full")));
+  lastByte.resolve({ ok: true });
+  await master.clock.sleep(10 * jobLimits.tickMs);
+  const { loops = [] } = await master.client.call(methods.clusterStatus, {});
+  assert.match(loops.find(({ name }) => name === "loads")?.lastError ?? "", /the journal is full/);
+});
+
 test("a job whose reported success never reached the journal succeeds again under the next leader", async (t) => {
   const { master, worker, lastByte } = await begin(t);
   const { job } = await master.client.call(methods.load, { path, to: "all" });

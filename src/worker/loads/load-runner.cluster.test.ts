@@ -27,3 +27,22 @@ test("a load syncs its small files before the weights, and its egress report aft
     assert.ok(shards.every(({ id }) => worker?.cache.get(id)?.isComplete));
   });
 });
+
+test("weights do not wait behind more small files than one group takes", async () => {
+  await withCluster(async (cluster) => {
+    const loads = { ...loadRunnerLimits, groupFilesMax: 2, groupsMax: 1 };
+    const worker = await cluster.addWorker("w1", { limits: { loads } });
+    const shard = cluster.addFile(8 * testBlockBytes).file;
+    const small = [1, 2, 3].map(() => cluster.addFile(100).file);
+    const gate = Promise.withResolvers<void>();
+    const read = cluster.memory.read.bind(cluster.memory);
+    cluster.memory.read = async (key, options) => {
+      if (key !== shard.key) await gate.promise;
+      return read(key, options);
+    };
+    cluster.master.push({ kind: "load", jobId: 1 as JobId, priority: 5, files: [shard, ...small] });
+    await cluster
+      .until("the weights are complete", () => worker.cache.get(shard.id)?.isComplete === true)
+      .finally(gate.resolve);
+  });
+});
