@@ -221,7 +221,6 @@ export const masterMutations: readonly MasterMutation[] = [
   },
   {
     name: "a configuration must be committed before it admits a disk",
-    firstSeed: 80,
     edits: [
       edit(
         "journal/raft/wiring",
@@ -234,7 +233,8 @@ export const masterMutations: readonly MasterMutation[] = [
         "identity.mayVote(core.configurationAt(this.#options.machine.applied.index) ?? core.configuration.configuration)",
       ),
     ],
-    profile: { ...calm, size: 3, powerMs: 600, powerOfAll: 1, resetMs: 200, delayMs: 25, changeMs: 400 },
+    // With one initial member, every election after a power failure needs the vote of a member that has joined.
+    profile: { ...calm, size: 1, changeMs: 150, powerMs: 600, powerOfAll: 1, downMs: 50, thinkMs: 200 },
   },
   {
     name: "a learner is promoted before it knows who it is",
