@@ -1,4 +1,4 @@
-/** What workers that have left a load can still deliver, so that the origin need not send it again; pure. */
+/** The blocks of workers that have left a load, which the origin need not send again; pure. */
 
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import type { ClaimReport } from "./report.ts";
