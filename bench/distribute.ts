@@ -24,6 +24,7 @@ import {
   percentile,
   type Result,
   round,
+  summary,
 } from "./lib/benchmark.ts";
 import {
   boundSeconds,
@@ -57,6 +58,7 @@ const units: Readonly<Record<string, string>> = {
   cpu_s_per_gb_fast_links: "s/GB",
   memory_bytes_fast_links: "B",
   memory_bytes_fast_links_just_started: "B",
+  seconds_fast_links_just_started: "s",
   publish_noticed_s: "s",
   publish_hook_noticed_s: "s",
   publish_written_noticed_s: "s",
@@ -65,6 +67,7 @@ const units: Readonly<Record<string, string>> = {
 
 export const distribute: Benchmark = {
   name: "distribute",
+  repeatsItself: true,
   description: "distribution of a cold model to N workers over shaped links, vs. curl and BitTorrent",
   run,
 };
@@ -97,7 +100,7 @@ async function run(given: BenchmarkContext): Promise<void> {
     : { missing: "not asked for" };
   if ("missing" in python) note(`bittorrent is left out: ${python.missing}`);
   else process.env["SHAPED_PYTHON"] = join(python.bin, "python");
-  const runs = bySize(size, { full: 3, quick: 1, smoke: 1 });
+  const runs = given.runs ?? bySize(size, { full: 3, quick: 1, smoke: 1 });
   for (const scenario of chosen) {
     for (const system of scenario.systems) {
       if (system === "bittorrent" && "missing" in python) continue;
@@ -134,9 +137,8 @@ async function measure(context: BenchmarkContext, scenario: Scenario, given: Sha
     const result: Result = {
       system: given.system,
       metric,
-      value: round(median(all)),
+      ...summary(all),
       unit: units[metric] ?? "1",
-      runs,
       conditions: `${describeCase(given)}; caches in memory; ${machine}`,
     };
     emit(result);
@@ -189,14 +191,27 @@ function scenarios(size: BenchmarkContext["size"]): readonly Scenario[] {
   };
   const { warmBytes: _warm, ...coldFast } = fastLinks.given;
   const fastJustStarted: Scenario = {
-    metrics: ["efficiency_fast_links_just_started", "memory_bytes_fast_links_just_started"],
-    systems: ["chain", "headpond"],
+    metrics: [
+      "efficiency_fast_links_just_started",
+      "seconds_fast_links_just_started",
+      "memory_bytes_fast_links_just_started",
+    ],
+    systems: ["chain", "headpond", "direct"],
     hasBaseline: true,
     given: coldFast,
     figures: (given, result) => ({
       efficiency_fast_links_just_started: efficiency(given, result),
-      memory_bytes_fast_links_just_started: Math.max(...(result.memoryBytes ?? [])),
+      seconds_fast_links_just_started: Math.max(...known(result)),
+      ...(result.memoryBytes && { memory_bytes_fast_links_just_started: Math.max(...result.memoryBytes) }),
     }),
+  };
+  /** A rate that leaves two cores some idle time. */
+  const sustained: Scenario = {
+    metrics: ["efficiency_sustained"],
+    systems: ["chain", "headpond"],
+    hasBaseline: true,
+    given: { ...coldFast, nodeBytesPerSecond: 100 * MB, originBytesPerSecond: 100 * MB, fileBytes: 512 * MiB },
+    figures: (given, result) => ({ efficiency_sustained: efficiency(given, result) }),
   };
   const ownerKilled: Scenario = {
     metrics: ["efficiency_owner_killed", "origin_amplification_owner_killed"],
@@ -341,6 +356,7 @@ function scenarios(size: BenchmarkContext["size"]): readonly Scenario[] {
     justStarted,
     fastLinks,
     fastJustStarted,
+    sustained,
     ownerKilled,
     {
       metrics: ["efficiency_slow_node"],

@@ -1,7 +1,7 @@
 /**
  * Benchmark of compression and deltas: the bytes that cross the link between two regions, and the time of the load,
  * beside release 0.4.0 in the same run. `--only` takes `regions`, `site` or `old-peers`. `--only checkpoint` loads
- * just a real model and its next checkpoint, and compares them with a plain transfer at the full rate of the link.
+ * just a real model and its next checkpoint at a site, and compares them with one `curl` over the same link.
  */
 
 import { copyFile, readFile } from "node:fs/promises";
@@ -80,18 +80,19 @@ async function runCheckpoint({ emit }: BenchmarkContext, directory: string): Pro
     models,
     workersPerRegion: 3,
     linkBytesPerSecond,
-    isSite: false,
+    isSite: true,
+    hasPlainDownload: true,
     releases: [[], []],
     cases: [cold, "next checkpoint"],
   };
-  await runCases(given, ({ name, modelBytes, paidBytes, seconds }) => {
+  await runCases(given, ({ name, modelBytes, paidBytes, seconds, plainSeconds }) => {
     const conditions = `${name}; ${realModel}, link of ${linkBytesPerSecond / 1e6} MB/s`;
     const report = (system: string, what: string, value: number, unit: string): void =>
       emit({ system, metric: metricOf(what, name), value: round(value), unit, runs: 1, conditions });
     report("headpond", "paid", paidBytes, "B");
     report("model size", "paid", modelBytes, "B");
     report("headpond", "seconds", seconds, "s");
-    report("full link", "seconds", modelBytes / linkBytesPerSecond, "s");
+    if (plainSeconds !== undefined) report("curl", "seconds", plainSeconds, "s");
   });
 }
 

@@ -15,7 +15,7 @@ import { connect, type HeadpondClient } from "../src/client/connect.ts";
 import { freePorts, ServerProcess, startConfiguredRole } from "../src/testing/processes/role-process.ts";
 import { headpondKeys } from "../src/testing/processes/s3-clients.ts";
 import { polling } from "../src/testing/until.ts";
-import { type Benchmark, type BenchmarkContext, bySize, median, round } from "./lib/benchmark.ts";
+import { type Benchmark, type BenchmarkContext, bySize, median, round, summary } from "./lib/benchmark.ts";
 import { shardNamesOf } from "./lib/bucket-listing.ts";
 import { wireBytesOf } from "./lib/payload-scale.ts";
 import { firstLine, startMaster, withDirectory } from "./lib/processes.ts";
@@ -78,15 +78,14 @@ async function run({ size, emit, note }: BenchmarkContext, kind: (typeof kinds)[
   }
   const common = {
     system: "headpond",
-    runs,
     conditions: `${shards.length} shards of ${shardBytes / MiB} MiB, no payload`,
   };
-  const middle = (figure: keyof (typeof rounds)[number]): number => round(median(rounds.map((each) => each[figure])));
-  const cost = { ...common, metric: `${kind}_main_s_per_gb`, unit: "s/GB" };
-  emit({ ...cost, value: middle("cost"), ratio: round(middle("cost") / budgetSecondsPerGb), against: "100 Gbit/s" });
-  emit({ ...cost, system: "100 Gbit/s", value: budgetSecondsPerGb });
-  emit({ ...common, metric: `${kind}_bytes_per_s`, value: middle("rate"), unit: "B/s" });
-  emit({ ...common, metric: `${kind}_files_at_once`, value: middle("files"), unit: "files" });
+  const figure = (name: keyof (typeof rounds)[number]) => summary(rounds.map((each) => each[name]));
+  const cost = { ...common, metric: `${kind}_main_s_per_gb`, unit: "s/GB", ...figure("cost") };
+  emit({ ...cost, ratio: round(cost.value / budgetSecondsPerGb), against: "100 Gbit/s" });
+  emit({ ...cost, system: "100 Gbit/s", ...summary(rounds.map(() => budgetSecondsPerGb)) });
+  emit({ ...common, metric: `${kind}_bytes_per_s`, ...figure("rate"), unit: "B/s" });
+  emit({ ...common, metric: `${kind}_files_at_once`, ...figure("files"), unit: "files" });
 }
 
 async function startWorkerWithoutPayload(directory: string, id: string, master: string) {

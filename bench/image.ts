@@ -21,6 +21,7 @@ import { touchMemory } from "./lib/touch-memory.ts";
 
 export const image: Benchmark = {
   name: "image",
+  repeatsItself: true,
   description: "cold start from an image with one layer, vs. raw layers and skopeo",
   async run(context) {
     const names = context.only?.split(",") ?? (context.size === "smoke" ? ["slow"] : Object.keys(rows));
@@ -41,7 +42,7 @@ const firstByteMs = 40;
 const chunkBytes = 256 * KiB;
 const type = "application/vnd.oci.image";
 
-async function run({ size, emit }: BenchmarkContext, row: string, directory: string): Promise<void> {
+async function run({ size, runs, emit }: BenchmarkContext, row: string, directory: string): Promise<void> {
   const { shardMib, mbPerSecond, isAlone } = present(rows[row], `one of the rows ${Object.keys(rows).join(", ")}`);
   const shardBytes = bySize(size, { full: shardMib, quick: shardMib, smoke: 2 }) * MiB;
   const peaksMib: number[] = [];
@@ -79,8 +80,10 @@ async function run({ size, emit }: BenchmarkContext, row: string, directory: str
     ["raw layers", () => start("raw")],
     ["skopeo", () => touch().then(() => timeScript(byHand, environment))],
   ]);
+  // It would take a minute each time, and raw layers are the faster reference.
+  if (row === "fast" && size === "quick") systems.delete("skopeo");
   const turns = new Map(Array.from(systems.keys(), (name) => [name, [] as number[]]));
-  for (let turn = 0; turn < (isAlone ? 1 : bySize(size, { full: 5, quick: 2, smoke: 1 })); turn++) {
+  for (let turn = 0; turn < (isAlone ? 1 : (runs ?? bySize(size, { full: 5, quick: 2, smoke: 1 }))); turn++) {
     for (const [name, time] of inTurn(systems, turn)) {
       if (isAlone && name !== "headpond") continue;
       turns.get(name)?.push(await time());

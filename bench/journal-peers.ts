@@ -4,7 +4,8 @@
  */
 
 import { join } from "node:path";
-import { type Benchmark, type BenchmarkContext, bySize, median, round } from "./lib/benchmark.ts";
+import { type Benchmark, type BenchmarkContext, bySize, round, summary } from "./lib/benchmark.ts";
+import { startEtcd, tunedTimings } from "./lib/etcd.ts";
 import { type Fault, HeadpondMasters } from "./lib/headpond-masters.ts";
 import type { Peer } from "./lib/peer.ts";
 import { isAlluxio, withEachPeer } from "./lib/peers.ts";
@@ -49,12 +50,21 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
       }
     });
   }
-  await withEachPeer(context, directory, ["etcd-tuned"], (peer) =>
-    measure(context, peer, "kill_ms", async () => (await peer.failover()).ms),
-  );
+  await measureEtcdFailovers(context, directory);
   await withEachPeer(context, directory, ["etcd", "alluxio-raft"], (peer, name) =>
     measureCreates(context, peer, isAlluxio(name) ? alluxioWarmSeconds : warmSeconds),
   );
+}
+
+async function measureEtcdFailovers(context: BenchmarkContext, directory: string): Promise<void> {
+  const etcd = await startEtcd(directory, 3, tunedTimings);
+  if (etcd === undefined) return context.note("etcd-tuned skipped: it is not installed");
+  try {
+    await measure(context, etcd, "kill_ms", async () => (await etcd.failover()).ms);
+    await measure(context, etcd, "freeze_ms", async () => (await etcd.failover("SIGSTOP")).ms);
+  } finally {
+    await etcd.close();
+  }
 }
 
 async function measureCreates(context: BenchmarkContext, subject: Subject, warmSeconds: number): Promise<void> {
@@ -75,5 +85,5 @@ async function measure(
   const values: number[] = [];
   while (values.length < runs) values.push(await once());
   note(`${metric} of ${system}: ${values.map(round).join(", ")}`);
-  emit({ system, metric, value: round(median(values)), unit, runs, conditions });
+  emit({ system, metric, ...summary(values), unit, conditions });
 }

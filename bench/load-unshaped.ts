@@ -41,6 +41,7 @@ const scale = 1024;
 
 export const loadUnshaped: Benchmark = {
   name: "load-unshaped",
+  repeatsItself: true,
   description: "CPU time per GB loaded without link limits, vs. plain relays and curl",
   run,
 };
@@ -87,8 +88,9 @@ async function run(context: BenchmarkContext): Promise<void> {
     if (variant !== undefined) await besideRelays(context, variant);
     else if (metric in scaleModels) await serialShare(context, metric, cpuPerGb ?? (await besideRelays(context, "")));
     else if (metric === "thread_imbalance") await threadImbalance(context);
-    else if (/^sparse_read_share(_all_ranks)?$/.test(metric)) await sparseRead(context, metric);
-    else if (metric.startsWith("https_")) await besideCurl(context);
+    else if (/^sparse_read_share(_all_ranks)?$/.test(metric)) {
+      for (let i = 0; i < (context.runs ?? 1); i++) await sparseRead(context, metric);
+    } else if (metric.startsWith("https_")) await besideCurl(context);
     else throw new Error(`no metric ${metric}: the header of bench/load-unshaped.ts lists them`);
   }
   if (only === undefined) await besideCurl(context);
@@ -105,7 +107,7 @@ function besideRelays(context: BenchmarkContext, variant: string): Promise<numbe
   };
   const bytes = model.shards * model.shardBytes;
   const warmUps = bySize(size, { full: 1, quick: 3, smoke: 0 });
-  const runs = bySize(size, { full: 5, quick: 3, smoke: 1 });
+  const runs = context.runs ?? bySize(size, { full: 5, quick: 3, smoke: 1 });
   return withRig(async (rig) => {
     const tls = variant.startsWith("_tls") ? await makeCertificate(rig.directory) : undefined;
     const originPort = await startOrigin(rig, model, tls);
@@ -228,7 +230,10 @@ function threadImbalance(context: BenchmarkContext): Promise<void> {
     await cluster.load("/small/model");
     await cluster.startAllThreads("/small/model/shard-00");
     await cluster.free("/small/model");
-    const rounds = { warmUps: size === "full" ? 1 : 0, runs: bySize(size, { full: 3, quick: 1, smoke: 1 }) };
+    const rounds = {
+      warmUps: size === "full" ? 1 : 0,
+      runs: context.runs ?? bySize(size, { full: 3, quick: 1, smoke: 1 }),
+    };
     const values = await repeat(
       context,
       async (label) => {
@@ -310,12 +315,12 @@ async function mountOrigin(
 
 /** Runs warm-up rounds and then measured ones, and returns the results of the latter. */
 async function repeat<T>(
-  { size }: BenchmarkContext,
+  { size, runs: asked }: BenchmarkContext,
   once: (label: string) => Promise<T>,
   { warmUps, runs } = bySize(size, {
-    full: { warmUps: 2, runs: 5 },
-    quick: { warmUps: 2, runs: 3 },
-    smoke: { warmUps: 0, runs: 1 },
+    full: { warmUps: 2, runs: asked ?? 5 },
+    quick: { warmUps: 2, runs: asked ?? 3 },
+    smoke: { warmUps: 0, runs: asked ?? 1 },
   }),
 ): Promise<T[]> {
   for (let i = 1; i <= warmUps; i++) await once(`warm-up ${i} of ${warmUps}`);

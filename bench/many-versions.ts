@@ -1,7 +1,7 @@
 /**
  * The master's CPU time for everyday commands beside 100,000 versions of one model and a million other files, over the
  * same beside 1,000 versions. The masters know every file, and a policy follows each model.
- * Then it counts the requests that an idle policy sends to a bucket with as many versions.
+ * Then it counts the requests that an idle policy sends to a bucket with as many versions. `--only idle` does just that.
  */
 
 import { execFile } from "node:child_process";
@@ -39,21 +39,22 @@ const commands: Readonly<Record<string, (cluster: Cluster, turn: number) => Prom
   publish_same: ({ publish }, turn) => publish("acme/rl", turn),
 };
 
-async function run({ size, emit, note }: BenchmarkContext, directory: string): Promise<void> {
+async function run({ size, only, emit, note }: BenchmarkContext, directory: string): Promise<void> {
   const turns = bySize(size, { full: 7, quick: 3, smoke: 1 });
   const few = { versions: bySize(size, { full: 1000, quick: 1000, smoke: 20 }), files: 0 };
   const versions = bySize(size, { full: 100_000, quick: 10_000, smoke: 40 });
   await using closing = new AsyncDisposableStack();
   const clusters = new Map<string, Cluster>();
-  for (const contents of [few, { versions, files: 10 * versions }]) {
-    const name = `${contents.versions} versions and ${contents.files} other files`;
-    note(`creating ${name}`);
-    clusters.set(
-      contents === few ? "few versions" : "headpond",
-      await start(join(directory, String(contents.versions)), contents, closing),
-    );
+  const sizes = new Map([
+    ["few versions", few],
+    ["headpond", { versions, files: 10 * versions }],
+  ]);
+  for (const [system, wanted] of sizes) {
+    const contents = only === "idle" ? { versions: 1, files: 0 } : wanted;
+    note(`creating ${contents.versions} versions and ${contents.files} other files`);
+    clusters.set(system, await start(join(directory, String(wanted.versions)), contents, closing));
   }
-  for (const [name, command] of Object.entries(commands)) {
+  for (const [name, command] of only === "idle" ? [] : Object.entries(commands)) {
     const results = new Map(Array.from(clusters.keys(), (system) => [system, [] as number[]]));
     // The first turn warms up.
     for (let turn = 0; turn <= turns; turn++) {
@@ -66,18 +67,19 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
     emitTurns(emit, common, results, [...clusters.keys()].slice(0, 1));
   }
   for (const [system, cluster] of clusters) {
-    const conditions = `an S3 bucket with ${Math.ceil(cluster.versions / namesPerPage)} pages of names`;
-    const rounds = new Map([[system, await idleRounds(cluster, Math.min(turns, 3))]]);
+    const count = sizes.get(system)?.versions ?? 0;
+    const conditions = `an S3 bucket with ${Math.ceil(count / namesPerPage)} pages of names`;
+    const rounds = new Map([[system, await idleRounds(cluster, count, Math.min(turns, 3))]]);
     emitTurns(emit, { metric: "idle_round_requests", unit: "requests", conditions }, rounds, []);
   }
 }
 
 /** The store requests of each of `count` rounds, after the newest version has been rolled out. */
-async function idleRounds({ client, versions }: Cluster, count: number): Promise<number[]> {
+async function idleRounds({ client }: Cluster, versions: number, count: number): Promise<number[]> {
   await using bucket = await startVersionBucket(versions);
   const signal = AbortSignal.timeout(setUpTimeoutMs);
   // A listing must take much less than the interval, or the rounds cannot be told apart.
-  const sync = `${Math.max(1, Math.round(versions / 5000))}s`;
+  const sync = `${Math.max(1, Math.round(versions / 10_000))}s`;
   const options = { endpoint: bucket.endpoint, accessKeyId: "a", secretAccessKey: "b", sync };
   await client.mount("/idle", "s3://bucket", { options });
   await client.policies.set("idle", { match: ["/idle/rl"], to: "all", alias: "prod" });
@@ -111,7 +113,7 @@ async function start(directory: string, { versions, files }: Contents, closing: 
   await headpond("fs", "sync", "-R", "/models");
   await client.policies.set("both", { match: ["/models/acme/rl", "/models/team/chat"], to: "all", alias: "prod" });
   await publish("acme/rl", 254);
-  return { master, client, versions, store, headpond, publish };
+  return { master, client, store, headpond, publish };
 }
 
 async function writeModel(directory: string, fill: number): Promise<void> {

@@ -23,7 +23,7 @@ type Options = {
   readonly commit: string;
 };
 
-const commandTimeoutMs = 10 * 60_000;
+const commandTimeoutMs = 15 * 60_000;
 const productPaths = ["src", "bin", "package-lock.json", "scripts/build.mjs", ":!src/testing", ":!*.test.ts"];
 /** `fleet-sim` uses their results, so it is repeated with them. */
 const simulatorInputs = ["load-unshaped", "fast-links"];

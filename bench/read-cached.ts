@@ -10,6 +10,7 @@ import { MiB } from "../src/base/units.ts";
 import { connect } from "../src/client/connect.ts";
 import { ServerProcess } from "../src/testing/processes/role-process.ts";
 import { type Benchmark, type BenchmarkContext, bySize, median, round } from "./lib/benchmark.ts";
+import { emitTurns } from "./lib/in-turns.ts";
 import { startNginx } from "./lib/nginx.ts";
 import { cpuSeconds, freePort, startMaster, startWorker, withDirectory } from "./lib/processes.ts";
 import { writeRandomFile } from "./lib/random-file.ts";
@@ -60,30 +61,12 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
     }
     const conditions = `one HTTP stream, ${fileBytes / MiB} MiB in page cache, server and client share the machine`;
     const rate = median(headpond.map((sample) => sample.rate));
-    const cpu = median(headpond.map((sample) => sample.cpuPerGb));
-    const nginxRate = peer.length === 0 ? undefined : median(peer.map((sample) => sample.rate));
-    const nginxCpu = peer.length === 0 ? undefined : median(peer.map((sample) => sample.cpuPerGb));
-    emit({
-      system: "headpond",
-      metric: "bytes_per_s",
-      value: round(rate),
-      unit: "B/s",
-      ...(nginxRate === undefined ? {} : { ratio: round(rate / nginxRate), against: "nginx" }),
-      runs,
-      conditions,
-    });
-    emit({
-      system: "headpond",
-      metric: "cpu_s_per_gb",
-      value: round(cpu),
-      unit: "s/GB",
-      ...(nginxCpu === undefined ? {} : { ratio: round(cpu / nginxCpu), against: "nginx" }),
-      runs,
-      conditions,
-    });
-    if (nginxRate !== undefined && nginxCpu !== undefined) {
-      emit({ system: "nginx", metric: "bytes_per_s", value: round(nginxRate), unit: "B/s", runs, conditions });
-      emit({ system: "nginx", metric: "cpu_s_per_gb", value: round(nginxCpu), unit: "s/GB", runs, conditions });
+    for (const [metric, unit, key] of [
+      ["bytes_per_s", "B/s", "rate"],
+      ["cpu_s_per_gb", "s/GB", "cpuPerGb"],
+    ] as const) {
+      const turns = { headpond: headpond.map((sample) => sample[key]), nginx: peer.map((sample) => sample[key]) };
+      emitTurns(emit, { metric, unit, conditions }, new Map(Object.entries(turns)), ["nginx"]);
     }
     if (wire.length > 0) {
       emit({

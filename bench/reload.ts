@@ -8,7 +8,7 @@ import { type EngineNode, withEngineNode } from "../src/testing/engines/engine-n
 import { findPythonEngines } from "../src/testing/engines/install.ts";
 import { checkpoint, isSameAnswer, logProbability, smallServer, withTraffic } from "../src/testing/engines/reloads.ts";
 import { writeModel } from "../src/testing/processes/cluster.ts";
-import { type Benchmark, type BenchmarkContext, bySize, emitBeside, median } from "./lib/benchmark.ts";
+import { type Benchmark, type BenchmarkContext, bySize, emitBeside, summary } from "./lib/benchmark.ts";
 import { touchMemory } from "./lib/touch-memory.ts";
 
 const layers = 30;
@@ -18,6 +18,7 @@ const switchMsMax = 600_000;
 
 export const reload: Benchmark = {
   name: "reload",
+  repeatsItself: true,
   description: "time from publish to vLLM's first answer from the new weights with a reload, vs. with a restart",
   isAlwaysSlow: true,
   run: async (context) => {
@@ -27,7 +28,11 @@ export const reload: Benchmark = {
   },
 };
 
-async function run({ size, emit, note }: BenchmarkContext, { cluster, client, start }: EngineNode, model: string) {
+async function run(
+  { size, runs: asked, emit, note }: BenchmarkContext,
+  { cluster, client, start }: EngineNode,
+  model: string,
+) {
   const directory = join(cluster.directory, "checkpoint");
   const publish = async (): Promise<void> => {
     const { code, stderr } = await cluster.run("publish", directory, "acme/chat", "--wait");
@@ -62,10 +67,10 @@ async function run({ size, emit, note }: BenchmarkContext, { cluster, client, st
     const conditions = `SmolLM2-135M (269 MB, frozen embeddings) on the CPU without compilation, TLS, one client that pauses for ${pauseMs} ms`;
     const shared = { system: way, runs, conditions };
     emit({ ...shared, metric: "failed_requests", unit: "requests", value: failures.length });
-    return { ...shared, metric: "first_new_answer", unit: "s", value: median(seconds) };
+    return { ...shared, metric: "first_new_answer", unit: "s", ...summary(seconds) };
   };
-  const reloaded = await measure("reload", bySize(size, { full: 7, quick: 3, smoke: 1 }));
-  const restarted = await measure("restart", bySize(size, { full: 3, quick: 1, smoke: 1 }));
+  const reloaded = await measure("reload", asked ?? bySize(size, { full: 7, quick: 3, smoke: 1 }));
+  const restarted = await measure("restart", asked ?? bySize(size, { full: 3, quick: 1, smoke: 1 }));
   emitBeside(emit, restarted, new Map());
   emitBeside(emit, reloaded, new Map([["restart", restarted.value]]));
 }

@@ -1,7 +1,7 @@
 /** Benchmark of a rollback at home to a version that three sites still cache. Every master and worker is a process. */
 
 import { chat, serves, startHomeAndSites } from "../src/testing/processes/home-and-sites.ts";
-import { type Benchmark, type BenchmarkContext, bySize, emitBeside, median } from "./lib/benchmark.ts";
+import { type Benchmark, type BenchmarkContext, bySize, emitBeside, median, summary } from "./lib/benchmark.ts";
 import { withDirectory } from "./lib/processes.ts";
 
 export const rollback: Benchmark = {
@@ -39,6 +39,6 @@ async function run({ size, emit }: BenchmarkContext, directory: string): Promise
     conditions: `${siteCount} sites on loopback, one worker each`,
   };
   const peers = new Map([["home", median(atHome)]]);
-  emitBeside(emit, { ...shared, metric: "rollback_median", value: median(atSites) }, peers);
+  emitBeside(emit, { ...shared, metric: "rollback_median", ...summary(atSites) }, peers);
   emitBeside(emit, { ...shared, metric: "rollback_slowest", value: Math.max(...atSites) }, new Map());
 }

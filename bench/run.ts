@@ -2,7 +2,7 @@
  * `npm run bench` lists the benchmarks, and `npm run bench NAME [-- --quick]` runs one. Results are JSON lines on
  * stdout; progress goes to stderr. `--only METRIC` runs only the part that yields this metric.
  * `--smoke` checks that the benchmarks still run, at their smallest size.
- * `--runs N` repeats it and reports medians. `--publish` writes the tables of docs/benchmarks.md (`publish.ts`).
+ * `--runs N` repeats it and reports medians and ranges. `--publish` writes the tables of docs/benchmarks.md (`publish.ts`).
  */
 
 import { parseArgs } from "node:util";
@@ -119,7 +119,7 @@ async function main(): Promise<number> {
       smoke: { type: "boolean" },
       publish: { type: "boolean" },
       only: { type: "string" },
-      runs: { type: "string", default: "1" },
+      runs: { type: "string" },
       commit: { type: "string", default: "HEAD" },
       help: { type: "boolean", short: "h" },
     },
@@ -144,7 +144,7 @@ async function main(): Promise<number> {
     );
     return 2;
   }
-  if (!/^[1-9]\d*$/.test(values.runs)) {
+  if (values.runs !== undefined && !/^[1-9]\d*$/.test(values.runs)) {
     process.stderr.write(`--runs needs a positive whole number, not "${values.runs}"\n`);
     return 2;
   }
@@ -155,7 +155,8 @@ async function main(): Promise<number> {
     }
     return failed;
   };
-  let failed = await runEach(chosen.map((benchmark) => repeated(benchmark, Number(values.runs))));
+  const runs = values.runs === undefined ? undefined : Number(values.runs);
+  let failed = await runEach(chosen.map((benchmark) => repeated(benchmark, runs)));
   if (size === "smoke") {
     // Tests run beside it, so third-party servers may not have started in time.
     const flaky = failed;

@@ -52,7 +52,7 @@ type Server = {
 };
 type Figures = Readonly<Record<"streams" | "ranges" | "cpu" | "mainThread" | "smallCpu", number[]>>;
 
-async function run({ size, emit, note }: BenchmarkContext, directory: string): Promise<void> {
+async function run({ size, only, emit, note }: BenchmarkContext, directory: string): Promise<void> {
   const fileBytes = bySize(size, { full: 1024, quick: 512, smoke: 16 }) * MiB;
   const runs = bySize(size, { full: 30, quick: 6, smoke: 1 });
   const requests = bySize(size, { full: 400, quick: 200, smoke: 8 });
@@ -101,7 +101,8 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
         const { port, head } = server;
         const of = figures.get(name) as Figures;
         const small = rangeRequests(head, smallRequests, smallBytes, fileBytes);
-        if (server.isSmallOnly === true) {
+        if (server.isSmallOnly === true || only === "cpu_us_per_small_get") {
+          if (name === "headpond") gets += small.length;
           const smallCpu = await cpuPerRequestUs(server, connections, small);
           if (!isWarmUp) of.smallCpu.push(smallCpu);
           continue;

@@ -21,6 +21,7 @@ async function run({ size, only, emit, note }: BenchmarkContext, directory: stri
     weights: size === "smoke" ? undefined : await downloadWeights("HuggingFaceTB/SmolLM2-135M"),
     parts: only?.split(",") ?? (size === "smoke" ? ["relay"] : ["threads", "relay", "apart"]),
     siteCount: only === "threads" ? 1 : size === "smoke" ? 2 : 4,
+    threadRuns: bySize(size, { full: 3, quick: 1, smoke: 1 }),
     apartSeconds: bySize(size, { full: 90, quick: 0, smoke: 0 }),
   };
   const script = new URL("lib/site-fleet-in-namespaces.ts", import.meta.url);

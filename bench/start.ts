@@ -2,23 +2,27 @@
  * The time until an engine has read its weights, with Headpond at its default settings and without it. Every round has
  * a new node. `--only` takes rows, separated by commas:
  *
- * - `files`: `headpond load --path`, or `s5cmd cp`; then `cat`.
+ * - `files`: `headpond load --path`, or `s5cmd cp`; then `cat`. `files_second_pod` then starts the model again.
  * - `files_manifest`: the same for a version that another cluster has published (lib/start-manifest.ts).
  * - `streamed`: `s5cmd cat` of each shard in turn, through the S3 gateway or from the bucket.
  * - `ranges`: the same requests without signatures, by a client that needs no CPU time (lib/discard-ranges.py).
  * - `large`: like `files` with twice the bytes, which is above the kernel's threshold for write-back with 24 GiB of memory.
- * - `restart`: like `files` for a model that is on disk but not in memory, just after a restart.
+ * - `restart`: like `files` for a model that is on disk but not in memory, just after a restart. `restart_command` is
+ *   the part until `load --path` returns.
  * - `eight_nodes` (lib/start-fleet.ts) and `first_token` (lib/start-vllm.ts). They take minutes, and run only if named.
  *
  * The others take the suffix `_slow_disk`, and then `_crc64nvme` or `_sha256` for a bucket that publishes digests.
- * `files_https` and `streamed_https` have a bucket that encrypts on the same cores.
+ * `files_https` and `streamed_https` have a bucket that encrypts on the same cores, and use the Node of the image.
  */
 
-import { statSync } from "node:fs";
-import { rm } from "node:fs/promises";
+import { existsSync, statSync } from "node:fs";
+import { mkdir, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { MiB } from "../src/base/units.ts";
 import { runInNamespaces, whyNoNamespaces } from "../src/testing/processes/network-namespaces.ts";
+import { imageNode } from "../src/testing/processes/node-releases.ts";
+import { headpondBin } from "../src/testing/processes/role-process.ts";
 import { findS3Clients } from "../src/testing/processes/s3-clients.ts";
 import { type Benchmark, type BenchmarkContext, bySize } from "./lib/benchmark.ts";
 import { makeCertificate } from "./lib/certificates.ts";
@@ -29,7 +33,6 @@ import { filesWithManifest } from "./lib/start-manifest.ts";
 import {
   type Bucket,
   clientEnvironment,
-  headpond,
   nativeS5cmd,
   readShards,
   shardNames,
@@ -43,6 +46,7 @@ import { touchMemory } from "./lib/touch-memory.ts";
 
 export const start: Benchmark = {
   name: "start",
+  repeatsItself: true,
   description: "time until an engine has its weights, cold and after a restart, vs. s5cmd and the Run:ai streamer",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
@@ -57,13 +61,19 @@ type Row = {
 type Rig = {
   readonly bucket: Bucket;
   readonly s5cmd: string;
+  /** The Node that runs Headpond. */
+  readonly runtime: string;
   readonly prefix: readonly string[];
   readonly shardBytes: number;
 };
+/** The figures of one run, by the suffix of their metric and by system. */
+type Figures = readonly (readonly [suffix: string, system: string, value: number])[];
 
 const slowDiskBytesPerSecond = 125e6;
-/** So slow that two cores keep up with eight new workers. */
-const linkBytesPerSecond = 5e6;
+/** Two cores cannot keep up with eight workers on faster links. */
+const linkBytesPerSecond = 20e6;
+/** Covers the buffers of a client that streams. */
+const streamBufferBytes = 512 * MiB;
 const anonymousReads = ["env", "HEADPOND_GATEWAYS_S3_ANONYMOUS=read"];
 const variants = ["", "_slow_disk", "_crc64nvme", "_sha256", "_https"];
 const defaultRows = [
@@ -83,7 +93,7 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
   );
   if (names.delete("files_manifest")) await withDirectory((own) => filesWithManifest(context, own, s5cmd));
   if (names.delete("first_token")) await firstToken(context, s5cmd);
-  if (names.delete("eight_nodes")) await withDirectory((own) => eightNodes(context, own, s5cmd));
+  if (names.delete("eight_nodes")) await eightNodes(context, s5cmd);
   const usualBytes = bySize(size, { full: 512, quick: 512, smoke: 2 }) * MiB;
   const bySizes = Map.groupBy([...names].map(parseRow), ({ kind }) => (kind === "large" ? 2 : 1) * usualBytes);
   for (const [shardBytes, all] of bySizes) {
@@ -103,6 +113,7 @@ async function compareRows(
   const tls = rows.some(({ isHttps }) => isHttps) ? await makeCertificate(directory) : undefined;
   await using bucket = await startBucket(model, [...new Set(rows.map(({ digest }) => digest))], undefined, [], tls);
   await rm(model, { recursive: true });
+  const runtime = tls === undefined ? process.execPath : await imageNode();
   for (const row of rows) {
     const obstacle = row.hasSlowDisk && whyNoSlowDisk(directory);
     if (obstacle !== false) {
@@ -110,7 +121,8 @@ async function compareRows(
       continue;
     }
     using disk = row.hasSlowDisk ? new SlowDisk(directory, slowDiskBytesPerSecond) : undefined;
-    await compare(context, row, { bucket, s5cmd, prefix: disk?.prefix ?? [], shardBytes });
+    const rig = { bucket, s5cmd, runtime, prefix: disk?.prefix ?? [], shardBytes };
+    await withDirectory((own) => compare(context, row, rig, own));
   }
 }
 
@@ -124,83 +136,97 @@ function parseRow(metric: string): Row {
   return { metric, kind, hasSlowDisk: slowDisk !== undefined, digest, isHttps: https !== undefined };
 }
 
-async function compare({ size, emit, note }: BenchmarkContext, row: Row, rig: Rig): Promise<void> {
-  const { shardBytes } = rig;
+async function compare({ size, runs, emit, note }: BenchmarkContext, row: Row, rig: Rig, root: string): Promise<void> {
   const { metric, kind, digest, hasSlowDisk } = row;
-  const own: number[] = [];
-  const plain: number[] = [];
-  const cpuPerGb: number[] = [];
-  const tails: number[] = [];
-  const systems = [
-    async (directory: string) => {
-      const { seconds, cpu } = await withHeadpond(row, rig, directory);
-      own.push(seconds);
-      if (isAsFiles(kind) && !row.isHttps) tails.push(await secondsAfterLastByte(rig.bucket, directory));
-      cpuPerGb.push((cpu * 1e9) / (shardNames.length * shardBytes));
-    },
-    async (directory: string) => void plain.push(await withoutHeadpond(row, rig, directory)),
-  ];
-  for (let round = 0; round < bySize(size, { full: 5, quick: 2, smoke: 1 }); round++) {
-    for (const system of inTurn(systems, round)) await withDirectory(system);
-    note(`${metric}: ${own.at(-1)?.toFixed(2)} s with Headpond, ${plain.at(-1)?.toFixed(2)} s without`);
+  const figures: Figures[number][] = [];
+  for (let round = 0; round < (runs ?? bySize(size, { full: 5, quick: 2, smoke: 1 })); round++) {
+    for (const system of inTurn([withHeadpond, withoutHeadpond], round)) {
+      const directory = join(root, system.name);
+      await mkdir(directory, { recursive: true });
+      const own = await system(row, rig, directory);
+      note(`${metric}, ${own[0]?.[1]}: ${own[0]?.[2].toFixed(2)} s`);
+      figures.push(...own);
+      if (kind !== "restart") await rm(directory, { recursive: true });
+    }
   }
   const disk = hasSlowDisk ? `, a disk of ${slowDiskBytesPerSecond / 1e6} MB/s` : "";
-  const conditions = `${shardNames.length} shards of ${shardBytes / MiB} MiB, digests: ${digest}${disk}`;
-  const peer = kind === "restart" ? "cat" : kind === "ranges" ? "bucket" : "s5cmd";
-  emitTurns(emit, { metric, unit: "s", conditions }, new Map(Object.entries({ headpond: own, [peer]: plain })), [peer]);
-  emitTurns(emit, { metric: `${metric}_cpu`, unit: "s/GB", conditions }, new Map([["headpond", cpuPerGb]]), []);
-  emitTurns(emit, { metric: `${metric}_after_last_byte`, unit: "s", conditions }, new Map([["headpond", tails]]), []);
+  const conditions = `${shardNames.length} shards of ${rig.shardBytes / MiB} MiB, digests: ${digest}${disk}`;
+  for (const [suffix, all] of Map.groupBy(figures, ([each]) => each)) {
+    const turns = new Map<string, number[]>();
+    for (const [, system, value] of all) turns.set(system, [...(turns.get(system) ?? []), value]);
+    const unit = suffix === "_cpu" ? "s/GB" : "s";
+    emitTurns(emit, { metric: metric + suffix, unit, conditions }, turns, ["s5cmd", "cat", "bucket"]);
+  }
 }
 
 function isAsFiles(kind: string): boolean {
   return kind === "files" || kind === "large";
 }
 
-/** From the bucket's last byte until the start has returned. */
-async function secondsAfterLastByte({ endpoint }: Bucket, directory: string): Promise<number> {
-  const lastByteMs = Number(await (await fetch(`${endpoint}/last-byte`)).text());
-  return (statSync(join(directory, "returned")).mtimeMs - lastByteMs) / 1000;
-}
-
-async function withHeadpond({ kind, digest }: Row, { bucket, s5cmd, prefix, shardBytes }: Rig, directory: string) {
-  const load = `model=$(${headpond} load acme/model --path); : > '${directory}/returned'`;
-  if (kind === "restart") {
-    await using first = await startNode(directory, { bucket, digest });
+async function withHeadpond({ kind, digest, isHttps }: Row, rig: Rig, directory: string): Promise<Figures> {
+  const { bucket, runtime, prefix, shardBytes } = rig;
+  const modelBytes = shardNames.length * shardBytes;
+  const returned = join(directory, "returned");
+  const load = `model=$('${runtime}' '${headpondBin}' load acme/model --path); : > '${returned}'`;
+  if (kind === "restart" && !existsSync(returned)) {
+    await using first = await startNode(directory, { bucket, digest }, [], runtime);
     await timeScript(load, first.environment);
     await first.server.stop();
-    await dropPages(directory);
   }
-  await using node = await startNode(directory, kind === "restart" ? undefined : { bucket, digest }, [
-    ...prefix,
-    ...(kind === "ranges" ? anonymousReads : []),
-  ]);
-  const script = streamScript(kind, { s5cmd, shardBytes }, "models") ?? `${load}; ${readShards("$model")}`;
-  await prepareMemory({ s5cmd, shardBytes });
+  if (kind === "restart") await dropPages(directory);
+  const nodePrefix = [...prefix, ...(kind === "ranges" ? anonymousReads : [])];
+  await using node = await startNode(
+    directory,
+    kind === "restart" ? undefined : { bucket, digest },
+    nodePrefix,
+    runtime,
+  );
+  const script = streamScript(kind, rig, "models") ?? `${load}; ${readShards("$model")}`;
+  await prepareMemory(rig, modelBytes);
   const cpuBefore = cpuSeconds(node.server);
-  const seconds = await timeScript(script, node.environment, prefix);
-  return { seconds, cpu: cpuSeconds(node.server) - cpuBefore };
+  const beganMs = Date.now();
+  const own = new Map([["", await timeScript(script, node.environment, prefix)]]);
+  own.set("_cpu", ((cpuSeconds(node.server) - cpuBefore) * 1e9) / modelBytes);
+  if (isAsFiles(kind) && !isHttps) {
+    const lastByteMs = Number(await (await fetch(`${bucket.endpoint}/last-byte`)).text());
+    own.set("_after_last_byte", (statSync(returned).mtimeMs - lastByteMs) / 1000);
+  }
+  if (kind === "files") own.set("_second_pod", await timeScript(script, node.environment, prefix));
+  if (kind === "restart") {
+    own.set("_command", (statSync(returned).mtimeMs - beganMs) / 1000);
+    await node.server.stop();
+  }
+  return Array.from(own, ([suffix, value]) => [suffix, "headpond", value]);
 }
 
-async function withoutHeadpond(
-  { kind, digest }: Row,
-  { bucket, s5cmd, prefix, shardBytes }: Rig,
-  directory: string,
-): Promise<number> {
+async function withoutHeadpond({ kind, digest }: Row, rig: Rig, directory: string): Promise<Figures> {
+  const { bucket, s5cmd, prefix, shardBytes } = rig;
   const environment = { ...clientEnvironment(bucket.endpoint), SSL_CERT_FILE: bucket.options["ca"] };
+  const time = (script: string): Promise<number> => timeScript(script, environment, prefix);
   const download = `'${s5cmd}' cp 's3://${digest}/acme/model/*' '${directory}/'`;
   if (kind === "restart") {
-    await timeScript(download, environment);
+    if (!existsSync(join(directory, "config.json"))) await timeScript(download, environment);
     await dropPages(directory);
   }
-  const read = streamScript(kind, { s5cmd, shardBytes }, digest) ?? readShards(directory);
-  await prepareMemory({ s5cmd, shardBytes });
-  return timeScript(isAsFiles(kind) ? `${download}; ${read}` : read, environment, prefix);
+  const stream = streamScript(kind, rig, digest);
+  await prepareMemory(rig, Math.min(shardNames.length * shardBytes, stream ? streamBufferBytes : Infinity));
+  if (stream) return [["", kind === "ranges" ? "bucket" : "s5cmd", await time(stream)]];
+  const read = readShards(directory);
+  if (kind === "restart") return [["", "cat", await time(read)]];
+  const seconds = await time(`${download}; ${read}`);
+  if (kind === "large") return [["", "s5cmd", seconds]];
+  // A second pod repeats the download, unless the pods share a directory of the host.
+  return [
+    ["", "s5cmd", seconds],
+    ["_second_pod", "s5cmd", seconds],
+    ["_second_pod", "cat", await time(read)],
+  ];
 }
 
 /** A VM may also drop the pages of idle programs. Reading them back behind a model's write-back takes seconds. */
-async function prepareMemory({ s5cmd, shardBytes }: Pick<Rig, "s5cmd" | "shardBytes">): Promise<void> {
-  await touchMemory(shardNames.length * shardBytes);
-  await timeScript(`cat '${process.execPath}' '${s5cmd}' > /dev/null`, process.env);
+async function prepareMemory({ s5cmd, runtime }: Rig, bytes: number): Promise<void> {
+  await touchMemory(bytes);
+  await timeScript(`cat '${runtime}' '${s5cmd}' > /dev/null`, process.env);
 }
 
 /** Undefined if the row reads files. */
@@ -216,17 +242,26 @@ async function dropPages(directory: string): Promise<void> {
   await timeScript(`find '${directory}' -name '*.safetensors' ${drop}`, process.env);
 }
 
-async function eightNodes({ size, emit }: BenchmarkContext, directory: string, s5cmd: string): Promise<void> {
-  const obstacle = whyNoNamespaces() || whyNoSlowDisk(directory);
+async function eightNodes({ size, runs = 1, emit, note }: BenchmarkContext, s5cmd: string): Promise<void> {
+  const obstacle = whyNoNamespaces() || whyNoSlowDisk(tmpdir());
   if (obstacle !== false) throw new Error(obstacle);
   const shardBytes = bySize(size, { full: 48, quick: 24, smoke: 2 }) * MiB;
-  const args = [directory, s5cmd, shardBytes, linkBytesPerSecond].map(String);
-  const lines: string[] = [];
   const script = new URL("lib/start-fleet.ts", import.meta.url);
-  const { code, log } = await runInNamespaces(script, args, { onLine: (line) => lines.push(line) });
-  if (code !== 0) throw new Error(`eight_nodes ended with ${code}:\n${log}`);
-  const seconds = Object.entries(JSON.parse(lines.at(-1) ?? "") as Record<string, number>);
+  const turns = new Map<string, number[]>([
+    ["headpond", []],
+    ["s5cmd", []],
+  ]);
+  const onLine = (line: string): void => {
+    note(`eight_nodes: ${line}`);
+    for (const [system, seconds] of Object.entries(JSON.parse(line) as Record<string, number>))
+      turns.get(system)?.push(seconds);
+  };
+  for (let round = 0; round < runs; round++) {
+    const { code, log } = await withDirectory((directory) =>
+      runInNamespaces(script, [directory, s5cmd, shardBytes, linkBytesPerSecond].map(String), { onLine }),
+    );
+    if (code !== 0) throw new Error(`eight_nodes ended with ${code}:\n${log}`);
+  }
   const conditions = `${shardNames.length} shards of ${shardBytes / MiB} MiB with SHA-256, links and bucket of ${linkBytesPerSecond / 1e6} MB/s, disks half as fast`;
-  const turns = new Map(seconds.map(([system, value]) => [system, [value]]));
   emitTurns(emit, { metric: "eight_nodes", unit: "s", conditions }, turns, ["s5cmd"]);
 }

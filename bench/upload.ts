@@ -25,9 +25,10 @@ const shardCount = 32;
 
 export const upload: Benchmark = {
   name: "upload",
+  repeatsItself: true,
   description: "Publishing to a bucket with a limit per connection, vs. s5cmd; main-thread share; bytes after kill -9",
   async run(context) {
-    const wants = (metric: string): boolean => (context.only ?? metric) === metric;
+    const wants = (metric: string): boolean => context.only?.split(",").includes(metric) ?? true;
     await using bucket = await startUploadBucket(Infinity);
     await withCluster(2, async (cluster) => {
       const rig = { ...context, cluster, bucket };
@@ -45,9 +46,9 @@ export const upload: Benchmark = {
       const bytes = bySize(context.size, { full: 2048 * MiB, quick: 1024 * MiB, smoke: 8 * MiB });
       // The rates are low enough that the connections are the limit on two cores, as they are at S3's rate on a large machine.
       if (wants("shards_seconds"))
-        await compare(rig, "shards_seconds", { files: shardCount, bytes, bytesPerSecond: 1.5e6 });
+        await compare(rig, "shards_seconds", { files: shardCount, bytes, bytesPerSecond: 3e6 });
       if (wants("file_seconds"))
-        await compare(rig, "file_seconds", { files: 1, bytes: bytes / 2, bytesPerSecond: 8e6 });
+        await compare(rig, "file_seconds", { files: 1, bytes: bytes / 4, bytesPerSecond: 8e6 });
       if (wants("main_thread_share")) await measureThreads(rig, bytes);
       if (wants("received_after_kills")) await measureKills(rig, bytes / 4);
     });
@@ -59,7 +60,7 @@ async function compare(
   metric: string,
   { files, bytes, bytesPerSecond }: { readonly files: number; readonly bytes: number; readonly bytesPerSecond: number },
 ): Promise<void> {
-  const { cluster, bucket, size, emit, note } = rig;
+  const { cluster, bucket, size, runs, emit, note } = rig;
   const { tools } = await findS3Clients();
   if ("missing" in tools) throw new Error(tools.missing);
   await using model = await writeModel(rig, files, bytes);
@@ -74,7 +75,7 @@ async function compare(
     ["headpond", []],
     ["s5cmd", []],
   ]);
-  for (let turn = 0; turn < bySize(size, { full: 3, quick: 1, smoke: 1 }); turn++) {
+  for (let turn = 0; turn < (runs ?? bySize(size, { full: 3, quick: 1, smoke: 1 })); turn++) {
     for (const system of inTurn(seconds.keys(), turn)) {
       note(`${model.description}: ${system}`);
       const name = `${system}/${metric}-${turn}`;

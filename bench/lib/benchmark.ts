@@ -9,6 +9,8 @@ export type Result = {
   readonly system: string;
   readonly metric: string;
   readonly value: number;
+  /** The lowest and the highest run. */
+  readonly range?: readonly [number, number];
   readonly unit: string;
   readonly ratio?: number;
   /** Where systems took turns (`in-turns.ts`), `value` is their median, `ratio` the geometric mean of their ratios, and this its 95 % confidence interval. */
@@ -22,6 +24,8 @@ export type BenchmarkContext = {
   readonly size: BenchmarkSize;
   /** The one metric that is asked for; undefined: all. */
   readonly only: string | undefined;
+  /** `--runs`, if the benchmark repeats itself. */
+  readonly runs?: number;
   readonly emit: (result: Result) => void;
   /** Progress, for people. */
   readonly note: (text: string) => void;
@@ -32,6 +36,8 @@ export type Benchmark = {
   readonly description: string;
   /** It takes minutes at any size, so `--smoke` runs it only if it is named. */
   readonly isAlwaysSlow?: boolean;
+  /** It takes `--runs` from its context, so that the runs share their set-up. */
+  readonly repeatsItself?: boolean;
   run(context: BenchmarkContext): Promise<void>;
 };
 
@@ -72,6 +78,12 @@ export function percentile(values: readonly number[], share: number): number {
 /** Three significant digits: more would be noise. */
 export function round(value: number): number {
   return value === 0 ? 0 : Number(value.toPrecision(3));
+}
+
+/** The figure of several runs. Only such a result can be published. */
+export function summary(values: readonly number[]): Required<Pick<Result, "value" | "range" | "runs">> {
+  const range = [round(Math.min(...values)), round(Math.max(...values))] as const;
+  return { value: round(median(values)), range, runs: values.length };
 }
 
 /** A line for each peer, with the ratio to its value; one without a ratio if there is no peer. */

@@ -17,6 +17,8 @@ export type EncodingCase = keyof typeof cases;
 export type EncodingRun = Omit<TwoRegionsOptions, "store"> & {
   /** Has the directories `base`, `step1`, `step2`, `instruct` and `random`, as far as the cases need them. */
   readonly models: string;
+  /** Also downloads the first model with curl. All models have its size. */
+  readonly hasPlainDownload?: boolean;
   readonly cases: readonly EncodingCase[];
 };
 export type EncodingResult = {
@@ -26,6 +28,7 @@ export type EncodingResult = {
   readonly dataBytes: number;
   readonly ledgerBytes: number;
   readonly seconds: number;
+  readonly plainSeconds: number | undefined;
 };
 
 /** A model in the store, and the seconds that its load took. */
@@ -131,6 +134,7 @@ async function settledLedger(rig: TwoRegions, expectedBytes: number): Promise<nu
 mountMemory(run.directory, "12G");
 await mkdir(join(store, "acme/chat"), { recursive: true });
 const rig = await startTwoRegions({ ...run, store });
+let plainSeconds: number | undefined;
 for (const name of run.cases) {
   const before = { ledger: await rig.ledgerBytes(), paid: rig.paidBytes(), data: rig.dataBytes() };
   const { name: model, seconds } = await cases[name](rig);
@@ -138,7 +142,8 @@ for (const name of run.cases) {
   const dataBytes = rig.dataBytes() - before.data;
   const modelBytes = await verify(rig, model);
   const ledgerBytes = (await settledLedger(rig, before.ledger + 0.99 * dataBytes)) - before.ledger;
-  const result: EncodingResult = { name, modelBytes, paidBytes, dataBytes, ledgerBytes, seconds };
+  if (run.hasPlainDownload) plainSeconds ??= await rig.downloadSeconds(`${model}/model.safetensors`);
+  const result: EncodingResult = { name, modelBytes, paidBytes, dataBytes, ledgerBytes, seconds, plainSeconds };
   console.log(JSON.stringify(result));
 }
 process.exit(0);

@@ -113,7 +113,7 @@ export class Etcd implements Peer {
     return measureLoad({ outstanding, seconds, task, servers: this.#processes() });
   }
 
-  async failover(): Promise<FailoverResult> {
+  async failover(signal: "SIGKILL" | "SIGSTOP" = "SIGKILL"): Promise<FailoverResult> {
     const leader = await this.#findLeader();
     const others = this.#nodes.filter((node) => node !== leader);
     const value = Buffer.alloc(valueBytes, 7);
@@ -121,7 +121,7 @@ export class Etcd implements Peer {
       const node = others[this.#turn++ % others.length] as Node;
       return node.kv.put(`f-${this.#turn}`, value);
     };
-    const result = await measureFailover({ write, ...usualFailoverLoad }, () => leader.process.child.kill("SIGKILL"));
+    const result = await measureFailover({ write, ...usualFailoverLoad }, () => leader.process.child.kill(signal));
     await leader.process.stop("SIGKILL");
     leader.process = spawnNode(leader.process.name, leader.args);
     await this.ready();

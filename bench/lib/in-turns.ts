@@ -3,7 +3,7 @@
  * result is the ratio within each round. The interval covers one run, not the variation between server starts.
  */
 
-import { type BenchmarkContext, median, type Result, round } from "./benchmark.ts";
+import { type BenchmarkContext, type Result, summary } from "./benchmark.ts";
 
 /** The 95 % quantile of the normal distribution. Few turns get a wider one (`widthOf`). */
 const normalWidth = 1.96;
@@ -41,7 +41,7 @@ export function emitTurns(
 ): void {
   for (const [system, own] of turns) {
     if (own.length === 0) continue;
-    const result = { system, ...common, value: round(median(own)), runs: own.length };
+    const result = { system, ...common, ...summary(own) };
     const others = peers.includes(system) ? [] : peers.filter((peer) => turns.get(peer)?.length === own.length);
     if (others.length === 0) emit(result);
     for (const against of others) emit({ ...result, ...ratioOfTurns(own, turns.get(against) ?? []), against });

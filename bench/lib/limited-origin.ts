@@ -2,7 +2,7 @@
  * A rate-limited HTTP origin that stands in for an object store. Serves ranges of one pseudo-random file from memory,
  * prints its port, and reports the body bytes sent at `GET /count`. For names that start with `late`, one response in
  * 40 slows to a crawl halfway. Names that start with `paced` get 2 MB/s per connection, and those that also end with
- * `.small` have only 128 KiB.
+ * `.small` have only 128 KiB. Names that start with `bucket` get 50 MB/s per connection, after 40 ms.
  *
  * Usage: `node limited-origin.ts FILE_BYTES BYTES_PER_SECOND [CERTIFICATE KEY]`. The rate may be `Infinity`.
  */
@@ -21,6 +21,8 @@ const pattern = Buffer.from(new Random(11).bytes(4 * 1024 * 1024 + 7));
 const lateEvery = 40;
 const crawlBytesPerSecond = 100e3;
 const pacedBytesPerSecond = 2e6;
+const bucketBytesPerMs = 50e3;
+const bucketFirstByteMs = 40;
 const smallBytes = 128 * 1024;
 
 let sentBytes = 0;
@@ -70,9 +72,16 @@ const answer: RequestListener = (request, response) => {
     }
     requests++;
     const isLate = request.url?.startsWith("/late") === true && ++lateRequests % lateEvery === 0;
+    const isBucket = request.url?.startsWith("/bucket") === true;
+    let dueMs = performance.now() + bucketFirstByteMs;
     for (let position = begin; position < end; ) {
       const crawls = isLate && position >= (begin + end) / 2;
       const chunk = slice(position, Math.min(crawls ? crawlBytesPerSecond / 10 : chunkBytes, end - position));
+      if (isBucket) {
+        // A connection that has stalled gains no credit.
+        dueMs = Math.max(dueMs + chunk.length / bucketBytesPerMs, performance.now());
+        await new Promise((done) => setTimeout(done, Math.max(0, dueMs - performance.now())));
+      }
       if (crawls) await new Promise((done) => setTimeout(done, 100));
       else if (isPaced) await new Promise((done) => setTimeout(done, (chunk.length / pacedBytesPerSecond) * 1000));
       else await pay(chunk.length);

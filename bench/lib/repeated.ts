@@ -1,9 +1,10 @@
 /** `--runs N`: repeats a whole benchmark, and reports the median of each of its results. */
 
-import { type Benchmark, median, type Result, round } from "./benchmark.ts";
+import { type Benchmark, median, type Result, round, summary } from "./benchmark.ts";
 
-export function repeated(benchmark: Benchmark, count: number): Benchmark {
-  if (count === 1) return benchmark;
+export function repeated(benchmark: Benchmark, count: number | undefined): Benchmark {
+  if (count === undefined) return benchmark;
+  if (benchmark.repeatsItself) return { ...benchmark, run: (context) => benchmark.run({ ...context, runs: count }) };
   return {
     ...benchmark,
     async run(context) {
@@ -29,6 +30,7 @@ function medianResult(results: readonly Result[]): Result {
   return {
     ...first,
     value: round(median(results.map(({ value }) => value))),
+    range: summary(results.flatMap(({ range, value }) => range ?? value)).range,
     runs: results.reduce((sum, { runs }) => sum + runs, 0),
     ...(ratios.length > 0 && { ratio: round(median(ratios)) }),
   };

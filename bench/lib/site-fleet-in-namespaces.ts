@@ -12,7 +12,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { sha256 } from "../../src/testing/processes/cluster.ts";
 import { type HostedCluster, startHostedCluster } from "../../src/testing/processes/hosted-cluster.ts";
 import { HostNetwork } from "../../src/testing/processes/network-namespaces.ts";
-import { type Result, round } from "./benchmark.ts";
+import { type Result, summary } from "./benchmark.ts";
 import { readTensors, stepped, syntheticTensors, writeModel } from "./checkpoints.ts";
 
 export type FleetRun = {
@@ -21,10 +21,13 @@ export type FleetRun = {
   readonly weights: string | undefined;
   readonly parts: readonly string[];
   readonly siteCount: number;
+  readonly threadRuns: number;
   readonly apartSeconds: number;
 };
 
-const { directory, weights, parts, siteCount, apartSeconds } = JSON.parse(process.argv[2] ?? "") as FleetRun;
+const { directory, weights, parts, siteCount, threadRuns, apartSeconds } = JSON.parse(
+  process.argv[2] ?? "",
+) as FleetRun;
 /** Low enough that the uplink is the limit, and not the CPU that all clusters share. */
 const uplinkKilobits = 40_000;
 const names = [..."abcd"].slice(0, siteCount);
@@ -58,7 +61,9 @@ async function measureMainThreads(): Promise<void> {
     await work();
     return pids.map((pid, i) => read(pid) - (before[i] ?? 0));
   };
-  for (const isCounted of [false, true]) {
+  const ratios = new Map<string, number[]>();
+  const add = (metric: string, ratio: number) => ratios.set(metric, [...(ratios.get(metric) ?? []), ratio]);
+  for (let run = 0; run <= threadRuns; run++) {
     const cold = await publish();
     const next = await publish();
     for (const model of [cold, next]) await load(home, model);
@@ -67,13 +72,17 @@ async function measureMainThreads(): Promise<void> {
       delta: await timed(() => load(first, next, { to: "worker=a", base: `/models/${cold}` })),
     };
     const [, , peerNs = 0] = await timed(() => load(first, cold, { to: "worker=peer" }));
-    if (!isCounted) continue;
-    for (const model of [cold, next]) await verify([first], model);
+    for (const model of [cold, next]) {
+      await verify([first], model);
+      for (const { client } of [home, first]) await client.free(`/models/${model}`);
+    }
+    if (run === 0) continue;
     for (const [name, [siteNs = 0, homeNs = 0]] of Object.entries(times)) {
-      emit(`main_thread_over_peer_${name}_site`, siteNs / peerNs);
-      emit(`main_thread_over_peer_${name}_home`, homeNs / peerNs);
+      add(`main_thread_over_peer_${name}_site`, siteNs / peerNs);
+      add(`main_thread_over_peer_${name}_home`, homeNs / peerNs);
     }
   }
+  for (const [metric, values] of ratios) emit(metric, ...values);
 }
 
 async function measureEncodings(): Promise<void> {
@@ -140,8 +149,8 @@ function bytesOutOfHome(): number {
   return (JSON.parse(text) as [{ stats64: { tx: { bytes: number } } }])[0].stats64.tx.bytes;
 }
 
-function emit(metric: string, value: number): void {
+function emit(metric: string, ...values: readonly number[]): void {
   const conditions = `${Math.round(modelBytes / 1e6)} MB of BF16, ${siteCount} sites, TLS`;
-  const result: Result = { system: "headpond", metric, value: round(value), unit: "1", runs: 1, conditions };
+  const result: Result = { system: "headpond", metric, ...summary(values), unit: "1", conditions };
   console.log(JSON.stringify(result));
 }

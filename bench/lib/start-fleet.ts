@@ -9,7 +9,8 @@ import { join } from "node:path";
 import type { WorkerId } from "../../src/base/ids.ts";
 import { mountPath, ShapedCluster } from "../../src/testing/processes/shaped-cluster.ts";
 import { SlowDisk } from "./slow-disk.ts";
-import { clientEnvironment, readShards, startBucket, timeScript, writeShards } from "./start-rig.ts";
+import { clientEnvironment, readShards, shardNames, startBucket, timeScript, writeShards } from "./start-rig.ts";
+import { touchMemory } from "./touch-memory.ts";
 
 const [directory = "", s5cmd = "", shardBytes, rate] = process.argv.slice(2);
 const bytesPerSecond = Number(rate);
@@ -32,6 +33,7 @@ async function measure(): Promise<Record<string, number>> {
   await client.mount(mountPath, "s3://sha256", { options: bucket.options });
   disks.forEach((disk, i) => disk.add(cluster.worker(`n${i + 1}`).process.pid));
   const onAllNodes = async (script: (name: string) => Promise<string>): Promise<number> => {
+    await touchMemory(disks.length * shardNames.length * Number(shardBytes));
     const beganMs = performance.now();
     const starts = disks.map(async (disk, i) => {
       const name = `n${i + 1}`;

@@ -31,7 +31,7 @@ const uri = "s3://none/acme/model";
 const load = `model=$(${headpond} load acme/model/v1 --path)`;
 
 export async function filesWithManifest(
-  { size, emit, note }: BenchmarkContext,
+  { size, runs, emit, note }: BenchmarkContext,
   root: string,
   s5cmd: string,
 ): Promise<void> {
@@ -63,7 +63,7 @@ export async function filesWithManifest(
     const script = `'${s5cmd}' cp '${uri}/*' '${directory}/'; ${readShards(directory)}`;
     plain.push(await timeScript(script, clientEnvironment(bucket.endpoint)));
   };
-  for (let round = 0; round < bySize(size, { full: 4, quick: 2, smoke: 1 }); round++) {
+  for (let round = 0; round < (runs ?? bySize(size, { full: 4, quick: 2, smoke: 1 })); round++) {
     for (const system of inTurn([withHeadpond, withoutHeadpond], round)) await withDirectory(system);
     note(`files_manifest: ${own.at(-1)?.toFixed(2)} s with Headpond, ${plain.at(-1)?.toFixed(2)} s without`);
   }

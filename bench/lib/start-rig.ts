@@ -55,9 +55,10 @@ export async function startNode(
   directory: string,
   mount: { readonly bucket: Bucket; readonly digest: string } | undefined,
   prefix: readonly string[] = [],
+  runtime = process.execPath,
 ) {
   const args = ["up", "--dir", directory, "--port-base", String(await freePortBlock(30)), "--hub", "off"];
-  const { process: server, ready } = await startRole("up", args, { prefix });
+  const { process: server, ready } = await startRole("up", args, { prefix, program: [runtime, headpondBin] });
   const masters = [...(ready.masters ?? [])];
   try {
     await using client = connect({ masters });

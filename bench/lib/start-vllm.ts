@@ -1,4 +1,4 @@
-/** The time from a cold node to real vLLM's first token: with `headpond run`, after a download, and with the Run:ai streamer. */
+/** The time from a cold node to real vLLM's first token: with `headpond run`, after a download, and in full runs with the Run:ai streamer. */
 
 import { dirname, join } from "node:path";
 import { MiB } from "../../src/base/units.ts";
@@ -21,19 +21,25 @@ const botoPackages = [
   "s3transfer==0.19.4",
 ];
 
-export async function firstToken({ size, emit, note }: BenchmarkContext, s5cmd: string): Promise<void> {
-  const engines = await findPythonEngines();
-  if ("missing" in engines) throw new Error(engines.missing);
-  const { bin, model } = engines;
+/** Returns the directory of its packages. */
+async function installStreamer(bin: string): Promise<string> {
   const install = [`${bin}/uv`, "pip", "install", "--quiet", "--no-cache", "--no-deps", "--python", `${bin}/python`];
   const streamer = await installed("runai-streamer-0.18.0-for-vllm", (target) => [
     [...install, "--target", target, ...streamerPackages, ...botoPackages],
   ]);
   if ("missing" in streamer) throw new Error(streamer.missing);
+  return dirname(streamer.bin);
+}
+
+export async function firstToken({ size, runs, emit, note }: BenchmarkContext, s5cmd: string): Promise<void> {
+  const engines = await findPythonEngines();
+  if ("missing" in engines) throw new Error(engines.missing);
+  const { bin, model } = engines;
+  const streamer = size === "full" ? [await installStreamer(bin)] : [];
   const settings = {
     ...engineSettings,
     PATH: `${bin}:${process.env["PATH"]}`,
-    PYTHONPATH: `${engineSettings.PYTHONPATH}:${dirname(streamer.bin)}`,
+    PYTHONPATH: [engineSettings.PYTHONPATH, ...streamer].join(":"),
   };
   await using bucket = await startBucket(model, ["sha256"]);
   const direct = { ...clientEnvironment(bucket.endpoint), HF_HUB_OFFLINE: "1" };
@@ -56,13 +62,15 @@ export async function firstToken({ size, emit, note }: BenchmarkContext, s5cmd: 
       return await serve(home, `exec ${headpond} run acme/model -- vllm serve acme/model`, node.environment);
     },
     s5cmd: (home) => serve(home, `'${s5cmd}' cp 's3://sha256/acme/model/*' ~/copy/; exec vllm serve ~/copy`, direct),
-    "Run:ai streamer": (home) =>
-      serve(home, "exec vllm serve s3://sha256/acme/model --load-format runai_streamer", direct),
   };
+  if (streamer.length > 0) {
+    systems["Run:ai streamer"] = (home) =>
+      serve(home, "exec vllm serve s3://sha256/acme/model --load-format runai_streamer", direct);
+  }
   // Otherwise the first system would pay for reading Python's libraries from disk.
   await timeScript("vllm serve --help", { ...direct, ...settings });
   const seconds = new Map(Object.keys(systems).map((system) => [system, [] as number[]]));
-  for (let round = 0; round < bySize(size, { full: 3, quick: 1, smoke: 1 }); round++) {
+  for (let round = 0; round < (runs ?? bySize(size, { full: 3, quick: 1, smoke: 1 })); round++) {
     for (const [system, start] of inTurn(Object.entries(systems), round)) {
       const taken = await withDirectory(start);
       note(`first_token, ${system}: ${taken.toFixed(1)} s`);

@@ -4,15 +4,19 @@
  */
 
 import { execFile } from "node:child_process";
+import { availableParallelism } from "node:os";
 import { MiB } from "../../src/base/units.ts";
 import { withDirectory } from "./processes.ts";
 
 /** Touches twice `neededBytes`, because the kernel need not hand out the same pages again. */
 export async function touchMemory(neededBytes: number): Promise<void> {
-  const count = Math.ceil(Math.min(2 * neededBytes, process.availableMemory() / 2) / MiB);
-  await withDirectory((memory) => {
-    // The pages must be written: `fallocate` does not touch them. A smaller /dev/shm only lessens the effect.
-    const args = ["if=/dev/zero", `of=${memory}/pages`, "bs=1M", `count=${count}`];
-    return new Promise((resolve) => execFile("dd", args, resolve));
-  }, "/dev/shm");
+  const writers = availableParallelism();
+  const count = Math.ceil(Math.min(2 * neededBytes, process.availableMemory() / 2) / MiB / writers);
+  // The pages must be written: `fallocate` does not touch them. A smaller /dev/shm only lessens the effect.
+  const write = (path: string): Promise<unknown> =>
+    new Promise((resolve) => execFile("dd", ["if=/dev/zero", `of=${path}`, "bs=1M", `count=${count}`], resolve));
+  await withDirectory(
+    (memory) => Promise.all(Array.from({ length: writers }, (_, i) => write(`${memory}/${i}`))),
+    "/dev/shm",
+  );
 }

@@ -92,6 +92,12 @@ export async function startTwoRegions(options: TwoRegionsOptions) {
       const { rows } = await client.egress.report({ by: ["place"], sinceMs: Date.now() - 86_400_000 });
       return rows.reduce((sum, { from, to, bytes }) => sum + (from === regions[0] && to === regions[1] ? bytes : 0), 0);
     },
+    /** The time in which one far host gets a file of the store, and discards it. */
+    async downloadSeconds(path: string): Promise<number> {
+      const [command = "", ...words] = network.prefix("far1");
+      const curl = ["curl", "-fsS", "-o", "/dev/null", "-w", "%{time_total}", `http://${network.ownAddress}/${path}`];
+      return Number((await promisify(execFile)(command, [...words, ...curl])).stdout);
+    },
     /** Reads a worker's copy on its own host. */
     async sha256(worker: string, path: string): Promise<string> {
       const { descriptor } = await client.open(path);

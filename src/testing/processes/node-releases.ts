@@ -35,6 +35,15 @@ export async function installNode(version: string): Promise<string> {
   );
 }
 
+/** The newest release of the line that the container image is built on. */
+export async function imageNode(): Promise<string> {
+  const recipe = readFileSync(new URL("../../../deploy/Containerfile", import.meta.url), "utf8");
+  const line = /\/node:(\d+)/.exec(recipe)?.[1];
+  const version = (await supportedNodeVersions()).findLast((each) => each.startsWith(`${line}.`));
+  if (version === undefined) throw new Error(`npm offers no release of Node ${line}`);
+  return installNode(version);
+}
+
 export async function newestNode(): Promise<string> {
   return installNode((await supportedNodeVersions()).at(-1) ?? process.versions.node);
 }
