@@ -56,3 +56,19 @@ test("the next version does not wait for an engine whose fetch is failing", () =
     [true, false],
   );
 });
+
+test("engines that wait behind a broken one fail the rollout without a verdict, and name it", () => {
+  const fleet = new EngineFleet(0, 0);
+  const waitingBehind = (state: Engine["state"], commit = "c") => {
+    fleet.report("a", { ...terms, engine: "a:8000", state, commit, isExcused: true, turn: "held" }, 0);
+    assert.equal(fleet.report("e", queued, 0).mayRestart, false);
+    return fleet.rows()[1] ?? assert.fail("no row");
+  };
+  assert.equal(waitingBehind("failed", "previous").state, "progressing");
+  assert.equal(waitingBehind("starting").state, "progressing");
+  const { state, engines, problem } = waitingBehind("failed");
+  assert.deepEqual([state, engines?.failed], ["failed", 0]);
+  assert.match(problem?.message ?? "", /Engine\/a:8000/);
+  fleet.remove("a");
+  assert.ok(fleet.report("e", queued, 0).mayRestart);
+});

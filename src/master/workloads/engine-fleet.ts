@@ -4,6 +4,7 @@ import { defined } from "../../base/defined.ts";
 import { asUnobserved, noEngines } from "../../base/models/engine-counts.ts";
 import { type EngineReport, type EngineStanding, engineLimits } from "../../base/models/engine-report.ts";
 import type { WorkloadRow } from "../../base/models/workload-report.ts";
+import { reportedText } from "../../base/status/site-reports.ts";
 
 export type Engine = Pick<EngineReport, "engine" | "worker" | "lease" | "version" | "commit"> & EngineStanding;
 type Entry = {
@@ -98,7 +99,10 @@ export class EngineFleet {
     const holders = entries.filter(({ hasTurn }) => hasTurn);
     const isStuck =
       holders.length > 0 && holders.every(({ engine, isSilent }) => isSilent ?? engine.state === "failed");
-    const rows = entries.map((entry) => rowOf(entry, isStuck)).sort((a, b) => (a.workload < b.workload ? -1 : 1));
+    const broken = isStuck ? holders.find(({ isBroken }) => isBroken)?.engine : undefined;
+    const rows = entries
+      .map((entry) => ({ ...rowOf(entry, isStuck), ...blockedBy(broken, entry.engine) }))
+      .sort((a, b) => (a.workload < b.workload ? -1 : 1));
     if (this.#expected === 0) return rows;
     const activity = "has not reported to this leader yet";
     const pods = { wantedPods: this.#expected - entries.length, readyPods: 0, otherPods: 0 };
@@ -112,6 +116,16 @@ function isAwaited({ state, isExcused, problem }: Engine, isStuck: boolean): boo
   if (state === "fetching") return problem === undefined;
   // In a large fleet, some engine is always joining or recovering.
   return state !== "starting" || !isExcused;
+}
+
+/**
+ * A broken engine keeps its turn, because the cause may keep every engine from starting. No verdict ends that wait, so
+ * the rows of the waiting engines do.
+ */
+function blockedBy(broken: Engine | undefined, { state, commit }: Engine): Partial<Row> {
+  if (state !== "queued" || broken?.commit !== commit) return {};
+  const message = reportedText(`Engine/${broken.engine} holds the turn and cannot start: repair it, or stop its run`);
+  return { state: "failed", problem: { message } };
 }
 
 function rowOf({ engine, isSilent, isBroken }: Entry, isStuck: boolean): Row {

@@ -25,6 +25,7 @@ const backoffMsMax = 30_000;
 const stableMs = 60_000;
 /** A fetch that fails for this long stops the rollout. A worker's restart is shorter. */
 const blockedMs = 60_000;
+const overtakenFetchesToWarn = 3;
 const lastReportMs = 2000;
 const timedPhases: Partial<Record<State["phase"], PhaseTiming["phase"]>> = {
   starting: "start",
@@ -49,9 +50,11 @@ export class Supervisor {
   #phase = new AbortController();
   #phaseBeganMs = 0;
   #fetching = new AbortController();
-  #fetchProblem: { readonly message: string; readonly sinceMs: number } | undefined;
+  #fetchProblem: { readonly message: string; readonly isBlocked: boolean } | undefined;
   /** Across versions, which may come more often than `blockedMs`. */
   #fetchesFailSinceMs: number | undefined;
+  /** In a row: fetches that were working when their alias moved on. */
+  #overtakenFetches = 0;
   /** Fires when there is something to report. */
   #changed = new AbortController();
   #exitCode = 0;
@@ -99,6 +102,7 @@ export class Supervisor {
     }
     const wanted = missing(state);
     if (wanted?.join() !== missing(before)?.join()) {
+      this.#countOvertaken(wanted !== undefined && missing(before) !== undefined && this.#fetchProblem === undefined);
       this.#fetching = renewed(this.#fetching);
       this.#fetchProblem = undefined;
       if (wanted === undefined) this.#fetchesFailSinceMs = undefined;
@@ -106,6 +110,13 @@ export class Supervisor {
     }
     this.#releaseUnused();
     this.#changed = renewed(this.#changed);
+  }
+
+  #countOvertaken(isOvertaken: boolean): void {
+    this.#overtakenFetches = isOvertaken ? this.#overtakenFetches + 1 : 0;
+    if (this.#overtakenFetches !== overtakenFetchesToWarn) return;
+    const remedy = "let a policy move it, which waits for engines (`headpond policy set --alias`)";
+    this.#note(`an alias moves faster than its versions load, so the engine keeps its version: ${remedy}`);
   }
 
   #enter(before: State<HeldVersion>): void {
@@ -198,7 +209,8 @@ export class Supervisor {
         const { message } = toHeadpondError(error);
         if (message !== this.#fetchProblem?.message) this.#note(`cannot fetch the next version yet: ${message}`);
         this.#fetchesFailSinceMs ??= clock.monotonicMs();
-        this.#fetchProblem = { message, sinceMs: this.#fetchesFailSinceMs };
+        // Only a further failure blocks it, because a retry that works can take hours.
+        this.#fetchProblem = { message, isBlocked: clock.monotonicMs() - this.#fetchesFailSinceMs >= blockedMs };
         this.#changed = renewed(this.#changed);
         await clock.sleep(backoffMs(failures), signal).catch(() => {});
       }
@@ -248,12 +260,8 @@ export class Supervisor {
     const standing = standingOf(this.#state, index);
     if (standing.state === "draining" && this.#parts.engine.isPausedByOthers) return { ...standing, state: "paused" };
     if (standing.state === "fetching" && this.#fetchProblem !== undefined) {
-      const isBlocked = this.#parts.context.clock.monotonicMs() - this.#fetchProblem.sinceMs >= blockedMs;
-      return {
-        ...standing,
-        state: isBlocked ? "blocked" : "fetching",
-        problem: reportedText(this.#fetchProblem.message),
-      };
+      const { isBlocked, message } = this.#fetchProblem;
+      return { ...standing, state: isBlocked ? "blocked" : "fetching", problem: reportedText(message) };
     }
     const isTroubled = standing.state === "failed" || (standing.state === "starting" && crashes > 0);
     return isTroubled && reason !== undefined ? { ...standing, problem: reportedText(reason) } : standing;
