@@ -17,8 +17,13 @@ describe("replication manager", () => {
     await test.close();
   });
 
-  const begin = async ({ healAfterMs = 150, endedKeptMax = 200, sync = "5m" } = {}): Promise<void> => {
-    const replication = { intervalMs: 10, healAfterMs, retryAfterMs: 200 };
+  const begin = async ({
+    healAfterMs = 150,
+    endedKeptMax = 200,
+    sync = "5m",
+    retryAfterMs = 200,
+  } = {}): Promise<void> => {
+    const replication = { intervalMs: 10, healAfterMs, retryAfterMs };
     const jobs = { tickMs: 10, endedKeptMax, endedKeptMs: 0 };
     test = await TestMaster.start({
       virtual: true,
@@ -232,5 +237,22 @@ describe("replication manager", () => {
       const states = jobs.slice(0, 2).map(({ path, state }) => `${path} ${state}`);
       return states.join() === "/m/model/latest succeeded,/m/model/latest cancelled" || undefined;
     });
+  });
+
+  it("does not delay a version that is needed again after its load was cancelled as obsolete", async () => {
+    await begin({ retryAfterMs: 3_600_000, sync: "100ms" });
+    test.memory.put("chat/model.safetensors", new Uint8Array(100).fill(1));
+    await attach({ id: "w1", onLoad: () => new Promise(() => {}) });
+    for (const [match, state] of [
+      ["/m/chat", "running"],
+      ["/m/other", "cancelled"],
+      ["/m/chat", "running"],
+    ] as const) {
+      await test.client.call(methods.setPolicy, { name: "p", match: [match], to: "all" });
+      await test.until(`the newest load is ${state}`, async () => {
+        const { jobs } = await test.client.call(methods.jobs, {});
+        return jobs[0]?.state === state || undefined;
+      });
+    }
   });
 });

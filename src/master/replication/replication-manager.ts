@@ -135,7 +135,7 @@ class TermState {
   /** Paths whose lack of space is already logged. */
   readonly loggedShortages = new Set<Path>();
   /** Monotonic time of the earliest retry, by worker and task key. A load on other workers does not delay a new one. */
-  readonly retryMs = new Map<string, number>();
+  readonly retries = new Map<string, { readonly atMs: number; readonly name: string | undefined }>();
 }
 
 export class ReplicationManager {
@@ -294,7 +294,7 @@ export class ReplicationManager {
       state.hasChanged ||
       state.targetsVersion !== namespace.version ||
       this.#isHealing ||
-      state.jobs.size + state.lacking.length + state.retryMs.size > 0 ||
+      state.jobs.size + state.lacking.length + state.retries.size > 0 ||
       [...state.drainProgress.values()].some((worker) => worker.isFilled) ||
       copiers.isWaiting ||
       kept.isWaiting
@@ -348,6 +348,9 @@ export class ReplicationManager {
       if (policies.pass?.names.has(demand) !== false) continue;
       logger.info("cancelling a load that no policy or alias needs", { jobId: id, demand });
       await jobs.cancel(id);
+      // It has not failed, and its demand may return.
+      const { retries } = this.#state();
+      for (const [key, { name }] of retries) if (name === demand) retries.delete(key);
     }
     const { open = [] } = policies.pass ?? {};
     const isHealTime = this.isSteady;
@@ -488,7 +491,9 @@ export class ReplicationManager {
     const { slots, planning } = this.#starts();
     for (const task of tasks) {
       const beganMs = clock.monotonicMs();
-      const workers = task.workers.filter((id) => (this.#state().retryMs.get(`${id} ${task.key}`) ?? 0) <= beganMs);
+      const workers = task.workers.filter(
+        (id) => (this.#state().retries.get(`${id} ${task.key}`)?.atMs ?? 0) <= beganMs,
+      );
       if (workers.length === 0) continue;
       const store = files.mountsOf(task.path);
       const release = planning.has(store) ? undefined : slots.tryTake({ store });
@@ -511,8 +516,9 @@ export class ReplicationManager {
     const { priority, name, selection, base, version } = demand;
     const keys = workers.map((id) => `${id} ${key}`);
     // Cleared when the load succeeds.
-    if (this.#state().retryMs.size < retriesRememberedMax) {
-      for (const each of keys) this.#state().retryMs.set(each, clock.monotonicMs() + this.#limits.retryAfterMs);
+    if (this.#state().retries.size < retriesRememberedMax) {
+      const retry = { atMs: clock.monotonicMs() + this.#limits.retryAfterMs, name };
+      for (const each of keys) this.#state().retries.set(each, retry);
     }
     try {
       const to = `worker=${workers.join("|")}`;
@@ -553,10 +559,10 @@ export class ReplicationManager {
       this.#state().jobs.delete(id);
       release();
       if (name !== undefined && job !== undefined) policies.onLoadEnded(name, job);
-      if (state === "succeeded") for (const key of keys) this.#state().retryMs.delete(key);
+      if (state === "succeeded") for (const key of keys) this.#state().retries.delete(key);
     }
     const nowMs = clock.monotonicMs();
-    for (const [key, untilMs] of this.#state().retryMs) if (untilMs <= nowMs) this.#state().retryMs.delete(key);
+    for (const [key, { atMs }] of this.#state().retries) if (atMs <= nowMs) this.#state().retries.delete(key);
   }
 
   #awaitsOnlyLostWorkers(id: JobId): boolean {
