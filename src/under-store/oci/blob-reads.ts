@@ -64,12 +64,10 @@ export class BlobReads {
 
   async readBlob(blob: StoredBlob, read: BlobRead): Promise<void> {
     const name = blobName(blob);
-    const takesWhole = read.isSequential || read.length === blob.sizeBytes;
-    if (!takesWhole && this.#deps.clock.monotonicMs() < this.#inOrderUntilMs) throw new RangesIgnored(name);
-    return this.#deps.client.readBlob(name, { ...read, etag: blob.sha256 }, (lengthBytes) => {
-      if (takesWhole) return lengthBytes ?? blob.sizeBytes;
-      throw new RangesIgnored(name);
-    });
+    const range = { ...read, etag: blob.sha256 };
+    if (read.isSequential || read.length === blob.sizeBytes)
+      return this.#deps.client.readBlob(name, range, (lengthBytes) => lengthBytes ?? blob.sizeBytes);
+    if (!(await this.#readRange(name, range))) throw new RangesIgnored(name);
   }
 
   /** Throws `not-found` unless the repository has the blob of this file. */
