@@ -156,9 +156,6 @@ test("the master's caches forget pruned versions", async (t) => {
   const large = maps
     .map((map) => [...map].filter(([key]) => String(key).includes(`${path}/v`)))
     .filter(({ length }) => length > 100);
-  // Only the marks of the removals, which keep earlier results about these directories from being used.
-  assert.deepEqual(
-    large.map((entries) => [Object.keys(entries[0]?.[1] ?? {}), entries.length < 2 * count]),
-    [[["within", "inherited"], true]],
-  );
+  assert.ok(maps.length > 0);
+  assert.deepEqual(large, []);
 });

@@ -57,10 +57,6 @@ export class ChangedPaths {
     return this.#namespace.applied.index;
   }
 
-  get markCount(): number {
-    return this.#marks.size;
-  }
-
   /** The last command that may have given other content ids to files at any path. It has changed no names. */
   get contentsIndex(): number {
     return this.#contentsIndex;
