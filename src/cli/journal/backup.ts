@@ -140,9 +140,9 @@ export function addBackup({ signal }: Commands, parent: Commands["program"]): vo
 
 /** Without a leader, no master knows whether its log is complete, but it can still provide it. */
 function withLocalAdvice(error: unknown): unknown {
-  if (!isHeadpondError(error, "not-leader")) return error;
+  if (!isHeadpondError(error, "not-leader", "unavailable")) return error;
   const advice = "with --local the backup holds what one master has, which may lack the newest changes";
-  return new HeadpondError("not-leader", `${error.message}; ${advice}`, { cause: error });
+  return new HeadpondError(error.code, `${error.message}; ${advice}`, { cause: error });
 }
 
 async function restoreToDirectory(
