@@ -145,6 +145,19 @@ test("a worker that is killed while it links shows a whole model or none, and so
   });
 });
 
+test("load --path waits for this machine's worker while it restarts, and otherwise names it", async () => {
+  await withFiles(async (cluster) => {
+    await cluster.workers[0]?.process.stop("SIGKILL");
+    await until("the worker is lost", async () =>
+      /"state":\s*"lost"/.test((await cluster.run("status", "--json")).stdout),
+    );
+    const { code, stderr } = await cluster.run("load", "/models/acme/tiny", "--path", "--timeout", "3s");
+    assert.equal(code, 4, stderr);
+    assert.match(stderr, /worker w0 of this machine is lost/);
+    await Promise.all([loaded(cluster, "/models/acme/tiny"), cluster.restartWorker(0)]);
+  });
+});
+
 test("a worker that does not export files reports that before anything is loaded", async () => {
   await withFiles(
     async (cluster) => {

@@ -12,25 +12,28 @@ import type { Context } from "./context.ts";
 
 const pollMs = 100;
 
-/** Returns this machine's worker. Throws `unavailable` if there is none. */
+/** Returns this machine's worker, and waits for one that may be restarting. Throws `unavailable` if there is none. */
 export async function workerHere(context: Context, among?: readonly WorkerId[]): Promise<WorkerId> {
-  const { workers, awaitsWorkers } = await context.client().cluster({ signal: context.signal });
-  const found = await workerOfMachine(
-    context,
-    workers.filter(({ id }) => among?.includes(id) !== false),
-  );
-  if (found !== undefined) {
-    requireExports(found);
-    return found.id;
+  const { clock, signal, timeoutMs } = context;
+  const untilMs = clock.monotonicMs() + timeoutMs;
+  for (; ; await clock.sleep(pollMs, signal)) {
+    const { workers, awaitsWorkers } = await context.client().cluster({ signal });
+    const candidates = workers.filter(({ id }) => among?.includes(id) !== false);
+    const found = await workerOfMachine(context, candidates);
+    if (found !== undefined) {
+      requireExports(found);
+      return found.id;
+    }
+    if (awaitsWorkers === true) continue;
+    const [lost] = await thoseHere(candidates.filter(({ state }) => state === "lost"));
+    if (lost === undefined) {
+      const remedy = "name the one whose path is wanted, e.g. --to worker=w1";
+      throw new HeadpondError("unavailable", `no worker of the cluster runs on this machine: ${remedy}`);
+    }
+    if (clock.monotonicMs() >= untilMs)
+      throw new HeadpondError("unavailable", `worker ${lost.id} of this machine is lost: start it, or check its log`);
+    context.noteWait(`headpond: waiting for worker ${lost.id} to reconnect`);
   }
-  if (awaitsWorkers === true) {
-    await context.clock.sleep(pollMs, context.signal);
-    return workerHere(context, among);
-  }
-  throw new HeadpondError(
-    "unavailable",
-    "no worker of the cluster runs on this machine: name the one whose path is wanted, e.g. --to worker=w1",
-  );
 }
 
 /** Returns the worker that runs on this machine, preferring the one in the configuration. */
@@ -39,10 +42,7 @@ export async function workerOfMachine(
   workers: readonly WorkerStatus[],
 ): Promise<WorkerStatus | undefined> {
   const { config } = context.loadConfig();
-  const here: WorkerStatus[] = [];
-  for (const worker of workers) {
-    if (worker.state !== "lost" && (await isHere(worker))) here.push(worker);
-  }
+  const here = await thoseHere(workers.filter(({ state }) => state !== "lost"));
   const configured = here.find(({ id, place }) => id === config["worker.id"] || place === config["worker.place"]);
   return configured ?? here[0];
 }
@@ -60,6 +60,12 @@ export function modelDirectories(context: Context): ModelDirectories {
 /** Describes a lease's holder to operators. */
 export function holderHere(program: string): string {
   return `${program} on ${hostname()}`;
+}
+
+async function thoseHere(workers: readonly WorkerStatus[]): Promise<WorkerStatus[]> {
+  const here: WorkerStatus[] = [];
+  for (const worker of workers) if (await isHere(worker)) here.push(worker);
+  return here;
 }
 
 async function isHere({ data, place }: WorkerStatus): Promise<boolean> {
