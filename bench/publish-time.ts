@@ -24,6 +24,7 @@ import { startUploadBucket } from "./lib/upload-bucket.ts";
 
 export const publishTime: Benchmark = {
   name: "publish-time",
+  repeatsItself: true,
   description:
     "time and CPU time from `publish` until a version is read, vs. hashing and copying it; the main threads' part",
   run: (context) =>
@@ -37,7 +38,7 @@ export const publishTime: Benchmark = {
 };
 
 async function run(
-  { size, only = "directory", emit, note }: BenchmarkContext,
+  { size, runs, only = "directory", emit, note }: BenchmarkContext,
   cluster: TestCluster,
   directory: string,
 ): Promise<void> {
@@ -69,7 +70,7 @@ async function run(
     async (turn: number) => rounds.push(await own("model", `acme/model${turn}`)),
     ...(only !== "tls" ? [async () => references.push(await copyByHand(directory))] : []),
   ];
-  for (let turn = 0; turn < bySize(size, { full: 5, quick: 2, smoke: 1 }); turn++) {
+  for (let turn = 0; turn < (runs ?? bySize(size, { full: 5, quick: 2, smoke: 1 })); turn++) {
     for (const system of inTurn(systems, turn)) await prepare().then(() => system(turn));
     note(JSON.stringify([rounds.at(-1), references.at(-1)]));
   }

@@ -1,10 +1,10 @@
 /**
  * Reads and fills the tables of docs/benchmarks.md. The page itself says what to measure. A row has the cells
  *
- *     | figure | value | REFERENCE: its value | ratio | runs | `COMMAND`: `METRIC` |
+ *     | figure | value (range) | REFERENCE: its value (range) | ratio | `COMMAND`: `METRIC` |
  *
  * of which people write the figure, the reference's name (optional) and the last cell. ``METRIC` of `SYSTEM`` chooses
- * another system than `headpond`.
+ * another system than `headpond`. A row without a command has that of the row above.
  */
 
 /** The fields of a benchmark's result (`bench/lib/benchmark.ts`) that the tables show. */
@@ -12,24 +12,26 @@ export type ShownResult = {
   readonly system: string;
   readonly metric: string;
   readonly value: number;
+  readonly range?: readonly [number, number];
   readonly unit: string;
   readonly runs: number;
 };
 
-export type Row = Record<
-  "figure" | "value" | "reference" | "ratio" | "runs" | "source" | "command" | "metric",
-  string
-> &
+export type Row = Record<"figure" | "value" | "reference" | "ratio" | "source" | "command" | "metric", string> &
   Record<"referenceValue" | "system", string | undefined>;
 
 export const benchmarksPage = new URL("../../../docs/benchmarks.md", import.meta.url);
-export const runsMin = 3;
+const runsMin = 3;
 const bytePrefixes = ["", "k", "M", "G", "T"];
 const rowPattern =
-  /^\| (?<figure>[^|]+) \| ?(?<value>[^|]*) \| ?(?<reference>[^|]*?)(?:: (?<referenceValue>[^|]*))? \| ?(?<ratio>[^|]*) \| ?(?<runs>[^|]*) \| (?<source>`(?<command>[^`]+)`: `(?<metric>[^`]+)`(?: of `(?<system>[^`]+)`)?) \|$/gm;
+  /^\| (?<figure>[^|]+) \| ?(?<value>[^|]*) \| ?(?<reference>[^|]*?)(?:: (?<referenceValue>[^|]*))? \| ?(?<ratio>[^|]*) \| (?<source>(?:`(?<command>[^`]+)`: )?`(?<metric>[^`]+)`(?: of `(?<system>[^`]+)`)?) \|$/gm;
 
 export function rowsOf(page: string): Row[] {
-  return Array.from(page.matchAll(rowPattern), ({ groups }) => groups as Row);
+  let command = "";
+  return Array.from(page.matchAll(rowPattern), ({ groups }) => {
+    command = groups?.["command"] ?? command;
+    return { ...(groups as Row), command };
+  });
 }
 
 /** The arguments of `npm run bench` that the rows name, each once. */
@@ -41,9 +43,14 @@ export function benchmarkOf(command: string): string {
   return command.split(" ")[0] as string;
 }
 
-/** The first row of a metric. Throws if it is missing or empty. */
-export function measuredRow(page: string, benchmark: string, metric: string): Row {
-  const row = rowsOf(page).find((each) => benchmarkOf(each.command) === benchmark && each.metric === metric);
+/** The first row of a metric, or the one with this reference. Throws if it is missing or empty. */
+export function measuredRow(page: string, benchmark: string, metric: string, reference?: string): Row {
+  const row = rowsOf(page).find(
+    (each) =>
+      benchmarkOf(each.command) === benchmark &&
+      each.metric === metric &&
+      each.reference === (reference ?? each.reference),
+  );
   if (row === undefined || row.value === "") {
     throw new Error(`docs/benchmarks.md has no figure for ${metric} of ${benchmark}: run npm run bench -- --publish`);
   }
@@ -56,13 +63,14 @@ export function fillRows(
   resultsOf: (command: string) => readonly ShownResult[],
 ): { text: string; problems: string[] } {
   const problems: string[] = [];
-  const text = page.replaceAll(rowPattern, (...match: unknown[]) => {
-    const row = match.at(-1) as Row;
-    let cells = ["", row.reference, "", ""];
+  const rows = rowsOf(page);
+  const text = page.replaceAll(rowPattern, () => {
+    const row = rows.shift() as Row;
+    let cells = ["", row.reference, ""];
     try {
       cells = measuredCells(row, resultsOf(row.command));
     } catch (error) {
-      problems.push(`${row.source} ${(error as Error).message}`);
+      problems.push(`${row.command}: ${row.metric} ${(error as Error).message}`);
     }
     return `|${[row.figure, ...cells, row.source].map((cell) => (cell === "" ? " " : ` ${cell} `)).join("|")}|`;
   });
@@ -70,17 +78,22 @@ export function fillRows(
 }
 
 function measuredCells({ metric, reference, system = "headpond" }: Row, results: readonly ShownResult[]): string[] {
-  const resultOf = (name: string): ShownResult => {
+  const cellOf = (name: string): string => {
     const result = results.find((each) => each.metric === metric && each.system === name);
     if (result === undefined || !Number.isFinite(result.value)) throw new Error(`has no result for ${name}`);
     if (result.runs < runsMin) throw new Error(`needs ${runsMin} runs of ${name}, but has ${result.runs}`);
-    return result;
+    if (result.range === undefined) throw new Error(`has no range for ${name}`);
+    return formatCell(result, result.range);
   };
-  const own = resultOf(system);
-  if (reference === "") return [formatValue(own), "", "", String(own.runs)];
-  const other = resultOf(reference);
-  const ratio = ratioOf(formatValue(own), formatValue(other));
-  return [formatValue(own), `${reference}: ${formatValue(other)}`, ratio, String(Math.min(own.runs, other.runs))];
+  const own = cellOf(system);
+  if (reference === "") return [own, "", ""];
+  const other = cellOf(reference);
+  return [own, `${reference}: ${other}`, ratioOf(own, other)];
+}
+
+/** A cell without its range. */
+export function medianOf(cell: string): string {
+  return cell.replace(/ \(.*/, "");
 }
 
 /** Divides the values as they are printed, so that a reader gets the same result. */
@@ -94,14 +107,15 @@ export function numberOf(cell: string): number {
   return Number.parseFloat(cell.replaceAll(",", "")) * 1000 ** bytePrefixes.indexOf(prefix);
 }
 
-function formatValue({ value, unit }: ShownResult): string {
-  if (unit === "1" || unit === "ratio") return formatRatio(value);
-  if (unit === "1/s") return `${threeDigits(value)}/s`;
-  if (unit === "B" || unit === "B/s") {
-    const power = Math.min(4, Math.max(0, Math.floor(Math.log10(value) / 3)));
-    return `${threeDigits(value / 1000 ** power)} ${bytePrefixes[power]}${unit}`;
-  }
-  return `${threeDigits(value)} ${unit === "us" ? "µs" : unit}`;
+/** The range has the unit of the value, and is left out if all runs agree. */
+function formatCell({ value, unit }: ShownResult, range: readonly [number, number]): string {
+  const isRatio = unit === "1" || unit === "ratio";
+  const power = unit === "B" || unit === "B/s" ? Math.min(4, Math.max(0, Math.floor(Math.log10(value) / 3))) : 0;
+  const [median, low, high] = [value, ...range].map((each) =>
+    (isRatio ? formatRatio : threeDigits)(each / 1000 ** power),
+  );
+  const suffix = isRatio ? "" : unit === "1/s" ? "/s" : ` ${bytePrefixes[power]}${unit === "us" ? "µs" : unit}`;
+  return `${median}${suffix}${low === high ? "" : ` (${low}${range[0] < 0 ? " to " : "–"}${high})`}`;
 }
 
 function formatRatio(value: number): string {

@@ -1,21 +1,25 @@
 /** The tables of other pages that follow from the figures of docs/benchmarks.md. */
 
 import { GiB, MiB } from "../../base/units.ts";
-import { measuredRow, numberOf } from "./benchmark-tables.ts";
+import { measuredRow, medianOf, numberOf } from "./benchmark-tables.ts";
 import { table } from "./markdown.ts";
 
+/** The label, benchmark, metric and reference of each row, and the README's name for that reference. */
 const highlights = [
-  ["Load onto 8 workers, share of the links' 20 MB/s", "distribute", "efficiency_8", "BitTorrent"],
-  ["Origin traffic of that load, over file size", "distribute", "origin_amplification_8", "BitTorrent"],
+  ["96 MiB onto 8 cold nodes; links and bucket of 20 MB/s", "start", "eight_nodes", "s5cmd", "s5cmd on each"],
   [
-    "Share of 300 MB/s on 3 workers, where the VM is the limit",
+    "1 GiB onto 3 cold nodes; links and origin of 300 MB/s",
     "distribute",
-    "efficiency_fast_links_just_started",
-    "Plain relays",
+    "seconds_fast_links_just_started",
+    "direct",
+    "curl on each",
   ],
-  ["Bytes on a paid link, BF16 weights", "encoding", "paid_entry_worker", "Model size"],
-  ["Durable metadata writes, three masters", "journal-peers", "creates_per_s", "etcd"],
-  ["Leader failover after `kill -9`", "journal-peers", "kill_ms", "etcd, tuned"],
+  ["Origin traffic for 8 nodes, over file size", "distribute", "origin_amplification_8", "bittorrent", "BitTorrent"],
+  ["A second pod on a node, 2 GiB", "start", "files_https_second_pod", "cat", "Files already on the host"],
+  ["From `publish` until vLLM answers with new weights", "reload", "first_new_answer", "restart", "With a restart"],
+  ["Bytes on a paid link, BF16 weights", "encoding", "paid_entry_worker", "model size", "Model size"],
+  ["Durable metadata writes, three masters", "journal-peers", "creates_per_s", "etcd", "etcd"],
+  ["Leader failover after `kill -9`", "journal-peers", "kill_ms", "etcd-tuned", "etcd, tuned"],
 ] as const;
 
 const linkGigabits = [25, 100];
@@ -23,9 +27,9 @@ const linkGigabits = [25, 100];
 const bytesPerThread = 150 * MiB;
 
 export function readmeFigures(page: string): string {
-  const rows = highlights.map(([label, benchmark, metric, reference]) => {
-    const { value, referenceValue } = measuredRow(page, benchmark, metric);
-    return [label, value, `${reference}: ${referenceValue}`];
+  const rows = highlights.map(([label, benchmark, metric, reference, name]) => {
+    const { value, referenceValue = "" } = measuredRow(page, benchmark, metric, reference);
+    return [label, medianOf(value), `${name}: ${medianOf(referenceValue)}`];
   });
   return table(["Measurement", "Headpond", "Compared in the same run"], rows);
 }

@@ -1,28 +1,25 @@
-/** Draws the README's chart of start times from the rows of the benchmark `start` in docs/benchmarks.md. */
+/** Draws the README's chart of start times from the rows of docs/benchmarks.md. */
 
 import { barChart } from "../bar-chart.ts";
-import { benchmarkOf, rowsOf } from "./benchmark-tables.ts";
+import { measuredRow, medianOf } from "./benchmark-tables.ts";
 
-/** The metrics to show, in order. One that the page lacks is left out. */
-const labels = {
-  files: "1 cold node,\nas files",
-  streamed: "1 cold node,\nstreamed",
-  files_sha256: "1 cold node; only\nHeadpond checks SHA-256",
-  restart: "Already on disk,\nafter a restart",
-};
+/** The label, benchmark, metric and reference of each pair of bars. */
+const starts = [
+  ["One cold node\n2 GiB by HTTPS", "start", "files_https", "s5cmd"],
+  ["Eight cold nodes\n96 MiB, bucket of 20 MB/s", "start", "eight_nodes", "s5cmd"],
+  ["A second pod on a node\n2 GiB", "start", "files_https_second_pod", "s5cmd"],
+  ["Next checkpoint at a site\n2 % of 269 MB new, 10 MB/s", "encoding", "seconds_next_checkpoint", "curl"],
+] as const;
 
 export function startChart(page: string): string {
-  const rows = rowsOf(page).filter(({ command }) => benchmarkOf(command) === "start");
-  const groups = Object.entries(labels).flatMap(([metric, label]) => {
-    const row = rows.find((each) => each.metric === metric);
-    if (row === undefined) return [];
-    return [{ label, values: [row.value, row.referenceValue ?? ""].map((cell) => secondsOf(cell, metric)) }];
+  const groups = starts.map(([label, benchmark, metric, reference]) => {
+    const { value, referenceValue = "" } = measuredRow(page, benchmark, metric, reference);
+    return { label, values: [value, referenceValue].map((cell) => secondsOf(medianOf(cell), metric)) };
   });
-  if (groups.length === 0) throw new Error("docs/benchmarks.md has no row of the benchmark `start`");
   return barChart({
-    title: "Seconds until a program has read the weights (lower is better)",
-    unit: "seconds",
-    series: ["With Headpond", "Without: s5cmd from the bucket, or cat from the disk"],
+    title: "How soon does my engine have its weights?",
+    unit: "seconds; lower is better",
+    series: ["With Headpond", "Without: each pod downloads them (s5cmd; curl between sites)"],
     groups,
   });
 }
