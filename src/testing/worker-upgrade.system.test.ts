@@ -40,6 +40,11 @@ test(`engines keep their files and leases while a worker of ${release} is upgrad
     const replaceWorker = async (next: readonly string[], signal: NodeJS.Signals): Promise<void> => {
       prefix = next;
       await cluster.restartWorker(0, signal);
+      // Until the new process has attached, the master shows what the old one reported.
+      const startedMs = Date.now();
+      await until("it has joined", async () =>
+        (await client.cluster()).workers.some(({ state, lastSeenMs }) => state === "live" && lastSeenMs > startedMs),
+      );
       await until(
         "it offers its models",
         async () =>

@@ -20,19 +20,20 @@ export async function workerHere(context: Context, among?: readonly WorkerId[]):
     const { workers, awaitsWorkers } = await context.client().cluster({ signal });
     const candidates = workers.filter(({ id }) => among?.includes(id) !== false);
     const found = await workerOfMachine(context, candidates);
-    if (found !== undefined) {
-      requireExports(found);
-      return found.id;
-    }
+    requireExports(found);
+    if (found?.showsModels === true) return found.id;
     if (awaitsWorkers === true) continue;
-    const [lost] = await thoseHere(candidates.filter(({ state }) => state === "lost"));
-    if (lost === undefined) {
+    const awaited = found ?? (await thoseHere(candidates))[0];
+    if (awaited === undefined) {
       const remedy = "name the one whose path is wanted, e.g. --to worker=w1";
       throw new HeadpondError("unavailable", `no worker of the cluster runs on this machine: ${remedy}`);
     }
-    if (clock.monotonicMs() >= untilMs)
-      throw new HeadpondError("unavailable", `worker ${lost.id} of this machine is lost: start it, or check its log`);
-    context.noteWait(`headpond: waiting for worker ${lost.id} to reconnect`);
+    if (clock.monotonicMs() >= untilMs) {
+      const joining = awaited.problems[0] ?? "has not joined the cluster: check its log";
+      const problem = awaited.state === "lost" ? "is lost: start it, or check its log" : joining;
+      throw new HeadpondError("unavailable", `worker ${awaited.id} of this machine ${problem}`);
+    }
+    context.noteWait(`headpond: waiting for worker ${awaited.id} to reconnect`);
   }
 }
 

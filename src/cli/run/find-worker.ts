@@ -10,8 +10,6 @@ import { workerHere } from "../core/model-directory.ts";
 
 const remedy = "if there is no cluster, start one with headpond up, or name yours with --masters";
 const pollMs = 100;
-/** A worker reports that it exports models only with its first heartbeat. */
-const firstHeartbeatMs = 5000;
 
 export async function findWorker(context: Context): Promise<WorkerId> {
   const { clock, signal, timeoutMs } = context;
@@ -23,7 +21,6 @@ export async function findWorker(context: Context): Promise<WorkerId> {
     if (!isHeadpondError(error, "unavailable", "timeout")) throw error;
     throw new HeadpondError(error.code, `no master responds: ${remedy} (${error.message})`, { cause: error });
   });
-  const isStarting = isAbsent || workers.length === 0;
   // The masters of a new cluster answer before its first worker has registered.
   for (const untilMs = clock.monotonicMs() + timeoutMs; workers.length === 0; { workers } = await cluster()) {
     if (clock.monotonicMs() >= untilMs) {
@@ -31,14 +28,7 @@ export async function findWorker(context: Context): Promise<WorkerId> {
     }
     await clock.sleep(pollMs, signal);
   }
-  for (const untilMs = clock.monotonicMs() + (isStarting ? timeoutMs : firstHeartbeatMs); ; ) {
-    try {
-      return await workerHere(context);
-    } catch (error) {
-      if (!isHeadpondError(error, "unsupported") || clock.monotonicMs() >= untilMs) throw error;
-    }
-    await clock.sleep(pollMs, signal);
-  }
+  return workerHere(context);
 }
 
 async function isRefusedHere(master: string): Promise<boolean> {

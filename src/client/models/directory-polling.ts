@@ -72,11 +72,12 @@ export async function pollDirectory(
 }
 
 /**
- * Throws `unsupported` if the worker exports no models.
+ * Throws `unsupported` if the worker exports no models. The masters know that only of a worker that has joined.
  * @internal
  */
 export function requireExports(worker: WorkerStatus | undefined): void {
   if (worker === undefined || worker.showsModels === true) return;
+  if (worker.state === "registering" || worker.state === "lost") return;
   throw new HeadpondError(
     "unsupported",
     `worker ${worker.id} does not show models as files: set worker.files: ready there, and start it again`,

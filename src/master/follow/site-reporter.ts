@@ -156,7 +156,7 @@ export class SiteReporter {
 
   #usedPaths(): ReadonlySet<Path> {
     const { aliases, rollouts, registry } = this.#deps;
-    const open = [...registry.all()].flatMap(({ formerLeases = [], leases = formerLeases, shown = [] }) => [
+    const open = [...registry.all()].flatMap(({ leases = [], shown = [] }) => [
       ...leases,
       ...shown.filter(({ inUse }) => inUse),
     ]);

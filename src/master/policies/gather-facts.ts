@@ -39,7 +39,7 @@ export type FactSources = {
   readonly manifests: Pick<Manifests, "knownChanges">;
   readonly earlier: Pick<EarlierCommits, "contentsOf" | "equivalents">;
   readonly selections: Pick<SelectionStore, "of">;
-  readonly registry: Pick<WorkerRegistry, "all" | "serving">;
+  readonly registry: Pick<WorkerRegistry, "all" | "present">;
   readonly readiness: Readiness;
   readonly jobs: Pick<Jobs, "demanded">;
   readonly progress: LoadProgress;
@@ -105,7 +105,7 @@ export function gatherFacts(sources: FactSources): RolloutFacts {
 /** A leased path is a model that is overwritten in place, or a version of one. */
 function leasesByModel(registry: FactSources["registry"]): Map<Path, LeaseStatus[]> {
   const byModel = new Map<Path, LeaseStatus[]>();
-  for (const lease of registry.serving().flatMap(({ leases = [] }) => leases.filter(protectsFiles))) {
+  for (const lease of registry.present().flatMap(({ leases = [] }) => leases.filter(protectsFiles))) {
     for (const model of [lease.path, snapshotOf(lease.path)?.repository ?? parentPath(lease.path)])
       getOrCreate(byModel, model as Path, () => []).push(lease);
   }

@@ -181,7 +181,7 @@ export class Quotas implements TeamSpace {
 
   #claims({ leases = true, policies = true } = {}): Claim[] {
     const { registry, loads, rollouts } = this.#deps;
-    const leased = (leases ? registry.serving() : []).flatMap(({ id, teamLeases = [] }) =>
+    const leased = (leases ? registry.present() : []).flatMap(({ id, teamLeases = [] }) =>
       teamLeases.map((lease) => leaseClaim(id, lease)),
     );
     const retained = (policies ? (this.#policies().claims ?? []) : []).filter(({ policy }) =>

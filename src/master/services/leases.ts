@@ -94,6 +94,6 @@ export class LeaseService {
   }
 
   #all(): LeaseStatus[] {
-    return this.#deps.registry.serving().flatMap(({ leases = [] }) => leases);
+    return this.#deps.registry.present().flatMap(({ leases = [] }) => leases);
   }
 }

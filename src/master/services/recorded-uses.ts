@@ -83,7 +83,7 @@ export class RecordedUses {
   }
 
   #reporting(): RegisteredWorker[] {
-    return [...this.#deps.registry.all()].filter(({ leases, formerLeases }) => (leases ?? formerLeases) !== undefined);
+    return [...this.#deps.registry.all()].filter(({ leases }) => leases !== undefined);
   }
 
   async #recordSites(): Promise<void> {
@@ -102,7 +102,7 @@ export class RecordedUses {
       await this.#workers.change(worker.id, (known) => {
         if (Object.hasOwn(worker.labels, leavingLabel) || this.#deps.forgotten.has(worker)) return undefined;
         if (known !== undefined && isServing(worker.state) && nowMs - known.timeMs < rewriteAfterMs) return known;
-        const { formerLeases = [], leases = formerLeases, shown = [] } = worker;
+        const { leases = [], shown = [] } = worker;
         const paths = [...leases, ...shown.filter(({ inUse }) => inUse !== undefined)].map(({ path }) => path);
         const record = this.#updated(known, worker.id, paths);
         return record.paths?.length === 0 ? undefined : record;

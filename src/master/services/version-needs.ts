@@ -73,7 +73,7 @@ export class VersionNeeds {
   /** The versions of all models that are served, leased or kept, here or at a site. */
   usedPaths(): Set<Path> {
     const { aliases, rollouts, registry, recorded, sites } = this.#deps;
-    const onWorkers = [...registry.all()].flatMap(({ formerLeases = [], leases = formerLeases, shown = [] }) => [
+    const onWorkers = [...registry.all()].flatMap(({ leases = [], shown = [] }) => [
       ...leases,
       ...shown.filter(({ inUse }) => inUse !== undefined),
     ]);
@@ -109,7 +109,7 @@ export class VersionNeeds {
   #ofWorkers(version: Path, absent: readonly RecordedUse[]): VersionNeed | undefined {
     const { registry, jobs } = this.#deps;
     const isMeant = ({ path }: { readonly path: string }): boolean => isWithin(path, version);
-    for (const { id, formerLeases = [], leases = formerLeases, shown = [] } of registry.all()) {
+    for (const { id, leases = [], shown = [] } of registry.all()) {
       if (leases.some(isMeant)) return { kind: "lease", detail: `it is leased on worker ${id}` };
       if (shown.some((model) => model.inUse !== undefined && isMeant(model))) {
         return { kind: "lease", detail: `a program on worker ${id} has it open` };

@@ -5,6 +5,7 @@ import type { Place } from "../../base/place.ts";
 import type { Holding, WorkerOrder } from "../../base/worker-messages.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
+import { LeaseService } from "../services/leases.ts";
 import { BlockMap } from "./block-map.ts";
 import { type Attach, type OrderSink, type Welcome, WorkerRegistry } from "./worker-registry.ts";
 
@@ -188,6 +189,24 @@ describe("worker registry", () => {
     assert.equal(map.versionCount, 1);
     registry.attach(attachOf("w1", { incarnation: "incarnation-2" }), third, welcome);
     assert.deepEqual(third.orders, [welcome]);
+  });
+
+  it("the leases of a restarting worker are listed until its first heartbeat replaces them", () => {
+    const { registry } = setUp();
+    const attach = (incarnation) => registry.attach(attachOf("w1", { incarnation }), new Sink(), welcome);
+    const beat = (incarnation, more = {}) => registry.heartbeat({ workerId: "w1", incarnation, problems: [], ...more });
+    const listed = () => new LeaseService({ registry }).list({}).leases.map(({ id }) => id);
+    attach("incarnation-1");
+    beat("incarnation-1", { shown: [], leases: [{ id: "a", path: "/m" }] });
+    report(registry, "w1", []);
+    attach("incarnation-2");
+    assert.deepEqual(listed(), ["a"]);
+    beat("incarnation-2", { shown: [], leases: [{ id: "b", path: "/m" }] });
+    beat("incarnation-2");
+    assert.deepEqual(listed(), ["b"]);
+    attach("without-exports");
+    beat("without-exports");
+    assert.deepEqual(listed(), []);
   });
 
   it("there are never more workers than the limit", () => {

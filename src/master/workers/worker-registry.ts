@@ -155,13 +155,13 @@ export type RegisteredWorker = {
   readRate?: number;
   hitRate?: number;
   problems: readonly string[];
-  /** Model commits that it exports as ordinary files. Undefined if it does not export. */
+  /** Model commits that it exports as ordinary files. Undefined if it does not export, and until its first heartbeat. */
   shown: readonly ShownModel[] | undefined;
-  /** The leases on those. Absent until it has reported them. */
+  /** The leases on those. They outlast a restart, so the last known ones count until the first heartbeat. */
   leases?: readonly LeaseStatus[] | undefined;
-  /** The leases of its previous process or connection, until its next heartbeat. */
-  formerLeases?: readonly LeaseStatus[] | undefined;
   teamLeases?: readonly TeamLease[] | undefined;
+  /** A new process has attached, and has sent no heartbeat yet. */
+  hasRestarted?: boolean;
   /** Its current bottleneck. */
   limit: WorkerLimit | undefined;
   /** Absent if it has no S3 gateway, or is of an older release. */
@@ -300,6 +300,11 @@ export class WorkerRegistry {
     return [...this.#workers.values()].filter(({ state }) => isServing(state));
   }
 
+  /** Workers that serve or are about to. Their leases count. */
+  present(): RegisteredWorker[] {
+    return [...this.#workers.values()].filter(({ state }) => state !== "lost");
+  }
+
   /** Workers that are draining only because they have `leavingLabel`. */
   leaving(): RegisteredWorker[] {
     return [...this.#workers.values()].filter(({ id, state }) => state === "draining" && !this.#draining.has(id));
@@ -359,9 +364,7 @@ export class WorkerRegistry {
       known.originBytes = 0;
       known.problems = [];
       known.shown = undefined;
-      known.formerLeases = known.leases ?? known.formerLeases;
-      known.leases = undefined;
-      known.teamLeases = undefined;
+      known.hasRestarted = true;
       return known;
     }
     if (this.#workers.size >= this.#limits.workersMax) {
@@ -464,10 +467,12 @@ export class WorkerRegistry {
     worker.notices = beat.notices;
     worker.originRequests = beat.originRequests ?? [];
     worker.evictions = beat.evictions ?? [];
-    if (beat.shown !== undefined) worker.shown = beat.shown;
-    worker.formerLeases = undefined;
-    if (beat.leases !== undefined) worker.leases = beat.leases;
-    if (beat.teamLeases !== undefined) worker.teamLeases = beat.teamLeases;
+    // These are sent first in full, and then only when they change. A worker without exports never sends them.
+    const unchanged = worker.hasRestarted === true ? undefined : worker;
+    worker.hasRestarted = false;
+    worker.shown = beat.shown ?? unchanged?.shown;
+    worker.leases = beat.leases ?? unchanged?.leases;
+    worker.teamLeases = beat.teamLeases ?? unchanged?.teamLeases;
   }
 
   /** Returns the worker and records the contact. Throws `not-found` unless it is attached with this incarnation. */

@@ -146,7 +146,7 @@ export class EngineTable {
   #leaseOf({ worker, lease }: Pick<Engine, "worker" | "lease">): LeaseStatus | undefined {
     const found = this.#deps.registry.get(worker);
     if (found === undefined || found.state === "lost") return undefined;
-    return (found.leases ?? found.formerLeases)?.find(({ id }) => id === lease);
+    return found.leases?.find(({ id }) => id === lease);
   }
 
   async #journal(alias: Path, fleet: EngineFleet): Promise<void> {
