@@ -24,21 +24,22 @@ export function addKubernetesController({ program, signal }: Commands): void {
     )
     .option(
       "--workload-kinds <list>",
-      "Resources that can follow besides Deployments and StatefulSets, as PLURAL.GROUP with commas",
+      "Resources that can follow besides Deployments and StatefulSets, as PLURAL.GROUP with commas (env: HEADPOND_WORKLOAD_KINDS)",
     )
-    .option("--group-labels <list>", "Pod labels whose value is the same for all ranks of one engine, with commas")
+    .option("--group-labels <list>", "Pod labels whose value is the same for all ranks of one engine, with commas (env: HEADPOND_GROUP_LABELS)")
     .option("--http <address>", "Listen address for health checks and metrics", "0.0.0.0:7086")
     .serve(signal, async (context, flags) => {
-      const list = (name: string): string[] => String(flags[name] ?? "").match(/[^\s,]+/g) ?? [];
-      const malformed = list("workloadKinds").find((each) => !/^[a-z0-9-]+(\.[a-z0-9-]+)+$/.test(each));
+      const list = (name: string, variable: string): string[] => String(flags[name] ?? process.env[variable] ?? "").match(/[^\s,]+/g) ?? [];
+      const workloadKinds = list("workloadKinds", "HEADPOND_WORKLOAD_KINDS");
+      const malformed = workloadKinds.find((each) => !/^[a-z0-9-]+(\.[a-z0-9-]+)+$/.test(each));
       if (malformed !== undefined)
         throw new HeadpondError(
           "invalid",
           `--workload-kinds has ${malformed}: write PLURAL.GROUP, such as rayclusters.ray.io`,
         );
       const options = {
-        workloadKinds: list("workloadKinds"),
-        groupLabels: list("groupLabels"),
+        workloadKinds,
+        groupLabels: list("groupLabels", "HEADPOND_GROUP_LABELS"),
         startupTimeoutMs: parseDurationMs(String(flags["startupTimeout"])),
         startupTaints: flags["startupTaint"] === undefined ? [] : [String(flags["startupTaint"])],
         csiDriver: flags["csiDriver"] as string | undefined,

@@ -64,7 +64,7 @@ export function addPolicy({ program, signal }: Commands): void {
     .option("--alias <name>", "Move this alias, or main, to each new version once it is ready on all its workers")
     .option("--marker <file>", "Treat a version as published only when it contains this file")
     .option("--owner <name>", "Apply in addition to the other policies of a model, on behalf of this owner")
-    .option("--sites <names>", "Sites to drive: all (default), none, or names with commas")
+    .option("--sites <names>", "Sites to include: all (default), none, or names with commas")
     .option("--site-to <places>", "Workers at each site, if they differ from --to")
     .option(
       "--wait-for-sites [silence]",

@@ -89,17 +89,15 @@ spec:
             {{- end }}
             {{- if .Values.controller.followAliases }}
             - --follow-aliases
-            {{- with .Values.controller.workloadKinds }}
-            - --workload-kinds={{ join "," . }}
-            {{- end }}
-            {{- end }}
-            {{- with .Values.controller.groupLabels }}
-            - --group-labels={{ join "," . }}
             {{- end }}
             {{- if .Values.csi.enabled }}
             - --csi-driver=csi.headpond.dev
             {{- end }}
-          env: {{- include "headpond.env" . | nindent 12 }}
+          {{- /* Variables, because the earlier release that masters.imageTag selects would refuse unknown options. */}}
+          env:
+            - { name: HEADPOND_WORKLOAD_KINDS, value: {{ join "," .Values.controller.workloadKinds | quote }} }
+            - { name: HEADPOND_GROUP_LABELS, value: {{ join "," .Values.controller.groupLabels | quote }} }
+            {{- include "headpond.env" . | nindent 12 }}
           ports:
             - { name: http, containerPort: 7086 }
           startupProbe:
