@@ -230,12 +230,12 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
 
   for (const { release, commit, skip } of earlierReleases().slice(-2)) {
     test(`hold masters and controller at ${release} with options that it knows`, { skip }, async () => {
-      const [shell, ...prefix] = (await buildRelease(commit)).prefix;
+      const [shell = "", ...prefix] = (await buildRelease(commit)).prefix ?? [];
       const { compared } = await render({ masters: { imageTag: "old" }, controller: { followAliases: true } });
       const containers = compared.flatMap(({ spec }) => spec?.template?.spec.containers ?? []);
-      const held = containers.filter(({ image }) => image.endsWith(":old"));
+      const held = containers.filter(({ image }) => image?.endsWith(":old"));
       assert.deepEqual(held.map(({ name }) => name).sort(), ["controller", "master"]);
-      for (const { args } of held) {
+      for (const { args = [] } of held) {
         // The program names the first option that it does not know, and starts nothing.
         const { stdout, stderr } = spawnSync(shell, [...prefix, "node", "headpond", ...args, "--the-last-option"]);
         assert.match(`${stdout}${stderr}`, /unknown option '--the-last-option'/);

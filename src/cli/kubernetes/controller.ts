@@ -26,10 +26,14 @@ export function addKubernetesController({ program, signal }: Commands): void {
       "--workload-kinds <list>",
       "Resources that can follow besides Deployments and StatefulSets, as PLURAL.GROUP with commas (env: HEADPOND_WORKLOAD_KINDS)",
     )
-    .option("--group-labels <list>", "Pod labels whose value is the same for all ranks of one engine, with commas (env: HEADPOND_GROUP_LABELS)")
+    .option(
+      "--group-labels <list>",
+      "Pod labels whose value is the same for all ranks of one engine, with commas (env: HEADPOND_GROUP_LABELS)",
+    )
     .option("--http <address>", "Listen address for health checks and metrics", "0.0.0.0:7086")
     .serve(signal, async (context, flags) => {
-      const list = (name: string, variable: string): string[] => String(flags[name] ?? process.env[variable] ?? "").match(/[^\s,]+/g) ?? [];
+      const list = (name: string, variable: string): string[] =>
+        String(flags[name] ?? process.env[variable] ?? "").match(/[^\s,]+/g) ?? [];
       const workloadKinds = list("workloadKinds", "HEADPOND_WORKLOAD_KINDS");
       const malformed = workloadKinds.find((each) => !/^[a-z0-9-]+(\.[a-z0-9-]+)+$/.test(each));
       if (malformed !== undefined)

@@ -193,9 +193,10 @@ describe("worker registry", () => {
 
   it("the leases of a restarting worker are listed until its first heartbeat replaces them", () => {
     const { registry } = setUp();
-    const attach = (incarnation) => registry.attach(attachOf("w1", { incarnation }), new Sink(), welcome);
-    const beat = (incarnation, more = {}) => registry.heartbeat({ workerId: "w1", incarnation, problems: [], ...more });
-    const listed = () => new LeaseService({ registry }).list({}).leases.map(({ id }) => id);
+    const attach = (incarnation: string) => registry.attach(attachOf("w1", { incarnation }), new Sink(), welcome);
+    const beat = (incarnation: string, more = {}) =>
+      registry.heartbeat({ workerId: "w1", incarnation, problems: [], ...more } as never);
+    const listed = () => new LeaseService({ registry } as never).list({}).leases.map(({ id }) => id);
     attach("incarnation-1");
     beat("incarnation-1", { shown: [], leases: [{ id: "a", path: "/m" }] });
     report(registry, "w1", []);

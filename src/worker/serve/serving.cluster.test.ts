@@ -341,7 +341,7 @@ test("small reads, verify and free over RPC share the port with HTTP", async () 
     assert.ok(worker.cache.get(file.id)?.has(1 as BlockIndex), "the damaged block came back");
     assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes));
     // The response arrives before the worker closes the file, and the damage has started a repair of the whole file.
-    const cached = worker.cache.get(file.id);
+    const cached = worker.cache.get(file.id) ?? assert.fail();
     await cluster.until("the file is idle", () => !cached.isOpen && !cached.isProtected && !cached.isSuspect);
     assert.deepEqual(await client.call(free, { ids: [file.id] }), { bytes: file.sizeBytes });
     await client.close();
