@@ -55,6 +55,7 @@ test("a printed path stays through another load, free and a killed worker, until
     const permanent = await client.leases.acquire({ ...request, kind: "permanent", holder: "a pod" });
 
     await cluster.restartWorker(0);
+    await untilRegistered([cluster.master], cluster.workers);
     await until("the leases are back", async () => (await client.leases.list()).length === 3);
     assert.match((await run("models", "ls", "-v")).stdout, /LEASED BY\n.*load --path on /);
     const second = await run("load", "/models/acme/b", "--path");

@@ -10,6 +10,7 @@ import type { LoadPlan } from "../base/jobs.ts";
 import { MiB } from "../base/units.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { runCli, type TestCluster, writeModel } from "./processes/cluster.ts";
+import { untilRegistered } from "./processes/registration.ts";
 import { reusedCli } from "./processes/reused-cli.ts";
 import { headpondBin } from "./processes/role-process.ts";
 import { polling } from "./until.ts";
@@ -77,6 +78,7 @@ test("each selection of a commit is READY, exported, pinned and evicted on its o
     const { ino } = statSync(small);
     await cluster.restartMaster();
     await cluster.restartWorker(0);
+    await untilRegistered([cluster.master], cluster.workers);
     const stateOf = async () => (await client.models({ path }))[0]?.places[0]?.state;
     await until("it is READY again", async () => (await stateOf()) === "READY");
     assert.equal((await run("load", "/models/acme/other")).code, 0);

@@ -10,6 +10,7 @@ import { connect } from "../client/connect.ts";
 import { MappingEngine } from "./integrity/mapping-engine.ts";
 import { type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
 import { buildRelease, earlierReleases } from "./processes/earlier-release.ts";
+import { untilRegistered } from "./processes/registration.ts";
 import { polling } from "./until.ts";
 
 const until = polling({ timeoutMs: 60_000, intervalMs: 50 });
@@ -40,11 +41,7 @@ test(`engines keep their files and leases while a worker of ${release} is upgrad
     const replaceWorker = async (next: readonly string[], signal: NodeJS.Signals): Promise<void> => {
       prefix = next;
       await cluster.restartWorker(0, signal);
-      // Until the new process has attached, the master shows what the old one reported.
-      const startedMs = Date.now();
-      await until("it has joined", async () =>
-        (await client.cluster()).workers.some(({ state, lastSeenMs }) => state === "live" && lastSeenMs > startedMs),
-      );
+      await untilRegistered([cluster.master], cluster.workers);
       await until(
         "it offers its models",
         async () =>

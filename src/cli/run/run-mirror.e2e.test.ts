@@ -14,6 +14,7 @@ import { connect } from "../../client/connect.ts";
 import { safetensors } from "../../testing/fixtures/weight-files.ts";
 import { startFakeHub } from "../../testing/hub/fake-hub.ts";
 import { type TestCluster, withCluster, writeModel } from "../../testing/processes/cluster.ts";
+import { untilRegistered } from "../../testing/processes/registration.ts";
 import { headpondBin } from "../../testing/processes/role-process.ts";
 import { polling } from "../../testing/until.ts";
 
@@ -196,6 +197,7 @@ test("an engine under run stays online", async (t) => {
           });
         const links = [await load("v1"), await load("v2"), await load("v3")] as const;
         await cluster.restartWorker(0);
+        await untilRegistered([cluster.master], cluster.workers);
         await until("the leases are back", async () => (await leased()).includes("/models/acme/rl/v1"));
         await client.free("/models/acme/rl");
         await until("v1 is freed", () => !existsSync(links[0]));

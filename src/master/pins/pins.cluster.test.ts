@@ -228,3 +228,26 @@ test("a free reaches a worker that was restarting, except for what has been pinn
     await master.close();
   }
 });
+
+test("a free waits for the report of a restarted worker, but not for one that never reports", async () => {
+  const master = await TestMaster.start({ virtual: true });
+  await master.mount();
+  master.memory.put("a", Buffer.from("a"));
+  const worker = await FakeWorker.attach(master, { id: "w1" });
+  const free = async (): Promise<number> => (await master.client.call(methods.free, { path: "/m" })).files;
+  try {
+    const { file } = await master.client.call(methods.open, { path: "/m/a" });
+    await worker.have(file);
+    await worker.restart(async () => assert.equal(await free(), 0));
+    let freed: Promise<number> | undefined;
+    await worker.restart(() => {
+      freed = free();
+      return master.clock.sleep(500);
+    });
+    assert.equal(await freed, 1);
+    await master.until("it is freed", () => !worker.held.has(file.id));
+  } finally {
+    await worker.close();
+    await master.close();
+  }
+});

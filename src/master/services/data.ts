@@ -27,7 +27,7 @@ import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
 import type { KnownWorkers } from "../workers/known-workers.ts";
 import type { LastHolders } from "../workers/last-holders.ts";
 import { namedHolders } from "../workers/named-holders.ts";
-import type { WorkerRegistry } from "../workers/worker-registry.ts";
+import type { RegisteredWorker, WorkerRegistry } from "../workers/worker-registry.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
@@ -35,6 +35,9 @@ type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 const filesMax = 200_000;
 /** Other files with the same content that `describe` returns. */
 const placesMax = 8;
+/** Counted from a worker's first attempt to join, so that one which cannot join delays nothing later. */
+const reportWaitMs = 5000;
+const reportPollMs = 20;
 const noMetadata = { attributes: {}, contentVersion: 0 };
 
 export type DataServiceDependencies = {
@@ -210,6 +213,7 @@ export class DataService {
   async free(request: Request<"free">, signal: AbortSignal): Promise<Reply<"free">> {
     const { files, blockMap, jobs, pins } = this.#deps;
     const all = await files.known(parsePath(request.path), filesMax, signal);
+    await this.#untilReported(signal);
     const orders = new Map<WorkerId, FileVersionId[]>();
     const reply = { files: 0, bytes: 0, skippedPinned: 0, skippedLoading: 0, skippedInUse: 0, skippedLeased: 0 };
     for (const file of all) {
@@ -251,6 +255,15 @@ export class DataService {
     }
     pins.free(orders, { isRequested: true });
     return reply;
+  }
+
+  /** What a worker caches is unknown from its restart until its report, so a `free` would miss it. */
+  async #untilReported(signal: AbortSignal): Promise<void> {
+    const { registry, clock } = this.#deps;
+    const isAwaited = ({ state, joining }: RegisteredWorker): boolean =>
+      state === "registering" && joining !== undefined && clock.monotonicMs() - joining.sinceMs < reportWaitMs;
+    const awaited = [...registry.all()].filter(isAwaited);
+    while (awaited.some(isAwaited)) await clock.sleep(reportPollMs, signal);
   }
 
   #isLeased(worker: WorkerId, path: Path): boolean {

@@ -12,6 +12,7 @@ import { parsePath, rootPath } from "../../base/path.ts";
 import { MiB } from "../../base/units.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { writeModel } from "../processes/cluster.ts";
+import { untilRegistered } from "../processes/registration.ts";
 import { installForRelease } from "../release-check.ts";
 import { cacheBytes, type EngineNode, filesOf, until, withEngineNode } from "./engine-node.ts";
 import { findLlamaCpp, findPythonEngines, type Installed } from "./install.ts";
@@ -161,6 +162,7 @@ engineTest(
     await survives("a rollout");
 
     await cluster.restartWorker(0);
+    await untilRegistered([cluster.master], cluster.workers);
     await until("the worker is back", async () => (await client.leases.list()).length === 3);
     await fillCache("d", "e");
     await survives("a worker restart");
