@@ -33,8 +33,10 @@ export const driveMutations: readonly DriveMutation[] = [
     symptom: /the master does not start after a power cut/,
   },
   {
-    name: "the exports of a failed drive stay in service",
-    edits: [edit("worker/cache/drive-lifecycle", "exports()?.noteFailed(directory);", "")],
+    name: "a failed drive stays in service",
+    edits: [
+      edit("worker/cache/cache-directory", "fail(error: unknown): void {", "fail(error: unknown): void { return;"),
+    ],
     faults: "^drive dies",
     symptom: /the start of \w+ (has failed|has made no progress|does not end)/,
   },
