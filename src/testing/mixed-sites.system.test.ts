@@ -40,7 +40,7 @@ for (const [name, release, older] of Object.entries(releases).flatMap((each) =>
     await (!hasWaves ? assert.rejects(staging, { code: "unsupported" }) : staging);
     for (const version of [1, 2]) {
       await publish(version);
-      await serves(site, version);
+      await serves(site, version, { isOld: older === "site" });
     }
     if (hasWaves) {
       await serves(home, 1);
@@ -70,7 +70,7 @@ for (const name of ["0.9.0", "0.10.0"] as const) {
     await home.policies.set("chat", { ...policy, waves: [{ sites: ["s0"] }] });
     for (const version of [1, 2]) {
       await publish(version);
-      await serves(site, version);
+      await serves(site, version, { isOld: true });
     }
     const awaitsPromotion = async (): Promise<void> => {
       while ((await home.rollouts.list({ path: prod }))[0]?.state !== "awaiting-promotion") await sleep(50);
@@ -102,7 +102,7 @@ for (const older of ["site", "home"]) {
     await home.policies.set("chat", { match: [chat], to: "all", keep: 2, alias: "prod", waves, autoAbort: true });
     for (const version of [1, 2]) {
       await publish(version);
-      await serves(site, version);
+      await serves(site, version, { isOld: older === "site" });
     }
     const commit = (await site.rollouts.list({ path: prod }))[0]?.serving?.commit ?? assert.fail("no commit");
     /** As the controller of the site's release does. */

@@ -13,6 +13,8 @@ import { startSecureHome } from "./secure-home.ts";
 
 export const chat = "/models/acme/chat";
 const stepMsMax = 60_000;
+/** Up to 0.10.0, a leader that has cancelled a load as obsolete waits this long before it starts it again. */
+const oldRestartMs = 60_000;
 
 /** The sites are called `s0`, `s1` and so on. `started` stops everything. */
 export async function startHomeAndSites(
@@ -64,12 +66,20 @@ async function startSite(
   return started.use(connect({ masters }));
 }
 
-/** Waits until the alias points to the version, and a worker has it. */
-export async function serves(client: HeadpondClient, number: number): Promise<void> {
-  const signal = AbortSignal.timeout(stepMsMax);
+/** Waits until the alias points to the version, and a worker has it. `isOld`: the cluster runs 0.10.0 or earlier. */
+export async function serves(client: HeadpondClient, number: number, { isOld = false } = {}): Promise<void> {
+  const startMs = performance.now();
   const path = `${chat}/v${number}`;
   const isCached = async (): Promise<boolean> =>
     (await client.policies.versions({ path })).some(({ readyOn }) => readyOn.length > 0);
-  while ((await client.aliases.list({ historyMax: 0 }))[0]?.target.path !== path || !(await isCached()))
-    await sleep(20, undefined, { signal });
+  while ((await client.aliases.list({ historyMax: 0 }))[0]?.target.path !== path || !(await isCached())) {
+    const lateMs = performance.now() - startMs - stepMsMax;
+    if (lateMs > 0) {
+      const jobs = await client.jobs();
+      const isPaused = isOld && jobs.some((job) => job.path === path && job.state === "cancelled");
+      if (!isPaused || lateMs > oldRestartMs)
+        throw new Error(`v${number} is not served: ${JSON.stringify([await client.rollouts.list(), jobs])}`);
+    }
+    await sleep(20);
+  }
 }
