@@ -210,7 +210,8 @@ export function describeWorkload({
 }: RolloutWorkload): string {
   const why = reason === undefined ? "" : `: ${reason}`;
   if (activity !== undefined) return `${workload || "an engine"} ${activity}${why}`;
-  const pods = state === "unknown" ? "" : `, ${readyPods} of ${formatCount(wantedPods, "pod")} ready`;
+  const pods =
+    state === "unknown" ? "" : `, ${readyPods} of ${formatCount(wantedPods, "pod")} ready on the served version`;
   return `${workload || "a workload"} is ${state}${pods}${why}`;
 }
 

@@ -145,7 +145,14 @@ export function addLoad({ program, signal }: Commands): void {
     .argument("<path>", modelHelp)
     .run(signal, async (context, _flags, word: string) => {
       const path = await wholeModelPath(context, word, { command: "free", use: "cached" });
-      const freed = await context.client().free(path, { signal });
+      const freed = await context
+        .client()
+        .free(path, { signal })
+        .catch((error: unknown) => {
+          if (!isHeadpondError(error, "not-found")) throw error;
+          const message = `${error.message}: nothing is cached there, and free does not look into the under store`;
+          throw new HeadpondError("not-found", message, { cause: error, details: { ...error.details } });
+        });
       context.output.result(freed, () => {
         context.output.line(`freed ${formatBytes(freed.bytes)} of ${formatCount(freed.files, "file")}`);
         const { skippedPinned, skippedLoading = 0, skippedInUse = 0, skippedLeased = 0 } = freed;

@@ -16,6 +16,7 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { test } from "node:test";
 import { manifestName } from "../../base/models/model-files.ts";
+import type { Path } from "../../base/path.ts";
 import { connect, HeadpondError, type PublishPlan, type PublishProgress } from "../../client/connect.ts";
 import { publishTarget } from "../../client/models/publish-target.ts";
 import { digestHex } from "../../io/hash/hash.ts";
@@ -67,6 +68,35 @@ test("publish", { timeout: 300_000 }, async (context) => {
     const [alias] = await client.aliases.list({ path: "/models/acme/chat" });
     assert.deepEqual([code, json.rollout.aliases, json.rollout.readyOn.length], [0, ["prod"], 1]);
     assert.deepEqual([alias?.target.path, alias?.target.commit], ["/models/acme/chat/v2", json.commit]);
+  });
+
+  await context.test("--wait names the pod that holds up the rollout", async () => {
+    const path = "/models/acme/served" as Path;
+    await client.policies.set("served", { match: [path], to: "all", alias: "prod" });
+    await publish(saved("good"), "acme/served", "--wait");
+    const row = {
+      workload: "Deployment/ml/chat",
+      model: path,
+      alias: "prod",
+      wantedPods: 2,
+      readyPods: 0,
+      otherPods: 2,
+    };
+    const problem = { pod: "ml/chat-1", message: "no such volume" };
+    await client.reportWorkloads({ rows: [{ ...row, state: "failed", failure: "cannot-follow", problem }] });
+    const words = ["publish", saved("next"), "acme/served", "--wait", "--masters", masters];
+    const { code, stderr } = await runCli(words, directory);
+    await client.reportWorkloads({ rows: [] });
+    assert.equal(code, 5);
+    assert.match(stderr, /^waiting: .*0 of 2 pods ready on the served version: pod ml\/chat-1: no such volume/m);
+    assert.match(stderr, /has not been rolled out: .*pod ml\/chat-1: no such volume/);
+  });
+
+  await context.test("free says that it has not asked the store for a path that it does not know", async () => {
+    local("store/unread", { "a.bin": "a" });
+    const { code, stderr } = await runCli(["free", "/models/unread/a.bin", "--masters", masters], directory);
+    assert.equal(code, 3);
+    assert.match(stderr, /nothing is cached there/);
   });
 
   await context.test("--wait says why a version is not rolled out", async () => {

@@ -5,7 +5,7 @@ import { resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { HeadpondError, ignoring, isHeadpondError, partlyDone } from "../../base/errors.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
-import { describeLaggards } from "../../base/models/rollouts.ts";
+import { describeLaggards, describeState, type RolloutStatus } from "../../base/models/rollouts.ts";
 import { describeSelection } from "../../base/models/selection.ts";
 import { withoutTrainingState } from "../../base/models/training-state.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
@@ -73,7 +73,8 @@ export function addPublish({ program, signal }: Commands): void {
       }
       const { state, cause, reason } = rollout;
       context.output.result({ ...document, rollout: { state, cause, reason } }, () => {});
-      context.output.note(`${modelLabel(published.path)} has not been rolled out: ${reason}`);
+      const why = withWorkload(reason, await rolloutsOf(context, published.model));
+      context.output.note(`${modelLabel(published.path)} has not been rolled out: ${why}`);
       return partlyDone;
     });
 }
@@ -180,10 +181,18 @@ async function upload(
 /** Paused workloads, and those that were broken before, do not fail the wait. */
 async function warnOfLaggards(context: Context, { model }: PublishedModel, aliases: readonly string[]): Promise<void> {
   for (const alias of aliases) {
-    const call = { path: `${model}@${alias}`, signal: context.signal };
-    const rollouts = (await context.client().rollouts.list(call).catch(ignoring("unsupported", "denied"))) ?? [];
+    const rollouts = await rolloutsOf(context, `${model}@${alias}`);
     for (const laggard of rollouts.flatMap(describeLaggards)) context.output.note(`warning: ${laggard}`);
   }
+}
+
+async function rolloutsOf(context: Context, path: string, signal = context.signal): Promise<readonly RolloutStatus[]> {
+  return (await context.client().rollouts.list({ path, signal }).catch(ignoring("unsupported", "denied"))) ?? [];
+}
+
+/** A version's reason names no workload or pod. Its rollout does, for callers who may see them. */
+function withWorkload(reason: string, rollouts: readonly RolloutStatus[]): string {
+  return describeState(rollouts.find((each) => each.reason === reason) ?? {}) ?? reason;
 }
 
 /** Prints each new reason for the wait. `--timeout` limits the time in which no byte arrives on any worker, here or at a site. */
@@ -197,13 +206,14 @@ function wait(context: Context, published: PublishedModel): ReturnType<typeof wa
       clock: context.clock,
       signal,
       onWaiting: async (reason, versions) => {
-        if (reason !== shown) context.output.note(`waiting: ${reason}`);
-        shown = reason;
+        const rollouts = await rolloutsOf(context, model, signal);
+        const why = withWorkload(reason, rollouts);
+        if (why !== shown) context.output.note(`waiting: ${why}`);
+        shown = why;
         if (context.flags.timeout === undefined) return;
         // An earlier version may have to finish first.
         const loading = versions.find(({ state }) => state === "loading")?.path ?? path;
         const models = await client.models({ path: loading, signal });
-        const rollouts = (await client.rollouts.list({ path: model, signal }).catch(ignoring("unsupported"))) ?? [];
         onProgress(
           ...models.flatMap(({ places }) => places.map(({ bytes }) => bytes)),
           ...versions.flatMap(({ sites = [] }) => sites.map(({ bytesDone = 0 }) => bytesDone)),

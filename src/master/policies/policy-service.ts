@@ -405,7 +405,8 @@ export class PolicyService {
 
   #problemsOf(policy: StoredPolicy, decisions: readonly Decision[], evaluation: Evaluation): string[] {
     if (decisions.length === 0 && policy.owner === homeOwner) return [];
-    if (decisions.length === 0) return ["it matches no model: patterns match paths and are case-sensitive"];
+    if (decisions.length === 0)
+      return ["it matches no model yet, and applies once there is one (patterns match paths and are case-sensitive)"];
     const rivals = new Map<string, Set<string>>();
     for (const { governing, series } of decisions) {
       for (const rival of governing?.rivals ?? []) rivals.set(rival, (rivals.get(rival) ?? new Set()).add(series));
