@@ -116,35 +116,42 @@ test("endpoint and region of the profile count, and such an endpoint gets the bu
   }
 });
 
-test("credentials that the store calls expired are looked up again where they were found", async () => {
-  const directory = await mkdtemp(join(tmpdir(), "headpond-credentials-"));
-  const server = await ScriptedHttpServer.start();
-  server.put("/b/f", Buffer.from("abc"));
-  const path = join(directory, "credentials");
-  const renew = (key: string): Promise<void> =>
-    writeFile(path, `[default]\naws_access_key_id = ${key}\naws_secret_access_key = s\naws_session_token = t\n`);
-  for (const name of Object.keys(process.env)) if (name.startsWith("AWS_")) delete process.env[name];
-  Object.assign(process.env, { AWS_SHARED_CREDENTIALS_FILE: path, AWS_CONFIG_FILE: path });
-  Object.assign(process.env, { AWS_EC2_METADATA_DISABLED: "true" });
-  await renew("OLD");
-  const store = await openStore(server.origin);
-  try {
-    const found = await store.head("f");
-    assert.ok(found?.kind === "file");
-    await renew("NEW");
-    const body = "<Error><Code>ExpiredToken</Code><Message>m</Message></Error>";
-    server.inject({ kind: "status", status: 400, body });
-    const { etag } = found.info;
-    assert.equal(String(await readBytes(store, "f", { position: 0, length: 3, etag })), "abc");
-    await store.head("f");
-    const keys = server.requests.map(({ headers }) => /Credential=([^/]+)/.exec(headers.authorization ?? "")?.[1]);
-    assert.deepEqual([keys[0], keys[1], keys.at(-1)], ["OLD", "OLD", "NEW"]);
-  } finally {
-    await store.close();
-    await server.close();
-    await rm(directory, { recursive: true });
-  }
-});
+const profiles = {
+  "a file": (key: string) => `aws_access_key_id = ${key}\naws_secret_access_key = s\naws_session_token = t`,
+  "a slow program": (key: string) =>
+    `credential_process = sleep 0.5 && echo '${JSON.stringify({ Version: 1, AccessKeyId: key, SecretAccessKey: "s" })}'`,
+};
+
+for (const [source, profile] of Object.entries(profiles)) {
+  test(`requests wait for new credentials from ${source} when the store calls theirs expired`, async () => {
+    const directory = await mkdtemp(join(tmpdir(), "headpond-credentials-"));
+    const server = await ScriptedHttpServer.start();
+    server.put("/b/f", Buffer.from("abc"));
+    const path = join(directory, "credentials");
+    const renew = (key: string): Promise<void> => writeFile(path, `[default]\n${profile(key)}\n`);
+    for (const name of Object.keys(process.env)) if (name.startsWith("AWS_")) delete process.env[name];
+    Object.assign(process.env, { AWS_SHARED_CREDENTIALS_FILE: path, AWS_CONFIG_FILE: path });
+    Object.assign(process.env, { AWS_EC2_METADATA_DISABLED: "true" });
+    await renew("OLD");
+    const store = await openStore(server.origin);
+    try {
+      const found = await store.head("f");
+      assert.ok(found?.kind === "file");
+      await renew("NEW");
+      const body = "<Error><Code>ExpiredToken</Code><Message>m</Message></Error>";
+      server.inject({ kind: "status", status: 400, body });
+      const { etag } = found.info;
+      assert.equal(String(await readBytes(store, "f", { position: 0, length: 3, etag })), "abc");
+      await store.head("f");
+      const keys = server.requests.map(({ headers }) => /Credential=([^/]+)/.exec(headers.authorization ?? "")?.[1]);
+      assert.deepEqual(keys, ["OLD", "OLD", "NEW", "NEW"]);
+    } finally {
+      await store.close();
+      await server.close();
+      await rm(directory, { recursive: true });
+    }
+  });
+}
 
 test("a time of modification is understood however the server writes it", async () => {
   const server = await ScriptedHttpServer.start();

@@ -9,11 +9,13 @@ import { HeadObjectCommand, S3Client, type S3ClientConfig } from "@aws-sdk/clien
 import { SignatureV4 } from "@smithy/signature-v4";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import { percentEncode } from "../../base/uri-encoding.ts";
 import type { AddressGuard } from "../../io/address-guard.ts";
 import type { Clock } from "../../io/clock.ts";
 import { OutboundAgents } from "../../io/outbound/agents.ts";
 import { readOutboundSettings } from "../../io/outbound/settings.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 import { acceptedCoding, httpDateMs } from "../requests/http-headers.ts";
 import { failureOfSdk, type S3Failure, type S3Place, s3Error } from "./errors.ts";
 import type { S3Credentials, S3Settings } from "./settings.ts";
@@ -56,6 +58,8 @@ export class S3Connection {
   #clockOffsetMs = 0;
   #clockSetMs = Number.NEGATIVE_INFINITY;
   #credentialsSetMs = Number.NEGATIVE_INFINITY;
+  /** Requests wait for this, because the SDK hands out the expired credentials until it has new ones. */
+  #credentialsReloaded = Promise.resolve();
 
   /** `guard` restricts the addresses that the SDK may connect to. */
   constructor(settings: S3Settings, clock: Clock, guard?: AddressGuard) {
@@ -102,6 +106,9 @@ export class S3Connection {
           : { credentials: typeof credentials === "function" ? uncached(credentials) : credentials }),
     };
     this.client = new S3Client(config);
+    this.client.middlewareStack.add((next) => (args) => this.#credentialsReloaded.then(() => next(args)), {
+      step: "initialize",
+    });
     this.client.middlewareStack.add(
       (next, { commandName = "" }) =>
         (args) => {
@@ -187,6 +194,7 @@ export class S3Connection {
     if (endpoint.signer === undefined) {
       return { url, target, headers: { ...headers, ...unsigned } };
     }
+    await this.#credentialsReloaded;
     const signed = await endpoint.signer.sign(
       {
         method,
@@ -293,9 +301,14 @@ export class S3Connection {
     if (nowMs - this.#credentialsSetMs > credentialsGapMs) {
       this.#credentialsSetMs = nowMs;
       // A failure here surfaces on the next request.
-      this.client.config.credentials({ forceRefresh: true }).catch(() => {});
+      this.#credentialsReloaded = this.#reloadCredentials().catch(() => {});
     }
     return nowMs - this.#credentialsSetMs < credentialsRetryWindowMs;
+  }
+
+  async #reloadCredentials(): Promise<void> {
+    using deadline = timeoutSignal(this.#clock, this.requestTimeoutMs, { message: "no new credentials arrived" });
+    await untilAborted(this.client.config.credentials({ forceRefresh: true }), deadline.signal);
   }
 }
 
