@@ -42,6 +42,8 @@ export class ExportsSimulator {
   readonly #engines = new Set<Engine>();
   readonly #keys = new Set<string>();
   #keyCount = 0;
+  /** A second hang of a drive may end before the first, whose requests then go on waiting. */
+  #lastHangEndMs = 0;
   #violation: string | undefined;
 
   constructor(product: Product, seed: number) {
@@ -136,7 +138,7 @@ export class ExportsSimulator {
     for (const engine of this.#engines) if (engine.key === key) this.#engines.delete(engine);
     await this.node.files.leases.release(key);
     // With a fault on each drive, the end of a lease cannot be stored.
-    if (this.node.cache.directories.some(({ path, isUsable }) => isUsable && !this.#isBroken(path)))
+    if (this.node.cache.directories.some(({ path, isUsable }) => isUsable && !this.#hasFault(path)))
       this.#keys.delete(key);
   }
 
@@ -145,6 +147,7 @@ export class ExportsSimulator {
     await this.pass(0);
     const atMs = this.node.clock.wallMs() + 1;
     machine.hungUntilMs.clear();
+    this.#lastHangEndMs = 0;
     machine.brokenUntilMs.clear();
     if (how === "power cut") {
       this.#engines.clear();
@@ -165,9 +168,8 @@ export class ExportsSimulator {
     const { versions, aliases, disk, hungUntilMs, brokenUntilMs } = this.machine;
     const { cache, files, clock } = this.node;
     const stopAll = () => this.finish("a release", Promise.all(Array.from(this.#keys, (key) => this.stop(key))));
-    await this.pass(
-      Math.max(clock.wallMs(), ...hungUntilMs.values(), ...brokenUntilMs.values()) - clock.wallMs() + 20_000,
-    );
+    const endMs = Math.max(clock.wallMs(), this.#lastHangEndMs, ...hungUntilMs.values(), ...brokenUntilMs.values());
+    await this.pass(endMs - clock.wallMs() + 20_000);
     for (let i = 0; i < 33 && !cache.directories.every(({ isUsable }) => isUsable); i++) await this.pass(10_000);
     assert.equal(
       cache.usage().capacityBytes,
@@ -218,7 +220,11 @@ export class ExportsSimulator {
       begin(this.start(version, { isLong: random.chance(0.2), isOld: random.chance(0.2), maps: random.chance(0.7) }));
     const number = Number(version.version);
     const faults = {
-      [`hang ${drive}`]: () => machine.hungUntilMs.set(drive, inSeconds(10, 120)),
+      [`hang ${drive}`]: () => {
+        const untilMs = inSeconds(10, 120);
+        machine.hungUntilMs.set(drive, untilMs);
+        this.#lastHangEndMs = Math.max(this.#lastHangEndMs, untilMs);
+      },
       [`break ${drive}`]: () => {
         machine.brokenUntilMs.set(drive, inSeconds(1, 40));
         for (const each of this.#engines) each.mayFail = true;
@@ -253,8 +259,9 @@ export class ExportsSimulator {
     };
   }
 
-  #isBroken(drive: string): boolean {
-    return (this.machine.brokenUntilMs.get(drive) ?? 0) + 1000 > this.node.clock.wallMs();
+  #hasFault(drive: string): boolean {
+    const { brokenUntilMs, hungUntilMs } = this.machine;
+    return Math.max(brokenUntilMs.get(drive) ?? 0, hungUntilMs.get(drive) ?? 0) + 1000 > this.node.clock.wallMs();
   }
 
   #check(): void {

@@ -25,6 +25,16 @@ async function run(tested: Product, first: number, count: number): Promise<void>
 test("programs read the right bytes through every name and lease, and nothing is left behind", () =>
   run(product, testSeed(releaseOnly ? 1 : undefined), releaseOnly ? 10 : 200));
 
+for (const [name, seed] of [
+  ["a failed drive returns while the other one hangs", 585260641],
+  ["a lease that ends on a hung drive is recorded on one that is just returning", 700000343],
+  ["a start succeeds while engines use copies on two drives, and one copy has lost a file", 700000528],
+  ["a tree that is rebuilt on its own drive leaves no links on the other", 900000548],
+  ["a returning drive drops no file that a hung drive is still writing", 710000621],
+] as const) {
+  test(name, () => run(product, seed, 1));
+}
+
 const step = "worker/files/core/step";
 /** With the violation that each causes, and a seed from which it is found soon. */
 const bugs = [

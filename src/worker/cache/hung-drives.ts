@@ -54,16 +54,25 @@ export class HungDrives {
 
   /** Displaces those of one model's files that are on a hung drive, if another drive can take all of them. */
   displace(model: readonly CachedFile[]): void {
-    const { files, couldFit, hasNoUnderStore, forget } = this.#deps;
+    const { files, couldFit, hasNoUnderStore } = this.#deps;
     const stuck = model.filter((file) => !file.directory.isUsable && files.get(file.id) === file);
     // A damaged export stays with its repair.
     if (stuck.length === 0 || stuck.some((file) => hasNoUnderStore(file) || (file.wasExported && !file.isFull))) return;
     if (!couldFit(stuck.reduce((sum, { descriptor }) => sum + wholePages(descriptor.sizeBytes), 0))) return;
-    for (const file of stuck) file.noteDisplaced();
-    for (const { file, reservation } of forget(stuck)) {
-      const diskBytes = wholePages(file.heldBytes);
-      file.directory.hold(diskBytes);
-      this.#displaced.add({ file, reservation, diskBytes, clusterId: file.directory.identity.clusterId });
+    this.#setAside(stuck);
+  }
+
+  /**
+   * Returns the displaced ones of an export's files to the cache, and displaces their other copies instead. If the cache
+   * lists a model partly on each drive while engines use both copies, neither export can be offered.
+   */
+  recall(linked: ReadonlyMap<FileVersionId, CachedFile>): void {
+    for (const each of [...this.#displaced].filter(({ file }) => linked.get(file.id) === file)) {
+      const other = this.#deps.files.get(each.file.id);
+      if (!each.file.directory.isUsable || !mayReturn(each)) continue;
+      if (other === undefined || !other.isFull || other.isOpen || other.isProtected) continue;
+      this.#setAside([other]);
+      this.#relist(each);
     }
   }
 
@@ -138,6 +147,15 @@ export class HungDrives {
       } else if (!mayReturn(each) || (files.has(file.id) && !file.isOpen && !isLinked(file)))
         await erase(this.#take(each));
       else if (other === undefined) this.#relist(each);
+    }
+  }
+
+  #setAside(files: readonly CachedFile[]): void {
+    for (const file of files) file.noteDisplaced();
+    for (const { file, reservation } of this.#deps.forget(files)) {
+      const diskBytes = wholePages(file.heldBytes);
+      file.directory.hold(diskBytes);
+      this.#displaced.add({ file, reservation, diskBytes, clusterId: file.directory.identity.clusterId });
     }
   }
 

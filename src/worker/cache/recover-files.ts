@@ -52,7 +52,12 @@ export async function recoverFiles(
         await place.free();
         continue;
       }
-      if (known !== undefined && returned !== undefined && (known.wasComplete || !state.durable.isFull)) {
+      // A write that waits for its drive would create a dropped file again.
+      if (
+        known !== undefined &&
+        returned !== undefined &&
+        (known.wasComplete || known.isUsed || !state.durable.isFull)
+      ) {
         await removeCopy(directory, known.id);
         continue;
       }
@@ -91,9 +96,10 @@ async function replaces(
     return false;
   }
   const changedMs = async (at: CacheDirectory): Promise<number> =>
-    (await at.disk.stat(at.dataPath(id)).catch(() => undefined))?.changedMs ?? 0;
-  const isLater = (await changedMs(directory)) > (await changedMs(known.directory));
-  const stays = state.durable.isFull && (!known.isFull || isLater);
+    (await at.whileUsable(at.disk.stat(at.dataPath(id))).catch(() => undefined))?.changedMs ?? 0;
+  // The other drive may hang, and a return holds the admission lock.
+  const isLater = async (): Promise<boolean> => (await changedMs(directory)) > (await changedMs(known.directory));
+  const stays = state.durable.isFull && (!known.isFull || (await isLater()));
   logger.info("a version is in two cache directories: keeping one", {
     id,
     directory: (stays ? directory : known.directory).path,

@@ -160,12 +160,14 @@ export class LeaseRequests {
     }
   }
 
-  /** Also starts what the tree lacks: a verification, or a move away from a hung drive. */
+  /** Also starts what the tree lacks: a verification, or a move away from a hung drive or back to it. */
   #judge(tree: Tree, sinceMs: number | undefined): "offered" | "waiting" | "lost" {
     const { cache, reconciler } = this.#deps;
     const { state, verifier } = reconciler;
     reconciler.note({ kind: "started", tree });
     cache.hungDrives.displace([...(cachedFiles(cache, tree.record)?.values() ?? [])]);
+    if (state.isCurrent(tree) && homeOf(cachedFiles(cache, tree.record) ?? new Map()) === tree.drive)
+      cache.hungDrives.recall(tree.held);
     const cached = cachedFiles(cache, tree.record);
     if (verifier === undefined || cached === undefined || !state.isCurrent(tree)) return "lost";
     const files = [...cached.values()];

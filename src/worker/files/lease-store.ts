@@ -328,8 +328,9 @@ export class LeaseStore {
     // A renewed lease that returns after a power cut expires by itself.
     const removed = this.#writes.run(`${cacheDirectory} ${id}`, () => folder.remove(id, kind !== "renewed"));
     if (await succeeds(folder, removed)) return;
-    for (const other of this.#folders.values())
-      if (other !== folder && (await succeeds(other, other.recordEnded(lease)))) return;
+    // A drive that is returning works before its leases are admitted.
+    for (const other of new Map([...this.#known, ...this.#folders]).values())
+      if (other !== folder && other.directory.isUsable && (await succeeds(other, other.recordEnded(lease)))) return;
     const message = "could not remove a lease file: the lease may return after a restart";
     this.#deps.logger.warn(message, { id, directory: cacheDirectory });
   }

@@ -185,14 +185,20 @@ export class Reconciler {
     }
   }
 
-  /** Removes the links that vanished trees had on other drives. Never rejects. */
+  /** Removes the links that vanished or rebuilt trees had on other drives. Never rejects. */
   async removeStrayParts(): Promise<void> {
     const { leases, logger } = this.#deps;
     const warn = (error: unknown): void => logger.warn("leftover model parts still use disk space", { error });
     for (const [path, { trees, queue }] of this.drives) {
+      // Only of an offered tree is it certain where its links lead.
+      const mayLinkHere = (tree: Tree): boolean =>
+        tree.drive !== path &&
+        (!this.state.isOffered(tree) || [...tree.held.values()].some(({ directory }) => directory.path === path));
       const kept = (): TreeRecord[] => [
-        ...[...this.state.trees.values()].flatMap(({ drive, record }) => (drive === path ? [] : record)),
-        ...leases.protecting.flatMap(({ cacheDirectory, tree }) => (cacheDirectory === path ? [] : tree)),
+        ...[...this.state.trees.values()].filter(mayLinkHere).map(({ record }) => record),
+        ...leases.protecting
+          .filter(({ cacheDirectory, directory }) => cacheDirectory !== path && !this.state.trees.has(directory))
+          .map(({ tree }) => tree),
       ];
       await queue.runBriefly(() => trees.keepParts(kept)).catch(warn);
     }
