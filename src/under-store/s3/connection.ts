@@ -106,9 +106,13 @@ export class S3Connection {
           : { credentials: typeof credentials === "function" ? uncached(credentials) : credentials }),
     };
     this.client = new S3Client(config);
-    this.client.middlewareStack.add((next) => (args) => this.#credentialsReloaded.then(() => next(args)), {
-      step: "initialize",
-    });
+    this.client.middlewareStack.add(
+      (next) => async (args) => {
+        await this.#credentialsReloaded;
+        return next(args);
+      },
+      { step: "initialize" },
+    );
     this.client.middlewareStack.add(
       (next, { commandName = "" }) =>
         (args) => {
