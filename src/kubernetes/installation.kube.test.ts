@@ -32,11 +32,13 @@ describe("a first installation", { skip: whyNoCluster() ?? false }, () => {
     cluster = await openCluster();
   });
 
-  /** With the manual's values, and none of those that other tests relax. */
+  /** With the manual's values, and without those that other tests relax for the masters. */
   const helm = (verb: string, changes: Values, ...more: readonly string[]): Promise<string> => {
     const { repository, tag } = cluster.image;
     const grants = [{ namespace: "team", right: "load", path: "/" }];
-    const values = { image: { repository, tag }, cache: { hostPath: cacheDisk }, grants, ...changes };
+    // The nodes use the disk of the test machine, which may have less than the default of 20 % free.
+    const cache = { hostPath: cacheDisk, reserve: "64MiB" };
+    const values = { image: { repository, tag }, cache, grants, ...changes };
     const namespace = verb === "install" && more.includes("--dry-run=server") ? "absent" : releaseName;
     return cluster.helm(
       [verb, releaseName, chartDirectory, "-n", namespace, "-f", "-", ...more],

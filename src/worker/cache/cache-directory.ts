@@ -93,6 +93,7 @@ export class CacheDirectory implements Tenant {
   readonly #buffersWrites: boolean;
   readonly #clock: Clock;
   readonly #logger: Logger;
+  #hadRoom = true;
   #lock: DiskLock | undefined;
   #identity: CacheIdentity = { format: 1 };
   #nextClusterId: string | undefined;
@@ -199,7 +200,7 @@ export class CacheDirectory implements Tenant {
       return this.#hasSetAside ? aside : undefined;
     }
     const capacity = this.givenBytes === undefined ? "the cache" : `a capacity of ${formatBytes(this.givenBytes)}`;
-    return `${this.path}: the file system has room for ${formatBytes(this.#capacityBytes)} of ${capacity}: other programs fill it, or it is too small`;
+    return `${this.path}: the file system has room for ${formatBytes(this.#capacityBytes)} of ${capacity}: free some space, or lower worker.reserve (cache.reserve in the chart)`;
   }
 
   /** Well below the configured capacity; the reserve alone does not count. */
@@ -258,6 +259,8 @@ export class CacheDirectory implements Tenant {
   setCapacity(capacityBytes: number, excessBytes: number): void {
     this.#capacityBytes = capacityBytes;
     this.#excessBytes = excessBytes;
+    if (capacityBytes === 0 && this.#hadRoom) this.#logger.warn("nothing can be cached here", { reason: this.problem });
+    this.#hadRoom = capacityBytes > 0;
   }
 
   /** Joins the directories that share its file system. Call it after recovery. */

@@ -8,10 +8,10 @@ import type { BlockIndex, FileVersionId, InodeId, MountId } from "../../base/ids
 import type { Path } from "../../base/path.ts";
 import { KiB, MiB } from "../../base/units.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
-import { silentLogger } from "../../io/logger.ts";
 import { alignedBuffer } from "../../io/system/aligned-buffer.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
+import { recordingLogger } from "../../testing/rpc-test-service.ts";
 import { BlockCache } from "./block-cache.ts";
 import { divideSpace, SharedSpace } from "./shared-space.ts";
 
@@ -23,6 +23,7 @@ class Machine {
   readonly clock = new ManualClock();
   readonly disk = new MemoryDisk({ capacityBytes: diskBytes });
   sharedSpace = new SharedSpace(this.disk);
+  readonly log = recordingLogger();
   #inode = 0;
 
   async cache(name: string, capacityBytes?: number): Promise<BlockCache> {
@@ -33,7 +34,7 @@ class Machine {
       clock,
       disk,
       sharedSpace,
-      logger: silentLogger,
+      logger: { ...this.log.logger, child: () => this.log.logger },
       limits,
       directories: [{ path: `/${name}`, capacityBytes }],
     });
@@ -175,6 +176,22 @@ test("a lowered capacity applies from the start, and one that does not fit is re
   assert.ok(raised.usage().capacityBytes <= 9 * MiB);
   assert.match(raised.problems().join(), /has room for [89].* MiB of a capacity of 100 MiB/);
   await raised.close();
+});
+
+test("a disk with less free space than the reserve is logged once each time, with the setting to change", async () => {
+  const machine = new Machine();
+  await machine.write("/others", 9.5 * MiB);
+  const cache = await machine.cache("a");
+  await machine.clock.advance(60_000);
+  assert.equal(machine.log.lines.length, 1);
+  assert.match(machine.log.lines.join(), /has room for 0 B.*worker\.reserve/);
+  await machine.disk.unlink("/others");
+  await machine.clock.advance(60_000);
+  assert.deepEqual([cache.problems(), machine.log.lines.length], [[], 1]);
+  await machine.write("/others", 9.5 * MiB);
+  await machine.clock.advance(60_000);
+  assert.equal(machine.log.lines.length, 2);
+  await cache.close();
 });
 
 test("a disk that fills up between two checks makes the cache evict, and fills continue", async () => {
