@@ -89,7 +89,11 @@ class Stage {
       `${name}: ${job.state} after ${seconds} s, origin ${(payload / fileBytes).toFixed(2)}, at its link ` +
         `${(link / fileBytes).toFixed(2)}, ${after.requests - before.requests} requests`,
     );
-    assert.ok(payload >= fileBytes && payload <= mostBytes, `${name}: the origin sent ${payload} B of ${fileBytes}`);
+    // The origin does not count the delivered part of a write that a cancelled request has cut short. Its link does.
+    assert.ok(
+      Math.max(payload, link) >= fileBytes && payload <= mostBytes,
+      `${name}: the origin sent ${payload} B of ${fileBytes}`,
+    );
     assert.ok(link <= mostBytes * linkOverhead + MiB, `${name}: ${link} B left the origin's link`);
     await this.copiesAreRight(name, path, expected.workers);
   }

@@ -40,6 +40,8 @@ const fasterFactor = 1.3;
 const judgedRingMin = 3;
 /** A late worker keeps its place in the tail while it reaches this fraction of its source's rate. */
 const tailShareMin = 0.6;
+/** How far a worker may lag, whatever its rate, behind a neighbour that waits only for its claims. */
+const awaitedLagMs = 3000;
 
 /**
  * Compares the worker that just reported with its upstream neighbour. `lateMs`: the current typical report delay.
@@ -59,6 +61,12 @@ export function judge(
   if (before === undefined || judged.done || plan.ring.length < judgedRingMin) return false;
   const lagMs = timeBehind(before, judged);
   const lagBlocks = blocksBehind(before, judged);
+  // Such a neighbour advances only at this worker's pace, so the lag stays constant and the rates are equal.
+  const isAwaited = !before.done && before.have.count + judged.claims.size >= before.have.length;
+  if (isAwaited && lagBlocks > limits.lagBlocks && lagMs > awaitedLagMs && !areManySlow(participants)) {
+    standApart(judged, limits, nowMs);
+    return true;
+  }
   if (judged.fedBy !== before.worker) {
     judged.fedBy = before.worker;
     judged.fedSinceMs = nowMs;
@@ -88,7 +96,7 @@ export function judge(
     other.fedBy = undefined;
     return true;
   }
-  if (slowCount(participants) >= Math.max(1, participants.size * apartShareMax)) return false;
+  if (areManySlow(participants)) return false;
   before.victim = judged.worker;
   standApart(judged, limits, nowMs);
   return true;
@@ -124,10 +132,10 @@ function keepsUp(worker: Participant, other: Participant, windowMs: number, shar
   return its === undefined || others === undefined ? undefined : its >= others * share;
 }
 
-function slowCount(participants: ReadonlyMap<WorkerId, Participant>): number {
+function areManySlow(participants: ReadonlyMap<WorkerId, Participant>): boolean {
   let count = 0;
   for (const { apart, tailedMs, done } of participants.values()) if (apart && tailedMs === undefined && !done) count++;
-  return count;
+  return count >= Math.max(1, participants.size * apartShareMax);
 }
 
 function standApart(participant: Participant, limits: LagLimits, nowMs: number): void {

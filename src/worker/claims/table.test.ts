@@ -446,3 +446,22 @@ test("a worker that leaves remains the source of its blocks until it fails to de
     assert.deepEqual([claimsOf(claims, a), claims.claimedCount], [[], 0]);
   }
 });
+
+for (const [name, isBehind] of [
+  ["a slow worker that was silent loses the last claims, for which the others wait", true],
+  ["a worker that was silent keeps the last claims if only the origin is slow with them", false],
+] as const) {
+  test(name, () => {
+    const claims = table();
+    for (const worker of [a, b, c]) claims.report(report(worker), 0);
+    const own = claimsOf(claims, c);
+    assert.ok(own.length > 0);
+    const rest = Array.from({ length: blockCount }, (_, block) => block).filter((block) => !own.includes(block));
+    for (let ms = 200; ms <= 8000; ms += 200) {
+      const arriving = own.map((block): [number, number] => [block, ms / 200]);
+      for (const worker of [a, b]) claims.report(report(worker, rest, { arriving }), ms);
+      if (ms >= 2400) claims.report(report(c, isBehind ? [] : rest, { reading: own, arriving }), ms);
+    }
+    assert.deepEqual([claimsOf(claims, c), claims.plan.ring], isBehind ? [[], [a, b]] : [own, [a, b, c]]);
+  });
+}
