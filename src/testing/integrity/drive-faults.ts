@@ -80,7 +80,9 @@ async function refuseWrites(node: DriveNode, duration: "briefly" | "for good"): 
     await until("its sync ends", async () => hasFailed() || isFull() || (await node.isSynced()));
     // Blocks that the file system has freed in the meantime still take writes.
     node.parts.count(hasFailed() ? "syncs that were refused" : "syncs that escaped the refusal");
-    if (duration === "for good" && hasFailed()) await node.untilSynced();
+    // The other drive takes over from the failed one, and may then lack the space for an index in the same way.
+    const isOtherFull = (): boolean => /directory failed.*no space: fills stop/s.test(worker.log);
+    if (duration === "for good" && hasFailed()) await node.untilSynced(isOtherFull);
   });
   await node.untilSynced();
   await node.checkEngines("evict", { mayFail: true });

@@ -149,9 +149,9 @@ export class DriveNode {
   }
 
   /** Waits until the worker has synced or given up all of its files. */
-  async untilSynced(): Promise<void> {
+  async untilSynced(isExcused = (): boolean => false): Promise<void> {
     await this.#watched("the background sync", async () => {
-      while (!(await this.isSynced())) await sleep(200);
+      while (!isExcused() && !(await this.isSynced())) await sleep(200);
     });
   }
 
