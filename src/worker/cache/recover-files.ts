@@ -52,11 +52,13 @@ export async function recoverFiles(
         await place.free();
         continue;
       }
-      // A write that waits for its drive would create a dropped file again.
+      // A write that waits for its drive would create a dropped file again. Without an under store that is the lesser
+      // harm, because the returned copy may be the last complete one.
+      const isBeingFetched = known?.isUsed === true && !known.hasNoUnderStore;
       if (
         known !== undefined &&
         returned !== undefined &&
-        (known.wasComplete || known.isUsed || !state.durable.isFull)
+        (known.wasComplete || isBeingFetched || !state.durable.isFull)
       ) {
         await removeCopy(directory, known.id);
         continue;
