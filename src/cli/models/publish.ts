@@ -73,7 +73,8 @@ export function addPublish({ program, signal }: Commands): void {
       }
       const { state, cause, reason } = rollout;
       context.output.result({ ...document, rollout: { state, cause, reason } }, () => {});
-      const why = withWorkload(reason, await rolloutsOf(context, published.model));
+      // The result is printed, so a failure to get its details must not change the exit code.
+      const why = withWorkload(reason, await rolloutsOf(context, published.model).catch(() => []));
       context.output.note(`${modelLabel(published.path)} has not been rolled out: ${why}`);
       return partlyDone;
     });
