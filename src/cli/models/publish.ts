@@ -3,21 +3,19 @@
 import { homedir } from "node:os";
 import { resolve } from "node:path";
 import { fileURLToPath } from "node:url";
-import { HeadpondError, ignoring, isHeadpondError, partlyDone } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
-import { describeLaggards, describeState, type RolloutStatus } from "../../base/models/rollouts.ts";
 import { describeSelection } from "../../base/models/selection.ts";
 import { withoutTrainingState } from "../../base/models/training-state.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
 import type { ManifestOptions } from "../../client/models/local-version.ts";
 import type { PublishedModel, PublishPlan } from "../../client/models/publish.ts";
-import { waitForRollout } from "../../client/models/rollout.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { ProgressBar } from "../core/progress.ts";
 import { collectPatterns, selectionOfFlags } from "../core/selection-flags.ts";
 import { waitWithDeadline } from "../core/wait-deadline.ts";
-import { progressOf } from "./rollout.ts";
+import { awaitPublished } from "./publish-wait.ts";
 
 const skippedShownMax = 10;
 
@@ -59,24 +57,7 @@ export function addPublish({ program, signal }: Commands): void {
         return 0;
       }
       context.output.note(summary);
-      const rollout = await wait(context, published);
-      if (rollout.state === "done") {
-        const { aliases, readyOn } = rollout;
-        const ready = `${published.version} is READY on ${formatCount(readyOn.length, "worker")}`;
-        const moved = aliases.map((alias) => `${modelLabel(published.model)}@${alias} points to it`);
-        context.output.message({ ...document, rollout }, [ready, ...moved].join(", and "));
-        for (const { site, state, reason } of context.output.json ? [] : (rollout.sites ?? [])) {
-          context.output.line(`site ${site}: ${reason ?? state}`);
-        }
-        await warnOfLaggards(context, published, aliases);
-        return 0;
-      }
-      const { state, cause, reason } = rollout;
-      context.output.result({ ...document, rollout: { state, cause, reason } }, () => {});
-      // The result is printed, so a failure to get its details must not change the exit code.
-      const why = withWorkload(reason, await rolloutsOf(context, published.model).catch(() => []));
-      context.output.note(`${modelLabel(published.path)} has not been rolled out: ${why}`);
-      return partlyDone;
+      return awaitPublished(context, published, document);
     });
 }
 
@@ -177,50 +158,4 @@ async function upload(
     if (isResumable) output.note(`${claimed} keeps the files that have arrived: run the same command again to resume`);
     throw error;
   }
-}
-
-/** Paused workloads, and those that were broken before, do not fail the wait. */
-async function warnOfLaggards(context: Context, { model }: PublishedModel, aliases: readonly string[]): Promise<void> {
-  for (const alias of aliases) {
-    const rollouts = await rolloutsOf(context, `${model}@${alias}`);
-    for (const laggard of rollouts.flatMap(describeLaggards)) context.output.note(`warning: ${laggard}`);
-  }
-}
-
-async function rolloutsOf(context: Context, path: string, signal = context.signal): Promise<readonly RolloutStatus[]> {
-  return (await context.client().rollouts.list({ path, signal }).catch(ignoring("unsupported", "denied"))) ?? [];
-}
-
-/** A version's reason names no workload or pod. Its rollout does, for callers who may see them. */
-function withWorkload(reason: string, rollouts: readonly RolloutStatus[]): string {
-  return describeState(rollouts.find((each) => each.reason === reason) ?? {}) ?? reason;
-}
-
-/** Prints each new reason for the wait. `--timeout` limits the time in which no byte arrives on any worker, here or at a site. */
-function wait(context: Context, published: PublishedModel): ReturnType<typeof waitForRollout> {
-  const { model, path } = published;
-  const client = context.client();
-  const subject = { what: `rollout of ${path}`, remedy: `it continues; see \`headpond models versions ${model}\`` };
-  let shown = "";
-  return waitWithDeadline(context, subject, (signal, onProgress) =>
-    waitForRollout(client, published, {
-      clock: context.clock,
-      signal,
-      onWaiting: async (reason, versions) => {
-        const rollouts = await rolloutsOf(context, model, signal);
-        const why = withWorkload(reason, rollouts);
-        if (why !== shown) context.output.note(`waiting: ${why}`);
-        shown = why;
-        if (context.flags.timeout === undefined) return;
-        // An earlier version may have to finish first.
-        const loading = versions.find(({ state }) => state === "loading")?.path ?? path;
-        const models = await client.models({ path: loading, signal });
-        onProgress(
-          ...models.flatMap(({ places }) => places.map(({ bytes }) => bytes)),
-          ...versions.flatMap(({ sites = [] }) => sites.map(({ bytesDone = 0 }) => bytesDone)),
-          ...progressOf(rollouts),
-        );
-      },
-    }),
-  );
 }
