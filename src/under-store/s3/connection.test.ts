@@ -1,6 +1,8 @@
 /** Headpond's requests go to the same URLs as the AWS SDK's. They are only compared, never sent. */
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { constants, existsSync } from "node:fs";
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -174,4 +176,37 @@ test("a time of modification is understood however the server writes it", async 
   assert.deepEqual(found, [rightMs, rightMs, rightMs, 0]);
   await store.close();
   await server.close();
+});
+
+test("a request that waits for new credentials can be cancelled", async () => {
+  const directory = await mkdtemp(join(tmpdir(), "headpond-credentials-"));
+  const server = await ScriptedHttpServer.start();
+  server.put("/b/f", Buffer.from("abc"));
+  const path = join(directory, "credentials");
+  for (const name of Object.keys(process.env)) if (name.startsWith("AWS_")) delete process.env[name];
+  Object.assign(process.env, { AWS_SHARED_CREDENTIALS_FILE: path, AWS_CONFIG_FILE: path });
+  Object.assign(process.env, { AWS_EC2_METADATA_DISABLED: "true" });
+  await writeFile(path, `[default]\n${profiles["a file"]("OLD")}\n`);
+  const store = await openStore(server.origin);
+  try {
+    const found = await store.head("f");
+    assert.ok(found?.kind === "file");
+    const [asked, released] = [join(directory, "asked"), join(directory, "released")];
+    const wait = `exec 3<>${released} && touch ${asked} && timeout 20 head -n 1 <&3`;
+    execFileSync("mkfifo", [released]);
+    await writeFile(path, `[default]\n${profiles["a slow program"]("NEW").replace("sleep 0.5", wait)}\n`);
+    server.inject({ kind: "status", status: 400, body: "<Error><Code>ExpiredToken</Code></Error>" });
+    const range = { position: 0, length: 3, etag: found.info.etag };
+    const reading = readBytes(store, "f", range);
+    while (!existsSync(asked)) await new NodeClock().sleep(10);
+    await assert.rejects(store.head("f", { signal: AbortSignal.timeout(100) }));
+    await assert.rejects(readBytes(store, "f", { ...range, signal: AbortSignal.timeout(100) }));
+    // Fails with ENXIO if the requests have outlasted the program.
+    await writeFile(released, "\n", { flag: constants.O_WRONLY | constants.O_NONBLOCK });
+    assert.equal(String(await reading), "abc");
+  } finally {
+    await store.close();
+    await server.close();
+    await rm(directory, { recursive: true });
+  }
 });

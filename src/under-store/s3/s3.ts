@@ -12,6 +12,7 @@ import { defined } from "../../base/defined.ts";
 import { HeadpondError, ignoring, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
 import type { ContentDigest } from "../../base/file.ts";
 import type { StoreFeature } from "../../base/status/store-features.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import type { AddressGuard } from "../../io/address-guard.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpClient } from "../../io/http/client.ts";
@@ -157,10 +158,8 @@ class S3Objects implements ObjectProtocol {
   }
 
   async get(objectKey: string, etag: string, range: string, signal: AbortSignal | undefined): Promise<RangeResponse> {
-    const request = await this.#connection.signedGet(objectKey, {
-      range,
-      ...(isOfS3(etag) ? { "if-match": etag } : {}),
-    });
+    const conditions = isOfS3(etag) ? { "if-match": etag } : {};
+    const request = await untilAborted(this.#connection.signedGet(objectKey, { range, ...conditions }), signal);
     const idleTimeoutMs = this.#requestTimeoutMs;
     return {
       response: await this.#http.request({ ...request, method: "GET", idleTimeoutMs, signal }),
@@ -296,7 +295,8 @@ class S3Objects implements ObjectProtocol {
   ): Promise<T> {
     return this.#gate.run(operation, signal, async () => {
       try {
-        return await send(signal === undefined ? {} : { abortSignal: signal });
+        // The SDK ignores the signal while it waits for credentials.
+        return await untilAborted(send(signal === undefined ? {} : { abortSignal: signal }), signal);
       } catch (error) {
         throw this.#connection.error(error, key);
       }

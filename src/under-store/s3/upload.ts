@@ -17,6 +17,7 @@ import { defined } from "../../base/defined.ts";
 import { HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import { stallTimeoutMsDefault } from "../../base/progress-deadline.ts";
 import { MiB } from "../../base/units.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import type { HttpClient } from "../../io/http/client.ts";
 import type { Logger } from "../../io/logger.ts";
 import { requireEtag } from "../conditions.ts";
@@ -171,7 +172,8 @@ export class S3Upload {
       const query = { partNumber: String(number), uploadId: UploadId };
       const idleTimeoutMs = sendTimeoutMs(connection.requestTimeoutMs, body.length);
       return this.#gate.run("put-part", signal, async () => {
-        const request = await connection.signed("PUT", key, headers, sha256?.toString("hex"), query).catch(translate);
+        const signing = connection.signed("PUT", key, headers, sha256?.toString("hex"), query).catch(translate);
+        const request = await untilAborted(signing, signal);
         const response = await this.#http
           .request({ ...request, method: "PUT", body, idleTimeoutMs, signal })
           .catch(translate);
@@ -459,7 +461,7 @@ export class S3Upload {
   async #call<T>(operation: string, key: string, signal: AbortSignal | undefined, send: () => Promise<T>): Promise<T> {
     return this.#gate.run(operation, signal, async () => {
       try {
-        return await send();
+        return await untilAborted(send(), signal);
       } catch (error) {
         throw this.#connection.error(error, key);
       }
