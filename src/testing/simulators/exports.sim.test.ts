@@ -30,7 +30,7 @@ for (const [name, seed] of [
   ["a lease that ends on a hung drive is recorded on one that is just returning", 700000343],
   ["a start succeeds while engines use copies on two drives, and one copy has lost a file", 700000528],
   ["a tree that is rebuilt on its own drive leaves no links on the other", 900000548],
-  ["a returning drive drops no file that a hung drive is still writing", 710000621],
+  ["a returning drive leaves no orphan of a file that a hung drive is still writing", 710000621],
 ] as const) {
   test(name, () => run(product, seed, 1));
 }

@@ -389,10 +389,6 @@ export class CachedFile {
     await this.#records.retire();
   }
 
-  get hasNoUnderStore(): boolean {
-    return this.#deps.hasNoUnderStore(this);
-  }
-
   /** See `discard`. */
   get isDiscarded(): boolean {
     return this.#discarded !== undefined;

@@ -128,10 +128,11 @@ export class DriveLifecycle {
         clock,
         logger,
         cached: table.files,
-        drop: (file) => {
+        drop: async (file) => {
           // A recovery that the start has left behind must not touch the copy on another drive.
           requireService();
-          return table.drop(file);
+          if (file.isUsed && !file.wasComplete) this.#deps.hungDrives.dropWhenIdle(file);
+          else await table.drop(file);
         },
         add: (...recovered) => {
           requireService();

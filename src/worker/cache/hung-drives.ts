@@ -72,8 +72,14 @@ export class HungDrives {
       if (!each.file.directory.isUsable || !mayReturn(each)) continue;
       if (other === undefined || !other.isFull || other.isOpen || other.isProtected) continue;
       this.#setAside([other]);
-      this.#relist(each);
+      this.#relist(each, other);
     }
+  }
+
+  /** For a copy that has never been complete. A write that is under way would create a deleted file again. */
+  dropWhenIdle(file: CachedFile): void {
+    this.#setAside([file]);
+    this.#schedule();
   }
 
   /** For a version that is not cached: its displaced copy, if its drive answers again. Needs the admission lock. */
@@ -142,7 +148,7 @@ export class HungDrives {
       ) {
         // In one tick, so that the masters never miss the version.
         const forgotten = forget([other]);
-        this.#relist(each);
+        this.#relist(each, other);
         for (const gone of forgotten) await erase(gone);
       } else if (!mayReturn(each) || (files.has(file.id) && !file.isOpen && !isLinked(file)))
         await erase(this.#take(each));
@@ -159,9 +165,10 @@ export class HungDrives {
     }
   }
 
-  #relist(displaced: Displaced): void {
+  #relist(displaced: Displaced, replaced?: CachedFile): void {
     this.#take(displaced).reservation?.release();
     this.#deps.relist(displaced.file);
+    if (replaced?.isPinned === true) displaced.file.setPinned(true);
   }
 
   #take(displaced: Displaced): Forgotten {

@@ -52,20 +52,14 @@ export async function recoverFiles(
         await place.free();
         continue;
       }
-      // A write that waits for its drive would create a dropped file again. Without an under store that is the lesser
-      // harm, because the returned copy may be the last complete one.
-      const isBeingFetched = known?.isUsed === true && !known.hasNoUnderStore;
-      if (
-        known !== undefined &&
-        returned !== undefined &&
-        (known.wasComplete || isBeingFetched || !state.durable.isFull)
-      ) {
+      if (known !== undefined && returned !== undefined && (known.wasComplete || !state.durable.isFull)) {
         await removeCopy(directory, known.id);
         continue;
       }
       if (known !== undefined && !(await replaces({ directory, state }, known, { drop, logger }))) continue;
       const file = add(state, indexEnd, place);
       if (isUnsynced === true) file.restoreUnsynced();
+      if (returned !== undefined && known?.isPinned === true) file.setPinned(true);
       bytes += file.heldBytes;
     }
     await restoreVerifications(directory, cached, clock).catch((error: unknown) => {

@@ -124,7 +124,10 @@ export class Reconciler {
       const directory = drive.trees.pathOf(record);
       this.note({ kind: "planned", identity: { directory, drive: path, record, clusterId } });
       const tree = present(this.state.trees.get(directory), "the planned tree");
-      if (isForStart) this.note({ kind: "started", tree });
+      if (isForStart) {
+        this.note({ kind: "started", tree });
+        cache.hungDrives.recall(tree.held);
+      }
       await this.#run([{ kind: "inspect", tree }]);
     });
     return this.state.current.get(keyOf(record));
