@@ -157,6 +157,7 @@ export class FileTable {
    * when the masters know it, too.
    */
   async remove(files: readonly CachedFile[]): Promise<void> {
+    using _ = this.#deps.space.deleting(files);
     const forgotten = this.forget(files);
     if (forgotten.length === 0) return;
     const erased = this.#deps.admission.run(async () => {
@@ -183,6 +184,7 @@ export class FileTable {
 
   /** Needs the admission lock. */
   async drop(file: CachedFile): Promise<void> {
+    using _ = this.#deps.space.deleting([file]);
     for (const gone of this.forget([file])) await this.erase(gone);
   }
 

@@ -15,6 +15,7 @@ const indexBytesPerBlock = 12;
 export class Reservation {
   /** No load and no bulk reader has asked for the file. */
   isIncidental = false;
+  isReleased = false;
   readonly #file: CachedFile;
   /** Undefined once every block has been written. A dropped block stays in `written`: its bytes are still on disk. */
   #blocks: { reserved: BlockBitmap; readonly written: BlockBitmap } | undefined;
@@ -73,6 +74,7 @@ export class Reservation {
 
   /** The file has been deleted. */
   release(): void {
+    this.isReleased = true;
     this.#file.directory.release(this.#bytes);
     this.#file.directory.countIndex(-this.#indexBytes);
   }

@@ -10,12 +10,13 @@ import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { BlockCache } from "./block-cache.ts";
 
-test("the space of a file that is being evicted is not reported as unevictable", async () => {
+/** A full cache with one pinned file. The deletion of the last other file hangs until `resume`. */
+async function fullCache(otherCount: number) {
   const clock = new ManualClock();
   const disk = new FaultyDisk({ disk: new MemoryDisk(), clock });
   const block = alignedBuffer(2 ** 17);
   const sizeBytes = 2 * block.length;
-  const directories = [{ path: "/c", capacityBytes: 2 * sizeBytes }];
+  const directories = [{ path: "/c", capacityBytes: (1 + otherCount) * sizeBytes }];
   const cache = await BlockCache.open({ disk, clock, logger: silentLogger, directories });
   const load = async (inode: number) => {
     const file = await cache.open(describeFile(inode, sizeBytes, block.length));
@@ -24,9 +25,27 @@ test("the space of a file that is being evicted is not reported as unevictable",
     return file;
   };
   (await load(1)).setPinned(true);
-  const victim = await load(2);
+  const others = [];
+  for (let i = 0; i < otherCount; i++) others.push(await load(2 + i));
+  const victim = others.at(-1) ?? assert.fail();
   const { promise: until, resolve: resume } = Promise.withResolvers<void>();
   disk.inject({ operation: "unlink", path: victim.dataPath, effect: { kind: "hang", until } });
+  return { cache, clock, load, others, victim, resume, sizeBytes };
+}
+
+test("the space of files that are being freed is not reported as unevictable", async () => {
+  const { cache, clock, others, resume, sizeBytes } = await fullCache(2);
+  const freed = cache.free(others.map(({ id }) => id));
+  await clock.advance(1);
+  assert.deepEqual([cache.usage().reservedBytes, cache.keptBytes()], [2 * sizeBytes, sizeBytes]);
+  resume();
+  await freed;
+  assert.equal(cache.keptBytes(), sizeBytes);
+  await cache.close();
+});
+
+test("the space of a file that is being evicted is not reported as unevictable", async () => {
+  const { cache, clock, load, victim, resume, sizeBytes } = await fullCache(1);
   const next = load(3);
   await clock.advance(1);
   const during = [cache.get(victim.id), cache.usage().reservedBytes, cache.keptBytes()];

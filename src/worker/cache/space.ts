@@ -79,8 +79,8 @@ export class CacheSpace {
   readonly #order: EvictionOrder<CachedFile>;
   /** Files whose last user has left. Their unwritten blocks are given back in the next turn of the event loop. */
   readonly #released = new Set<CachedFile>();
-  /** Of evicted files that are still being deleted. The removal of their export sends a heartbeat just then. */
-  readonly #evicting = new Set<readonly Reservation[]>();
+  /** Of evicted or freed files that are still being deleted. The removal of their export sends a heartbeat just then. */
+  readonly #leaving = new Set<Reservation>();
   #releaseTimer: Timer | undefined;
   #unevictable = { bytes: 0, untilMs: 0 };
 
@@ -163,10 +163,21 @@ export class CacheSpace {
     let bytes = 0;
     for (const directory of directories) if (directory.state !== "failed") bytes += this.unevictableBytesIn(directory);
     for (const file of inUse) if (except(file)) bytes -= this.#reservations.get(file)?.bytes ?? 0;
-    for (const reservation of [...this.#evicting].flat()) bytes = Math.max(0, bytes - reservation.bytes);
+    for (const each of this.#leaving) if (!each.isReleased) bytes = Math.max(0, bytes - each.bytes);
     const doneMs = clock.monotonicMs();
     this.#unevictable = { bytes, untilMs: doneMs + (doneMs - nowMs) * rememberedPerCost };
     return bytes;
+  }
+
+  /** Call before these files leave the cache. Until disposal, their space is not reported as unevictable. */
+  deleting(files: readonly CachedFile[]): Disposable {
+    const reservations = files.flatMap((file) => this.#reservations.get(file) ?? []);
+    for (const each of reservations) this.#leaving.add(each);
+    return {
+      [Symbol.dispose]: () => {
+        for (const each of reservations) this.#leaving.delete(each);
+      },
+    };
   }
 
   unevictableBytesIn(directory: CacheDirectory): number {
@@ -359,9 +370,8 @@ export class CacheSpace {
       const evicted = victims.filter(
         (file) => !this.#isInUse(file) && kept?.has(file.id) !== true && exports?.isLinked(file) !== true,
       );
-      const leaving = evicted.flatMap((file) => this.#reservations.get(file) ?? []);
-      this.#evicting.add(leaving);
-      await this.#deps.evict(evicted, hasModel).finally(() => this.#evicting.delete(leaving));
+      using _ = this.deleting(evicted);
+      await this.#deps.evict(evicted, hasModel);
       if (evicted.length === victims.length) return directory.isUsable;
       for (const file of victims) this.#order.noteChange(file);
       this.noteExports();
