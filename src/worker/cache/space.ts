@@ -80,7 +80,7 @@ export class CacheSpace {
   /** Files whose last user has left. Their unwritten blocks are given back in the next turn of the event loop. */
   readonly #released = new Set<CachedFile>();
   /** Of evicted or freed files that are still being deleted. The removal of their export sends a heartbeat just then. */
-  readonly #leaving = new Set<Reservation>();
+  readonly #leaving = new Map<CachedFile, Reservation | undefined>();
   #releaseTimer: Timer | undefined;
   #unevictable = { bytes: 0, untilMs: 0 };
 
@@ -161,9 +161,10 @@ export class CacheSpace {
     const nowMs = clock.monotonicMs();
     if (nowMs < this.#unevictable.untilMs) return this.#unevictable.bytes;
     let bytes = 0;
-    for (const directory of directories) if (directory.state !== "failed") bytes += this.unevictableBytesIn(directory);
+    for (const each of directories)
+      if (each.state !== "failed") bytes += this.unevictableBytesIn(each) - this.#leavingBytes(each);
     for (const file of inUse) if (except(file)) bytes -= this.#reservations.get(file)?.bytes ?? 0;
-    for (const each of this.#leaving) if (!each.isReleased) bytes = Math.max(0, bytes - each.bytes);
+    bytes = Math.max(0, bytes);
     const doneMs = clock.monotonicMs();
     this.#unevictable = { bytes, untilMs: doneMs + (doneMs - nowMs) * rememberedPerCost };
     return bytes;
@@ -171,11 +172,11 @@ export class CacheSpace {
 
   /** Call before these files leave the cache. Until disposal, their space is not reported as unevictable. */
   deleting(files: readonly CachedFile[]): Disposable {
-    const reservations = files.flatMap((file) => this.#reservations.get(file) ?? []);
-    for (const each of reservations) this.#leaving.add(each);
+    const held = files.filter((file) => this.#reservations.has(file));
+    for (const file of held) this.#leaving.set(file, this.#reservations.get(file));
     return {
       [Symbol.dispose]: () => {
-        for (const each of reservations) this.#leaving.delete(each);
+        for (const file of held) this.#leaving.delete(file);
       },
     };
   }
@@ -227,7 +228,8 @@ export class CacheSpace {
     const homes = new Map<FileVersionId, CacheDirectory>();
     const healthy = this.#healthy();
     if (healthy.length < 2 || this.#deps.exports() === undefined) return homes;
-    const promised = new Map<CacheDirectory, number>();
+    // Admissions wait for the deletions under way, so their space counts as free.
+    const promised = new Map(healthy.map((each) => [each, -this.#leavingBytes(each)]));
     for (const [folder, model] of Map.groupBy(descriptors, ({ path }) => this.#folderOf(path))) {
       const files = model.flatMap(({ id }) => cached(id) ?? []);
       const sizeBytes = model.reduce((sum, each) => sum + wholePages(each.sizeBytes), 0);
@@ -397,6 +399,13 @@ export class CacheSpace {
       bytes,
       evicts === "models" ? { models: true } : { models: false, recentFromMs },
     );
+  }
+
+  #leavingBytes(directory: CacheDirectory): number {
+    let bytes = 0;
+    for (const [file, reservation] of this.#leaving)
+      if (file.directory === directory && reservation?.isReleased === false) bytes += reservation.bytes;
+    return bytes;
   }
 
   #canHold(directory: CacheDirectory, bytes: number): boolean {
