@@ -125,14 +125,19 @@ test("an engine whose lease has outlived a reboot keeps its files when its drive
   assert.ok(machine.disk.nodeAt(machine.disk.resolve(`${directory}/1.bin`)), "the leased directory has lost a file");
 });
 
-test("after a hang, both versions that share a file have their names once the engines have stopped", async () => {
-  const { simulator, machine, first } = await afterHang();
-  await simulator.finish("a start", simulator.start(first));
-  for (const key of ["key 0", "key 1", "key 2"]) await simulator.finish("a release", simulator.stop(key));
-  await simulator.pass(600_000);
-  const names = ["files/org/x", "files/org/y"];
-  assert.deepEqual(
-    names.filter((name) => machine.disk.nodeAt(`/a/${name}`) ?? machine.disk.nodeAt(`/b/${name}`)),
-    names,
-  );
+test("after a hang, each version that shares a file starts on one drive, with its name", async () => {
+  const { simulator, machine, first, second } = await afterHang();
+  for (const key of ["key 0", "key 1"]) {
+    await simulator.finish("a release", simulator.stop(key));
+    await simulator.pass(60_000);
+  }
+  for (const version of [first, second]) {
+    const { directory } = await simulator.finish("a start", simulator.start(version));
+    await simulator.pass(5000);
+    // A volume mounts only the directory, so a link to another drive would dangle.
+    const drive = directory.slice(0, 2);
+    for (const name of version.files.keys())
+      assert.equal(machine.disk.resolve(`${directory}/${name}`).slice(0, 2), drive, name);
+    assert.ok(machine.disk.nodeAt(`${drive}/files/org/${version === first ? "x" : "y"}`), version.path);
+  }
 });

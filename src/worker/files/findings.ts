@@ -29,9 +29,8 @@ export async function inspect(tree: Tree, isLeased: boolean, { cache, guard, tre
   const wasLinked = tree.stage === "unsynced" || tree.stage === "durable";
   const isLinked = isIntact(cache, tree) && (hasHungPart ? wasLinked : await trees.isIntact(record, held));
   if (!isLinked && all.some(hangs)) return { kind: "missing" };
-  const keepsDisplaced = (isLeased || tree.use !== undefined || hasHungPart) && hasDisplacedFiles(cache, tree);
   // A container that has mounted the directory cannot follow a symbolic link to another drive.
-  const isElsewhere = !isIntact(cache, tree) && (homeOf(files) !== tree.drive || keepsDisplaced);
+  const isElsewhere = !isIntact(cache, tree) && (homeOf(files) !== tree.drive || hasDisplacedFiles(cache, tree));
   const isMoved = isElsewhere && (!isLeased || hasHungPart || (await trees.isWhole(record, files)));
   if (all.some((file) => !file.isComplete || cache.get(file.id) !== file)) return { kind: "incomplete" };
   const isVerified = all.every((file) => guard.mayExpose(file));
