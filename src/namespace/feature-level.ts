@@ -82,6 +82,9 @@ export const reuseLevel = 16;
 /** From this level on, a mount may have the option `changes`. Older masters would pass it to the under store. */
 const changesLevel = 16;
 
+/** From this level on, files of different teams that share a content are separated, and a mount may have the option `sharing`. */
+export const teamsLevel = 17;
+
 /** The level that introduced each kind after the first release. New fields of old kinds are checked per command. */
 const levelsOfKinds: Partial<Record<CommandKind, number>> = {
   "share-contents": contentsLevel,
@@ -128,6 +131,7 @@ export function featureLevelOf(command: Command): number {
   if (command.kind === "record-egress" && command.rows.some((row) => encodingAmountNames.some((name) => name in row)))
     return encodingSavingsLevel;
   if (command.kind === "mount") {
+    if ("sharing" in command.options) return teamsLevel;
     if ("changes" in command.options) return changesLevel;
     if (command.uri.startsWith("oci://")) {
       const hasNewOption = ["directory", "platform", "identity", "verifyTar"].some((name) => name in command.options);

@@ -26,7 +26,14 @@ import type { HubAccess } from "../hub/access.ts";
 import { RemoteAccess } from "../hub/remote-access.ts";
 import type { VacantNames } from "../hub/vacant-names.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";
-import { originBudget, refusesChanges, storeOptions, syncPolicy, verifiesBeforeRead } from "../state/mount-options.ts";
+import {
+  originBudget,
+  refusesChanges,
+  sharingOf,
+  storeOptions,
+  syncPolicy,
+  verifiesBeforeRead,
+} from "../state/mount-options.ts";
 import type { MountSecrets } from "../state/mount-secrets.ts";
 import type { UnderStores } from "../state/under-stores.ts";
 
@@ -103,6 +110,7 @@ export class MountService {
     syncPolicy(given);
     verifiesBeforeRead(given);
     refusesChanges(given);
+    sharingOf(given);
     originBudget(given);
     const uri = this.#names.normalise(request.uri);
     const updated = request.update === true ? this.#updated(path, uri, given) : undefined;

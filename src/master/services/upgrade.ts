@@ -52,6 +52,11 @@ export const featureLevels: readonly { readonly level: number; readonly release:
       release: "0.11.0",
       enables: "caching the unchanged weights of published versions once in every cluster",
     },
+    {
+      level: 17,
+      release: "0.12.0",
+      enables: "separating the cached files of different teams, the mount option sharing",
+    },
   ];
 
 /** Maximum nodes named in one message. */

@@ -12,6 +12,7 @@ import { MountSecrets } from "./mount-secrets.ts";
 import { NewestNotices } from "./notices.ts";
 import { Proposer } from "./proposer.ts";
 import { ReadLeases } from "./read-leases.ts";
+import { SharingRule } from "./sharing-rule.ts";
 import { Terms } from "./term.ts";
 import { TimeSlices } from "./time-slices.ts";
 import { UnderStores } from "./under-stores.ts";
@@ -74,5 +75,6 @@ export function makeState(context: MasterContext) {
     slices,
     stores,
     notices,
+    sharing: new SharingRule({ namespace, hub: context.hub }),
   };
 }

@@ -47,6 +47,12 @@ export function refusesChanges({ changes = "accept" }: Readonly<Record<string, s
   throw new HeadpondError("invalid", `option changes is ${JSON.stringify(changes)}: write accept or refuse`);
 }
 
+/** With which files a mount's may share cached bytes (sharing-rule.ts). Undefined: the default. Throws `invalid`. */
+export function sharingOf({ sharing }: Readonly<Record<string, string>>): "team" | "trusted" | "off" | undefined {
+  if (sharing === undefined || sharing === "team" || sharing === "trusted" || sharing === "off") return sharing;
+  throw new HeadpondError("invalid", `option sharing is ${JSON.stringify(sharing)}: write team, trusted or off`);
+}
+
 /** At a lower rate, a model would take days to load. */
 const originRateMin = 64 * 1024;
 const originCountMax = 1_000_000;
@@ -107,6 +113,7 @@ export function storeOptions(options: Readonly<Record<string, string>>): Readonl
     sync: _sync,
     verify: _verify,
     changes: _changes,
+    sharing: _sharing,
     place: _place,
     archive: _archive,
     archiveBacklog: _backlog,
