@@ -405,6 +405,14 @@ export class Namespace {
     return first;
   }
 
+  /** The file at `path`, if it has this content. Unlike `places`, it finds any of a content's names. */
+  currentAt(version: FileVersionId, path: Path): FileDescriptor | undefined {
+    const status = this.find(path);
+    const file = status && this.describeStatus(status);
+    if (file?.id === version) return file;
+    return describeFiles(this.#tree, parseFileVersionId(version)).find((each) => each.path === path);
+  }
+
   /**
    * Up to `limit` locations of a content: the files that have it, then a retained revision or an archive backlog.
    * Throws `invalid`.

@@ -8,7 +8,13 @@ import { type Revision } from "./model-status.ts";
 import { isVersionName } from "./version-names.ts";
 
 /** A file's entry in a manifest. `version` is the manifest's directory, and `checksums` has 8 bytes per block. */
-export type PublishedFile = { readonly version: string; readonly sha256: string; readonly checksums: Uint8Array };
+export type PublishedFile = {
+  readonly version: string;
+  readonly sha256: string;
+  readonly checksums: Uint8Array;
+  /** The checksums do not stand in for the SHA-256, on which a file relies that this manifest does not speak for. */
+  readonly needsHash?: boolean;
+};
 
 /** The leader's answer about one file. `none`: no manifest names it, or it has been changed since. `unreadable`: the store may answer later. */
 export type ManifestAnswer = {

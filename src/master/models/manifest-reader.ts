@@ -126,6 +126,7 @@ class PartCache<Part> {
         }
       }
     };
-    return this.#parts.touch(key) ?? this.#reading.run(key, load);
+    // Equal manifests may share an id, but not a store that fails.
+    return this.#parts.touch(key) ?? this.#reading.run(`${key} ${path}`, load);
   }
 }

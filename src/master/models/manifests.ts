@@ -6,7 +6,7 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError, messageOf, toHeadpondError } from "../../base/errors.ts";
-import type { FileDescriptor } from "../../base/file.ts";
+import { type FileDescriptor, sha256Of } from "../../base/file.ts";
 import type { FileVersionId, MountId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { type Inspection } from "../../base/models/inspection.ts";
@@ -22,10 +22,11 @@ import {
   versionsAbove,
 } from "../../base/models/published-files.ts";
 import { essentialAmong, missingShard } from "../../base/models/uploads.ts";
-import { joinPath, type Path, relativePath } from "../../base/path.ts";
+import { isWithin, joinPath, type Path, parentPath, relativePath } from "../../base/path.ts";
 import type { ProblemCode } from "../../base/status/problem-codes.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { type ManifestEntry, manifestBlockBytes } from "../../io/hash/version-manifest.ts";
+import { namesMax } from "../../namespace/contents.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { refusesChanges } from "../state/mount-options.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
@@ -127,10 +128,27 @@ export class Manifests {
 
   /**
    * `waits`: the worker is about to read the store itself, so it waits as long as the store takes. `suspect`: a block that
-   * it has found to differ from the manifest.
+   * it has found to differ from the manifest. Workers before 0.12.0 name no `path`.
    */
-  async answer(id: FileVersionId, waits: boolean, suspect?: number): Promise<ManifestAnswer> {
-    const file = this.#deps.leadership.namespace.current(id);
+  async answer(id: FileVersionId, path: Path | undefined, waits: boolean, suspect?: number): Promise<ManifestAnswer> {
+    const { namespace } = this.#deps.leadership;
+    if (path !== undefined) return this.#answerAt(namespace.currentAt(id, path), waits, suspect);
+    const first = namespace.current(id);
+    let answer = await this.#answerAt(first, waits, suspect);
+    // Old versions are the ones that get archived.
+    const last =
+      answer.state === "unreadable"
+        ? namespace.places(id, namesMax).findLast((each) => each.mountId === first?.mountId && each.path !== first.path)
+        : undefined;
+    const other = last && (await this.#answerAt(namespace.currentAt(id, last.path), waits, suspect));
+    if (other?.state === "published") answer = other;
+    // Such a worker hashes only the files that no manifest names.
+    return answer.published?.needsHash === true && first !== undefined && sha256Of(first) !== undefined
+      ? notNamed
+      : answer;
+  }
+
+  async #answerAt(file: FileDescriptor | undefined, waits: boolean, suspect?: number): Promise<ManifestAnswer> {
     if (file === undefined || file.blockSizeBytes !== manifestBlockBytes || !belongsToModel(file.path)) return notNamed;
     try {
       const answer = this.#answer(file, suspect);
@@ -196,7 +214,22 @@ export class Manifests {
     if (verdict?.kind === "damaged") await this.relist(version, this.#deps.closing);
     if (listed?.kind === "damaged") return { state: "refused", ...damage };
     const checksums = await reader.checksumsOf(manifest, entry);
-    return { state: "published", ...damage, published: { version, sha256: entry.sha256, checksums } };
+    const needsHash = (sha256Of(file) ?? entry.sha256) !== entry.sha256 || this.#isReliedOnElsewhere(file, version);
+    return { state: "published", ...damage, published: { version, sha256: entry.sha256, checksums, needsHash } };
+  }
+
+  /** Whether a file has this content by its digest, and is not in a published version of the same model. */
+  #isReliedOnElsewhere(file: FileDescriptor, version: Path): boolean {
+    const { namespace } = this.#deps.leadership;
+    // One row for each repository, however many names the content has.
+    if (namespace.contentsLike(file).filter(({ id }) => id === file.id).length > 1) return true;
+    const model = parentPath(version) ?? version;
+    return namespace.places(file.id, namesMax).some((other) => {
+      if (sha256Of(other) === undefined || isWithin(other.path, version)) return false;
+      if (other.mountId !== file.mountId || !isWithin(other.path, model)) return true;
+      const sibling = joinPath(model, relativePath(other.path, model).split("/")[0] ?? "");
+      return sibling === other.path || (this.#manifestOf(sibling) === undefined && !this.#hasMarker(sibling));
+    });
   }
 
   /** A reader of one file may never have listed its directory, or only during the upload. */

@@ -154,8 +154,10 @@ export class DataService {
     return read === undefined ? { held } : { held, read };
   }
 
-  async manifestEntries({ ids, waits, suspect }: Request<"manifestEntries">): Promise<Reply<"manifestEntries">> {
-    return { answers: await Promise.all(ids.map((id) => this.#deps.manifests.answer(id, waits, suspect))) };
+  async manifestEntries({ ids, waits, suspect, paths }: Request<"manifestEntries">): Promise<Reply<"manifestEntries">> {
+    const parsed = paths?.map((path) => parsePath(path));
+    const answers = ids.map((id, at) => this.#deps.manifests.answer(id, parsed?.[at], waits, suspect));
+    return { answers: await Promise.all(answers) };
   }
 
   async checkManifest({ path }: Request<"checkManifest">, { signal }: RequestContext): Promise<Reply<"checkManifest">> {

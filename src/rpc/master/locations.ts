@@ -85,13 +85,22 @@ export const locationMethods = {
       waits: Type.Boolean(),
       /** A block that differs from the manifest. The leader reads it, to tell a change from damage. Since 0.11.0. */
       suspect: Type.Optional(Count),
+      /** For each id, the path that the worker reads. Since 0.12.0, like `needsHash`. */
+      paths: Type.Optional(Type.Array(PathText, { maxItems: manifestAnswersMax })),
     }),
     Type.Object({
       answers: Type.Array(
         Type.Object({
           state: oneOf("none", "published", "refused", "unreadable"),
           reason: Type.String(),
-          published: Type.Optional(Type.Object({ version: Type.String(), sha256: Type.String(), checksums: bytes() })),
+          published: Type.Optional(
+            Type.Object({
+              version: Type.String(),
+              sha256: Type.String(),
+              checksums: bytes(),
+              needsHash: Type.Optional(Type.Boolean()),
+            }),
+          ),
           /** The `ProblemCode` of a refusal. Older masters omit it. */
           problem: Type.Optional(Type.String()),
         }),

@@ -56,7 +56,7 @@ export function makeFetching(context: WorkerContext, parts: Needed) {
     stores,
     damage: context.damage,
     hashesEveryFile: context.digests === "local",
-    ask: (ids, waits, suspect) => links.manifestEntries(ids, waits, suspect),
+    ask: (files, waits, suspect) => links.manifestEntries(files, waits, suspect),
     discard: (file, block) => fetcher.discard(file, block),
   });
   const blobs = makeBlobs(context, peering, origin);

@@ -13,7 +13,8 @@
 import { exponentialMs } from "../../base/backoff.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
+import { type FileDescriptor, sha256Of } from "../../base/file.ts";
+import type { BlockIndex } from "../../base/ids.ts";
 import { type ManifestAnswer, manifestAnswersMax, notNamed, versionsAbove } from "../../base/models/published-files.ts";
 import { withOriginFailures } from "../../base/origin-failures.ts";
 import { rootPath } from "../../base/path.ts";
@@ -31,7 +32,7 @@ type Dependencies = {
   /** `worker.digests: local`. */
   readonly hashesEveryFile: boolean;
   /** Rejects if no leader answers. */
-  readonly ask: (ids: FileVersionId[], waits: boolean, suspect?: BlockIndex) => Promise<readonly ManifestAnswer[]>;
+  readonly ask: (files: FileDescriptor[], waits: boolean, suspect?: BlockIndex) => Promise<readonly ManifestAnswer[]>;
   readonly discard: (file: CachedFile, block: BlockIndex) => void;
 };
 
@@ -193,7 +194,7 @@ export class ManifestEntries {
     const { ask, clock } = this.#deps;
     const beganMs = clock.monotonicMs();
     const answers = await ask(
-      files.map(({ id }) => id),
+      files.map(({ descriptor }) => descriptor),
       waits,
     ).then(
       (all) => all.map(copied),
@@ -218,7 +219,7 @@ export class ManifestEntries {
   }
 
   #askAbout(file: CachedFile, suspect: BlockIndex | undefined): Promise<ManifestAnswer | undefined> {
-    return this.#deps.ask([file.id], suspect !== undefined, suspect).then(
+    return this.#deps.ask([file.descriptor], suspect !== undefined, suspect).then(
       ([answer = notNamed]) => copied(answer),
       () => undefined,
     );
@@ -247,7 +248,9 @@ export class ManifestEntries {
     file.replaceDigest({ algorithm: "sha256", value: entry.sha256 });
   }
 
-  #needsSha256({ descriptor }: CachedFile): boolean {
+  #needsSha256({ descriptor, published }: CachedFile): boolean {
+    const disagrees = published !== undefined && (sha256Of(descriptor) ?? published.sha256) !== published.sha256;
+    if (disagrees || published?.needsHash === true) return true;
     return this.#deps.hashesEveryFile || this.#deps.stores.verifiesBeforeRead(descriptor.mountId);
   }
 }

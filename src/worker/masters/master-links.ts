@@ -8,6 +8,7 @@ import { present } from "../../base/assert.ts";
 import type { TeamLease } from "../../base/auth/quotas.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
+import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { ListedWorkers } from "../../base/listed-workers.ts";
 import type { MasterList } from "../../base/masters.ts";
@@ -201,13 +202,20 @@ export class MasterLinks {
   }
 
   /** Asks the leader. Empty if it predates manifests. Throws `unavailable` if there is none. */
-  async manifestEntries(ids: FileVersionId[], waits: boolean, suspect?: number): Promise<readonly ManifestAnswer[]> {
+  async manifestEntries(
+    files: readonly FileDescriptor[],
+    waits: boolean,
+    suspect?: number,
+  ): Promise<readonly ManifestAnswer[]> {
     const master = this.inCharge()?.master;
     if (master === undefined) throw new HeadpondError("unavailable", "no leading master can be reached");
-    return (
-      (await master.manifestEntries?.({ ids, waits, ...defined({ suspect }) }).catch(ignoring("unsupported")))
-        ?.answers ?? []
-    );
+    const request = {
+      ids: files.map(({ id }) => id),
+      waits,
+      ...defined({ suspect }),
+      paths: files.map(({ path }) => path),
+    };
+    return (await master.manifestEntries?.(request).catch(ignoring("unsupported")))?.answers ?? [];
   }
 
   /** Workers that should cache a version being written through this one. Throws `unavailable` without a leader. */

@@ -4,7 +4,7 @@
  * (`peer-digests.ts`). Only its own result counts as a mismatch. Then all blocks are dropped, and
  * `cache/damage-records.ts` decides what follows. A mismatch is noted once per transfer, however many readers wait.
  *
- * A file whose blocks have matched a manifest needs no digest, unless the worker or the mount demands SHA-256.
+ * A file whose blocks have matched a manifest needs no digest, if the manifest covers it (`ManifestEntries.covers`).
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
