@@ -18,8 +18,8 @@ export type StageOptions = CallOptions & {
 
 export type PublishedObject = { readonly sizeBytes: number; readonly etag: string; readonly modifiedMs: number };
 
-/** `receipt` is opaque text for `publish`. */
-export type StagedObject = { readonly sizeBytes: number; readonly receipt: string };
+/** `receipt` is opaque text for `publish`. `partCount` is set if the store has copied it in equal parts. */
+export type StagedObject = { readonly sizeBytes: number; readonly receipt: string; readonly partCount?: number };
 
 /** An object of the same store. */
 export type CopySource = { readonly key: string; readonly etag: string; readonly sizeBytes: number };
@@ -46,7 +46,8 @@ export interface ObjectStaging {
   stage(key: string, handle: string, options: StageOptions): Promise<StagedObject>;
   /**
    * As `stage`, with the bytes of an object that the store copies itself. Throws `not-found` or `version-mismatch` if the
-   * source has changed. After an error, `stage` may still be called. Absent: the store cannot copy.
+   * source has changed. After an error, `stage` may still be called. Absent: the store cannot copy. Use it through
+   * verified-copies.ts.
    */
   stageCopy?(key: string, handle: string, source: CopySource, options?: CallOptions): Promise<StagedObject>;
   /**
@@ -96,4 +97,10 @@ export function replacedSince(key: string): HeadpondError {
 export function maybePublished(key: string, cause: unknown): HeadpondError {
   const reason = messageOf(cause);
   return new HeadpondError("unknown-outcome", `it is not known whether ${key} was written: ${reason}`, { cause });
+}
+
+/** `isEverywhere` keeps the client from trying the other workers, as it does when one worker's cache is full. */
+export function storeIsFull(what: string, detail: string, cause?: unknown): HeadpondError {
+  const message = `${what}: the store is full, or a quota or size limit is exceeded (${detail}): free space there, or raise the limit`;
+  return new HeadpondError("no-space", message, { cause, details: { isEverywhere: true } });
 }

@@ -59,6 +59,7 @@ async function assertReuses(cluster: Cluster, version: string, id: string): Prom
 test("the store copies unchanged weights, and the cluster caches them once", async (context) => {
   const { home, second } = await publishTwice(context);
   assert.equal(second.copiedBytes, weights.length);
+  assert.ok(home.store.originBytes() < weights.length * 0.02);
   await assertReuses(home, "v2", await idOf(home, "v1"));
   const { directory, save } = localModel(context);
   assert.equal((await home.client.publish(directory, "acme/chat", { copyUnchanged: false })).copiedBytes, 0);
@@ -73,6 +74,18 @@ test("weights that the store refuses to copy are uploaded, and still cached once
   });
   assert.equal(second.copiedBytes, 0);
   await assertReuses(home, "v2", await idOf(home, "v1"));
+});
+
+test("weights that the store copies wrongly are uploaded, and the publisher learns why", async (context) => {
+  const { cluster, client } = await clusterWithClient(context);
+  cluster.memory(model).copyOf = (bytes) => Buffer.from(bytes).reverse();
+  const reasons: string[] = [];
+  const options = { onRetry: ({ message }: Error) => void reasons.push(message) };
+  const { directory } = localModel(context);
+  for (const version of ["v1", "v2"])
+    assert.equal((await client.publish(directory, `acme/chat@${version}`, options)).copiedBytes, 0);
+  assert.ok(weights.equals(present(cluster.memory(model).peek("acme/chat/v2/model.onnx"), "the weights")));
+  assert.match(reasons.join(), /are uploaded.*had other bytes than its source/);
 });
 
 test("another cluster and one that mounts it fetch the weights once, and keep them without the first version", async (context) => {

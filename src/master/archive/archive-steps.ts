@@ -24,7 +24,7 @@ import type { WorkerUploads } from "./worker-uploads.ts";
 export type ArchiveStepsDependencies = {
   readonly leadership: Leadership;
   readonly writes: Pick<StagedWriteService, "begin" | "renew" | "abort">;
-  readonly stores: Pick<UnderStores, "of">;
+  readonly stores: Pick<UnderStores, "of" | "copies">;
   readonly uploads: Pick<WorkerUploads, "stage">;
   readonly logger: Logger;
 };
@@ -197,7 +197,7 @@ export class ArchiveSteps {
     if (old?.etag === undefined || sizeBytes === 0) return undefined;
     const source = { key: keyOf(mount, old.path), etag: old.etag, sizeBytes };
     try {
-      return (await (await stagingOf(stores, mount)).stageCopy?.(key, handle, source, { signal }))?.receipt;
+      return (await stores.copies.stage(await stores.of(mount), key, handle, source, signal)).receipt;
     } catch (error) {
       signal.throwIfAborted();
       logger.info("the store did not copy a renamed file, so it is uploaded again", { path: old.path, error });

@@ -314,8 +314,7 @@ export class Intents {
     const { id, receipt, ifAbsent, ifEtag } = present(intent.publish, "a publish intent names its write");
     const handle = this.#deps.namespace.stagedWrite(id)?.handle ?? "";
     try {
-      const staging = present(store.staging, "the store of a staged write has staging");
-      const info = await staging.publish(key, handle, { receipt, ifAbsent, ifEtag, signal });
+      const info = await this.#deps.stores.copies.publish(store, key, handle, { receipt, ifAbsent, ifEtag, signal });
       return { outcome: "done", stored: storedOf(info) };
     } catch (thrown) {
       const error = toHeadpondError(thrown);

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type Evidence, haveSameBytes, provenSha256 } from "./content-evidence.ts";
+import { compareEvidence, type Evidence, haveSameBytes, provenSha256 } from "./content-evidence.ts";
 
 const entry = { sizeBytes: 9, sha256: "published" };
 
@@ -25,4 +25,14 @@ test("entries that name no object need the store to find the files equal", () =>
   assert.ok(!haveSameBytes(object("e1", "aa"), object("e2", "aa", { sha256: "other" })));
   assert.ok(!haveSameBytes(object(md5), object(md5.replace("ab", "cd"))));
   for (const weak of ['"6776-9"', `"${"0".repeat(32)}-1"`]) assert.ok(!haveSameBytes(object(weak), object(weak)), weak);
+});
+
+test("equal ETags prove equal bytes only if they are checksums", () => {
+  const md5 = `"${"ab".repeat(16)}-3"`;
+  assert.equal(compareEvidence(object(md5), object(md5)), true);
+  assert.equal(compareEvidence(object(md5, "aa"), object(md5, "bb")), false);
+  for (const weak of ['"6776-9"', '"0x8DC1"', `"${"0".repeat(32)}-1"`]) {
+    assert.equal(compareEvidence(object(weak), object(weak)), undefined, weak);
+    assert.equal(compareEvidence(object(weak), object(weak, undefined, { sha256: "other" })), false, weak);
+  }
 });

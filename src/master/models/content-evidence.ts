@@ -5,14 +5,12 @@
 
 import { type ContentDigest, type FileDescriptor, sha256Of } from "../../base/file.ts";
 import type { ManifestEntry } from "../../io/hash/version-manifest.ts";
+import { compareChecksums } from "../../under-store/verified-copies.ts";
 
 export type Evidence = {
   readonly file: Pick<FileDescriptor, "sizeBytes" | "etag" | "digest">;
   readonly entry: Pick<ManifestEntry, "sizeBytes" | "sha256" | "etag" | "storeDigest"> | undefined;
 };
-
-/** S3's MD5 of an object or of its parts. Other etags may be times, and some gateways give zeros for every object. */
-const contentEtag = /^"(?!0{32})[0-9a-f]{32}(?:-\d+)?"$/;
 
 /** The SHA-256 that the object is known to have. */
 export function provenSha256({ file, entry }: Evidence): string | undefined {
@@ -30,8 +28,7 @@ export function haveSameBytes(one: Evidence, other: Evidence): boolean {
   if (first !== undefined && second !== undefined) return first === second;
   // Manifests of 0.10.0 and those in a replica name no object of this store, so the store must find the two equal.
   if (one.entry === undefined || one.entry.sha256 !== other.entry?.sha256) return false;
-  if (a.digest !== undefined && a.digest.algorithm === b.digest?.algorithm) return a.digest.value === b.digest.value;
-  return a.etag === b.etag && contentEtag.test(a.etag);
+  return compareChecksums(a, b) === true;
 }
 
 /** For two files of one size. Undefined if only their bytes can tell. A difference may also be a stale manifest's. */
@@ -39,9 +36,9 @@ export function compareEvidence(one: Evidence, other: Evidence): boolean | undef
   const [a, b] = [one.file, other.file];
   const [first, second] = [provenSha256(one), provenSha256(other)];
   if (first !== undefined && second !== undefined) return first === second;
-  if (a.digest !== undefined && a.digest.algorithm === b.digest?.algorithm) return a.digest.value === b.digest.value;
-  if (a.etag === b.etag && contentEtag.test(a.etag)) return true;
-  return one.entry && other.entry && one.entry.sha256 !== other.entry.sha256 ? false : undefined;
+  return (
+    compareChecksums(a, b) ?? (one.entry && other.entry && one.entry.sha256 !== other.entry.sha256 ? false : undefined)
+  );
 }
 
 export function formatDigest({ algorithm, value }: ContentDigest): string {

@@ -18,7 +18,7 @@ type Describe = MasterMethods["storedObject"];
 type Copy = MasterMethods["copyWrite"];
 type Dependencies = {
   readonly leadership: Pick<Leadership, "namespace" | "mountById">;
-  readonly stores: Pick<UnderStores, "of">;
+  readonly stores: Pick<UnderStores, "of" | "copies">;
   readonly unchanged: Pick<UnchangedWeights, "evidenceOf">;
 };
 
@@ -29,6 +29,10 @@ export class StoreCopies {
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
+  }
+
+  get garbledCount(): number {
+    return this.#deps.stores.copies.garbledCount;
   }
 
   async describe({ path }: RequestOf<Describe>, { signal }: RequestContext): Promise<ReplyOf<Describe>> {
@@ -48,9 +52,9 @@ export class StoreCopies {
       throw new HeadpondError("not-found", `${path} has no open write ${id}: write it again`);
     const { file, store } = await this.#open(from);
     if (file.etag !== etag) throw new HeadpondError("version-mismatch", `${from} is ${file.etag}, not ${etag}`);
-    if (file.mountId !== write.mountId || write.handle === undefined || store.staging?.stageCopy === undefined)
+    if (file.mountId !== write.mountId || write.handle === undefined)
       throw new HeadpondError("unsupported", `${store.uri} cannot copy ${from} to ${path}`);
-    const staged = await store.staging.stageCopy(write.key, write.handle, file, { signal });
+    const staged = await this.#deps.stores.copies.stage(store, write.key, write.handle, file, signal);
     this.copiedBytes += staged.sizeBytes;
     return staged;
   }
@@ -69,9 +73,14 @@ export class StoreCopies {
 
 export function addReuseMetrics(
   metrics: Metrics,
-  copies: Pick<StoreCopies, "copiedBytes">,
+  copies: Pick<StoreCopies, "copiedBytes" | "garbledCount">,
   contents: Pick<SharedContents, "sharedCount">,
 ): void {
+  metrics.total(
+    "headpond_master_store_copies_garbled_total",
+    "Copies for `publish` or an archive to which the under store gave wrong bytes",
+    () => copies.garbledCount,
+  );
   metrics.total(
     "headpond_master_store_copied_bytes_total",
     "Bytes of unchanged files that under stores have copied for `publish`",

@@ -19,6 +19,7 @@ import type { Logger } from "../../io/logger.ts";
 import { timeoutSignal } from "../../io/timeout-signal.ts";
 import type { MountRow } from "../../namespace/registry.ts";
 import { type ArchiveIndexes, type ReadOptions, type UnderStore } from "../../under-store/under-store.ts";
+import { VerifiedCopies } from "../../under-store/verified-copies.ts";
 import { storeOptions } from "./mount-options.ts";
 import type { MountSecrets } from "./mount-secrets.ts";
 
@@ -57,6 +58,7 @@ type UnderStoresDependencies = {
 };
 
 export class UnderStores {
+  readonly copies = new VerifiedCopies();
   readonly #deps: UnderStoresDependencies;
   readonly #opened = new Map<MountId, Opened>();
   #onRangeRead: RangeListener = () => {};

@@ -48,6 +48,8 @@ export class MemoryUnderStore implements UnderStore {
   readonly confirm?: NonNullable<UnderStore["confirm"]>;
   /** Staged objects by handle; undefined between `begin` and the end of `stage`. */
   readonly staged = new Map<string, Uint8Array | undefined>();
+  /** Replace it to garble copies, which have parts of 1 MiB. */
+  copyOf = (bytes: Uint8Array): Uint8Array => bytes;
   readonly staging: ObjectStaging = {
     begin: async (key) => {
       checkFileKey(key);
@@ -66,8 +68,8 @@ export class MemoryUnderStore implements UnderStore {
       const { info, bytes } = this.#objects.get(source.key) ?? {};
       if (bytes === undefined) throw new HeadpondError("not-found", `${source.key} is gone`);
       if (info?.etag !== source.etag) throw new HeadpondError("version-mismatch", `${source.key} has changed`);
-      this.staged.set(handle, bytes);
-      return { sizeBytes: bytes.length, receipt: "" };
+      this.staged.set(handle, this.copyOf(bytes));
+      return { sizeBytes: bytes.length, receipt: "", partCount: Math.ceil(bytes.length / 2 ** 20) };
     },
     publish: async (key, handle, { ifAbsent, ifEtag }) => {
       const bytes = this.staged.get(handle);

@@ -81,6 +81,21 @@ function holdsAgainst(server: AzureServer): void {
     await store.close();
   });
 
+  test("az: a copy needs no hidden blob, and is published once", async () => {
+    const container = await newContainer();
+    const store = await open(`az://${container}`);
+    const staging = store.staging ?? assert.fail("no staging");
+    const source = await store.write("old", { body: bodyOf("abc") });
+    const handle = await staging.begin("new", { ifAbsent: true });
+    const { receipt } = (await staging.stageCopy?.("new", handle, source)) ?? assert.fail("no copies");
+    await assert.rejects(ask("HEAD", `${container}/${handle}`), /404/);
+    const publish = () => staging.publish("new", handle, { receipt, ifAbsent: true });
+    assert.deepEqual(await publish(), await publish());
+    await store.remove("new");
+    await rejectsWith("not-found", publish());
+    await store.close();
+  });
+
   test("az: overlapping overwrites of a large blob both succeed", async () => {
     const store = await open(`az://${await newContainer()}`, { partSize: "8MiB" });
     const staging = store.staging ?? assert.fail("no staging");

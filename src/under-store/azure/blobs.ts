@@ -119,12 +119,12 @@ export class AzureBlobs implements ObjectProtocol {
     return this.#upload.write(objectKey, options);
   }
 
-  /** Server-side copy within the account, which may complete asynchronously ("Copy Blob"). */
+  /** Server-side copy within the account, which may complete asynchronously ("Copy Blob"). `mark` replaces the metadata. */
   async copy(
     source: ListedKey,
     targetKey: string,
     signal: AbortSignal | undefined,
-    { ifAbsent, ifEtag }: CopyCondition = {},
+    { ifAbsent, ifEtag, mark }: CopyCondition & { readonly mark?: string } = {},
   ): Promise<void> {
     checkAzureName(targetKey);
     if (this.#settings.encryptionScope !== undefined) {
@@ -141,7 +141,7 @@ export class AzureBlobs implements ObjectProtocol {
       "x-ms-copy-source": from,
       "x-ms-source-if-match": source.etag ?? "",
       ...(ifAbsent === true ? { "if-none-match": "*" } : {}),
-      ...defined({ "if-match": ifEtag }),
+      ...defined({ "if-match": ifEtag, [markHeader]: mark }),
     };
     const request = { method: "PUT", url: this.#urlOf(targetKey), headers };
     let answer: ObjectResponse | undefined = await this.#requests.call(

@@ -4,6 +4,7 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { ObjectResponse } from "../object/requests.ts";
 import { retryAfterMs } from "../requests/http-headers.ts";
+import { storeIsFull } from "../staging.ts";
 
 export type AzureFailure = {
   /** For example `BlobNotFound`; `""` if absent. */
@@ -54,6 +55,7 @@ export function azureError(answer: ObjectResponse, what: string, clock: Clock): 
       ...(pauseMs === undefined ? {} : { details: { retryAfterMs: pauseMs } }),
     });
   }
+  if (status === 507) return storeIsFull(what, detail);
   if (status === 404) return make("not-found", "does not exist");
   if (status === 412 || status === 304) return make("version-mismatch", "the content has changed");
   if (status === 416) return make("invalid", "the range is past the end of the blob");

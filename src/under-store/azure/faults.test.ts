@@ -295,12 +295,13 @@ asks("names that XML cannot hold, and those that look like it, are listed", asyn
 
 asks("a slow copy is awaited, and a failed one removes nothing", async (server, store) => {
   const pending = { "x-ms-copy-status": "pending" };
-  const found = stored({ "content-length": 5 });
+  const found = stored({ "content-length": 5, etag });
   server.answer(
     found,
     { status: 202, headers: pending },
     stored(pending),
     stored({ "x-ms-copy-status": "success" }),
+    found,
     found,
     {
       status: 202,
@@ -312,6 +313,7 @@ asks("a slow copy is awaited, and a failed one removes nothing", async (server, 
     [
       "HEAD /models/from",
       "PUT /models/to",
+      "HEAD /models/to",
       "HEAD /models/to",
       "HEAD /models/to",
       "HEAD /models/from",

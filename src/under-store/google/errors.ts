@@ -3,6 +3,7 @@
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import { retryAfterMs } from "../requests/http-headers.ts";
+import { storeIsFull } from "../staging.ts";
 import { isObjectRateLimit, objectRateLimitError } from "./limit.ts";
 
 export type GoogleFailure = {
@@ -49,8 +50,7 @@ export function googleError(
       ...(pauseMs === undefined ? {} : { details: { retryAfterMs: pauseMs } }),
     });
   }
-  if (/quotaExceeded/i.test(reason))
-    return make("no-space", `a quota or size limit of the store is exceeded ${detail}`);
+  if (status === 507 || /quotaExceeded/i.test(reason)) return storeIsFull(what, detail);
   if (/requester pays/i.test(message)) {
     return make("denied", `this is a Requester Pays bucket ${detail}: set option userProject to your project`);
   }

@@ -7,6 +7,7 @@
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { MiB } from "../../base/units.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import type { Logger } from "../../io/logger.ts";
 import { type RemoveOptions, type RenameOptions, requireEtag } from "../conditions.ts";
@@ -38,6 +39,7 @@ import {
   unwrapCaller,
   type WriteOptions,
 } from "../under-store.ts";
+import { isFaithfulCopy, readObjectRange } from "../verified-copies.ts";
 import { KeyListing, type ListedKey } from "./key-listing.ts";
 
 /** `mark` identifies the write that made the object; it is stored in the object's metadata. */
@@ -131,6 +133,7 @@ export type ObjectUnderStoreDependencies = {
 
 /** Concurrent object moves during a directory rename. */
 const movesActiveMax = 16;
+const repairBytes = 8 * MiB;
 
 export class ObjectUnderStore implements UnderStore {
   readonly uri: string;
@@ -139,6 +142,7 @@ export class ObjectUnderStore implements UnderStore {
   readonly #prefix: string;
   readonly #protocol: ObjectProtocol;
   readonly #gate: RequestGate;
+  readonly #logger: Logger;
   readonly #metrics: UnderStoreMetrics;
   readonly #listing: KeyListing<string>;
 
@@ -147,6 +151,7 @@ export class ObjectUnderStore implements UnderStore {
     this.#prefix = prefix;
     this.#protocol = protocol;
     this.#gate = gate;
+    this.#logger = logger;
     this.#metrics = metrics;
     this.#listing = new KeyListing({ uri, logger, metrics });
     this.staging = this.#makeStaging();
@@ -363,8 +368,32 @@ export class ObjectUnderStore implements UnderStore {
 
   async #move(source: ListedKey, targetKey: string, signal: AbortSignal | undefined): Promise<void> {
     await this.#protocol.copy(source, targetKey, signal);
+    await this.#repairCopy(source, targetKey, signal);
     if (source.etag === undefined) await this.#protocol.remove(source.objectKey, signal);
     else await this.#removeVersion(source.objectKey, source.etag, signal);
+  }
+
+  /** Uploads the source if its copy differs, because a move is about to delete the only good object. */
+  async #repairCopy(listed: ListedKey, targetKey: string, signal: AbortSignal | undefined): Promise<void> {
+    const describe = async (objectKey: string, known?: StoredObject): Promise<ObjectInfo> => {
+      const found = known ?? (await this.#protocol.head(objectKey, signal));
+      if (typeof found === "object") return infoOf(objectKey.slice(this.#directory("").length), found);
+      throw new HeadpondError("under-store", `${objectKey} is not in ${this.uri} after a copy`);
+    };
+    const { objectKey, etag, sizeBytes } = listed;
+    if (sizeBytes === 0) return;
+    const source = await describe(objectKey, etag === undefined ? undefined : { ...listed, etag });
+    // Other programs write keys that `read` refuses.
+    const store = { read: (key: string, options: ReadOptions) => this.#read(key, options) };
+    if (await isFaithfulCopy(store, source, await describe(targetKey), signal)) return;
+    this.#logger.warn("under store: a copy differs from its source, so it is uploaded", { store: this.uri, targetKey });
+    const chunks = async function* (): AsyncGenerator<Uint8Array> {
+      for (let position = 0; position < sizeBytes; position += repairBytes)
+        yield readObjectRange(store, source, { position, length: Math.min(repairBytes, sizeBytes - position), signal });
+    };
+    await this.#protocol
+      .write(targetKey, { body: chunks(), sizeBytes, signal })
+      .catch((error: unknown) => Promise.reject(unwrapCaller(error)));
   }
 
   /** Resolves with the object if it has another version. It looks first, because some stores ignore the condition. */

@@ -63,3 +63,26 @@ test("a failed part is sent again until the store has taken none for the whole t
   assert.deepEqual(stored, [1, 3, 2]);
   await assert.rejects(upload(uploads, 3, failingUntil(Infinity)), /status 500/);
 });
+
+test("a failed part keeps its bytes until it has been sent again", async () => {
+  const clock = new SkippingClock();
+  const bytes = Uint8Array.from({ length: 200 }, (_, i) => i);
+  await using body = new PartUploads({ clock }).split("key", { body: bodyOf(bytes, 1), stallTimeoutMs: 60_000 }, 2);
+  const failed = new Set<number>();
+  const sent = await body.send(body.parts, async (part, number) => {
+    if (number % 3 !== 0 || failed.has(number)) return [...part];
+    failed.add(number);
+    throw new HeadpondError("under-store", "status 500");
+  });
+  assert.deepEqual(sent.flat(), [...bytes]);
+});
+
+test("a full store gets no part twice", async () => {
+  const sent: number[] = [];
+  const refuse: SendPart<void> = async (_part, number) => {
+    sent.push(number);
+    throw new HeadpondError("no-space", "status 507");
+  };
+  await assert.rejects(upload(new PartUploads({ clock: new SkippingClock() }), 3, refuse), { code: "no-space" });
+  assert.deepEqual(sent, [...new Set(sent)]);
+});

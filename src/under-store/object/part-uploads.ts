@@ -139,8 +139,8 @@ export class PartUploads {
           release(part);
           return sent;
         } catch (error) {
-          const pauseMs =
-            isHeadpondError(error) && !isOnly ? deadline.retryAfterMs(error, clock.monotonicMs()) : undefined;
+          const mayPass = isHeadpondError(error) && error.code !== "no-space";
+          const pauseMs = mayPass && !isOnly ? deadline.retryAfterMs(error, clock.monotonicMs()) : undefined;
           if (pauseMs === undefined) throw error;
           await clock.sleep(pauseMs, partSignal);
         }

@@ -19,6 +19,13 @@ const refuses = (status: number, code: string): ScriptedAnswer => ({
   status,
   body: `<Error><Code>${code}</Code></Error>`,
 });
+const sends = (etag: string, body = "abc"): ScriptedAnswer => ({
+  status: 206,
+  headers: { etag, "content-range": "bytes 0-2/3", "content-length": 3 },
+  body,
+});
+/** The comparison of a copy with its source. */
+const compared = (etag: string, copy = "abc") => [has('"copy"'), sends(etag), sends('"copy"', copy)];
 const handle = JSON.stringify({ UploadId: "1", mark: "m" });
 const deleted: ScriptedAnswer = { status: 204 };
 
@@ -62,11 +69,11 @@ test("a repeated delete names the same version, and leaves what was written mean
 test("a rename does not delete a source that was replaced during the copy", async (context) => {
   const { server, store, deletes } = await open(context);
   const copied = { status: 200, body: '<CopyObjectResult><ETag>"old"</ETag></CopyObjectResult>' };
-  server.answer(has(ifEtag), copied, has('"new"'));
+  server.answer(has(ifEtag), copied, ...compared(ifEtag), has('"new"'));
   await store.rename("from", "to", { ifEtag });
   assert.equal(server.asked[1]?.headers["x-amz-copy-source-if-match"], ifEtag);
   assert.deepEqual(deletes(), []);
-  server.answer(has(ifEtag), copied, has(ifEtag), deleted);
+  server.answer(has(ifEtag), copied, ...compared(ifEtag), has(ifEtag), deleted);
   await store.rename("from", "to", { ifEtag });
   assert.deepEqual(deletes(), [ifEtag]);
 });
@@ -77,7 +84,7 @@ test("a store that refuses its own multipart ETag for a copy still renames, unle
   server.answer(has(etag), refusal, has('"new-2"'));
   await rejectsWith("version-mismatch", store.rename("from", "to", { ifEtag: etag }));
   const copied = { status: 200, body: '<CopyObjectResult><ETag>"copy"</ETag></CopyObjectResult>' };
-  server.answer(has(etag), refusal, has(etag), copied, has(etag), deleted);
+  server.answer(has(etag), refusal, has(etag), copied, ...compared(etag), has(etag), deleted);
   await store.rename("from", "to", { ifEtag: etag });
   assert.deepEqual(deletes(), [etag]);
 });
@@ -148,7 +155,17 @@ for (const [feature, responses] of [
 ] as const) {
   test(`a store without ${feature} renames a file that was written in parts`, async (context) => {
     const { server, store, deletes } = await open(context);
-    server.answer(own, own, xml("<UploadId>1</UploadId>"), missing, own, ...responses, own, deleted);
+    server.answer(
+      own,
+      own,
+      xml("<UploadId>1</UploadId>"),
+      missing,
+      own,
+      ...responses,
+      ...compared('"own-1"'),
+      own,
+      deleted,
+    );
     await store.rename("from", "to");
     assert.deepEqual([deletes().at(-1), store.missingFeatures()], ['"own-1"', [feature]]);
   });
@@ -172,4 +189,20 @@ test("a part that the store misses once does not turn conditional writes off", a
     (store.staging ?? assert.fail()).publish("file", handle, { receipt, ifAbsent: true }),
   );
   assert.deepEqual(store.missingFeatures(), []);
+});
+
+test("a rename uploads an object that the store has copied wrongly, before it deletes the source", async (context) => {
+  const { server, store } = await open(context);
+  const copied = { status: 200, body: '<CopyObjectResult><ETag>"copy"</ETag></CopyObjectResult>' };
+  const written = [sends(ifEtag), { status: 200, headers: { etag: '"put"' } }, has('"put"')];
+  server.answer(has(ifEtag), copied, ...compared(ifEtag, "xyz"), ...written, has(ifEtag), deleted);
+  await store.rename("from", "to");
+  assert.equal(server.asked.map(({ method }) => method).join(" "), "HEAD PUT HEAD GET GET GET PUT HEAD HEAD DELETE");
+});
+
+test("a full store refuses a write at once, and for every worker", async (context) => {
+  const { server, store } = await open(context);
+  server.answer(refuses(507, "XMinioStorageFull"));
+  const error = await rejectsWith("no-space", store.staging.stage("file", handle, { body: bodyOf("abc") }));
+  assert.deepEqual([error.details?.["isEverywhere"], server.asked.length], [true, 1]);
 });

@@ -4,6 +4,7 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import { isObjectRateLimit, objectRateLimitError } from "../google/limit.ts";
 import { retryAfterMs } from "../requests/http-headers.ts";
+import { storeIsFull } from "../staging.ts";
 
 /** A failed request of either client. */
 export type S3Failure = {
@@ -77,7 +78,8 @@ export function s3Error(failure: S3Failure, place: S3Place, key: string, clock: 
       return make("invalid", "the key is too long for the store");
     case "QuotaExceeded":
     case "EntityTooLarge":
-      return make("no-space", `a quota or size limit of the store is exceeded (${detail})`);
+    case "XMinioAdminBucketQuotaExceeded":
+      return storeIsFull(what, detail, cause);
     case "ConditionalRequestConflict":
     case "OperationAborted":
     case "RequestTimeout":
@@ -111,6 +113,7 @@ function errorOfStatus(failure: S3Failure, what: string, detail: string, clock: 
   if (status === 503 || status === 429) return overloaded(what, detail, headers, clock, cause);
   if (status === 501)
     return make("unsupported", `the store does not implement this request (${detail})${checksumsHint(message)}`);
+  if (status === 507) return storeIsFull(what, detail, cause);
   if (status === 404) return make("not-found", "does not exist");
   if (status === 412) return make("version-mismatch", "the content has changed");
   if (status === 416) return make("invalid", "the range is past the end of the object");

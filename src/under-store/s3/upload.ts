@@ -265,7 +265,7 @@ export class S3Upload {
   ): Promise<StagedObject> {
     const { sizeBytes } = source;
     const etags = await this.#copyParts(source, this.#target(key).Key, parse<Upload>(handle), signal);
-    return { sizeBytes, receipt: JSON.stringify({ sizeBytes, etags } satisfies Receipt) };
+    return { sizeBytes, partCount: etags.length, receipt: JSON.stringify({ sizeBytes, etags } satisfies Receipt) };
   }
 
   /** The part size of a write with or without a known length, if it gives the number of parts that the ETag shows. */
