@@ -1,6 +1,6 @@
 /**
- * Runs one gate. The result is `{ passed, failed, failures: [{ name, file, message? }], skipped: [{ name, reason }],
- * flaky: [{ name, file, message? }], slowest: [{ name, file, seconds }], usages }`; `usages` comes from `test-usage.mjs`.
+ * Runs one gate. The result is `{ passed, failed, failures: [{ name, file, message?, repeat? }], skipped: [{ name, reason }],
+ * flaky: [{ name, file, message?, repeat? }], slowest: [{ name, file, seconds }], usages }`; `usages` comes from `test-usage.mjs`.
  */
 
 import { spawn } from "node:child_process";

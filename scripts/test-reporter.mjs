@@ -31,7 +31,7 @@ export default async function* reporter(events) {
     dots = 0;
     return `\n✖ ${file}: there is no test in it\n`;
   };
-  for await (const { type, data, job } of events) {
+  for await (const { type, data, job, repeat } of events) {
     if (type === "test:stdout" || type === "test:stderr") {
       const before = printed.get(job) ?? "";
       // Enough for seeds and the last messages; a file that floods its output does not fill our memory.
@@ -47,7 +47,7 @@ export default async function* reporter(events) {
     if (type === "headpond:flaky" && data.details?.error?.failureType !== "subtestsFailed") {
       // A file that fails after one of its tests has failed is not counted again.
       const isRepeated = flakyJobs.has(job) && resolve(data.name) === data.file;
-      if (!isRepeated) result.flaky.push(summaryOf(data));
+      if (!isRepeated) result.flaky.push(summaryOf(data, repeat));
       flakyJobs.add(job);
       yield `${dots > 0 ? "\n" : ""}? ${data.name}\n  ${relative(data.file)} failed, and passed when it ran alone\n`;
       yield soFar();
@@ -77,7 +77,7 @@ export default async function* reporter(events) {
       // The file that holds failing tests fails, too: that is not one more.
       if (isFile && failedJobs.has(job) && jobsWithTests.has(job)) continue;
       if (data.details?.error?.failureType === "subtestsFailed" && !isFile) continue;
-      result.failures.push(summaryOf(data));
+      result.failures.push(summaryOf(data, repeat));
       failedJobs.add(job);
       yield soFar();
     } else if (isFile) {
@@ -105,7 +105,7 @@ function noteDuration(slowest, { name, file, details }) {
 }
 
 /** A failed test with the start of each message, and the first stack frame in the test's own file. */
-function summaryOf({ name, file, details }) {
+function summaryOf({ name, file, details }, repeat) {
   const isFrame = (line) => /^\s+at /.test(line);
   const parts = errorTexts(details?.error).flatMap((text) => {
     const lines = text.split("\n");
@@ -113,7 +113,7 @@ function summaryOf({ name, file, details }) {
     const frame = lines.filter((line) => isFrame(line) && line.includes(file)).slice(0, 1);
     return [message.join("\n").slice(0, messageCharactersMax), ...frame];
   });
-  return { name, file: relative(file), message: parts.join("\n") };
+  return { name, file: relative(file), message: parts.join("\n"), repeat };
 }
 
 /** The error and its cause, because some tests wrap a failed assertion in an error with a server's log. */

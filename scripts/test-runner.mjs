@@ -3,17 +3,20 @@
  * process (`test-batch.mjs`). At least `atOnceMin` jobs run at a time, and up to `atOnceMax` while CPUs are idle, because
  * many tests mostly wait.
  *
- * A failed job is rerun alone at the end. If it then passes, it is reported as flaky with its first
- * output: still a bug, but not of the change under test. If many jobs fail, none is rerun.
+ * Each job gets one seed (`src/testing/seed.ts`). A failed job is rerun alone at the end, with the same seed. If it then
+ * passes, it is reported as flaky with its first output: still a bug, but not of the change under test. A failed checker
+ * (`test-checkers.mjs`) is never rerun, and if many jobs fail, none is.
  *
  * Usage: `node test-runner.mjs '{ "atOnceMin": 2, "atOnceMax": 4, "timeoutMs": 1000, "jobs": ["a.ts", ["b.ts", "c.ts"]] }'`
  */
 
+import { randomInt } from "node:crypto";
 import { availableParallelism, cpus } from "node:os";
 import { resolve } from "node:path";
 import { PassThrough } from "node:stream";
 import { run } from "node:test";
 import { fileURLToPath } from "node:url";
+import { isChecker } from "./test-checkers.mjs";
 import reporter from "./test-reporter.mjs";
 
 const rerunsMax = 5;
@@ -44,6 +47,7 @@ const events = new PassThrough({ objectMode: true });
 events.compose(reporter).pipe(process.stdout);
 
 const waiting = [...jobs];
+const seeds = new Map(jobs.map((job) => [job, process.env.HEADPOND_TEST_SEED ?? String(randomInt(1, 2 ** 31))]));
 /** The events of each failed job. */
 const failed = new Map();
 let running = 0;
@@ -77,7 +81,8 @@ async function runJob(job) {
 
 async function rerunFailed() {
   for (const [job, recorded] of failed) {
-    const rerun = failed.size > rerunsMax || abort.signal.aborted ? recorded : await eventsOf(job);
+    const isFinal = failed.size > rerunsMax || abort.signal.aborted || failedFiles(job, recorded).some(isChecker);
+    const rerun = isFinal ? recorded : await eventsOf(job);
     if (rerun.some(isFailure)) process.exitCode = 1;
     else
       report(
@@ -96,8 +101,14 @@ async function eventsOf(job) {
   let timer;
   const [file, ...argv] = Array.isArray(job) ? [batchPath, ...job] : [resolve(job)];
   const name = Array.isArray(job) ? `the batch that begins with ${job[0]}` : file;
-  for await (const event of run({ files: [file], argv, timeout: timeoutMs, signal, execArgv })) {
-    recorded.push({ ...event, job: name });
+  const env = { ...process.env, HEADPOND_TEST_SEED: seeds.get(job) };
+  const seed = env.SEED === undefined ? `HEADPOND_TEST_SEED=${env.HEADPOND_TEST_SEED}` : `SEED=${env.SEED}`;
+  const files = [job].flat();
+  let testFile = files[0];
+  for await (const event of run({ files: [file], argv, timeout: timeoutMs, signal, execArgv, env })) {
+    // In a batch, each file is a suite. A test's own location may be in a shared helper.
+    if (event.type === "test:start" && files.includes(event.data.name)) testFile = event.data.name;
+    recorded.push({ ...event, job: name, testFile, repeat: `${seed} npm run test:file -- ${testFile}` });
     if (timer !== undefined) timer.refresh();
     else if (isFailure(event)) timer = setTimeout(() => stuck.abort(), silenceAfterFailureMs);
     // Printed now, but counted only after the rerun.
@@ -107,6 +118,12 @@ async function eventsOf(job) {
   }
   clearTimeout(timer);
   return recorded;
+}
+
+/** If the process of a batch fails, any of its files may be the cause. */
+function failedFiles(job, recorded) {
+  const failures = recorded.filter(isFailure);
+  return failures.some(({ data }) => data.name === batchPath) ? job : failures.map(({ testFile }) => testFile);
 }
 
 function report(recorded) {

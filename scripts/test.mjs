@@ -99,9 +99,10 @@ console.log(`\nstages:\n${lines.join("\n")}\n`);
 // Repeated here, because CI shows only the end of a long log.
 if (total.failures.length > 0) {
   console.log("failed:");
-  for (const { gate, name, file, message } of total.failures) {
+  for (const { gate, name, file, message, repeat } of total.failures) {
     console.log(`  ${gate}: ${name}${file === "" ? "" : ` (${file})`}`);
     printMessage(message);
+    printMessage(repeat && `repeat it: ${repeat}`);
   }
   console.log("");
 }
@@ -112,9 +113,10 @@ if (total.skipped.length > 0) {
 }
 if (total.flaky.length > 0) {
   console.log("flaky (failed beside others, passed alone; to be fixed):");
-  for (const { name, file, message } of total.flaky) {
+  for (const { name, file, message, repeat } of total.flaky) {
     console.log(`  ${name} (${file})`);
     printMessage(message);
+    printMessage(repeat && `repeat it: ${repeat}`);
   }
   console.log("");
 }

@@ -13,7 +13,12 @@ const root = fileURLToPath(new URL("..", import.meta.url));
 type GateResult = {
   readonly passed: number;
   readonly failed: number;
-  readonly failures: readonly { readonly name: string; readonly file: string; readonly message?: string }[];
+  readonly failures: readonly {
+    readonly name: string;
+    readonly file: string;
+    readonly message?: string;
+    readonly repeat?: string;
+  }[];
   readonly skipped: readonly { readonly name: string; readonly reason: string }[];
   readonly flaky: readonly { readonly name: string }[];
   readonly slowest: readonly { readonly name: string; readonly file: string; readonly seconds: number }[];
@@ -23,12 +28,12 @@ type GateResult = {
 function runGate(
   context: TestContext,
   contents: readonly string[],
-  { isBatch = false } = {},
+  { isBatch = false, names = [] as readonly string[] } = {},
 ): { result: GateResult; output: string } {
   const directory = mkdtempSync(join(tmpdir(), "headpond-gate-"));
   context.after(() => rmSync(directory, { recursive: true }));
   const files = contents.map((content, i) => {
-    const path = join(directory, `${i}.test.mjs`);
+    const path = join(directory, `${names[i] ?? i}.test.mjs`);
     writeFileSync(path, `import { describe, test } from "node:test";\n${content}`);
     return path;
   });
@@ -45,7 +50,7 @@ function runGate(
     const result = await runTests({ ...${options}, env: process.env });
     console.log("\\nRESULT " + JSON.stringify(result));`;
   // The runner refuses to run inside another one, and knows it by this variable.
-  const { NODE_TEST_CONTEXT: _, ...env } = process.env;
+  const { NODE_TEST_CONTEXT: _, SEED: _seed, HEADPOND_TEST_SEED: _jobSeed, ...env } = process.env;
   const { stdout } = spawnSync(process.execPath, ["--input-type=module", "-e", code], { encoding: "utf8", env });
   const line = stdout.split("\n").find((text) => text.startsWith("RESULT "));
   return { result: JSON.parse((line ?? "").slice(7)) as GateResult, output: stdout };
@@ -85,6 +90,44 @@ test("a test that passes only on the rerun of its file is named as flaky", (cont
   ]);
   assert.deepEqual([result.passed, result.failed, result.flaky.map(({ name }) => name)], [1, 0, ["a"]]);
   assert.match(output, /✖ a\n[^]*first run[^]*\? a\n/, "the failure is printed before the result of the rerun");
+});
+
+test("a rerun has the seed that failed, fixed seeds stay, and the failure says how to repeat it", (context) => {
+  const { result } = runGate(context, [
+    `import { existsSync, readFileSync, writeFileSync } from "node:fs";
+     import { testSeed } from "${root}src/testing/seed.ts";
+     if (!existsSync("bad")) writeFileSync("bad", String(testSeed()));
+     test("a", () => { if (testSeed() === Number(readFileSync("bad"))) throw new Error(testSeed() + " and " + testSeed(7)); });`,
+  ]);
+  assert.deepEqual([result.failed, result.flaky], [1, []]);
+  const { message = "", repeat = "" } = result.failures[0] ?? {};
+  const seed = /^Error: (\d+) and 7\n/.exec(message)?.[1];
+  assert.match(repeat, new RegExp(`^HEADPOND_TEST_SEED=${seed} npm run test:file -- .*/0.test.mjs$`));
+});
+
+test("a failed simulation is not rerun, but its failed neighbour in a batch is", (context) => {
+  const contents = [
+    `test("a", () => {});`,
+    `import { existsSync, writeFileSync } from "node:fs";
+     test("b", () => { if (existsSync("ran")) return; writeFileSync("ran", ""); throw new Error("first run"); });`,
+  ];
+  const { result: own } = runGate(context, contents, { isBatch: true, names: ["a", "b.sim"] });
+  assert.deepEqual([own.failed, own.flaky.length], [1, 0]);
+  assert.match(own.failures[0]?.repeat ?? "", /b\.sim\.test\.mjs$/);
+  const { result: neighbour } = runGate(context, contents, { isBatch: true, names: ["a.sim", "b"] });
+  assert.deepEqual([neighbour.failed, neighbour.flaky.length], [0, 1]);
+});
+
+test("a test counts as a checker also if it uses one through helpers", async () => {
+  const { isChecker } = (await import(`${root}scripts/test-checkers.mjs`)) as { isChecker: (file: string) => boolean };
+  for (const [name, expected] of Object.entries({
+    "testing/faults/masters-faults.system": true,
+    "testing/integrity/housekeeping.system": true,
+    "journal/raft/faults.cluster": true,
+    "cli/models/publish.e2e": false,
+    "master/auth/access.cluster": false,
+  }))
+    assert.equal(isChecker(`${root}src/${name}.test.ts`), expected, name);
 });
 
 test("in a batch, each file keeps its hooks, and a file that fails to load or has no test stops no other", (context) => {
