@@ -29,7 +29,7 @@ import { hasSettings, wasCreated } from "./explicit-directories.ts";
 import { featureLevelMax } from "./feature-level.ts";
 import { Flusher, type FlushLimits, flushLimitsDefault } from "./flusher.ts";
 import type { Inode } from "./inode.ts";
-import { keyNumber, ttlPrefix } from "./keys.ts";
+import { keyNumber, requestIdPrefix, textKey, ttlPrefix } from "./keys.ts";
 import { Ledger } from "./ledger.ts";
 import type { Policy } from "./policy.ts";
 import type { Intent, MountRow } from "./registry.ts";
@@ -514,6 +514,15 @@ export class Namespace {
 
   hasSession(id: SessionId): boolean {
     return this.#state.sessions.get(id) !== undefined;
+  }
+
+  /** The name under which a session was opened. */
+  clientOf(id: SessionId): string | undefined {
+    return this.#state.sessions.get(id)?.client;
+  }
+
+  hasRequestId(id: string): boolean {
+    return this.#state.rows.get(textKey(requestIdPrefix, id)) !== undefined;
   }
 
   sessions(): { id: number; client: string; timeoutMs: number; openedMs: number; lastSeenMs: number }[] {

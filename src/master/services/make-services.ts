@@ -14,6 +14,7 @@ import { AccessService } from "../auth/access-service.ts";
 import { recorded } from "../auth/audit-middleware.ts";
 import { guarded } from "../auth/auth-middleware.ts";
 import { redacted } from "../auth/redaction-middleware.ts";
+import { withRetryOwners } from "../auth/retry-owners.ts";
 import { limitWorkerCertificates } from "../auth/worker-certificates.ts";
 import { WorkerOwners } from "../auth/worker-owners.ts";
 import type { EgressParts } from "../egress/make-egress.ts";
@@ -506,6 +507,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     (next) => pinnedReads(next, { trees, earlier, manifests, leadership, data, models, policies }),
     (next) => withStuckWrites(next, new StuckWrites(context.clock)),
     (next) => withBacklogLimit(next, { archiver, leadership }),
+    (next) => withRetryOwners(next, { access, leadership }),
   ];
   return {
     data,

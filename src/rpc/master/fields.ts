@@ -19,7 +19,7 @@ export type Origin = Static<typeof Origin>;
 
 export const mutation = {
   origin: Type.Optional(Origin),
-  /** Unique in the cluster; remembered for at least 10 minutes. */
+  /** Unique for its caller, or in the cluster without access control; remembered for at least 10 minutes. */
   requestId: Type.Optional(Type.String({ minLength: 1, maxLength: 128 })),
 };
 
