@@ -5,16 +5,12 @@
 
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Handlers } from "../../rpc/server.ts";
-import type { WorkerMethods } from "../../rpc/worker-service.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
-import type { Admission } from "./admission.ts";
-import { refuseWorker } from "./handlers.ts";
 import type { ObjectRoutes } from "./object-routes.ts";
 import type { Reader } from "./reader.ts";
+import type { AdmittedHandlers } from "./rpc-rules.ts";
 
 type Dependencies = {
-  readonly admission: Admission;
   readonly descriptors: Pick<Descriptors, "find">;
   readonly reader: Pick<Reader, "read">;
   readonly objects: Pick<ObjectRoutes, "put">;
@@ -25,11 +21,10 @@ const progressIntervalMs = 500;
 /** Read at once. No send buffer and no cache reservation is held while the upload waits for the store. */
 const pieceBytes = 4 * MiB;
 
-export function archiveHandlers(deps: Dependencies): Pick<Handlers<WorkerMethods>, "stageCopy"> {
-  const { admission, descriptors, reader, objects, clock } = deps;
+export function archiveHandlers(deps: Dependencies): Pick<AdmittedHandlers, "stageCopy"> {
+  const { descriptors, reader, objects, clock } = deps;
   return {
-    async *stageCopy({ id, sizeBytes, sha256, mountId, key, handle }, { certificate, peer, signal }) {
-      refuseWorker(certificate, "archive");
+    async *stageCopy({ id, sizeBytes, sha256, mountId, key, handle }, { signal }) {
       let sentBytes = 0;
       const body = async function* (): AsyncGenerator<Uint8Array> {
         if (sizeBytes === 0) return;
@@ -48,11 +43,7 @@ export function archiveHandlers(deps: Dependencies): Pick<Handlers<WorkerMethods
         }
       };
       const upload = { mountId, key, handle, sha256, sizeBytes, signal, file: undefined, ifAbsent: false };
-      const staged = admission.admit({
-        shown: { certificate, token: peer.token, ticket: undefined },
-        subject: undefined,
-        serve: () => objects.put({ ...upload, body: body() }),
-      });
+      const staged = objects.put({ ...upload, body: body() });
       let wake = (): void => {};
       let isOver = false;
       const onOver = (): void => {

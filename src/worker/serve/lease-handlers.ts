@@ -6,22 +6,19 @@
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import { isExportOf } from "../../base/models/model-status.ts";
-import type { Handlers } from "../../rpc/server.ts";
 import { teamOfTicket } from "../../rpc/tickets.ts";
-import type { WorkerMethods } from "../../rpc/worker-service.ts";
 import { type AskLeader, LeaseQuotas } from "../files/lease-quotas.ts";
 import { leaseStatus } from "../files/lease-store.ts";
 import type { ModelFiles } from "../files/model-files.ts";
-import type { Admission } from "./admission.ts";
+import type { AdmittedHandlers } from "./rpc-rules.ts";
 
 type LeaseHandlers = Pick<
-  Handlers<WorkerMethods>,
+  AdmittedHandlers,
   "awaitExport" | "acquireLease" | "leaseVersion" | "renewLease" | "releaseLease" | "makeLeaseEvictable"
 >;
 
 type Dependencies = {
   readonly id: WorkerId;
-  readonly admission: Admission;
   readonly files: ModelFiles | undefined;
   /** Resolves when the leader knows the current leases and directories, or cannot be waited for. */
   readonly report: () => Promise<void>;
@@ -29,7 +26,7 @@ type Dependencies = {
   readonly readAhead: (id: FileVersionId) => void;
 };
 
-export function leaseHandlers({ id, admission, files, report, askLeader, readAhead }: Dependencies): LeaseHandlers {
+export function leaseHandlers({ id, files, report, askLeader, readAhead }: Dependencies): LeaseHandlers {
   const quotas = new LeaseQuotas(askLeader);
   /** An address can pass to another worker, which must not claim that a lease has ended. */
   const filesOf = (worker: WorkerId): ModelFiles => {
@@ -37,39 +34,29 @@ export function leaseHandlers({ id, admission, files, report, askLeader, readAhe
     if (files !== undefined) return files;
     throw new HeadpondError("unsupported", `worker ${id} does not export models: set worker.files: ready there`);
   };
-  const acquire = (
-    ...[{ worker, ticket, ...request }, { certificate, peer }]: Parameters<
+  const acquire = async (
+    ...[{ worker, ticket, ...request }, _context, { holder: owner }]: Parameters<
       LeaseHandlers["acquireLease" | "leaseVersion"]
     >
-  ) =>
-    admission.admit({
-      shown: { certificate, token: peer.token, ticket },
-      subject: { lease: request.path, isPermanent: request.kind === "permanent" },
-      serve: async (_redact, owner) => {
-        // Only a node, or any client while access control is off, is admitted without a ticket and believed.
-        const caller = owner === undefined ? {} : { owner, team: teamOfTicket(ticket ?? "") };
-        const lease = await filesOf(worker).lease({ ...request, ...caller }, quotas);
-        for (const [, version] of lease.tree.files) readAhead(version);
-        await report();
-        return leaseStatus(lease, id);
-      },
-    });
+  ) => {
+    // Only a node, or any client while access control is off, is admitted without a ticket and believed.
+    const caller = owner === undefined ? {} : { owner, team: teamOfTicket(ticket ?? "") };
+    const lease = await filesOf(worker).lease({ ...request, ...caller }, quotas);
+    for (const [, version] of lease.tree.files) readAhead(version);
+    await report();
+    return leaseStatus(lease, id);
+  };
   return {
-    awaitExport: ({ worker, path, tag: known, ticket, version, subset, commit }, { certificate, peer }) =>
-      admission.admit({
-        shown: { certificate, token: peer.token, ticket },
-        subject: { lease: path, isPermanent: false },
-        serve: async () => {
-          const tag = await filesOf(worker).awaitExport(path, known, commit);
-          const found = filesOf(worker)
-            .shown()
-            .find((each) => each.path === path && version !== undefined && isExportOf(each, version, subset));
-          if (found !== undefined) return { tag, directory: found.directory };
-          // The caller asks the leader next.
-          if (tag !== known) await report();
-          return { tag };
-        },
-      }),
+    awaitExport: async ({ worker, path, tag: known, version, subset, commit }) => {
+      const tag = await filesOf(worker).awaitExport(path, known, commit);
+      const found = filesOf(worker)
+        .shown()
+        .find((each) => each.path === path && version !== undefined && isExportOf(each, version, subset));
+      if (found !== undefined) return { tag, directory: found.directory };
+      // The caller asks the leader next.
+      if (tag !== known) await report();
+      return { tag };
+    },
     acquireLease: acquire,
     leaseVersion: acquire,
     renewLease: ({ worker, key }) => {

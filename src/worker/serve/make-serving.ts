@@ -27,6 +27,7 @@ import { PeerLoads } from "./peer-loads.ts";
 import { PeerRoutes } from "./peer-routes.ts";
 import { Reader } from "./reader.ts";
 import { RelayPasses } from "./relay-passes.ts";
+import { guardedHandlers } from "./rpc-rules.ts";
 import { SiteRoutes } from "./site-routes.ts";
 
 type Parts = {
@@ -158,20 +159,19 @@ export function makeServing(context: WorkerContext, parts: Parts) {
     copies: new CopyRoutes({ cache, copies, pool, onSent: (bytes) => metrics.peerBytesOut(bytes) }),
     objects,
     admission,
-    rpc: {
-      ...workerHandlers({ admission, cache, fetcher, buffers, reader, waits, descriptors }),
-      ...archiveHandlers({ admission, descriptors, reader, objects, clock }),
-      ...benchHandlers(id, admission, bench),
-      ...diagnosticsHandlers(id, admission, context.diagnostics),
+    rpc: guardedHandlers(admission, {
+      ...workerHandlers({ cache, fetcher, buffers, reader, waits, descriptors }),
+      ...archiveHandlers({ descriptors, reader, objects, clock }),
+      ...benchHandlers(id, bench),
+      ...diagnosticsHandlers(id, context.diagnostics),
       ...leaseHandlers({
         id,
-        admission,
         files: context.files,
         report: () => links.heartbeatNow(),
         readAhead: (version) => readAhead.add(cache.get(version)),
         askLeader: (lease, others) => links.admitLease(lease, others),
       }),
-    },
+    }),
     connectionsMax: limits.connectionsMax,
     tls: context.tls,
     plainBlocks: peering.plainBlocks,

@@ -7,20 +7,9 @@ import { whyNotTaken } from "../../io/tls/reasons.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import type { WorkerMethods } from "../../rpc/worker-service.ts";
 import type { Admission } from "./admission.ts";
+import { rpcRules } from "./rpc-rules.ts";
 
 type Handler = (request: unknown, context: RequestContext) => unknown;
-
-/** Leases are left out: they are for processes on the worker's node, and a release needs no ticket. */
-const offered: ReadonlySet<string> = new Set<keyof WorkerMethods>([
-  "read",
-  "logLevel",
-  "setLogLevel",
-  "nodeReport",
-  "benchInspect",
-  "benchDisks",
-  "benchLink",
-  "benchOrigin",
-]);
 
 export function ticketOnlyHandlers(
   handlers: Handlers<WorkerMethods>,
@@ -34,7 +23,10 @@ export function ticketOnlyHandlers(
     };
   const entries = Object.entries(handlers as Record<string, Handler>);
   return Object.fromEntries(
-    entries.map(([name, handler]) => [name, offered.has(name) ? limited(handler) : refuse]),
+    entries.map(([name, handler]) => [
+      name,
+      rpcRules[name as keyof WorkerMethods].withoutCertificate === "allow" ? limited(handler) : refuse,
+    ]),
   ) as Handlers<WorkerMethods>;
 }
 
