@@ -11,6 +11,13 @@ export const linksFollowedMax = 40;
 export type LinkUse = { readonly link: string; readonly entry: string };
 
 /**
+ * A key of a store that leads elsewhere through any number of links. `target` has no links in it: it is a key of the
+ * same store, or an absolute path outside it.
+ */
+export type FollowedLink = { readonly key: string; readonly target: string; readonly use: "read" | "write" };
+export type LinkGuard = (link: FollowedLink) => Promise<boolean>;
+
+/**
  * The entries of `directory` that are passed while a path is resolved, link by link. The path is absolute, or
  * relative to `directory`, which is absolute and has no links in it. `readLink` returns undefined for anything but a link.
  */
@@ -58,4 +65,15 @@ export function notFollowed(path: string): HeadpondError {
 
 export function isNotFollowed(error: unknown): boolean {
   return isHeadpondError(error, "invalid") && error.details?.["isLink"] === true;
+}
+
+/** Does not name the target, which may be another team's. */
+export function refusedLink({ key, use }: Omit<FollowedLink, "target">): HeadpondError {
+  const cause = `${key} leads through a symbolic link to a place that not all of its users may ${use}`;
+  const remedy = "replace the link with a copy, grant them its target too, or mount with sharing=trusted";
+  return new HeadpondError("denied", `${cause}: ${remedy}`, { details: { isLink: true } });
+}
+
+export function isRefusedLink(error: unknown): boolean {
+  return isHeadpondError(error, "denied") && error.details?.["isLink"] === true;
 }

@@ -53,6 +53,7 @@ import type { WorkerService } from "./services/workers.ts";
 import type { Sites } from "./sites/make-sites.ts";
 import type { EventLog } from "./state/events.ts";
 import type { ReadLeases } from "./state/read-leases.ts";
+import type { StoreLinks } from "./state/store-links.ts";
 import type { MasterLists } from "./workers/master-lists.ts";
 import type { EngineTable } from "./workloads/engine-table.ts";
 import type { WorkloadTable } from "./workloads/workload-table.ts";
@@ -90,6 +91,7 @@ export type Services = {
   readonly mountHealth: () => MountHealth[];
   readonly archiver: Archiver;
   readonly events: EventLog;
+  readonly storeLinks: StoreLinks;
   readonly readLeases: ReadLeases;
   readonly orders: WorkerOrders;
   readonly workers: WorkerService;
@@ -186,6 +188,9 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     authorize: read((request, context) => mounts.authorize(request, context)),
     confirm: read((request, context) => mounts.confirm(request, context)),
     signpost: read((request, context) => mounts.signpost(request, context)),
+    mayFollowLink: read(async ({ mountId, ...link }) => ({
+      isAllowed: await services.storeLinks.allows(mountId, link),
+    })),
     // Scans under stores and journals the result.
     revision: read((request, context) => data.revision(request, context)),
 

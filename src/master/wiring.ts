@@ -48,6 +48,7 @@ import { refuseWhileStarting } from "./services/while-starting.ts";
 import { makeSites } from "./sites/make-sites.ts";
 import { makeState } from "./state/make-state.ts";
 import type { LeaderDuty } from "./state/term.ts";
+import { LinkReview } from "./sync/link-review.ts";
 import { makeWorkers } from "./workers/make-workers.ts";
 import { EngineTable } from "./workloads/engine-table.ts";
 import { WorkloadTable } from "./workloads/workload-table.ts";
@@ -295,6 +296,7 @@ export function makeMaster(context: MasterContext) {
     rollouts.controller,
     replication.manager,
     housekeeping,
+    new LinkReview(core),
     uses,
     archiver,
     hooks.refresh,

@@ -18,7 +18,7 @@ import type { BlockIndex } from "../base/ids.ts";
 import { checkName, pathBytesMax } from "../base/path.ts";
 import type { Priority } from "../base/slots.ts";
 import type { StoreFeature } from "../base/status/store-features.ts";
-import type { LinkUse } from "../base/symlinks.ts";
+import type { LinkGuard, LinkUse } from "../base/symlinks.ts";
 import type { HttpClientResponse } from "../io/http/client-response.ts";
 import type { FileRange } from "../io/ring/receive-file.ts";
 import type { ReceiveOrder } from "../io/ring/receive-run.ts";
@@ -345,6 +345,12 @@ export interface UnderStore {
 
   /** The symbolic links that lead to or through the entries of a directory. Absent: the store has no links. */
   findLinks?(directoryKey: string, search: LinkSearch): Promise<LinkUse[]>;
+
+  /** For a store with links. What the guard refuses is absent for `head` and `list`, and `denied` for other calls. */
+  restrictLinks?(guard: LinkGuard): void;
+
+  /** For a store with links: the names in a directory that the guard refuses. Cheaper than `list`. */
+  refusedLinks?(directoryKey: string): Promise<string[]>;
 
   /** For a store with links: the path of a key on this machine. */
   localPath?(key: string): string;

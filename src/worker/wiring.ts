@@ -10,6 +10,7 @@ import { WorkerHistory } from "./history.ts";
 import { makeClaims, makeLoads } from "./loads/make-loads.ts";
 import { readersPosition } from "./loads/reader-loads.ts";
 import { makeMasters } from "./masters/make-masters.ts";
+import { withCheckedLinks } from "./masters/store-links.ts";
 import { addWorkerGauges, WorkerMetrics } from "./metrics.ts";
 import type { OpenedWorker, WorkerContext } from "./options.ts";
 import { makeOrigin } from "./origin/make-origin.ts";
@@ -37,7 +38,7 @@ export function makeWorker(opened: OpenedWorker) {
   const damage = new DamageRecords(() => clock.monotonicMs());
   const context: WorkerContext = { ...opened, metrics, history, damage, admission, links, prices, descriptors };
   const peering = makePeering(context);
-  const origin = makeOrigin(context);
+  const origin = makeOrigin({ ...context, openUnderStore: withCheckedLinks(context) });
   const claims = makeClaims(context, peering);
   const failures = new ReadFailures(clock);
   const fetching = makeFetching(context, {

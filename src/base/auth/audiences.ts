@@ -56,6 +56,14 @@ export function formatAudience({ readers, writers }: Audience): string {
   return JSON.stringify([[...readers].sort(), [...writers].sort()]);
 }
 
+/**
+ * Without the tokens that can only read. Their owners are among the readers, and creating such a token must not break a
+ * team's own links.
+ */
+export function mainReaders({ readers, writers }: Audience): string[] {
+  return [...readers].filter((name) => !name.startsWith(" ") || writers.has(name));
+}
+
 function audienceOf(grants: readonly Grant[], limits: readonly TokenLimit[]): Audience {
   const readers = new Set(grants.map(({ to }) => to));
   const writers = new Set(grants.filter(({ right }) => contains(right, "write")).map(({ to }) => to));

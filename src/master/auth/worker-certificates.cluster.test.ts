@@ -62,7 +62,7 @@ test("of all RPC methods, a worker certificate may call exactly these", () => {
     });
   const expected = `
     attachWorker reportHoldings heartbeat reportLoad leaseOrigins copiers keepers reportEgress workerChanges describe
-    readLeaseRecalls releaseReadLeases estimate manifestEntries checkManifest
+    readLeaseRecalls releaseReadLeases estimate mayFollowLink manifestEntries checkManifest
     holders signpost masters members renewCertificate identify openSession keepSession closeSession stat list mounts
     watch sync open location workers authorize confirm revision models aliases create complete abandon beginWrite
     renewWrite commitWrite abortWrite mkdir symlink remove setAttributes clusterStatus journalStatus serverInfo drains versions

@@ -142,6 +142,7 @@ describe("a master over HTTP", () => {
         "renewCertificate",
         "reportEgress",
         "signpost",
+        "mayFollowLink",
         "manifestEntries",
         "secretKeys",
         "workerChanges",

@@ -159,6 +159,7 @@ const summaries: Readonly<Record<keyof MasterMethods, string | typeof notOverHtt
   admitLease: notOverHttp,
   reportEngine: notOverHttp,
   awaitAlias: notOverHttp,
+  mayFollowLink: notOverHttp,
   signpost: notOverHttp,
   workerChanges: notOverHttp,
 };

@@ -11,6 +11,7 @@ import type { FileVersionId } from "../../base/ids.ts";
 import { KeyedMutex } from "../../base/mutex.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import { Slots } from "../../base/slots.ts";
+import { isRefusedLink } from "../../base/symlinks.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -108,7 +109,7 @@ export class StagedWriteService {
     const known = { signal, isSoleWriter, ifAbsent: condition.exclusive };
     const begun = staging && leadership.sync.requests.watch(mount.id, () => staging.begin(keyOf(mount, path), known));
     const handle = await begun?.catch((error: unknown) => {
-      if (!isHeadpondError(error, "denied", "read-only")) throw error;
+      if (!isHeadpondError(error, "denied", "read-only") || isRefusedLink(error)) throw error;
       // The workers may have more rights than the masters, which is enough for a direct write.
       this.#deps.logger.warn("this master cannot write to an under store, so a write is not staged", { path, error });
       throw new HeadpondError("unsupported", error.message, { cause: error });

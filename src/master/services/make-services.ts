@@ -435,6 +435,7 @@ export function makeServices(context: MasterContext, parts: Components) {
       mirror: parts.mirror,
       files,
     }),
+    storeLinks: parts.state.storeLinks,
     follow: parts.follow.service,
     sites: parts.sites,
     policies,

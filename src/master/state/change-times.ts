@@ -49,6 +49,6 @@ export function readableBy(
   return mount !== undefined && isFileSystem(mount) ? { ...file, etag: withoutChangeTime(file.etag) } : file;
 }
 
-function isFileSystem({ uri }: Mount): boolean {
+export function isFileSystem({ uri }: Mount): boolean {
   return /^file:/i.test(uri);
 }

@@ -13,6 +13,7 @@ import { NewestNotices } from "./notices.ts";
 import { Proposer } from "./proposer.ts";
 import { ReadLeases } from "./read-leases.ts";
 import { SharingRule } from "./sharing-rule.ts";
+import { StoreLinks } from "./store-links.ts";
 import { Terms } from "./term.ts";
 import { TimeSlices } from "./time-slices.ts";
 import { UnderStores } from "./under-stores.ts";
@@ -55,10 +56,13 @@ export function makeState(context: MasterContext) {
   const stores = new UnderStores({
     open: openUnderStore,
     secrets,
+    allowsLink: (mountId, link): Promise<boolean> => storeLinks.allows(mountId, link),
     defaultsOf: (mount) => changeTimeOptions(namespace, mount),
     clock,
     logger,
   });
+  const sharing = new SharingRule({ namespace, hub: context.hub });
+  const storeLinks: StoreLinks = new StoreLinks({ namespace, stores, sharing });
   const notices = new NewestNotices({ logger });
   const documents = () => namespace.documents;
   return {
@@ -75,6 +79,7 @@ export function makeState(context: MasterContext) {
     slices,
     stores,
     notices,
-    sharing: new SharingRule({ namespace, hub: context.hub }),
+    sharing,
+    storeLinks,
   };
 }

@@ -7,7 +7,7 @@
  *     any other mount                       one scope for each set of readers and writers
  */
 
-import { type Audience, Audiences, formatAudience } from "../../base/auth/audiences.ts";
+import { type Audience, Audiences, formatAudience, mainReaders } from "../../base/auth/audiences.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { type HubSettings, hubSettingsDefault, isAutomaticHubMount } from "../../base/models/hub-settings.ts";
@@ -53,6 +53,20 @@ export class SharingRule {
 
   mayShare(one: Located, other: Located): boolean {
     return !this.keepsOwnIds(one) && !this.keepsOwnIds(other) && this.scopeOf(one) === this.scopeOf(other);
+  }
+
+  /**
+   * Whether a symbolic link gives its users nothing new. `targets` are the paths of the place that it leads to. A
+   * snapshot's own blob is its content, so there only writers count, which could choose another blob.
+   */
+  mayFollow(link: Located, targets: readonly Located[], use: "read" | "write" | "read-own-blob"): boolean {
+    if (targets.some((target) => this.scopeOf(target) === this.scopeOf(link))) return true;
+    const own = this.audiences.of(link.path);
+    const others = targets.map(({ path }) => this.audiences.of(path));
+    const areAmong = (role: keyof Audience, names: Iterable<string>) =>
+      [...names].every((name) => others.some((other) => other[role].has(name) || other[role].has("everyone")));
+    if (use === "read-own-blob") return areAmong("readers", own.writers);
+    return areAmong("readers", mainReaders(own)) && (use === "read" || areAmong("writers", own.writers));
   }
 
   /** Workers pin a `workers://` file by its id, and find the option `verify=before-read` by the mount of an id. */

@@ -13,6 +13,7 @@ import { isInProgress } from "../../base/in-progress.ts";
 import { joinPath, type Path } from "../../base/path.ts";
 import { showsTags } from "../../base/repository-mounts.ts";
 import { answerWithinMs, describeStore, silentStore } from "../../base/silent-store.ts";
+import type { FollowedLink } from "../../base/symlinks.ts";
 import { formatCount } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -53,6 +54,7 @@ type UnderStoresDependencies = {
   readonly secrets: Pick<MountSecrets, "open">;
   /** Options that a mount gets unless it sets them. */
   readonly defaultsOf?: (mount: MountedSource) => StoreSource["options"];
+  readonly allowsLink: (mountId: MountId, link: FollowedLink) => Promise<boolean>;
   readonly clock: Clock;
   readonly logger: Logger;
 };
@@ -83,6 +85,7 @@ export class UnderStores {
     store.then(
       (ready) => {
         opened.ready = ready;
+        ready.restrictLinks?.((link) => this.#deps.allowsLink(mount.id, link));
         if (this.#indexesOf !== undefined) ready.useIndexes?.(this.#indexesOf(mount.id));
       },
       () => {

@@ -14,6 +14,7 @@ import {
   FileVersionIdSchema,
   JobIdSchema,
   MountIdSchema,
+  oneOf,
   TimeMs,
   Type,
   WorkerIdSchema,
@@ -185,6 +186,12 @@ export const workerMethods = {
     "keepers",
     Type.Object({ workerId: WorkerIdSchema, incarnation: Type.String(), id: FileVersionIdSchema, sizeBytes: Count }),
     Type.Object({ workers: Type.Array(WorkerIdSchema), needed: Count, wanted: Count }),
+  ),
+  /** Leader only. Whether a `file://` store may follow a symbolic link (`FollowedLink`). Since 0.12.0. */
+  mayFollowLink: unary(
+    "mayFollowLink",
+    Type.Object({ mountId: MountIdSchema, key: Type.String(), target: Type.String(), use: oneOf("read", "write") }),
+    Type.Object({ isAllowed: Type.Boolean() }),
   ),
   /** Leader only. Resolves the download location of a content (`UnderStore.signpost`) once for all workers. */
   signpost: unary(

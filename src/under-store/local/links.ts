@@ -1,8 +1,8 @@
-/** Finds the symbolic links of a `file://` store that would break if an entry of a directory were deleted. */
+/** Finds the symbolic links of a `file://` store that would break if an entry of a directory were deleted, and those that are refused. */
 
 import { errnoOf, isMissingFile, throwIfCancelled } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
-import { entriesPassed, type LinkUse } from "../../base/symlinks.ts";
+import { entriesPassed, isRefusedLink, type LinkUse } from "../../base/symlinks.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import type { CallOptions, LinkSearch } from "../under-store.ts";
 import { ignoreAbsence } from "./errors.ts";
@@ -27,6 +27,17 @@ export async function findLinks(disk: Disk, root: LocalRoot, key: string, search
     await Promise.all(pending.splice(-listingsAtOnce).map(visit));
   }
   return uses;
+}
+
+export async function findRefusedLinks(disk: Disk, root: LocalRoot, key: string): Promise<string[]> {
+  const directory = await root.resolve(key);
+  const isBehindLink = root.keyOf(directory) !== key;
+  const refused: string[] = [];
+  for (const { name, kind } of (await disk.listKinds?.(directory)) ?? []) {
+    if (kind !== "link" && !isBehindLink) continue;
+    if (await root.resolve(key === "" ? name : `${key}/${name}`).then(() => false, isRefusedLink)) refused.push(name);
+  }
+  return refused;
 }
 
 export async function entriesPassedBy(

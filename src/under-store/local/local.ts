@@ -6,14 +6,15 @@
  * each block, which detects concurrent changes, except two of equal size within one tick of the file system's clock.
  * Writes go to a temporary file, are flushed, and get their name atomically.
  *
- * Symbolic links are followed only inside the mount unless `links=all` is set. That check prevents mistakes; it does
- * not stop a user with write access to the directory who races with it.
+ * Symbolic links are followed only inside the mount unless `links=all` is set, and only if the guard of
+ * `restrictLinks` agrees. Each call checks anew, but Node has no `openat`: a user with write access to the directory can
+ * still win a race between the check and the system call.
  */
 
 import { defined } from "../../base/defined.ts";
-import { errnoOf, HeadpondError, isMissingFile, throwIfCancelled } from "../../base/errors.ts";
+import { errnoOf, HeadpondError, isMissingFile, messageOf, throwIfCancelled } from "../../base/errors.ts";
 import { isWithin } from "../../base/path.ts";
-import type { LinkUse } from "../../base/symlinks.ts";
+import { isRefusedLink, type LinkGuard, type LinkUse } from "../../base/symlinks.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import { type RemoveOptions, type RenameOptions, requireEtag } from "../conditions.ts";
@@ -36,7 +37,7 @@ import {
 } from "../under-store.ts";
 import { ignoreAbsence } from "./errors.ts";
 import { fill } from "./fill.ts";
-import { entriesPassedBy, findLinks } from "./links.ts";
+import { entriesPassedBy, findLinks, findRefusedLinks } from "./links.ts";
 import { isTemporaryName, LocalListings } from "./listings.ts";
 import { LocalReads } from "./reads.ts";
 import type { LocalRootOptions } from "./root.ts";
@@ -101,6 +102,7 @@ export class LocalUnderStore implements UnderStore {
       }
       return { entries, skipped, ...defined({ next }) };
     } catch (error) {
+      if (this.#skipsLink(error, directoryKey)) return { entries: [], skipped: 1 };
       throw this.#root.failure(error, directoryKey);
     }
   }
@@ -117,6 +119,8 @@ export class LocalUnderStore implements UnderStore {
         : { kind: "file", info: this.#root.infoOf(key, stat) };
     } catch (error) {
       if (key !== "" && isMissingFile(error)) return undefined;
+      // A refusal would tell which names exist behind the link.
+      if (this.#skipsLink(error, key)) return undefined;
       throw this.#root.failure(error, key);
     }
   }
@@ -245,6 +249,19 @@ export class LocalUnderStore implements UnderStore {
     }
   }
 
+  restrictLinks(guard: LinkGuard): void {
+    this.#root.guard = guard;
+  }
+
+  async refusedLinks(directoryKey: string): Promise<string[]> {
+    checkKey(directoryKey);
+    try {
+      return await findRefusedLinks(this.#disk, this.#root, directoryKey);
+    } catch (error) {
+      throw this.#root.failure(error, directoryKey);
+    }
+  }
+
   localPath(key: string): string {
     return `${this.#root.path}/${key}`;
   }
@@ -269,6 +286,12 @@ export class LocalUnderStore implements UnderStore {
     return (await this.#disk.statUnlinked(`${directory}/${lastName(key)}`)) === undefined;
   }
 
+  #skipsLink(error: unknown, objectKey: string): boolean {
+    if (!isRefusedLink(error)) return false;
+    this.#logger.warn("under store: skipped a name", { uri: this.uri, objectKey, why: messageOf(error) });
+    return true;
+  }
+
   /** Stats one name of a listing. Skips and logs links that leave the mount or loop, and special files. */
   async #statEntry(
     directory: string,
@@ -278,7 +301,7 @@ export class LocalUnderStore implements UnderStore {
   ): Promise<ListEntry | "skipped" | "gone"> {
     const key = directoryKey === "" ? name : `${directoryKey}/${name}`;
     try {
-      let path = `${directory}/${name}`;
+      let path = `${directory === "/" ? "" : directory}/${name}`;
       let stat = await this.#disk.statUnlinked?.(path);
       if (stat === undefined) {
         if (noFollow === true && this.#disk.statUnlinked !== undefined) return { kind: "directory", key };
@@ -295,10 +318,12 @@ export class LocalUnderStore implements UnderStore {
         this.#logger.warn("under store: skipped a name", { uri: this.uri, objectKey: key, why });
         return "skipped";
       }
+      await this.#root.checkAllowed(key, path);
       return stat.kind === "directory"
         ? { kind: "directory", key }
         : { kind: "file", info: this.#root.infoOf(key, stat) };
     } catch (error) {
+      if (this.#skipsLink(error, key)) return "skipped";
       if (!isMissingFile(error) && errnoOf(error) !== "ELOOP") throw error;
       // The name was removed since the listing, is a dangling link, or is not valid UTF-8.
       if (errnoOf(error) === "ENOENT" && !name.includes("\ufffd")) return "gone";

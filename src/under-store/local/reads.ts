@@ -76,13 +76,11 @@ export class LocalReads {
   ): Promise<readonly (Uint8Array | undefined)[]> {
     const reads = await this.#readTogether(files.map(({ key }) => key));
     throwIfCancelled(signal);
-    return files.map(({ key, sizeBytes, etag }, i) => {
-      try {
-        return this.#checkSmall(key, sizeBytes, etag, reads[i]);
-      } catch {
-        return undefined;
-      }
-    });
+    return Promise.all(
+      files.map(({ key, sizeBytes, etag }, i) =>
+        this.#checkSmall(key, sizeBytes, etag, reads[i]).catch(() => undefined),
+      ),
+    );
   }
 
   releaseBuffers(): void {
@@ -100,7 +98,7 @@ export class LocalReads {
     try {
       const [read] = await this.#readTogether([key]);
       throwIfCancelled(signal);
-      const bytes = this.#checkSmall(key, length, etag, read);
+      const bytes = await this.#checkSmall(key, length, etag, read);
       if (length > 0) await handOver(onChunk, bytes);
       throwIfCancelled(signal);
     } catch (error) {
@@ -115,11 +113,16 @@ export class LocalReads {
   }
 
   /** Returns the first `length` bytes if the file matched `etag` before and after the read. */
-  #checkSmall(key: string, length: number, etag: string, read: SmallRead | Error | undefined): Uint8Array {
+  async #checkSmall(
+    key: string,
+    length: number,
+    etag: string,
+    read: SmallRead | Error | undefined,
+  ): Promise<Uint8Array> {
     if (read === undefined) throw new HeadpondError("internal", "this disk has no reader");
     if (read instanceof Error) throw read;
     const { realPath, before, bytes, after } = read;
-    this.#root.checkAllowed(key, realPath);
+    await this.#root.checkAllowed(key, realPath);
     checkKind(key, before);
     checkEtag(before, key, etag);
     if (bytes.length < length) {

@@ -2,8 +2,9 @@
 
 import { errnoOf, HeadpondError, isMissingFile } from "../../base/errors.ts";
 import { fileSystemEtag, isSameFile } from "../../base/file-system-etag.ts";
-import { isWithin } from "../../base/path.ts";
+import { isWithin, type Path, relativePath } from "../../base/path.ts";
 import type { Random } from "../../base/random.ts";
+import { type FollowedLink, isRefusedLink, type LinkGuard, refusedLink } from "../../base/symlinks.ts";
 import type { Disk, DiskFile, FileStat } from "../../io/disk/disk.ts";
 import { CallerError, type ObjectInfo, unwrapCaller } from "../under-store.ts";
 import { ignoreAbsence, translate } from "./errors.ts";
@@ -24,6 +25,7 @@ export class LocalRoot {
   readonly uri: string;
   /** With all symbolic links resolved. */
   readonly path: string;
+  guard: LinkGuard | undefined;
   /** Detects an unmounted file system, which must not be mistaken for the deletion of its files. */
   readonly #inode: number;
   readonly #disk: Disk;
@@ -60,19 +62,30 @@ export class LocalRoot {
   /** The real path of an existing key. */
   async resolve(key: string): Promise<string> {
     const path = await this.#disk.realPath(key === "" ? this.path : `${this.path}/${key}`);
-    this.checkAllowed(key, path);
+    await this.checkAllowed(key, path);
     return path;
   }
 
-  checkAllowed(key: string, realPath: string): void {
-    if (this.isAllowed(realPath)) return;
+  async checkAllowed(key: string, realPath: string, use: FollowedLink["use"] = "read"): Promise<void> {
+    if (this.isAllowed(realPath)) return this.#askGuard(key, realPath, use);
     throw new HeadpondError("denied", `${key} is a link that leaves the mount: mount with links=all to follow it`);
   }
 
-  /** The real path of the parent directory of `key`, which is created if `create` is set. */
+  /** The key of a real path, or the path itself if it is outside. */
+  keyOf(realPath: string): string {
+    return isWithin(realPath, this.path) ? relativePath(realPath as Path, this.path as Path) : realPath;
+  }
+
+  async #askGuard(key: string, realPath: string, use: FollowedLink["use"]): Promise<void> {
+    const link = { key, target: this.keyOf(realPath), use };
+    if (link.target !== key && (await this.guard?.(link)) === false) throw refusedLink(link);
+  }
+
+  /** For a change: the real path of the parent directory of `key`, which is created if `create` is set. */
   async resolveParent(key: string, create: boolean): Promise<string> {
     let directory = this.path;
-    for (const name of key.split("/").slice(0, -1)) {
+    const names = key.split("/");
+    for (const [i, name] of names.slice(0, -1).entries()) {
       const child = `${directory}/${name}`;
       let kind = await this.kindOf(child);
       if (kind === "absent" && create) {
@@ -87,17 +100,28 @@ export class LocalRoot {
       if (!this.isAllowed(directory)) {
         throw new HeadpondError("denied", `${key}: ${name} is a link that leaves the mount`);
       }
+      if (directory !== child) await this.#askGuard(key, below(directory, names.slice(i + 1)), "write");
     }
     return directory;
   }
 
-  /** The real paths of the directories above `key` that exist, deepest first. */
-  async existingParents(key: string): Promise<string[]> {
+  /** For a change: the real paths of the directories above `key` that exist, deepest first. */
+  async existingParents(key: string, atRefusedLink: "throw" | "stop" = "throw"): Promise<string[]> {
     const parents = [this.path];
-    for (const name of key.split("/").slice(0, -1)) {
+    const names = key.split("/");
+    for (const [i, name] of names.slice(0, -1).entries()) {
       const directory = await this.#disk.realPath(`${parents[0]}/${name}`).catch(ignoreAbsence);
       if (directory === undefined || (await this.kindOf(directory)) !== "directory") break;
-      this.checkAllowed(key, directory);
+      try {
+        await this.checkAllowed(
+          key,
+          this.isAllowed(directory) ? below(directory, names.slice(i + 1)) : directory,
+          "write",
+        );
+      } catch (error) {
+        if (atRefusedLink === "stop" && isRefusedLink(error)) break;
+        throw error;
+      }
       parents.unshift(directory);
     }
     return parents;
@@ -154,4 +178,8 @@ export class LocalRoot {
     if (error instanceof CallerError) return unwrapCaller(error);
     return translate(error, `${key === "" ? "/" : key} in ${this.uri}`);
   }
+}
+
+function below(directory: string, names: readonly string[]): string {
+  return [directory === "/" ? "" : directory, ...names].join("/");
 }

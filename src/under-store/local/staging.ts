@@ -72,7 +72,7 @@ export class LocalStaging implements ObjectStaging {
   discard(key: string, handle: string): Promise<void> {
     return this.#translated(key, async () => {
       // In the direction in which `removeDirectory` moves staged files, so that none slips through.
-      for (const directory of await this.#root.existingParents(key)) {
+      for (const directory of await this.#root.existingParents(key, "stop")) {
         await this.#disk.unlink(`${directory}/${checkStagedName(handle)}`).catch(ignoreAbsence);
       }
     });
@@ -80,8 +80,8 @@ export class LocalStaging implements ObjectStaging {
 
   /** Masters may see the directory read-only while workers can write. They must know before a body is sent. */
   async #checkWritable(key: string): Promise<void> {
-    if (this.#hasWritten) return;
     const [directory = this.#root.path] = await this.#root.existingParents(key);
+    if (this.#hasWritten) return;
     const probe = await this.#root.createTemporary(directory).catch(ignoreAbsence);
     if (probe === undefined) return;
     await Promise.all([probe.close(), this.#disk.unlink(probe.path)]);

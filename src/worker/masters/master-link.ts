@@ -56,6 +56,8 @@ export interface MasterConnection {
   /** Throws when it does not lead, or predates this call. */
   manifestEntries?(request: RequestOf<Methods["manifestEntries"]>): Promise<ReplyOf<Methods["manifestEntries"]>>;
   /** Throws when it does not lead, or predates this call. */
+  mayFollowLink?(request: RequestOf<Methods["mayFollowLink"]>): Promise<ReplyOf<Methods["mayFollowLink"]>>;
+  /** Throws when it does not lead, or predates this call. */
   admitRelayPass?(pass: string): Promise<ReplyOf<Methods["admitRelayPass"]>>;
   close(): Promise<void>;
 }

@@ -9,11 +9,12 @@ import type { TeamLease } from "../../base/auth/quotas.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import type { FileVersionId, WorkerId } from "../../base/ids.ts";
+import type { FileVersionId, MountId, WorkerId } from "../../base/ids.ts";
 import type { ListedWorkers } from "../../base/listed-workers.ts";
 import type { MasterList } from "../../base/masters.ts";
 import type { ManifestAnswer } from "../../base/models/published-files.ts";
 import type { OriginDemand, OriginLease } from "../../base/origin-lease.ts";
+import type { FollowedLink } from "../../base/symlinks.ts";
 import type { WorkerOrder } from "../../base/worker-messages.ts";
 import { KnownMasters } from "../../rpc/known-masters.ts";
 import type { AdmittedPass } from "../../rpc/master/sites.ts";
@@ -164,6 +165,14 @@ export class MasterLinks {
     const master = this.inCharge()?.master;
     if (master === undefined) throw new HeadpondError("unavailable", "no leading master can be reached");
     return (await master.admitLease?.({ workerId: this.#served.worker.id, lease, others }))?.limitBytes;
+  }
+
+  /** A leader before 0.12.0 follows every link. Throws `unavailable` if there is no leader. */
+  async mayFollowLink(mountId: MountId, link: FollowedLink): Promise<boolean> {
+    const master = this.inCharge()?.master;
+    if (master === undefined)
+      throw new HeadpondError("unavailable", "no leading master can be reached to check a link");
+    return (await master.mayFollowLink?.({ mountId, ...link }).catch(ignoring("unsupported")))?.isAllowed ?? true;
   }
 
   /** Asks the leader, which asks home. Throws `unavailable` if there is no leader. */

@@ -77,6 +77,10 @@ export class RpcMaster implements MasterConnection {
     return this.#client.call(masterService.methods.admitLease, request, { timeoutMs: admissionTimeoutMs });
   }
 
+  mayFollowLink(request: RequestOf<Methods["mayFollowLink"]>): Promise<ReplyOf<Methods["mayFollowLink"]>> {
+    return this.#client.call(masterService.methods.mayFollowLink, request, { timeoutMs: callTimeoutMs });
+  }
+
   admitRelayPass(pass: string): Promise<ReplyOf<Methods["admitRelayPass"]>> {
     return this.#client.call(masterService.methods.admitRelayPass, { pass }, { timeoutMs: admissionTimeoutMs });
   }

@@ -11,6 +11,7 @@ const attachingWorker = speaksFor<RequestOf<MasterMethods["attachWorker"]>>(({ a
 export const ownWorker = speaksFor<{ readonly workerId: WorkerId }>(({ workerId }) => workerId);
 
 export const workerRules: RulesOf<typeof workerMethods> = {
+  mayFollowLink: { ...node, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
   signpost: { ...node, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
   attachWorker: {
     allows: (requester, request, where) => enforcesAccess(request) && attachingWorker.allows(requester, request, where),
