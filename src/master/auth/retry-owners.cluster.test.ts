@@ -23,9 +23,13 @@ async function start(context: TestContext, isOn: boolean, options: { featureLeve
       { to: "bob", right: "write", path: "/b" },
     ],
   });
-  const call = <Request, Reply>(id: string, method: Method<Request, Reply>, request: NoInfer<Request>) => {
+  const call = async <Request, Reply>(id: string, method: Method<Request, Reply>, request: NoInfer<Request>) => {
     const client = master.connect(`hp_${id}_s`);
-    return client.call(method, request).finally(() => client.close());
+    try {
+      return await client.call(method, request);
+    } finally {
+      await client.close();
+    }
   };
   return { master, call };
 }
