@@ -15,6 +15,7 @@ import {
 import { ArchiveStatus } from "./status/archives.ts";
 import { LoopStatus } from "./status/loops.ts";
 import { MasterHealth } from "./status/master-health.ts";
+import { SharingStatus } from "./status/sharing.ts";
 import { TransferNotices } from "./transfer-notices.ts";
 
 /** A worker's location and addresses. */
@@ -144,6 +145,8 @@ export const ClusterStatus = Type.Object({
   archives: Type.Optional(Type.Array(ArchiveStatus)),
   /** The background loops, if the leader answers. Since 0.9.0. */
   loops: Type.Optional(Type.Array(LoopStatus)),
+  /** Present if teams share cached files, or have shared wrong bytes. Since 0.12.0. */
+  sharing: Type.Optional(SharingStatus),
 });
 export type ClusterStatus = Static<typeof ClusterStatus>;
 

@@ -68,6 +68,19 @@ export type Holding = Static<typeof Holding>;
 /** Base files that one file may be a delta against. */
 export const baseFilesMax = 4;
 
+/** A file that shared a content which this worker has cached. */
+const SeparatedFile = Type.Object({
+  file: FileDescriptor,
+  /** Cache it now. */
+  isWanted: Type.Boolean(),
+  /** That content, if its bytes may be copied. */
+  from: Type.Optional(FileVersionIdSchema),
+});
+export type SeparatedFile = Static<typeof SeparatedFile>;
+
+/** Separated files in one heartbeat whose former content had other bytes. */
+export const wrongCopiesMax = 256;
+
 /** An order from a master, delivered in sequence on the worker's `attachWorker` stream. */
 export const WorkerOrder = Type.Union([
   /** `term` is the master's current term. Workers ignore orders from a leader of an older term. */
@@ -145,5 +158,7 @@ export const WorkerOrder = Type.Union([
   }),
   /** End this lease. Sent only to a worker that has reported it. */
   Type.Object({ kind: Type.Literal("revoke-lease"), id: LeaseIdSchema }),
+  /** Files have new ids. When `tag` changes, so may the ids of any exported version. From feature level 17. */
+  Type.Object({ kind: Type.Literal("separated"), tag: Type.String(), files: Type.Array(SeparatedFile) }),
 ]);
 export type WorkerOrder = Static<typeof WorkerOrder>;

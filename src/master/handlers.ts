@@ -50,6 +50,7 @@ import { jobsListedDefault } from "./services/truncation-middleware.ts";
 import type { UpgradeService } from "./services/upgrade.ts";
 import type { Waits } from "./services/waits.ts";
 import type { WorkerService } from "./services/workers.ts";
+import type { ClusterScopes } from "./sharing/cluster-scopes.ts";
 import type { Sites } from "./sites/make-sites.ts";
 import type { EventLog } from "./state/events.ts";
 import type { ReadLeases } from "./state/read-leases.ts";
@@ -67,6 +68,7 @@ export type Services = {
   readonly writes: StagedWriteService;
   readonly data: DataService;
   readonly mounts: MountService;
+  readonly scopes: ClusterScopes;
   readonly sessions: SessionService;
   readonly hooks: HookService;
   readonly jobs: Jobs;
@@ -186,6 +188,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     workers: (request) => data.workers(request),
     // The leader caches the store's responses for all workers.
     authorize: read((request, context) => mounts.authorize(request, context)),
+    sharingScopes: read(({ paths }) => services.scopes.answer(paths)),
     confirm: read((request, context) => mounts.confirm(request, context)),
     signpost: read((request, context) => mounts.signpost(request, context)),
     mayFollowLink: read(async ({ mountId, ...link }) => ({

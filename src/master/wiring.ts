@@ -73,6 +73,7 @@ export function makeMaster(context: MasterContext) {
   const selections = new SelectionStore(state);
   const models = makeModels({
     ...core,
+    settled: (): Promise<unknown> => orders.settled,
     rules: {
       isSeries: (directory): boolean | undefined => rollouts.isSeries(directory),
       servedAsMain: (series): Path | undefined => aliases.names.get({ series, name: mainName }).serving?.path,
@@ -160,6 +161,7 @@ export function makeMaster(context: MasterContext) {
       orders.pushListSoon();
       // First, so that an earlier `free` does not undo a load.
       pins.checkWorker(worker.id);
+      models.separated.workerLive(worker);
       jobs.workerLive(worker);
       replication.manager.workerLive();
       rollouts.controller.noteChange();
@@ -288,6 +290,8 @@ export function makeMaster(context: MasterContext) {
     originLimits,
     leader.intents,
     pins,
+    models.separator,
+    models.separated,
     jobs,
     sites.membership,
     follow.tracker,

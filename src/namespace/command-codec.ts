@@ -54,6 +54,7 @@ const kinds = [
   "publish-archive",
   "drop-archive",
   "skip-ids",
+  "separate-contents",
 ] as const satisfies readonly CommandKind[];
 
 const kindNumbers = new Map<CommandKind, number>(kinds.map((kind, number) => [kind, number]));
@@ -204,7 +205,7 @@ function writeBody(w: ByteWriter, command: Command): void {
       w.varint(command.listingBeganVersion);
       w.varint(command.rows.length);
       for (const row of command.rows) {
-        w.byte(row.kind === "directory" ? 1 : 0);
+        w.byte((row.kind === "directory" ? 1 : 0) | (command.keepsIds ? 2 : 0));
         w.string(row.name);
         w.varint(row.sizeBytes);
         w.string(row.etag);
@@ -282,8 +283,11 @@ function readBody(r: ByteReader, kind: Exclude<CommandKind, "create">, stamp: St
       const directoryInodeId = r.varint() as InodeId;
       const listingBeganVersion = r.varint();
       const rows: ListedRow[] = [];
+      let keepsIds = false;
       for (let count = r.varint(); count > 0; count--) {
-        const directory = r.byte() === 1;
+        const flags = r.byte();
+        const directory = (flags & 1) !== 0;
+        keepsIds = (flags & 2) !== 0;
         const row = {
           name: r.string(),
           kind: directory ? ("directory" as const) : ("file" as const),
@@ -294,7 +298,7 @@ function readBody(r: ByteReader, kind: Exclude<CommandKind, "create">, stamp: St
         const digest = readDigest(r);
         rows.push(digest === undefined ? row : { ...row, digest });
       }
-      return { kind, ...stamp, mountId, directoryInodeId, listingBeganVersion, rows };
+      return { kind, ...stamp, mountId, directoryInodeId, listingBeganVersion, rows, ...(keepsIds && { keepsIds }) };
     }
     case "sync-end": {
       const finished = r.byte() === 1;

@@ -239,6 +239,8 @@ export type SyncRows = Stamp & {
   readonly listingBeganVersion: number;
   /** At most `syncRowsMax`. */
   readonly rows: readonly ListedRow[];
+  /** No file is merged with an equal one. */
+  readonly keepsIds?: true;
 };
 
 /**
@@ -332,6 +334,28 @@ export type ShareContents = Stamp & {
   }[];
 };
 
+/** A file, or a path in a retained revision. */
+export type NameReference = InodeId | { readonly revisionsId: number; readonly number: number; readonly path: string };
+
+/** Gives each group of a content's names a new id. A name that no longer has the content is skipped. */
+export type SeparateContents = Stamp & {
+  readonly kind: "separate-contents";
+  readonly id: FileVersionId;
+  /** `record` becomes the setting `separationKeys.record` + the group's id. */
+  readonly groups: readonly { readonly names: readonly NameReference[]; readonly record: string }[];
+  readonly sizeBytes: number;
+  readonly digest?: ContentDigest;
+};
+
+/** The settings that the state machine writes about separations. */
+export const separationKeys = {
+  record: "separated/",
+  /** The newest id that a separation has made. */
+  last: "separated-last",
+  /** Present until the leader has checked the merges of earlier releases. */
+  unchecked: "separated-pending",
+} as const;
+
 /** A small document by name (policies, hooks, cluster members ...); `null` removes it. */
 export type SetSetting = Stamp & { readonly kind: "set-setting"; readonly key: string; readonly value: string | null };
 /** Enables commands that only newer releases understand. The level never decreases. */
@@ -417,6 +441,7 @@ export type Command =
   | RemoveJob
   | RecordRevision
   | ShareContents
+  | SeparateContents
   | SetSetting
   | ChangeAccess
   | RecordEgress
@@ -519,6 +544,7 @@ export type CommandResults = {
   "job-progress": { readonly ok: true };
   "remove-job": { readonly ok: true };
   "record-revision": { readonly ok: true };
+  "separate-contents": { readonly ok: true; readonly ids: readonly FileVersionId[] };
   "share-contents": { readonly ok: true; readonly shared: number };
   "set-setting": { readonly ok: true };
   /** Returns the policy's version. */

@@ -2,28 +2,29 @@
  * Content deduplication. The first file with a digest gives the content its id. Later files of the same repository with
  * the same digest and size are cached under that id, even after the first file is gone. A content is removed with its
  * last reference: a file or a retained revision.
- * A digest is only as trustworthy as its source, so only the leader joins files of different repositories
- * (`share-contents`), after asking their stores. It also joins files that may already be cached under their own id. A
- * mount is one repository, unless its store has several (`repositoryDepth`).
+ * The leader decides who may share (master/state/sharing-rule.ts). It turns this merging off where a mount has several
+ * teams (`keepsIds`), joins all other files itself (`share-contents`), and undoes merges (`separate-contents`). A mount is
+ * one repository, unless its store has several (`repositoryDepth`).
  * The SHA-256 of a manifest is never a file's digest. On such evidence a file only *reuses* one given content.
  */
 
 import type { ContentDigest } from "../base/file.ts";
 import { type FileVersionId, fileVersionId, type InodeId, type MountId, parseFileVersionId } from "../base/ids.ts";
 import type { RevisionFile } from "./command.ts";
-import { contentsLevel } from "./feature-level.ts";
+import { contentsLevel, teamsLevel } from "./feature-level.ts";
 import type { Inode } from "./inode.ts";
 import { contentNamePrefix, contentPrefix, keptVersionPrefix, keyNumber, rowKey } from "./keys.ts";
+import type { PolicyTable } from "./policy.ts";
 import type { Registry } from "./registry.ts";
 import type { State } from "./state.ts";
 
 /** The version of a file that names a content. */
 export type ContentKey = { readonly inodeId: InodeId; readonly contentVersion: number };
 
-/** The scope within which a listed digest is trusted. */
+/** A part of the namespace in which the index has one content for each digest. */
 export type Repository = {
   readonly mountId: MountId;
-  /** In a mount with several repositories, the repository's directory; else 0. */
+  /** In a mount with several repositories, the repository's directory; else the nearest with a grant, or 0. */
   readonly directoryId: number;
 };
 
@@ -38,8 +39,10 @@ export const namesMax = 1000;
 export class Contents {
   readonly #state: State;
   readonly #registry: Registry;
+  readonly #policies: Pick<PolicyTable, "grantedPaths">;
 
-  constructor(state: State, registry: Registry) {
+  constructor(state: State, registry: Registry, policies: Pick<PolicyTable, "grantedPaths">) {
+    this.#policies = policies;
     this.#state = state;
     this.#registry = registry;
   }
@@ -85,10 +88,40 @@ export class Contents {
     this.leave(inode);
     this.#point(inode, id);
     rows.set(nameKey(id, inode), Buffer.from(sameAs));
-    const digest = { algorithm: "sha256", value: sameAs } as const;
-    const indexed = isShareable(digest, inode.sizeBytes) ? this.#rowsOf(digest, inode.sizeBytes, id) : [];
-    for (const { key, value } of indexed) rows.replace(key, value, undefined);
+    this.unindex({ algorithm: "sha256", value: sameAs }, inode.sizeBytes, id);
     return true;
+  }
+
+  /** Gives a file that has the content `from` another id. Returns whether it had it. The index is left as it is. */
+  move(inodeId: InodeId, from: ContentKey, to: ContentKey): boolean {
+    const { inodes, rows, header } = this.#state;
+    const inode = inodes.get(inodeId);
+    if (inode?.isDirectory !== false) return false;
+    const id = idOf(inode);
+    const sameAs = this.sameAs(inode) ?? "";
+    if (inodeId === from.inodeId && inode.contentVersion === from.contentVersion) {
+      // A file's own id leads to it even while it is cached under another.
+      inodes.touch(inode);
+      inode.contentVersionIssued = this.#state.nextContentVersion(inode);
+      inode.contentVersion = inode.contentVersionIssued;
+      inode.version = header.version;
+    }
+    if (id.inodeId !== from.inodeId || id.contentVersion !== from.contentVersion) return false;
+    rows.set(nameKey(from, inode), undefined);
+    this.#point(inode, to);
+    rows.set(nameKey(to, inode), Buffer.from(sameAs));
+    return true;
+  }
+
+  /** No digest leads to the content any more. Returns whether one did. */
+  unindex(digest: ContentDigest, sizeBytes: number, id: ContentKey): boolean {
+    const indexed = isShareable(digest, sizeBytes) ? this.#rowsOf(digest, sizeBytes, id) : [];
+    for (const { key, value } of indexed) this.#state.rows.replace(key, value, undefined);
+    return indexed.length > 0;
+  }
+
+  index(id: ContentKey): void {
+    for (const inode of this.names(id)) this.note(inode);
   }
 
   /** Undefined unless the file reuses a content. */
@@ -131,14 +164,22 @@ export class Contents {
   repositoryOf(file: Inode): Repository {
     const { inodes } = this.#state;
     // From the file's directory up to the child of the mount point.
-    const directories: number[] = [];
+    const directories: Inode[] = [];
     let at = inodes.parentOf(file);
     const mountId = at === undefined ? (0 as MountId) : inodes.mountIdBelow(at);
-    const { repositoryDepth = 0 } = this.#registry.mount(mountId) ?? {};
-    if (repositoryDepth === 0) return { mountId, directoryId: 0 };
-    for (; at !== undefined && at.mountId === 0; at = inodes.parentOf(at)) directories.push(at.id);
+    const { repositoryDepth = 0, path = "" } = this.#registry.mount(mountId) ?? {};
+    const granted = this.#state.header.featureLevel >= teamsLevel ? this.#policies.grantedPaths : undefined;
+    if (repositoryDepth === 0 && granted === undefined) return { mountId, directoryId: 0 };
+    for (; at !== undefined && at.mountId === 0; at = inodes.parentOf(at)) directories.push(at);
     // A file outside all repositories shares nothing.
-    return { mountId, directoryId: directories.at(-repositoryDepth) ?? file.id };
+    if (repositoryDepth > 0) return { mountId, directoryId: directories.at(-repositoryDepth)?.id ?? file.id };
+    // With one entry for a mount, a team's file would keep the equal files of another team from finding each other.
+    let [directoryId, below] = [0, path as string];
+    for (const { id, name } of directories.reverse()) {
+      below += `/${name}`;
+      if (granted?.has(below)) directoryId = id;
+    }
+    return { mountId, directoryId };
   }
 
   /** The existing files that have a content, starting with the one that gave it its id. */

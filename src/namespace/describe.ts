@@ -3,7 +3,7 @@
 import { blockSizeBytesDefault } from "../base/blocks.ts";
 import { contentKeyOf, type FileDescriptor, type FileStatus } from "../base/file.ts";
 import { fileVersionId, type InodeId, type MountId } from "../base/ids.ts";
-import { joinPath, type Path, rootPath } from "../base/path.ts";
+import { joinPath, type Path } from "../base/path.ts";
 import type { RevisionFile } from "./command.ts";
 import type { ContentKey } from "./contents.ts";
 import { visibleAttributes } from "./explicit-directories.ts";
@@ -107,19 +107,23 @@ export function describeKept(tree: Tree, { inodeId, contentVersion }: ContentKey
   const directory = tree.state.inodes.get(tree.registry.directoryOfRevisions(keyNumber(row.key, 2)));
   const directoryPath = directory === undefined ? undefined : (tree.pathOf(directory) ?? tree.placeOf(directory)?.path);
   if (directory === undefined || directoryPath === undefined) return undefined;
-  const { sizeBytes, mountId, key, etag, modifiedMs, digest } = file;
+  return describeRevisionFile(directoryPath, file, pinIdBelow(tree, directory) !== 0);
+}
+
+export function describeRevisionFile(root: Path, file: RevisionFile, pinned: boolean): FileDescriptor {
+  const { inodeId, contentVersion, sizeBytes, mountId, key, etag, modifiedMs, digest } = file;
   const descriptor: FileDescriptor = {
     id: fileVersionId(inodeId, contentVersion),
     inodeId,
     contentVersion,
-    path: joinPath(directoryPath ?? rootPath, file.path),
+    path: joinPath(root, file.path),
     sizeBytes,
     blockSizeBytes: blockSizeBytesDefault,
     mountId,
     key,
     etag,
     modifiedMs,
-    pinned: pinIdBelow(tree, directory) !== 0,
+    pinned,
   };
   if (digest !== undefined) descriptor.digest = digest;
   if (file.sameAs !== undefined) descriptor.sameAs = file.sameAs;

@@ -99,6 +99,7 @@ const levelsOfKinds: Partial<Record<CommandKind, number>> = {
   "publish-archive": archiveLevel,
   "drop-archive": archiveLevel,
   "skip-ids": skippedIdsLevel,
+  "separate-contents": teamsLevel,
 };
 
 /** From this level on, a new leader honours the read leases of the previous one. */
@@ -126,6 +127,7 @@ export function featureLevelOf(command: Command): number {
     return wavesLevel;
   if (command.kind === "record-revision" && command.files.some(({ inodeId }) => inodeId === 0)) return registriesLevel;
   if (command.kind === "share-contents" && command.files.some(({ sameAs }) => sameAs !== undefined)) return reuseLevel;
+  if (command.kind === "sync-rows" && command.keepsIds) return teamsLevel;
   if (setsSiteRoute(command)) return siteRoutesLevel;
   if (concernsSites(command)) return sitesLevel;
   if (command.kind === "record-egress" && command.rows.some((row) => encodingAmountNames.some((name) => name in row)))

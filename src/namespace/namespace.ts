@@ -22,6 +22,7 @@ import { MiB } from "../base/units.ts";
 import { type ApplyObserver, applyPayload } from "./apply/apply.ts";
 import type { ArchiveBacklog } from "./archive-backlog.ts";
 import type { CommandResult } from "./command.ts";
+import { type ContentName, namedContents, namesOf } from "./content-names.ts";
 import { idOf, type KnownContent, type Repository } from "./contents.ts";
 import { describeFiles, describeKept, describeUnarchived, descriptorOf, statusOf } from "./describe.ts";
 import { Documents, type Revision } from "./documents.ts";
@@ -436,6 +437,15 @@ export class Namespace {
     return describeKept(this.#tree, content) !== undefined || this.#tree.archives.copyOf(version) !== undefined;
   }
 
+  /** This and the next: see content-names.ts. */
+  namesOf(id: FileVersionId, isExact = false): Generator<ContentName> {
+    return namesOf(this.#tree, id, isExact);
+  }
+
+  namedContents(): Generator<FileVersionId | undefined> {
+    return namedContents(this.#tree);
+  }
+
   /** Contents of the same digest and size, by repository: they may be cached under several ids. */
   contentsLike({ digest, sizeBytes }: Pick<FileDescriptor, "digest" | "sizeBytes">): KnownContent[] {
     return digest === undefined ? [] : this.#tree.contents.known(digest, sizeBytes);
@@ -472,6 +482,11 @@ export class Namespace {
   /** The access policy; a new object after each change. */
   get policy(): Policy {
     return this.#tree.policies.current;
+  }
+
+  /** Changes when a mount does. */
+  get mountChanges(): number {
+    return this.#tree.registry.mountChanges;
   }
 
   get mountCount(): number {

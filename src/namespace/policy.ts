@@ -57,6 +57,7 @@ export class PolicyTable {
   readonly #rows: RowTable;
   readonly #grants = new Map<string, { readonly key: Buffer; readonly grant: Grant }>();
   current: Policy;
+  #grantedPaths: ReadonlySet<string> | undefined;
 
   constructor(rows: RowTable) {
     this.#rows = rows;
@@ -76,6 +77,12 @@ export class PolicyTable {
       grants: [...this.#grants.values()].map(({ grant }) => grant),
       credentials: new Map(credentials.map((credential) => [credential.id, credential])),
     };
+  }
+
+  /** Undefined while access control is off. */
+  get grantedPaths(): ReadonlySet<string> | undefined {
+    const { isOn, grants } = this.current;
+    return isOn ? (this.#grantedPaths ??= new Set(grants.map(({ path }) => path))) : undefined;
   }
 
   /** Replaces the current policy with `next`, and writes the rows that differ. */
@@ -105,6 +112,7 @@ export class PolicyTable {
     }
     this.#rows.set(policyKey, json({ version: next.version, isOn: next.isOn } satisfies PolicyRow));
     this.current = next;
+    this.#grantedPaths = undefined;
   }
 }
 

@@ -90,6 +90,7 @@ export type Intent = {
 export const intentsMax = 100_000;
 
 export class Registry {
+  mountChanges = 0;
   readonly #rows: RowTable;
   readonly #mounts = new Map<number, MountRow>();
   /** By inode, the oldest first. */
@@ -151,12 +152,14 @@ export class Registry {
 
   /** Adds or replaces a mount. */
   setMount(mount: MountRow): void {
+    this.mountChanges++;
     this.#mounts.set(mount.id, mount);
     this.#rows.set(rowKey(mountPrefix, mount.id), Buffer.from(JSON.stringify(mount)));
   }
 
   removeMount(id: MountId): void {
     for (const past of this.pastRootsOf(id)) this.leavePastRoot(past);
+    this.mountChanges++;
     this.#mounts.delete(id);
     this.#rows.set(rowKey(mountPrefix, id), undefined);
   }

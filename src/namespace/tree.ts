@@ -38,10 +38,10 @@ export class Tree {
   constructor(state: State, cachedDirectoriesMax: number) {
     this.state = state;
     this.registry = new Registry(state.rows);
-    this.contents = new Contents(state, this.registry);
+    this.policies = new PolicyTable(state.rows);
+    this.contents = new Contents(state, this.registry, this.policies);
     this.writes = new StagedWrites(state.rows);
     this.archives = new ArchiveBacklog(state.rows);
-    this.policies = new PolicyTable(state.rows);
     this.#directories = new PathCache(cachedDirectoriesMax);
   }
 

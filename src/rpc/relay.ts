@@ -21,6 +21,7 @@ export const relayedMethods: readonly MethodName[] = [
   "location",
   "mounts",
   "reportSite",
+  "sharingScopes",
   "stat",
   "sync",
 ];

@@ -8,6 +8,7 @@ import type { FileVersionId, MountId } from "../base/ids.ts";
 import { type Path, parsePath } from "../base/path.ts";
 import type { Random } from "../base/random.ts";
 import type { Mount } from "../namespace/command.ts";
+import { teamsLevel } from "../namespace/feature-level.ts";
 import type { NamespaceHarness } from "./namespace-harness.ts";
 
 const mountPaths = ["/m1", "/m2", "/m3"].map(parsePath);
@@ -37,6 +38,7 @@ export function changeBelowMounts(random: Random, harness: NamespaceHarness): vo
   const files = below.filter(({ kind }) => kind === "file");
   const directory = random.pick(directories);
   const began = namespace.version;
+  const hasTeams = namespace.featureLevel >= teamsLevel;
   if (mount.root !== undefined && random.chance(0.1)) {
     harness.run("move-root", { mountId: mount.id, root: `r${random.between(0, 5)}` });
     // Old roots are forgotten by time.
@@ -63,7 +65,9 @@ export function changeBelowMounts(random: Random, harness: NamespaceHarness): vo
       if (files.length > 0) share(random, harness, random.pick(files));
       return;
     default:
+      if (hasTeams && files.length > 0 && random.chance(0.3)) return separate(random, harness, random.pick(files));
       harness.run("sync-rows", {
+        ...(hasTeams && random.chance(0.3) && { keepsIds: true }),
         mountId: mount.id,
         directoryInodeId: directory.inodeId,
         listingBeganVersion: began,
@@ -109,6 +113,14 @@ function share(random: Random, harness: NamespaceHarness, file: FileStatus): voi
   const as =
     known.length === 0 || random.chance(0.1) ? (`${random.between(2, 50)}-1` as FileVersionId) : random.pick(known).id;
   harness.run("share-contents", { files: [{ path: file.path, id: cachedAs(file), as }] });
+}
+
+function separate(random: Random, harness: NamespaceHarness, file: FileStatus): void {
+  const { digest, sizeBytes } = file;
+  const id = cachedAs(file);
+  const all = Array.from(harness.namespace.namesOf(id, true), ({ reference }) => reference);
+  const groups = [0, 1].map(() => ({ names: all.filter(() => random.chance(0.4)), record: "{}" }));
+  harness.run("separate-contents", { id, groups, sizeBytes, ...(digest && { digest }) });
 }
 
 function cachedAs({ inodeId, contentVersion, cachedAs: other }: FileStatus): FileVersionId {

@@ -48,7 +48,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
   journal: ["log", "state", "health", "peers", "raft", "stores", "election", "shared", "move", "tools"],
   "under-store": ["requests", "object", "local", "web", "google", "s3", "azure", "hub", "oci", "cluster"],
   master: [
-    ...["state", "workers", "layers", "sync", "egress", "leader", "origin", "models", "auth"],
+    ...["state", "workers", "layers", "sync", "egress", "leader", "origin", "sharing", "models", "auth"],
     ...[
       "pins",
       "jobs",

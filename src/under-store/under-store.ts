@@ -316,6 +316,9 @@ export interface UnderStore {
    */
   confirm?(key: string, etag: string, signal?: AbortSignal): Promise<boolean>;
 
+  /** For another cluster, whose teams state digests of their own. Absent or undefined: all keys have one scope. */
+  sharingScopes?(keys: readonly string[], signal: AbortSignal): Promise<SharingScopes | undefined>;
+
   /**
    * Resolves the download location of a version for readers on other nodes (`ReadOptions.signpost`), so that a store
    * that rate-limits these lookups gets one per cluster. Absent: the store needs no lookup.
@@ -463,3 +466,6 @@ const listPageMax = 1000;
 export function pageLimit(limit = listPageMax): number {
   return Math.max(1, Math.min(limit, listPageMax));
 }
+
+/** Files may share cached bytes only if their `scopes` are equal. `tag` changes whenever a scope may have. */
+export type SharingScopes = { readonly scopes: string[]; readonly tag: string };

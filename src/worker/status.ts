@@ -20,6 +20,7 @@ import type { Fetcher } from "./fetch/fetcher.ts";
 import type { ModelFiles } from "./files/model-files.ts";
 import type { WorkerHistory } from "./history.ts";
 import type { LoadRunner } from "./loads/load-runner.ts";
+import type { SeparatedFiles } from "./loads/separated-files.ts";
 import type { WorkerView } from "./masters/master-link.ts";
 import type { MasterLinks } from "./masters/master-links.ts";
 import type { WorkerMetrics } from "./metrics.ts";
@@ -76,6 +77,7 @@ export type WorkerStatusDependencies = {
   readonly throughput: ThroughputMonitor;
   readonly fetcher: Fetcher;
   readonly guard: Pick<ReadGuard, "isReady">;
+  readonly separated: Pick<SeparatedFiles, "wrong">;
   readonly repairs: Pick<FileRepairs, "problems">;
   readonly notices: NoticeLog;
   readonly damage: DamageLog;
@@ -190,6 +192,7 @@ export class WorkerStatus implements WorkerView {
       ...(this.uploads === undefined ? {} : { uploads: this.uploads() }),
       ...(readers.length === 0 ? {} : { readers }),
       ...defined({ slowPeer }),
+      ...(this.#deps.separated.wrong.length === 0 ? {} : { wrongCopies: [...this.#deps.separated.wrong] }),
       ...(notices.length === 0 ? {} : { notices }),
       ...(exportProblems.length === 0 ? {} : { exportProblems }),
       ...(originRequests.length === 0 ? {} : { originRequests }),

@@ -9,6 +9,7 @@ import { makePeering } from "./fetch/make-peering.ts";
 import { WorkerHistory } from "./history.ts";
 import { makeClaims, makeLoads } from "./loads/make-loads.ts";
 import { readersPosition } from "./loads/reader-loads.ts";
+import { SeparatedFiles } from "./loads/separated-files.ts";
 import { makeMasters } from "./masters/make-masters.ts";
 import { withCheckedLinks } from "./masters/store-links.ts";
 import { addWorkerGauges, WorkerMetrics } from "./metrics.ts";
@@ -16,6 +17,7 @@ import type { OpenedWorker, WorkerContext } from "./options.ts";
 import { makeOrigin } from "./origin/make-origin.ts";
 import { Admission } from "./serve/admission.ts";
 import { makeServing } from "./serve/make-serving.ts";
+import { loadPriority } from "./slots.ts";
 import { addStateGauges } from "./state-gauges.ts";
 import { WorkerStatus } from "./status.ts";
 import { DamageLog } from "./verify/damage-log.ts";
@@ -41,7 +43,15 @@ export function makeWorker(opened: OpenedWorker) {
   const origin = makeOrigin({ ...context, openUnderStore: withCheckedLinks(context) });
   const claims = makeClaims(context, peering);
   const failures = new ReadFailures(clock);
+  const separated = new SeparatedFiles({
+    cache,
+    logger,
+    hashOf: (file): Promise<string | undefined> => verification.hashes.of(file),
+    fetchAll: (file, signal): Promise<void> =>
+      loading.scheduler.fetch(file, { priority: loadPriority(0), order: 0, signal }),
+  });
   const fetching = makeFetching(context, {
+    separated,
     peering,
     origin,
     claims,
@@ -83,6 +93,7 @@ export function makeWorker(opened: OpenedWorker) {
     fetcher,
     guard,
     repairs,
+    separated,
     damage: damageLog,
     loads,
     server,
@@ -136,5 +147,5 @@ export function makeWorker(opened: OpenedWorker) {
     limit: () => bottleneck?.limit(),
   });
   addWaitingReaderMetrics(opened.metrics, waiting.readers);
-  return { ...parts, serving, status, http };
+  return { ...parts, separated, serving, status, http };
 }

@@ -194,6 +194,8 @@ export class Worker {
     await verification.diskWatch.close();
     await verification.repairs.close();
     await scrub.close();
+    verification.hashes.close();
+    await this.#parts.separated.close();
     await loads.close();
     await loading.readerLoads.close();
     loading.streams.close();
@@ -263,6 +265,11 @@ export class Worker {
       }
       case "pin":
         for (const id of order.versions) this.cache.get(id)?.setPinned(order.pinned);
+        return;
+      case "separated":
+        descriptors.noteSeparation(order.tag);
+        this.files?.noteSeparation(order.tag);
+        this.#parts.separated.add(order.files);
         return;
       case "revoke-lease":
         await this.files?.leases.revoke(order.id);

@@ -18,6 +18,7 @@ import { checkProgress, storesEntries } from "./master-health.ts";
 import { describeHidden, describePod, isBlocked, type KubernetesStatus, podLimits } from "./pods.ts";
 import { knownProblems } from "./problem-codes.ts";
 import { checkRollouts, type RolloutList } from "./rollouts.ts";
+import { checkSharing } from "./sharing.ts";
 import { checkSiteMembership, type SiteMembership } from "./site-membership.ts";
 import { checkSiteReports, type SiteReports } from "./site-reports.ts";
 import { describeMissingFeature } from "./store-features.ts";
@@ -92,6 +93,7 @@ export function checkCluster(facts: ClusterFacts): Finding[] {
     ...checkSiteMembership(facts.sites ?? { sites: [] }),
     ...checkSiteReports(facts.siteReports ?? { sites: [] }),
     ...checkUpgrade(cluster),
+    ...(cluster.sharing === undefined ? [] : checkSharing(cluster.sharing)),
     ...(cluster.archives ?? []).map((archive) => ({ code: "archive", ...checkArchive(archive) })),
     ...(facts.mounts ?? []).flatMap(checkMount),
     ...(facts.mounts ?? []).flatMap(checkStoreFeatures),

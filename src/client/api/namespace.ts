@@ -147,6 +147,14 @@ export abstract class NamespaceApi {
   }
 
   /**
+   * Says which of these files may share cached bytes.
+   * @internal
+   */
+  sharingScopes(paths: string[], options: CallOptions = {}): Promise<{ scopes: string[]; tag: string }> {
+    return this.#core.read(methods.sharingScopes, { paths }, options);
+  }
+
+  /**
    * Follows the clusters mounted at or below `path` and returns this cluster's identity. `passed` lists the clusters
    * already visited.
    * @internal

@@ -49,10 +49,15 @@ export function shownArchive(status: ArchiveStatus, requester: Requester): Archi
   return { ...status, error: { ...error, message } };
 }
 
-export function shownCluster({ archives = [], ...cluster }: ClusterStatus, requester: Requester): ClusterStatus {
+export function shownCluster(
+  { archives = [], sharing, ...cluster }: ClusterStatus,
+  requester: Requester,
+): ClusterStatus {
   const shown = archives.filter(({ path }) => requester.may("read", path)).map((each) => shownArchive(each, requester));
+  const mismatches = sharing?.mismatches.filter(({ path }) => requester.may("admin", path)) ?? [];
   return {
     ...cluster,
+    ...(mismatches.length > 0 && { sharing: { unseparated: 0, mismatches } }),
     ...(shown.length === 0 ? {} : { archives: shown }),
     // An error may name any path or store.
     ...(cluster.loops && { loops: cluster.loops.map(({ lastError: _, ...loop }) => loop) }),

@@ -1,8 +1,10 @@
 /** Builds the leader's view of the namespace and its under stores: metadata sync, intents and leadership checks. */
 
 import { hubRootDefault } from "../../base/models/model-roots.ts";
+import type { Command, CommandResults } from "../../namespace/command.ts";
 import { type BaseParts } from "../state/make-state.ts";
 import { AbsentNames } from "../sync/absent-names.ts";
+import { proposeRows } from "../sync/listed-merges.ts";
 import { type ServedVersions, sparingServed } from "../sync/served-versions.ts";
 import { NamespaceSyncView } from "../sync/view.ts";
 import { WorkerStorageSync } from "../sync/worker-storage-sync.ts";
@@ -18,7 +20,11 @@ export function makeLeadership(parts: BaseParts & Pick<ServedVersions, "servedNe
     view: new NamespaceSyncView(namespace),
     wasKnown: (mountId, relative) => namespace.wasKnown(mountId, relative),
     proposer: {
-      propose: (command) => proposer.propose(sparingServed(command, parts)),
+      propose: <C extends Command>(given: C) => {
+        const command: Command = sparingServed(given, parts);
+        const done = command.kind === "sync-rows" ? proposeRows(command, parts) : proposer.propose(command);
+        return done as Promise<CommandResults[C["kind"]]>;
+      },
       nowMs: () => proposer.nowMs(),
       ageMs: (stampMs) => proposer.ageMs(stampMs),
     },

@@ -53,14 +53,14 @@ export class FileReader {
     const mount = this.#deps.leadership.mountById(file.mountId);
     if (mount === undefined) throw new HeadpondError("no-mount", `${file.path} is no longer under a mount`);
     if (isWorkerStorage(mount)) {
-      return this.#fromReplica(file, position, length, signal).catch((error: unknown) => {
+      return this.readReplica(file, position, length, signal).catch((error: unknown) => {
         const copy = archivedCopyOf(this.#deps.leadership, file);
         if (copy === undefined || signal.aborted) throw error;
         return this.read(copy, position, length, signal);
       });
     }
     return this.#deps.stores.readRange(mount, file, { position, length, signal }, (part) =>
-      this.#fromReplica(file, position, length, signal).catch(() =>
+      this.readReplica(file, position, length, signal).catch(() =>
         this.#fromBlob(file, part, position, length, signal),
       ),
     );
@@ -69,7 +69,7 @@ export class FileReader {
   /** Prefers a worker's copy, which costs no egress and outlives the file's version in the store. */
   async readCached(file: FileDescriptor, position: number, length: number, signal: AbortSignal): Promise<Uint8Array> {
     try {
-      return await this.#fromReplica(file, position, length, signal);
+      return await this.readReplica(file, position, length, signal);
     } catch {
       signal.throwIfAborted();
       return this.read(file, position, length, signal);
@@ -108,7 +108,15 @@ export class FileReader {
     return Buffer.concat(chunks);
   }
 
-  #fromReplica(file: FileDescriptor, position: number, length: number, signal: AbortSignal): Promise<Uint8Array> {
+  /** The SHA-256 that a worker computes of its complete copy. */
+  async hashReplica(file: FileDescriptor, signal: AbortSignal): Promise<string> {
+    const request = { route: `sha256/${file.id}`, bytesMax: digestsBytesMax, signal };
+    const body = await this.#get(file, this.#holders(file).slice(0, askedMax), request);
+    return (JSON.parse(Buffer.from(body).toString()) as { readonly sha256: string }).sha256;
+  }
+
+  /** Reads from a worker that has a complete copy. */
+  readReplica(file: FileDescriptor, position: number, length: number, signal: AbortSignal): Promise<Uint8Array> {
     const headers = { range: `bytes=${position}-${position + length - 1}` };
     return this.#get(file, this.#holders(file), { route: `files/${file.id}`, headers, bytesMax: length, signal });
   }

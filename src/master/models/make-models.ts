@@ -4,8 +4,9 @@ import { Inspection } from "../../base/models/inspection.ts";
 import { ShardIndexes } from "../../base/models/shard-indexes.ts";
 import { parseOffThread } from "../../io/model-json.ts";
 import { type LeaderParts } from "../leader/make-leadership.ts";
+import { ClusterScopes } from "../sharing/cluster-scopes.ts";
+import { makeSharing } from "../sharing/make-sharing.ts";
 import { type BaseParts } from "../state/make-state.ts";
-import { SharedContents } from "../sync/shared-contents.ts";
 import { syncLimits } from "../sync/sync.ts";
 import { type WorkerParts } from "../workers/make-workers.ts";
 import { ByteComparison } from "./byte-comparison.ts";
@@ -33,9 +34,12 @@ export function makeModels(
   parts: BaseParts &
     LeaderParts &
     WorkerParts &
-    Pick<FileReaderDependencies, "blobOwners" | "network" | "nodeToken"> & { readonly rules: Rules },
+    Pick<FileReaderDependencies, "blobOwners" | "network" | "nodeToken"> & {
+      readonly rules: Rules;
+      readonly settled: () => Promise<unknown>;
+    },
 ) {
-  const { namespace, hubRoot, clock, logger, limits, lifecycle, proposer, stores, slices, events } = parts;
+  const { namespace, hubRoot, logger, limits, lifecycle, sharing, stores, slices, events } = parts;
   const { terms, leadership, blockMap, registry, rules } = parts;
   const { closing } = lifecycle;
   const fileReader = new FileReader(parts);
@@ -43,7 +47,10 @@ export function makeModels(
   const { changes } = events;
   const directories = new DirectoryIndex({ namespace, changes, slices, hubRoot });
   const digestTimeoutMs = limits.sync.digestTimeoutMs ?? syncLimits.digestTimeoutMs;
+  const scopes = new ClusterScopes({ ...parts, timeoutMs: digestTimeoutMs });
   const unchanged = new UnchangedWeights({
+    sharing,
+    scopes,
     leadership,
     blockMap,
     directories,
@@ -53,19 +60,18 @@ export function makeModels(
     timeoutMs: digestTimeoutMs,
     logger,
   });
-  const contents = new SharedContents({
-    unchanged,
-    namespace,
-    blockMap,
-    proposer,
-    mountOf: (mountId) => leadership.mountById(mountId),
-    storeOf: (mount) => stores.of(mount),
-    digestTimeoutMs,
-    slices,
-    clock,
-    logger,
-  });
   const held = new RetainedVersions(terms);
+  const shared = makeSharing({
+    ...parts,
+    scopes,
+    unchanged,
+    held,
+    manifests: unchanged,
+    reader: fileReader,
+    timeoutMs: digestTimeoutMs,
+    onSeparated: (): void => void revisions.replacedCount++,
+  });
+  const { contents } = shared;
   const files = new TreeFiles({ leadership, blockMap, slices, contents, held });
   const shardIndexes = new ShardIndexes(parseOffThread);
   const inspection = new Inspection(fileReader, shardIndexes, (id) => namespace.isUsed(id));
@@ -92,6 +98,7 @@ export function makeModels(
   const cached = new CachedModels({ namespace, files, changes, blockMap, slices });
   const earlier = new EarlierCommits({ leadership, files, changes, hubRoot });
   const revisions = new Revisions({
+    scopes,
     leadership,
     files,
     earlier,
@@ -103,7 +110,7 @@ export function makeModels(
     closing,
   });
   return {
-    contents,
+    ...shared,
     unchanged,
     comparison: new ByteComparison({ reader: fileReader, unchanged }),
     held,

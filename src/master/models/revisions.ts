@@ -11,13 +11,14 @@ import { type InodeId, type MountId } from "../../base/ids.ts";
 import type { Revision } from "../../base/models/model-status.ts";
 import { missingShard } from "../../base/models/uploads.ts";
 import { chooseWeights } from "../../base/models/weight-formats.ts";
-import { type Path, relativePath } from "../../base/path.ts";
+import { joinPath, type Path, relativePath } from "../../base/path.ts";
 import { isTagsDirectory } from "../../base/repository-mounts.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Logger } from "../../io/logger.ts";
 import { type RevisionFile, revisionFilesMax, revisionsKeptMax } from "../../namespace/command.ts";
 import type { Leadership } from "../leader/leadership.ts";
+import type { ClusterScopes } from "../sharing/cluster-scopes.ts";
 import type { ChangedPaths } from "../state/changed-paths.ts";
 import { commitOf } from "./commits.ts";
 import { committedFile, committedFiles } from "./committed-files.ts";
@@ -62,6 +63,7 @@ type RevisionsDependencies = {
   readonly files: TreeFiles;
   readonly logger: Logger;
   readonly earlier: EarlierCommits;
+  readonly scopes: Pick<ClusterScopes, "mayShare">;
   readonly unchanged: Pick<UnchangedWeights, "reuseRewritten">;
   readonly changes: Pick<ChangedPaths, "isUnchanged">;
   readonly finder: Pick<ModelFinder, "isLongSeries">;
@@ -225,10 +227,15 @@ export class Revisions {
     const known = new Map(
       namespace.revisions(directory).flatMap(({ files }) => files.map((file) => [contentOf(file), file] as const)),
     );
-    const files = listed.map((file) => {
-      const { inodeId = 0 as InodeId, contentVersion = 0, sameAs } = known.get(contentOf(file)) ?? {};
-      return { ...file, inodeId, contentVersion, ...(sameAs === undefined ? {} : { sameAs }) };
-    });
+    const located = (file: (typeof listed)[number]) => ({ path: joinPath(path, file.path), mountId: file.mountId });
+    const files: RevisionFile[] = [];
+    for (const file of listed) {
+      const twin = known.get(contentOf(file));
+      const isSameObject = twin?.path === file.path && twin.etag === file.etag;
+      const mayShare = twin && (isSameObject || (await this.#deps.scopes.mayShare(located(file), [located(twin)])));
+      const { inodeId = 0 as InodeId, contentVersion = 0, sameAs } = mayShare ? twin : {};
+      files.push({ ...file, inodeId, contentVersion, ...(sameAs === undefined ? {} : { sameAs }) });
+    }
     await this.#saveHeld(path, directory);
     await this.#recordAgain(directory, { commit, files, metadata: "{}" });
   }

@@ -10,9 +10,9 @@ import { notFollowed } from "../../base/symlinks.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
 import { descriptorOf } from "../../namespace/describe.ts";
 import type { Leadership } from "../leader/leadership.ts";
+import type { SharedContents } from "../sharing/shared-contents.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import { omitsDigests } from "../sync/listed-digests.ts";
-import type { SharedContents } from "../sync/shared-contents.ts";
 import type { TreeChoice } from "../sync/tree-sync.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { RetainedVersions } from "./retained-versions.ts";
@@ -40,7 +40,7 @@ export class TreeFiles implements JobFiles {
   readonly #leadership: Leadership;
   readonly #slices: TimeSlices;
 
-  readonly #contents: Pick<SharedContents, "join">;
+  readonly #contents: Pick<SharedContents, "join" | "separate">;
   readonly #blockMap: Pick<BlockMap, "cachedBytes">;
   readonly #held: Pick<RetainedVersions, "has">;
 
@@ -49,7 +49,7 @@ export class TreeFiles implements JobFiles {
     readonly held: Pick<RetainedVersions, "has">;
     readonly leadership: Leadership;
     readonly slices: TimeSlices;
-    readonly contents: Pick<SharedContents, "join">;
+    readonly contents: Pick<SharedContents, "join" | "separate">;
   }) {
     this.#contents = dependencies.contents;
     this.#blockMap = dependencies.blockMap;
@@ -220,7 +220,8 @@ export class TreeFiles implements JobFiles {
     const mayShare = !isRelaxed && leadership.leads && file.sizeBytes > file.blockSizeBytes;
     const lacksDigest =
       file.digest === undefined && leadership.sync.digests.isOpen(file, leadership.mountOfStatus(status));
-    if (!mayShare && (!lacksDigest || (isRelaxed && this.isCached(file)))) return file;
+    const isSeparated = !isRelaxed && (await this.#contents.separate([file], undefined));
+    if (!isSeparated && !mayShare && (!lacksDigest || (isRelaxed && this.isCached(file)))) return file;
     const known = async (): Promise<FileDescriptor[]> => {
       const now = this.#leadership.namespace.get(status.inodeId);
       return [(now === undefined ? undefined : this.describe(now)) ?? file];
@@ -230,7 +231,8 @@ export class TreeFiles implements JobFiles {
 
   /** Adds what needs extra requests to the store: digests, and whether files can share cached content with others. */
   async #askStores(known: () => Promise<FileDescriptor[]>, signal: AbortSignal | undefined): Promise<FileDescriptor[]> {
-    const files = await this.#withDigests(known, signal);
+    let files = await this.#withDigests(known, signal);
+    if (await this.#contents.separate(files, signal)) files = await known();
     return (await this.#contents.join(files, signal)) ? known() : files;
   }
 

@@ -1,7 +1,7 @@
 /**
  * Lets a published file reuse the cached content of a nearby version, or of an earlier commit of its own, where stores
  * give no SHA-256 (docs/internals/namespace.md#deduplication). Any writer can forge a manifest, so the two files must be
- * in one model and have the same readers and writers, and the store must serve a random sample of the cached bytes.
+ * in one model and in one scope of the sharing rule, and the store must serve a random sample of the cached bytes.
  * Only a fully cached content is reused: a cold start makes no request for this, and a damaged object spoils no other.
  */
 
@@ -23,8 +23,10 @@ import { syncRowsMax } from "../../namespace/command.ts";
 import { namesMax } from "../../namespace/contents.ts";
 import { reuseLevel } from "../../namespace/feature-level.ts";
 import type { Leadership } from "../leader/leadership.ts";
+import type { ClusterScopes } from "../sharing/cluster-scopes.ts";
+import type { Twin } from "../sharing/shared-contents.ts";
+import type { Located, SharingRule } from "../state/sharing-rule.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
-import { keepsOwnIds, type Twin } from "../sync/shared-contents.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import { committedFile } from "./committed-files.ts";
 import { type Evidence, haveSameBytes } from "./content-evidence.ts";
@@ -42,7 +44,9 @@ type Dependencies = {
   readonly leadership: Pick<Leadership, "namespace" | "mountById" | "leads" | "clock" | "proposer">;
   readonly blockMap: Pick<BlockMap, "cachedBytes">;
   readonly directories: DirectoryIndex;
-  readonly manifests: Pick<ManifestReader, "entriesOf">;
+  readonly manifests: Pick<ManifestReader, "entriesOf" | "checksumsOf">;
+  readonly sharing: SharingRule;
+  readonly scopes: Pick<ClusterScopes, "mayShare">;
   readonly reader: Pick<FileReader, "read" | "readCached">;
   readonly slices: Pick<TimeSlices, "forEach">;
   /** For the requests about one pair of files. */
@@ -66,12 +70,11 @@ export class UnchangedWeights {
 
   /** The files that may have a cached twin. Makes no request. */
   async twinsOf(files: readonly FileDescriptor[], signal: AbortSignal | undefined): Promise<Twin[]> {
-    const { leadership, slices } = this.#deps;
+    const { leadership, sharing, slices } = this.#deps;
     if (!leadership.leads || leadership.namespace.featureLevel < reuseLevel) return [];
     const byVersion = new Map<Path, FileDescriptor[]>();
     const group = (file: FileDescriptor): void => {
-      if (file.sizeBytes < reusedBytesMin || keepsOwnIds(leadership.mountById(file.mountId)) || this.#isCached(file))
-        return;
+      if (file.sizeBytes < reusedBytesMin || sharing.keepsOwnIds(file) || this.#isCached(file)) return;
       const version = this.#manifestAbove(file)?.version;
       if (version !== undefined) getOrCreate(byVersion, version, () => []).push(file);
     };
@@ -95,7 +98,7 @@ export class UnchangedWeights {
     files: readonly FileDescriptor[],
     originals: readonly FileDescriptor[],
   ): Promise<FileDescriptor[]> {
-    const { leadership } = this.#deps;
+    const { leadership, sharing } = this.#deps;
     const { namespace, proposer } = leadership;
     const cached = new Map(originals.filter((each) => this.#isCached(each)).map((each) => [each.path, each]));
     const current = (file: FileDescriptor): FileDescriptor => {
@@ -103,10 +106,10 @@ export class UnchangedWeights {
       return now?.etag === file.etag ? now : file;
     };
     const shared = files.map(current).flatMap((file) => {
-      const { path, id, sizeBytes, mountId } = file;
+      const { path, id, sizeBytes } = file;
       const other = cached.get(path);
-      if (other?.sizeBytes !== sizeBytes || other.id === id || keepsOwnIds(leadership.mountById(mountId))) return [];
-      return this.#haveSameUsers(parentPath(version) ?? version, file, other) ? { path, id, ...reuseOf(other) } : [];
+      if (other?.sizeBytes !== sizeBytes || other.id === id || !sharing.mayReuse(file, other)) return [];
+      return this.#isOnlyIn(parentPath(version) ?? version, other) ? { path, id, ...reuseOf(other) } : [];
     });
     for (let at = 0; at < shared.length && namespace.featureLevel >= reuseLevel; at += syncRowsMax)
       await proposer.propose({
@@ -125,6 +128,18 @@ export class UnchangedWeights {
       if (!isDamagedManifest(error)) throw error;
     });
     return { file, entry: entries?.get(relativePath(file.path, found.version)) };
+  }
+
+  versionOf(file: Located): Path | undefined {
+    return this.#manifestAbove(file)?.version;
+  }
+
+  /** The block checksums in the manifest of the file's version. Throws if that cannot be read. */
+  async checksumsOf(file: Located): Promise<Uint8Array | undefined> {
+    const { manifests } = this.#deps;
+    const found = this.#manifestAbove(file);
+    const entry = found && (await manifests.entriesOf(found.manifest))?.get(relativePath(file.path, found.version));
+    return found && entry && manifests.checksumsOf(found.manifest, entry);
   }
 
   async #search(model: Path, version: Path): Promise<(file: FileDescriptor) => FileDescriptor[]> {
@@ -163,15 +178,16 @@ export class UnchangedWeights {
   }
 
   async #mayReuse(model: Path, file: FileDescriptor, other: FileDescriptor, pair: string): Promise<boolean> {
-    const { leadership, reader, timeoutMs, logger } = this.#deps;
+    const { leadership, sharing, scopes, reader, timeoutMs, logger } = this.#deps;
     const paths = { path: file.path, other: other.path };
     const [own, cached] = [sha256Of(file), sha256Of(other)];
     if (own !== undefined && cached !== undefined && own !== cached) return false;
+    if (!sharing.mayReuse(file, other) || !(await scopes.mayShare(file, [other]))) return false;
     using deadline = timeoutSignal(leadership.clock, timeoutMs, { message: `no response within ${timeoutMs} ms` });
     const { signal } = deadline;
     try {
       const evidence = await untilAborted(Promise.all([this.evidenceOf(file), this.evidenceOf(other)]), signal);
-      if (!haveSameBytes(...evidence) || !this.#haveSameUsers(model, file, other)) return false;
+      if (!haveSameBytes(...evidence) || !this.#isOnlyIn(model, other)) return false;
       const [random = 0n] = crypto.getRandomValues(new BigUint64Array(1));
       const range = [Number(random % BigInt(file.sizeBytes - sampleBytes + 1)), sampleBytes, signal] as const;
       const samples = await untilAborted(
@@ -194,19 +210,16 @@ export class UnchangedWeights {
     return false;
   }
 
-  /** Whether no grant or token covers only one of the two, and no other model depends on the cached content. */
-  #haveSameUsers(model: Path, file: FileDescriptor, other: FileDescriptor): boolean {
+  /** Whether no other model depends on the cached content. */
+  #isOnlyIn(model: Path, other: FileDescriptor): boolean {
     const { namespace } = this.#deps.leadership;
-    const { grants, credentials } = namespace.policy;
-    const scopes = [...grants, ...[...credentials.values()].flatMap(({ within = [] }) => within)];
-    if (scopes.some(({ path }) => isWithin(file.path, path) !== isWithin(other.path, path))) return false;
     // A content that is already reused has been closed to other models since.
     return (
       other.sameAs !== undefined || namespace.places(other.id, namesMax).every(({ path }) => isWithin(path, model))
     );
   }
 
-  #manifestAbove(file: FileDescriptor): { readonly version: Path; readonly manifest: FileDescriptor } | undefined {
+  #manifestAbove(file: Located): { readonly version: Path; readonly manifest: FileDescriptor } | undefined {
     const mount = this.#deps.leadership.mountById(file.mountId);
     for (const version of mount === undefined ? [] : versionsAbove(file.path, mount)) {
       const manifest = this.#describe(joinPath(version, manifestName));

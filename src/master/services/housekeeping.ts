@@ -13,6 +13,7 @@ import type { Pauses } from "../leader/pauses.ts";
 import type { StagedWriteService } from "../leader/staged-writes.ts";
 import type { DeadVersions } from "../pins/dead-versions.ts";
 import type { PinReconciler } from "../pins/reconciler.ts";
+import type { SeparatedCopies } from "../sharing/separated-copies.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { Term } from "../state/term.ts";
 import type { DataService } from "./data.ts";
@@ -47,6 +48,7 @@ export type HousekeepingDependencies = {
   readonly intents: Intents;
   readonly writes: Pick<StagedWriteService, "sweep">;
   readonly deadVersions: () => DeadVersions;
+  readonly separated: Pick<SeparatedCopies, "sources">;
   readonly pins: Pick<PinReconciler, "check" | "freeEverywhere">;
   readonly data: Pick<DataService, "freePath">;
   readonly clock: Clock;
@@ -86,7 +88,8 @@ export class Housekeeping {
       if (this.#reclaimIsDue) await this.#reclaim(signal);
       const { found, expired } = deadVersions().step();
       pins.check(found);
-      pins.freeEverywhere(expired);
+      const { sources } = this.#deps.separated;
+      pins.freeEverywhere(expired.filter((id) => !sources.has(id)));
     });
   }
 

@@ -27,6 +27,7 @@ export type StatusServiceDependencies = {
   readonly upgrade: Pick<UpgradeService, "status">;
   readonly orders: Pick<WorkerOrders, "isSettled">;
   readonly hubWarnings: () => string[];
+  readonly sharing: () => ClusterStatus["sharing"];
   readonly archives: () => ArchiveStatus[];
 };
 
@@ -66,6 +67,7 @@ export class StatusService {
       ...(hubWarnings.length === 0 ? {} : { hubWarnings }),
       ...(archives.length === 0 ? {} : { archives }),
       ...(leadership.leads && { loops: leadership.terms.current.loops }),
+      ...defined({ sharing: this.#deps.sharing() }),
     };
   }
 

@@ -11,8 +11,8 @@ import type { RequestContext } from "../../rpc/server.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { formatDigest, provenSha256 } from "../models/content-evidence.ts";
 import type { UnchangedWeights } from "../models/unchanged-weights.ts";
+import type { SharedContents } from "../sharing/shared-contents.ts";
 import type { UnderStores } from "../state/under-stores.ts";
-import type { SharedContents } from "../sync/shared-contents.ts";
 
 type Describe = MasterMethods["storedObject"];
 type Copy = MasterMethods["copyWrite"];

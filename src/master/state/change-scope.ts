@@ -44,6 +44,7 @@ export function changeScope(command: Command, state: ScopeState): readonly Path[
       return command.key.startsWith("alias/") ? everything : nothing;
     // Replies carry tickets once access control is on.
     case "change-access":
+    case "separate-contents":
     case "expire-ttl":
       return everything;
     // These never change a complete file, or what a path resolves to.

@@ -146,6 +146,10 @@ export class ChangedPaths {
         for (const { path } of command.files) add("entry", path);
         this.#contentsIndex = index;
         return;
+      case "separate-contents":
+        this.#contentsIndex = index;
+        this.#ringIndex = index;
+        return;
       case "record-revision":
         // A commit that turns out to be a copy changes what its directory contains (models/earlier-commits.ts).
         if (command.metadata.includes('"contents"')) add("note", this.#namespace.get(command.directoryInodeId)?.path);

@@ -46,6 +46,7 @@ export class EventLog {
   #firstIndex = 1;
   #lastIndex = 0;
   readonly #watchers = new Set<Watcher>();
+  #onRename: (from: Path, to: Path) => void = () => {};
   readonly #placementListeners: ((path: Path) => void)[] = [];
 
   constructor({ namespace, limits, onApplied }: EventLogDependencies) {
@@ -85,6 +86,11 @@ export class EventLog {
     this.#firstIndex = appliedIndex + 1;
     this.#lastIndex = appliedIndex;
     this.end(this.#compacted());
+  }
+
+  /** Sets the only listener. */
+  onRename(listener: (from: Path, to: Path) => void): void {
+    this.#onRename = listener;
   }
 
   /** Adds a listener for paths that were written, moved, pinned or unpinned. */
@@ -217,6 +223,7 @@ export class EventLog {
   /** Removed inodes have no path and produce no event. */
   #add(index: number, timeMs: number, kind: string, path: Path | undefined, inodeId: number, to?: Path): void {
     if (path === undefined) return;
+    if (to !== undefined) this.#onRename(path, to);
     if (kind === "renamed" || kind === "completed") this.#onPlacement(to ?? path);
     const gone = this.#ring.push(index, timeMs, kind, path, to, inodeId);
     if (gone >= this.#firstIndex) this.#firstIndex = gone + 1;

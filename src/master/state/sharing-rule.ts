@@ -9,9 +9,11 @@
 
 import { type Audience, Audiences, formatAudience, mainReaders } from "../../base/auth/audiences.ts";
 import type { FileDescriptor } from "../../base/file.ts";
+import type { MountId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { type HubSettings, hubSettingsDefault, isAutomaticHubMount } from "../../base/models/hub-settings.ts";
 import { isHubMount } from "../../base/models/hub-uri.ts";
+import { isWithin, type Path, rootPath } from "../../base/path.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -22,7 +24,7 @@ import { sharingOf, verifiesBeforeRead } from "./mount-options.ts";
 export type Located = Pick<FileDescriptor, "path" | "mountId">;
 
 type Dependencies = {
-  readonly namespace: Pick<Namespace, "policy" | "mountWithSecrets">;
+  readonly namespace: Pick<Namespace, "policy" | "mountWithSecrets" | "mounts" | "mountChanges">;
   readonly hub?: Pick<HubSettings, "endpoint"> | undefined;
 };
 
@@ -30,6 +32,10 @@ type Dependencies = {
 export const commonScope = "";
 
 export class SharingRule {
+  /** Counts the events that may have put one content into two scopes although `tag` is the same. */
+  doubts = 0;
+  #renames = 0;
+  #tagged: { readonly policy: Policy; readonly mountChanges: number; readonly tag: string } | undefined;
   readonly #deps: Dependencies;
   readonly #audiences = new WeakMap<Policy, Audiences>();
   readonly #names = new WeakMap<Audience, string>();
@@ -44,11 +50,56 @@ export class SharingRule {
     return getOrCreate(this.#audiences, policy, () => new Audiences(policy.grants, policy.credentials.values()));
   }
 
+  /** Changes whenever the scope of an existing file does. Empty while there is only one scope. */
+  get tag(): string {
+    const { namespace } = this.#deps;
+    const { policy, mountChanges } = namespace;
+    if (!policy.isOn) return "";
+    if (this.#tagged?.policy === policy && this.#tagged.mountChanges === mountChanges) return this.#tagged.tag;
+    const scoped = [...policy.credentials.values()].flatMap(({ id, within }) => (within === undefined ? [] : id));
+    const trusted = namespace.mounts().filter(({ id }) => this.#isTrusted(namespace.mountWithSecrets(id)));
+    const tag = digestHex("sha256", JSON.stringify([policy.grants, scoped.sort(), trusted.map(({ id }) => id)]));
+    this.#tagged = { policy, mountChanges, tag };
+    return tag;
+  }
+
+  /** Wraps the proposal of a merge, which a change of the rule can overtake. */
+  merging<T>(proposal: Promise<T>): Promise<T> {
+    const { tag } = this;
+    const renames = this.#renames;
+    return proposal.finally(() => {
+      if (this.tag !== tag || this.#renames !== renames) this.doubts++;
+    });
+  }
+
+  /** Grants stay with their paths, so the moved files may be in another scope now. */
+  noteRename(from: Path, to: Path): void {
+    if (!this.#deps.namespace.policy.isOn) return;
+    const { audiences } = this;
+    const hasBoundary = audiences.boundaries.some((path) => isWithin(path, from) || isWithin(path, to));
+    if (!hasBoundary && audiences.of(from) === audiences.of(to)) return;
+    this.#renames++;
+    this.doubts++;
+  }
+
+  /** Whether any two equal files of the mount may share. */
+  isUndivided(mountId: MountId): boolean {
+    const mount = this.#deps.namespace.mountWithSecrets(mountId);
+    if (mount === undefined || sharingOf(mount.options) === "off") return false;
+    const scope = this.scopeOf({ path: mount.path, mountId });
+    const differs = (path: Path): boolean => isWithin(path, mount.path) && this.scopeOf({ path, mountId }) !== scope;
+    return scope === commonScope || !this.audiences.boundaries.some(differs);
+  }
+
+  /** Whether one content may have files in all of these mounts. */
+  maySpan(mountIds: readonly MountId[]): boolean {
+    return new Set(mountIds.map((mountId) => this.scopeOf({ path: rootPath, mountId }))).size <= 1;
+  }
+
   scopeOf({ path, mountId }: Located): string {
     const { namespace } = this.#deps;
     if (!namespace.policy.isOn || this.#isTrusted(namespace.mountWithSecrets(mountId))) return commonScope;
-    const audience = this.audiences.of(path);
-    return `${mountId} ${getOrCreate(this.#names, audience, () => digestHex("sha256", formatAudience(audience)))}`;
+    return `${mountId} ${this.#usersOf(path)}`;
   }
 
   mayShare(one: Located, other: Located): boolean {
@@ -69,11 +120,21 @@ export class SharingRule {
     return areAmong("readers", mainReaders(own)) && (use === "read" || areAmong("writers", own.writers));
   }
 
+  /** Without a common digest, grants count also in a trusted mount, and before access control is turned on. */
+  mayReuse(one: Located, other: Located): boolean {
+    return this.mayShare(one, other) && this.#usersOf(one.path) === this.#usersOf(other.path);
+  }
+
   /** Workers pin a `workers://` file by its id, and find the option `verify=before-read` by the mount of an id. */
   keepsOwnIds({ mountId }: Pick<Located, "mountId">): boolean {
     const mount = this.#deps.namespace.mountWithSecrets(mountId);
     const options = mount?.options ?? {};
     return isWorkerStorage(mount) || verifiesBeforeRead(options) || sharingOf(options) === "off";
+  }
+
+  #usersOf(path: Path): string {
+    const audience = this.audiences.of(path);
+    return getOrCreate(this.#names, audience, () => digestHex("sha256", formatAudience(audience)));
   }
 
   /** The public Hub computes its digests itself, and the cluster's own Hub is its administrator's choice. */

@@ -15,7 +15,7 @@ import { defined } from "../../base/defined.ts";
 import { Domains, regionsWithZones } from "../../base/egress/domains.ts";
 import { locationOfPlace, type PriceLocation, type PriceView } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import type { WorkerId } from "../../base/ids.ts";
+import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import { checkLabels, type Labels, leavingLabel } from "../../base/labels.ts";
 import type { ExportProblem } from "../../base/models/export-problems.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
@@ -107,6 +107,7 @@ export type Heartbeat = {
   readonly uploads?: StagedUploads;
   readonly readers?: readonly WaitingReader[];
   readonly slowPeer?: WorkerId;
+  readonly wrongCopies?: readonly FileVersionId[];
   readonly exportProblems?: readonly ExportProblem[];
   readonly notices?: TransferNotices;
   readonly originRequests?: readonly MountRequests[];
@@ -171,6 +172,7 @@ export type RegisteredWorker = {
   readersWallMs: number;
   /** The peer that holds back its loads. */
   slowPeer?: WorkerId | undefined;
+  wrongCopies?: Heartbeat["wrongCopies"];
   exportProblems?: readonly ExportProblem[] | undefined;
   notices?: TransferNotices | undefined;
   /** Its recent reads of under stores, and its latest evictions. */
@@ -463,6 +465,7 @@ export class WorkerRegistry {
     worker.readers = beat.readers ?? [];
     worker.readersWallMs = worker.seenWallMs;
     worker.slowPeer = beat.slowPeer;
+    worker.wrongCopies = beat.wrongCopies;
     worker.exportProblems = beat.exportProblems;
     worker.notices = beat.notices;
     worker.originRequests = beat.originRequests ?? [];

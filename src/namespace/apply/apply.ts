@@ -36,6 +36,7 @@ import { applyMount, applySealMount, applySyncEnd, applySyncRows, applyUnmount }
 import { PlainCreate } from "./plain-create.ts";
 import { applyExpireTtl, applyReclaim, forgetRequestIds } from "./reclaim.ts";
 import { applyMoveRoot } from "./roots.ts";
+import { applySeparateContents } from "./separation.ts";
 import { applyCloseSession, applyExpireSessions, applyOpenSession, applyRenewSessions } from "./sessions.ts";
 import { applySymlink } from "./symlinks.ts";
 import { applyAbortWrite, applyBeginWrite, applyCommitWrite } from "./writes.ts";
@@ -296,6 +297,8 @@ function dispatch(tree: Tree, command: Command): CommandResult {
       return applyRemoveJob(tree, command);
     case "record-revision":
       return applyRecordRevision(tree, command);
+    case "separate-contents":
+      return applySeparateContents(tree, command);
     case "share-contents":
       return applyShareContents(tree, command);
     case "set-setting":

@@ -19,6 +19,7 @@ import {
 } from "../keys.ts";
 import type { Tree } from "../tree.ts";
 import { beginCounting } from "./contents.ts";
+import { noteEarlierMerges } from "./separation.ts";
 
 export const documentBytesMax = 1024 * 1024;
 export const jobsMax = 10_000;
@@ -133,6 +134,7 @@ export function applySetFeatureLevel(
   const before = header.featureLevel;
   header.featureLevel = level;
   beginCounting(tree, before);
+  noteEarlierMerges(tree, before);
   return { ok: true, level };
 }
 

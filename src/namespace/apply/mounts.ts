@@ -174,7 +174,7 @@ export function applySyncRows(tree: Tree, command: CommandOf<"sync-rows">): Resu
     const path = joinPath(directoryPath, row.name);
     // Names that no path can spell are left out: object keys may be anything.
     const impossible = nameProblem(row.name) !== undefined || pathProblem(path) !== undefined;
-    counts[impossible ? "dropped" : syncRow(tree, directory, path, row, began)]++;
+    counts[impossible ? "dropped" : syncRow(tree, directory, path, row, command)]++;
   }
   const { added, changed, dropped } = counts;
   return { ok: true, added, changed, removed: 0, dropped };
@@ -182,7 +182,14 @@ export function applySyncRows(tree: Tree, command: CommandOf<"sync-rows">): Resu
 
 type RowOutcome = "added" | "changed" | "dropped" | "same";
 
-function syncRow(tree: Tree, directory: Inode, path: Path, row: ListedRow, began: number): RowOutcome {
+function syncRow(
+  tree: Tree,
+  directory: Inode,
+  path: Path,
+  row: ListedRow,
+  command: CommandOf<"sync-rows">,
+): RowOutcome {
+  const { listingBeganVersion: began, keepsIds = false } = command;
   const { state, registry } = tree;
   const child = state.inodes.child(directory, row.name);
   const inFlight = registry.intentAbove(path);
@@ -193,7 +200,7 @@ function syncRow(tree: Tree, directory: Inode, path: Path, row: ListedRow, began
   if (inFlight !== undefined && !isWrittenOver) return "dropped";
   if (child === undefined) {
     if (directory.childRemovedVersion > began) return "dropped";
-    addRow(tree, directory, row);
+    addRow(tree, directory, row, keepsIds);
     return "added";
   }
   if (child.mountId !== 0) return "dropped";
@@ -203,7 +210,7 @@ function syncRow(tree: Tree, directory: Inode, path: Path, row: ListedRow, began
   if (child.isDirectory !== isDirectory) {
     if (registry.mountWithin(path) !== undefined || registry.intentTouching(path) !== undefined) return "dropped";
     tree.detach(child, true);
-    addRow(tree, directory, row);
+    addRow(tree, directory, row, keepsIds);
     return "changed";
   }
   if (child.etag === row.etag && child.sizeBytes === row.sizeBytes) {
@@ -220,11 +227,11 @@ function syncRow(tree: Tree, directory: Inode, path: Path, row: ListedRow, began
   tree.contents.leave(child);
   // The empty object of a link may get another etag when it is renamed.
   if (row.sizeBytes > 0) child.clearLink();
-  setContent(tree, child, row);
+  setContent(tree, child, row, keepsIds);
   return "changed";
 }
 
-function addRow(tree: Tree, directory: Inode, row: ListedRow): void {
+function addRow(tree: Tree, directory: Inode, row: ListedRow, keepsId: boolean): void {
   const { owner, group } = directory;
   const isDirectory = row.kind === "directory";
   const inode = tree.add(directory, row.name, isDirectory, { mode: isDirectory ? 0o755 : 0o644, owner, group });
@@ -233,17 +240,18 @@ function addRow(tree: Tree, directory: Inode, row: ListedRow): void {
     return;
   }
   inode.contentVersionIssued = tree.state.nextContentVersion();
-  setContent(tree, inode, row);
+  setContent(tree, inode, row, keepsId);
 }
 
-function setContent(tree: Tree, inode: Inode, row: ListedRow): void {
+function setContent(tree: Tree, inode: Inode, row: ListedRow, keepsId: boolean): void {
   tree.state.header.sizeBytes += row.sizeBytes - inode.sizeBytes;
   inode.contentVersion = inode.contentVersionIssued;
   inode.sizeBytes = row.sizeBytes;
   inode.etag = row.etag;
   inode.modifiedMs = row.modifiedMs;
   inode.digest = row.digest;
-  tree.contents.join(inode);
+  if (keepsId) tree.contents.note(inode);
+  else tree.contents.join(inode);
 }
 
 export function applySyncEnd(tree: Tree, command: CommandOf<"sync-end">): ResultOf<"sync-end"> {

@@ -24,6 +24,8 @@ export type FileLocation = Static<typeof FileLocation>;
 
 const LeaseHolder = Type.String({ minLength: 1, maxLength: 200 });
 
+export const scopedPathsMax = 500;
+
 export const locationMethods = {
   open: unary(
     "open",
@@ -158,6 +160,15 @@ export const locationMethods = {
     "confirm",
     Type.Object({ path: PathText, etag: Type.String({ maxLength: 1024 }) }),
     Type.Object({ isThere: Type.Boolean() }),
+  ),
+  /**
+   * For a cluster that mounts this one: files may share cached bytes only if their opaque `scopes` are equal. `tag` changes
+   * whenever a scope may have. Both are empty without access control. Since 0.12.0.
+   */
+  sharingScopes: unary(
+    "sharingScopes",
+    Type.Object({ paths: Type.Array(PathText, { maxItems: scopedPathsMax }) }),
+    Type.Object({ scopes: Type.Array(Type.String()), tag: Type.String() }),
   ),
   /** The files of a tree now (`main`, `HEAD`) or at a retained commit. Throws `not-found` otherwise. */
   revision: unary(

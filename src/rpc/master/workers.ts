@@ -24,7 +24,7 @@ import { MountRequests } from "../../base/status/store-requests.ts";
 import { Eviction } from "../../base/status/summaries.ts";
 import { WaitingReader } from "../../base/status/waits.ts";
 import { TransferNotices } from "../../base/transfer-notices.ts";
-import { Holding, WorkerOrder } from "../../base/worker-messages.ts";
+import { Holding, WorkerOrder, wrongCopiesMax } from "../../base/worker-messages.ts";
 import { AccessUpdates } from "../access-updates.ts";
 import { bytes, stream, unary } from "../method.ts";
 import { PriceTableSchema } from "../price-schemas.ts";
@@ -126,6 +126,8 @@ export const workerMethods = {
       exportProblems: Type.Optional(Type.Array(ExportProblem, { maxItems: 100 })),
       /** Since 0.9.0. */
       notices: Type.Optional(TransferNotices),
+      /** Separated files whose former content did not have their SHA-256. Since 0.12.0. */
+      wrongCopies: Type.Optional(Type.Array(FileVersionIdSchema, { maxItems: wrongCopiesMax })),
     }),
     Type.Object({
       workersVersion: Count,

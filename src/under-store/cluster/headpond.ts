@@ -44,6 +44,7 @@ import {
   type ObjectInfo,
   pageLimit,
   type ReadOptions,
+  type SharingScopes,
   type UnderStore,
   type UnderStoreTraits,
   unwrapCaller,
@@ -354,6 +355,11 @@ export class HeadpondUnderStore implements UnderStore {
         throw error;
       }
     });
+  }
+
+  sharingScopes(keys: readonly string[], signal: AbortSignal): Promise<SharingScopes | undefined> {
+    const paths = keys.map((key) => this.#pathOf(key));
+    return this.#client.sharingScopes(paths, { signal }).catch(ignoring("unsupported"));
   }
 
   async checkChain(key: string, passed: readonly ClusterLink[], options: ChainOptions = {}): Promise<void> {

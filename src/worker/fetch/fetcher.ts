@@ -24,7 +24,7 @@ import { Cancellations } from "./cancellations.ts";
 import type { CrossRegionSources } from "./cross-region-sources.ts";
 import { type FetchLoop, fetchRun } from "./fetch-loop.ts";
 import { GroupFetch, type GroupFetchDependencies } from "./group-fetch.ts";
-import { LocalCopies } from "./local-copies.ts";
+import { type FormerContents, LocalCopies } from "./local-copies.ts";
 import type { ManifestEntries } from "./manifest-entries.ts";
 import { PeerReader, type PeerReaderDependencies } from "./peer-reader.ts";
 import { PendingRun } from "./pending-run.ts";
@@ -80,6 +80,7 @@ export type FetcherDependencies = FillDependencies &
   OriginReaderDependencies &
   PeerReaderDependencies & {
     readonly holders: Holders;
+    readonly separated: FormerContents;
     readonly manifests: Pick<ManifestEntries, "learn" | "beforeFetch" | "isSettled" | "askAgain" | "recheck">;
     readonly holdersOf: GroupFetchDependencies["holders"];
     readonly claims: PlannerDependencies["claims"];
@@ -151,12 +152,15 @@ export class Fetcher {
       const key = { id: file.id, isPassThrough: true };
       if (isOriginOnly(file)) return undefined;
       return this.#fills.get(key, block) ?? dependencies.buffers.warm(key, block);
-    });
+    }, dependencies.separated);
     this.#groups = new GroupFetch({
       ...dependencies,
       holders: dependencies.holdersOf,
       comesAlone: (file) =>
-        isOriginOnly(file) || !dependencies.manifests.isSettled(file) || this.#fills.get(file, 0) !== undefined,
+        dependencies.separated.formerOf(file) !== undefined ||
+        isOriginOnly(file) ||
+        !dependencies.manifests.isSettled(file) ||
+        this.#fills.get(file, 0) !== undefined,
       onBlock: dependencies.events.onGrouped,
       onDamaged: dependencies.events.onGroupedDamage,
       signal,

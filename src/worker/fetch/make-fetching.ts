@@ -19,7 +19,7 @@ import { ManifestEntries } from "./manifest-entries.ts";
 export type FetchingParts = ReturnType<typeof makeFetching>;
 
 /** The fetcher's dependencies from higher layers. */
-type Users = Pick<FetcherDependencies, "claims" | "crcs"> & {
+type Users = Pick<FetcherDependencies, "claims" | "crcs" | "separated"> & {
   /** An attempt at the under store has failed. */
   readonly onFailure: (id: FileVersionId, error: HeadpondError) => void;
 };
@@ -62,6 +62,7 @@ export function makeFetching(context: WorkerContext, parts: Needed) {
   const blobs = makeBlobs(context, peering, origin);
   const fetcher = new Fetcher({
     manifests,
+    separated: parts.separated,
     encodedReads,
     hasNoUnderStore: (file) => stores.hasNoUnderStore(file),
     outside,

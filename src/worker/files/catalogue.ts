@@ -8,13 +8,16 @@ import { localName, repositoryName, repositoryOf } from "../../base/models/model
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { isWithin, type Path, relativePath } from "../../base/path.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { Tree } from "./core/state.ts";
+import type { FileLists } from "./file-lists.ts";
 import { isIntact } from "./findings.ts";
-import { keyOf, type TreeName } from "./model-tree.ts";
+import { keyOf, type TreeName, type TreeRecord } from "./model-tree.ts";
 import type { Reconciler } from "./reconciler.ts";
 
 export type CatalogueLimits = {
@@ -30,6 +33,7 @@ export type CatalogueLimits = {
 type Dependencies = {
   readonly cache: BlockCache;
   readonly reconciler: Reconciler;
+  readonly lists: FileLists;
   readonly clock: Clock;
   readonly logger: Logger;
   readonly hubRoot: Path;
@@ -43,6 +47,7 @@ type Dependencies = {
 
 /** Repositories that are asked for one by one. For more, one comparison of all is cheaper. */
 const changedMax = 32;
+const confirmWaitMs = 2000;
 
 export class Catalogue {
   readonly #deps: Dependencies;
@@ -84,6 +89,16 @@ export class Catalogue {
     const { name, commit = version } = this.#nameOf(path);
     const tree = this.#deps.reconciler.state.current.get(keyOf({ name, commit, ...(subset && { subset }) }));
     return tree?.roots.includes(path) === true ? tree : undefined;
+  }
+
+  /** Compares a tree with the masters' list of its files, if that may have changed and they answer soon. */
+  async confirm(tree: Tree, path: Path, version = tree.record.commit): Promise<void> {
+    const { clock, lists } = this.#deps;
+    if (lists.isConfirmed(tree)) return;
+    const [{ tag }, { record }] = [lists, tree];
+    using timeout = timeoutSignal(clock, confirmWaitMs);
+    const comparing = this.#filesOf(path, version).then((files) => lists.compare(record, files, tag));
+    await untilAborted(comparing, timeout.signal).catch(() => {});
   }
 
   readonly reported = (): Promise<void> => this.#deps.reported();
@@ -254,15 +269,27 @@ export class Catalogue {
   }
 
   async #export(name: TreeName, { path, version }: ReadyModel, isForStart: boolean, selection?: FileSelection) {
-    const { cache, logger, masters, reconciler } = this.#deps;
-    const known = reconciler.state.current.get(keyOf(name));
-    if (known !== undefined && isIntact(cache, known)) return known;
-    const files = await masters.files(path, version, selection).catch((error: unknown) => {
+    const { cache, lists, reconciler } = this.#deps;
+    const current = reconciler.state.current.get(keyOf(name));
+    const known = current !== undefined && isIntact(cache, current) ? current : undefined;
+    if (known !== undefined && lists.isConfirmed(known)) return known;
+    const { tag } = lists;
+    const files = await this.#filesOf(path, version, selection);
+    const record = { format: 1, ...name, root: path, files } as const;
+    lists.compare(record, files, tag);
+    if (known === undefined) return reconciler.plan(record, isForStart);
+    lists.compare(known.record, files, tag);
+    // Its names stay until the new files can take them over.
+    const isReplaceable = files.every(([, id]) => cache.get(id)?.isComplete === true);
+    return lists.isOutdated(known) && isReplaceable ? reconciler.plan(record, isForStart) : known;
+  }
+
+  #filesOf(path: Path, version: string, selection?: FileSelection): Promise<TreeRecord["files"]> {
+    return this.#deps.masters.files(path, version, selection).catch((error: unknown) => {
       // It may just have changed. Do not delay the other models.
-      logger.debug("the files of a model are not known", { path, error });
+      this.#deps.logger.debug("the files of a model are not known", { path, error });
       return [];
     });
-    return reconciler.plan({ format: 1, ...name, root: path, files }, isForStart);
   }
 
   async #ready(path: Path): Promise<readonly ReadyModel[]> {

@@ -16,6 +16,7 @@ import { timeoutSignal } from "../../io/timeout-signal.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { Catalogue } from "./catalogue.ts";
 import type { Tree } from "./core/state.ts";
+import type { FileLists } from "./file-lists.ts";
 import { cachedFiles, homeOf, isIntact } from "./findings.ts";
 import type { LeaseQuotas } from "./lease-quotas.ts";
 import { type Lease, type LeaseRequest, type LeaseStore, sizedFiles } from "./lease-store.ts";
@@ -39,6 +40,7 @@ type Dependencies = {
   readonly limits: { readonly leaseWaitMs: number };
   readonly reconciler: Reconciler;
   readonly leases: LeaseStore;
+  readonly lists: Pick<FileLists, "isOutdated">;
   readonly catalogue: () => Catalogue | undefined;
 };
 
@@ -149,9 +151,10 @@ export class LeaseRequests {
 
   /** Only a version without an intact tree needs a master. An intact tree does not wait for the changes of others. */
   async #refresh(request: StartRequest): Promise<void> {
-    const { cache, catalogue, reconciler } = this.#deps;
+    const { cache, catalogue, reconciler, lists } = this.#deps;
     const tree = this.#treeOf(request);
-    if (request.version !== undefined && (tree === undefined || !isIntact(cache, tree))) {
+    if (tree !== undefined) await catalogue()?.confirm(tree, request.path, request.version);
+    if (request.version !== undefined && (tree === undefined || lists.isOutdated(tree) || !isIntact(cache, tree))) {
       await catalogue()?.exportForStart(request.path, request.version);
     } else if (tree !== undefined && reconciler.driveOf(tree).directory.isUsable) {
       reconciler.note({ kind: "started", tree });
@@ -169,7 +172,8 @@ export class LeaseRequests {
     if (state.isCurrent(tree) && homeOf(cachedFiles(cache, tree.record) ?? new Map()) === tree.drive)
       cache.hungDrives.recall(tree.held);
     const cached = cachedFiles(cache, tree.record);
-    if (verifier === undefined || cached === undefined || !state.isCurrent(tree)) return "lost";
+    if (verifier === undefined || cached === undefined || !state.isCurrent(tree) || this.#deps.lists.isOutdated(tree))
+      return "lost";
     const files = [...cached.values()];
     const hasMoved = !isIntact(cache, tree) && homeOf(cached) !== tree.drive;
     if (hasMoved || files.some((file) => file.isStale && !file.isComplete)) return "lost";

@@ -27,6 +27,7 @@ import type { CachedFile } from "../cache/cached-file.ts";
 import { isLeftover } from "../cache/leftovers.ts";
 import type { CacheExports } from "../cache/space.ts";
 import { Catalogue, type CatalogueLimits } from "./catalogue.ts";
+import { FileLists } from "./file-lists.ts";
 import { cachedFiles, hasDisplacedFiles } from "./findings.ts";
 import type { LeaseQuotas } from "./lease-quotas.ts";
 import { LeaseRequests, type StartRequest } from "./lease-requests.ts";
@@ -68,6 +69,7 @@ export type ModelFilesDependencies = {
 export class ModelFiles implements CacheExports {
   readonly leases: LeaseStore;
   readonly #deps: ModelFilesDependencies;
+  readonly #lists = new FileLists();
   readonly #reconciler: Reconciler;
   readonly #requests: LeaseRequests;
   /** By lease id: files that its holder may have open, and that have left the cache. A later lease may have the same id. */
@@ -88,7 +90,13 @@ export class ModelFiles implements CacheExports {
     const listener = { onReport: () => this.#notifyShown(), onCaughtUp: () => this.noteChange() };
     const reconciler = new Reconciler({ ...dependencies, leases, ...listener });
     this.#reconciler = reconciler;
-    this.#requests = new LeaseRequests({ ...dependencies, reconciler, leases, catalogue: () => this.#catalogue });
+    this.#requests = new LeaseRequests({
+      lists: this.#lists,
+      ...dependencies,
+      reconciler,
+      leases,
+      catalogue: () => this.#catalogue,
+    });
     leases.onChange = (files) => {
       for (const [id, { lease }] of this.#lost) if (!leases.has(lease)) this.#lost.delete(id);
       this.#onShown();
@@ -138,7 +146,14 @@ export class ModelFiles implements CacheExports {
     parts: { readonly reported: () => Promise<void>; readonly onShown: () => void },
   ): void {
     const onPass = (): void => void this.#sweep();
-    this.#catalogue = new Catalogue({ ...this.#deps, ...parts, masters, reconciler: this.#reconciler, onPass });
+    this.#catalogue = new Catalogue({
+      ...this.#deps,
+      ...parts,
+      masters,
+      lists: this.#lists,
+      reconciler: this.#reconciler,
+      onPass,
+    });
     this.#onShown = parts.onShown;
   }
 
@@ -174,6 +189,11 @@ export class ModelFiles implements CacheExports {
   }
 
   /** A changed tag means that an alias or a Hub ref may have moved. */
+  noteSeparation(tag: string): void {
+    if (tag !== this.#lists.tag) this.#catalogue?.noteChange();
+    this.#lists.tag = tag;
+  }
+
   noteAliases(tag: string): void {
     this.#catalogue?.noteAliases(tag);
   }

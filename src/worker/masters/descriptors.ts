@@ -26,6 +26,7 @@ export class Descriptors {
     entriesMax: goneMax,
     onEvict: (_, id) => this.#known.delete(id),
   });
+  #separationTag: string | undefined;
   readonly #asking = new SingleFlight<FileVersionId, FileDescriptor>();
 
   /** `describe` asks the masters: throws `not-found`, or `unavailable` when none answers. */
@@ -45,6 +46,12 @@ export class Descriptors {
   /** The file has left the cache. */
   noteGone(id: FileVersionId): void {
     this.#gone.set(id, true);
+  }
+
+  /** After a separation, a remembered descriptor may name a path that no longer has its id. */
+  noteSeparation(tag: string): void {
+    if (tag !== this.#separationTag) this.forgetAll();
+    this.#separationTag = tag;
   }
 
   /** Call when the cluster changes, because version ids are per cluster. */

@@ -33,6 +33,7 @@ import type { WorkerBench } from "../bench/worker-bench.ts";
 import { type OwnedBlobs } from "../blobs/owned-blobs.ts";
 import type { Claims } from "../loads/claims.ts";
 import { type PlainBlocks, plainBlocksPath } from "../peers/plain-blocks.ts";
+import type { ContentHashes } from "../verify/content-hashes.ts";
 import type { FileDigests } from "../verify/file-digest.ts";
 import { readMismatchNotice } from "../verify/mismatch-notices.ts";
 import type { ReadGuard } from "../verify/read-guard.ts";
@@ -64,6 +65,7 @@ export type DataServerOptions = {
   readonly claims: Pick<Claims, "serve" | "serveRelay">;
   readonly guard: Pick<ReadGuard, "serveNotice">;
   readonly wrongBlocks: Pick<WrongBlocks, "report" | "drop">;
+  readonly hashes: Pick<ContentHashes, "serve">;
   readonly digests: Pick<FileDigests, "serve">;
   readonly causes: Pick<ReadCauses, "serve">;
   readonly bench: Pick<WorkerBench, "serve">;
@@ -248,6 +250,9 @@ export class DataServer {
     }
     if (kind === "holdings" && method === "GET" && first !== undefined && second === undefined) {
       return peers.serveHoldings(response, first);
+    }
+    if (kind === "sha256" && method === "GET" && first !== undefined && second === undefined) {
+      return this.#options.hashes.serve(response, first);
     }
     if (kind === "digests" && method === "GET" && first !== undefined && second === undefined) {
       return this.#options.digests.serve(request, response, first);

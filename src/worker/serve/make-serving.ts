@@ -153,6 +153,7 @@ export function makeServing(context: WorkerContext, parts: Parts) {
     }),
     claims,
     digests,
+    hashes: parts.verification.hashes,
     guard,
     wrongBlocks: parts.verification.wrongBlocks,
     causes,

@@ -45,10 +45,10 @@ export class LocalDigest {
   /** The SHA-256 in progress on this thread. */
   #inline: StreamingDigest | undefined;
 
-  constructor(file: CachedFile, dependencies: LocalDigestDependencies) {
+  constructor(file: CachedFile, dependencies: LocalDigestDependencies, digest = file.descriptor.digest) {
     this.#file = file;
     this.#deps = dependencies;
-    this.#digest = present(file.descriptor.digest, "a digest to compare with");
+    this.#digest = present(digest, "a digest to compare with");
     const { algorithm } = this.#digest;
     this.#crc = algorithm === "sha256" ? undefined : new CombinedCrc(algorithm);
   }

@@ -7,6 +7,7 @@ import type { PeeringParts } from "../fetch/make-peering.ts";
 import type { WorkerContext } from "../options.ts";
 import type { OriginParts } from "../origin/make-origin.ts";
 import { BackgroundScrub } from "./background-scrub.ts";
+import { ContentHashes } from "./content-hashes.ts";
 import { DiskWatch } from "./disk-watch.ts";
 import { FileDigests } from "./file-digest.ts";
 import { FileRepairs } from "./file-repairs.ts";
@@ -88,7 +89,8 @@ export function makeVerification(context: WorkerContext, parts: Needed) {
   const scrub = new BackgroundScrub({ cache, buffers, fetcher, clock, logger, limits: limits.scrub });
   const notifyPeers = (report: WrongBlock): Promise<void> => sendWrongBlock({ members, http: bulk }, report);
   const wrongBlocks = new WrongBlocks({ cache, clock, logger, digests, fetcher, notifyPeers });
-  return { digests, guard, readAhead, scrub, wrongBlocks, ...makeDiskChecks(context, guard) };
+  const hashes = new ContentHashes({ cache, threads, fetcher, onReadBack: (bytes) => metrics.digestReadBack(bytes) });
+  return { hashes, digests, guard, readAhead, scrub, wrongBlocks, ...makeDiskChecks(context, guard) };
 }
 
 /** Notices and repairs what other programs or a failing disk do to cached files. */

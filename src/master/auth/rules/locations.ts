@@ -45,5 +45,13 @@ export const locationRules: RulesOf<typeof locationMethods> = {
   workers: { ...member, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
   authorize: { ...to("read"), audit: "quiet", workerCertificate: "allow", aliases: "follow" },
   confirm: { ...to("read"), audit: "quiet", workerCertificate: "allow", aliases: "follow" },
+  sharingScopes: {
+    allows: (requester, request, state) =>
+      member.allows(requester, request, state) && request.paths.every((path) => requester.may("read", path)),
+    names: ({ paths }) => `read ${paths.slice(0, 3).join(", ") || "this cluster"}`,
+    audit: "quiet",
+    workerCertificate: "deny",
+    aliases: "ignore",
+  },
   revision: { ...to("read"), audit: "read", workerCertificate: "allow", aliases: "custom" },
 };

@@ -1,8 +1,7 @@
 /**
- * Deduplicates cached files with equal digests across repositories; the namespace already does so within one. A listing
- * could claim the digest of content that its repository never had, and so expose another repository's data. Both under
- * stores must therefore confirm the file first (`UnderStore.confirm`). They are asked once per file, and only if more
- * of the other file is cached than of this one.
+ * Lets a file share the cached content of an equal one, if the sharing rule allows it. Files of different repositories
+ * must also be confirmed by both under stores (`UnderStore.confirm`), because a listing could claim the digest of content
+ * that its repository never had. They are asked once per file, and only if more of the other file is cached.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
@@ -11,19 +10,22 @@ import type { FileDescriptor } from "../../base/file.ts";
 import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import { type FileVersionId, type MountId, parseFileVersionId } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
-import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import { timeoutSignal } from "../../io/timeout-signal.ts";
 import { type ShareContents, syncRowsMax } from "../../namespace/command.ts";
+import type { ContentName } from "../../namespace/content-names.ts";
 import type { KnownContent, Repository } from "../../namespace/contents.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
-import { verifiesBeforeRead } from "../state/mount-options.ts";
 import type { Proposer } from "../state/proposer.ts";
+import type { SharingRule } from "../state/sharing-rule.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
+import type { SyncedMount } from "../sync/view.ts";
 import type { BlockMap } from "../workers/block-map.ts";
-import type { SyncedMount } from "./view.ts";
+import type { ClusterScopes } from "./cluster-scopes.ts";
+import type { ContentProofs } from "./content-proofs.ts";
+import type { Separator } from "./separator.ts";
 
 /** Concurrent requests per caller. */
 const requestsAtOnce = 32;
@@ -33,9 +35,15 @@ const confirmationsMax = 100_000;
 const pauseMs = 30_000;
 /** Paths of one content that are searched for a given repository. */
 const pathsMax = 1000;
+/** While all names of each content are in one scope, a few of them speak for it. */
+const namesAskedMax = 16;
 
 export type SharedContentsDependencies = {
-  readonly namespace: Pick<Namespace, "contentsLike" | "places" | "repositoryOf">;
+  readonly namespace: Pick<Namespace, "contentsLike" | "places" | "repositoryOf" | "namesOf">;
+  readonly sharing: SharingRule;
+  readonly scopes: Pick<ClusterScopes, "mayShare">;
+  readonly proofs: Pick<ContentProofs, "isVerifiedFor">;
+  readonly separator: Pick<Separator, "check" | "isComplete">;
   readonly blockMap: Pick<BlockMap, "cachedBytes">;
   /** Finds twins without a common digest. */
   readonly unchanged: { twinsOf(files: readonly FileDescriptor[], signal: AbortSignal | undefined): Promise<Twin[]> };
@@ -43,7 +51,7 @@ export type SharedContentsDependencies = {
   readonly mountOf: (id: MountId) => SyncedMount | undefined;
   readonly storeOf: (mount: SyncedMount) => Promise<UnderStore>;
   /** Per request to an under store. */
-  readonly digestTimeoutMs: number;
+  readonly timeoutMs: number;
   readonly slices: TimeSlices;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -67,28 +75,42 @@ export class SharedContents {
     this.#deps = dependencies;
   }
 
+  /** Call before files are handed out. Returns whether any of them may now have another id. */
+  separate(files: readonly FileDescriptor[], signal: AbortSignal | undefined): Promise<boolean> {
+    return this.#deps.separator.check(files, signal);
+  }
+
   /** Call before files are loaded or listed. Returns whether any of them may now have another id. */
-  async join(files: readonly FileDescriptor[], signal: AbortSignal | undefined): Promise<boolean> {
-    const twins: Twin[] = [];
+  join(files: readonly FileDescriptor[], signal: AbortSignal | undefined): Promise<boolean> {
+    return this.#deps.sharing.merging(this.#join(files, signal));
+  }
+
+  async #join(files: readonly FileDescriptor[], signal: AbortSignal | undefined): Promise<boolean> {
+    const { scopes, proofs, unchanged, slices, sharing } = this.#deps;
+    const { tag } = sharing;
+    const shared: ShareContents["files"][number][] = [];
     const rest: FileDescriptor[] = [];
+    const confirmAll = (all: readonly Twin[]): Promise<void> =>
+      forEachConcurrently(all, requestsAtOnce, async (twin) => {
+        signal?.throwIfAborted();
+        const found = await twin.confirm();
+        if (found === undefined) rest.push(twin.file);
+        else shared.push({ path: twin.file.path, id: twin.file.id, ...found });
+      });
+    const twins: Twin[] = [];
     const findTwin = (file: FileDescriptor): void => {
       const other = file.digest === undefined ? undefined : this.#twinOf(file);
       if (other === undefined) return void rest.push(file);
-      twins.push({
-        file,
-        confirm: async () => ((await this.#isVouchedFor(file, other, signal)) ? { as: other.id } : undefined),
-      });
+      const mayJoin = async (): Promise<boolean> =>
+        (await scopes.mayShare(file, other.names)) &&
+        (await this.#isVouchedFor(file, other, signal)) &&
+        proofs.isVerifiedFor({ ...file, ...parseFileVersionId(other.id) }, other.names);
+      twins.push({ file, confirm: async () => ((await mayJoin()) ? { as: other.id } : undefined) });
     };
-    await this.#deps.slices.forEach(files, findTwin, signal);
-    for (const twin of await this.#deps.unchanged.twinsOf(rest, signal)) twins.push(twin);
-    if (twins.length === 0) return false;
-    const shared: ShareContents["files"][number][] = [];
-    await forEachConcurrently(twins, requestsAtOnce, async (twin) => {
-      signal?.throwIfAborted();
-      const found = await twin.confirm();
-      if (found !== undefined) shared.push({ path: twin.file.path, id: twin.file.id, ...found });
-    });
-    return this.#share(shared);
+    await slices.forEach(files, findTwin, signal);
+    await confirmAll(twins);
+    await confirmAll(await unchanged.twinsOf(rest, signal));
+    return sharing.tag === tag && this.#share(shared);
   }
 
   /** A file that cannot be deduplicated now is cached separately. Readers see no error. */
@@ -110,28 +132,26 @@ export class SharedContents {
     return isChanged;
   }
 
-  #twinOf(file: FileDescriptor): KnownContent | undefined {
-    const { mountOf } = this.#deps;
-    if (keepsOwnIds(mountOf(file.mountId))) return undefined;
-    const known = this.#deps.namespace.contentsLike(file).filter(({ mountId }) => !keepsOwnIds(mountOf(mountId)));
-    if (known.every(({ id }) => id === file.id)) return undefined;
+  /** The equal content in the file's scope of which most is cached, if that is more than of its own. */
+  #twinOf(file: FileDescriptor): (KnownContent & { readonly names: readonly ContentName[] }) | undefined {
+    const { namespace, sharing, separator, blockMap } = this.#deps;
     const heldBytes = (id: FileVersionId): number => {
       const { inodeId, contentVersion } = parseFileVersionId(id);
-      return this.#deps.blockMap.cachedBytes(inodeId, contentVersion, file.sizeBytes, file.blockSizeBytes);
+      return blockMap.cachedBytes(inodeId, contentVersion, file.sizeBytes, file.blockSizeBytes);
     };
-    const { namespace } = this.#deps;
-    const own = namespace.repositoryOf(file);
-    let best: KnownContent | undefined;
-    let bestBytes = heldBytes(file.id);
+    const ownBytes = heldBytes(file.id);
+    if (ownBytes === file.sizeBytes || sharing.keepsOwnIds(file)) return undefined;
+    const better = namespace.contentsLike(file).filter(({ id }) => heldBytes(id) > ownBytes);
+    const own = better.length > 1 ? namespace.repositoryOf(file) : undefined;
     // Among equals, the file's own repository needs no confirmation, and is likelier to be cached on the same workers.
     const rank = (other: KnownContent): number => (own !== undefined && isSame(own, other) ? 0 : 1);
-    for (const other of known.sort((a, b) => rank(a) - rank(b))) {
-      const bytes = other.id === file.id || bestBytes === file.sizeBytes ? 0 : heldBytes(other.id);
-      if (bytes <= bestBytes) continue;
-      best = other;
-      bestBytes = bytes;
+    for (const other of better.sort((a, b) => heldBytes(b.id) - heldBytes(a.id) || rank(a) - rank(b))) {
+      const names: ContentName[] = [];
+      for (const name of namespace.namesOf(other.id))
+        if (names.push(name) === namesAskedMax && separator.isComplete) break;
+      if (names.length > 0 && names.every((name) => sharing.mayShare(file, name))) return { ...other, names };
     }
-    return best;
+    return undefined;
   }
 
   async #isVouchedFor(file: FileDescriptor, other: KnownContent, signal: AbortSignal | undefined): Promise<boolean> {
@@ -181,18 +201,13 @@ export class SharedContents {
   }
 
   async #ask(store: UnderStore, { path, key, etag }: FileDescriptor): Promise<boolean> {
-    const { clock, digestTimeoutMs: timeoutMs } = this.#deps;
+    const { clock, timeoutMs } = this.#deps;
     using deadline = timeoutSignal(clock, timeoutMs, {
       message: `${path}: the under store did not respond within ${timeoutMs} ms`,
     });
     const asked = store.confirm?.(key, etag, deadline.signal) ?? Promise.resolve(true);
     return await untilAborted(asked, deadline.signal);
   }
-}
-
-/** Workers pin a `workers://` file by its id, and find the option `verify=before-read` by the mount of an id. */
-export function keepsOwnIds(mount: SyncedMount | undefined): boolean {
-  return isWorkerStorage(mount) || verifiesBeforeRead(mount?.options ?? {});
 }
 
 function isSame(a: Repository, b: Repository): boolean {

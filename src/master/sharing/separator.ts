@@ -1,0 +1,260 @@
+/**
+ * Separates files that share a content although the sharing rule forbids it: after an upgrade, a change of grants or
+ * mounts, or a rename. A loop checks all contents. Until it has finished, each load and open checks its own files.
+ * separation-plan.ts decides, and separated-copies.ts brings the workers up to date.
+ */
+
+import { BoundedMap } from "../../base/bounded-map.ts";
+import { defined } from "../../base/defined.ts";
+import { type FileDescriptor, sha256Of } from "../../base/file.ts";
+import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
+import { type FileVersionId, parseFileVersionId } from "../../base/ids.ts";
+import { appendTo } from "../../base/maps.ts";
+import { isHubMount } from "../../base/models/hub-uri.ts";
+import { rootPath } from "../../base/path.ts";
+import { SingleFlight } from "../../base/single-flight.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
+import { isWorkerStorage } from "../../base/worker-storage.ts";
+import type { Logger } from "../../io/logger.ts";
+import { separationKeys } from "../../namespace/command.ts";
+import type { ContentName } from "../../namespace/content-names.ts";
+import { teamsLevel } from "../../namespace/feature-level.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import { commonScope, type SharingRule } from "../state/sharing-rule.ts";
+import type { Term } from "../state/term.ts";
+import type { TimeSlices } from "../state/time-slices.ts";
+import type { ClusterScopes } from "./cluster-scopes.ts";
+import type { ContentProofs } from "./content-proofs.ts";
+import type { SeparatedCopies, Separation } from "./separated-copies.ts";
+import { planSeparation, type ScopeFacts } from "./separation-plan.ts";
+
+type Dependencies = {
+  readonly leadership: Pick<Leadership, "namespace" | "proposer" | "mountById" | "terms" | "clock">;
+  readonly sharing: SharingRule;
+  readonly scopes: ClusterScopes;
+  readonly proofs: ContentProofs;
+  readonly copies: Pick<SeparatedCopies, "add">;
+  readonly slices: TimeSlices;
+  /** Resolves when a new leader knows what the workers have cached. */
+  readonly settled: () => Promise<unknown>;
+  /** Retained revisions may have other content ids now. */
+  readonly onSeparated: () => void;
+  readonly logger: Logger;
+};
+
+/** The names of a content by scope. */
+type Division = { readonly groups: readonly ContentName[][]; readonly isSuspect: boolean };
+
+const passEveryMs = 100;
+/** A pass does this much of a sweep. */
+const passMs = 50;
+const contentsAtOnce = 16;
+const checkedMax = 200_000;
+/** Names of one scope in one command. Further ones get a further id. */
+const namesMax = 2000;
+const recordedPathsMax = 8;
+const askClustersEveryMs = 30_000;
+
+/** One check of all contents, under the rule that `tag` names. */
+class Sweep {
+  readonly tag: string;
+  readonly checked = new BoundedMap<FileVersionId, true>({ entriesMax: checkedMax });
+  /** Undefined when it has finished. */
+  rest: Iterator<FileVersionId | undefined> | undefined;
+  /** Contents that it has found in several scopes. */
+  found = 0;
+
+  constructor(tag: string, rest: Sweep["rest"]) {
+    this.tag = tag;
+    this.rest = rest;
+  }
+}
+
+export class Separator {
+  /** Since this master started. */
+  separatedCount = 0;
+  readonly #deps: Dependencies;
+  readonly #state: () => { sweep?: Sweep | undefined };
+  readonly #checking = new SingleFlight<string, boolean>();
+
+  constructor(dependencies: Dependencies) {
+    this.#deps = dependencies;
+    this.#state = dependencies.leadership.terms.local(() => ({}));
+  }
+
+  lead(term: Term): void {
+    const { scopes } = this.#deps;
+    const isDue = (): boolean => this.#sweep.rest !== undefined;
+    term.loop("separation", { everyMs: passEveryMs, isDue }, (signal) => this.#pass(signal));
+    term.loop("cluster-scopes", { everyMs: askClustersEveryMs }, () => scopes.refresh().then(() => term.notify()));
+  }
+
+  /** Whether every content is known to be in one scope. */
+  get isComplete(): boolean {
+    return this.#sweep.rest === undefined && this.#sweep.found === 0;
+  }
+
+  /** Contents of several teams that only a higher feature level can separate. */
+  get waitingCount(): number {
+    return this.#canSeparate ? 0 : (this.#state().sweep?.found ?? 0);
+  }
+
+  /** Call before files are handed out. Returns whether any of them may now have another id. */
+  async check(files: readonly FileDescriptor[], signal: AbortSignal | undefined): Promise<boolean> {
+    if (!this.#deps.leadership.terms.isLeading || !this.#canSeparate || this.isComplete) return false;
+    const before = this.separatedCount;
+    await untilAborted(
+      this.#checkAll(
+        files.map(({ id }) => id),
+        this.#sweep,
+      ),
+      signal,
+    );
+    return this.separatedCount !== before || this.#sweep.found > 0;
+  }
+
+  get #canSeparate(): boolean {
+    return this.#deps.leadership.namespace.featureLevel >= teamsLevel;
+  }
+
+  get #hasEarlierMerges(): boolean {
+    const { documents } = this.#deps.leadership.namespace;
+    return !this.#canSeparate || documents.setting(separationKeys.unchecked) !== undefined;
+  }
+
+  get #sweep(): Sweep {
+    const { leadership, sharing, scopes } = this.#deps;
+    const state = this.#state();
+    const tag = `${sharing.tag} ${sharing.doubts} ${scopes.tag} ${this.#canSeparate}`;
+    if (state.sweep?.tag === tag) return state.sweep;
+    const isNeeded = sharing.tag + scopes.tag !== "" || (this.#canSeparate && this.#hasEarlierMerges);
+    state.sweep = new Sweep(tag, isNeeded ? leadership.namespace.namedContents() : undefined);
+    leadership.terms.current.notify();
+    return state.sweep;
+  }
+
+  async #pass(signal: AbortSignal): Promise<void> {
+    const { clock, proposer } = this.#deps.leadership;
+    const sweep = this.#sweep;
+    const untilMs = clock.monotonicMs() + passMs;
+    while (sweep.rest !== undefined && clock.monotonicMs() < untilMs) {
+      signal.throwIfAborted();
+      const { rest } = sweep;
+      const next = Array.from({ length: 4 * contentsAtOnce }, () => rest.next());
+      try {
+        await this.#checkAll(
+          next.flatMap(({ value }) => (value as FileVersionId | undefined) ?? []),
+          sweep,
+        );
+        if (next.at(-1)?.done !== true) continue;
+        // A revision that was being recorded may have brought a former id back, so only a clean sweep is the last.
+        if (this.#canSeparate && sweep.found > 0) this.#state().sweep = undefined;
+        else if (this.#canSeparate && this.#hasEarlierMerges && sweep === this.#sweep)
+          await proposer.propose({
+            kind: "set-setting",
+            key: separationKeys.unchecked,
+            value: null,
+            timeMs: proposer.nowMs(),
+          });
+        sweep.rest = undefined;
+      } catch (error) {
+        this.#state().sweep = undefined;
+        throw error;
+      }
+    }
+  }
+
+  #checkAll(ids: readonly FileVersionId[], sweep: Sweep): Promise<void> {
+    const check = async (id: FileVersionId): Promise<boolean> => {
+      if ((await this.#divide(id, false)) === undefined) return false;
+      if (this.#canSeparate) await this.#separate(id);
+      return true;
+    };
+    return forEachConcurrently(ids, contentsAtOnce, async (id) => {
+      await this.#deps.slices.pauseIfDue();
+      if (sweep.checked.has(id)) return;
+      const isFound = await this.#checking.run(`${id} ${sweep.tag}`, () => check(id));
+      if (isFound && !sweep.checked.has(id)) sweep.found++;
+      sweep.checked.set(id, true);
+    });
+  }
+
+  /** Undefined if the content can stay as it is. */
+  async #divide(id: FileVersionId, isExact: boolean): Promise<Division | undefined> {
+    const { leadership, sharing, scopes, proofs, slices } = this.#deps;
+    const names: ContentName[] = [];
+    await slices.forEach(leadership.namespace.namesOf(id, isExact), (name) => void names.push(name));
+    const mounts = [...new Set(names.map(({ mountId }) => mountId))];
+    // Such a file is never merged, and the workers have its only copies.
+    if (mounts.some((mountId) => isWorkerStorage(leadership.mountById(mountId)))) return undefined;
+    // The tag of a silent cluster changes when it answers, which starts another sweep.
+    const remote = names.some(({ path }) => path !== names[0]?.path) ? await scopes.of(names).catch(() => []) : [];
+    const byScope = new Map<string, ContentName[]>();
+    await slices.forEach(names.entries(), ([at, name]) =>
+      appendTo(byScope, `${sharing.scopeOf(name)} ${remote[at]}`, name),
+    );
+    const groups = [...byScope.values()];
+    if (groups.length > 1) return { groups, isSuspect: this.#hasEarlierMerges || new Set(remote).size > 1 };
+    const file = this.#hasEarlierMerges ? names[0]?.describe() : undefined;
+    if (file?.id !== id) return undefined;
+    // The index of digests still has the mounts of files that were removed since.
+    const former = leadership.namespace.contentsLike(file).flatMap((each) => (each.id === id ? each.mountId : []));
+    if (!sharing.maySpan([...mounts, ...former])) return { groups, isSuspect: true };
+    if (mounts.length === 1 || !this.#canSeparate || !names.some((name) => proofs.hasManifest(name))) return undefined;
+    await this.#deps.settled();
+    if ((await proofs.hasDigest(file)) !== false) return undefined;
+    return { groups: [...Map.groupBy(names, ({ mountId }) => mountId).values()], isSuspect: true };
+  }
+
+  async #separate(id: FileVersionId): Promise<void> {
+    const { leadership, copies, settled, onSeparated, logger } = this.#deps;
+    const { proposer } = leadership;
+    await settled();
+    const { groups = [], isSuspect = false } = (await this.#divide(id, true)) ?? {};
+    const described = groups.flatMap((names) =>
+      names.slice(0, recordedPathsMax).flatMap((name) => name.describe() ?? []),
+    );
+    const { digest, sizeBytes = 0 } = described.find(sha256Of) ?? {};
+    const facts = await Promise.all(groups.map((names) => this.#factsOf(id, names)));
+    const outcomes = planSeparation(facts, isSuspect);
+    for (let from = 0; groups.some(({ length }) => length > from); from += namesMax) {
+      const timeMs = proposer.nowMs();
+      const leaving = groups.flatMap((all, at) => {
+        const names = outcomes[at] === "keep" ? [] : all.slice(from, from + namesMax);
+        const paths = [...new Set(names.map(({ path }) => path))].slice(-recordedPathsMax);
+        const [mayCopy, isWrong] = [outcomes[at] === "copy", facts[at]?.sample === "differs"];
+        const record = JSON.stringify({ from: id, timeMs, paths, mayCopy, isWrong } satisfies Separation);
+        return names.length === 0 ? [] : { names: names.map(({ reference }) => reference), record };
+      });
+      if (leaving.length === 0 && from > 0) break;
+      const { ids } = await proposer.propose({
+        kind: "separate-contents",
+        id,
+        groups: leaving,
+        sizeBytes,
+        ...defined({ digest }),
+        timeMs,
+      });
+      this.separatedCount += ids.length;
+      onSeparated();
+      copies.add(ids);
+      const paths = groups.slice(0, recordedPathsMax).map(([first]) => first?.path ?? rootPath);
+      logger.info("separated files that may no longer share a cached copy", { id, ids, paths, outcomes });
+    }
+  }
+
+  async #factsOf(id: FileVersionId, names: readonly ContentName[]): Promise<ScopeFacts> {
+    const { leadership, sharing, proofs } = this.#deps;
+    const files = names.filter(({ reference }) => typeof reference === "number");
+    const first = files.find(({ reference }) => reference === parseFileVersionId(id).inodeId);
+    const mount = first && leadership.mountById(first.mountId);
+    // The newest file is the least likely to be archived.
+    const sampled = (files.at(-1) ?? names.at(-1))?.describe();
+    return {
+      sample: sampled === undefined ? "unknown" : await proofs.sample({ ...sampled, ...parseFileVersionId(id) }),
+      fileCount: files.length,
+      isHashed:
+        first !== undefined && mount !== undefined && isHubMount(mount) && sharing.scopeOf(first) === commonScope,
+    };
+  }
+}
