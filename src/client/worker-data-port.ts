@@ -29,6 +29,7 @@ import {
   awaitsHeader,
   clusterParameter,
   digestStateHeader,
+  pathQuery,
   readerHeader,
   workerService,
 } from "../rpc/worker-service.ts";
@@ -96,11 +97,11 @@ export class WorkerDataPort implements DataPort {
     const whole = position === 0 && length === file.sizeBytes;
     const last = position + length - 1;
     const cluster = this.#clusterId();
-    const query = cluster === undefined ? "" : `?${clusterParameter}=${encodeURIComponent(cluster)}`;
+    const query = new URLSearchParams({ ...defined({ [clusterParameter]: cluster }), ...pathQuery(file.path) });
     const response = await translated(
       this.#http.request({
         method: "GET",
-        url: `http://${address}/v1/files/${id}${query}`,
+        url: `http://${address}/v1/files/${id}?${query}`,
         headers: {
           ...(whole ? {} : { range: `bytes=${position}-${last}` }),
           ...(check === undefined ? {} : { [digestStateHeader]: "1" }),
@@ -163,7 +164,7 @@ export class WorkerDataPort implements DataPort {
       return (
         await client.call(
           workerService.methods.read,
-          { id, position, length, ...defined({ ticket, reader, cluster: this.#clusterId() }) },
+          { id, position, length, ...defined({ ticket, reader, cluster: this.#clusterId() }), ...pathQuery(file.path) },
           options,
         )
       ).bytes;

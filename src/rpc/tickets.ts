@@ -49,13 +49,20 @@ export type TicketHolder = {
   readonly team?: string | undefined;
   /** In the ticket of a site: its location, to which the bytes are charged. */
   readonly site?: string | undefined;
+  /** In a ticket to read: the path at which the content was opened. */
+  readonly path?: string | undefined;
 };
 
-export type TicketTerms = Pick<TicketHolder, "team" | "site">;
+export type TicketTerms = Pick<TicketHolder, "team" | "site" | "path">;
 
 /** Encodes a holder as the `caller` of a ticket, which workers of earlier releases verify but do not interpret. */
-export function encodeHolder({ name, version, bases, team, site }: TicketHolder): string {
-  return JSON.stringify([name, version, ...bases, ...((team ?? site) === undefined ? [] : [{ team, site }])]);
+export function encodeHolder({ name, version, bases, team, site, path }: TicketHolder): string {
+  return JSON.stringify([
+    name,
+    version,
+    ...bases,
+    ...((team ?? site ?? path) === undefined ? [] : [{ team, site, path }]),
+  ]);
 }
 
 /** Masters of earlier releases sign only a name. Their tickets cannot be revoked. */
@@ -97,6 +104,12 @@ export function checkTicket(
 /** Only for a ticket that `checkTicket` has accepted. */
 export function teamOfTicket(ticket: string): string | undefined {
   return decodeHolder(Buffer.from(ticket.split(".")[2] ?? "", "base64url").toString("utf8")).team;
+}
+
+/** Only for a ticket that `checkTicket` has accepted, or where none is needed. */
+export function pathOfTicket(ticket: string): string | undefined {
+  const { path } = decodeHolder(Buffer.from(ticket.split(".")[2] ?? "", "base64url").toString("utf8"));
+  return typeof path === "string" ? path : undefined;
 }
 
 export function refusal(what: string): HeadpondError {

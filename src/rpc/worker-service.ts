@@ -90,6 +90,15 @@ export const waitingParameter = "waiting";
 export const togetherParameter = "together";
 /** The cluster that the version id comes from. A worker of another, such as a restored one, responds with `404`. */
 export const clusterParameter = "cluster";
+/** The path at which the requester reads the content. That of a ticket overrides it. Since 0.12.0. */
+export const pathParameter = "path";
+/** A longer path is left out, so that tickets and request lines keep to their limits. */
+const namedPathLengthMax = 1536;
+
+export function pathQuery(path: string | undefined): { readonly path?: string } {
+  return path !== undefined && new URLSearchParams({ path }).toString().length <= namedPathLengthMax ? { path } : {};
+}
+
 /** Encoded blocks (docs/formats/encoded-blocks.md): the formats that the requester accepts, and the one in the response. */
 export const encodingsParameter = "encodings";
 export const encodingHeader = "x-headpond-encoding";
@@ -130,6 +139,8 @@ export const workerService = service("headpond.worker", 1, {
       reader: Type.Optional(Type.String({ maxLength: readerIdLengthMax })),
       /** As `clusterParameter`. */
       cluster: Type.Optional(Type.String({ maxLength: 64 })),
+      /** As `pathParameter`. */
+      path: Type.Optional(Type.String({ maxLength: namedPathLengthMax })),
     }),
     Type.Object({ bytes: bytes(smallReadBytesMax) }),
   ),

@@ -80,6 +80,7 @@ export function listenToCache(cache: BlockCache, listeners: Listeners): void {
       history.evicted(file, bytes);
     },
     onDiscarded: (id) => links.noteChange(id, { gone: true }),
+    onWanted: (file, descriptor) => fetcher.paths.want(file, descriptor),
     onStorable: (file, block) => void fetcher.start(file, block, { priority: readerPriority }),
     withdraw: () => links.reported(),
     hasNoUnderStore: (file) => stores.hasNoUnderStore(file),

@@ -229,7 +229,7 @@ export abstract class FilesApi extends NamespaceApi {
     const source = new FileSource({
       file,
       locations,
-      locate: (signal) => this.#locate(file.id, signal),
+      locate: (signal) => this.#locate(file, signal),
       gone: () => this.#resync(file.path),
       dataPort,
       health: this.#health,
@@ -251,10 +251,10 @@ export abstract class FilesApi extends NamespaceApi {
     }
   }
 
-  async #locate(id: FileVersionId, signal: AbortSignal | undefined): Promise<FileLocations> {
+  async #locate({ id, path }: FileDescriptor, signal: AbortSignal | undefined): Promise<FileLocations> {
     const options = { timeoutMs: locateTimeoutMs, ...defined({ signal }) };
     const [{ holders, ticket }, { workers }] = await Promise.all([
-      this.#core.read(methods.describe, { id }, options),
+      this.#core.read(methods.describe, { id, path }, options),
       this.workers(options),
     ]);
     return { holders, workers, ticket };

@@ -3,7 +3,7 @@
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import { fileVersionId, type InodeId } from "../../base/ids.ts";
+import { type FileVersionId, fileVersionId } from "../../base/ids.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import { isTagsDirectory } from "../../base/repository-mounts.ts";
 import { revisionFilesMax } from "../../namespace/command.ts";
@@ -13,7 +13,7 @@ import { committedFiles } from "../models/committed-files.ts";
 import { type EarlierCommits } from "../models/earlier-commits.ts";
 import type { Revisions } from "../models/revisions.ts";
 import type { JobFiles } from "../models/tree-files.ts";
-import type { LoadedCommit } from "../state/job-document.ts";
+import type { JobDocument, LoadedCommit } from "../state/job-document.ts";
 
 type Dependencies = {
   readonly leadership: Pick<Leadership, "mountOf" | "namespace">;
@@ -21,6 +21,10 @@ type Dependencies = {
   readonly files: JobFiles;
   readonly earlier: Pick<EarlierCommits, "remainsOf">;
 };
+
+const pageRows = 1000;
+/** The walk does not pause, and models are far smaller. */
+const rowsMax = 20_000;
 
 export class CommitFiles {
   readonly #deps: Dependencies;
@@ -65,12 +69,37 @@ export class CommitFiles {
     return { files: all.filter((file) => isWithin(file.path, path)), commit: version.commit };
   }
 
-  /** Like `JobFiles.current`, but also finds a content that only a retained commit has. */
-  current(inodeId: InodeId, contentVersion: number): FileDescriptor | undefined {
+  /** Finds the contents of a resumed job at its own paths. In a commit, also those that only the commit still has. */
+  resumed({ path, plan }: Pick<JobDocument, "path" | "plan">): Pick<JobFiles, "current"> {
     const { files, leadership } = this.#deps;
-    return (
-      files.current(inodeId, contentVersion) ??
-      leadership.namespace.places(fileVersionId(inodeId, contentVersion), 1)[0]
-    );
+    const { namespace } = leadership;
+    let own: ReadonlyMap<FileVersionId, FileDescriptor> | undefined;
+    return {
+      current: (inodeId, contentVersion) => {
+        const id = fileVersionId(inodeId, contentVersion);
+        const first =
+          files.current(inodeId, contentVersion) ??
+          (plan.commit === undefined ? undefined : namespace.places(id, 1)[0]);
+        if (first === undefined || isWithin(first.path, path)) return first;
+        own ??= new Map(this.#filesAt(path, plan.commit).map((file) => [file.id, file]));
+        const file =
+          own.get(id) ?? namespace.places(id, Number.POSITIVE_INFINITY).find((each) => isWithin(each.path, path));
+        if (file !== undefined) return { ...file, pinned: first.pinned };
+        // The file may have been renamed, but not into another team's mount.
+        const mountId = leadership.mountOf(path)?.id ?? first.mountId;
+        return namespace.policy.isOn && mountId !== first.mountId ? undefined : first;
+      },
+    };
+  }
+
+  /** A search by content would miss the newest of very many names. */
+  #filesAt(path: Path, commit: string | undefined): FileDescriptor[] {
+    const { namespace } = this.#deps.leadership;
+    const top = namespace.find(path);
+    const isTree = top?.kind === "directory";
+    const rows = top === undefined ? [] : [top];
+    for (const page of isTree ? namespace.walk(path, pageRows) : []) if (rows.push(...page) > rowsMax) break;
+    const committed = isTree && commit !== undefined ? committedFiles(namespace, path, commit) : [];
+    return [...committed, ...rows.flatMap((row) => namespace.describeStatus(row) ?? [])];
   }
 }

@@ -561,10 +561,7 @@ export class Jobs {
         this.#history().measureLater(document);
         return;
       }
-      const { files, failures } = resumedFiles(
-        document,
-        (document.plan.commit && this.#deps.commits) || this.#deps.files,
-      );
+      const { files, failures } = resumedFiles(document, this.#deps.commits?.resumed(document) ?? this.#deps.files);
       const nowMs = clock.monotonicMs();
       const elapsedMs = Math.max(0, proposer.nowMs() - (document.startedMs ?? document.createdMs));
       const mark = readJobMark(stored.progress ?? "");

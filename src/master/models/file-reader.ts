@@ -10,7 +10,7 @@ import type { Network } from "../../io/network.ts";
 import { nodeHeader } from "../../rpc/access-updates.ts";
 import { type BlobOwners } from "../../rpc/blob-owners.ts";
 import { relayDigestsRoute } from "../../rpc/relay.ts";
-import { runParameter } from "../../rpc/worker-service.ts";
+import { pathQuery, runParameter } from "../../rpc/worker-service.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { UnderStores } from "../state/under-stores.ts";
 import type { BlockMap } from "../workers/block-map.ts";
@@ -83,7 +83,7 @@ export class FileReader {
     signal: AbortSignal,
   ): Promise<string[]> {
     const workers = [...new Set([...this.#holders(file), ...this.#holders(near), ...this.#deps.registry.serving()])];
-    const route = `${relayDigestsRoute}/${file.id}/${first}?${runParameter}=${count}&urgency=${belowReaders}`;
+    const route = `${relayDigestsRoute}/${file.id}/${first}?${runParameter}=${count}&urgency=${belowReaders}&${new URLSearchParams(pathQuery(file.path))}`;
     const body = await this.#get(file, workers.slice(0, askedMax), { route, bytesMax: digestsBytesMax, signal });
     const digests =
       Buffer.from(body)

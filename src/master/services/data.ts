@@ -10,6 +10,7 @@ import { isWithin, type Path, parsePath } from "../../base/path.ts";
 import { notFollowed } from "../../base/symlinks.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { PeerInfo } from "../../rpc/hello.ts";
+import { placesMax } from "../../rpc/master/locations.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
@@ -17,12 +18,14 @@ import type { Jobs } from "../jobs/jobs.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
 import { archivedCopyOf, archivePathsOf } from "../models/archived-copy.ts";
+import { sourcesFor } from "../models/content-sources.ts";
 import type { Manifests } from "../models/manifests.ts";
 import type { Revisions } from "../models/revisions.ts";
 import { selectedFiles } from "../models/subsets.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { PinReconciler } from "../pins/reconciler.ts";
 import { readableBy } from "../state/change-times.ts";
+import type { SharingRule } from "../state/sharing-rule.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
 import type { KnownWorkers } from "../workers/known-workers.ts";
 import type { LastHolders } from "../workers/last-holders.ts";
@@ -33,8 +36,6 @@ type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 
 const filesMax = 200_000;
-/** Other files with the same content that `describe` returns. */
-const placesMax = 8;
 /** Counted from a worker's first attempt to join, so that one which cannot join delays nothing later. */
 const reportWaitMs = 5000;
 const reportPollMs = 20;
@@ -46,6 +47,7 @@ export type DataServiceDependencies = {
   readonly leadership: Leadership;
   readonly files: TreeFiles;
   readonly manifests: Pick<Manifests, "answer" | "compareBriefly">;
+  readonly sharing: Pick<SharingRule, "audiences">;
   readonly revisions: Revisions;
   readonly blockMap: BlockMap;
   readonly registry: WorkerRegistry;
@@ -129,17 +131,25 @@ export class DataService {
     await this.#deps.leadership.barrier(request);
     const read = this.#deps.leadership.readInfo(request);
     const { namespace } = this.#deps.leadership;
-    const file = namespace.describe(request.id);
-    const places = namespace.places(request.id, placesMax + 1).filter(({ mountId, key, etag }) => {
+    const { id, path, allPlaces } = request;
+    const all = namespace.places(id, Number.POSITIVE_INFINITY);
+    const sources =
+      path === undefined
+        ? undefined
+        : sourcesFor(this.#deps, { id, path: parsePath(path) }, all).slice(0, placesMax + 1);
+    const file = sources?.[0] ?? namespace.describe(id);
+    const places = (allPlaces === true ? all : all.slice(0, placesMax + 1)).filter(({ mountId, key, etag }) => {
       return mountId !== file.mountId || key !== file.key || etag !== file.etag;
     });
     const archived = archivedCopyOf(this.#deps.leadership, file);
     if (archived !== undefined) places.push(archived);
+    if (archived !== undefined && file === sources?.[0]) sources.push(archived);
     const readable = (each: FileDescriptor): FileDescriptor => readableBy(peer.software, each, namespace);
     const reply = {
       file: readable(file),
       holders: this.#holders(file),
       ...(places.length === 0 ? {} : { places: places.map(readable) }),
+      ...(sources && { sources: sources.map(readable) }),
     };
     return read === undefined ? reply : { ...reply, read };
   }

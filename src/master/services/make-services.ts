@@ -133,6 +133,7 @@ export function makeServices(context: MasterContext, parts: Components) {
   const { prices, budgets, recorder } = parts.egress;
   const { manager: replication, writeTargets, kept } = parts.replication;
   const data = new DataService({
+    sharing: parts.state.sharing,
     manifests: parts.models.manifests,
     id,
     clock,

@@ -22,6 +22,9 @@ export const FileLocation = Type.Object({
 });
 export type FileLocation = Static<typeof FileLocation>;
 
+/** Other files with the same content that `describe` returns. */
+export const placesMax = 8;
+
 const LeaseHolder = Type.String({ minLength: 1, maxLength: 200 });
 
 export const scopedPathsMax = 500;
@@ -63,7 +66,14 @@ export const locationMethods = {
   releaseReadLeases: unary("releaseReadLeases", Type.Object({ holder: LeaseHolder, sequence: Count }), Empty),
   describe: unary(
     "describe",
-    Type.Object({ id: FileVersionIdSchema, ...read }),
+    Type.Object({
+      id: FileVersionIdSchema,
+      ...read,
+      /** The file to describe, if it has this content. Since 0.12.0, like `allPlaces` and `sources`. */
+      path: Type.Optional(PathText),
+      /** Lifts the limit on `places`, so that access control finds those that the caller may read. */
+      allPlaces: Type.Optional(Type.Boolean()),
+    }),
     withHeldPosition(
       Type.Object({
         file: FileDescriptor,
@@ -74,6 +84,8 @@ export const locationMethods = {
         places: Type.Optional(Type.Array(FileDescriptor)),
         /** Present if the caller is a site. Since 0.9.0. */
         site: Type.Optional(SiteRead),
+        /** The files from which a worker may fetch the content for `path`, best first. */
+        sources: Type.Optional(Type.Array(FileDescriptor)),
       }),
       2,
       {},

@@ -20,7 +20,7 @@ import { WorkerHealth } from "../../client/worker-health.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpClient } from "../../io/http/client.ts";
 import { relayDigestsRoute, relayRoute } from "../../rpc/relay.ts";
-import { clusterParameter, descriptorHeader, runParameter } from "../../rpc/worker-service.ts";
+import { clusterParameter, descriptorHeader, pathQuery, runParameter } from "../../rpc/worker-service.ts";
 import type { RequestGate } from "../requests/gate.ts";
 import { CallerError, handOver, type ReadOptions } from "../under-store.ts";
 import { type BlockTarget, positionOf, type RemoteRead, refusal, requestBlocks } from "./block-request.ts";
@@ -110,14 +110,21 @@ export class HeadpondBlocks {
         given.receive(response, { ...body, isPassedOn: (await relayed.permitFor(file.id)).isPassedOn }),
     };
     const digestsOfMissing = () =>
-      relayed.run({ id: file.id, signal, doneBytes: () => positionOf(read) }, (request) =>
+      relayed.run({ id: file.id, path: file.path, signal, doneBytes: () => positionOf(read) }, (request) =>
         this.#digests(address, read, request),
       );
-    const target = { url: `http://${address}/v1/${relayRoute}`, query: this.#query({}), servesRuns: true };
+    const target = {
+      url: `http://${address}/v1/${relayRoute}`,
+      query: this.#query(pathQuery(file.path)),
+      servesRuns: true,
+    };
     const blocks = (each: RemoteRead): Promise<void> =>
-      relayed.run({ id: file.id, signal: each.signal, doneBytes: () => positionOf(read) }, async (request) => {
-        if (read.missing().count > 0) await requestBlocks(http, each, { ...target, request });
-      });
+      relayed.run(
+        { id: file.id, path: file.path, signal: each.signal, doneBytes: () => positionOf(read) },
+        async (request) => {
+          if (read.missing().count > 0) await requestBlocks(http, each, { ...target, request });
+        },
+      );
     const attempt = async (): Promise<void> => {
       await relays.read(read, relayed, { digestsOfMissing, blocks });
       await blocks(read);
@@ -132,7 +139,7 @@ export class HeadpondBlocks {
     request: RelayedRequest,
   ): Promise<string[]> {
     const { block, count } = missing();
-    const query = new URLSearchParams(this.#query({ [runParameter]: String(count) }));
+    const query = new URLSearchParams(this.#query({ [runParameter]: String(count), ...pathQuery(file.path) }));
     const url = `http://${address}/v1/${relayDigestsRoute}/${file.id}/${block}?${query}`;
     const response = await this.#parts.http.request({
       ...request,
@@ -174,7 +181,7 @@ export class HeadpondBlocks {
     await this.#relayed(read, progress, async (request) => {
       if (progress.doneBytes === length) return;
       const range = `bytes=${position + progress.doneBytes}-${position + length - 1}`;
-      const url = `http://${address}/v1/files/${file.id}?${new URLSearchParams(this.#query({}))}`;
+      const url = `http://${address}/v1/files/${file.id}?${new URLSearchParams(this.#query(pathQuery(file.path)))}`;
       const headers = { ...request.headers, range };
       const response = await this.#parts.http.request({ ...request, method: "GET", url, headers, signal });
       if (response.status !== 206) throw await refusal(response);
@@ -194,7 +201,7 @@ export class HeadpondBlocks {
     attempt: (request: RelayedRequest) => Promise<T>,
   ): Promise<T> {
     const { gate, relayed } = this.#parts;
-    const read = { id: file.id, signal, doneBytes: () => progress.doneBytes };
+    const read = { id: file.id, path: file.path, signal, doneBytes: () => progress.doneBytes };
     return gate.run("read", signal, () => relayed.run(read, attempt), budget);
   }
 

@@ -24,6 +24,8 @@ export type RelayedRequest = Required<Pick<HttpClientRequest, "headers" | "conne
 
 export type RelayedRead = {
   readonly id: FileVersionId;
+  /** Its ticket names the path whose store the remote cluster reads. */
+  readonly path?: string;
   readonly signal: AbortSignal | undefined;
   /** The bytes that all attempts have delivered. */
   readonly doneBytes: () => number;
@@ -44,7 +46,7 @@ export type Permit = {
   readonly isPassedOn?: boolean | undefined;
 };
 
-type Ticket = { readonly permit: Promise<Permit>; readonly askedMs: number };
+type Ticket = { readonly permit: Promise<Permit>; readonly askedMs: number; readonly path: string | undefined };
 
 /** Errors that another connection or worker may not have. */
 const retriedCodes: ReadonlySet<ErrorCode> = new Set(["unavailable", "timeout", "corrupt", "overloaded", "no-space"]);
@@ -63,13 +65,16 @@ export class RelayedReads {
   }
 
   /** Repeats `attempt`, which must continue where the previous one ended, until it succeeds or is refused. */
-  async run<T>({ id, signal, doneBytes }: RelayedRead, attempt: (request: RelayedRequest) => Promise<T>): Promise<T> {
+  async run<T>(
+    { id, path, signal, doneBytes }: RelayedRead,
+    attempt: (request: RelayedRequest) => Promise<T>,
+  ): Promise<T> {
     const { clock, random, requestTimeoutMs } = this.#parts;
     const idleTimeoutMs = Math.min(quietMs, requestTimeoutMs / 4);
     let progressMs = clock.monotonicMs();
     for (let failures = 0; ; failures++) {
       const before = doneBytes();
-      const ticket = this.#ticket(id);
+      const ticket = this.#ticket(id, path);
       try {
         const { ticket: text } = await untilAborted(ticket.permit, signal);
         const headers = text === undefined ? {} : { [ticketHeader]: text };
@@ -107,15 +112,15 @@ export class RelayedReads {
   }
 
   /** Concurrent reads share one request, which none of their signals can abort. */
-  #ticket(id: FileVersionId): Ticket {
+  #ticket(id: FileVersionId, path?: string): Ticket {
     const { masters, clock } = this.#parts;
     const known = this.#tickets.get(id);
     const askedMs = clock.monotonicMs();
-    if (known !== undefined && askedMs - known.askedMs < ticketMs) return known;
+    if (known !== undefined && askedMs - known.askedMs < ticketMs && (path ?? known.path) === known.path) return known;
     const permit = masters
-      .call(masterService.methods.describe, { id }, { readOnly: true })
+      .call(masterService.methods.describe, { id, ...(path && { path }) }, { readOnly: true })
       .then(({ ticket, site }) => ({ ticket, relay: site?.relay, isPassedOn: site?.isPassedOn }));
-    const ticket = { permit, askedMs };
+    const ticket = { permit, askedMs, path };
     this.#tickets.set(id, ticket);
     permit.catch(() => this.#forget(id, ticket));
     return ticket;

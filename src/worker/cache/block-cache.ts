@@ -206,6 +206,7 @@ export class BlockCache {
       space: this.#space,
       cached: (id) => this.get(id),
       known: (descriptor) => this.#known(descriptor),
+      onWanted: (file, descriptor) => this.#table.events.onWanted(file, descriptor),
       onStorable: (file, block) => this.#table.events.onStorable(file, block),
     });
   }

@@ -11,6 +11,7 @@ import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Admission, SpaceRequest } from "./admission.ts";
 import type { CachedFile } from "./cached-file.ts";
+import type { CacheEvents } from "./events.ts";
 import { PassThroughBlocks, type PassThroughLimits } from "./pass-through-blocks.ts";
 import { PassThroughFile, type PassThroughFileDependencies } from "./pass-through-file.ts";
 import { type ByteRange, ReadDemand } from "./read-demand.ts";
@@ -34,6 +35,7 @@ type Dependencies = Pick<PassThroughFileDependencies, "directory" | "logger"> & 
   readonly cached: (id: FileVersionId) => CachedFile | undefined;
   /** Like `cached`, but throws if the id names other content. */
   readonly known: (descriptor: FileDescriptor) => CachedFile | undefined;
+  readonly onWanted: CacheEvents["onWanted"];
   /** The cached file has space for a block that is in pass-through memory, or being fetched into it. */
   readonly onStorable: (file: CachedFile, block: BlockIndex) => void;
 };
@@ -78,7 +80,7 @@ export class CacheReads {
    */
   async begin(descriptor: FileDescriptor, range: ByteRange, isTrial = false): Promise<CacheRead> {
     const cached = this.#deps.known(descriptor);
-    if (cached?.isFull === true) return readOf(cached);
+    if (cached?.isFull === true) return this.#read(cached, descriptor);
     const bulk = isTrial ? undefined : this.#demand.note(descriptor, range);
     const couldFit = this.#deps.space.couldFit(cached ?? descriptor.sizeBytes);
     // A digest is computed from the cached blocks or from those that pass through, so such a file is never split.
@@ -96,7 +98,7 @@ export class CacheReads {
   /** For a peer. The owner of a block gets only its share of the file, so it evicts no model. */
   async beginBlock(descriptor: FileDescriptor, block: BlockIndex): Promise<CacheRead> {
     const cached = this.#deps.known(descriptor);
-    if (cached?.has(block) === true) return readOf(cached);
+    if (cached?.has(block) === true) return this.#read(cached, descriptor);
     const position = block * descriptor.blockSizeBytes;
     const range = { position, length: Math.min(descriptor.blockSizeBytes, descriptor.sizeBytes - position) };
     return this.#begin(descriptor, range, [range], "files");
@@ -153,18 +155,22 @@ export class CacheReads {
     const blocks = blocksOf(descriptor, reserved);
     const isInMemory = passThrough !== undefined && [...blocks].every((block) => this.#blocks.has(passThrough, block));
     const cached = this.#deps.known(descriptor);
-    if (cached !== undefined && hasRange(cached, range)) return readOf(cached);
+    if (cached !== undefined && hasRange(cached, range)) return this.#read(cached, descriptor);
     if (isInMemory && evicts !== "models" && !this.#copies.has(passThrough)) return this.#pass(descriptor, range);
     // The file system is full although the cache is not.
     if (cached?.directory.state === "full") return this.#pass(descriptor, range);
     const file = await this.#tryReserve(descriptor, { blocks, evicts });
     if (file === undefined) return this.#pass(descriptor, range);
-    const read = readOf(file);
+    const read = this.#read(file, descriptor);
     if (passThrough !== undefined && evicts === "models") {
       this.#copies.set(passThrough, file);
       for (const block of this.#blocks.blocksOf(passThrough)) this.#store(passThrough, block);
     }
     return read;
+  }
+
+  #read(file: CachedFile, descriptor: FileDescriptor): CacheRead {
+    return readOf(file, this.#deps.onWanted(file, descriptor));
   }
 
   async #tryReserve(descriptor: FileDescriptor, request: SpaceRequest): Promise<CachedFile | undefined> {
@@ -193,7 +199,7 @@ export class CacheReads {
       endsMidBlock: end < sizeBytes && end % blockSizeBytes !== 0,
     });
     this.#passedCount++;
-    file.acquire();
+    const read = this.#read(file, descriptor);
     return {
       file,
       reach: (block, signal) => {
@@ -202,7 +208,7 @@ export class CacheReads {
       },
       mayPrefetch: (block) => this.#blocks.tryAhead(cursor, block),
       end: () => {
-        file.release();
+        read.end();
         this.#blocks.end(cursor);
       },
     };
@@ -233,9 +239,17 @@ export class CacheReads {
 }
 
 /** A read of blocks that the file has, or has reserved. */
-export function readOf(file: CachedFile): CacheRead {
+export function readOf(file: CachedFile, onEnd?: () => void): CacheRead {
   file.acquire();
-  return { file, reach: () => undefined, mayPrefetch: () => true, end: () => file.release() };
+  return {
+    file,
+    reach: () => undefined,
+    mayPrefetch: () => true,
+    end: () => {
+      onEnd?.();
+      file.release();
+    },
+  };
 }
 
 function hasRange(file: CachedFile | undefined, range: ByteRange): boolean {

@@ -43,7 +43,7 @@ export type CachedFileDependencies = FileDependencies<CachedFile>;
 
 export class CachedFile {
   readonly id: FileVersionId;
-  /** Describes one of the files with this content: the one that missing blocks are read from. */
+  /** Describes one of the files with this content: the one that missing blocks are read from (fetch/own-paths.ts). */
   descriptor: FileDescriptor;
   readonly directory: CacheDirectory;
   /** Monotonic time of the last read. */
@@ -503,6 +503,13 @@ export class CachedFile {
   /** Takes a digest that became known after the file was cached. The file must then be verified. */
   adoptDigest({ digest }: FileDescriptor): void {
     if (digest !== undefined && this.descriptor.digest === undefined) this.replaceDigest(digest);
+  }
+
+  /** Missing blocks now come from this file with the same content. It may lack the digest, or have another kind. */
+  readFrom({ digest: _, ...location }: FileDescriptor): void {
+    const { digest } = this.descriptor;
+    this.descriptor = digest === undefined ? location : { ...location, digest };
+    this.setStale(false);
   }
 
   replaceDigest(digest: ContentDigest): void {

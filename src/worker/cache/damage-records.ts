@@ -9,6 +9,7 @@
  *     origin-differs    first for this block     the block is remembered
  *                       second for this block    peers only for `refusedMs`; then the blocks are forgotten
  *     dropped           any                      only what the digest has shown remains, and peers are trusted
+ *     moved             of another path          no source is refused, and the counts start again
  *     intact            any                      no record
  *
  * Damage in transfer differs each time. So a run counts the transfers of a block that differ from a manifest:
@@ -36,11 +37,13 @@ export const wrongTransferLimits = { equalMax: 3, anyMax: 8 } as const;
 
 export type DamageEvent =
   /** The whole file has failed its digest here, or on a peer. */
-  | { readonly kind: "digest-mismatch" | "peer-mismatch" }
+  | { readonly kind: "digest-mismatch" | "peer-mismatch"; readonly path?: string }
   /** A block from any source differs from the one that has matched the digest, and could not be checked on arrival. */
   | { readonly kind: "copy-differs" }
   /** The under store has sent a block for a repair that does not have its known checksum. */
-  | { readonly kind: "origin-differs"; readonly block: BlockIndex }
+  | { readonly kind: "origin-differs"; readonly block: BlockIndex; readonly path?: string }
+  /** The content now comes from the under store of this path. */
+  | { readonly kind: "moved"; readonly path: string }
   /** The file has left the cache, with its checksums. */
   | { readonly kind: "dropped" }
   /** The file is complete and verified. */
@@ -53,6 +56,8 @@ export type NextSource =
   | { readonly kind: "none"; readonly untilMs: number };
 
 type DamageRecord = {
+  /** The path whose under store was wrong last. */
+  path?: string | undefined;
   hasFailed: boolean;
   distrustsPeers: boolean;
   /** Transfers in a row that have failed the digest. */
@@ -84,6 +89,7 @@ export class DamageRecords<Id extends string = FileVersionId> {
       this.#records.delete(id);
       return;
     }
+    if (event.kind === "moved" && (known?.path ?? event.path) === event.path) return;
     const record = known ?? emptyRecord();
     const untilMs = this.#nowMs() + this.#refusedMs;
     switch (event.kind) {
@@ -93,7 +99,13 @@ export class DamageRecords<Id extends string = FileVersionId> {
       case "copy-differs":
         record.distrustsPeers = true;
         break;
+      case "moved":
+        record.mismatches = 0;
+        record.refusedUntilMs = undefined;
+        forgetOrigin(record);
+        break;
       case "digest-mismatch":
+        record.path = event.path;
         record.hasFailed = true;
         record.distrustsPeers = true;
         record.mismatches = Math.min(2, record.mismatches + 1);
@@ -101,6 +113,7 @@ export class DamageRecords<Id extends string = FileVersionId> {
         forgetOrigin(record);
         break;
       case "origin-differs":
+        record.path = event.path;
         if (record.differing.has(event.block) && record.originRefusedUntilMs === undefined) {
           record.originRefusals++;
           record.originRefusedUntilMs = untilMs;
@@ -133,6 +146,11 @@ export class DamageRecords<Id extends string = FileVersionId> {
   /** Whether the last check of the file's digest has failed, here or on a peer. */
   hasFailed(id: Id): boolean {
     return this.#records.get(id)?.hasFailed === true;
+  }
+
+  /** The path from which the content last came wrong, unless it has been intact since. */
+  failedPath(id: Id): string | undefined {
+    return this.#records.get(id)?.path;
   }
 
   /** Whether the origin has recently sent this block wrong. */

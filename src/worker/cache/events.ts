@@ -1,5 +1,6 @@
 /** The events that the block cache reports to its worker. */
 
+import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import type { CachedFile } from "./cached-file.ts";
 import type { FileChange } from "./file-dependencies.ts";
@@ -20,6 +21,8 @@ export type CacheEvents = {
   readonly onEvicted: (file: CachedFile, bytes: number) => void;
   /** A staged write of this version was discarded. */
   readonly onDiscarded: (id: FileVersionId) => void;
+  /** A read of the file at this path has begun. The result is called at its end. */
+  readonly onWanted: (file: CachedFile, descriptor: FileDescriptor) => () => void;
   /** See `CacheReads`: the block is in pass-through memory, and the file has space for it now. */
   readonly onStorable: (file: CachedFile, block: BlockIndex) => void;
   /**
@@ -39,6 +42,7 @@ export const noListener: CacheEvents = {
   onLost: () => {},
   onEvicted: () => {},
   onDiscarded: () => {},
+  onWanted: () => () => {},
   onStorable: () => {},
   withdraw: () => Promise.resolve(),
   // Recovery runs before the mounts are known, and a `workers://` replica is pinned.

@@ -192,9 +192,10 @@ export class ClaimSession {
   /** Returns a claim that failed here, so that another worker can try. */
   async failed(block: BlockIndex): Promise<void> {
     this.#failed.add(block);
+    // The reply may already name the next claimant, and no later one repeats it.
+    if (this.view.claimant(block) === this.view.self) this.view.forget(block);
     await this.#report(0).catch(() => {});
     this.#failed.delete(block);
-    this.view.forget(block);
   }
 
   /**

@@ -26,6 +26,7 @@ import { type FetchLoop, fetchRun } from "./fetch-loop.ts";
 import { GroupFetch, type GroupFetchDependencies } from "./group-fetch.ts";
 import { type FormerContents, LocalCopies } from "./local-copies.ts";
 import type { ManifestEntries } from "./manifest-entries.ts";
+import { OwnPaths } from "./own-paths.ts";
 import { PeerReader, type PeerReaderDependencies } from "./peer-reader.ts";
 import { PendingRun } from "./pending-run.ts";
 import { Planner, type PlannerDependencies } from "./planner.ts";
@@ -45,6 +46,8 @@ export type FetcherLimits = FillLimits & {
   readonly loadBeginsMs: number;
   /** How long content that its store did not have counts as gone; the store may recover it. */
   readonly staleMs: number;
+  /** How long a silent store holds up the other paths of a shared content. */
+  readonly sharedStallMs: number;
 };
 
 export const fetcherLimits: FetcherLimits = {
@@ -68,6 +71,7 @@ export const fetcherLimits: FetcherLimits = {
   claimWaitMs: 30_000,
   loadBeginsMs: 2000,
   staleMs: 10_000,
+  sharedStallMs: 2000,
 };
 
 /** How often a reader retries a block that left memory before it could be copied. */
@@ -81,7 +85,10 @@ export type FetcherDependencies = FillDependencies &
   PeerReaderDependencies & {
     readonly holders: Holders;
     readonly separated: FormerContents;
-    readonly manifests: Pick<ManifestEntries, "learn" | "beforeFetch" | "isSettled" | "askAgain" | "recheck">;
+    readonly manifests: Pick<
+      ManifestEntries,
+      "learn" | "beforeFetch" | "isSettled" | "askAgain" | "recheck" | "noteMoved"
+    >;
     readonly holdersOf: GroupFetchDependencies["holders"];
     readonly claims: PlannerDependencies["claims"];
     readonly outside: CrossRegionSources;
@@ -109,6 +116,7 @@ export type FetchOptions = {
 
 export class Fetcher {
   readonly chains: BlockChains;
+  readonly paths: OwnPaths;
   readonly #deps: FetcherDependencies;
   readonly #fills = new RunningFills();
   /** Resolve when their fills have ended and released everything. */
@@ -137,6 +145,13 @@ export class Fetcher {
     this.#deps = dependencies;
     this.#capacity = new FillCapacity(dependencies, signal);
     this.chains = new BlockChains(() => dependencies.clock.monotonicMs());
+    this.paths = new OwnPaths({
+      clock: dependencies.clock,
+      stallMs: dependencies.limits.sharedStallMs,
+      damage: dependencies.origin.damage,
+      fillsOf: (file) => this.#fills.of(file),
+      onMoved: (file) => dependencies.manifests.noteMoved(file),
+    });
     this.#planner = new Planner({
       ...dependencies,
       chains: this.chains,
@@ -254,6 +269,7 @@ export class Fetcher {
 
   /** The same for ascending blocks. Those that are consecutive, not in flight and from one source form a run. */
   startRun(file: CachedFile, blocks: readonly BlockIndex[], options: FetchOptions): readonly Fill[] {
+    this.paths.choose(file);
     const begun: FillResources[] = [];
     const fills = blocks.map((block) => {
       const running = this.#fills.get(file, block);
@@ -433,14 +449,26 @@ export class Fetcher {
     });
     run.stalledPeer = stalledPeer;
     const cancelled = this.#cancellations.watch(run);
-    try {
-      const { file, block } = run.current.fill;
+    const { file } = run.current.fill;
+    const attempt = async (moved: AbortSignal, isRepeated: boolean): Promise<void> => {
+      if (isRepeated) {
+        run.keepCurrent();
+        run.current.giveUp();
+        run.setReadsOrigin(false);
+      }
+      const { block } = run.current.fill;
       await this.#groups.inFlight(file);
       const learning = file.has(block) ? undefined : this.#deps.manifests.beforeFetch(file);
-      if (learning !== undefined) await untilAborted(learning, this.#closing.signal);
+      if (learning !== undefined) await untilAborted(untilAborted(learning, moved), this.#closing.signal);
       const isLocal = blocks.length === 1 && this.#local.has(run.current.fill);
-      if (isLocal && (await this.#local.read(run.current))) this.#finish(run.current, undefined);
-      else await fetchRun(run, this.#loop, cancelled);
+      if (isLocal && (await this.#local.read(run.current))) return this.#finish(run.current, undefined);
+      const signal = cancelled === undefined ? moved : AbortSignal.any([moved, cancelled.signal]);
+      await fetchRun(run, this.#loop, { signal, check: () => cancelled?.check() });
+    };
+    const isOver = (): boolean =>
+      run.isComplete || file.isGone || this.#closing.signal.aborted || cancelled?.signal.aborted === true;
+    try {
+      await this.paths.fetch(file, attempt, () => !isOver());
     } catch (error) {
       for (const resources of run.missing) this.#finish(resources, toHeadpondError(error));
     } finally {

@@ -1,7 +1,7 @@
 /** Builds the fetcher with its buffers, and connects it to the under stores, the metrics and the egress meter. */
 
 import type { HeadpondError } from "../../base/errors.ts";
-import type { FileVersionId } from "../../base/ids.ts";
+import type { FileDescriptor } from "../../base/file.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
 import { makeBlobs } from "../blobs/make-blobs.ts";
 import { BlockDiffers } from "../cache/block-differs.ts";
@@ -21,7 +21,7 @@ export type FetchingParts = ReturnType<typeof makeFetching>;
 /** The fetcher's dependencies from higher layers. */
 type Users = Pick<FetcherDependencies, "claims" | "crcs" | "separated"> & {
   /** An attempt at the under store has failed. */
-  readonly onFailure: (id: FileVersionId, error: HeadpondError) => void;
+  readonly onFailure: (file: FileDescriptor, error: HeadpondError) => void;
 };
 
 type Needed = Users & {
@@ -120,10 +120,7 @@ function originDependencies(
     damage,
     limits: limits.origin,
     underStore: (mountId) => stores.get(mountId),
-    places: async (id) => {
-      const { file, places = [] } = await links.describe(id);
-      return [file, ...places];
-    },
+    places: ({ id, path }) => links.sources(id, path),
     shares: origins,
     signpost: ({ mountId, key, etag }) => links.signpost({ mountId, key, etag }),
     relay: ({ mountId, key, etag }, position, length) =>
@@ -140,7 +137,7 @@ function originDependencies(
     onFirstBytes: ({ file: { descriptor } }, afterMs) =>
       history.firstByte({ id: descriptor.mountId, path: stores.path(descriptor.mountId) }, afterMs),
     onFailure: ({ file }, error) => {
-      onFailure(file.id, error);
+      onFailure(file.descriptor, error);
       if (error instanceof BlockDiffers) metrics.damaged("origin");
       history.originRequests.failed(file.descriptor.mountId, error);
     },

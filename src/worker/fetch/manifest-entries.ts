@@ -49,6 +49,7 @@ export class ManifestEntries {
   readonly #deps: Dependencies;
   readonly #answers = new WeakMap<CachedFile, ManifestAnswer>();
   readonly #asking = new WeakMap<CachedFile, Promise<void>>();
+  readonly #askedPaths = new WeakMap<CachedFile, string>();
   /** Read from the origin without an answer. */
   readonly #unchecked = new WeakSet<CachedFile>();
   /** Their digest comes from the manifest. */
@@ -79,6 +80,17 @@ export class ManifestEntries {
   learn(files: readonly CachedFile[]): Promise<void> | undefined {
     const unknown = files.filter((file) => this.#answerOf(file) === undefined);
     return unknown.length === 0 ? undefined : this.#learn(unknown);
+  }
+
+  /** The file now comes from another path. The former entry applies until the leader has answered for this one. */
+  noteMoved(file: CachedFile): void {
+    // A repair has checksums of its own, and another manifest must not take the file from its readers.
+    if (file.wasComplete && this.isSettled(file)) return;
+    if (this.#askedPaths.get(file) === file.descriptor.path) return;
+    this.#askedPaths.delete(file);
+    this.#answers.delete(file);
+    this.#asking.delete(file);
+    if (this.#answerOf(file) === notNamed && file.published !== undefined) this.#apply(file, notNamed);
   }
 
   /** Like `learn`. Rejects if the file needs a SHA-256 that only its manifest has, and that cannot be read. */
@@ -127,7 +139,9 @@ export class ManifestEntries {
   async recheck(file: CachedFile, suspect?: BlockIndex): Promise<ManifestAnswer | undefined> {
     if (file.published === undefined) return notNamed;
     if (this.#isLeaderSilent()) return undefined;
+    const { path } = file.descriptor;
     const answer = await this.#askAbout(file, suspect);
+    if (path !== file.descriptor.path) return undefined;
     if (answer?.state === "none") this.#apply(file, answer);
     return answer?.state === "unreadable" ? undefined : answer;
   }
@@ -163,6 +177,8 @@ export class ManifestEntries {
   async #require(file: CachedFile): Promise<void> {
     for (let attempt = 1; ; attempt++) {
       await this.#ask([file], true);
+      // The file may have moved meanwhile.
+      await this.learn([file]);
       const { state, reason, problem } = this.#answers.get(file) ?? notNamed;
       if (state === "refused") throw notAsPublished(reason, problem);
       if (state !== "unreadable") return;
@@ -193,6 +209,8 @@ export class ManifestEntries {
   async #request(files: readonly CachedFile[], waits: boolean): Promise<void> {
     const { ask, clock } = this.#deps;
     const beganMs = clock.monotonicMs();
+    const paths = files.map(({ descriptor }) => descriptor.path);
+    for (const file of files) this.#askedPaths.set(file, file.descriptor.path);
     const answers = await ask(
       files.map(({ descriptor }) => descriptor),
       waits,
@@ -210,6 +228,7 @@ export class ManifestEntries {
       // A new leader does not know that this file has changed, and an engine may be reading it.
       const suspect = answer?.published && differingBlock(file, answer.published.checksums);
       if (suspect !== undefined) answer = await this.#askAbout(file, suspect);
+      if (this.#askedPaths.get(file) !== paths[at]) continue;
       this.#asking.delete(file);
       if (answer !== undefined) this.#apply(file, answer);
     }

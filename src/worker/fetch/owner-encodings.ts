@@ -17,7 +17,13 @@ import { receiveBody } from "../../io/http/receive-body.ts";
 import { Ring } from "../../io/ring/ring.ts";
 import { BufferPool } from "../../io/system/aligned-buffer.ts";
 import { ownerDigestRoute, ownerFramesRoute, ownerReceiverRoute } from "../../rpc/relay.ts";
-import { basesParameter, clusterParameter, encodingsParameter, runParameter } from "../../rpc/worker-service.ts";
+import {
+  basesParameter,
+  clusterParameter,
+  encodingsParameter,
+  pathQuery,
+  runParameter,
+} from "../../rpc/worker-service.ts";
 import type { BlockEncoder, BlockEncoderDependencies, BlockOrder, FramesOrder } from "../encoding/block-encoder.ts";
 import type { KeepFrames } from "../encoding/encoded-reads.ts";
 import type { StoredFrames } from "../encoding/frame-store.ts";
@@ -140,7 +146,7 @@ export class OwnerEncodings {
     const { members, peers, bulk, cache, limits } = this.#deps;
     const address = worker === members.self ? undefined : members.address(worker);
     if (address === undefined) return undefined;
-    const query = new URLSearchParams({ ...parameters, urgency: String(priority) });
+    const query = new URLSearchParams({ ...parameters, ...pathQuery(file.path), urgency: String(priority) });
     if (cache.clusterId !== undefined) query.set(clusterParameter, cache.clusterId);
     const ask = async (signal: AbortSignal): Promise<T | undefined> => {
       const response = await bulk.request({

@@ -13,7 +13,7 @@ import { getOrCreate } from "../../base/maps.ts";
 import type { ModelCatalogue } from "../../base/models/catalogue.ts";
 import type { ExportProblem } from "../../base/models/export-problems.ts";
 import type { ShownModel } from "../../base/models/model-status.ts";
-import type { Path } from "../../base/path.ts";
+import { isWithin, type Path } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Links } from "../../io/disk/links.ts";
@@ -304,6 +304,13 @@ export class ModelFiles implements CacheExports {
     await this.leases.close();
   }
 
+  /** A shared content may have been fetched through another model. */
+  #pathIn(directory: string, model: Path, { id, descriptor }: CachedFile): string {
+    if (isWithin(descriptor.path, model)) return descriptor.path;
+    const [name] = this.#reconciler.state.trees.get(directory)?.record.files.find((file) => file[1] === id) ?? [];
+    return name === undefined ? "one of them" : `${model}/${name}`;
+  }
+
   #problemOf({ id, path, holder, directory, cacheDirectory }: Lease): string | undefined {
     const { cache } = this.#deps;
     const lost = [...(this.#lost.get(id)?.files ?? [])];
@@ -312,7 +319,7 @@ export class ModelFiles implements CacheExports {
     const failed = drives.find((each) => each?.state === "failed");
     const why = failed
       ? `${failed.path} is out of service`
-      : truncated && `${truncated.descriptor.path} could not be made whole`;
+      : truncated && `${this.#pathIn(directory, path, truncated)} could not be made whole`;
     if (why !== undefined) return `${path}: ${holder} (lease ${id}) has lost its files, because ${why}: restart it`;
     const tree = this.#reconciler.state.trees.get(directory);
     if (tree?.stage !== "withdrawn" || hasDisplacedFiles(cache, tree) || cachedFiles(cache, tree.record))

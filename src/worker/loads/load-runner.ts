@@ -305,12 +305,14 @@ export class LoadRunner {
   async #runGroup(tasks: ReadonlyMap<string, Task>): Promise<void> {
     const { cache, guard, fetcher, onOutcome } = this.#deps;
     const files = new Map<string, CachedFile>();
+    const releases: (() => void)[] = [];
     for (const [key, { jobId, descriptor }] of tasks) {
       const file = cache.get(descriptor.id) ?? (await cache.open(descriptor).catch(() => undefined));
       if (file === undefined) continue;
       this.#keep(jobId, file);
       if (descriptor.pinned) file.setPinned(true);
       files.set(key, file);
+      releases.push(fetcher.paths.want(file, descriptor));
     }
     const [first] = tasks.values();
     const span = first && this.#deps.spans?.beginGroup(first.jobId, tasks.size);
@@ -318,6 +320,7 @@ export class LoadRunner {
     // A silent store must not delay the worker's shutdown.
     await untilAborted(fetching, this.#closing.signal).catch(() => {});
     span?.end();
+    for (const release of releases) release();
     const alone: Promise<void>[] = [];
     for (const [key, task] of tasks) {
       const file = files.get(key);
@@ -408,7 +411,7 @@ export class LoadRunner {
   }
 
   async #fetchFile(task: Task): Promise<void> {
-    const { cache, digests, scheduler, untilListed } = this.#deps;
+    const { cache, digests, fetcher, scheduler, untilListed } = this.#deps;
     const { descriptor, priority, jobId } = task;
     const { signal } = task.end;
     task.isFetched = false;
@@ -417,12 +420,14 @@ export class LoadRunner {
     this.#keep(jobId, file);
     if (descriptor.pinned) file.setPinned(true);
     await untilListed();
-    await scheduler.fetch(file, { priority, signal, order: task.order });
-    task.isFetched = true;
-    this.#startMore();
-    await file.unlessDisplaced(digests.verify(file, signal));
-    if (file.isSuspect) await file.unlessDisplaced(this.#deps.guard.verifyWhole(file, signal));
-    await file.unlessDisplaced(file.flush());
+    await fetcher.paths.during(file, descriptor, async () => {
+      await scheduler.fetch(file, { priority, signal, order: task.order });
+      task.isFetched = true;
+      this.#startMore();
+      await file.unlessDisplaced(digests.verify(file, signal));
+      if (file.isSuspect) await file.unlessDisplaced(this.#deps.guard.verifyWhole(file, signal));
+      await file.unlessDisplaced(file.flush());
+    });
     if (!file.isComplete) {
       throw new HeadpondError("unavailable", `${descriptor.path}: blocks were lost while it was loaded`);
     }

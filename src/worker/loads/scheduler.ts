@@ -113,18 +113,25 @@ export class Scheduler<F extends ScheduledFile> {
    */
   fetch(file: F, request: FileRequest): Promise<void> {
     for (const [mountId, queue] of this.#queues) if (queue.isExpired) this.#queues.delete(mountId);
-    return getOrCreate(this.#queues, file.descriptor.mountId, () => new MountQueue(this.#deps)).fetch(file, request);
+    const queue =
+      this.#queueOf(file) ?? getOrCreate(this.#queues, file.descriptor.mountId, () => new MountQueue(this.#deps));
+    return queue.fetch(file, request);
   }
 
   /** Ends the file's runs, as soon as it has no request. */
   cancel(file: F): void {
-    if (this.has(file)) this.#queues.get(file.descriptor.mountId)?.cancelLater(file);
+    if (this.has(file)) this.#queueOf(file)?.cancelLater(file);
     else this.#deps.fetcher.cancel?.(file);
   }
 
   /** Whether the file has a request. */
   has(file: F): boolean {
-    return this.#queues.get(file.descriptor.mountId)?.has(file) === true;
+    return this.#queueOf(file)?.has(file) === true;
+  }
+
+  /** A shared content may move to another mount while it is queued. */
+  #queueOf(file: F): MountQueue<F> | undefined {
+    return [...this.#queues.values()].find((queue) => queue.lists(file));
   }
 }
 
@@ -197,6 +204,10 @@ class MountQueue<F extends ScheduledFile> {
     return this.#entries.some(
       (entry) => entry.file === file && [...entry.requests].some(({ signal }) => !signal.aborted),
     );
+  }
+
+  lists(file: F): boolean {
+    return this.#entries.some((entry) => entry.file === file);
   }
 
   cancelLater(file: F): void {

@@ -1,5 +1,6 @@
 /** Builds the links to the masters, and the state that they push. */
 
+import { HeadpondError } from "../../base/errors.ts";
 import { KnownPrices } from "../egress/known-prices.ts";
 import type { OpenedWorker, WorkerContext } from "../options.ts";
 import { ClusterBinding } from "./cluster-binding.ts";
@@ -21,7 +22,16 @@ export function makeMasters(opened: OpenedWorker, admission: WorkerContext["admi
     onPrices: (table) => prices.learn(table),
     onAliases: (tag) => opened.files?.noteAliases(tag),
   });
-  const descriptors = new Descriptors({ cache, describe: async (file) => (await links.describe(file)).file });
+  const descriptors = new Descriptors({
+    cache,
+    describe: async (file, path) => {
+      const [own] = await links.sources(file, path);
+      if (own !== undefined) return own;
+      throw new HeadpondError("version-mismatch", `${path} was replaced or removed: open it again`, {
+        details: { gone: true },
+      });
+    },
+  });
   const binding = new ClusterBinding({
     cache,
     descriptors,

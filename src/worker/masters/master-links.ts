@@ -193,15 +193,21 @@ export class MasterLinks {
   }
 
   /** Asks the leader, hedged with the other attached masters. Throws `unavailable` if none is attached. */
-  async describe(id: FileVersionId): Promise<DescribeReply> {
+  async describe(id: FileVersionId, path?: string): Promise<DescribeReply> {
     if (this.#client === undefined) throw new HeadpondError("unavailable", "no master has been contacted yet");
     const requesters = this.attached().map(
       ({ master }) =>
         () =>
-          master.describe({ id }),
+          master.describe({ id, ...defined({ path }) }),
     );
     if (requesters.length === 0) throw new HeadpondError("unavailable", "no master can be reached");
     return hedged(requesters, { clock: this.#deps.clock, afterMs: this.#deps.limits.askNextAfterMs });
+  }
+
+  /** The files from which the content may be fetched for `path`, best first. Throws like `describe`. */
+  async sources(id: FileVersionId, path: string | undefined): Promise<readonly FileDescriptor[]> {
+    const { file, places = [], sources } = await this.describe(id, path);
+    return sources ?? [file, ...places].sort((a, b) => Number(b.path === path) - Number(a.path === path));
   }
 
   /** The holders of these versions according to the leader; undefined if no leader answers. */

@@ -1,16 +1,15 @@
 /**
  * Fails over between files with identical content, which share one cache entry. If the file being read disappears from
- * its under store, the rest is read from another path that the masters know. So is a `workers://` file without a
+ * its under store, the rest is read from another path of the same team. So is a `workers://` file without a
  * replica, from its archive.
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import type { FileVersionId } from "../../base/ids.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 
-/** The files that have this content. Rejects if no master answers. */
-export type FindPlaces = (id: FileVersionId) => Promise<readonly FileDescriptor[]>;
+/** The files that may stand in for this one. Rejects if no master answers. */
+export type FindPlaces = (file: FileDescriptor) => Promise<readonly FileDescriptor[]>;
 
 export class AlternatePaths {
   readonly #find: FindPlaces;
@@ -23,6 +22,7 @@ export class AlternatePaths {
 
   /** Call after a read at `place` failed. Resolves with whether the file has switched to another path. */
   async move(file: CachedFile, place: FileDescriptor, error: unknown): Promise<boolean> {
+    if (file.descriptor.path !== place.path) return true;
     const hasNoReplica = isHeadpondError(error) && error.details?.["hasNoReplica"] === true;
     if (
       !hasNoReplica &&
@@ -31,7 +31,7 @@ export class AlternatePaths {
       return false;
     const tried = this.#tried.get(file) ?? new Set<string>();
     this.#tried.set(file, tried.add(nameOf(place)));
-    const places = await this.#find(file.id).catch(() => []);
+    const places = await this.#find(place).catch(() => []);
     // Another block of the file may have found it first.
     const isMoved = nameOf(file.descriptor) !== nameOf(place);
     const next = isMoved ? file.descriptor : places.find((other) => !tried.has(nameOf(other)));
@@ -40,11 +40,7 @@ export class AlternatePaths {
       this.#tried.delete(file);
       return false;
     }
-    // The other path may lack the digest, or have another kind.
-    const { digest: _, ...location } = next;
-    const { digest } = file.descriptor;
-    file.descriptor = digest === undefined ? location : { ...location, digest };
-    file.setStale(false);
+    file.readFrom(next);
     return true;
   }
 }

@@ -16,11 +16,13 @@ import type { Fill } from "../fill/fill.ts";
 /** See fetch/manifest-entries.ts. */
 export type ManifestChecks = {
   require(file: Fill["file"], signal: AbortSignal): Promise<void> | undefined;
+  noteMoved(file: Fill["file"]): void;
+  learn(files: Fill["file"][]): Promise<void> | undefined;
   recheck(file: Fill["file"], suspect?: Fill["block"]): Promise<ManifestAnswer | undefined>;
 };
 
 /** The leader's description of a file's damage, for later runs. */
-const damageOf = new WeakMap<Fill["file"], ManifestAnswer>();
+const damageOf = new WeakMap<Fill["file"]["descriptor"], ManifestAnswer>();
 
 /** The wrong transfers of one run. */
 export class DifferingBlocks {
@@ -38,24 +40,26 @@ export class DifferingBlocks {
     const checksums = getOrCreate(this.#wrong, block, () => []);
     checksums.push(ring?.checksumOf(ringBlock).join() ?? "");
     const { isSuspect, isRepeated, isExhausted } = judgeWrongTransfers(checksums);
+    const { path } = file.descriptor;
     const answer = await this.#manifests?.recheck(file, isSuspect ? block : undefined);
+    if (path !== file.descriptor.path) return this.#wrong.clear();
     if (file.knownChecksum(block) === undefined && !isExhausted) return;
     onDamage();
-    if (answer?.problem !== undefined) damageOf.set(file, answer);
+    if (answer?.problem !== undefined) damageOf.set(file.descriptor, answer);
     if (isRepeated && answer === undefined && file.published !== undefined) {
       const why = "no leader could check whether the file has changed or is damaged: try again";
       throw new HeadpondError("unavailable", `${file.descriptor.path} differs from its manifest, and ${why}`);
     }
     // The second note for a block refuses the origin.
     if (file.published === undefined || isRepeated || !this.#damage.hasDiffered(file.id, block))
-      this.#damage.note(file.id, { kind: "origin-differs", block });
+      this.#damage.note(file.id, { kind: "origin-differs", block, path });
     if (isExhausted) throw withOriginFailures(new BlockDiffers(file, block), 1);
   }
 
   throwIfRefused({ file, block }: Fill): void {
     if (this.#damage.nextSource(file.id).kind !== "peers") return;
     if (file.published === undefined) throw new BlockDiffers(file, block);
-    const { reason, problem } = damageOf.get(file) ?? {};
+    const { reason, problem } = damageOf.get(file.descriptor) ?? {};
     if (reason !== undefined) throw notAsPublished(reason, problem);
     const evidence = `${wrongTransferLimits.equalMax} transfers of a block had the same bytes, but not those in the manifest`;
     throw notAsPublished(

@@ -68,6 +68,9 @@ export class OriginReader {
           if (signal.aborted || run.isComplete || !(await this.#paths.move(file, path, error))) throw error;
           // The received bytes are from the previous path.
           run.giveUp();
+          // A removed file has no manifest any more.
+          if (file.published === undefined) this.#deps.origin.manifests?.noteMoved(file);
+          await this.#deps.origin.manifests?.learn([file]);
         }
       }
     } finally {

@@ -152,6 +152,7 @@ export async function readOrigin(
   let throttledSinceMs = clock.monotonicMs();
   let restarts = 0;
   const differing = new DifferingBlocks(damage, dependencies.manifests);
+  const { path } = run.file.descriptor;
   const asking = dependencies.manifests?.require(run.file, signal);
   if (asking !== undefined) await asking;
   for (let attempts = 0; ; ) {
@@ -163,6 +164,8 @@ export async function readOrigin(
       if (run.isComplete) return;
       if (signal.aborted) throw signal.reason;
       if (thrown instanceof SlotYielded || run.hasDiskFailed) throw thrown;
+      // This says nothing about the path that the file has moved to.
+      if (path !== run.file.descriptor.path) throw thrown;
       // The next attempt does not offer that base.
       if (thrown instanceof UnusableBase) continue;
       if (thrown instanceof ReadRestarted) {

@@ -16,6 +16,7 @@ import type { BlockCache } from "../cache/block-cache.ts";
 import type { ChargeSite } from "../egress/site-traffic.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
 import type { Redact } from "./admission.ts";
+import { openedPathOf } from "./opened-path.ts";
 import type { ByteSink } from "./read-request.ts";
 import type { Reader } from "./reader.ts";
 
@@ -67,7 +68,11 @@ export class FileRoutes {
   ): Promise<void> {
     const { id } = parseFileVersionId(idText);
     requireCluster(request.query.get(clusterParameter), this.#cache.clusterId);
-    const file = await this.#descriptors.findForReader(id, request.headers[readerHeader] !== undefined);
+    const file = await this.#descriptors.findForReader(
+      id,
+      request.headers[readerHeader] !== undefined,
+      openedPathOf(request),
+    );
     const etag = `"${id}"`;
     const { headers } = request;
     const range = judge(headers, { etag, modifiedMs: file.modifiedMs, sizeBytes: file.sizeBytes });

@@ -9,6 +9,7 @@ import type { FillBuffers } from "../fill/buffers.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
 import { scrub } from "../verify/scrub.ts";
 import { requireCluster } from "./file-routes.ts";
+import { openedPath } from "./opened-path.ts";
 import type { Reader } from "./reader.ts";
 import type { AdmittedHandlers } from "./rpc-rules.ts";
 
@@ -28,9 +29,9 @@ export function workerHandlers({
   readonly descriptors: Descriptors;
 }): Pick<AdmittedHandlers, "read" | "free" | "verify"> {
   return {
-    read: async ({ id, position, length, reader: readerId, cluster }, { signal, remote }) => {
+    read: async ({ id, position, length, reader: readerId, cluster, ticket, path }, { signal, remote }) => {
       requireCluster(cluster ?? null, cache.clusterId);
-      const file = await descriptors.findForReader(id, readerId !== undefined);
+      const file = await descriptors.findForReader(id, readerId !== undefined, openedPath(ticket, path));
       if (position > file.sizeBytes) {
         throw new HeadpondError(
           "invalid",

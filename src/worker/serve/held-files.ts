@@ -215,12 +215,15 @@ class HeldFile {
   async fetch(order: number, signal: AbortSignal): Promise<void> {
     const file = this.#file;
     if (file.isFull) return;
-    await this.#deps.scheduler.fetch(file, {
-      priority,
-      order: Number.MIN_SAFE_INTEGER + order,
-      isForReaders: true,
-      signal,
-    });
+    const { scheduler, fetcher } = this.#deps;
+    await fetcher.paths.during(file, this.#opened, () =>
+      scheduler.fetch(file, {
+        priority,
+        order: Number.MIN_SAFE_INTEGER + order,
+        isForReaders: true,
+        signal,
+      }),
+    );
   }
 
   release({ isSpare = false } = {}): void {

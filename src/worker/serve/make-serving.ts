@@ -64,7 +64,7 @@ export function makeServing(context: WorkerContext, parts: Parts) {
     pool,
     limits: limits.reader,
     onRead: (_file, bytes, hit) => metrics.readBytes(bytes, hit),
-    onFailure: ({ id }, error) => failures.note(id, error),
+    onFailure: (file, error) => failures.note(file, error),
   });
   const bench = new WorkerBench({
     fetcher,

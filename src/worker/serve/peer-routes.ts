@@ -178,7 +178,10 @@ export class PeerRoutes {
     const held = await this.#held(id);
     if (asked.heldOnly && held === undefined) throw notHeld(idText, block);
     const claimed = request.headers[descriptorHeader];
-    const descriptor = held?.descriptor ?? (await descriptors.find(id, claimed));
+    const descriptor =
+      held !== undefined && (asked.heldOnly || held.isFull)
+        ? held.descriptor
+        : await descriptors.findForPeer(id, claimed);
     const count = blockCount(descriptor.sizeBytes, descriptor.blockSizeBytes);
     if (block >= count) throw new HeadpondError("invalid", `${id} has ${count} blocks: ${block} is not one of them`);
     const read = held !== undefined && asked.heldOnly ? readOf(held) : await cache.reads.beginBlock(descriptor, block);
@@ -239,6 +242,8 @@ export class PeerRoutes {
       const fill = fetcher.start(file, block, { priority, waiting, isForPeer: true, waiter: request.signal });
       if (defersToNext(fill, members)) throw noSpace(idText, block);
       await this.#sendGrowing(request, response, fill, asked);
+    } catch (error) {
+      throw fetcher.paths.errorFor(file, descriptor, error);
     } finally {
       chainLink?.end();
       read.end();

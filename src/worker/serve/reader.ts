@@ -127,7 +127,8 @@ export class Reader {
         const directoryFailed = isHeadpondError(error, "unavailable") && file.isGone;
         // The digest check of another copy would not cover the bytes that were already sent.
         const isChecked = descriptor.digest !== undefined && isWhole;
-        if (!directoryFailed || reopens >= reopensMax || (isChecked && at > position)) fail(error);
+        if (!directoryFailed || reopens >= reopensMax || (isChecked && at > position))
+          fail(this.#deps.fetcher.paths.errorFor(file, descriptor, error));
       } finally {
         space.end();
       }

@@ -36,6 +36,7 @@ import { readerPriority } from "../slots.ts";
 import { type Admission, type Redact, withoutPaths } from "./admission.ts";
 import { type BlockRequest, parseBlockRequest } from "./block-request.ts";
 import { answerReadError, requireCluster } from "./file-routes.ts";
+import { openedPathOf } from "./opened-path.ts";
 import { streamReserve } from "./peer-routes.ts";
 import type { RelayPasses } from "./relay-passes.ts";
 import { BlockSender, type BlockSenderDependencies } from "./send-block.ts";
@@ -205,7 +206,10 @@ export class SiteRoutes {
 
   async #wanted(call: BlockCall): Promise<Wanted> {
     requireCluster(call.request.query.get(clusterParameter), this.#deps.cache.clusterId);
-    return wantedOf(call, await this.#deps.descriptors.find(parseFileVersionId(call.id).id));
+    return wantedOf(
+      call,
+      await this.#deps.descriptors.findForReader(parseFileVersionId(call.id).id, false, openedPathOf(call.request)),
+    );
   }
 
   /** `admit` is called before each block, and gives the location that is charged for it. */
@@ -247,8 +251,8 @@ export class SiteRoutes {
   ): Promise<void> {
     const { owners, onSent } = this.#deps;
     const { file, parts, bases, priority } = wanted;
-    const failure = this.#failures.get(`${file.id} ${wanted.block}`);
-    this.#failures.delete(`${file.id} ${wanted.block}`);
+    const failure = this.#failures.get(`${file.id} ${wanted.block} ${file.path}`);
+    this.#failures.delete(`${file.id} ${wanted.block} ${file.path}`);
     if (failure !== undefined) throw failure as Error;
     const out = new FrameResponse(sending, response, { blockCount: parts.length, priority, signal, onSent });
     const prepared: Promise<StoredFrames>[] = [];
@@ -267,7 +271,7 @@ export class SiteRoutes {
         const frames = await out
           .during(untilAborted(prepared[0] as Promise<StoredFrames>, signal), isWaiting)
           .catch((error: unknown) => {
-            if (response.headSent && !signal.aborted) this.#failures.set(`${file.id} ${block}`, error);
+            if (response.headSent && !signal.aborted) this.#failures.set(`${file.id} ${block} ${file.path}`, error);
             throw error;
           });
         prepare(index, 2);

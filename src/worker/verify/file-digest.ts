@@ -375,7 +375,7 @@ export class FileDigests {
 
   #refuse(file: CachedFile, value: string | undefined): void {
     this.#passThroughFor(file).delete(file.id);
-    this.#deps.damage.note(file.id, { kind: "digest-mismatch" });
+    this.#deps.damage.note(file.id, { kind: "digest-mismatch", path: file.descriptor.path });
     this.#dropCounts.set(file, (this.#dropCounts.get(file) ?? 0) + 1);
     const { digest, path } = file.descriptor;
     this.#deps.logger.error("a file does not match the digest from its under store: dropping its blocks", {

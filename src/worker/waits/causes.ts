@@ -16,6 +16,7 @@ import type { HttpClient } from "../../io/http/client.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import type { PendingRead } from "../../io/read-waits.ts";
+import { pathParameter, pathQuery } from "../../rpc/worker-service.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
@@ -55,24 +56,27 @@ export type ReadCausesDependencies = {
   readonly limit: () => WorkerLimit | undefined;
 };
 
+/** A failure concerns one of the paths of a content. */
+type Named = { readonly id: FileVersionId; readonly path: string | undefined };
+
 const checkCause = Compile(ReadCause);
 const replyBytesMax = 16 * 1024;
 
 /** The last failed attempt to fetch each file, which a read may be waiting out. */
 export class ReadFailures {
-  readonly #causes: BoundedMap<FileVersionId, ReadCause>;
+  readonly #causes: BoundedMap<string, ReadCause>;
 
   constructor(clock: Clock) {
     this.#causes = expiring(clock, readCauseLimits.failureMs);
   }
 
-  note(file: FileVersionId, error: unknown): void {
+  note(file: Named, error: unknown): void {
     const cause = causeOfError(error);
-    if (cause !== undefined) this.#causes.set(file, cause);
+    if (cause !== undefined) this.#causes.set(keyOf(file), cause);
   }
 
-  get(file: FileVersionId): ReadCause | undefined {
-    return this.#causes.get(file);
+  get(file: Named): ReadCause | undefined {
+    return this.#causes.get(keyOf(file));
   }
 }
 
@@ -81,8 +85,8 @@ export class ReadCauses {
   /** When a sample first found a read waiting for each block. */
   readonly #seenMs = new WeakMap<Fill, number>();
   /** By file: the cause of its last late block, from the origin and from peers. */
-  readonly #verdicts: Readonly<Record<"origin" | "peer", BoundedMap<FileVersionId, ReadCause>>>;
-  readonly #asked: BoundedMap<FileVersionId, true>;
+  readonly #verdicts: Readonly<Record<"origin" | "peer", BoundedMap<string, ReadCause>>>;
+  readonly #asked: BoundedMap<string, true>;
 
   constructor(dependencies: ReadCausesDependencies) {
     const { clock } = dependencies;
@@ -96,7 +100,7 @@ export class ReadCauses {
     const { clock, hasLeader } = this.#deps;
     if (file !== undefined) {
       const block = position === undefined ? undefined : Math.floor(position / file.blockSizeBytes);
-      return this.ofFile(file.id, block as BlockIndex | undefined);
+      return this.ofFile(file.id, block as BlockIndex | undefined, file.path);
     }
     if (clock.monotonicMs() - startMs < readCauseLimits.metadataMs) return undefined;
     return hasLeader() ? (causeOfError(error) ?? { cause: "metadata-slow" }) : { cause: "no-leader" };
@@ -120,31 +124,36 @@ export class ReadCauses {
   }
 
   /** Without `block`: of the first block that is being fetched. */
-  ofFile(id: FileVersionId, block?: BlockIndex): ReadCause | undefined {
+  ofFile(id: FileVersionId, block?: BlockIndex, path?: string): ReadCause | undefined {
     const { cache, fetcher, digests, failures } = this.#deps;
     const file = cache.get(id) ?? cache.passThrough(id);
-    if (file === undefined) return failures.get(id);
+    const named = { id, path: path ?? file?.descriptor.path };
+    if (file === undefined) return failures.get(named);
     const needed = block ?? firstInFlight(fetcher, file);
     if (needed === undefined || needed >= file.blockCount || fetcher.isReady(file, needed)) {
       const isWithheld = needed === undefined ? file.isFull : digests.isAwaited(id);
       return isWithheld && digests.isPending(file) ? { cause: "verifying" } : undefined;
     }
     const fill = fetcher.current(file, needed);
-    const failure = file.has(needed) || (fill?.filledBytes ?? 0) > 0 ? undefined : failures.get(id);
+    const failure = file.has(needed) || (fill?.filledBytes ?? 0) > 0 ? undefined : failures.get(named);
     if (fill?.phase !== "filling") return failure;
-    return file.has(needed) ? { cause: "verifying" } : this.#ofFill(fill, failure);
+    return file.has(needed) ? { cause: "verifying" } : this.#ofFill(fill, named, failure);
   }
 
   /** Responds with this worker's cause for a block, or with 204 if it is not waiting for it. */
   serve(request: HttpRequest, response: HttpResponse, idText: string): void {
     const block = request.query.get("block") ?? "";
     if (!/^\d{1,9}$/.test(block)) throw new HeadpondError("invalid", "the parameter block must be a block number");
-    const cause = this.ofFile(parseFileVersionId(idText).id, Number(block) as BlockIndex);
+    const cause = this.ofFile(
+      parseFileVersionId(idText).id,
+      Number(block) as BlockIndex,
+      request.query.get(pathParameter) ?? undefined,
+    );
     if (cause === undefined) response.empty(204);
     else response.json(200, cause);
   }
 
-  #ofFill(fill: Fill, failure: ReadCause | undefined): ReadCause {
+  #ofFill(fill: Fill, named: Named, failure: ReadCause | undefined): ReadCause {
     const { clock, fetcher, origins, hasLeader, limit } = this.#deps;
     const { file, asking: peer } = fill;
     const nowMs = clock.monotonicMs();
@@ -162,22 +171,22 @@ export class ReadCauses {
     if (isLate && (fill.awaitsResources || fill.ring === undefined) && fetcher.waitsForDisk) return { cause: "disk" };
     if (isLate && fill.awaitsResources) return { cause: "queued" };
     if (peer !== undefined) {
-      if (isLate && !this.#asked.has(file.id)) void this.#askPeer(peer, fill);
-      return this.#verdicts.peer.get(file.id) ?? { cause: "transferring" };
+      if (isLate && !this.#asked.has(keyOf(named))) void this.#askPeer(peer, fill, named);
+      return this.#verdicts.peer.get(keyOf(named)) ?? { cause: "transferring" };
     }
     if (!fill.readsOrigin) return { cause: isLate ? "queued" : "transferring" };
     if (isLate || saturated === "origin") this.#verdicts.origin.set(file.id, { cause: "origin-slow" });
     return this.#verdicts.origin.get(file.id) ?? { cause: "transferring" };
   }
 
-  async #askPeer(peer: WorkerId, fill: Fill): Promise<void> {
+  async #askPeer(peer: WorkerId, fill: Fill, named: Named): Promise<void> {
     const { members, http } = this.#deps;
     const { file, block } = fill;
     const timeoutMs = readCauseLimits.askPeerMs;
-    this.#asked.set(file.id, true);
+    this.#asked.set(keyOf(named), true);
     let verdict: ReadCause = { cause: "peer-slow", peer };
     try {
-      const url = `http://${members.address(peer)}/v1/waits/${file.id}?block=${block}`;
+      const url = `http://${members.address(peer)}/v1/waits/${file.id}?${new URLSearchParams({ block: String(block), ...pathQuery(named.path) })}`;
       const response = await http.request({
         method: "GET",
         url,
@@ -194,8 +203,12 @@ export class ReadCauses {
     } catch {
       // A peer that does not respond is slow.
     }
-    this.#verdicts.peer.set(file.id, verdict);
+    this.#verdicts.peer.set(keyOf(named), verdict);
   }
+}
+
+function keyOf({ id, path }: Named): string {
+  return `${id} ${path}`;
 }
 
 /** Whether the cause lies in the worker that reports it, which for other workers makes it a slow peer. */
@@ -218,7 +231,7 @@ function causeOfError(thrown: unknown): ReadCause | undefined {
   return cause === undefined ? undefined : { cause, detail, ...defined({ problem: details?.problem }) };
 }
 
-function expiring<Value>(clock: Clock, afterMs: number): BoundedMap<FileVersionId, Value> {
+function expiring<Value>(clock: Clock, afterMs: number): BoundedMap<string, Value> {
   return new BoundedMap({
     entriesMax: readCauseLimits.filesMax,
     expiry: { afterMs, nowMs: () => clock.monotonicMs() },

@@ -1,7 +1,8 @@
 /** Rules of the methods for opening files and finding their blocks. */
 
 import { HeadpondError } from "../../../base/errors.ts";
-import type { locationMethods } from "../../../rpc/master/locations.ts";
+import { type locationMethods, placesMax } from "../../../rpc/master/locations.ts";
+import { pathQuery } from "../../../rpc/worker-service.ts";
 import { member, node, to } from "./callers.ts";
 import type { RulesOf } from "./rule.ts";
 
@@ -11,7 +12,10 @@ export const locationRules: RulesOf<typeof locationMethods> = {
     audit: "read",
     workerCertificate: "allow",
     aliases: "custom",
-    ticketed: (reply, ticket) => ({ ...reply, ticket: ticket({ read: reply.file.id }) }),
+    ticketed: (reply, ticket) => ({
+      ...reply,
+      ticket: ticket({ read: reply.file.id }, undefined, pathQuery(reply.file.path)),
+    }),
   },
   describe: {
     ...member,
@@ -20,8 +24,12 @@ export const locationRules: RulesOf<typeof locationMethods> = {
     aliases: "ignore",
     ticketed: (reply, ticket) => ({
       ...reply,
-      ticket: ticket({ read: reply.file.id }, reply.file.path, { site: reply.site?.place }),
+      ticket: ticket({ read: reply.file.id }, reply.file.path, {
+        site: reply.site?.place,
+        ...pathQuery(reply.file.path),
+      }),
     }),
+    asks: (request) => ({ ...request, allPlaces: true }),
     view: (requester) => ({
       show: (reply) => {
         const [file, ...places] = [reply.file, ...(reply.places ?? [])].filter(({ path }) =>
@@ -30,8 +38,8 @@ export const locationRules: RulesOf<typeof locationMethods> = {
         if (file === undefined) {
           throw new HeadpondError("denied", `${requester.caller.name} may not read file version ${reply.file.id}`);
         }
-        const { places: _all, ...rest } = reply;
-        return { ...rest, file, ...(places.length === 0 ? {} : { places }) };
+        const { places: _all, sources: _sources, ...rest } = reply;
+        return { ...rest, file, ...(places.length === 0 ? {} : { places: places.slice(0, placesMax) }) };
       },
     }),
   },
