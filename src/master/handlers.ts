@@ -51,6 +51,7 @@ import type { UpgradeService } from "./services/upgrade.ts";
 import type { Waits } from "./services/waits.ts";
 import type { WorkerService } from "./services/workers.ts";
 import type { ClusterScopes } from "./sharing/cluster-scopes.ts";
+import type { Separator } from "./sharing/separator.ts";
 import type { Sites } from "./sites/make-sites.ts";
 import type { EventLog } from "./state/events.ts";
 import type { ReadLeases } from "./state/read-leases.ts";
@@ -68,6 +69,7 @@ export type Services = {
   readonly writes: StagedWriteService;
   readonly data: DataService;
   readonly mounts: MountService;
+  readonly separator: Separator;
   readonly scopes: ClusterScopes;
   readonly sessions: SessionService;
   readonly hooks: HookService;
@@ -306,7 +308,11 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       (request, context) => members.transferLeadership(request, context.signal),
       () => !leadership.leads,
     ),
-    raiseFeatureLevel: settled((request, context) => services.upgrade.raise(request, context)),
+    raiseFeatureLevel: settled(async (request, context) => {
+      const change = await services.upgrade.raise(request, context);
+      await services.separator.repaired(context.signal);
+      return change;
+    }),
 
     clusterStatus: () => status.clusterStatus(),
     journalStatus: () => status.journalStatus(),

@@ -20,10 +20,12 @@ export const SharingStatus = Type.Object({
   /** Cached contents of several teams that wait for `cluster confirm-upgrade`. */
   unseparated: Count,
   mismatches: Type.Array(Mismatch),
+  /** The upgrade is confirmed, and the leader may yet find more mismatches. */
+  isRepairing: Type.Optional(Type.Boolean()),
 });
 export type SharingStatus = Static<typeof SharingStatus>;
 
-export function checkSharing({ unseparated, mismatches }: SharingStatus) {
+export function checkSharing({ unseparated, mismatches, isRepairing }: SharingStatus) {
   const waiting = {
     code: "shared-files",
     check: "teams",
@@ -31,7 +33,9 @@ export function checkSharing({ unseparated, mismatches }: SharingStatus) {
     message: `different teams still share ${formatCount(unseparated, "file")} in the cache, as earlier releases allowed`,
     remedy: "Run `headpond cluster confirm-upgrade`, which separates and verifies them.",
   } as const;
-  return [...(unseparated > 0 ? [waiting] : []), ...mismatches.map(checkMismatch)];
+  const message = "the leader is still checking the files that earlier releases have shared";
+  const repairing = { ...waiting, message, remedy: "Run `headpond doctor` again in a few minutes." };
+  return [...(unseparated > 0 ? [waiting] : []), ...(isRepairing ? [repairing] : []), ...mismatches.map(checkMismatch)];
 }
 
 function checkMismatch({ path, foundMs, leaseCount, leases }: Mismatch) {

@@ -4,15 +4,19 @@
  */
 
 import { defined } from "../../base/defined.ts";
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring } from "../../base/errors.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
-import { isWithin, parsePath, rootPath } from "../../base/path.ts";
+import { belongsToModel } from "../../base/models/model-files.ts";
+import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import type { Access } from "../auth/access.ts";
 import { controlsLease } from "../auth/partial-views.ts";
+import { commitFilesMax } from "../models/revisions.ts";
+import type { TreeFiles } from "../models/tree-files.ts";
+import type { Separator } from "../sharing/separator.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
@@ -25,6 +29,8 @@ const confirmPollMs = 20;
 type Dependencies = {
   readonly registry: WorkerRegistry;
   readonly access: Pick<Access, "policy" | "requesterOf" | "teamOf">;
+  readonly files: Pick<TreeFiles, "known">;
+  readonly separator: Pick<Separator, "isComplete" | "check">;
   readonly clock: Clock;
 };
 
@@ -44,11 +50,12 @@ export class LeaseService {
   }
 
   /** The access rules add the ticket. */
-  prepare(
+  async prepare(
     { path, worker, isPermanent, team: named }: Request<"prepareLease">,
     context: RequestContext,
-  ): Reply<"prepareLease"> {
-    const { registry, access } = this.#deps;
+  ): Promise<Reply<"prepareLease">> {
+    const { registry, access, separator } = this.#deps;
+    if (!separator.isComplete) await this.#requireOwnFiles(parsePath(path), context.signal);
     const found = registry.get(worker);
     if (found === undefined) throw new HeadpondError("unavailable", `worker ${worker} is not attached`);
     const team = access.teamOf(context) ?? named;
@@ -91,6 +98,16 @@ export class LeaseService {
       await clock.sleep(confirmPollMs, context.signal);
     }
     return lease;
+  }
+
+  /** A cached model starts without a load, which would otherwise have checked its files. Clients load it on `not-found`. */
+  async #requireOwnFiles(path: Path, signal: AbortSignal): Promise<void> {
+    const { files, separator } = this.#deps;
+    const known = async () =>
+      (await files.known(path, commitFilesMax, signal, belongsToModel).catch(ignoring("not-found", "invalid"))) ?? [];
+    const before = await known();
+    if ((await separator.check(before, signal)) && (await known()).some(({ id }, at) => id !== before[at]?.id))
+      throw new HeadpondError("not-found", `the cached files of ${path} have just been replaced: load it again`);
   }
 
   #all(): LeaseStatus[] {

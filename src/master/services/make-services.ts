@@ -423,7 +423,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     forgotten: parts.forgotten,
     quotas: new QuotaService({ quotas: parts.quotas, access, files, settled: () => orders.settled }),
     models,
-    leases: new LeaseService({ registry, access, clock }),
+    leases: new LeaseService({ registry, access, clock, files, separator: parts.models.separator }),
     rollouts: rolloutService,
     aliases: new AliasService({
       finder: parts.models.finder,
@@ -438,6 +438,7 @@ export function makeServices(context: MasterContext, parts: Components) {
       files,
     }),
     storeLinks: parts.state.storeLinks,
+    separator: parts.models.separator,
     scopes: parts.models.scopes,
     follow: parts.follow.service,
     sites: parts.sites,

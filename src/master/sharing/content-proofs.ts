@@ -1,7 +1,9 @@
 /** Gets evidence about the bytes that workers have cached, where a stated digest is not enough. Nothing here rejects. */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { equalBytes } from "../../base/bytes.ts";
 import { type FileDescriptor, sha256Of } from "../../base/file.ts";
+import type { MountId } from "../../base/ids.ts";
 import { isWithin, type Path, parentPath } from "../../base/path.ts";
 import { KiB } from "../../base/units.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
@@ -29,13 +31,18 @@ export type ContentProofsDependencies = {
   readonly timeoutMs: number;
 };
 
-const samples = { count: 4, bytes: 4 * KiB };
+const samples = { count: 4, bytes: 4 * KiB, timeoutMs: 10_000 };
+/** A silent store is not sampled for this long, so that it delays the other teams only once. */
+const pause = { forMs: 30_000, mountsMax: 1000 };
 
 export class ContentProofs {
   readonly #deps: ContentProofsDependencies;
+  readonly #silent: BoundedMap<MountId, true>;
 
   constructor(dependencies: ContentProofsDependencies) {
     this.#deps = dependencies;
+    const expiry = { afterMs: pause.forMs, nowMs: () => dependencies.clock.monotonicMs() };
+    this.#silent = new BoundedMap({ entriesMax: pause.mountsMax, expiry });
   }
 
   hasManifest(file: Located): boolean {
@@ -72,15 +79,20 @@ export class ContentProofs {
     const holders = blockMap.holders(inodeId, contentVersion);
     if (!holders.some((worker) => blockMap.isComplete(worker, inodeId, contentVersion)))
       return holders.length === 0 ? "uncached" : "partial";
+    if (this.#silent.has(file.mountId)) return "unknown";
     const length = Math.min(sizeBytes, samples.bytes);
     const draws = crypto.getRandomValues(new BigUint64Array(length === 0 ? 0 : samples.count));
     const positions = new Set(Array.from(draws, (draw) => Number(draw % BigInt(sizeBytes - length + 1))));
-    const compare = (position: number) =>
-      this.#briefly(async (signal) => {
-        const range = [file, position, length, signal] as const;
-        return equalBytes(...(await Promise.all([reader.read(...range), reader.readReplica(...range)])));
-      });
-    const results = await Promise.all(Array.from(positions, compare));
+    using deadline = timeoutSignal(this.#deps.clock, samples.timeoutMs);
+    const { signal } = deadline;
+    const compare = async (position: number): Promise<boolean> => {
+      const range = [file, position, length, signal] as const;
+      return equalBytes(
+        ...(await untilAborted(Promise.all([reader.read(...range), reader.readReplica(...range)]), signal)),
+      );
+    };
+    const results = await Promise.all(Array.from(positions, (position) => compare(position).catch(() => undefined)));
+    if (signal.aborted) this.#silent.set(file.mountId, true);
     if (results.includes(false)) return "differs";
     return results.includes(undefined) ? "unknown" : "equal";
   }

@@ -42,6 +42,7 @@ export function makeSharing(parts: Parts) {
   );
   const sharingStatus = (): SharingStatus | undefined => {
     const status = { unseparated: separator.waitingCount, mismatches: separated.mismatches() };
+    if (separator.isRepairing) return { ...status, isRepairing: true };
     return status.unseparated + status.mismatches.length === 0 ? undefined : status;
   };
   return { contents, separator, separated, scopes, sharingStatus };

@@ -48,6 +48,7 @@ type Division = { readonly groups: readonly ContentName[][]; readonly isSuspect:
 const passEveryMs = 100;
 /** A pass does this much of a sweep. */
 const passMs = 50;
+const repairWaitMs = 5000;
 const contentsAtOnce = 16;
 const checkedMax = 200_000;
 /** Names of one scope in one command. Further ones get a further id. */
@@ -97,6 +98,17 @@ export class Separator {
   /** Contents of several teams that only a higher feature level can separate. */
   get waitingCount(): number {
     return this.#canSeparate ? 0 : (this.#state().sweep?.found ?? 0);
+  }
+
+  /** Whether the merges of earlier releases are still being checked. */
+  get isRepairing(): boolean {
+    return this.#deps.leadership.terms.isLeading && this.#canSeparate && this.#hasEarlierMerges;
+  }
+
+  /** Waits briefly, so that the result is known when the confirmation of an upgrade returns. */
+  async repaired(signal: AbortSignal): Promise<void> {
+    for (let waitedMs = 0; this.isRepairing && waitedMs < repairWaitMs; waitedMs += passMs)
+      await this.#deps.leadership.clock.sleep(passMs, signal);
   }
 
   /** Call before files are handed out. Returns whether any of them may now have another id. */

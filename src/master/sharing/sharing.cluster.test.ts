@@ -47,6 +47,7 @@ async function start(context: TestContext, options: MemoryClusterOptions = {}) {
   return {
     cluster,
     client,
+    node,
     idOf,
     fetchedBytes: () => fetchedBytes,
     accessOn: (grant = teams) =>
@@ -209,6 +210,26 @@ test("after an upgrade, a shared file with one wrong byte is fetched again, and 
     (await stage.findings("wrong-bytes")).map(({ check }) => check),
     [`file ${b}`],
   );
+});
+
+test("while an upgrade's check is under way, doctor says so, and a shared file gets no lease under its former id", async (context) => {
+  const stage = await start(context, { featureLevel: 16 });
+  const { cluster, node } = stage;
+  for (const path of [a, b]) cluster.put(path, weights, { digest });
+  await stage.load("/models");
+  await stage.accessOn();
+  const sampled = Promise.withResolvers<void>();
+  cluster.store(a).inject({ operation: "read", fault: { kind: "wait", until: sampled.promise } });
+  const confirmed = stage.confirmUpgrade();
+  await cluster.until("the level is raised", () => cluster.master.namespace.featureLevel > 16);
+  const worker = cluster.workers[0]?.worker.id ?? assert.fail();
+  const prepare = () => node.call(methods.prepareLease, { path: "/models/b", worker, isPermanent: false });
+  const refused = assert.rejects(prepare(), { code: "not-found" });
+  assert.equal((await node.call(methods.clusterStatus, {})).sharing?.isRepairing, true);
+  assert.equal((await stage.findings("shared-files")).length, 1);
+  sampled.resolve();
+  await Promise.all([confirmed, refused]);
+  await prepare();
 });
 
 test("an upgrade also separates a file from the content of another mount's file that was removed since", async (context) => {
