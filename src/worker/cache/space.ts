@@ -43,8 +43,6 @@ export type Evicts = "models" | "files" | "nothing";
 export interface CacheExports {
   /** Whether, as far as is known, evicting the version would free no space or would disturb a program that uses it. */
   isHeld(id: FileVersionId): boolean;
-  /** Whether a lease covers the version. It is then also held. */
-  isLeased(id: FileVersionId): boolean;
   /** Whether an export links to this very copy of a version. */
   isLinked(file: CachedFile): boolean;
   /** The directory has gone out of service, and its files are about to leave the cache. */
@@ -446,8 +444,8 @@ export class CacheSpace {
       lastAccessMs,
       isComplete,
       isInUse: this.#isInUse(file),
-      // A pin or a lease does not protect the other commits or weight formats at the same path.
-      isAlone: file.isPinned || file.isSpare || isLeftover(descriptor) || this.#deps.exports()?.isLeased(id) === true,
+      // A pin or an export does not protect other files at the same path, which for a shared file may be an old version's.
+      isAlone: file.isPinned || file.isSpare || isLeftover(descriptor) || this.#deps.exports()?.isHeld(id) === true,
       isFragment: reservation.isIncidental && !file.isFull,
     };
   }

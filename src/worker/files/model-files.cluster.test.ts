@@ -605,3 +605,41 @@ test("a leased directory stays when the cache loses one of its files, and is rep
     await cluster.until("it is removed", () => !existsSync(request.directory) && worker.status().problems.length === 0);
   });
 });
+
+test("an open shared file holds only the versions that may be running", needsLeases, async () => {
+  await withCluster(async (cluster) => {
+    const directories = [{ path: `${cluster.directory}/w1`, capacityBytes: 3 * modelBytes + wholePages(100) }];
+    const worker = await cluster.addWorker("w1", { ...quick, directories });
+    const catalogue = new Catalogue();
+    worker.showModels(catalogue);
+    const frozen = cluster.addFile(sizeBytes, { path: "/models/org/old/frozen.safetensors" }).file;
+    const add = async (name: string, weights?: Version) => {
+      const own = addModel(cluster, `/models/org/${name}`);
+      const reused = [...(weights?.files ?? [])].filter(([file]) => file.endsWith("safetensors"));
+      const model = { ...own, files: new Map([...own.files, ...reused, ["frozen.safetensors", frozen]]) };
+      const request = await exported(cluster, worker, catalogue, model);
+      return { ...model, request, directory: request.directory };
+    };
+    const [old, running] = [await add("old"), await add("running")];
+    const twin = await add("twin", running);
+    const open = [openSync(join(running.directory, "frozen.safetensors"), "r")];
+    const inUse = () => worker.files?.shown().filter((each) => each.inUse !== undefined).length;
+    try {
+      await cluster.until("any of them may be running", () => inUse() === 3);
+      await worker.files?.lease(running.request);
+      await cluster.until("the lease explains it", () => inUse() === 2);
+      await worker.files?.leases.release(running.request.key);
+      await cluster.until("nothing explains it", () => inUse() === 3);
+      open.push(openSync(join(running.directory, "onnx/model.safetensors"), "r"));
+      await cluster.until("the old one is unused", () => inUse() === 2);
+      await load(cluster, worker, addModel(cluster, "/models/org/next"));
+      assert.equal(existsSync(old.directory), false);
+      for (const model of [running, twin]) {
+        assert.equal(await worker.cache.free(idsOf(model), true), 0);
+        assert.deepEqual(contentOf(model.directory), rightContent(cluster, model));
+      }
+    } finally {
+      for (const descriptor of open) closeSync(descriptor);
+    }
+  });
+});

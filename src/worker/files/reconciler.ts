@@ -317,7 +317,7 @@ export class Reconciler {
           : leases.rebind(directory, { tree: { ...record, files }, files: [], clusterId });
       }
       case "find use": {
-        const use = await findUse(this.state, links, tree);
+        const use = await findUse(this.state, links, tree, (each) => this.#isLeased(each));
         if (use === "open") for (const file of held.values()) file.lastAccessMs = clock.monotonicMs();
         return { kind: "used", use };
       }

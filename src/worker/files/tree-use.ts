@@ -1,21 +1,46 @@
-/** Finds out whether programs have the files of an exported tree open, or have linked them elsewhere. */
+/**
+ * Finds out whether programs have the files of an exported tree open, or have linked them elsewhere.
+ *
+ * The kernel does not say through which tree a shared file was opened. Such files do not count for a tree with unused
+ * weights, if another tree has all of them and explains them better: it is leased, or a further file of it is in use.
+ */
 
+import { isModelWeights } from "../../base/models/model-files.ts";
 import type { Links } from "../../io/disk/links.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { State, Tree } from "./core/state.ts";
 import { keyOf } from "./model-tree.ts";
 
-export async function findUse(state: State, links: Links, tree: Tree): Promise<Tree["use"]> {
-  for (const [name, id] of tree.record.files) {
-    const file = tree.held.get(id);
-    if (file?.hasDataFile !== true) continue;
-    // The link outlives a data file that has vanished.
-    const use = file.isGone
-      ? await useAt(links, `${tree.directory}/${name}`)
-      : await file.directory.whileUsable(file.background.paused(() => useOf(state, links, file, tree)));
-    if (use !== undefined) return use;
+/** Other trees that are examined for one tree. If none of them explains its use, it stays. */
+const rivalsMax = 8;
+
+export async function findUse(
+  state: State,
+  links: Links,
+  tree: Tree,
+  isLeased: (tree: Tree) => boolean,
+): Promise<Tree["use"]> {
+  const used: CachedFile[] = [];
+  let found: Tree["use"];
+  let hasUnusedWeights = false;
+  for await (const { name, file, use } of usesOf(state, links, tree)) {
+    hasUnusedWeights ||= use === undefined && isWeights(name);
+    if (use === undefined) continue;
+    if (treesLinking(state, file).every((other) => other === tree)) return use;
+    found ??= use;
+    used.push(file);
   }
-  return undefined;
+  if (used[0] === undefined || !hasUnusedWeights || isLeased(tree)) return found;
+  const rivals = treesLinking(state, used[0]).filter(
+    (other) => other !== tree && other.stage !== "removing" && used.every((file) => other.held.get(file.id) === file),
+  );
+  // A leased tree that has the unused weights too explains nothing better.
+  if (rivals.some((other) => isLeased(other) && lacksWeightsOf(tree, other))) return undefined;
+  const likeliest = rivals.reverse().sort((a, b) => Number(b.use !== undefined) - Number(a.use !== undefined));
+  for (const other of likeliest.slice(0, rivalsMax)) {
+    for await (const { use } of usesOf(state, links, other, tree)) if (use !== undefined) return undefined;
+  }
+  return found;
 }
 
 export async function isLinkedElsewhere(state: State, links: Links, file: CachedFile): Promise<boolean> {
@@ -36,6 +61,27 @@ export function treesLinking(state: State, file: CachedFile): Tree[] {
 export function sharesPart(state: State, tree: Tree, file: CachedFile): boolean {
   const users = treesLinking(state, file).filter(({ drive }) => drive !== file.directory.path);
   return users.includes(tree) && users.some((other) => other !== tree && keyOf(other.record) === keyOf(tree.record));
+}
+
+function lacksWeightsOf({ record }: Tree, other: Tree): boolean {
+  return record.files.some(([name, id]) => isWeights(name) && !other.held.has(id));
+}
+
+function isWeights(name: string): boolean {
+  return isModelWeights(name.slice(name.lastIndexOf("/") + 1));
+}
+
+/** Examines the tree's data files, without those that `except` has too. */
+async function* usesOf(state: State, links: Links, tree: Tree, except?: Tree) {
+  for (const [name, id] of tree.record.files) {
+    const file = tree.held.get(id);
+    if (file?.hasDataFile !== true || except?.held.get(id) === file) continue;
+    // The link outlives a data file that has vanished.
+    const use = file.isGone
+      ? await useAt(links, `${tree.directory}/${name}`)
+      : await file.directory.whileUsable(file.background.paused(() => useOf(state, links, file, tree)));
+    yield { name, file, use };
+  }
 }
 
 async function useOf(state: State, links: Links, file: CachedFile, tree: Tree): Promise<Tree["use"]> {
