@@ -15,6 +15,7 @@ import { HeadpondError } from "../base/errors.ts";
 import { type HeldPosition, heldMark } from "../base/schema.ts";
 import type { Reader } from "./message-reader.ts";
 import type { Writer } from "./message-writer.ts";
+import { repairOf } from "./statistics.ts";
 
 export type Codec = {
   /** Throws `internal` when the value is not of the schema's shape and cannot be written. */
@@ -33,11 +34,13 @@ export function codecOf(schema: TSchema): Codec {
   if (known !== undefined) return known;
   const codec: { -readonly [Part in keyof Codec]: Codec[Part] } = {
     encode: (writer, value) => {
-      codec.encode = compileEncoder(schema);
+      const [encode, repair] = [compileEncoder(schema), repairOf(schema)];
+      codec.encode = repair === undefined ? encode : (to, report) => encode(to, repair(report));
       codec.encode(writer, value);
     },
     decode: (reader) => {
-      codec.decode = compileDecoder(schema);
+      const [decode, repair] = [compileDecoder(schema), repairOf(schema)];
+      codec.decode = repair === undefined ? decode : (from) => repair(decode(from));
       return codec.decode(reader);
     },
     check: (value, what) => {

@@ -1,5 +1,6 @@
 /** Methods that only workers call: registration, cache reports, heartbeats, quotas and replica placement. */
 
+import type { TProperties } from "typebox";
 import { TeamLease } from "../../base/auth/quotas.ts";
 import { WorkerAddress, WorkerLimit, WorkerStatus } from "../../base/cluster.ts";
 import { BudgetAllowance, BudgetDemand } from "../../base/egress/budget.ts";
@@ -28,17 +29,22 @@ import { Holding, WorkerOrder, wrongCopiesMax } from "../../base/worker-messages
 import { AccessUpdates } from "../access-updates.ts";
 import { bytes, stream, unary } from "../method.ts";
 import { PriceTableSchema } from "../price-schemas.ts";
+import { withStatistics } from "../statistics.ts";
 import { Empty } from "./fields.ts";
 
 /** Maximum number of models that a worker reports as exported files. */
 export const shownModelsMax = 10_000;
 export const refusalLengthMax = 2048;
 
+function reportOf<Fields extends TProperties>(fields: Fields) {
+  return withStatistics(Type.Object(fields));
+}
+
 export const workerMethods = {
   /** Registers the worker and streams orders to it. The worker counts as lost some time after the stream breaks. */
   attachWorker: stream(
     "attachWorker",
-    Type.Object({
+    reportOf({
       address: WorkerAddress,
       /** Random; changes with each start of the process. */
       incarnation: Type.String({ minLength: 8, maxLength: 64 }),
@@ -67,7 +73,7 @@ export const workerMethods = {
    */
   reportHoldings: unary(
     "reportHoldings",
-    Type.Object({
+    reportOf({
       workerId: WorkerIdSchema,
       incarnation: Type.String(),
       /** Starts at 0 in each full report. A gap triggers the order `report-all`. */
@@ -80,7 +86,7 @@ export const workerMethods = {
   ),
   heartbeat: unary(
     "heartbeat",
-    Type.Object({
+    reportOf({
       workerId: WorkerIdSchema,
       incarnation: Type.String(),
       usedBytes: Count,
@@ -143,7 +149,7 @@ export const workerMethods = {
   /** Leader only. Takes the worker's demand for each under store and returns time-limited quotas. */
   leaseOrigins: unary(
     "leaseOrigins",
-    Type.Object({
+    reportOf({
       workerId: WorkerIdSchema,
       incarnation: Type.String(),
       demands: Type.Array(OriginDemand, { maxItems: 1000 }),
@@ -153,7 +159,7 @@ export const workerMethods = {
   /** Leader only. Reports metered traffic, which is in the ledger when the call returns. Idempotent. */
   reportEgress: unary(
     "reportEgress",
-    Type.Object({
+    reportOf({
       workerId: WorkerIdSchema,
       incarnation: Type.String(),
       meter: Type.String({ minLength: 1, maxLength: 100 }),
