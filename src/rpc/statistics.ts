@@ -44,7 +44,7 @@ function compile(schema: Schema): Repair | undefined {
   if (ofAny === undefined && ofField.size === 0) return undefined;
   return (value) => {
     if (typeof value !== "object" || value === null) return value;
-    if (Array.isArray(value)) return ofAny === undefined ? value : value.map(ofAny);
+    if (Array.isArray(value)) return value.map((each: unknown) => ofAny?.(each) ?? each);
     let copy: object | undefined;
     for (const name of ofAny === undefined ? ofField.keys() : Object.keys(value)) {
       const before: unknown = Reflect.get(value, name);

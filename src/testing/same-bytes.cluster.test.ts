@@ -169,6 +169,29 @@ test("content that another path has pinned is not freed", async () => {
     const { bytes, skippedPinned } = await client.free("/a/two");
     assert.deepEqual([bytes, skippedPinned], [0, 1]);
     await client.pin("/a/one", false);
-    assert.equal((await client.free("/a/two")).bytes, weights.length);
+    assert.equal((await client.free("/a/two")).skippedShared, 1);
+    assert.equal((await client.free("/a/one")).bytes, weights.length);
+  });
+});
+
+test("a shared content is freed with the last of its cached versions, and counts once", async () => {
+  await withCluster({}, async (cluster, client) => {
+    for (const version of ["v1", "v2", "v3"]) cluster.put(`/a/m/${version}/w.safetensors`, weights, { sha256: true });
+    // This version is known, and never cached.
+    cluster.put("/a/m/v3/config.json", "{}");
+    await client.planLoad("/a/m/v3");
+    const { cache } = cluster.workers[0]?.worker ?? assert.fail();
+    for (const last of ["/a/m/v1", "/a/m"]) {
+      for (const version of ["v1", "v2"]) await load(client, `/a/m/${version}`);
+      assert.partialDeepStrictEqual(await client.free("/a/m/v2"), { bytes: 0, skippedShared: 1 });
+      assert.deepEqual(await readyAt(client, "/a/m/v1"), ["w1"]);
+      assert.equal((await client.free(last)).bytes, weights.length);
+      await cluster.until("it is freed", async () => (await readyAt(client, "/a/m/v1")).length === 0);
+      assert.equal(cache.usage().usedBytes, 0);
+    }
+    await load(client, "/a/m/v1");
+    // As an older master orders it.
+    assert.equal(await cache.free([...cache.list()].flatMap(({ id }) => [id, id])), weights.length);
+    assert.equal(cache.usage().usedBytes, 0);
   });
 });

@@ -132,7 +132,14 @@ async function cleanUp(
   // The masters may learn of the last blocks after the first `free`.
   const untilMs = clock.monotonicMs() + freeTimeoutMs;
   for (let clean = 0; clean < 2; ) {
-    const { skippedPinned, skippedInUse = 0, skippedLeased = 0, skippedLoading = 0 } = await client.free(path);
+    const {
+      skippedPinned,
+      skippedInUse = 0,
+      skippedLeased = 0,
+      skippedLoading = 0,
+      skippedShared = 0,
+    } = await client.free(path);
+    if (skippedShared > 0) return "another cached version shares its files";
     if (skippedPinned + skippedInUse + skippedLeased + skippedLoading > 0) return "it is pinned or in use";
     await clock.sleep(freePollMs);
     clean = (await client.planLoad(path, { to })).cachedBytes === 0 ? clean + 1 : 0;

@@ -140,7 +140,7 @@ export function addLoad({ program, signal }: Commands): void {
     });
   leaf(program, "free", "Evict a model, file or tree from all worker caches", "headpond free /models/org/old", {
     details:
-      "The files stay in the under store. Pinned files and files being loaded are skipped. Files that are leased or open are freed when that use ends.",
+      "The files stay in the under store. It skips files that are pinned, being loaded, or shared with another cached version. Files that are leased or open are freed when that use ends.",
   })
     .argument("<path>", modelHelp)
     .run(signal, async (context, _flags, word: string) => {
@@ -164,6 +164,7 @@ export function addLoad({ program, signal }: Commands): void {
         const more = "open on the machines of workers, or linked there: freed when that ends";
         noteSkipped(skippedInUse, "file is", "files are", more);
         noteSkipped(skippedLeased, "file is", "files are", "leased: freed when the leases end (headpond leases ls)");
+        noteSkipped(freed.skippedShared ?? 0, "file is", "files are", "shared with another cached version and kept");
       });
     });
 }

@@ -62,9 +62,10 @@ test("a job resumes with its own paths", async (context) => {
   await before.close();
   await master.restart();
   const worker = await FakeWorker.attach(master, { id: "w1" });
-  const { files } = await master
-    .until("it is ordered", async () => worker.orders.find((order) => order.kind === "load"))
-    .finally(() => worker.close());
+  const { files } = await master.until("it is ordered", async () =>
+    worker.orders.find((order) => order.kind === "load"),
+  );
+  await worker.close();
   assert.deepEqual(
     files.map(({ path }) => path),
     [fileOf("b/v2")],

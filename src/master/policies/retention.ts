@@ -9,7 +9,7 @@ import { parseFileVersionId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import type { Spread } from "../../base/models/placement.ts";
 import { freeAfterMsDefault } from "../../base/models/policies.ts";
-import { isWithin, type Path } from "../../base/path.ts";
+import { isWithin } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -25,8 +25,6 @@ import type { BlockMap } from "../workers/block-map.ts";
 /** Interval for repeating a free order that had no effect, e.g. because the file was open. */
 const freeAgainMs = 60_000;
 const remembersMax = 100_000;
-/** The number of paths with the same content that are checked before it is freed. */
-const pathsMax = 20;
 
 export type RetentionDependencies = {
   readonly terms: Terms;
@@ -106,11 +104,13 @@ export class Retention {
       if (leaving.length === 0) continue;
       const staying = versions.filter((version) => !leaving.includes(version));
       const needed = new Set(staying.flatMap(({ files }) => files.map(({ id }) => id)));
+      const seen = new Set<FileVersionId>();
       for (const { path, commit, files } of leaving) {
         const ids = files.flatMap(({ id }) => {
-          if (needed.has(id)) return [];
+          if (needed.has(id) || seen.has(id)) return [];
+          seen.add(id);
           left.add(id);
-          if (!this.#isCached(id) || this.#isWantedByOthers(id, path)) return [];
+          if (!this.#isCached(id) || this.#isWantedByOthers(id, leaving)) return [];
           isEvicting = true;
           return freed.has(id) || reloaded.has(id) || loading.has(id) ? [] : id;
         });
@@ -128,20 +128,22 @@ export class Retention {
   }
 
   /**
-   * Whether the content is shared with another model, retained by another alias or policy, pinned, under a replica
+   * Whether the content is shared with a version that stays, retained by another alias or policy, pinned, under a replica
    * target, or a `workers://` file.
    */
-  #isWantedByOthers(id: FileVersionId, version: Path): boolean {
+  #isWantedByOthers(id: FileVersionId, leaving: readonly Pick<Version, "path">[]): boolean {
     const { held, namespace, files } = this.#deps;
     if (held.has(id)) return true;
     const current = namespace.current(id);
     const isCurrent = current !== undefined;
     if (isCurrent && files.isInWorkerStorage(current)) return true;
     return namespace
-      .places(id, pathsMax)
+      .places(id, Number.POSITIVE_INFINITY)
       .some(
         ({ path, pinned }) =>
-          pinned || !isWithin(path, version) || (isCurrent && (namespace.find(path)?.replicas?.min ?? 0) > 0),
+          pinned ||
+          !leaving.some((version) => isWithin(path, version.path)) ||
+          (isCurrent && (namespace.find(path)?.replicas?.min ?? 0) > 0),
       );
   }
 

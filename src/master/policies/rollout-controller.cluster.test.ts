@@ -82,6 +82,21 @@ describe("policies", () => {
     await test.until("v1 is freed", () => workers.every((worker) => heldOn(worker).join() === "v2,v3") || undefined);
   });
 
+  it("free weights that two versions share once both have left", async () => {
+    await begin({ count: 1 });
+    await set("chat", { match: ["/m/chat"], to: "all", keep: 2, freeAfterMs: 0, alias: "prod" });
+    const digest = { algorithm: "sha256", value: "a".repeat(64) } as const;
+    const isCached = () =>
+      [...(workers[0]?.held.values() ?? [])].some(({ file }) => file.digest?.value === digest.value);
+    for (const version of ["v1", "v2", "v3", "v4"]) {
+      assert.equal(isCached(), version !== "v1");
+      publish(version);
+      if (version < "v3") test.memory.put(`chat/${version}/model.safetensors`, new Uint8Array(100).fill(2), { digest });
+      await leadsTo(version);
+    }
+    await test.until("they are freed", () => !isCached() || undefined);
+  });
+
   it("keep the configured number of versions, and roll back at once", async () => {
     await begin();
     await set("chat", { match: ["/m/chat"], to: "all", keep: 2, freeAfterMs: 0, alias: "prod" });

@@ -24,6 +24,7 @@ import type { Revisions } from "../models/revisions.ts";
 import { selectedFiles } from "../models/subsets.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { PinReconciler } from "../pins/reconciler.ts";
+import type { SharedCopies } from "../pins/shared-copies.ts";
 import { readableBy } from "../state/change-times.ts";
 import type { SharingRule } from "../state/sharing-rule.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
@@ -54,6 +55,7 @@ export type DataServiceDependencies = {
   readonly jobs: Pick<Jobs, "isSendingTo">;
   readonly orders: Pick<WorkerOrders, "publishedVersion" | "settled">;
   readonly pins: Pick<PinReconciler, "mustKeep" | "free">;
+  readonly shared: SharedCopies;
   readonly lastHolders: Pick<LastHolders, "of">;
   readonly known: Pick<KnownWorkers, "missing">;
 };
@@ -221,12 +223,15 @@ export class DataService {
     return { ...found, files: found.files.filter(({ file }) => selected.has(file)) };
   }
 
-  /** Evicts all files at or below a path from the workers, except files that are pinned or being loaded. */
+  /** Evicts all files at or below a path from the workers, except files that are pinned, being loaded or shared. */
   async free(request: Request<"free">, signal: AbortSignal): Promise<Reply<"free">> {
     const { files, blockMap, jobs, pins } = this.#deps;
     const all = await files.known(parsePath(request.path), filesMax, signal);
     await this.#untilReported(signal);
+    const isUsedOutside = await this.#deps.shared.release(parsePath(request.path), all);
     const orders = new Map<WorkerId, FileVersionId[]>();
+    const counted = new Set<FileVersionId>();
+    let skippedShared = 0;
     const reply = { files: 0, bytes: 0, skippedPinned: 0, skippedLoading: 0, skippedInUse: 0, skippedLeased: 0 };
     for (const file of all) {
       let bytes = 0;
@@ -235,6 +240,7 @@ export class DataService {
       let isInUse = false;
       let isLeased = false;
       let isKept = false;
+      let isShared = false;
       const mustKeep = pins.mustKeep(file);
       blockMap.forEachHolder(file.inodeId, file.contentVersion, (id, coverage) => {
         isHeld = true;
@@ -246,6 +252,10 @@ export class DataService {
           isLoading = true;
           return;
         }
+        if (isUsedOutside(id, file.id)) {
+          isShared = true;
+          return;
+        }
         // The worker defers the order until the use ends.
         if (this.#isLeased(id, file.path)) isLeased = true;
         else if (this.#isInUse(id, file.path)) isInUse = true;
@@ -253,7 +263,7 @@ export class DataService {
         appendTo(orders, id, file.id);
       });
       if (!isHeld) continue;
-      const isBusy = isLoading || isInUse || isLeased;
+      const isBusy = isLoading || isInUse || isLeased || isShared;
       if (isKept && bytes === 0 && !isBusy) {
         reply.skippedPinned++;
         continue;
@@ -261,12 +271,19 @@ export class DataService {
       if (isLoading) reply.skippedLoading++;
       if (isInUse) reply.skippedInUse++;
       if (isLeased) reply.skippedLeased++;
+      if (isShared) skippedShared++;
       if (bytes === 0 && isBusy) continue;
       reply.files++;
-      reply.bytes += bytes;
+      if (!counted.has(file.id)) reply.bytes += bytes;
+      counted.add(file.id);
     }
     pins.free(orders, { isRequested: true });
-    return reply;
+    return skippedShared === 0 ? reply : { ...reply, skippedShared };
+  }
+
+  /** A load takes back an earlier `free` of its path. */
+  noteLoad(path: Path): void {
+    this.#deps.shared.noteLoad(path);
   }
 
   /** What a worker caches is unknown from its restart until its report, so a `free` would miss it. */

@@ -37,6 +37,7 @@ import type { MasterContext } from "../options.ts";
 import { OriginRateLimits } from "../origin/rate-limits.ts";
 import { DeadVersions } from "../pins/dead-versions.ts";
 import type { PinReconciler } from "../pins/reconciler.ts";
+import { SharedCopies } from "../pins/shared-copies.ts";
 import { AliasService } from "../policies/alias-service.ts";
 import { AliasStore } from "../policies/alias-store.ts";
 import { DeclaredSection } from "../policies/declared-section.ts";
@@ -133,6 +134,7 @@ export function makeServices(context: MasterContext, parts: Components) {
   const { prices, budgets, recorder } = parts.egress;
   const { manager: replication, writeTargets, kept } = parts.replication;
   const data = new DataService({
+    shared: new SharedCopies({ namespace: context.namespace, models, blockMap }),
     sharing: parts.state.sharing,
     manifests: parts.models.manifests,
     id,

@@ -45,6 +45,8 @@ export const FreedBytes = Type.Object({
   skippedInUse: Type.Optional(Count),
   /** Files of models that are leased on a worker. They are freed when the last lease ends. */
   skippedLeased: Type.Optional(Count),
+  /** Files whose bytes a cached version outside the path uses too. Absent if there are none. Since 0.12.0. */
+  skippedShared: Type.Optional(Count),
 });
 export type FreedBytes = Static<typeof FreedBytes>;
 

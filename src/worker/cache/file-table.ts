@@ -167,7 +167,7 @@ export class FileTable {
   }
 
   forget(files: readonly CachedFile[]): readonly Forgotten[] {
-    const held = files.filter((file) => this.#files.get(file.id) === file);
+    const held = [...new Set(files)].filter((file) => this.#files.get(file.id) === file);
     return held.map((file) => {
       this.#files.delete(file.id);
       this.#idle.delete(file);

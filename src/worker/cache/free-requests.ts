@@ -22,7 +22,7 @@ export class FreeRequests {
    */
   async free(ids: readonly FileVersionId[], isUrgent = false): Promise<number> {
     const exports = this.#exports();
-    const wanted = ids
+    const wanted = [...new Set(ids)]
       .flatMap((id) => this.#table.files.get(id) ?? [])
       .filter((file) => !file.isPinned && !file.isProtected);
     const unread = wanted.filter((file) => !file.isOpen);

@@ -1,0 +1,71 @@
+/**
+ * Finds the copies that `free` must leave, because a cached version outside its path has the same content.
+ *
+ * A version whose files are all shared stays complete after its `free`. The leader therefore remembers the freed files,
+ * which keep no copy until their next load. After an election, such a version has to be freed again.
+ */
+
+import { BoundedMap } from "../../base/bounded-map.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import type { FileVersionId, WorkerId } from "../../base/ids.ts";
+import { appendTo, getOrCreate } from "../../base/maps.ts";
+import { isWithin, type Path } from "../../base/path.ts";
+import { namesMax } from "../../namespace/contents.ts";
+import type { Namespace } from "../../namespace/namespace.ts";
+import type { Models } from "../models/models.ts";
+import type { BlockMap } from "../workers/block-map.ts";
+
+type Dependencies = {
+  readonly namespace: Pick<Namespace, "places">;
+  readonly models: Pick<Models, "cached">;
+  readonly blockMap: Pick<BlockMap, "holders" | "isComplete">;
+};
+type Files = readonly FileDescriptor[];
+
+const freedFilesMax = 10_000;
+
+export class SharedCopies {
+  readonly #deps: Dependencies;
+  readonly #freed = new BoundedMap<Path, FileVersionId>({ entriesMax: freedFilesMax });
+
+  constructor(dependencies: Dependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** Notes that `files`, which are those at `path`, are being freed. Returns whether a worker's copy must stay. */
+  async release(path: Path, files: Files): Promise<(worker: WorkerId, id: FileVersionId) => boolean> {
+    const { namespace, models } = this.#deps;
+    const isShared = new Map<FileVersionId, boolean>();
+    const hasOtherPaths = (file: FileDescriptor): boolean => {
+      const places = this.#holders(file).length === 0 ? [] : namespace.places(file.id, namesMax);
+      return places.length === namesMax || places.some((place) => !isWithin(place.path, path));
+    };
+    const shared = files.filter((file) => getOrCreate(isShared, file.id, () => hasOtherPaths(file)));
+    for (const file of shared) this.#freed.set(file.path, file.id);
+    const keepers = new Map<FileVersionId, ReadonlySet<WorkerId>[]>();
+    for (const model of shared.length === 0 ? [] : await models.cached()) {
+      if (isWithin(model.path, path) || isWithin(path, model.path)) continue;
+      for (const { files: own } of [model, ...model.subsets]) {
+        const used = own.filter((file) => isShared.get(file.id) === true && this.#freed.get(file.path) !== file.id);
+        const workers = new Set(used[0] && this.#holders(used[0]).filter((worker) => this.#hasAll(worker, own)));
+        if (workers.size > 0) for (const { id } of used) appendTo(keepers, id, workers);
+      }
+    }
+    return (worker, id) => keepers.get(id)?.some((workers) => workers.has(worker)) === true;
+  }
+
+  noteLoad(path: Path): void {
+    for (const [freed] of [...this.#freed]) if (isWithin(freed, path)) this.#freed.delete(freed);
+  }
+
+  #holders({ inodeId, contentVersion }: FileDescriptor): WorkerId[] {
+    return this.#deps.blockMap.holders(inodeId, contentVersion);
+  }
+
+  #hasAll(worker: WorkerId, files: Files): boolean {
+    const { blockMap } = this.#deps;
+    return files.every(
+      (file) => file.sizeBytes === 0 || blockMap.isComplete(worker, file.inodeId, file.contentVersion),
+    );
+  }
+}
