@@ -1,17 +1,17 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { type TestContext, test } from "node:test";
-import { manifestName } from "../../base/models/model-files.ts";
-import type { Path } from "../../base/path.ts";
-import { checkCluster } from "../../base/status/checks.ts";
-import { MiB } from "../../base/units.ts";
-import { connect } from "../../client/connect.ts";
-import { digestHex, xxh64 } from "../../io/hash/hash.ts";
-import { encodeManifest } from "../../io/hash/version-manifest.ts";
-import { encodeCommand } from "../../namespace/command-codec.ts";
-import { masterService } from "../../rpc/master-service.ts";
-import { nodeToken } from "../../testing/fixtures/master.ts";
-import { MemoryCluster, type MemoryClusterOptions } from "../../testing/memory/cluster.ts";
+import { manifestName } from "../base/models/model-files.ts";
+import type { Path } from "../base/path.ts";
+import { checkCluster } from "../base/status/checks.ts";
+import { MiB } from "../base/units.ts";
+import { connect } from "../client/connect.ts";
+import { digestHex, xxh64 } from "../io/hash/hash.ts";
+import { encodeManifest } from "../io/hash/version-manifest.ts";
+import { encodeCommand } from "../namespace/command-codec.ts";
+import { masterService } from "../rpc/master-service.ts";
+import { nodeToken } from "./fixtures/master.ts";
+import { MemoryCluster, type MemoryClusterOptions } from "./memory/cluster.ts";
 
 const { methods } = masterService;
 const weights = randomBytes(4 * MiB + 100);
