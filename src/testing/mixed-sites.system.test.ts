@@ -7,13 +7,17 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { noEngines } from "../base/models/engine-counts.ts";
+import { commitsOfVersion } from "../base/models/version-identity.ts";
 import { type WorkloadReportRow } from "../base/models/workload-report.ts";
 import { type Path } from "../base/path.ts";
+import { until } from "./fuse/mount-stage.ts";
 import { buildRelease, whyNoRelease } from "./processes/earlier-release.ts";
-import { chat, serves, startHomeAndSites } from "./processes/home-and-sites.ts";
+import { chat, filesOfVersion, serves, startHomeAndSites } from "./processes/home-and-sites.ts";
 import { releaseOnly } from "./release-check.ts";
 
 const releases = { "0.8.2": "677c1850", "0.9.0": "e5cf1761", "0.10.0": "6e220d0c" };
+/** Release 0.11.0, whose `contents` leave out tables and notes. */
+const firstWithContents = "59abf1f3";
 const prod = `${chat}@prod`;
 
 for (const [name, release, older] of Object.entries(releases).flatMap((each) =>
@@ -129,3 +133,97 @@ for (const older of ["site", "home"]) {
     await serves(home, 1);
   });
 }
+
+for (const first of ["home", "site"]) {
+  test(`an upgrade from 0.11.0 keeps the commit of running pods and every rejection, the ${first} first`, {
+    skip: (first === "site" && releaseOnly) || whyNoRelease(firstWithContents),
+    timeout: 300_000,
+  }, async () => {
+    await using started = new AsyncDisposableStack();
+    const directory = await mkdtemp(join(tmpdir(), "headpond-mixed-"));
+    started.defer(() => rm(directory, { recursive: true, force: true }));
+    const old = await buildRelease(firstWithContents);
+    const { home, sites, publish, upgradeHome, upgradeSites } = await startHomeAndSites(directory, started, {
+      home: old,
+      sites: [old],
+    });
+    const clusters = [home, ...sites];
+    const filesOf = (number: number) => ({ ...filesOfVersion(number), "labels.csv": "a", "README.md": "a" });
+    const reach = async (number: number): Promise<string> => {
+      const { commit } = await home.revision(`${chat}/v${number}`);
+      for (const each of clusters) {
+        await serves(each, number);
+        await until(`prod is ${commit}`, async () => (await each.revision(chat, "prod")).commit === commit);
+        await until(
+          "the rollout ends",
+          async () => (await each.rollouts.list({ path: prod }))[0]?.state === "complete",
+        );
+      }
+      return commit;
+    };
+    /** The controller restarts pods unless their commit belongs to the alias's version. */
+    const standing = () =>
+      Promise.all(
+        clusters.map(async (each) => ({
+          pods: commitsOfVersion(await each.revision(chat, "prod"))[0],
+          history: (await each.aliases.list())[0]?.history,
+        })),
+      );
+    await home.policies.set("chat", { match: [chat], to: "all", keep: 2, alias: "prod" });
+    for (const number of [1, 2]) {
+      await publish(number, filesOf(number));
+      await reach(number);
+    }
+    await home.aliases.set(prod, `${chat}/v1`, { rollback: true });
+    // Housekeeping to that release, and a change to this one.
+    await publish(1, { "labels.csv": "b" });
+    await reach(1);
+    const before = await standing();
+    const upgrades = first === "home" ? [upgradeHome, upgradeSites] : [upgradeSites, upgradeHome];
+    for (const [step, upgrade] of upgrades.entries()) {
+      await upgrade();
+      assert.deepEqual(await standing(), before);
+      await publish(3 + step, filesOf(2));
+      await until("v2 and its copies are rejected", async () => {
+        const versions = await home.policies.versions({ path: chat });
+        return versions.filter(({ stage }) => stage === "rejected").length === 2 + step;
+      });
+      await publish(1, { "README.md": `edit ${step}` });
+      await reach(1);
+      assert.deepEqual(await standing(), before);
+    }
+  });
+}
+
+test("a site of 0.11.0 follows versions that differ only in a table", {
+  skip: releaseOnly || whyNoRelease(firstWithContents),
+  timeout: 300_000,
+}, async () => {
+  await using started = new AsyncDisposableStack();
+  const directory = await mkdtemp(join(tmpdir(), "headpond-mixed-"));
+  started.defer(() => rm(directory, { recursive: true, force: true }));
+  const { home, sites, publish } = await startHomeAndSites(directory, started, {
+    home: {},
+    sites: [await buildRelease(firstWithContents)],
+  });
+  await home.policies.set("chat", { match: [chat], to: "all", keep: 2, alias: "prod" });
+  const reach = async (number: number): Promise<void> => {
+    const { commit } = await home.revision(`${chat}/v${number}`);
+    for (const each of [home, ...sites]) {
+      await serves(each, number);
+      await until(`prod is v${number}`, async () => (await each.revision(chat, "prod")).commit === commit);
+    }
+    await until("the rollout ends", async () => (await home.rollouts.list({ path: prod }))[0]?.state === "complete");
+  };
+  for (const number of [1, 2, 3]) {
+    await publish(number, { ...filesOfVersion(1), "labels.csv": `${number}`, "README.md": "a" });
+    await reach(number);
+    if (number !== 2) continue;
+    await home.aliases.set(prod, `${chat}/v1`, { rollback: true });
+    await reach(1);
+  }
+  for (const file of ["labels.csv", "README.md"]) {
+    await publish(3, { [file]: "edited" });
+    await reach(3);
+  }
+});

@@ -2,8 +2,9 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { HeadpondError } from "../errors.ts";
 import type { Path } from "../path.ts";
-import { type AliasSwitch, type ModelVersion, parseModelPath, splitAlias, versionBefore } from "./aliases.ts";
+import { type AliasSwitch, type ModelVersion, parseModelPath, splitAlias } from "./aliases.ts";
 import { hubRootDefault } from "./model-roots.ts";
+import { versionBefore } from "./version-identity.ts";
 
 test("a model is named by its path, or as at the Hub", () => {
   for (const text of ["acme/chat", "/models/acme/chat", " acme/chat/ ", "/models//acme/chat"])

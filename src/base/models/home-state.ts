@@ -28,7 +28,7 @@ const HomeVersion = Type.Object({
   commit: Commit,
   /** The digest of the files as a site lists them. It differs from `commit` if that is a Hub's. */
   listing: Commit,
-  /** Since format 5, like the following. */
+  /** Since format 6, like the following. */
   contents: Contents,
   /** Its version directory has other contents now, and home serves these from its caches. */
   isOverwritten: Type.Optional(Type.Boolean()),

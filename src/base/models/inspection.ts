@@ -10,7 +10,8 @@ import { MiB } from "../units.ts";
 import { parseModelJson } from "./abridged-json.ts";
 import { isConfiguration, isModelWeights } from "./model-files.ts";
 import { indexBytesMax, ShardIndexes } from "./shard-indexes.ts";
-import { essentialAmong, indexesAmong, missingComponent, missingFromIndex } from "./uploads.ts";
+import { essentialAmong, folderOf, indexesAmong, missingComponent, missingFromIndex, shardsOf } from "./uploads.ts";
+import { indexEntries } from "./weight-formats.ts";
 import { defectOf } from "./weight-headers.ts";
 
 /** `id` identifies the content. */
@@ -61,6 +62,18 @@ export class Inspection<File extends InspectedFile = FileDescriptor> {
       if (defect !== undefined) return defect;
     }
     return undefined;
+  }
+
+  /** The names of the shards that belong together, by their own names or by an index. */
+  async shardSets(byName: ReadonlyMap<string, File>, signal: AbortSignal): Promise<ReadonlySet<string>[]> {
+    const sets = Array.from(shardsOf([...byName.keys()]).values(), ({ files }) => new Set(files));
+    for (const name of indexesAmong([...byName.keys()])) {
+      const file = byName.get(name);
+      if (file === undefined || file.sizeBytes > indexBytesMax) continue;
+      const index = await this.#indexes.of(file, (at, length) => this.#reader.read(file, at, length, signal), signal);
+      sets.push(new Set(indexEntries(index).map(([, shard]) => folderOf(name) + shard)));
+    }
+    return sets;
   }
 
   async #fileDefect(name: string, file: File, signal: AbortSignal): Promise<string | undefined> {

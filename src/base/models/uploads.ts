@@ -114,7 +114,7 @@ export function halfReplaced(files: readonly UploadedFile[], before: readonly Up
 
 type Shards = { readonly name: string; readonly total: number; readonly files: string[] };
 
-function shardsOf(paths: readonly string[]): ReadonlyMap<string, Shards> {
+export function shardsOf(paths: readonly string[]): ReadonlyMap<string, Shards> {
   const sets = new Map<string, Shards>();
   for (const path of paths) {
     const [, name = "", , count = "", ending = ""] = (isWeightsName(path) && shardPattern.exec(path)) || [];
@@ -128,6 +128,6 @@ function shardsOf(paths: readonly string[]): ReadonlyMap<string, Shards> {
 }
 
 /** With its trailing slash; empty at the top. */
-function folderOf(path: string): string {
+export function folderOf(path: string): string {
   return path.slice(0, path.lastIndexOf("/") + 1);
 }

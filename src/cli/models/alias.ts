@@ -2,7 +2,7 @@
 
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, ignoring, partlyDone } from "../../base/errors.ts";
-import { type Alias, type ModelVersion, mainName, splitAlias, versionBefore } from "../../base/models/aliases.ts";
+import { type Alias, type ModelVersion, mainName, splitAlias } from "../../base/models/aliases.ts";
 import { versionLabel } from "../../base/models/model-label.ts";
 import {
   describeLaggards,
@@ -11,6 +11,7 @@ import {
   type RolloutStatus,
   versionText,
 } from "../../base/models/rollouts.ts";
+import { versionBefore } from "../../base/models/version-identity.ts";
 import { joinPath, type Path } from "../../base/path.ts";
 import { formatDuration } from "../../base/units.ts";
 import type { ResolvedModel } from "../../client/connect.ts";

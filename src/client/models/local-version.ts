@@ -1,15 +1,17 @@
 /** Fixes which files of a local directory become a version, and in which state, before any of them is uploaded. */
 
 import { HeadpondError, ignoring, isMissingFile } from "../../base/errors.ts";
-import { Inspection } from "../../base/models/inspection.ts";
-import { belongsToModel, isConfiguration, isModelWeights, unfinishedFile } from "../../base/models/model-files.ts";
 import {
-  decisiveAmong,
-  isCredentialFile,
+  type FileRole,
+  isDecisiveRole,
   isInLogFolder,
   isLogFile,
-  wrongDirectory,
-} from "../../base/models/publish-rules.ts";
+  isNeeded,
+  rolesOf,
+} from "../../base/models/file-roles.ts";
+import { Inspection } from "../../base/models/inspection.ts";
+import { belongsToModel, isConfiguration, isModelWeights, unfinishedFile } from "../../base/models/model-files.ts";
+import { isCredentialFile, wrongDirectory } from "../../base/models/publish-rules.ts";
 import { normalizeSelection, selectFiles } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { trainingStateAmong } from "../../base/models/training-state.ts";
@@ -38,9 +40,9 @@ export type LocalFile = {
   /** Relative to the directory. */
   readonly name: string;
   readonly source: SourceFile;
-  /** Weights or configuration (`decisiveAmong`). Other files may change during the upload. */
+  /** See `isDecisiveRole`. */
   readonly isDecisive: boolean;
-  /** Empty unless the file is decisive. */
+  /** Empty unless the file is decisive, or has weights. */
   readonly sample: string;
   readonly isTrainingState: boolean;
 };
@@ -73,16 +75,18 @@ export async function readLocalVersion(
   if (options.force !== true) await requireModel(path, sources, signal);
   const trainingState = new Set(trainingStateAmong([...sources.keys()]));
   requireManifestFits(Array.from(sources, ([name, { sizeBytes }]) => ({ name, sizeBytes })));
-  const decisive = decisiveOf(sources);
+  const roles = rolesIn(sources);
   const files: LocalFile[] = [];
   for (const [name, source] of sources) {
     signal.throwIfAborted();
-    const isDecisive = decisive.has(name);
+    const isDecisive = isDecisiveRole(roles.get(name));
+    const hasSpareWeights = roles.get(name) === "note" && isModelWeights(name);
+    const spare = hasSpareWeights ? await source.sample().catch(ignoring("version-mismatch")) : undefined;
     files.push({
       name,
       source,
       isDecisive,
-      sample: isDecisive ? await source.sample() : "",
+      sample: isDecisive ? await source.sample() : (spare ?? ""),
       isTrainingState: trainingState.has(name),
     });
   }
@@ -119,14 +123,14 @@ export async function requireUnchanged({ directory, options, files }: LocalVersi
   for (const { source, isDecisive } of files) if (isDecisive) await source.requireUnchanged();
   const known = new Set(files.map(({ name }) => name));
   const { sources } = await listFiles(directory, { ...options, force: true });
-  const added = [...decisiveOf(sources)].find(
-    (name) => !known.has(name) && (isModelWeights(name) || isConfiguration(name)),
+  const added = [...rolesIn(sources)].find(
+    ([name, role]) => !known.has(name) && isNeeded(role) && (isModelWeights(name) || isConfiguration(name)),
   );
-  if (added !== undefined) throw sourceChanged(`${directory}/${added} has been added`);
+  if (added !== undefined) throw sourceChanged(`${directory}/${added[0]} has been added`);
 }
 
-function decisiveOf(sources: ReadonlyMap<string, SourceFile>): Set<string> {
-  return decisiveAmong(new Map(Array.from(sources, ([name, { sizeBytes }]) => [name, sizeBytes])));
+function rolesIn(sources: ReadonlyMap<string, SourceFile>): Map<string, FileRole> {
+  return rolesOf(new Map(Array.from(sources, ([name, { sizeBytes }]) => [name, sizeBytes])));
 }
 
 /**

@@ -55,13 +55,13 @@ for (const mayDelete of [true, false]) {
   test(`a resume sends only new and changed files, ${mayDelete ? "with" : "without"} the permission to delete`, async (context) => {
     const made = await clusterWithClient(context);
     const { client, store, stored, admit } = made;
-    const { directory, save } = localModel(context, { _SUCCESS: "", "notes.md": "old", "rotated.csv": "1" });
+    const { directory, save } = localModel(context, { _SUCCESS: "", "notes.md": "old", "metrics.csv": "1" });
     if (!mayDelete) store.inject({ operation: "remove", fault: denied });
     store.inject({ operation: "write", key: `${versionKey}/_SUCCESS`, times: 1, fault: denied });
     await assert.rejects(client.publish(directory, "acme/chat"), { code: "denied" });
     save("notes.md", "new");
     save("logs/second.log", "2");
-    rmSync(join(directory, "rotated.csv"));
+    rmSync(join(directory, "metrics.csv"));
     assert.partialDeepStrictEqual(await client.publish(directory, "acme/chat"), {
       version: "v1",
       action: "resume",
@@ -69,7 +69,7 @@ for (const mayDelete of [true, false]) {
       isMain: true,
     });
     assert.equal(String(stored("notes.md")), mayDelete ? "new" : "old");
-    for (const name of [uploadMarker, "rotated.csv"])
+    for (const name of [uploadMarker, "metrics.csv"])
       assert.equal((await store.head(`${versionKey}/${name}`)) === undefined, mayDelete);
     await admit();
     await assertVerifies(context, made);

@@ -7,8 +7,8 @@
 import { metadataOf } from "../../base/content-metadata.ts";
 import { HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
+import { isInLogFolder, isLogFile } from "../../base/models/file-roles.ts";
 import { isModelWeights, manifestName, uploadMarker } from "../../base/models/model-files.ts";
-import { isInLogFolder, isLogFile, loadableAmong } from "../../base/models/publish-rules.ts";
 import {
   compareVersionNames,
   isSameVersionName,
@@ -255,7 +255,7 @@ async function reuse(publisher: Publisher, path: Path, marker: FileStatus | unde
   }
   if (marker === undefined && (await defectOf(publisher, path)) !== undefined) return undefined;
   const difference = await publisher.upload.compareWith(path, marker === undefined);
-  if (difference === undefined || (marker === undefined && mayAffectEngines(publisher, difference))) return undefined;
+  if (difference === undefined) return undefined;
   return { path, action: marker === undefined ? "none" : "resume", ...difference, unfinished: [] };
 }
 
@@ -264,12 +264,6 @@ async function defectOf(publisher: Publisher, path: Path): Promise<string | unde
   const { client, call } = publisher;
   await syncPath(publisher, path).catch(ignoring("denied", "not-found"));
   return client.checkManifest(path, call).catch(ignoring("unsupported"));
-}
-
-/** A finished version cannot take a changed file, so one that may be configuration needs a new version. */
-function mayAffectEngines({ local }: Publisher, { missing, outdated }: Difference): boolean {
-  const loadable = loadableAmong([...local.files.map(({ name }) => name), ...outdated]);
-  return [...missing.map(({ name }) => name), ...outdated].some((name) => loadable.has(name));
 }
 
 async function claimVersion(publisher: Publisher): Promise<Choice> {

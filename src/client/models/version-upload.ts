@@ -9,8 +9,8 @@ import { HeadpondError, ignoring, isHeadpondError, toHeadpondError } from "../..
 import { type FileStatus, sha256Of } from "../../base/file.ts";
 import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import { markerRank } from "../../base/marker-files.ts";
+import { isDecisiveRole, isNeeded, rolesOf } from "../../base/models/file-roles.ts";
 import { belongsToModel, isWeightsName } from "../../base/models/model-files.ts";
-import { decisiveAmong } from "../../base/models/publish-rules.ts";
 import { type Path, parsePath, relativePath } from "../../base/path.ts";
 import { ProgressDeadline } from "../../base/progress-deadline.ts";
 import { formatDuration, MiB } from "../../base/units.ts";
@@ -109,15 +109,15 @@ export class VersionUpload {
     this.#deadline = new ProgressDeadline(parts.clock.monotonicMs(), options.stallTimeoutMs);
   }
 
-  /** Undefined if the directory has other weights or configuration, or lacks some although it `isFinished`. */
+  /** Undefined if the directory has other weights or configuration, or if it `isFinished` and differs in a needed file. */
   async compareWith(path: Path, isFinished: boolean): Promise<Difference | undefined> {
-    return this.#compare(path, await this.#storedIn(path), isFinished);
+    return this.#compare(path, await this.#storedIn(path), isFinished ? "finished" : "unfinished");
   }
 
   /** The files for the manifest, as they are stored. Undefined if the directory is not the local version. */
   async describe(path: Path): Promise<ManifestFile[] | undefined> {
     const stored = await this.#storedIn(path);
-    const difference = await this.#compare(path, stored, true);
+    const difference = await this.#compare(path, stored, "sent");
     if (difference === undefined) return undefined;
     const outdated = new Set(difference.outdated);
     const same = this.#local.files.filter(({ name }) => stored.has(name) && !outdated.has(name));
@@ -176,15 +176,16 @@ export class VersionUpload {
   async #compare(
     path: Path,
     stored: ReadonlyMap<string, FileStatus>,
-    isFinished: boolean,
+    state: "unfinished" | "sent" | "finished",
   ): Promise<Difference | undefined> {
     const { files } = this.#local;
     const sizes = new Map(files.map(({ name, source }) => [name, source.sizeBytes]));
     const missing = files.filter(({ name }) => !stored.has(name));
     const outdated = [...stored.keys()].filter((name) => !sizes.has(name));
     for (const name of outdated) sizes.set(name, stored.get(name)?.sizeBytes ?? 0);
-    const decisive = decisiveAmong(sizes);
-    if (outdated.some((name) => decisive.has(name)) || (isFinished && missing.some(({ isDecisive }) => isDecisive)))
+    const roles = rolesOf(sizes);
+    const decides = (name: string): boolean => (state === "finished" ? isNeeded : isDecisiveRole)(roles.get(name));
+    if (outdated.some(decides) || (state !== "unfinished" && missing.some(({ name }) => decides(name))))
       return undefined;
     const doubtful: LocalFile[] = [];
     for (const file of files) {
@@ -206,7 +207,7 @@ export class VersionUpload {
       if (isDecisive) return undefined;
       outdated.push(name);
     }
-    return { missing, outdated };
+    return outdated.some(decides) ? undefined : { missing, outdated };
   }
 
   /** Indexes and `_SUCCESS` come after the files that they vouch for. Ends only when no write is running. */

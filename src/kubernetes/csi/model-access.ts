@@ -8,17 +8,11 @@ import { defined } from "../../base/defined.ts";
 import { type ErrorCode, errorTable, HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import type { JobStatus } from "../../base/jobs.ts";
-import {
-  commitPath,
-  isRejectedIn,
-  isSameVersion,
-  type ModelVersion,
-  splitAlias,
-  splitCommitPath,
-} from "../../base/models/aliases.ts";
+import { commitPath, type ModelVersion, splitAlias, splitCommitPath } from "../../base/models/aliases.ts";
 import { versionOfPath } from "../../base/models/hub-layout.ts";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { isVersionPath, localName, repositoryName } from "../../base/models/model-roots.ts";
+import { isRejectedIn, isSameVersion } from "../../base/models/version-identity.ts";
 import { type Path, parsePath, rootPath } from "../../base/path.ts";
 import type { Wait } from "../../base/status/waits.ts";
 import { untilAborted } from "../../base/until-aborted.ts";

@@ -5,6 +5,7 @@ import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/erro
 import { getOrCreate } from "../../base/maps.ts";
 import { mainName, splitAlias } from "../../base/models/aliases.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
+import { commitsOfVersion } from "../../base/models/version-identity.ts";
 import type { Path } from "../../base/path.ts";
 import type { AccessState, HeadpondClient, ResolvedModel } from "../../client/connect.ts";
 import { movingAlias } from "../../client/models/name-paths.ts";
@@ -138,10 +139,7 @@ export class WorkloadNames {
     const { client, signal } = this.#inputs;
     return getOrCreate(this.#commits, `${revision} ${path}`, () =>
       client.revision(path, revision, { signal, timeoutMs: resolveMs }).then(
-        ({ commit, equivalents }) => {
-          this.#noteEquivalents(equivalents);
-          return commit;
-        },
+        (found) => this.#noted(found).commit,
         () => undefined,
       ),
     );
@@ -153,12 +151,13 @@ export class WorkloadNames {
       if (access === undefined) throw new HeadpondError("unavailable", "no master responds");
       const resolved = await client.resolveModel(name, { offline, signal, timeoutMs: resolveMs });
       this.directories.set(name, resolved.repository ?? resolved.path.replace(/@[^/]*$/, ""));
-      this.#noteEquivalents(resolved.equivalents);
-      return resolved;
+      return this.#noted(resolved);
     });
   }
 
-  #noteEquivalents(equivalents: readonly string[] = []): void {
-    for (const commit of equivalents) this.originals.set(commit, equivalents[0] ?? commit);
+  #noted<Found extends Parameters<typeof commitsOfVersion>[0]>(found: Found): Found {
+    const [first = "", ...later] = commitsOfVersion(found);
+    for (const commit of later) this.originals.set(commit, first);
+    return found;
   }
 }

@@ -2,8 +2,9 @@
 
 import { formatDollars } from "../../base/egress/price-input.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { type Alias, splitAlias, versionBefore } from "../../base/models/aliases.ts";
+import { type Alias, splitAlias } from "../../base/models/aliases.ts";
 import { modelLabel, versionLabel } from "../../base/models/model-label.ts";
+import { versionBefore } from "../../base/models/version-identity.ts";
 import { isWithin, parsePath } from "../../base/path.ts";
 import type { ModelSummary } from "../../base/status/summaries.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";

@@ -1,6 +1,6 @@
 /** The rollouts view: for each name of a model, what every site serves and loads. */
 
-import { isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
+import { type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
 import {
   describeAbort,
@@ -13,6 +13,7 @@ import {
   type RolloutStatus,
   versionText,
 } from "../../base/models/rollouts.ts";
+import { isSameVersion } from "../../base/models/version-identity.ts";
 import { formatBytes, formatCount, formatDuration } from "../../base/units.ts";
 import {
   actionLink,

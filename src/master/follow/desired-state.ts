@@ -15,7 +15,6 @@ import type { Leadership } from "../leader/leadership.ts";
 import { digestOf } from "../models/commits.ts";
 import { committedFiles } from "../models/committed-files.ts";
 import type { ModelFinder } from "../models/model-finder.ts";
-import { listedContents } from "../models/needed-files.ts";
 import type { VersionDirectories } from "../models/version-directories.ts";
 import type { AliasStore } from "../policies/alias-store.ts";
 import { entryKeys } from "../policies/home-mirror.ts";
@@ -26,7 +25,7 @@ import { restAfter } from "../state/loop.ts";
 import type { Terms } from "../state/term.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import { type Buckets, bucketsOf, tagged, tagOf } from "./buckets.ts";
-import { type ModelAtHome, modelForSite, offerOf, withListedContents } from "./model-for-site.ts";
+import { type ModelAtHome, modelForSite, offerOf } from "./model-for-site.ts";
 
 /** The longest pause after a snapshot. */
 const restMsMax = 3000;
@@ -123,8 +122,6 @@ export class DesiredState {
       if (rooted.has(series) && namespace.featureLevel >= registriesLevel) modelAt(series).keepsCommits = true;
       const whole = isOverwritten ? { ...version, files: committedFiles(namespace, path, commit) } : version;
       const { contents = rollouts.earlier.contentsIn(version) } = version;
-      if (contents !== listedContents(whole))
-        (modelAt(series).copies ??= new Map()).set(`${contents} ${path}`, listedContents(whole));
       modelAt(series).versions.set(`${commit} ${path}`, {
         path,
         commit,
@@ -205,12 +202,12 @@ export class DesiredState {
       const model = isShared(atHome) ? modelForSite(atHome, audience) : undefined;
       if (model === undefined) return;
       // An older site would store the entry's tag without the fields that it does not know.
-      const { paused, keepsCommits, hasTags, good, ...rest } = format < 6 ? withListedContents(model, atHome) : model;
+      const { paused, keepsCommits, hasTags, good, ...rest } = model;
       const shown = {
         ...rest,
         ...(format >= 2 && { epoch: cluster }),
         ...(format >= 3 && defined({ paused })),
-        ...(format < 5 && {
+        ...(format < 6 && {
           versions: model.versions.flatMap(({ contents: _, isOverwritten, ...each }) => (isOverwritten ? [] : each)),
         }),
         ...(format >= 4 && defined({ keepsCommits, hasTags })),

@@ -1,9 +1,10 @@
 /** Projects home's state of one model onto one site: each name has the version of that site's wave. Pure. */
 
 import { defined } from "../../base/defined.ts";
-import { type Alias, isRejectedIn, type ModelVersion, mainName } from "../../base/models/aliases.ts";
+import { type Alias, type ModelVersion, mainName } from "../../base/models/aliases.ts";
 import type { HomeModel, HomeVersion } from "../../base/models/home-state.ts";
 import { drivesSite, type StoredPolicy } from "../../base/models/policies.ts";
+import { isRejectedIn } from "../../base/models/version-identity.ts";
 import { baseName, type Path, parentPath } from "../../base/path.ts";
 import type { StoredName } from "../policies/name-store.ts";
 import type { Decision } from "../rollout/decisions.ts";
@@ -29,8 +30,6 @@ export type ModelAtHome = {
   readonly names: StoredName[];
   /** The latest upload that is not rejected. */
   main?: { readonly path: Path; readonly isSinceRestore: boolean };
-  /** The listed contents of the versions that are copies, by `CONTENTS PATH`. */
-  copies?: Map<string, string>;
   isFromHub?: true;
   keepsCommits?: true;
   hasTags?: true;
@@ -114,16 +113,6 @@ export function modelForSite(model: ModelAtHome, audience: Audience): HomeModel 
     ...(good.length > 0 && { good }),
     ...(epoch !== undefined && { held: heldNames(model, audience) }),
   };
-}
-
-/** For a site that computes all contents from etags, and would never find those of a copy. */
-export function withListedContents(model: HomeModel, { copies }: ModelAtHome): HomeModel {
-  if (copies === undefined) return model;
-  const listed = (_key: string, value: Partial<ModelVersion> | null) => {
-    const contents = copies.get(`${value?.contents} ${value?.path}`);
-    return contents === undefined ? value : { ...value, contents };
-  };
-  return JSON.parse(JSON.stringify(model), listed) as HomeModel;
 }
 
 /** `main` does not overtake an alias that has waves, or whose policies leave the site out. */

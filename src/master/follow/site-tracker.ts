@@ -5,10 +5,11 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { defined } from "../../base/defined.ts";
-import { hasSameContents, isSameVersion, type ModelVersion, mainName } from "../../base/models/aliases.ts";
+import { type ModelVersion, mainName } from "../../base/models/aliases.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
 import { drivesSite, type SiteRollout, type StoredPolicy, waitForSitesMsDefault } from "../../base/models/policies.ts";
 import { type RolloutRow, rolloutLimits } from "../../base/models/rollouts.ts";
+import { hasSameContents, isSameVersion } from "../../base/models/version-identity.ts";
 import { isVersionName } from "../../base/models/version-names.ts";
 import { baseName, isWithin, type Path, parentPath, rootPath } from "../../base/path.ts";
 import {

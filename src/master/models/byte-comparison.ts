@@ -78,7 +78,8 @@ export class ByteComparison {
 
 /** Largest first. Undefined if the names or sizes differ. */
 function pairsOf(one: VersionFiles, other: VersionFiles): Pair[] | undefined {
-  const [files, others] = [neededFiles(one), neededFiles(other)];
+  const scope = one.path === other.path ? "directory" : "copy";
+  const [files, others] = [neededFiles(one, scope), neededFiles(other, scope)];
   const pairs = [...files].flatMap(([name, file]): Pair[] => {
     const twin = others.get(name);
     return twin?.sizeBytes === file.sizeBytes ? [[file, twin]] : [];

@@ -10,8 +10,10 @@ import type { Alias } from "../../base/models/aliases.ts";
 import { belongsToModel } from "../../base/models/model-files.ts";
 import { seriesOf } from "../../base/models/model-roots.ts";
 import { essentialAmong, missingShard } from "../../base/models/uploads.ts";
+import { commitsOfVersion } from "../../base/models/version-identity.ts";
 import { chooseWeights } from "../../base/models/weight-formats.ts";
 import { type Path, relativePath } from "../../base/path.ts";
+import { digestHex } from "../../io/hash/hash.ts";
 import { revisionFilesMax } from "../../namespace/command.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { ChangedPaths } from "../state/changed-paths.ts";
@@ -37,13 +39,11 @@ export type Remains = {
   readonly isLoadable: boolean;
 };
 
-type Present = { index: number; readonly contents: string | undefined; readonly commits: Map<string, string> };
-
-/** `contents`: those of the version whose bytes the commit repeats under other etags. */
+/** Release 0.11.0 recorded `contents` only for a copy. */
 export type CommitMetadata = { readonly equivalents?: readonly string[]; readonly contents?: string };
 
-/** The contents of a directory's copies, by their listed contents. */
-type Copies = { index: number; readonly originals: ReadonlyMap<string, string> };
+/** The digest of the needed files by retained commit, the contents by that digest, and those of the present files. */
+type Recorded = { index: number; listed: Map<string, string>; contents: Map<string, string>; present?: string };
 
 const directoriesMax = 20_000;
 const pageRows = 500;
@@ -53,12 +53,7 @@ const equivalentsMax = 100;
 export class EarlierCommits {
   readonly #deps: Dependencies;
   readonly #isGone = (path: Path): boolean => this.#deps.leadership.namespace.find(path) === undefined;
-  readonly #present = new BoundedMap<Path, Present>({ entriesMax: directoriesMax, isObsolete: this.#isGone });
-  readonly #listed = new BoundedMap<string, string>({
-    entriesMax: directoriesMax,
-    isObsolete: (key) => this.#isGone(key.slice(key.indexOf(" ") + 1) as Path),
-  });
-  readonly #copies = new BoundedMap<Path, Copies>({ entriesMax: directoriesMax, isObsolete: this.#isGone });
+  readonly #recorded = new BoundedMap<Path, Recorded>({ entriesMax: directoriesMax, isObsolete: this.#isGone });
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
@@ -71,40 +66,42 @@ export class EarlierCommits {
 
   /** The latest commit with these contents, if their directory has others now. */
   overwritten({ path, contents }: Alias["target"]): string | undefined {
-    if (contents === undefined) return undefined;
-    const present = this.#presentOf(path);
-    if ((present.contents ?? contents) === contents) return undefined;
-    const commit =
-      present.commits.get(contents) ??
-      this.#retained(path).findLast((each) => this.#contentsOf(path, each) === contents)?.commit;
-    if (commit !== undefined) present.commits.set(contents, commit);
-    return commit;
+    if (contents === undefined || (this.contentsOf(path) ?? contents) === contents) return undefined;
+    return this.latestWith(path, contents);
+  }
+
+  latestWith(path: Path, contents: string): string | undefined {
+    return [...this.#recordedOf(path).listed.keys()].findLast((commit) => this.contentsOf(path, commit) === contents);
   }
 
   /** Of a retained commit, or else of the directory's known files. */
   contentsOf(path: Path, commit?: string): string | undefined {
-    if (commit === undefined) return this.#presentOf(path).contents;
-    const listed = this.#listed.get(`${commit} ${path}`);
-    if (listed !== undefined) return this.#originalOf(path, listed);
-    const retained = this.#retained(path).find((each) => each.commit === commit);
-    return retained && this.#contentsOf(path, retained);
+    const recorded = this.#recordedOf(path);
+    if (commit !== undefined) return recorded.contents.get(recorded.listed.get(commit) ?? "");
+    return (recorded.present ??= this.#presentContents(path)) || undefined;
   }
 
-  /** `ModelVersion.contents` of these files. */
+  /** `ModelVersion.contents`: those of an earlier commit with the same needed files, or else a digest that only a copy shares. */
   contentsIn(version: VersionFiles): string {
-    return this.#originalOf(version.path, listedContents(version));
+    const { contents } = this.#recordedOf(version.path);
+    const known = contents.get(listedContents(version));
+    if (known !== undefined) return known;
+    const hasCopies = this.isVersionDirectory(version.path) && version.files.length <= revisionFilesMax;
+    const own = listedContents(version, hasCopies ? "copy" : "directory");
+    // Release 0.11.0 may have given this digest to a commit with further files.
+    return [...contents.values()].includes(own) ? digestHex("sha1", own) : own;
   }
 
   /** Of the latest retained commit with these contents. */
   filesWith(path: Path, contents: string): FileDescriptor[] | undefined {
-    const retained = this.#retained(path).findLast((each) => this.#contentsOf(path, each) === contents);
+    const retained = this.#retained(path).findLast((each) => this.contentsOf(path, each.commit) === contents);
     return retained?.files.map((file) => committedFile(path, file));
   }
 
   /** The directory's commits with these contents, oldest first. A push to a registry or the Hub is no housekeeping. */
   equivalents(path: Path, contents: string): string[] {
     if (keepsCommits(path, this.#deps.leadership)) return [];
-    const same = this.#retained(path).filter((each) => this.#contentsOf(path, each) === contents);
+    const same = this.#retained(path).filter((each) => this.contentsOf(path, each.commit) === contents);
     // A copy is first recorded without the commits before it.
     const lists = same.map(commitsOf).sort((a, b) => b.length - a.length);
     const [first, ...rest] = new Set(lists.flat());
@@ -147,60 +144,37 @@ export class EarlierCommits {
     return directory?.kind === "directory" ? namespace.revisions(directory.inodeId) : [];
   }
 
-  #contentsOf(path: Path, retained: Retained): string {
-    return this.#originalOf(path, this.#listedOf(path, retained));
-  }
-
-  #originalOf(path: Path, listed: string): string {
-    const { changes } = this.#deps;
-    if (!this.isVersionDirectory(path)) return listed;
-    let copies = this.#copies.get(path);
-    if (copies === undefined || !changes.isUnchanged(path, copies.index)) {
-      const originals = this.#retained(path).flatMap((each) => {
-        const { contents } = JSON.parse(each.metadata) as CommitMetadata;
-        return contents === undefined ? [] : [[this.#listedOf(path, each), contents] as const];
-      });
-      copies = { index: 0, originals: new Map(originals) };
-      this.#copies.set(path, copies);
-    }
-    copies.index = changes.index;
-    return copies.originals.get(listed) ?? listed;
-  }
-
-  #listedOf(path: Path, { commit, files }: Retained): string {
-    const key = `${commit} ${path}`;
-    const contents =
-      this.#listed.get(key) ?? listedContents({ path, files: files.map((file) => committedFile(path, file)) });
-    this.#listed.set(key, contents);
-    return contents;
-  }
-
-  #presentOf(path: Path): Present {
+  #recordedOf(path: Path): Recorded {
     const { changes } = this.#deps;
     const { index } = changes;
-    const known = this.#present.get(path);
+    const known = this.#recorded.get(path);
     if (known !== undefined && changes.isUnchanged(path, known.index)) return Object.assign(known, { index });
-    const files = this.#filesIn(path);
-    const present = { index, contents: files && this.contentsIn({ path, files }), commits: new Map() };
-    this.#present.set(path, present);
-    return present;
+    const recorded: Recorded = { index, listed: new Map(), contents: new Map() };
+    for (const { commit, files, metadata } of this.#retained(path)) {
+      const version = { path, files: files.map((file) => committedFile(path, file)) };
+      const listed = known?.listed.get(commit) ?? listedContents(version);
+      const { contents = recorded.contents.get(listed) } = JSON.parse(metadata) as CommitMetadata;
+      recorded.listed.set(commit, listed);
+      recorded.contents.set(listed, contents ?? listedContents(version, "0.11.0"));
+    }
+    this.#recorded.set(path, recorded);
+    return recorded;
   }
 
-  /** Undefined if there are none, or more than a retained commit can have. */
-  #filesIn(path: Path): FileDescriptor[] | undefined {
+  /** Empty if it has no files, or more than a retained commit can have. */
+  #presentContents(path: Path): string {
     const { leadership, files } = this.#deps;
-    if (leadership.namespace.find(path)?.kind !== "directory") return undefined;
+    if (leadership.namespace.find(path)?.kind !== "directory") return "";
     const found: FileDescriptor[] = [];
     for (const page of leadership.namespace.walk(path, pageRows)) {
       const own = page.filter((status) => belongsToModel(relativePath(status.path, path)));
-      if (found.push(...own.flatMap((status) => files.describe(status) ?? [])) > revisionFilesMax) return undefined;
+      if (found.push(...own.flatMap((status) => files.describe(status) ?? [])) > revisionFilesMax) return "";
     }
-    return found.length === 0 ? undefined : found;
+    return found.length === 0 ? "" : this.contentsIn({ path, files: found });
   }
 }
 
 /** A retained commit, after the earlier ones with its contents. It stands in for those that are no longer retained. */
 export function commitsOf({ commit, metadata }: Pick<Retained, "commit" | "metadata">): string[] {
-  const { equivalents = [] } = JSON.parse(metadata) as CommitMetadata;
-  return [...equivalents, commit];
+  return commitsOfVersion({ ...(JSON.parse(metadata) as CommitMetadata), commit });
 }

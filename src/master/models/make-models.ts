@@ -16,6 +16,7 @@ import { EarlierCommits } from "./earlier-commits.ts";
 import { FileReader, type FileReaderDependencies } from "./file-reader.ts";
 import { ManifestReader } from "./manifest-reader.ts";
 import { Manifests } from "./manifests.ts";
+import { MixedShards } from "./mixed-shards.ts";
 import { ModelFinder } from "./model-finder.ts";
 import { Models, type ModelsDependencies } from "./models.ts";
 import { RetainedVersions } from "./retained-versions.ts";
@@ -84,7 +85,8 @@ export function makeModels(
     metrics: parts.metrics,
     closing,
   });
-  const manifests = new Manifests({ leadership, files, reader, stored, inspection, stores, slices, closing });
+  const mixed = new MixedShards({ stored, inspection, namespace, closing });
+  const manifests = new Manifests({ leadership, files, reader, stored, mixed, inspection, stores, slices, closing });
   const finder = new ModelFinder({
     manifests,
     files,

@@ -4,9 +4,9 @@
  * wrong block in weights that otherwise match. It does no I/O of its own.
  */
 
+import { isNeeded, rolesOf, textName } from "../../base/models/file-roles.ts";
 import { isConfiguration, isModelWeights } from "../../base/models/model-files.ts";
-import { decisiveAmong, neededAmong } from "../../base/models/publish-rules.ts";
-import { missingShard } from "../../base/models/uploads.ts";
+import { folderOf, missingShard } from "../../base/models/uploads.ts";
 import { chooseWeights } from "../../base/models/weight-formats.ts";
 import { manifestBlockBytes } from "../../io/hash/version-manifest.ts";
 
@@ -18,7 +18,7 @@ export type ComparedFile = {
   readonly name: string;
   readonly sizeBytes: number;
   readonly publishedBytes: number;
-  /** Whether an engine may read it (`neededAmong`). */
+  /** Whether an engine may read it (file-roles.ts). */
   readonly isNeeded: boolean;
   /** Whether the store's metadata show the published SHA-256. Undefined if they show none. */
   readonly hasSameDigest: boolean | undefined;
@@ -77,7 +77,7 @@ export function lackedFiles(published: ReadonlyMap<string, number>, present: Rea
   const names = [...published.keys()];
   if (names.every((name) => present.has(name))) return [];
   const chosen = new Set(chooseWeights(names, { format: "auto" }));
-  const needed = neededAmong(published);
+  const roles = rolesOf(published);
   // A marker that was published with the version may arrive at a replica first.
   const isIntended = (name: string): boolean =>
     present.has("_SUCCESS") && !published.has("_SUCCESS") && !isModelWeights(name);
@@ -88,20 +88,20 @@ export function lackedFiles(published: ReadonlyMap<string, number>, present: Rea
       !published.has(other) || endingOf(other) !== endingOf(name) || endingOf(name) === "gguf";
     return isModelWeights(name) && beside.some(isAlternative) && missingShard(beside) === undefined;
   };
-  return [...decisiveAmong(published)].filter(
+  return names.filter(
     (name) =>
       !present.has(name) &&
       chosen.has(name) &&
-      needed.has(name) &&
-      !isScript(name) &&
+      isNeeded(roles.get(name)) &&
+      roles.get(name) !== "script" &&
       !isIntended(name) &&
       !hasOtherFormat(name.replace(/\.index\.json$/, "")),
   );
 }
 
-export function isWeights({ isNeeded, name, publishedBytes }: ComparedFile): boolean {
-  if (!isNeeded || isConfiguration(name) || name.endsWith(".json")) return false;
-  return isModelWeights(name) || publishedBytes > manifestBlockBytes;
+export function isWeights({ name, ...file }: Pick<ComparedFile, "name" | "isNeeded" | "publishedBytes">): boolean {
+  if (!file.isNeeded || isConfiguration(name) || textName.test(name)) return false;
+  return isModelWeights(name) || file.publishedBytes > manifestBlockBytes;
 }
 
 export function blockCountOf({ sizeBytes }: ComparedFile): number {
@@ -154,15 +154,6 @@ async function isRetrained(
     if (differing > 1) return true;
   }
   return false;
-}
-
-/** Recipes and tools, as opposed to the code that transformers imports with a model. */
-function isScript(name: string): boolean {
-  return /\.(?:py|ya?ml)$/.test(name) && !/(?:^|\/)(?:model|config|tokeniz|\w*process)[^/]*$/.test(name);
-}
-
-function folderOf(name: string): string {
-  return name.slice(0, name.lastIndexOf("/") + 1);
 }
 
 function endingOf(name: string): string {

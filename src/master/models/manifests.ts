@@ -5,16 +5,18 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
+import { compareText } from "../../base/compare.ts";
 import { HeadpondError, isHeadpondError, messageOf, toHeadpondError } from "../../base/errors.ts";
 import { type FileDescriptor, sha256Of } from "../../base/file.ts";
 import type { FileVersionId, MountId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
+import { type FileRole, isNeeded, rolesOf } from "../../base/models/file-roles.ts";
 import { type Inspection } from "../../base/models/inspection.ts";
 import { belongsToModel, isModelWeights, manifestName, uploadMarker } from "../../base/models/model-files.ts";
-import { neededAmong } from "../../base/models/publish-rules.ts";
 import {
   describeDamaged,
   describeReplaced,
+  isDamaged,
   isVersionDirectory,
   type ManifestAnswer,
   notNamed,
@@ -34,6 +36,7 @@ import type { UnderStores } from "../state/under-stores.ts";
 import { provenSha256 } from "./content-evidence.ts";
 import { lackedFiles } from "./manifest-differences.ts";
 import { isDamagedManifest, type ManifestReader } from "./manifest-reader.ts";
+import { type MixedShards } from "./mixed-shards.ts";
 import { neededFiles, type VersionFiles } from "./needed-files.ts";
 import { type StoredFile, type StoredFiles } from "./stored-files.ts";
 import type { TreeFiles } from "./tree-files.ts";
@@ -43,6 +46,7 @@ type Dependencies = {
   readonly files: Pick<TreeFiles, "describe" | "ensureListed" | "known" | "follow">;
   readonly reader: ManifestReader;
   readonly stored: StoredFiles;
+  readonly mixed: MixedShards;
   readonly inspection: Pick<Inspection, "defectOf">;
   readonly closing: AbortSignal;
   readonly stores: Pick<UnderStores, "of">;
@@ -62,7 +66,7 @@ const slowStore = { waitMs: 100, forMs: 30_000, countMax: 1000 };
 
 export class Manifests {
   readonly #deps: Dependencies;
-  readonly #needed = new WeakMap<Entries, ReadonlySet<string>>();
+  readonly #roles = new WeakMap<Entries, ReadonlyMap<string, FileRole>>();
   readonly #slowMounts: BoundedMap<MountId, true>;
 
   constructor(dependencies: Dependencies) {
@@ -83,6 +87,11 @@ export class Manifests {
     return changed.length === 0
       ? []
       : [...neededFiles(version)].flatMap(([name, file]) => (changed.includes(file) ? name : []));
+  }
+
+  /** Of an earlier commit. Reads nothing. */
+  knownDefect({ path, files }: VersionFiles): string | undefined {
+    return this.#manifestOf(path) && this.#deps.mixed.knownIn(path, files)?.defect;
   }
 
   /** Whether the manifest names exactly these files, and the store's metadata show that they are the published ones. */
@@ -172,7 +181,7 @@ export class Manifests {
         const entries = await reader.entriesOf(manifest);
         const entry = entries?.get(relativePath(file.path, version));
         if (entries === undefined || entry === undefined) continue;
-        const own = { file, manifest, entry, isNeeded: this.#neededOf(entries).has(entry.name) };
+        const own = { file, manifest, entry, isNeeded: this.#isNeeded(entries, entry.name) };
         const others = () =>
           [...entries.values()].flatMap((each) =>
             each === entry ? [] : (this.#find(version, manifest, entries, each) ?? []),
@@ -203,7 +212,17 @@ export class Manifests {
     const listed = isStrict ? undefined : await stored.verdictOf(own);
     const verdict =
       listed?.kind === "same" && suspect !== undefined ? await stored.verdictAt(own, suspect, others) : listed;
-    if (verdict?.kind === "changed") return notNamed;
+    if (verdict?.kind === "changed") {
+      const present = () => [own, ...others()].sort((a, b) => compareText(a.entry.name, b.entry.name));
+      const mixture = isModelWeights(entry.name) ? await this.#deps.mixed.around(file, version, present) : undefined;
+      if (mixture === undefined) return notNamed;
+      await this.relist(version, this.#deps.closing);
+      return {
+        state: "refused",
+        reason: `${version} ${isDamaged}, because ${mixture.defect}`,
+        problem: "file-damaged" satisfies ProblemCode,
+      };
+    }
     const damage =
       verdict?.kind === "damaged"
         ? {
@@ -284,12 +303,14 @@ export class Manifests {
     signal: AbortSignal,
   ): Promise<Comparison> {
     const { stored, files, inspection } = this.#deps;
-    const changed = missing.filter((name) => this.#neededOf(entries).has(name));
-    for (const each of present.filter(({ isNeeded }) => isNeeded)) {
+    const changed = missing.filter((name) => this.#isNeeded(entries, name));
+    for (const each of present.filter((file) => file.isNeeded)) {
       const verdict = await stored.verdictOf(each);
       if (verdict.kind === "damaged") return { defect: describeDamaged(each.file.path, version, verdict.evidence) };
       if (verdict.kind === "changed") changed.push(each.entry.name);
     }
+    const [mixture] = await this.#deps.mixed.among(version, present);
+    if (mixture !== undefined) return { defect: mixture.defect };
     if (changed.length === 0) return {};
     const known = await files.known(version, Number.POSITIVE_INFINITY, signal, belongsToModel);
     const names = known.map(({ path }) => relativePath(path, version));
@@ -305,11 +326,11 @@ export class Manifests {
   #find(version: Path, manifest: FileDescriptor, entries: Entries, entry: ManifestEntry): StoredFile | undefined {
     const status = this.#deps.leadership.namespace.find(joinPath(version, entry.name));
     const file = status && this.#deps.files.describe(status);
-    return file && { file, manifest, entry, isNeeded: this.#neededOf(entries).has(entry.name) };
+    return file && { file, manifest, entry, isNeeded: this.#isNeeded(entries, entry.name) };
   }
 
-  #neededOf(entries: Entries): ReadonlySet<string> {
-    return getOrCreate(this.#needed, entries, () => neededAmong(sizesOf(entries)));
+  #isNeeded(entries: Entries, name: string): boolean {
+    return isNeeded(getOrCreate(this.#roles, entries, () => rolesOf(sizesOf(entries))).get(name));
   }
 
   #isStrict({ mountId }: FileDescriptor): boolean {

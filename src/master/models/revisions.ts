@@ -10,6 +10,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import { type InodeId, type MountId } from "../../base/ids.ts";
 import type { Revision } from "../../base/models/model-status.ts";
 import { missingShard } from "../../base/models/uploads.ts";
+import { commitsOfVersion } from "../../base/models/version-identity.ts";
 import { chooseWeights } from "../../base/models/weight-formats.ts";
 import { joinPath, type Path, relativePath } from "../../base/path.ts";
 import { isTagsDirectory } from "../../base/repository-mounts.ts";
@@ -24,7 +25,7 @@ import { commitOf } from "./commits.ts";
 import { committedFile, committedFiles } from "./committed-files.ts";
 import { type CommitMetadata, commitsOf, type EarlierCommits } from "./earlier-commits.ts";
 import type { ModelFinder } from "./model-finder.ts";
-import { listedContents, neededFiles } from "./needed-files.ts";
+import { listedContents, neededFiles, type VersionFiles } from "./needed-files.ts";
 import type { RetainedVersions } from "./retained-versions.ts";
 import type { TreeFiles } from "./tree-files.ts";
 import type { UnchangedWeights } from "./unchanged-weights.ts";
@@ -142,7 +143,7 @@ export class Revisions {
       );
     }
     const committed = retained.files.map((file) => committedFile(path, file));
-    const copy = this.#laterCopy(path, committed, all);
+    const copy = this.#laterCopy(path, committed);
     if (copy !== undefined) return this.find(path, copy, signal, { isReader });
     const { files, isLoadable } = this.#deps.earlier.remainsOf(path, committed);
     return {
@@ -151,31 +152,25 @@ export class Revisions {
       current: false,
       files: files.map((file) => ({ path: relativePath(file.path, path), file })),
       ...(isLoadable && { isInStore: true }),
-      ...this.#equivalentsOf(path, retained.commit, committed),
+      ...this.#equivalentsOf({ path, files: committed }, retained.commit),
     };
   }
 
   /** The commit that stands in for one whose files were written again, and which the caches have dropped since. */
-  #laterCopy(path: Path, files: readonly FileDescriptor[], all: readonly RetainedRevision[]): string | undefined {
+  #laterCopy(path: Path, files: readonly FileDescriptor[]): string | undefined {
     const { earlier } = this.#deps;
     const contents = earlier.contentsIn({ path, files });
     const isRewritten =
       listedContents({ path, files: earlier.filesWith(path, contents) ?? files }) !== listedContents({ path, files });
     if (!isRewritten || files.every((file) => earlier.isReadable(file))) return undefined;
-    return all.findLast(({ commit }) => earlier.contentsOf(path, commit) === contents)?.commit;
+    return earlier.latestWith(path, contents);
   }
 
-  #equivalentsOf(
-    path: Path,
-    commit: string,
-    files: readonly FileDescriptor[],
-    contents?: string,
-  ): Pick<Revision, "equivalents"> {
+  #equivalentsOf(version: VersionFiles, commit: string, contents?: string): Pick<Revision, "equivalents"> {
     const { earlier } = this.#deps;
-    if (files.length > revisionFilesMax) return {};
-    const equivalents = [
-      ...new Set([...earlier.equivalents(path, contents ?? earlier.contentsIn({ path, files })), commit]),
-    ];
+    if (version.files.length > revisionFilesMax) return {};
+    const known = earlier.equivalents(version.path, contents ?? earlier.contentsIn(version));
+    const equivalents = commitsOfVersion({ commit, equivalents: known });
     return equivalents.length > 1 ? { equivalents } : {};
   }
 
@@ -237,7 +232,7 @@ export class Revisions {
       files.push({ ...file, inodeId, contentVersion, ...(sameAs === undefined ? {} : { sameAs }) });
     }
     await this.#saveHeld(path, directory);
-    await this.#recordAgain(directory, { commit, files, metadata: "{}" });
+    await this.#recordAgain(path, directory, { commit, files, metadata: "{}" });
   }
 
   async #isLongSeries(path: Path, inodeId: InodeId, signal: AbortSignal): Promise<boolean> {
@@ -256,15 +251,18 @@ export class Revisions {
     const at = retained.findLastIndex((revision) => revision.commit === commit);
     const revision = retained[at];
     if (directory === undefined || revision === undefined || retained.length - at <= revisionsKeptMax / 2) return;
-    await this.#recordAgain(directory.inodeId, revision);
+    await this.#recordAgain(path, directory.inodeId, revision);
   }
 
   /** Records a retained commit again as the newest. */
   async #recordAgain(
+    path: Path,
     directoryInodeId: InodeId,
-    { commit, files, metadata }: Pick<RetainedRevision, "commit" | "files" | "metadata">,
+    { commit, files, metadata: earlier }: Pick<RetainedRevision, "commit" | "files" | "metadata">,
   ): Promise<void> {
     const { proposer } = this.#deps.leadership;
+    const contents = this.#deps.earlier.contentsIn({ path, files: files.map((file) => committedFile(path, file)) });
+    const metadata = JSON.stringify({ ...(JSON.parse(earlier) as CommitMetadata), contents });
     const fields = { directoryInodeId, commit, files, metadata, timeMs: proposer.nowMs() };
     await proposer.propose({ kind: "record-revision", ...fields });
   }
@@ -281,7 +279,7 @@ export class Revisions {
       const contents = earlier.contentsIn({ path, files });
       const needed = neededFiles({ path, files });
       return (
-        retained.findLast(({ commit }) => earlier.contentsOf(path, commit) === contents) === revision &&
+        earlier.latestWith(path, contents) === revision.commit &&
         missingShard([...needed.keys()]) === undefined &&
         chooseWeights([...needed.keys()], { format: "auto" }).every((name) =>
           held.has(present(needed.get(name), name).id),
@@ -289,7 +287,8 @@ export class Revisions {
       );
     };
     const oldest = retained.findIndex((revision) => !isHeld(revision));
-    for (const revision of retained.slice(0, Math.max(0, oldest))) await this.#recordAgain(directoryInodeId, revision);
+    for (const revision of retained.slice(0, Math.max(0, oldest)))
+      await this.#recordAgain(path, directoryInodeId, revision);
   }
 
   /** Whether a whole commit is readable: it is current, cached, or below an immutable root of its store. */
@@ -331,7 +330,7 @@ export class Revisions {
     const provisionalUntilMs = isProvisional === true ? clock.monotonicMs() + homeCommitWaitMs : 0;
     const isRecorded = last?.isRecorded === true && last.commit === commit;
     const costMs = Math.max(last?.costMs ?? 0, clock.monotonicMs() - beganMs);
-    const equivalents = this.#equivalentsOf(path, commit, files);
+    const equivalents = this.#equivalentsOf({ path, files }, commit);
     const snapshot = { index, commit, equivalents, files: relative, costMs, provisionalUntilMs, listedMs, isRecorded };
     this.#cache.set(path, snapshot);
     return snapshot;
@@ -361,8 +360,8 @@ export class Revisions {
     const version = { path: root, files: files.map(({ file }) => file) };
     const contents = equated ?? earlier.contentsIn(version);
     const metadata = JSON.stringify({
-      ...this.#equivalentsOf(root, commit, version.files, contents),
-      ...((equated !== undefined || contents !== listedContents(version)) && { contents }),
+      ...this.#equivalentsOf(version, commit, contents),
+      contents,
     } satisfies CommitMetadata);
     await this.#saveHeld(root, directoryInodeId);
     try {

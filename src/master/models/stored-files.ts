@@ -11,6 +11,7 @@ import { joinPath, parentPath, rootPath } from "../../base/path.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
 import { Slots } from "../../base/slots.ts";
 import { BlockChecksums } from "../../io/hash/block-checksums.ts";
+import { digestHex } from "../../io/hash/hash.ts";
 import { type ManifestEntry, manifestBlockBytes } from "../../io/hash/version-manifest.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Metrics } from "../../io/metrics.ts";
@@ -56,6 +57,8 @@ const searchesAtOnce = 8;
 const unwrittenBytesMin = 64 * 1024;
 
 export class StoredFiles {
+  /** Rises whenever a needed file is found to differ. */
+  differenceCount = 0;
   readonly #deps: Dependencies;
   readonly #verdicts = new BoundedMap<string, FileVerdict>({ entriesMax: verdictsMax });
   readonly #judging = new SingleFlight<string, FileVerdict>();
@@ -85,7 +88,9 @@ export class StoredFiles {
    */
   async verdictAt(stored: StoredFile, block: number, others: () => readonly StoredFile[]): Promise<FileVerdict> {
     const key = keyOf(stored);
-    const ofBlock = `${key} ${block}`;
+    // A file of one block is judged with the others, which a sync may have yet to replace.
+    const context = stored.file.sizeBytes > manifestBlockBytes ? [] : others().map(({ file }) => file.id);
+    const ofBlock = `${key} ${block} ${digestHex("sha1", context.join())}`;
     // Many workers report other blocks of a changed file at once, and the first answers them all.
     for (let running = this.#judging.get(key); running !== undefined; running = this.#judging.get(key)) await running;
     const judge = async (): Promise<FileVerdict> => {
@@ -105,10 +110,30 @@ export class StoredFiles {
     return (await this.verdictAt(first, blockCountOf(this.#compared(first)) >> 1, () => others)).kind === "changed";
   }
 
+  /** Whether this block is the published one. */
+  async matchesAt(stored: StoredFile, block: number): Promise<boolean> {
+    return (await this.#slots.run({}, () => this.#blockState(stored, block))) === "same";
+  }
+
+  /** The other file whose first block this one has, instead of its own. */
+  async mistakenFor(stored: StoredFile, others: readonly StoredFile[]): Promise<StoredFile | undefined> {
+    const { contents, reader, closing } = this.#deps;
+    const { file, manifest } = stored;
+    const alike = [stored, ...others].filter(({ entry }) => entry.sizeBytes === file.sizeBytes);
+    if (alike.every((each) => each === stored)) return undefined;
+    const first = checksumOf(await contents.read(file, 0, Math.min(manifestBlockBytes, file.sizeBytes), closing));
+    for (const each of alike) {
+      if ((await reader.checksumsOf(manifest, each.entry)).subarray(0, 8).join() === first)
+        return each === stored ? undefined : each;
+    }
+    return undefined;
+  }
+
   #remember(key: string, { file, isNeeded }: StoredFile, verdict: FileVerdict): FileVerdict {
     if (this.#verdicts.has(key)) return verdict;
     this.#verdicts.set(key, verdict);
     if (verdict.kind === "same" || !isNeeded) return verdict;
+    this.differenceCount++;
     this.#count(verdict.kind);
     this.#deps.logger.warn("a file differs from the manifest of its version", { path: file.path, ...verdict });
     return verdict;

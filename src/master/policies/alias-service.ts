@@ -2,17 +2,11 @@
 
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
-import {
-  type Alias,
-  isSameVersion,
-  type ModelVersion,
-  mainName,
-  splitAlias,
-  withoutContents,
-} from "../../base/models/aliases.ts";
+import { type Alias, type ModelVersion, mainName, splitAlias } from "../../base/models/aliases.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
 import type { Revision } from "../../base/models/model-status.ts";
 import { rolloutLimits } from "../../base/models/rollouts.ts";
+import { isSameVersion, withoutContents } from "../../base/models/version-identity.ts";
 import { isWithin, type Path, parentPath, parsePath, rootPath } from "../../base/path.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";

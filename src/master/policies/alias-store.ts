@@ -6,13 +6,13 @@
 import { HeadpondError } from "../../base/errors.ts";
 import {
   type Alias,
-  isRejectedIn,
   type ModelVersion,
   mainName,
   mayHaveAlias,
   movedPath,
   splitAlias,
 } from "../../base/models/aliases.ts";
+import { isRejectedIn } from "../../base/models/version-identity.ts";
 import { isWithin, joinPath, type Path, pathNames, rootPath } from "../../base/path.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { accept, mayHaveRejected } from "../rollout/commands.ts";

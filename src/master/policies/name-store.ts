@@ -7,7 +7,8 @@
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
-import { type Alias, isSameVersion, mainName, splitAlias, withoutContents } from "../../base/models/aliases.ts";
+import { type Alias, mainName, splitAlias } from "../../base/models/aliases.ts";
+import { isSameVersion, withoutContents } from "../../base/models/version-identity.ts";
 import { Mutex } from "../../base/mutex.ts";
 import type { Path } from "../../base/path.ts";
 import { eventsOf } from "../rollout/events.ts";

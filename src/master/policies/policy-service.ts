@@ -3,7 +3,7 @@
 import { defined } from "../../base/defined.ts";
 import { microDollars } from "../../base/egress/prices.ts";
 import { HeadpondError, ignoring, toHeadpondError } from "../../base/errors.ts";
-import { isSameVersion, splitAlias } from "../../base/models/aliases.ts";
+import { splitAlias } from "../../base/models/aliases.ts";
 import type { ModelStatus } from "../../base/models/model-status.ts";
 import type {
   PlannedStep,
@@ -15,6 +15,7 @@ import type {
 } from "../../base/models/policies.ts";
 import { homeOwner, type SiteRollout } from "../../base/models/policies.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
+import { isSameVersion } from "../../base/models/version-identity.ts";
 import { inVersionOrder } from "../../base/models/version-names.ts";
 import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
 import { formatDuration } from "../../base/units.ts";

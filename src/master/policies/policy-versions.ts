@@ -6,13 +6,7 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
-import {
-  type Alias,
-  isSameOrChanged,
-  isSameVersion,
-  type ModelVersion,
-  versionBefore,
-} from "../../base/models/aliases.ts";
+import { type Alias, type ModelVersion } from "../../base/models/aliases.ts";
 import { refPath } from "../../base/models/hub-layout.ts";
 import { isModelWeights } from "../../base/models/model-files.ts";
 import {
@@ -24,6 +18,7 @@ import {
 } from "../../base/models/model-roots.ts";
 import { homeOwner } from "../../base/models/policies.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
+import { isSameOrChanged, isSameVersion, versionBefore } from "../../base/models/version-identity.ts";
 import { isStrayName, isTemporaryName, isVersionName } from "../../base/models/version-names.ts";
 import {
   baseName,

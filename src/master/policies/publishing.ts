@@ -38,7 +38,7 @@ import type { VersionStore } from "./version-store.ts";
 export type PublishingLimits = {
   /** Delay between the last change and the confirming listing. */
   readonly quietMs: number;
-  /** A version that appears partly replaced is accepted after this long without a change. */
+  /** A version that appears partly replaced is accepted after this long without a change, unless it differs from a manifest. */
   readonly halfReplacedMs: number;
   /** Delay before retrying a failed under store. */
   readonly retryMs: number;
@@ -72,6 +72,8 @@ type Seen = {
   inspected: { readonly defect: string | undefined } | undefined;
   /** The earlier commit, while some of its shards have been replaced and others have not. */
   halfReplaced?: string | undefined;
+  /** No time ends the wait for the other shards. */
+  waitsForAll?: boolean;
   /** The replaced shards seem to have their earlier bytes, as after a repair. */
   isRestored?: boolean;
   /** With other contents. */
@@ -97,7 +99,7 @@ export type PublishingDependencies = StoredDocumentsParts & {
   readonly revisions: Pick<Revisions, "find">;
   readonly reader: Pick<FileReader, "readCached">;
   readonly copies: Pick<VersionCopies, "recognize">;
-  readonly manifests: Pick<Manifests, "isAsPublished">;
+  readonly manifests: Pick<Manifests, "isAsPublished" | "knownChanges">;
   readonly trees: RevisionTrees;
   readonly versions: VersionStore;
   readonly notices: Notices;
@@ -158,12 +160,12 @@ export class Publishing {
     if (mounts.every((mount) => mount !== undefined && (mount.root !== undefined || showsTags(mount))))
       return undefined;
     const quietMs = this.#deps.clock.monotonicMs() - seen.sinceMs;
-    if (quietMs >= this.#limits.halfReplacedMs) return undefined;
+    // A manifest that no shard matches any more cannot show a second sync that has stopped half way.
+    seen.waitsForAll = this.#deps.manifests.knownChanges({ path, files }).some(isModelWeights);
+    if (quietMs >= this.#limits.halfReplacedMs && !seen.waitsForAll) return undefined;
     const half = halfReplaced(namedFiles(files, path), this.#filesOf(path, before.commit));
     seen.halfReplaced = half && before.commit;
-    return half === undefined
-      ? undefined
-      : `${half}: it will be accepted as is after ${formatDuration(this.#limits.halfReplacedMs)}`;
+    return half === undefined ? undefined : `${half}: ${this.#wayOn(seen)}`;
   }
 
   /** Whether the contents of an unpublished version have been read, and with what error if they could not be. */
@@ -182,7 +184,7 @@ export class Publishing {
     const seen = this.#state().seen.get(path);
     if (seen?.commit !== commit || seen.wasPublished !== true) return undefined;
     if (seen.halfReplaced === undefined || seen.isRestored !== false) return seen.inspected?.defect;
-    return `only some of its shards have been replaced: it will be accepted as is after ${formatDuration(this.#limits.halfReplacedMs)}`;
+    return `only some of its shards have been replaced: ${this.#wayOn(seen)}`;
   }
 
   /** Lists a version with a defect again, without publishing it. An upload that only lacks files waits for the sync. */
@@ -199,6 +201,12 @@ export class Publishing {
     const seen = this.#see(model.path, model.commit);
     if (seen.wasDefective === true) Object.assign(seen, { nextMs: 0, wasDefective: false });
     this.#queue({ model, series, seen, signal, isDefective: false });
+  }
+
+  #wayOn({ waitsForAll = false }: Seen): string {
+    return waitsForAll
+      ? "finish the copy. If that is intended, as with frozen layers, publish the files as a new version"
+      : `it will be accepted as is after ${formatDuration(this.#limits.halfReplacedMs)}`;
   }
 
   #queue(due: Due): void {

@@ -2,9 +2,9 @@
 
 import assert from "node:assert/strict";
 import { afterEach, describe, it } from "node:test";
-import { versionBefore } from "../../base/models/aliases.ts";
 import type { Policy } from "../../base/models/policies.ts";
 import { rolloutLimits } from "../../base/models/rollouts.ts";
+import { versionBefore } from "../../base/models/version-identity.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { addHook, type MadeUpWorld, signingSecret, startHooked } from "../../testing/fixtures/hooks.ts";
 import { eventually, FakeWorker, type TestMaster } from "../../testing/fixtures/master.ts";

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { type TestContext, test } from "node:test";
-import { versionBefore } from "../../base/models/aliases.ts";
+import { versionBefore } from "../../base/models/version-identity.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { clusterWithClient, weights } from "../../testing/fixtures/published.ts";
 import { read } from "../../testing/under-stores/registry-cluster.ts";

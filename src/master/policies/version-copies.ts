@@ -6,14 +6,16 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { toHeadpondError } from "../../base/errors.ts";
-import { type ModelVersion, versionBefore } from "../../base/models/aliases.ts";
+import { type ModelVersion } from "../../base/models/aliases.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
+import { versionBefore } from "../../base/models/version-identity.ts";
 import type { Path } from "../../base/path.ts";
 import { isTagsDirectory } from "../../base/repository-mounts.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { ByteComparison } from "../models/byte-comparison.ts";
 import type { EarlierCommits } from "../models/earlier-commits.ts";
+import { listedContents } from "../models/needed-files.ts";
 import type { Revisions } from "../models/revisions.ts";
 import type { Model } from "../models/unit-scan.ts";
 import { pathOf } from "../rollout/state.ts";
@@ -48,7 +50,7 @@ export class VersionCopies {
 
   /** The model's commit must be retained. */
   async recognize(model: Model, series: Path, signal: AbortSignal): Promise<void> {
-    const { leadership, revisions, logger } = this.#deps;
+    const { leadership, revisions, versions, aliases, logger } = this.#deps;
     const { path, commit } = model;
     // The etags of registries and the Hub are digests already.
     if (path === series || snapshotOf(path) || isTagsDirectory(series, leadership.mountOf(series))) return;
@@ -63,6 +65,10 @@ export class VersionCopies {
       });
       return revisions.equate(path, commit, contents);
     }
+    // A reader may have had a commit recorded during the upload, before the notes that set this directory apart.
+    const named = aliases.names.of(series).flatMap(({ serving, next, rejected }) => [serving, next?.to, ...rejected]);
+    if (![...versions.of(series), ...named].some((each) => each?.path === path))
+      await revisions.equate(path, commit, listedContents(model, "copy"));
   }
 
   #candidates(path: Path, series: Path): Candidate[] {

@@ -3,7 +3,8 @@
  * keeps, and those that an alias needs. The others cost neither CPU time nor requests to the store.
  */
 
-import { type Alias, splitAlias, versionBefore } from "../../base/models/aliases.ts";
+import { type Alias, splitAlias } from "../../base/models/aliases.ts";
+import { versionBefore } from "../../base/models/version-identity.ts";
 import { baseName, isWithin, joinPath, type Path, pathNames } from "../../base/path.ts";
 import type { Listing } from "../models/directory-index.ts";
 import { isNewer } from "../rollout/holds.ts";

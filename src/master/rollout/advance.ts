@@ -1,15 +1,14 @@
 /** Advances a name that this cluster decides: it finishes the running rollout, and then starts one for the newest version. */
 
+import { type ModelVersion, mainName } from "../../base/models/aliases.ts";
+import { describeState, type RolloutWorkload, versionText } from "../../base/models/rollouts.ts";
 import {
   hasSameContents,
   isSameOrChanged,
   isSameVersion,
-  type ModelVersion,
-  mainName,
   versionsServed,
   withoutContents,
-} from "../../base/models/aliases.ts";
-import { describeState, type RolloutWorkload, versionText } from "../../base/models/rollouts.ts";
+} from "../../base/models/version-identity.ts";
 import { type Abort, abort, lastGoodOf, revert, startOf } from "./commands.ts";
 import { finishingWait } from "./finishing.ts";
 import { isCleared, isFullyPromoted, wavesOf, withGates } from "./gates.ts";

@@ -1,15 +1,15 @@
 /** An operator's commands for the rollout of a name. */
 
 import { HeadpondError } from "../../base/errors.ts";
+import { type ModelVersion } from "../../base/models/aliases.ts";
+import { type Rejection, rolloutLimits, versionText } from "../../base/models/rollouts.ts";
 import {
   hasSameContents,
   isRejectedIn,
   isSameOrChanged,
   isSameVersion,
-  type ModelVersion,
   versionsServed,
-} from "../../base/models/aliases.ts";
-import { type Rejection, rolloutLimits, versionText } from "../../base/models/rollouts.ts";
+} from "../../base/models/version-identity.ts";
 import { approveWaves, gatesFor, isFullyPromoted, wavesOf } from "./gates.ts";
 import { isNewer } from "./holds.ts";
 import type { Plan } from "./plan.ts";

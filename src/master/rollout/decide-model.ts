@@ -1,8 +1,9 @@
 /** Decides which versions of one model each of its policies loads, retains and frees, given what its names have journaled. */
 
 import { defined } from "../../base/defined.ts";
-import { isRejectedIn, isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
+import { type ModelVersion } from "../../base/models/aliases.ts";
 import { homeOwner, type StoredPolicy } from "../../base/models/policies.ts";
+import { isRejectedIn, isSameVersion } from "../../base/models/version-identity.ts";
 import { listedContents, neededFiles } from "../models/needed-files.ts";
 import { type Decision, decide, type NameUse } from "./decisions.ts";
 import type { HomeFacts, RolloutFacts } from "./facts.ts";
@@ -69,7 +70,7 @@ export function isSameContent(known: ModelVersion, version: Version, { filesOf }
   if (files === undefined) return false;
   const before = { path: series, files };
   const [old = [], now = []] = [before, version].map((each) => [...neededFiles(each).values()]);
-  return listedContents(before) === version.contents || differInChangeTimes(old, now);
+  return listedContents(before) === listedContents(version) || differInChangeTimes(old, now);
 }
 
 function withRollout(line: ModelVersions, names: readonly NameState[], facts: RolloutFacts): ModelVersions {

@@ -1,6 +1,6 @@
 /** Decides which versions of one model a policy loads, retains and frees. Pure. */
 
-import { isSameVersion } from "../../base/models/aliases.ts";
+import { isSameVersion } from "../../base/models/version-identity.ts";
 import type { BaseModel } from "../state/job-document.ts";
 import { isAmong } from "./state.ts";
 import { isInStore, type ModelVersions, type Version } from "./versions.ts";

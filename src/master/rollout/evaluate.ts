@@ -5,7 +5,7 @@
  */
 
 import { defined } from "../../base/defined.ts";
-import { isSameVersion } from "../../base/models/aliases.ts";
+import { isSameVersion } from "../../base/models/version-identity.ts";
 import type { Path } from "../../base/path.ts";
 import type { Decision } from "./decisions.ts";
 import { checkWait } from "./load-waits.ts";

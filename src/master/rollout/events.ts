@@ -1,6 +1,7 @@
 /** The events of a transition, for webhooks and the console. */
 
-import { isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
+import { type ModelVersion } from "../../base/models/aliases.ts";
+import { isSameVersion } from "../../base/models/version-identity.ts";
 import type { RolloutEvent } from "../state/notices.ts";
 import { isAmong, type NameState, ofPolicy } from "./state.ts";
 

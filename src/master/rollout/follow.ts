@@ -1,7 +1,8 @@
 /** Advances a name at a site. Home says what it should serve, and the site decides when it can. */
 
-import { isRejectedIn, isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
+import { type ModelVersion } from "../../base/models/aliases.ts";
 import { rolloutLimits } from "../../base/models/rollouts.ts";
+import { isRejectedIn, isSameVersion } from "../../base/models/version-identity.ts";
 import { goesBack } from "./commands.ts";
 import { isNewer } from "./holds.ts";
 import type { Order } from "./orders.ts";

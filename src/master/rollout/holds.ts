@@ -5,7 +5,8 @@
 
 import type { FileDescriptor } from "../../base/file.ts";
 import { hasChangeTime, isSameFile } from "../../base/file-system-etag.ts";
-import { type AliasSwitch, isSameOrChanged, type ModelVersion } from "../../base/models/aliases.ts";
+import { type AliasSwitch, type ModelVersion } from "../../base/models/aliases.ts";
+import { isSameOrChanged } from "../../base/models/version-identity.ts";
 import { isOrderedName, versionOrder } from "../../base/models/version-names.ts";
 import { baseName, type Path } from "../../base/path.ts";
 

@@ -3,10 +3,11 @@
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { isSameVersion, type ModelVersion, withoutContents } from "../../base/models/aliases.ts";
+import { type ModelVersion } from "../../base/models/aliases.ts";
 import { type Area, areasOf, type PlacedWorker } from "../../base/models/placement.ts";
 import { homeOwner } from "../../base/models/policies.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
+import { isSameVersion, withoutContents } from "../../base/models/version-identity.ts";
 import type { Path } from "../../base/path.ts";
 import { subsetOf } from "../models/subsets.ts";
 import type { Decision } from "./decisions.ts";

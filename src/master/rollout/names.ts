@@ -1,15 +1,9 @@
 /** Finds the transition that is due for one name: at a site by home's order, and otherwise by its policies. */
 
-import {
-  isRejectedIn,
-  isSameOrChanged,
-  isSameVersion,
-  type ModelVersion,
-  mainName,
-  withoutContents,
-} from "../../base/models/aliases.ts";
+import { type ModelVersion, mainName } from "../../base/models/aliases.ts";
 import { homeOwner } from "../../base/models/policies.ts";
 import type { RolloutWorkload } from "../../base/models/rollouts.ts";
+import { isRejectedIn, isSameOrChanged, isSameVersion, withoutContents } from "../../base/models/version-identity.ts";
 import { advance, type Facts } from "./advance.ts";
 import type { Decision } from "./decisions.ts";
 import { wavesOf } from "./gates.ts";

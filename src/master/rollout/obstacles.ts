@@ -1,7 +1,7 @@
 /** Gives each version of a policy at most one obstacle. That of a version which a name waits for is the name's own wait. */
 
-import { isSameVersion } from "../../base/models/aliases.ts";
 import { retryAdvice } from "../../base/models/rollouts.ts";
+import { isSameVersion } from "../../base/models/version-identity.ts";
 import { isTemporaryName } from "../../base/models/version-names.ts";
 import { baseName } from "../../base/path.ts";
 import type { ProblemCode } from "../../base/status/problem-codes.ts";

@@ -3,16 +3,10 @@
  * 0.8.2 keeps to its wave too, and a home of 0.8.2 gives valid orders.
  */
 
-import {
-  type Alias,
-  type AliasSwitch,
-  isRejectedIn,
-  isSameVersion,
-  type ModelVersion,
-  splitAlias,
-} from "../../base/models/aliases.ts";
+import { type Alias, type AliasSwitch, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
 import { type HomeModel, homeStateLimits } from "../../base/models/home-state.ts";
 import type { Rejection } from "../../base/models/rollouts.ts";
+import { isRejectedIn, isSameVersion } from "../../base/models/version-identity.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { isManual, isNewer } from "./holds.ts";
 import { type NameState, pathOf, targetAt } from "./state.ts";

@@ -1,8 +1,9 @@
 /** Merges what the policies that drive a name want of it. */
 
-import { isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
+import { type ModelVersion } from "../../base/models/aliases.ts";
 import { drivesSite, type StoredPolicy, waitForSitesMsDefault } from "../../base/models/policies.ts";
 import type { RolloutRow, RolloutWorkload } from "../../base/models/rollouts.ts";
+import { isSameVersion } from "../../base/models/version-identity.ts";
 import { isSameContent } from "./decide-model.ts";
 import type { Decision } from "./decisions.ts";
 import { gatesOf } from "./gates.ts";

@@ -1,6 +1,7 @@
 /** Finds what a rollback or an abort returns to. It goes by contents, because a directory or a tag may have others by now. */
 
-import { hasSameContents, isSameOrChanged, type ModelVersion, withoutContents } from "../../base/models/aliases.ts";
+import { type ModelVersion } from "../../base/models/aliases.ts";
+import { hasSameContents, isSameOrChanged, withoutContents } from "../../base/models/version-identity.ts";
 import { previousOf } from "./commands.ts";
 import type { NameLoads } from "./name-loads.ts";
 import type { NameState } from "./state.ts";

@@ -1,9 +1,10 @@
 /** The rows of `rollout status`: this cluster's own, and one for each site from its last report. */
 
 import { defined } from "../../base/defined.ts";
-import { isRejectedIn, isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
+import { type ModelVersion } from "../../base/models/aliases.ts";
 import type { SiteRollout } from "../../base/models/policies.ts";
 import { type OutdatedUse, type RolloutRow, rolloutLimits } from "../../base/models/rollouts.ts";
+import { isRejectedIn, isSameVersion } from "../../base/models/version-identity.ts";
 import type { Path } from "../../base/path.ts";
 import { reportedText } from "../../base/status/site-reports.ts";
 import type { SiteReport } from "./facts.ts";

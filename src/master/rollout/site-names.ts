@@ -1,8 +1,9 @@
 /** At a site: finds home's order for a name and the site's own facts, and runs follow.ts on them. */
 
-import { isSameVersion, type ModelVersion, mainName } from "../../base/models/aliases.ts";
+import { type ModelVersion, mainName } from "../../base/models/aliases.ts";
 import type { HomeModel } from "../../base/models/home-state.ts";
 import { homeOwner } from "../../base/models/policies.ts";
+import { isSameVersion } from "../../base/models/version-identity.ts";
 import { joinPath, type Path } from "../../base/path.ts";
 import type { Decision } from "./decisions.ts";
 import { follow } from "./follow.ts";

@@ -1,9 +1,9 @@
 /** At a site: formats the verdicts as the parts of its report that home's rollouts depend on. */
 
 import { defined } from "../../base/defined.ts";
-import { isSameVersion } from "../../base/models/aliases.ts";
 import { homeOwner } from "../../base/models/policies.ts";
 import { type RolloutRow, rolloutLimits } from "../../base/models/rollouts.ts";
+import { isSameVersion } from "../../base/models/version-identity.ts";
 import {
   type ReportedVersion,
   reportedText,

@@ -1,9 +1,10 @@
 /** The journaled state of one name of a model, and what all of its transitions share. */
 
 import { assert } from "../../base/assert.ts";
-import { type AliasSwitch, isRejectedIn, isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
+import { type AliasSwitch, type ModelVersion } from "../../base/models/aliases.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
 import type { Rejection, Wave } from "../../base/models/rollouts.ts";
+import { isRejectedIn, isSameVersion } from "../../base/models/version-identity.ts";
 import type { Path } from "../../base/path.ts";
 
 /** Switches remembered per name. */

@@ -2,9 +2,10 @@
 
 import { defined } from "../../base/defined.ts";
 import { getOrCreate } from "../../base/maps.ts";
-import { isRejectedIn, type ModelVersion } from "../../base/models/aliases.ts";
+import { type ModelVersion } from "../../base/models/aliases.ts";
 import { type Judgement } from "../../base/models/engine-counts.ts";
 import type { Rejection, RolloutRow, RolloutStatus } from "../../base/models/rollouts.ts";
+import { isRejectedIn } from "../../base/models/version-identity.ts";
 import { lastGoodOf } from "./commands.ts";
 import { timeLeftMs, wavesOf } from "./gates.ts";
 import { judge } from "./judge.ts";

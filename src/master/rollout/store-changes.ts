@@ -4,15 +4,10 @@
  */
 
 import { defined } from "../../base/defined.ts";
-import {
-  hasSameContents,
-  isRejectedIn,
-  isSameVersion,
-  type ModelVersion,
-  withoutContents,
-} from "../../base/models/aliases.ts";
+import { type ModelVersion } from "../../base/models/aliases.ts";
 import { describeChanged } from "../../base/models/published-files.ts";
 import { type RolloutStatus, versionText } from "../../base/models/rollouts.ts";
+import { hasSameContents, isRejectedIn, isSameVersion, withoutContents } from "../../base/models/version-identity.ts";
 import { changedNames } from "../models/needed-files.ts";
 import { wavesOf } from "./gates.ts";
 import { isManual, isNewer } from "./holds.ts";

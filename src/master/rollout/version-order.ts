@@ -3,8 +3,8 @@
  * versions whose names have no certain place in the order, and versions that lack files of the one before. Pure.
  */
 
-import { hasSameContents } from "../../base/models/aliases.ts";
 import { requirementsOf } from "../../base/models/uploads.ts";
+import { hasSameContents } from "../../base/models/version-identity.ts";
 import { compareVersionNames, isOrderedName, schemeOf, stemOf, versionOrder } from "../../base/models/version-names.ts";
 import { baseName, type Path, parentPath, relativePath } from "../../base/path.ts";
 import { whyIncomplete } from "./completeness.ts";

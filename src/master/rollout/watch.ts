@@ -1,9 +1,10 @@
 /** Watches the engines of the version that a name serves, and records the versions on which they have stayed ready. */
 
-import { isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
+import { type ModelVersion } from "../../base/models/aliases.ts";
 import type { Judgement } from "../../base/models/engine-counts.ts";
 import { abortWindowMsDefault } from "../../base/models/policies.ts";
 import { type RolloutWorkload, rolloutLimits } from "../../base/models/rollouts.ts";
+import { isSameVersion } from "../../base/models/version-identity.ts";
 import { continued, interrupted } from "./gates.ts";
 import { type Evidence, judge, peakOf } from "./judge.ts";
 import type { Plan } from "./plan.ts";

@@ -10,6 +10,7 @@ import {
   sumEngines,
 } from "../../base/models/engine-counts.ts";
 import { describeWorkload, type RolloutWorkload } from "../../base/models/rollouts.ts";
+import { isCommitOf } from "../../base/models/version-identity.ts";
 import { type WorkloadRow, workloadLimits } from "../../base/models/workload-report.ts";
 import { reportedText } from "../../base/status/site-reports.ts";
 import { formatDuration } from "../../base/units.ts";
@@ -37,9 +38,9 @@ const startedPattern = /exited with code|has ended|runs, but is not ready/;
 export function workloadsFrom(
   rows: readonly Row[],
   commit: string | undefined,
-  equivalents: readonly (string | undefined)[] = [],
+  equivalents: readonly string[] = [],
 ): RolloutWorkload[] {
-  const workloads = rows.map((row) => workloadFrom(row, equivalents.includes(row.commit) ? row.commit : commit));
+  const workloads = rows.map((row) => workloadFrom(row, isCommitOf({ equivalents }, row.commit) ? row.commit : commit));
   // A home of 0.10.0 aborts as soon as it sees the flag.
   const isBad = judge(evidenceOf([{ workloads }])).verdict === "bad";
   return workloads

@@ -2,7 +2,7 @@
 
 import { defined } from "../../base/defined.ts";
 import { type Alias, commitPath, mainName, movedPath, splitCommitPath } from "../../base/models/aliases.ts";
-import { describeChanged, unusableVersion } from "../../base/models/published-files.ts";
+import { describeChanged, unusableVersion, usable } from "../../base/models/published-files.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
@@ -19,7 +19,7 @@ export type NameDependencies = {
   readonly versionDirectories: VersionDirectories;
   readonly aliases: AliasStore;
   readonly earlier: EarlierCommits;
-  readonly manifests: Pick<Manifests, "compareBriefly" | "relist">;
+  readonly manifests: Pick<Manifests, "compareBriefly" | "relist" | "knownDefect">;
   /** What a policy has found, which counts also without a manifest. */
   readonly damageOf: (version: { readonly path: Path; readonly commit: string }) => string | undefined;
   readonly leadership: Pick<Leadership, "barrier" | "namespace" | "mountOf" | "leads">;
@@ -57,7 +57,11 @@ export async function namedRevision(
   const ask: Ask = async (path, revision) => handlers.revision({ ...request, path, revision }, context);
   const { isByVersion, ...reply } = await find(parsePath(request.path), request.revision, ask, context.signal, deps);
   // An earlier commit is served from caches, whatever has happened to its directory since.
-  if (!reply.current) return reply;
+  if (!reply.current) {
+    const files = reply.files.map(({ file }) => file);
+    const earlier = { ...reply, ...defined({ defect: manifests.knownDefect({ path: reply.path, files }) }) };
+    return isByVersion === true ? usable(earlier) : earlier;
+  }
   const { defect = deps.damageOf(reply), changed = [] } = await manifests.compareBriefly(reply.path, context.signal);
   if (defect !== undefined && defect !== stillUploading && !isRelisted) {
     await manifests.relist(reply.path, context.signal);

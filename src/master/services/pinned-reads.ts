@@ -32,7 +32,7 @@ const notElsewhere = "its bytes are on the workers that have them, and cannot be
 
 export type PinnedDependencies = {
   readonly trees: RevisionTrees;
-  readonly manifests: Pick<Manifests, "compareBriefly">;
+  readonly manifests: Pick<Manifests, "compareBriefly" | "knownDefect">;
   readonly earlier: EarlierCommits;
   readonly leadership: Leadership;
   readonly data: Pick<DataService, "opened" | "located">;
@@ -74,6 +74,10 @@ export function pinnedReads(
         path: at.root,
         ...defined({ defect: (await manifests.compareBriefly(at.root, context.signal)).defect }),
       });
+    else if (at.isNamed === true && earlier.isVersionDirectory(at.root)) {
+      const version = { path: at.root, files: remainsOf(at).files };
+      usable({ ...version, ...defined({ defect: manifests.knownDefect(version) }) });
+    }
     const isEarlier = earlier.isVersionDirectory(at.root) || at.isNamed === true;
     if (keepsCommits(at.root, leadership) || (isEarlier && remainsOf(at).isLoadable)) {
       if ((request as { readonly pin?: boolean }).pin === true) await requireCurrent(request, context, notPinned);

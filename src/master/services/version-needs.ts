@@ -1,8 +1,9 @@
 /** Finds the reason why a version of a model must stay in its store, here or at a site. */
 
 import { HeadpondError } from "../../base/errors.ts";
-import { splitAlias, versionBefore } from "../../base/models/aliases.ts";
+import { splitAlias } from "../../base/models/aliases.ts";
 import type { VersionNeed } from "../../base/models/pruning.ts";
+import { versionBefore } from "../../base/models/version-identity.ts";
 import { isWithin, type Path, rootPath } from "../../base/path.ts";
 import { formatDuration } from "../../base/units.ts";
 import type { SiteTracker } from "../follow/site-tracker.ts";

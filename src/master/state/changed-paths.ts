@@ -151,8 +151,8 @@ export class ChangedPaths {
         this.#ringIndex = index;
         return;
       case "record-revision":
-        // A commit that turns out to be a copy changes what its directory contains (models/earlier-commits.ts).
-        if (command.metadata.includes('"contents"')) add("note", this.#namespace.get(command.directoryInodeId)?.path);
+        // Retained commits decide the `contents` of their directory (models/earlier-commits.ts).
+        add("note", this.#namespace.get(command.directoryInodeId)?.path);
         return;
       case "expire-ttl":
         if ("free" in result) for (const { path } of [...result.free, ...result.removed]) add("entry", path);

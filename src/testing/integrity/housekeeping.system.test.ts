@@ -100,11 +100,22 @@ async function runHistory(stage: MountStage, node: CsiNode, random: Random): Pro
     await until("FUSE follows", async () => (await fuse("prod").catch(String)) === kept.digest);
     return commit;
   };
+  /** The first version gives the second one a source to copy. */
+  const garbleCopies = async (): Promise<undefined> => {
+    const { digest } = kept;
+    const reasons: string[] = [];
+    for (const copyUnchanged of [false, true]) {
+      const options = { copyUnchanged, onRetry: ({ message }: Error) => void reasons.push(message) };
+      await kept.republish((directory, version) => client.publish(directory, `acme/chat@${version}`, options));
+    }
+    assert.equal(kept.digest, digest, "the store has the published weights");
+    if (against === undefined) assert.match(reasons.join(), /other bytes than its source/);
+  };
   let commit = await settle();
   const kinds: readonly (readonly Action[])[] = Object.values(actions);
   const chosen = isReleaseCheck ? [...kinds, ...kinds].flat() : kinds.map((each) => random.pick(each));
   for (const action of random.shuffle(chosen)) {
-    if (action === "flip a bit" && !kept.hasOwnManifest) {
+    if (["flip a bit", "stop a sync", "swap the shards"].includes(action) && !kept.hasOwnManifest) {
       kept.apply("publish");
       commit = await settle();
     }
@@ -115,7 +126,7 @@ async function runHistory(stage: MountStage, node: CsiNode, random: Random): Pro
     const before = kept.digest;
     const [alias] = await client.aliases.list();
     history.push(action);
-    const damaged = kept.apply(action);
+    const damaged = action === "garble copies" ? await garbleCopies() : kept.apply(action);
     await start("prod", [before, damaged === undefined ? kept.digest : before]);
     if (kinds[0]?.includes(action)) {
       await settle();
@@ -149,7 +160,7 @@ test("an engine reads what its store's owner means, and no damaged byte", {
   const earlier = against === undefined ? undefined : await buildRelease(against);
   const environment = { HEADPOND_HUB_ENDPOINT: "off", HEADPOND_GATEWAYS_S3_ANONYMOUS: "read" };
   const options = {
-    environment,
+    environment: { ...environment, NODE_OPTIONS: `--import=${import.meta.resolve("./garbling-copies.ts")}` },
     secure: false,
     s3: true,
     master: { workerTimeout: "30s" },

@@ -10,13 +10,22 @@ import { encodeManifest, manifestBlockBytes } from "../../io/hash/version-manife
 import { safetensors } from "../fixtures/weight-files.ts";
 
 const shards = ["model-00001-of-00002.safetensors", "model-00002-of-00002.safetensors"];
+const unknown = ["labels.csv", "voices.xyz"];
 /** The files that the test's engine reads. */
-export const engineFiles = [...shards, "config.json", "generation_config.json"];
+export const engineFiles = [...shards, "config.json", "generation_config.json", ...unknown];
 
 export const actions = {
   housekeeping: ["edit the README", "delete the optimizer", "add results", "re-encrypt", "upload again"],
-  change: ["edit a digit", "edit the configuration", "copy", "fine-tune", "publish"],
-  damage: ["delete a shard", "truncate a shard", "flip a bit"],
+  change: [
+    "edit a digit",
+    "edit the configuration",
+    "edit an unknown file",
+    "copy",
+    "fine-tune",
+    "publish",
+    "garble copies",
+  ],
+  damage: ["delete a shard", "truncate a shard", "flip a bit", "stop a sync", "swap the shards"],
 } as const;
 export type Action = (typeof actions)[keyof typeof actions][number];
 
@@ -30,9 +39,9 @@ export class KeptModel {
   readonly #random: Random;
   #number = 0;
   #edits = 0;
-  /** Whether the newest version's manifest has its weights. Otherwise nothing can reveal a flipped bit. */
+  /** Whether the newest version's manifest has its weights. Otherwise nothing can reveal a flipped bit or misplaced shards. */
   hasOwnManifest = false;
-  /** Undoes the last damage. */
+  /** Undoes the last damage, or finishes the sync. */
   repair: () => void = () => {};
 
   constructor(directory: string, random: Random) {
@@ -50,7 +59,7 @@ export class KeptModel {
   }
 
   /** Returns the file that it has damaged, if any. */
-  apply(action: Action): string | undefined {
+  apply(action: Exclude<Action, "garble copies">): string | undefined {
     const edit = ++this.#edits;
     const shard = this.#random.pick(shards);
     const damage = (change: (bytes: Buffer) => Buffer | undefined): string => {
@@ -70,6 +79,25 @@ export class KeptModel {
         return this.#write("generation_config.json", `{"top_k":${1000 + edit}}`);
       case "edit the configuration":
         return this.#write("config.json", JSON.stringify({ note: "x".repeat(edit) }));
+      case "edit an unknown file":
+        return this.#write(this.#random.pick(unknown), `${1000 + edit}`);
+      case "stop a sync": {
+        const weights = this.#newWeights();
+        damage(() => new Map(weights).get(shard));
+        const finish = (): void => {
+          for (const [name, bytes] of weights) if (name !== shard) this.#write(name, bytes);
+          this.hasOwnManifest = false;
+        };
+        this.repair = this.#random.pick([this.repair, finish]);
+        return shard;
+      }
+      case "swap the shards":
+        this.repair = () => {
+          const swapped = shards.map((name) => this.#read(name));
+          for (const name of shards) this.#write(name, swapped.pop());
+        };
+        this.repair();
+        return shard;
       case "re-encrypt":
       case "upload again":
         for (const name of action === "re-encrypt" ? readdirSync(this.#path("")) : [shard])
@@ -98,14 +126,26 @@ export class KeptModel {
     }
   }
 
-  #addVersion(kind: "copy" | "fine-tune" | "publish"): undefined {
-    const staged = `${this.#directory}.staged`;
-    const weights = shards.map(
+  /** Has `publish` make the next version of the newest one's files. */
+  async republish(publish: (directory: string, version: string) => Promise<unknown>): Promise<void> {
+    await publish(this.#path(""), `v${this.#number + 1}`);
+    this.#number++;
+    this.hasOwnManifest = true;
+  }
+
+  #newWeights() {
+    return shards.map(
       (name, i) => [name, safetensors([manifestBlockBytes + 5000], 1 + ((2 * this.#edits + i) % 250))] as const,
     );
+  }
+
+  #addVersion(kind: "copy" | "fine-tune" | "publish"): undefined {
+    const staged = `${this.#directory}.staged`;
+    const weights = this.#newWeights();
     const texts = {
       "config.json": "{}",
       "generation_config.json": '{"top_k":1000}',
+      ...Object.fromEntries(unknown.map((name) => [name, "1000"])),
       "README.md": "# Chat x",
       "optimizer.pt": "state",
     };

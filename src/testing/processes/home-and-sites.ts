@@ -16,6 +16,10 @@ const stepMsMax = 60_000;
 /** Up to 0.10.0, a leader that has cancelled a load as obsolete waits this long before it starts it again. */
 const oldRestartMs = 60_000;
 
+export function filesOfVersion(number: number): Record<string, string | Buffer> {
+  return { "config.json": "{}", "model.safetensors": safetensors([1 << 20], number) };
+}
+
 /** The sites are called `s0`, `s1` and so on. `started` stops everything. */
 export async function startHomeAndSites(
   directory: string,
@@ -30,27 +34,28 @@ export async function startHomeAndSites(
     upgradeMaster,
   } = started.use(await startSecureHome(join(directory, "home"), store, 1, options.home));
   const address = formatAddress(present(dataAddresses[0], "home has a worker"));
+  const upgrades: (() => Promise<void>)[] = [];
   const sites: HeadpondClient[] = [];
   for (const [i, each] of options.sites.entries()) {
     const { invitation } = await home.sites.invite(`s${i}`, ["/models"], { address });
-    sites.push(await startSite(join(directory, `s${i}`), invitation, started, each));
+    const { client, upgrade } = await startSite(join(directory, `s${i}`), invitation, started, each);
+    sites.push(client);
+    upgrades.push(upgrade);
   }
-  const publish = async (number: number): Promise<void> => {
-    await writeModel(join(store, `acme/chat/v${number}`), {
-      "config.json": "{}",
-      "model.safetensors": safetensors([1 << 20], number),
-    });
+  const publish = async (number: number, files = filesOfVersion(number)): Promise<void> => {
+    await writeModel(join(store, `acme/chat/v${number}`), files);
     for await (const _ of home.sync("/models", { recursive: true }));
   };
-  return { home, sites, publish, upgradeHome: upgradeMaster };
+  return {
+    home,
+    sites,
+    publish,
+    upgradeHome: upgradeMaster,
+    upgradeSites: () => Promise.all(upgrades.map((each) => each())),
+  };
 }
 
-async function startSite(
-  directory: string,
-  invitation: string,
-  started: AsyncDisposableStack,
-  options: StartOptions,
-): Promise<HeadpondClient> {
+async function startSite(directory: string, invitation: string, started: AsyncDisposableStack, options: StartOptions) {
   await mkdir(directory);
   const [rpc, http, data, workerHttp] = (await freePorts(4)).map((port) => `127.0.0.1:${port}`);
   const masters = [present(rpc, "a port is free")];
@@ -59,11 +64,18 @@ async function startSite(
     master: { master: { dir: join(directory, "master"), rpc, http }, site: { invitation } },
     worker: { worker: { id: "w1", masters, dirs, advertise: "127.0.0.1", data, http: workerHttp } },
   };
-  for (const role of ["master", "worker"] as const) {
-    const { process } = await startConfiguredRole(role, role, directory, configs[role], options);
+  const start = async (role: keyof typeof configs, given: StartOptions) => {
+    const { process } = await startConfiguredRole(role, role, directory, configs[role], given);
     started.defer(() => process.stop("SIGKILL"));
-  }
-  return started.use(connect({ masters }));
+    return process;
+  };
+  const master = await start("master", options);
+  await start("worker", options);
+  const upgrade = async (): Promise<void> => {
+    await master.stop("SIGTERM");
+    await start("master", {});
+  };
+  return { client: started.use(connect({ masters })), upgrade };
 }
 
 /** Waits until the alias points to the version, and a worker has it. `isOld`: the cluster runs 0.10.0 or earlier. */

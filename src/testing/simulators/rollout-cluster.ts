@@ -2,11 +2,12 @@
 
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { type ModelVersion, versionBefore } from "../../base/models/aliases.ts";
+import { type ModelVersion } from "../../base/models/aliases.ts";
 import { noEngines } from "../../base/models/engine-counts.ts";
 import { parseSpread } from "../../base/models/placement.ts";
 import type { StoredPolicy } from "../../base/models/policies.ts";
 import type { RolloutStatus } from "../../base/models/rollouts.ts";
+import { versionBefore } from "../../base/models/version-identity.ts";
 import type { WorkloadReportRow } from "../../base/models/workload-report.ts";
 import { type Path, rootPath } from "../../base/path.ts";
 import { PathPattern } from "../../base/path-pattern.ts";

@@ -4,6 +4,7 @@ import { HeadpondError, toHeadpondError } from "../../../base/errors.ts";
 import { splitAlias } from "../../../base/models/aliases.ts";
 import { type EngineReply, type EngineReport, engineLimits } from "../../../base/models/engine-report.ts";
 import { versionText } from "../../../base/models/rollouts.ts";
+import { isCommitOf } from "../../../base/models/version-identity.ts";
 import type { Path } from "../../../base/path.ts";
 import type { ResolvedModel } from "../../../client/connect.ts";
 import { digestHex } from "../../../io/hash/hash.ts";
@@ -78,7 +79,7 @@ export class FollowedAlias {
           throw new HeadpondError("not-found", "it leads to no version");
         if (isCutOff) context.output.note(`headpond: following ${word} again`);
         isCutOff = false;
-        if (found.commit !== this.commit && found.equivalents?.includes(this.commit) !== true) {
+        if (!isCommitOf(found, this.commit)) {
           this.#target = found;
           onMove();
         }
@@ -126,8 +127,7 @@ export class FollowedAlias {
   /** The same files can have several commits: that of a mounted Hub cache, or one from before a change of the README. */
   async #hasFilesOf({ model }: HeldModel, wanted: string, signal: AbortSignal): Promise<boolean> {
     const { path } = model.source;
-    const { commit, equivalents = [] } = await this.#start.context.client().revision(path, "main", { signal });
-    const same = [commit, ...equivalents];
-    return same.includes(wanted) && (same.includes(model.commit) || path.endsWith(`/${model.commit}`));
+    const version = await this.#start.context.client().revision(path, "main", { signal });
+    return isCommitOf(version, wanted) && (isCommitOf(version, model.commit) || path.endsWith(`/${model.commit}`));
   }
 }

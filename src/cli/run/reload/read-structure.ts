@@ -6,8 +6,8 @@ import { open, readFile, stat } from "node:fs/promises";
 import { basename, dirname } from "node:path";
 import { compareText } from "../../../base/compare.ts";
 import { parseModelJson } from "../../../base/models/abridged-json.ts";
+import { isNeeded, rolesOf } from "../../../base/models/file-roles.ts";
 import { isModelWeights } from "../../../base/models/model-files.ts";
-import { neededAmong } from "../../../base/models/publish-rules.ts";
 import { headerBytesMax } from "../../../base/models/weight-headers.ts";
 import { MiB } from "../../../base/units.ts";
 import { filesBelow } from "../../../io/disk/local-tree.ts";
@@ -30,8 +30,8 @@ const provenance = ["_name_or_path", "base_model_name_or_path", "peft_version"];
 export async function neededFilesIn(directory: string): Promise<Map<string, string>> {
   const files = [...(await filesBelow(directory))];
   const sizes = await Promise.all(files.map(async ([name, path]) => [name, (await stat(path)).size] as const));
-  const needed = neededAmong(new Map(sizes));
-  return new Map(files.filter(([name]) => needed.has(name)).sort(([a], [b]) => compareText(a, b)));
+  const roles = rolesOf(new Map(sizes));
+  return new Map(files.filter(([name]) => isNeeded(roles.get(name))).sort(([a], [b]) => compareText(a, b)));
 }
 
 /**

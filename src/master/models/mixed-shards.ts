@@ -1,0 +1,156 @@
+/**
+ * Judges the shards of one index together: if some match the manifest and others do not, they are of two checkpoints. It
+ * reads the store only when a shard is known to differ or was written again. Otherwise the first worker that fetches a
+ * differing block has the leader judge it, and gets none of that shard.
+ */
+
+import { BoundedMap } from "../../base/bounded-map.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
+import type { Inspection } from "../../base/models/inspection.ts";
+import { isModelWeights, manifestName } from "../../base/models/model-files.ts";
+import type { Path } from "../../base/path.ts";
+import { SingleFlight } from "../../base/single-flight.ts";
+import { digestHex } from "../../io/hash/hash.ts";
+import { manifestBlockBytes } from "../../io/hash/version-manifest.ts";
+import type { Namespace } from "../../namespace/namespace.ts";
+import { provenSha256 } from "./content-evidence.ts";
+import type { StoredFile, StoredFiles } from "./stored-files.ts";
+
+type Dependencies = {
+  readonly stored: StoredFiles;
+  readonly inspection: Pick<Inspection, "shardSets">;
+  readonly namespace: Pick<Namespace, "stat" | "revisions">;
+  readonly closing: AbortSignal;
+};
+
+export type Mixture = { readonly shards: readonly FileDescriptor[]; readonly defect: string };
+
+const setsMax = 10_000;
+const mixturesPerVersionMax = 8;
+const shardsAtOnce = 8;
+/** A first pass over every so many blocks finds a changed layer without reading all those before it. */
+const strideBlocks = 16;
+
+export class MixedShards {
+  readonly #deps: Dependencies;
+  readonly #finding = new SingleFlight<string, Mixture[]>();
+  /** For the sets in which a shard differs, by the ids of their files. */
+  readonly #verdicts = new BoundedMap<string, Promise<Mixture | undefined>>({ entriesMax: setsMax });
+  readonly #found = new BoundedMap<Path, readonly Mixture[]>({ entriesMax: setsMax });
+
+  constructor(dependencies: Dependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** For a worker, which asks about all files at once. */
+  async around(
+    file: FileDescriptor,
+    version: Path,
+    present: () => readonly StoredFile[],
+  ): Promise<Mixture | undefined> {
+    const key = `${this.#deps.stored.differenceCount} ${version}`;
+    const mixtures = await this.#finding.run(key, () => this.among(version, present()));
+    return mixtures.find(({ shards }) => shards.some(({ path }) => path === file.path));
+  }
+
+  /** For an earlier commit, whose files the store no longer has: what this leader found while it had them. */
+  knownIn(version: Path, files: readonly FileDescriptor[]): Mixture | undefined {
+    const etags = new Map(files.map(({ path, etag }) => [path, etag]));
+    return this.#found.get(version)?.find(({ shards }) => shards.every(({ path, etag }) => etags.get(path) === etag));
+  }
+
+  /** `present`: the files that the store and the manifest both have. Throws if the store fails. */
+  async among(version: Path, present: readonly StoredFile[]): Promise<Mixture[]> {
+    const { inspection, closing } = this.#deps;
+    const needed = present.filter(({ isNeeded }) => isNeeded);
+    const weights = needed.filter(({ entry }) => isModelWeights(entry.name));
+    const suspects = this.#suspectsAmong(version, weights);
+    if (suspects.length === 0) return [];
+    const mixtures: Mixture[] = [];
+    const byName = new Map(needed.map(({ entry, file }) => [entry.name, file]));
+    for (const names of await inspection.shardSets(byName, closing)) {
+      const isMember = ({ entry }: StoredFile): boolean => names.has(entry.name);
+      const shards = weights.filter(isMember);
+      const changed = shards.length > 1 ? await this.#firstChanged(suspects.filter(isMember), shards) : undefined;
+      const mixture = changed && (await this.#judgeOnce(version, changed, shards));
+      if (mixture !== undefined) mixtures.push(mixture);
+    }
+    return mixtures;
+  }
+
+  /** A replica has other etags throughout, which alone is no reason to read it. */
+  #suspectsAmong(version: Path, weights: readonly StoredFile[]): StoredFile[] {
+    const { namespace } = this.#deps;
+    const unproven = weights.length > 1 ? weights.filter((each) => !isProven(each)) : [];
+    if (unproven.length < weights.length || unproven.length === 0) return unproven;
+    const etags = new Map(weights.map(({ entry, file }) => [entry.name, file.etag]));
+    const earlier = namespace.revisions(namespace.stat(version).inodeId).flatMap(({ files }) => files);
+    const rewritten = new Set(earlier.flatMap(({ path, etag }) => (etags.get(path) === etag ? [] : path)));
+    return unproven.filter((each) => rewritten.has(each.entry.name) || this.#isKnownToDiffer(each));
+  }
+
+  async #firstChanged(suspects: readonly StoredFile[], shards: readonly StoredFile[]): Promise<StoredFile | undefined> {
+    const { stored } = this.#deps;
+    let changed = suspects.find(({ manifest, file }) => stored.isKnownAsChanged(manifest, file));
+    await forEachConcurrently(suspects, shardsAtOnce, async (shard) => {
+      if (changed !== undefined || shard.file.sizeBytes !== shard.entry.sizeBytes) return;
+      const others = () => shards.filter((each) => each !== shard);
+      if ((await stored.verdictAt(shard, middleOf(shard), others)).kind === "changed") changed ??= shard;
+    });
+    return changed ?? suspects.find((each) => this.#isKnownToDiffer(each));
+  }
+
+  #judgeOnce(version: Path, changed: StoredFile, shards: readonly StoredFile[]): Promise<Mixture | undefined> {
+    const key = digestHex("sha1", `${version} ${changed.manifest.id} ${shards.map(({ file }) => file.id).join()}`);
+    const verdict = this.#verdicts.get(key) ?? this.#judge(version, changed, shards);
+    this.#verdicts.set(key, verdict);
+    verdict.catch(() => this.#verdicts.delete(key));
+    return verdict;
+  }
+
+  async #judge(version: Path, changed: StoredFile, shards: readonly StoredFile[]): Promise<Mixture | undefined> {
+    const mistaken = await this.#deps.stored.mistakenFor(changed, shards);
+    const other = mistaken ?? shards.find(isProven) ?? (await this.#firstUnchanged(shards));
+    if (other === undefined) return undefined;
+    const what = mistaken
+      ? `has the bytes of ${other.entry.name}`
+      : `has been replaced, and ${other.entry.name} has not`;
+    const remedy = `finish the copy, or restore the files. If that is intended, as with frozen layers, publish them as a new version, or remove ${version}/${manifestName}`;
+    const defect = `its shards do not belong together (${changed.entry.name} ${what}): ${remedy}`;
+    const mixture = { shards: shards.map(({ file }) => file), defect };
+    this.#found.set(version, [...(this.#found.get(version) ?? []), mixture].slice(-mixturesPerVersionMax));
+    return mixture;
+  }
+
+  /** Training may leave most of a shard as it was, so only all of its blocks show that it is unchanged. */
+  async #firstUnchanged(shards: readonly StoredFile[]): Promise<StoredFile | undefined> {
+    const { stored } = this.#deps;
+    const candidates = new Set(shards.filter((each) => !this.#isKnownToDiffer(each)));
+    const compare = async (shard: StoredFile, block: number): Promise<void> => {
+      if (candidates.has(shard) && !(await stored.matchesAt(shard, block))) candidates.delete(shard);
+    };
+    await forEachConcurrently([...candidates], shardsAtOnce, (shard) => compare(shard, middleOf(shard)));
+    for (const shard of candidates) {
+      const blocks = Array.from({ length: Math.ceil(shard.file.sizeBytes / manifestBlockBytes) }, (_, block) => block);
+      blocks.sort((a, b) => (a % strideBlocks) - (b % strideBlocks));
+      await forEachConcurrently(blocks, shardsAtOnce, (block) => compare(shard, block));
+      if (candidates.has(shard)) return shard;
+    }
+    return undefined;
+  }
+
+  #isKnownToDiffer(shard: StoredFile): boolean {
+    const { file, manifest, entry } = shard;
+    const hasOtherDigest = (provenSha256(shard) ?? entry.sha256) !== entry.sha256;
+    return hasOtherDigest || file.sizeBytes !== entry.sizeBytes || this.#deps.stored.isKnownAsChanged(manifest, file);
+  }
+}
+
+function isProven(shard: StoredFile): boolean {
+  return provenSha256(shard) === shard.entry.sha256;
+}
+
+function middleOf({ file }: StoredFile): number {
+  return Math.floor(file.sizeBytes / 2 / manifestBlockBytes);
+}
