@@ -151,6 +151,13 @@ test("manifests", async (suite) => {
     });
   }
 
+  await suite.test("a read that waits for the digest of a damaged file fails", { timeout: 60_000 }, async (context) => {
+    const { cluster, read } = await replica(context, { digests: "local" });
+    cluster.put(`${versionPath}/tokenizer/vocab.txt`, "a b", { sha256: true });
+    cluster.memory(versionPath).peek(`${versionKey}/tokenizer/vocab.txt`)?.reverse();
+    await assert.rejects(read("tokenizer/vocab.txt"), /vocab.txt is damaged in the store/);
+  });
+
   for (const worker of [{}, { digests: "local" }, { capacityBytes: MiB }] as const) {
     await suite.test(`changed files are served, with a warning (${JSON.stringify(worker)})`, async (context) => {
       const { client, put, read } = await replica(context, worker);

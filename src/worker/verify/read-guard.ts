@@ -11,11 +11,12 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import { type BlockIndex, type FileVersionId, type MountId, parseFileVersionId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
+import { originFailuresOf } from "../../base/origin-failures.ts";
 import { isDigestMismatch, isHandleReader } from "../../base/reader-id.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -142,7 +143,9 @@ export class ReadGuard {
       try {
         await this.#verifyDigest(file, signal);
       } catch (error) {
-        if (!isDigestMismatch(error) || digests.isRefused(file)) throw error;
+        // A block that the origin keeps sending wrong never arrives, so the digest would never refuse the file.
+        const isOfOrigin = originFailuresOf(toHeadpondError(error)) > 0;
+        if (!isDigestMismatch(error) || isOfOrigin || digests.isRefused(file)) throw error;
       }
       read.throwIfMismatched?.();
     }
