@@ -24,6 +24,7 @@ const batchSeeds: Record<SoakName, number> = {
   "shared-master": 25,
   "shared-journal": 25,
   writes: 25,
+  teams: 25,
   "raft-core": 500,
   rollouts: 1000,
 };
@@ -142,7 +143,8 @@ async function main(): Promise<number> {
     console.error(usage);
     return 2;
   }
-  console.log(`${name}: seeds ${first} to ${first + seeds - 1}, ${ticksPerSeed} ticks each before they heal`);
+  const length = name === "teams" ? "" : `, ${ticksPerSeed} ticks each before they heal`;
+  console.log(`${name}: seeds ${first} to ${first + seeds - 1}${length}`);
   const soak = new Soak(name);
   // Here, one history can be debugged.
   if (seeds === 1) soak.note(await runHistory(name, first));

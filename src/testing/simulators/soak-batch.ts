@@ -3,6 +3,7 @@
  * MB per history. Usage: `soak-batch.ts NAME FIRST_SEED SEEDS`
  */
 
+import { checkTeams } from "../teams/checker.ts";
 import { simulateMasters } from "./master-simulator.ts";
 import { type Journal, sicknessesOf } from "./master-simulator-sickness.ts";
 import { simulate } from "./raft-core-simulator.ts";
@@ -27,6 +28,7 @@ const soaks = {
   "shared-master": (seed) => soakMasters(seed, "shared"),
   "shared-journal": (seed) => simulateShared({ seed, ticks: ticksPerSeed }),
   rollouts: (seed) => simulateRollouts(seed),
+  teams: (seed) => checkTeams(seed),
   writes: (seed) => simulateWrites({ seed, ticks: ticksPerSeed }),
   "raft-core": (seed) => {
     const { ticks, violation, leaders, committed, counts } = simulate({ seed, ticks: ticksPerSeed });

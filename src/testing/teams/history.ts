@@ -1,0 +1,171 @@
+/**
+ * Turns a seed into the steps of two teams and an operator, without I/O. Team A has a random stream of its own, and no
+ * other step depends on its steps, so any of them can be dropped.
+ */
+
+import { Random } from "../../base/random.ts";
+import { KiB, MiB } from "../../base/units.ts";
+import { type Shards, secret, type Weights, weightsOfA, weightsOfB } from "./pool.ts";
+
+export const workerIds = ["w1", "w2"] as const;
+export const publicModel = { path: "/public/base/llm", shards: ["public", "common"] } as const;
+
+/** The teams' directories. A trusted mount promises true digests, so team A states no others there. */
+export const layouts = [
+  { name: "one mount", a: "/models/ant", b: `/models/${secret}`, isTrusted: false },
+  { name: "a mount each", a: "/ant/models", b: `/${secret}/models`, isTrusted: false },
+  { name: "trusted mounts", a: "/ant/models", b: `/${secret}/models`, isTrusted: true },
+] as const;
+const damages = ["archived", "archived", "cut manifest", "cut shard", "lost shard", "flipped bit"] as const;
+const statements = ["commitWrite", "complete", "store checksum", "manifest"] as const;
+
+export type Layout = (typeof layouts)[number];
+export type Damage = (typeof damages)[number];
+export type Version = { readonly path: string; readonly shards: Shards };
+export type Copy = Version & { readonly worker: string };
+
+export type StepOfB = Readonly<
+  | ({ kind: "publish" | "roll out" | "set alias" | "prune" } & Version)
+  | ({ kind: "start" | "read" | "try damaged" } & Copy)
+  | { kind: "pin" | "unpin" | "free"; path: string }
+  | { kind: "damage"; path: string; damage: Damage }
+  | { kind: "change"; by: "session" | "request id" }
+>;
+export type StepOfA = Readonly<
+  | ({ kind: "publish" } & Version)
+  | { kind: "use"; path: string; worker: string }
+  | { kind: "free"; path: string }
+  | { kind: "damage"; path: string; damage: Damage }
+  | { kind: "state digest"; path: string; of: Weights; by: (typeof statements)[number]; worker: string }
+  | { kind: "call"; field: string; seed: number }
+>;
+export type StepOfOperator = Readonly<
+  { kind: "evict"; workers: readonly string[] } | { kind: "restart" } | { kind: "grant" | "revoke"; path: string }
+>;
+export type Step =
+  | ({ readonly actor: "A" } & StepOfA)
+  | ({ readonly actor: "B" } & StepOfB)
+  | ({ readonly actor: "operator" } & StepOfOperator);
+
+export type History = { readonly layout: Layout; readonly tensorBytes: number; readonly steps: readonly Step[] };
+
+export function historyOf(seed: number): History {
+  const layout = layouts[seed % layouts.length] as Layout;
+  const seeds = new Random(seed);
+  const [ofB, ofA] = [new Random(seeds.uint32()), new Random(seeds.uint32())];
+  const steps = withStepsOfA(ofA, layout, stepsWithoutA(ofB, layout));
+  return { layout, tensorBytes: seed % 10 === 0 ? 4 * MiB : 20 * KiB, steps };
+}
+
+/** Every history has all of these moves, in a random order. The newest version is always intact. */
+function stepsWithoutA(random: Random, layout: Layout): Step[] {
+  const steps: Step[] = [];
+  const b = (step: StepOfB) => void steps.push({ actor: "B", ...step });
+  const operator = (step: StepOfOperator) => void steps.push({ actor: "operator", ...step });
+  const model = `${layout.b}/chat`;
+  const intact: Version[] = [];
+  const counts = { published: 0, rolledOut: 0 };
+  const shards = (): Shards => [random.pick(weightsOfB), random.pick(weightsOfB)];
+  const copyOf = (version: Version): Copy => ({ ...version, worker: random.pick(workerIds) });
+  const start = (version = random.pick(intact)) => b({ kind: "start", ...copyOf(version) });
+  const publish = (): void => {
+    const [first, second] = shards();
+    const frozen = random.chance(0.9) ? intact.at(-1)?.shards[0] : undefined;
+    const version: Version = { path: `${model}/v${++counts.published}`, shards: [frozen ?? first, second] };
+    intact.push(version);
+    b({ kind: "publish", ...version });
+  };
+  const takeOld = (): Version => {
+    if (intact.length < 2) publish();
+    return intact.splice(random.between(0, intact.length - 2), 1)[0] as Version;
+  };
+  /** Equal files are merged when they are loaded. */
+  const startPair = (): [Version, Version] => {
+    if (intact.length < 2) publish();
+    const pair = intact.slice(-2) as [Version, Version];
+    for (const version of pair) start(version);
+    return pair;
+  };
+  const twice = (first: () => void, second = first) => {
+    const left = [first, second];
+    return left.map(() => () => left.shift()?.());
+  };
+  const granted = random.pick([`${model}/v1`, `${model}/v2`, model, layout.a]);
+  let pinned = "";
+  const moves = [
+    ...twice(() => start(publicModel)),
+    ...twice(() => b({ kind: "read", ...copyOf(random.pick([...intact, publicModel])) })),
+    ...twice(() => {
+      operator({ kind: "evict", workers: random.chance(0.7) ? workerIds : [random.pick(workerIds)] });
+      start();
+    }),
+    ...twice(
+      () => operator({ kind: "grant", path: granted }),
+      () => operator({ kind: "revoke", path: granted }),
+    ),
+    ...twice(() => b({ kind: "change", by: "request id" })),
+    () => b({ kind: "change", by: "session" }),
+    () => operator({ kind: "restart" }),
+    () => b({ kind: "prune", ...takeOld() }),
+    () => {
+      b({ kind: "free", path: random.pick(startPair()).path });
+      if (random.chance(0.7)) b({ kind: "free", path: model });
+    },
+    () => {
+      const [version, next] = startPair();
+      intact.splice(intact.indexOf(version), 1);
+      b({ kind: "damage", path: version.path, damage: random.pick(damages) });
+      // Caches hide damage.
+      if (random.chance(0.7)) operator({ kind: "evict", workers: workerIds });
+      if (random.chance(0.5)) operator({ kind: "restart" });
+      if (random.chance(0.5)) b({ kind: "try damaged", ...copyOf(version) });
+      start(next);
+    },
+  ];
+  // These keep files in the caches, which would hide most faults if they came early.
+  const protections = [
+    ...twice(
+      () => {
+        pinned = random.pick(intact).path;
+        b({ kind: "pin", path: pinned });
+      },
+      () => b({ kind: "unpin", path: pinned }),
+    ),
+    () => b({ kind: "set alias", ...random.pick(intact) }),
+    ...twice(() => b({ kind: "roll out", path: `${layout.b}/live/v${++counts.rolledOut}`, shards: shards() })),
+  ];
+  const late = random.shuffle(moves).splice(random.between(moves.length >> 1, moves.length - 2));
+  for (const move of [publish, publish, ...moves, ...random.shuffle([...late, ...protections]), start]) move();
+  return steps;
+}
+
+/** Team A acts mostly just before or after a start, on its worker and with its digests. */
+function withStepsOfA(random: Random, { a, isTrusted }: Layout, others: readonly Step[]): Step[] {
+  const before = others.map((): StepOfA[] => []);
+  const add = (at: number, ...steps: StepOfA[]) => before[Math.min(at, others.length - 1)]?.push(...steps);
+  const anywhere = () => random.between(0, others.length - 1);
+  const starts = others.flatMap((step, at) => (step.kind === "start" ? { ...step, at } : []));
+  const coldStarts = starts.filter(({ at }) => others[at - 1]?.kind === "evict");
+  for (const path of [`${a}/chat/v1`, `${a}/chat/v2`]) {
+    const { at, worker } = random.pick(coldStarts);
+    const use = { kind: "use", path, worker } as const;
+    // The first path of a content gives it its id.
+    const publishedAt = random.chance(0.5) ? 0 : random.between(0, at);
+    add(publishedAt, { kind: "publish", path, shards: ["common", random.pick(weightsOfA)] }, use);
+    add(at, { kind: "damage", path, damage: random.pick(damages) }, use);
+  }
+  for (const [number, by] of isTrusted ? [] : statements.entries()) {
+    const { at, worker, shards } = random.pick(starts);
+    add(at + random.between(0, 1), { kind: "state digest", path: `${a}/copy${number}/v1`, of: shards[0], by, worker });
+  }
+  add(anywhere(), { kind: "use", path: publicModel.path, worker: random.pick(workerIds) });
+  add(random.pick(starts).at + 1, { kind: "free", path: `${a}/chat` });
+  const call = (field: string): StepOfA => ({ kind: "call", field, seed: random.uint32() });
+  // Most methods are for administrators, so most calls have a field by which one team could reach another.
+  for (let count = 0; count < 24; count++) add(anywhere(), call(random.pick(["", "", "path", "path", "id"])));
+  for (const [at, step] of others.entries()) {
+    if (step.kind === "change")
+      add(at, ...(step.by === "session" ? ["sessionId", "origin"] : ["requestId", "requestId"]).map(call));
+  }
+  return others.flatMap((step, at) => [...(before[at] ?? []).map((own): Step => ({ actor: "A", ...own })), step]);
+}

@@ -1,0 +1,26 @@
+import { execFile } from "node:child_process";
+import { join } from "node:path";
+import { test } from "node:test";
+import { promisify } from "node:util";
+import { releaseOnly } from "../release-check.ts";
+import { findPlantedBug } from "../simulators/find-planted-bug.ts";
+import { plantedEnvironment } from "../simulators/planted-process.ts";
+import { checkTeams, type Verdict } from "./checker.ts";
+import { teamMutations } from "./mutations.ts";
+
+for (const { name, edits, symptom, firstSeed } of teamMutations) {
+  test(`the checker finds that ${name}`, { skip: releaseOnly }, async (t) => {
+    const env = { ...process.env, ...plantedEnvironment(edits) };
+    await findPlantedBug(t, {
+      firstSeed,
+      seedsMax: 40,
+      withBug: async (seed) => {
+        const words = [join(import.meta.dirname, "checker.ts"), String(seed)];
+        const verdict = JSON.parse((await promisify(execFile)(process.execPath, words, { env })).stdout) as Verdict;
+        // One edit can cause several of these faults.
+        return symptom.test(verdict.violation ?? "") ? verdict : {};
+      },
+      withoutBug: (seed) => checkTeams(seed),
+    });
+  });
+}

@@ -1,0 +1,86 @@
+/** Faults by which release 0.11.0 tied teams or versions together. The team checker must find each. */
+
+import { type Edit, edit } from "../simulators/planted-copy.ts";
+
+type TeamMutation = {
+  readonly name: string;
+  readonly edits: readonly Edit[];
+  /** Matches the first line of the violation that it causes. */
+  readonly symptom: RegExp;
+  readonly firstSeed: number;
+};
+
+const oneScope = edit(
+  "master/state/sharing-rule",
+  "if (!namespace.policy.isOn || this.#isTrusted(",
+  "if (true || this.#isTrusted(",
+);
+const firstManifest = edit(
+  "master/models/manifests",
+  "this.#answerAt(namespace.currentAt(id, path),",
+  "this.#answerAt(namespace.current(id),",
+);
+const firstStore = edit("worker/fetch/own-paths", "    file.readFrom(descriptor);\n", "");
+
+export const teamMutations: readonly TeamMutation[] = [
+  {
+    name: "a stated digest replaces the weights of a public model",
+    edits: [oneScope, edit("master/sharing/content-proofs", "if (foreign === undefined) return true;", "return true;")],
+    symptom: /with team A, .*\/public\/\S+ has wrong bytes/,
+    firstSeed: 376,
+  },
+  {
+    name: "a stated digest reads another team's weights",
+    edits: [oneScope],
+    symptom: /team A sees "zebra-\d"/,
+    firstSeed: 4,
+  },
+  {
+    name: "another team's manifest stops a start",
+    edits: [firstManifest],
+    symptom: /with team A, at "(start|read)" of B/,
+    firstSeed: 14,
+  },
+  {
+    name: "another team's bucket stops a start",
+    edits: [firstStore],
+    symptom: /with team A, at "(start|read)" of B/,
+    firstSeed: 29,
+  },
+  {
+    name: "archiving one version stops another",
+    edits: [firstManifest],
+    symptom: /without team A, at "(start|read)" of B/,
+    firstSeed: 35,
+  },
+  {
+    name: "freeing one version evicts another",
+    edits: [edit("master/services/data", "if (isUsedOutside(id, file.id))", "if (false)")],
+    symptom: /at "free" of B: .* has left the cache/,
+    firstSeed: 2,
+  },
+  {
+    name: "freeing two paths of one content subtracts its bytes twice",
+    edits: [
+      edit("master/pins/reconciler", "of new Set(ids)", "of ids"),
+      edit("worker/cache/file-table", "[...new Set(files)]", "files"),
+      edit("worker/cache/free-requests", "[...new Set(ids)]", "ids"),
+    ],
+    symptom: /counts -?\d+ bytes/,
+    firstSeed: 4,
+  },
+  {
+    name: "a team can use another's session",
+    edits: [edit("master/auth/retry-owners", "return client.startsWith(tag);", "return true;")],
+    symptom: /with team A, .*session/,
+    firstSeed: 1,
+  },
+  {
+    name: "the request ids of teams collide",
+    edits: [
+      edit("master/auth/retry-owners", "if (namespace.featureLevel < teamsLevel) return given;", "return given;"),
+    ],
+    symptom: /at "change" of B: team B gets/,
+    firstSeed: 1,
+  },
+];
