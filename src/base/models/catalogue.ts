@@ -3,13 +3,14 @@
 import type { FileVersionId } from "../ids.ts";
 import type { Path } from "../path.ts";
 import type { ModelVersion } from "./aliases.ts";
-import type { SelectionStatus } from "./model-status.ts";
+import type { ModelStatus, SelectionStatus } from "./model-status.ts";
 import type { FileSelection } from "./selection-schema.ts";
 
 /** A model that is READY on this worker, with its current commit. */
 export type ReadyModel = {
   readonly path: Path;
   readonly version: string;
+  readonly naming?: ModelStatus["naming"];
   /** Only `selections` are complete here. */
   readonly isPartial?: boolean;
   readonly selections?: readonly Pick<SelectionStatus, "selection" | "subset">[];

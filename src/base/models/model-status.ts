@@ -58,6 +58,8 @@ export const ModelStatus = Type.Object({
       selections: Type.Optional(Type.Array(SelectionStatus)),
       /** The progress of a verification that starts there wait for, e.g. `3 of 900 blocks`. Since 0.9.0. */
       verifying: Type.Optional(Type.String()),
+      /** It becomes READY without a load: the worker is replacing files that it shared with another team. Since 0.12.0. */
+      isSeparating: Type.Optional(Type.Boolean()),
     }),
   ),
   /** Names of the aliases that point here, if any. */
@@ -66,6 +68,11 @@ export const ModelStatus = Type.Object({
   policy: Type.Optional(Type.String()),
   /** `SelectionStatus.subset`, if the request's selection leaves out some of the files. */
   subset: Type.Optional(Type.String()),
+  /**
+   * For workers, with access control: whether the model may be exported under the name that its path suggests, and
+   * whether other `trusted` ones may have the same directory. Since 0.12.0.
+   */
+  naming: Type.Optional(oneOf("trusted", "own", "none")),
 });
 export type ModelStatus = Static<typeof ModelStatus>;
 

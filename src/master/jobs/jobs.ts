@@ -9,9 +9,16 @@
 
 import type { EgressCount } from "../../base/egress/egress.ts";
 import { locationOfPlace } from "../../base/egress/prices.ts";
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, messageOf } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import { type FileVersionId, type InodeId, type JobId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
+import {
+  type FileVersionId,
+  fileVersionId,
+  type InodeId,
+  type JobId,
+  parseFileVersionId,
+  type WorkerId,
+} from "../../base/ids.ts";
 import type { JobFailure, JobStatus, LoadPlan } from "../../base/jobs.ts";
 import type { LoadEstimate } from "../../base/models/estimate.ts";
 import { normalizeSelection } from "../../base/models/selection.ts";
@@ -24,6 +31,7 @@ import type { LoadRequest } from "../../rpc/master/jobs.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { RequestOf } from "../../rpc/method.ts";
 import { stampOf } from "../leader/leadership.ts";
+import type { SeparatedCopies } from "../sharing/separated-copies.ts";
 import {
   isLoad,
   type JobDocument,
@@ -33,6 +41,7 @@ import {
   readJobMark,
   readJobSeed,
   type StoredJob,
+  unpackVersions,
   unplanned,
   writeJobDocument,
 } from "../state/job-document.ts";
@@ -100,6 +109,7 @@ type Planning = {
 export type JobsDependencies = JobPlannerDependencies &
   OrderSenderDependencies & {
     readonly terms: Terms;
+    readonly separated: Pick<SeparatedCopies, "isIdle" | "addedCount" | "hasLeft">;
     readonly stored: () => Iterable<StoredJob>;
     /** The reason why loads of a path are waiting, if it is not caused by a worker. */
     readonly waitsFor?: (path: Path) => string | undefined;
@@ -183,14 +193,18 @@ export class Jobs {
   }
 
   #promisedFiles(worker: WorkerId): FileDescriptor[] {
-    return [...this.#running().on(worker)].flatMap((run) => run.promisedFiles(worker));
+    const running = this.#running();
+    // The new plan of a job takes over the space of its old one.
+    const runs = [...running.on(worker)].filter(({ id }) => running.get(id)?.isReplanning !== true);
+    return runs.flatMap((run) => run.promisedFiles(worker));
   }
 
   /** The space that running jobs reserve for teams. */
   *claims(): Generator<Claim> {
-    for (const { run } of this.#running().values()) {
+    for (const { run, isReplanning } of this.#running().values()) {
       const { team, path } = run.document;
-      if (team !== undefined) yield { team, kind: "load", path, filesOn: (id) => (run.has(id) ? run.files : []) };
+      if (team !== undefined && isReplanning !== true)
+        yield { team, kind: "load", path, filesOn: (id) => (run.has(id) ? run.files : []) };
     }
   }
 
@@ -582,7 +596,7 @@ export class Jobs {
     for (const job of [...this.#running().values()]) {
       const { run, markedAtMs, markedChanges } = job;
       run.tick(nowMs);
-      if (job.ending) continue;
+      if (job.ending || this.#followSeparation(job, signal)) continue;
       if (run.settledForMs(nowMs) !== undefined) {
         await this.#orders.failChangedFiles(run, signal);
         over.push(job);
@@ -612,6 +626,58 @@ export class Jobs {
     writes.add(writing);
     const [failure] = failures.splice(0);
     if (failure !== undefined) throw failure.reason;
+  }
+
+  /** Plans a job again if its files have got other ids, which it would not cache. Returns whether that is under way. */
+  #followSeparation(job: RunningJob, signal: AbortSignal): boolean {
+    const { separated, registry, clock, logger } = this.#deps;
+    if (job.isReplanning === true) return true;
+    const { id: jobId, document } = job.run;
+    if (!separated.isIdle && job.separatedCount !== separated.addedCount) {
+      job.separatedCount = separated.addedCount;
+      const ids = unpackVersions(document.versions).map((key) => fileVersionId(key.inodeId, key.contentVersion));
+      job.isSeparated ||= separated.hasLeft(document.path, new Set(ids));
+    }
+    if (job.isSeparated !== true) return false;
+    // A plan leaves out the workers that are restarting.
+    const isAway = (id: WorkerId): boolean => !isServing(registry.get(id)?.state);
+    if (document.plan.workers.some(isAway) && job.run.settledForMs(clock.monotonicMs()) === undefined) return false;
+    job.isReplanning = true;
+    const { writes } = this.#state();
+    const planning = this.#replan(job, AbortSignal.any([signal, job.ended.signal]))
+      .catch(async (error: unknown) => {
+        if (!signal.aborted) await this.#end(job, "failed", messageOf(error));
+      })
+      .catch((error: unknown) => logger.warn("could not end a load", { jobId, error }))
+      .finally(() => {
+        job.isReplanning = false;
+        writes.delete(planning);
+      });
+    writes.add(planning);
+    return true;
+  }
+
+  #replan(job: RunningJob, signal: AbortSignal): Promise<void> {
+    const { proposer } = this.#deps;
+    const { id, document: old } = job.run;
+    const { path, commit } = old.plan;
+    // Its tag may have moved since, and a start waits for the first plan's commit.
+    const version = old.version ?? (commit === undefined ? undefined : { path, commit });
+    return this.#planner.plan({ ...old, version }, signal, async (planned, files) => {
+      if (job.ending) return;
+      const document = { ...old, ...planned };
+      await proposer.propose({
+        kind: "put-job",
+        jobId: id,
+        document: writeJobDocument(document),
+        timeMs: proposer.nowMs(),
+      });
+      if (job.ending || signal.aborted) return;
+      this.#orders.release(job.run);
+      this.#begin(id, document, files, false);
+      const next = this.#running().get(id);
+      if (next !== undefined && job.separatedCount !== undefined) next.separatedCount = job.separatedCount;
+    });
   }
 
   /** Of one job, or of all. */

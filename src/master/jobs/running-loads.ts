@@ -28,6 +28,11 @@ export type RunningJob = {
   /** When its progress was last journaled. Infinite during that write, so that no other is due. */
   markedAtMs: number;
   markedChanges: number;
+  /** The `addedCount` of separations with which its files were last compared. */
+  separatedCount?: number;
+  isSeparated?: boolean;
+  /** It is being planned again, and ends only if it is cancelled. */
+  isReplanning?: boolean;
   /** Fires when the job has ended. */
   readonly ended: AbortController;
 };

@@ -136,6 +136,16 @@ export function makeModels(
       hubRoot,
       ...rules,
     }),
-    models: new Models({ finder, cached, blockMap, registry, slices, hubRoot, ...rules }),
+    models: new Models({
+      sharing,
+      separated: shared.separated,
+      finder,
+      cached,
+      blockMap,
+      registry,
+      slices,
+      hubRoot,
+      ...rules,
+    }),
   };
 }

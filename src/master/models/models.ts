@@ -8,7 +8,7 @@ import { compareText } from "../../base/compare.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import type { WorkerId } from "../../base/ids.ts";
+import type { MountId, WorkerId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { verificationOf } from "../../base/models/export-problems.ts";
 import { protectsFiles } from "../../base/models/leases.ts";
@@ -16,6 +16,8 @@ import { type IsSeries, modelRoots } from "../../base/models/model-roots.ts";
 import { isExportOf, type ModelStatus, type SelectionStatus } from "../../base/models/model-status.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { isWithin, type Path, rootPath } from "../../base/path.ts";
+import type { SeparatedCopies } from "../sharing/separated-copies.ts";
+import type { SharingRule } from "../state/sharing-rule.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
 import type { RegisteredWorker, WorkerRegistry } from "../workers/worker-registry.ts";
@@ -60,6 +62,8 @@ type Query = {
 type Place = ModelStatus["places"][number];
 
 export type ModelsDependencies = {
+  readonly sharing: Pick<SharingRule, "namingOf">;
+  readonly separated: Pick<SeparatedCopies, "isIdle" | "isCaching">;
   readonly finder: ModelFinder;
   readonly cached: CachedModels;
   readonly blockMap: BlockMap;
@@ -203,7 +207,12 @@ export class Models {
 
   #statusOn(model: Model, worker: RegisteredWorker): ModelStatus {
     const complete = model.files.filter((file) => this.#isComplete(worker.id, file));
-    return statusAt(model, [this.#placeOf(model, worker, { bytes: sizeOf(complete), complete: complete.length })]);
+    const place = this.#placeOf(model, worker, { bytes: sizeOf(complete), complete: complete.length });
+    const naming = this.#deps.sharing.namingOf({
+      path: model.path,
+      mountId: model.files[0]?.mountId ?? (0 as MountId),
+    });
+    return { ...statusAt(model, [place]), ...defined({ naming }) };
   }
 
   #statusOf(model: Model): ModelStatus {
@@ -220,6 +229,12 @@ export class Models {
       .serving()
       .map((worker) => this.#placeOf(model, worker, held.get(worker.id) ?? { bytes: 0, complete: 0 }));
     places.sort((a, b) => (a.worker < b.worker ? -1 : 1));
+    const { separated } = this.#deps;
+    for (const place of separated.isIdle ? [] : places) {
+      const lacking = model.files.filter((file) => !this.#isComplete(place.worker, file));
+      if (lacking.length > 0 && lacking.every(({ id }) => separated.isCaching(place.worker, id)))
+        place.isSeparating = true;
+    }
     return statusAt(model, places);
   }
 

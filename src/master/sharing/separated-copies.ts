@@ -59,6 +59,8 @@ const siblingsMax = 16;
 const orderFilesMax = 500;
 
 export class SeparatedCopies {
+  /** Changes when `hasLeft` may have become true. */
+  addedCount = 0;
   readonly #deps: Dependencies;
   readonly #entries: () => Map<FileVersionId, Entry>;
 
@@ -86,6 +88,7 @@ export class SeparatedCopies {
       const value = leadership.namespace.documents.setting(separationKeys.record + id);
       if (value !== undefined) getOrCreate(this.#entries(), id, () => entryOf(value));
     }
+    this.addedCount += ids.length;
     this.#tell(registry.serving(), ids);
     leadership.terms.current.notify();
   }
@@ -101,6 +104,26 @@ export class SeparatedCopies {
   get sources(): ReadonlySet<FileVersionId> {
     const records = Array.from(this.#entries().values(), ({ record }) => record);
     return new Set(records.flatMap(({ from, mayCopy, isDone }) => (mayCopy && !isDone ? from : [])));
+  }
+
+  get isIdle(): boolean {
+    return this.#entries().size === 0;
+  }
+
+  /** Whether the worker was told to cache this new id, and has not done so yet. */
+  isCaching(worker: WorkerId, id: FileVersionId): boolean {
+    const entry = this.#entries().get(id);
+    return entry?.told.get(worker) === true && !entry.done.has(worker) && entry.record.isDone !== true;
+  }
+
+  /** Whether a file at or below `path` has left one of these contents, for one that is not among them. */
+  hasLeft(path: Path, ids: ReadonlySet<FileVersionId>): boolean {
+    const { namespace } = this.#deps.leadership;
+    for (const [id, { record }] of this.#entries()) {
+      if (!ids.has(record.from) || ids.has(id)) continue;
+      for (const name of namespace.namesOf(id)) if (isWithin(name.path, path)) return true;
+    }
+    return false;
   }
 
   mismatches(): Mismatch[] {

@@ -61,7 +61,7 @@ export function makeState(context: MasterContext) {
     clock,
     logger,
   });
-  const sharing = new SharingRule({ namespace, hub: context.hub });
+  const sharing = new SharingRule({ namespace, hub: context.hub, hubRoot: context.hubRoot });
   const storeLinks: StoreLinks = new StoreLinks({ namespace, stores, sharing });
   const notices = new NewestNotices({ logger });
   const documents = () => namespace.documents;

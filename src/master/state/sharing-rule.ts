@@ -11,9 +11,12 @@ import { type Audience, Audiences, formatAudience, mainReaders } from "../../bas
 import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
+import { snapshotOf } from "../../base/models/hub-layout.ts";
 import { type HubSettings, hubSettingsDefault, isAutomaticHubMount } from "../../base/models/hub-settings.ts";
 import { isHubMount } from "../../base/models/hub-uri.ts";
-import { isWithin, type Path, rootPath } from "../../base/path.ts";
+import { hubRootDefault } from "../../base/models/model-roots.ts";
+import type { ModelStatus } from "../../base/models/model-status.ts";
+import { baseName, isWithin, type Path, parentPath, rootPath } from "../../base/path.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -25,7 +28,8 @@ export type Located = Pick<FileDescriptor, "path" | "mountId">;
 
 type Dependencies = {
   readonly namespace: Pick<Namespace, "policy" | "mountWithSecrets" | "mounts" | "mountChanges">;
-  readonly hub?: Pick<HubSettings, "endpoint"> | undefined;
+  readonly hub?: Pick<HubSettings, "endpoint" | "path"> | undefined;
+  readonly hubRoot?: Path | undefined;
 };
 
 /** The scope of all files whose digests count everywhere. */
@@ -118,6 +122,16 @@ export class SharingRule {
       [...names].every((name) => others.some((other) => other[role].has(name) || other[role].has("everyone")));
     if (use === "read-own-blob") return areAmong("readers", own.writers);
     return areAmong("readers", mainReaders(own)) && (use === "read" || areAmong("writers", own.writers));
+  }
+
+  /** A directory `models--org--name` only states its name, which counts where Hub clients would look for it. */
+  namingOf(model: Located): ModelStatus["naming"] {
+    const { namespace, hub = hubSettingsDefault, hubRoot = hubRootDefault } = this.#deps;
+    if (!namespace.policy.isOn) return undefined;
+    const repository = snapshotOf(model.path)?.repository as Path | undefined;
+    const cache = repository && baseName(repository).startsWith("models--") ? parentPath(repository) : undefined;
+    if (cache === hub.path || this.scopeOf(model) === commonScope) return "trusted";
+    return cache === undefined || cache === hubRoot ? "own" : "none";
   }
 
   /** Without a common digest, grants count also in a trusted mount, and before access control is turned on. */

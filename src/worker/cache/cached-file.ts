@@ -48,6 +48,8 @@ export class CachedFile {
   readonly directory: CacheDirectory;
   /** Monotonic time of the last read. */
   lastAccessMs: number;
+  /** The path of its last load, read or lease. A shared content is evicted with that model. */
+  usedAt: FileDescriptor["path"] | undefined;
   /** Its last reader needs the space for the rest of its model, so it may be evicted without that model. */
   isSpare = false;
   /** The data file has been linked into `files/`, so programs may read it without asking. Never reset. */
@@ -264,6 +266,12 @@ export class CachedFile {
 
   blockLength(block: BlockIndex): number {
     return blockRange(block, this.descriptor.sizeBytes, this.descriptor.blockSizeBytes).length;
+  }
+
+  noteUseAt(path: FileDescriptor["path"]): void {
+    if (path === this.usedAt) return;
+    this.usedAt = path;
+    this.#deps.onUse(this);
   }
 
   /** Readers acquire a file to prevent its eviction. */

@@ -438,7 +438,7 @@ export class CacheSpace {
     const { id, descriptor, directory, lastAccessMs, isComplete } = file;
     return {
       id,
-      path: descriptor.path,
+      path: file.usedAt ?? descriptor.path,
       directory,
       bytes: reservation.bytes,
       lastAccessMs,

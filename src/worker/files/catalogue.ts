@@ -4,13 +4,12 @@ import { ignoring } from "../../base/errors.ts";
 import { commitPath, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
 import type { ModelCatalogue, ReadyModel } from "../../base/models/catalogue.ts";
 import { linkOfRef } from "../../base/models/hub-layout.ts";
-import { localName, repositoryName, repositoryOf } from "../../base/models/model-roots.ts";
+import { repositoryOf } from "../../base/models/model-roots.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { isWithin, type Path, relativePath } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
-import { digestHex } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
 import { timeoutSignal } from "../../io/timeout-signal.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
@@ -19,6 +18,7 @@ import type { FileLists } from "./file-lists.ts";
 import { isIntact } from "./findings.ts";
 import { keyOf, type TreeName, type TreeRecord } from "./model-tree.ts";
 import type { Reconciler } from "./reconciler.ts";
+import { TreeNames } from "./tree-names.ts";
 
 export type CatalogueLimits = {
   /** Debounce time for cache changes, capped by `settleMsMax`. */
@@ -53,6 +53,7 @@ export class Catalogue {
   readonly #deps: Dependencies;
   /** Per Hub repository: its last known refs, and the commits here and the masters' tag at that time. */
   readonly #refs = new Map<string, { readonly state: string; readonly refs: ReadonlyMap<string, string> }>();
+  readonly #names: TreeNames;
   readonly #passes = new Mutex();
   /** Set while the masters have not been asked about a change. */
   #change: { readonly atMs: number; readonly repositories: Set<Path> } | undefined;
@@ -65,6 +66,7 @@ export class Catalogue {
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
+    this.#names = new TreeNames(dependencies.hubRoot);
     this.noteChange();
     this.#schedule(0);
   }
@@ -86,9 +88,11 @@ export class Catalogue {
 
   /** The tree of a version, if the masters have ever said that this path has it. */
   known(path: Path, version: string, subset: string | undefined): Tree | undefined {
-    const { name, commit = version } = this.#nameOf(path);
-    const tree = this.#deps.reconciler.state.current.get(keyOf({ name, commit, ...(subset && { subset }) }));
-    return tree?.roots.includes(path) === true ? tree : undefined;
+    const { name, commit = version } = this.#names.of(path);
+    const { current } = this.#deps.reconciler.state;
+    return [name, this.#names.localOf(path)]
+      .map((each) => current.get(keyOf({ name: each, commit, ...(subset && { subset }) })))
+      .find((tree) => tree?.roots.includes(path) === true && this.#names.mayUse(tree, path));
   }
 
   /** Compares a tree with the masters' list of its files, if that may have changed and they answer soon. */
@@ -155,7 +159,7 @@ export class Catalogue {
     if (this.#isClosed) return;
     const isFew = (changed?.size ?? 0) <= changedMax;
     for (const repository of (isFew && changed) || []) {
-      for (const model of await masters.ready(repository)) await this.#exportPresent(model);
+      for (const model of this.#names.note(await masters.ready(repository))) await this.#exportPresent(model);
     }
     // A comparison of all of this worker's models waits 1 ms per tree.
     const dueMs = this.#followedMs + reconciler.state.trees.size;
@@ -171,7 +175,7 @@ export class Catalogue {
     const { masters, reconciler, hubRoot } = this.#deps;
     const ready = new Set<Tree>();
     const byPath = new Map<Path, Tree>();
-    for (const model of await masters.ready()) {
+    for (const model of this.#names.note(await masters.ready())) {
       const trees = await this.#exportPresent(model);
       for (const tree of trees) ready.add(tree);
       if (trees[0] !== undefined) byPath.set(model.path, trees[0]);
@@ -181,9 +185,9 @@ export class Catalogue {
       commit === undefined ? `${path}\n` : `${path} ${commit}\n`;
     const named = await masters.aliases((rejected) => reconciler.listRejected(rejected.map(lineOf).join("")));
     for (const { name: alias, path, commit } of named.filter((each) => this.#isExported(each.path))) {
-      const model = this.#nameOf(path);
+      const model = this.#names.of(path);
       const { series, name: ref } = splitAlias(alias);
-      const isOfHub = model.commit !== undefined && isWithin(path, series);
+      const isOfHub = model.commit !== undefined && model.isLocal !== true && isWithin(path, series);
       const name = isOfHub ? `${model.name}@${ref}` : isWithin(alias, hubRoot) ? relativePath(alias, hubRoot) : "";
       const hasLink = name !== "" && name.split("/").length <= 2;
       if (!hasLink && model.isLocal !== true) continue;
@@ -200,13 +204,15 @@ export class Catalogue {
   async #followRefs(byPath: ReadonlyMap<Path, Tree>): Promise<Map<string, Tree>> {
     const { masters, reconciler } = this.#deps;
     const tagged = new Map<string, Tree>();
-    const byName = Map.groupBy(byPath, ([, { record }]) => record.name);
+    const named = [...byPath].filter(([path]) => this.#names.of(path).isLocal !== true);
+    const byName = Map.groupBy(named, ([path]) => this.#names.of(path).name);
     for (const name of this.#refs.keys()) if (!byName.has(name)) this.#refs.delete(name);
     for (const [name, models] of byName) {
       const path = models[0]?.[0];
       // A namespace directory takes precedence over the Hub repository of the same name.
-      if (path === undefined || models.some(([each]) => this.#nameOf(each).commit === undefined)) continue;
-      const trees = new Map(models.map(([, tree]) => [tree.record.commit, tree]));
+      if (path === undefined || models.some(([each]) => this.#names.of(each).commit === undefined)) continue;
+      const own = models.filter(([, { record }]) => record.name === name);
+      const trees = new Map(own.map(([, tree]) => [tree.record.commit, tree]));
       const state = `${this.#aliasesTag} ${[...trees.keys()].sort().join()}`;
       const known = this.#refs.get(name);
       // With several commits here, `main` may move between them although no client asks the Hub.
@@ -228,7 +234,11 @@ export class Catalogue {
   /** The trees of a commit that its directory may no longer have: the whole one first, then its selections. */
   async #exportAliased(alias: Path, root: Path, commit: string): Promise<Tree[]> {
     const { cache, reconciler } = this.#deps;
-    const whole = await this.#export({ name: this.#nameOf(root).name, commit }, { path: root, version: commit }, false);
+    const whole = await this.#export(
+      { name: this.#names.of(root).name, commit },
+      { path: root, version: commit },
+      false,
+    );
     const isSelection = (tree: Tree): boolean =>
       tree !== whole && tree.record.commit === commit && isIntact(cache, tree);
     const selected = [...(reconciler.state.byRoot.get(root) ?? [])].filter(isSelection);
@@ -244,7 +254,7 @@ export class Catalogue {
 
   async #exportPresent(model: ReadyModel, isForStart = false): Promise<Tree[]> {
     if (!isForStart && !this.#isExported(model.path)) return [];
-    const { name, commit, isLocal } = this.#nameOf(model.path);
+    const { name, commit, isLocal } = this.#names.of(model.path);
     const trees = await this.#exportAll(model, isForStart);
     // Only passes set names. They run one at a time, so an old answer never overrides a newer one.
     if (isForStart) this.noteChange(`${model.path}/file` as Path);
@@ -256,7 +266,7 @@ export class Catalogue {
   /** Names lead to the first tree: the whole model, if that is complete. */
   async #exportAll(model: ReadyModel, isForStart: boolean): Promise<Tree[]> {
     const { path: root, isPartial = false, selections = [] } = model;
-    const { name, commit = model.version } = this.#nameOf(root);
+    const { name, commit = model.version } = this.#names.of(root);
     const trees: Tree[] = [];
     for (const part of isPartial ? selections : [undefined, ...selections]) {
       const wanted = { name, commit, ...(part && { subset: part.subset }) };
@@ -268,7 +278,21 @@ export class Catalogue {
     return trees;
   }
 
-  async #export(name: TreeName, { path, version }: ReadyModel, isForStart: boolean, selection?: FileSelection) {
+  /** Under a local name if another team has the directory. A trusted model takes that over, unless it is in use. */
+  async #export(name: TreeName, model: ReadyModel, isForStart: boolean, selection?: FileSelection) {
+    const { reconciler } = this.#deps;
+    const { path } = model;
+    const isTaken = (tree: Tree): boolean => !this.#names.mayUse(tree, path);
+    const wrong = [...(reconciler.state.byRoot.get(path) ?? [])].filter((tree) => this.#names.isWrong(tree, path));
+    const rivals = this.#names.isTrusted(path) ? reconciler.treesOf(name).filter(isTaken) : [];
+    for (const tree of new Set([...wrong, ...rivals])) await reconciler.remove(tree, "evict");
+    const isFree = (): boolean => !reconciler.treesOf(name).some(isTaken);
+    const tree = isFree() ? await this.#exportAs(name, model, isForStart, selection) : undefined;
+    if (isFree() && (tree === undefined || !isTaken(tree))) return tree;
+    return this.#exportAs({ ...name, name: this.#names.localOf(path) }, model, isForStart, selection);
+  }
+
+  async #exportAs(name: TreeName, { path, version }: ReadyModel, isForStart: boolean, selection?: FileSelection) {
     const { cache, lists, reconciler } = this.#deps;
     const current = reconciler.state.current.get(keyOf(name));
     const known = current !== undefined && isIntact(cache, current) ? current : undefined;
@@ -277,11 +301,12 @@ export class Catalogue {
     const files = await this.#filesOf(path, version, selection);
     const record = { format: 1, ...name, root: path, files } as const;
     lists.compare(record, files, tag);
-    if (known === undefined) return reconciler.plan(record, isForStart);
+    const plan = () => reconciler.plan(record, isForStart, (tree) => this.#names.mayUse(tree, path));
+    if (known === undefined) return plan();
     lists.compare(known.record, files, tag);
     // Its names stay until the new files can take them over.
     const isReplaceable = files.every(([, id]) => cache.get(id)?.isComplete === true);
-    return lists.isOutdated(known) && isReplaceable ? reconciler.plan(record, isForStart) : known;
+    return lists.isOutdated(known) && isReplaceable ? plan() : known;
   }
 
   #filesOf(path: Path, version: string, selection?: FileSelection): Promise<TreeRecord["files"]> {
@@ -293,19 +318,11 @@ export class Catalogue {
   }
 
   async #ready(path: Path): Promise<readonly ReadyModel[]> {
-    return (await this.#deps.masters.ready(path).catch(ignoring("not-found"))) ?? [];
+    return this.#names.note((await this.#deps.masters.ready(path).catch(ignoring("not-found"))) ?? []);
   }
 
   /** A model without a name is exported only once a start has asked for it: most are checkpoints that no engine reads. */
   #isExported(path: Path): boolean {
-    return this.#deps.reconciler.state.byRoot.has(path) || this.#nameOf(path).isLocal !== true;
-  }
-
-  /** `commit` is set for a snapshot of the Hub. `isLocal`: the model has no name of its own, and so gets no link. */
-  #nameOf(path: Path): { readonly name: string; readonly commit?: string; readonly isLocal?: boolean } {
-    const known = repositoryName(path, this.#deps.hubRoot);
-    if (known !== undefined && !`/${known.name}`.includes("/.")) return known;
-    // The digest is shorter than a commit, so that recovery does not take its directory for a tree.
-    return { name: `${localName(path, this.#deps.hubRoot)}/${digestHex("sha256", path).slice(0, 32)}`, isLocal: true };
+    return this.#deps.reconciler.state.byRoot.has(path) || this.#names.of(path).isLocal !== true;
   }
 }

@@ -13,7 +13,7 @@ import { getOrCreate } from "../../base/maps.ts";
 import type { ModelCatalogue } from "../../base/models/catalogue.ts";
 import type { ExportProblem } from "../../base/models/export-problems.ts";
 import type { ShownModel } from "../../base/models/model-status.ts";
-import { isWithin, type Path } from "../../base/path.ts";
+import { isWithin, joinPath, type Path } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Links } from "../../io/disk/links.ts";
@@ -188,12 +188,12 @@ export class ModelFiles implements CacheExports {
     this.#catalogue?.noteChange();
   }
 
-  /** A changed tag means that an alias or a Hub ref may have moved. */
   noteSeparation(tag: string): void {
     if (tag !== this.#lists.tag) this.#catalogue?.noteChange();
     this.#lists.tag = tag;
   }
 
+  /** A changed tag means that an alias or a Hub ref may have moved. */
   noteAliases(tag: string): void {
     this.#catalogue?.noteAliases(tag);
   }
@@ -254,8 +254,16 @@ export class ModelFiles implements CacheExports {
   }
 
   /** Throws `not-found` if the model must be loaded, and `unavailable` with the progress of a verification or a sync. */
-  lease(request: StartRequest, quotas?: LeaseQuotas): Promise<Lease> {
-    return this.#requests.lease(request, quotas);
+  async lease(request: StartRequest, quotas?: LeaseQuotas): Promise<Lease> {
+    const { cache, clock } = this.#deps;
+    const lease = await this.#requests.lease(request, quotas);
+    for (const [name, id] of lease.tree.files) {
+      const file = cache.get(id);
+      if (file === undefined) continue;
+      file.lastAccessMs = clock.monotonicMs();
+      file.noteUseAt(joinPath(lease.path, name));
+    }
+    return lease;
   }
 
   isExported(id: FileVersionId): boolean {

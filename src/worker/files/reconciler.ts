@@ -18,7 +18,7 @@ import type { Removal } from "./core/wanted.ts";
 import { DriveQueue } from "./drive-queue.ts";
 import { cachedFiles, homeOf, inspect, isIntact } from "./findings.ts";
 import { type LeaseStore, sizedFiles } from "./lease-store.ts";
-import { type Files, keyOf, ModelTrees, type TreeRecord } from "./model-tree.ts";
+import { type Files, keyOf, ModelTrees, type TreeName, type TreeRecord } from "./model-tree.ts";
 import { recoverTrees } from "./recovery.ts";
 import { findUse, sharesPart } from "./tree-use.ts";
 import { type ExportGuard, VerificationPasses, type VerificationPassLimits } from "./verification-passes.ts";
@@ -106,8 +106,13 @@ export class Reconciler {
     return inspect(tree, this.#isLeased(tree), { cache: this.#deps.cache, guard, trees: this.driveOf(tree).trees });
   }
 
-  /** Exports a version if all of its files are cached. Returns its current tree, in any stage. */
-  async plan(record: TreeRecord, isForStart: boolean): Promise<Tree | undefined> {
+  /** The directories of a version on all drives. */
+  treesOf(name: TreeName): Tree[] {
+    return [...this.drives.values()].flatMap(({ trees }) => this.state.trees.get(trees.pathOf(name)) ?? []);
+  }
+
+  /** Exports a version if its files are cached and it may replace its directories. Returns its current tree, in any stage. */
+  async plan(record: TreeRecord, isForStart: boolean, mayReplace: (tree: Tree) => boolean): Promise<Tree | undefined> {
     const { cache } = this.#deps;
     const { clusterId } = cache;
     const files = cachedFiles(cache, record) ?? new Map<never, never>();
@@ -116,6 +121,7 @@ export class Reconciler {
     await drive?.queue[isForStart ? "run" : "runBriefly"](async () => {
       const { path } = drive.directory;
       if (this.#isClosed || homeOf(cachedFiles(cache, record) ?? new Map()) !== path) return;
+      if (!this.treesOf(record).every(mayReplace)) return;
       const pause = [...this.#pauses].find(({ ids }) => record.files.some(([, id]) => ids.has(id)));
       if (pause !== undefined && !isForStart) {
         pause.hasSkipped = true;

@@ -1,0 +1,178 @@
+/** Starts get their own team's files, whatever other teams name theirs, and while their files are being separated. */
+
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { existsSync, readFileSync } from "node:fs";
+import { mkdtempDisposable } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { type TestContext, test } from "node:test";
+import type { Path } from "../base/path.ts";
+import { MiB } from "../base/units.ts";
+import { connect } from "../client/connect.ts";
+import { modelCatalogue } from "../client/models/catalogue.ts";
+import { NodeLinks } from "../io/disk/links.ts";
+import { NodeDisk } from "../io/disk/node-disk.ts";
+import { digestHex } from "../io/hash/hash.ts";
+import { masterService } from "../rpc/master-service.ts";
+import { SeparatedFiles } from "../worker/loads/separated-files.ts";
+import { nodeToken } from "./fixtures/master.ts";
+import { MemoryCluster } from "./memory/cluster.ts";
+
+const [weights, other] = [randomBytes(MiB), randomBytes(MiB)];
+const commit = "c".repeat(40);
+const ofHub = `/hub/models--acme--chat/snapshots/${commit}`;
+const [v1, v2] = ["/models/acme/chat/v1", "/models/acme/chat/v2"];
+
+async function start(context: TestContext, { isOn = true, capacityBytes = 100 * MiB } = {}) {
+  const directory = await mkdtempDisposable(`${tmpdir()}/headpond-teams-`);
+  const exporting = { disk: new NodeDisk(), links: new NodeLinks(), showsModels: true, directories: [directory.path] };
+  const mounts = ["/models", "/hub", "/team"];
+  const cluster = await MemoryCluster.start({ workers: [{ ...exporting, capacityBytes }], mounts });
+  const client = connect({ masters: cluster.masters, token: nodeToken });
+  const ann = connect({ masters: cluster.masters, token: "hp_ann_secret" });
+  const node = cluster.master.connect(nodeToken);
+  context.after(async () => {
+    await Promise.all([client.close(), ann.close(), node.close()]);
+    await cluster.close();
+    await directory.remove();
+  });
+  const { worker } = cluster.workers[0] ?? assert.fail();
+  worker.showModels(modelCatalogue(client, worker.id));
+  const accessOn = () =>
+    node.call(masterService.methods.changeAccess, {
+      isOn: true,
+      grant: [{ to: "root", right: "admin", path: "/" }],
+      addCredentials: ["root", "ann"].map((id) => ({ id, name: id, hash: digestHex("sha256", "secret") })),
+    });
+  if (isOn) await accessOn();
+  const has = (path: string, bytes: Buffer): boolean =>
+    existsSync(`${path}/model.onnx`) && bytes.equals(readFileSync(`${path}/model.onnx`));
+  return {
+    cluster,
+    client,
+    ann,
+    accessOn,
+    grant: (path: string, right: "read" | "write", to = "ann") =>
+      node.call(masterService.methods.changeAccess, { grant: [{ to, right, path }] }),
+    put: (path: string, bytes: Buffer) => {
+      cluster.put(`${path}/model.onnx`, bytes, { sha256: true });
+      cluster.put(`${path}/config.json`, JSON.stringify({ path }));
+    },
+    isShared: () => {
+      const [one, two] = [v1, v2].map((path) => cluster.master.namespace.stat(`${path}/model.onnx` as Path));
+      return one !== undefined && two?.cachedAs === `${one.inodeId}-${one.contentVersion}`;
+    },
+    hasName: (name: string, bytes: Buffer) => has(`${directory.path}/files/${name}`, bytes),
+    starts: async (path: string, bytes: Buffer, as = client) => {
+      await using model = await as.acquireModel(path, { holder: "test", worker: worker.id });
+      assert.ok(has(model.directory, bytes), `${path} has other weights in ${model.directory}`);
+      return model;
+    },
+  };
+}
+
+test("a directory that is named like a snapshot of another team's model gets none of its files", async (context) => {
+  const { ann, grant, put, starts } = await start(context);
+  await grant("/team", "write");
+  put("/models/acme/private", weights);
+  const lookalike = `/team/models--acme--private/snapshots/${(await starts("/models/acme/private", weights)).commit}`;
+  put(lookalike, other);
+  await starts(lookalike, other, ann);
+  await starts("/models/acme/private", weights);
+});
+
+for (const [repository, isOn] of [
+  ["/team/models--acme--chat", true],
+  ["/team/models--acme--chat", false],
+  ["/models/acme/chat", true],
+] as const) {
+  test(`a snapshot in ${repository} from ${isOn ? "after" : "before"} access control does not replace the Hub's`, async (context) => {
+    const { cluster, accessOn, put, starts, hasName } = await start(context, { isOn });
+    const lookalike = `${repository}/snapshots/${commit}`;
+    put(lookalike, other);
+    put(ofHub, weights);
+    for (const each of [repository, "/hub/models--acme--chat"]) cluster.put(`${each}/refs/main`, commit);
+    const { directory } = await starts(lookalike, other);
+    assert.equal(directory.includes("/_local/"), isOn && repository.startsWith("/team"));
+    if (!isOn) await accessOn();
+    await starts(ofHub, weights);
+    await starts(lookalike, other);
+    await cluster.until("the name leads to the Hub's", () => hasName("acme/chat", weights));
+  });
+}
+
+test("a grant on one version moves no alias, and a reader starts it while its weights are copied", async (context) => {
+  const { cluster, client, ann, grant, put, starts, isShared } = await start(context);
+  await grant("/models", "read");
+  put(v1, weights);
+  await starts(v1, weights);
+  put(v2, weights);
+  await client.policies.set("chat", { match: ["/models/acme/chat"], to: "all", alias: "prod", keep: 2 });
+  await cluster.until("v2 is served", async () => (await client.aliases.list())[0]?.target.path === v2);
+  const served = await client.aliases.withRejected({});
+  assert.ok(isShared());
+  const refused = Promise.withResolvers<void>();
+  const isRightFor = Reflect.get(SeparatedFiles.prototype, "isRightFor");
+  context.mock.method(
+    SeparatedFiles.prototype,
+    "isRightFor",
+    function (this: SeparatedFiles, ...files: Parameters<typeof isRightFor>) {
+      return refused.promise.then(() => isRightFor.apply(this, files));
+    },
+  );
+  const load = ann.load.bind(ann);
+  ann.load = (...request) => load(...request).finally(refused.resolve);
+  await grant(v2, "read", "bob");
+  await cluster.until("they are separated", () => !isShared());
+  await starts("acme/chat@prod", weights, ann).finally(refused.resolve);
+  await starts("acme/chat@v1", weights, ann);
+  assert.deepEqual(await client.aliases.withRejected({}), served);
+  put("/models/acme/cold", other);
+  await assert.rejects(starts("acme/cold", other, ann), { code: "denied" });
+});
+
+for (const hasElection of [false, true]) {
+  test(`a load whose files are separated makes its model READY${hasElection ? " under the next leader" : ""}`, async (context) => {
+    const { cluster, client, grant, put, isShared } = await start(context);
+    for (const path of [v1, v2]) {
+      put(path, weights);
+      await client.stat(`${path}/model.onnx`);
+    }
+    assert.ok(isShared());
+    const separated = Promise.withResolvers<void>();
+    const fault = { kind: "wait", until: separated.promise } as const;
+    cluster.store(v2).inject({ operation: "read", key: "acme/chat/v2/model.onnx", fault });
+    const job = await client.load(v2, { to: "all" });
+    await grant(v2, "read");
+    await cluster.until("they are separated", () => !isShared());
+    if (hasElection) {
+      const { port } = cluster.master.master.rpcAddress;
+      await cluster.master.stop();
+      await cluster.master.open(port);
+    }
+    separated.resolve();
+    assert.partialDeepStrictEqual(await job.done(), { state: "succeeded" });
+    assert.equal((await client.models({ path: v2 }))[0]?.places[0]?.state, "READY");
+  });
+}
+
+for (const order of [
+  [v1, v2],
+  [v1, v2, v1],
+]) {
+  test(`eviction leaves a shared shard with ${order.at(-1)} if that was started last`, async (context) => {
+    const { cluster, client, put, starts } = await start(context, { capacityBytes: 3.5 * MiB });
+    for (const path of [v1, v2]) {
+      put(path, weights);
+      cluster.put(`${path}/tuned.onnx`, randomBytes(MiB));
+    }
+    for (const path of order) await starts(path, weights);
+    put("/models/acme/next", other);
+    await starts("/models/acme/next", other);
+    const models = await client.models({ path: "/models/acme/chat" });
+    assert.deepEqual(
+      models.flatMap(({ path, places }) => (places[0]?.state === "READY" ? path : [])),
+      order.slice(-1),
+    );
+  });
+}
