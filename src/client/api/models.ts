@@ -335,14 +335,23 @@ export abstract class ModelsApi extends FilesApi {
     options: CallOptions & { readonly selection?: FileSelection | undefined } = {},
   ): Promise<Revision> {
     const { selection } = options;
-    const { isImmutable: _, ...found } = await this.#core.lastKnown<Revision & { readonly isImmutable?: boolean }>({
+    type Answer = Revision & { readonly isImmutable?: boolean; readonly separation?: string };
+    const {
+      isImmutable: _,
+      separation: _separation,
+      ...found
+    } = await this.#core.lastKnown<Answer>({
       key: revisionKey(path, revision, selection),
       subject: `revision ${revision} of ${path}`,
       ask: async (last) => {
         const request = {
           path,
           revision,
-          ...defined({ known: last?.current === true ? last.commit : undefined, selection }),
+          ...defined({
+            known: last?.current === true ? last.commit : undefined,
+            selection,
+            separation: last?.separation,
+          }),
         };
         const { unchanged, ...answer } = await this.#core.read(methods.revision, request, options);
         return unchanged === true && last !== undefined ? { ...answer, files: last.files } : answer;

@@ -9,6 +9,7 @@ import { compareCodePoints } from "../../base/compare.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import { getOrRequest } from "../../base/maps.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
+import { withCurrentIds } from "../../base/models/current-ids.ts";
 import {
   directoryOfRepository,
   hubCacheDirectory,
@@ -224,7 +225,12 @@ export class VersionedTree implements Tree {
   async #keep(model: Path, revision: string): Promise<Path> {
     const { commits, isInUse } = this.#parts;
     const { key, path, commit, files } = await this.#resolve(model, revision);
-    if (commits.rows.has(key)) return key;
+    const known = commits.rows.get(key);
+    if (known !== undefined) {
+      const current = withCurrentIds(known.files, files);
+      if (current !== undefined) commits.set(key, { ...known, files: current });
+      return key;
+    }
     const idle = [...commits.rows.keys()].filter((kept) => !isInUse(kept));
     for (const old of idle.slice(0, -versionedTreeLimits.idleCommitsMax)) commits.delete(old);
     commits.set(key, { path, commit, files });
@@ -255,7 +261,9 @@ export class VersionedTree implements Tree {
     const isOwn = revision === "main" && found.listed !== undefined && isWithin(found.listed.path, repository);
     const directory = isOwn && snapshotOf(found.path) === undefined ? found.listed.path : repository;
     const key = joinPath(below(versions, within(root, directory)), found.commit);
-    return { ...(this.#parts.commits.rows.get(key) ?? (await this.#hubModels.files(found))), key };
+    const known = this.#parts.commits.rows.get(key);
+    const listing = this.#hubModels.files(found);
+    return { ...(await (known === undefined ? listing : listing.catch(() => known))), key };
   }
 
   /** Splits a path below `.versions` at its commit, if it has one. */

@@ -93,6 +93,7 @@ export class HuggingFaceGateway {
       settings === undefined ? undefined : new HubOrigin({ client, settings, timeoutMs, logger: parts.logger });
     this.#origin = origin;
     this.#repositories = new HubRepositories({
+      clock,
       client,
       origin,
       callers: new HubCallers({ client, clock, timeoutMs }),

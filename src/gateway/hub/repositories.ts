@@ -7,6 +7,7 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import { isHeadpondError, isOutage } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
+import { withCurrentIds } from "../../base/models/current-ids.ts";
 import { repositoryOfDirectory } from "../../base/models/hub-layout.ts";
 import { hubRootsDefault } from "../../base/models/hub-settings.ts";
 import { formatHubUri, withoutOrganisation } from "../../base/models/hub-uri.ts";
@@ -14,9 +15,12 @@ import { belongsToModel } from "../../base/models/model-files.ts";
 import type { Revision } from "../../base/models/model-status.ts";
 import { commitPattern, splitSpelledRevision } from "../../base/models/name.ts";
 import { baseName, isWithin, type Path, parsePath } from "../../base/path.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import { attributedNames } from "../../client/models/named-commits.ts";
 import { isAbsent, ModelResolver } from "../../client/models/resolve.ts";
+import type { Clock } from "../../io/clock.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 import type { GatewayCaller } from "../gateway-callers.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import type { HubCaller, HubCallers, HubNotes } from "./callers.ts";
@@ -35,9 +39,18 @@ export type HubRepositoriesLimits = {
   readonly metadataTimeoutMs: number;
   /** Timeout of the first request for a repository, which lists its store and has no cached fallback. */
   readonly firstListingMs: number;
+  /** How often the ids of a cached commit's files are checked, and how long a request waits for that. */
+  readonly recheckMs: number;
+  readonly recheckWaitMs: number;
 };
 
-const defaultLimits: HubRepositoriesLimits = { entriesMax: 200_000, metadataTimeoutMs: 5000, firstListingMs: 60_000 };
+const defaultLimits: HubRepositoriesLimits = {
+  entriesMax: 200_000,
+  metadataTimeoutMs: 5000,
+  firstListingMs: 60_000,
+  recheckMs: 30_000,
+  recheckWaitMs: 500,
+};
 const foundMax = 100_000;
 
 /** A caller's identity in this cluster, and its Hub token if any. */
@@ -48,6 +61,7 @@ type Lookup = { readonly answer: Promise<HubCommit>; next: Promise<HubCommit> | 
 
 export class HubRepositories {
   readonly #client: HeadpondClient;
+  readonly #clock: Clock;
   readonly #roots: Readonly<Record<RepositoryKind, Path>>;
   readonly #limits: HubRepositoriesLimits;
   readonly #resolver: ModelResolver;
@@ -57,11 +71,13 @@ export class HubRepositories {
   readonly #found = new Set<Path>();
   /** By directory and commit. */
   readonly #commits: BoundedMap<string, HubCommit>;
+  readonly #checkedMs = new WeakMap<HubCommit, number>();
   /** Lookups in flight. All readers of a model tend to start at once. */
   readonly #lookups = new Map<string, Lookup>();
 
   constructor(parts: {
     readonly client: HeadpondClient;
+    readonly clock: Clock;
     readonly roots?: Partial<HubRoots> | undefined;
     /** If absent, only mounted repositories exist. */
     readonly origin?: HubOrigin | undefined;
@@ -69,6 +85,7 @@ export class HubRepositories {
     readonly limits?: Partial<HubRepositoriesLimits> | undefined;
   }) {
     this.#client = parts.client;
+    this.#clock = parts.clock;
     this.#origin = parts.origin;
     this.#callers = parts.callers;
     const roots = { ...hubRootsDefault, ...parts.roots };
@@ -188,7 +205,18 @@ export class HubRepositories {
     const key = `${directory}@${revision}`;
     const load = (): Promise<HubCommit> => this.#load(repository, directory, revision);
     if (!commitPattern.test(revision)) return this.#join(key, load, false);
-    return this.#commits.touch(key) ?? this.#join(key, load, true);
+    const known = this.#commits.touch(key);
+    if (known === undefined) return this.#join(key, load, true);
+    const isDue = this.#clock.monotonicMs() - (this.#checkedMs.get(known) ?? 0) >= this.#limits.recheckMs;
+    return isDue ? this.#rechecked(key, known, this.#join(key, load, true)) : known;
+  }
+
+  /** A cached commit is also served without a master, and after the masters have dropped it. */
+  async #rechecked(key: string, known: HubCommit, lookup: Promise<HubCommit>): Promise<HubCommit> {
+    using timeout = timeoutSignal(this.#clock, this.#limits.recheckWaitMs);
+    await untilAborted(lookup, timeout.signal).catch(() => {});
+    this.#checkedMs.set(known, this.#clock.monotonicMs());
+    return this.#commits.get(key) ?? known;
   }
 
   /** Whether `file` can be read: it is the current version of its path, or a worker caches the old version. */
@@ -328,7 +356,11 @@ export class HubRepositories {
     const answer = await this.#find(repository, revision);
     const key = `${directory}@${answer.commit}`;
     const known = this.#commits.get(key);
-    if (known !== undefined) return known;
+    if (known !== undefined) {
+      const files = withCurrentIds(known.files, answer.files);
+      const renewed = files && new HubCommit({ path: known.directory, commit: known.commit, files }, known.isOfHub);
+      return this.#remember(key, renewed ?? known);
+    }
     // The mount list may be stale while no master is reachable, but the mirror's own path is always the Hub.
     const isTaken = this.#origin !== undefined && isWithin(answer.path, this.#origin.path);
     const isOfHub = isTaken || (await this.#callers.mountOf(answer.path)) !== undefined;
@@ -336,7 +368,12 @@ export class HubRepositories {
     // A directory of repositories is an organisation, not a repository.
     const isOrganisation = !repository.name.includes("/") && commit.files.every((file) => file.path.includes("/"));
     if (isOrganisation) throw repositoryNotFound(repository.name);
+    return this.#remember(key, commit);
+  }
+
+  #remember(key: string, commit: HubCommit): HubCommit {
     this.#commits.set(key, commit);
+    this.#checkedMs.set(commit, this.#clock.monotonicMs());
     return commit;
   }
 

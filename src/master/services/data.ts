@@ -1,5 +1,6 @@
 /** Resolves paths to contents and their holders for readers, gateways and workers, and frees and pins cached files. */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { type FileVersionId, type MasterId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
@@ -9,6 +10,7 @@ import { normalizeSelection } from "../../base/models/selection.ts";
 import { isWithin, type Path, parsePath } from "../../base/path.ts";
 import { notFollowed } from "../../base/symlinks.ts";
 import type { Clock } from "../../io/clock.ts";
+import { separationKeys } from "../../namespace/command.ts";
 import type { PeerInfo } from "../../rpc/hello.ts";
 import { placesMax } from "../../rpc/master/locations.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -211,10 +213,15 @@ export class DataService {
   }
 
   async revision(request: Request<"revision">, context: RequestContext): Promise<Reply<"revision">> {
-    const { revisions } = this.#deps;
-    const found = await revisions.find(parsePath(request.path), request.revision, context.signal, { isReader: true });
+    const { revisions, leadership } = this.#deps;
+    const lastSeparation = () => leadership.namespace.documents.setting(separationKeys.last);
+    const found = {
+      ...defined({ separation: lastSeparation() }),
+      ...(await revisions.find(parsePath(request.path), request.revision, context.signal, { isReader: true })),
+    };
+    const isKnown = found.commit === request.known && request.separation === lastSeparation();
     // An earlier commit may have lost files that no engine needs.
-    if (found.commit === request.known && found.current) return { ...found, files: [], unchanged: true };
+    if (isKnown && found.current) return { ...found, files: [], unchanged: true };
     const selection = normalizeSelection(request.selection);
     if (selection === undefined) return found;
     const selected = new Set(

@@ -192,6 +192,8 @@ export const locationMethods = {
       known: Type.Optional(Type.String({ maxLength: 256 })),
       /** Lists only the selected files. The commit is that of the whole tree. */
       selection,
+      /** That of the reply which listed `known`. Since 0.12.0. */
+      separation: Type.Optional(Type.String({ maxLength: 256 })),
     }),
     Type.Object({
       ...Revision.properties,
@@ -204,6 +206,8 @@ export const locationMethods = {
       equivalents: Type.Optional(Type.Array(Type.String())),
       defect: Type.Optional(Type.String()),
       warning: Type.Optional(Type.String()),
+      /** Names the cluster's last separation, which gives files other ids without a new commit. Since 0.12.0. */
+      separation: Type.Optional(Type.String()),
     }),
   ),
 };

@@ -1,0 +1,66 @@
+/** A commit stays the same when its files are separated, so whoever remembers it must learn their new ids. */
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { type Path, rootPath } from "../base/path.ts";
+import type { Commit } from "../gateway/fuse/commit-tree.ts";
+import { VersionedTree } from "../gateway/fuse/versioned-tree.ts";
+import { digestHex } from "../io/hash/hash.ts";
+import { NodeClock } from "../io/node-clock.ts";
+import { encodeCommand } from "../namespace/command-codec.ts";
+import { masterService } from "../rpc/master-service.ts";
+import { nodeToken } from "./fixtures/master.ts";
+import { startMemoryGateways } from "./memory/gateways.ts";
+
+test("after an upgrade, a wrongly merged file has its own bytes", async (suite) => {
+  const hubLimits = { recheckMs: 0, recheckWaitMs: 60_000 };
+  const world = await startMemoryGateways({ workers: [{}], featureLevel: 16, token: nodeToken, hubLimits });
+  const { cluster, client } = world;
+  const node = cluster.master.connect(nodeToken);
+  suite.after(() => node.close().then(world.close));
+  const [forged, path] = ["/models/a/m/model.onnx", "/models/b/m/model.onnx" as Path];
+  const idOf = async (at: string) => (await client.location(at)).file.id;
+  const { etag } = cluster.put(forged, "wrong");
+  cluster.put(path, "right");
+  await (await client.load(forged)).done();
+  const files = [{ path, id: await idOf(path), as: await idOf(forged), sameAs: etag }];
+  await cluster.master.journal.propose(encodeCommand({ kind: "share-contents", files, timeMs: Date.now() }));
+
+  const { commit } = await client.revision("/models/b/m");
+  const clock = new NodeClock();
+  const caller = { client, require: () => {}, requireBytes: async () => {} };
+  const rows = new Map<Path, Commit>();
+  const tree = new VersionedTree({
+    ...{ root: rootPath, hubRoot: "/models" as Path, clock, cacheMs: 0 },
+    access: { client, caller: async () => caller },
+    commits: { rows, set: (key, row) => void rows.set(key, row), delete: (key) => void rows.delete(key) },
+    isInUse: () => true,
+    exported: async () => undefined,
+  });
+  const textIn = async (listed: Commit | undefined) => {
+    await using file = client.openVersion(listed?.files[0]?.file ?? assert.fail());
+    return Buffer.from(await file.read({ position: 0, length: 5 })).toString();
+  };
+  const download = async (revision: string) => (await fetch(`${world.hub}/b/m/resolve/${revision}/model.onnx`)).text();
+  const readers = {
+    "for a client that has listed its commit": async () => textIn(await client.revision("/models/b/m")),
+    "at its commit in the Hub mirror": () => download(commit),
+    "at main in the Hub mirror": () => download("main"),
+    "behind its name in a FUSE mount": async () => {
+      await tree.readLink("/models/b/m" as Path, suite.signal);
+      return textIn([...rows.values()][0]);
+    },
+  };
+  for (const read of Object.values(readers)) assert.equal(await read(), "wrong");
+  await node.call(masterService.methods.changeAccess, {
+    isOn: true,
+    grant: [
+      { to: "root", right: "admin", path: "/" },
+      { to: "everyone", right: "read", path: "/models/b" },
+    ],
+    addCredentials: [{ id: "root", name: "root", hash: digestHex("sha256", "root") }],
+  });
+  await node.call(masterService.methods.raiseFeatureLevel, {});
+  for (const [where, read] of Object.entries(readers))
+    await suite.test(where, async () => assert.equal(await read(), "right"));
+});
