@@ -143,6 +143,7 @@ async function bundle(directory) {
   });
   await stop();
   dropRedundantImports(directory);
+  cpSync(join(root, "src/cli/run/reload/headpond_gate.py"), join(directory, "headpond_gate.py"));
   const folders = packageFoldersOf(Object.keys(metafile.inputs));
   writeFileSync(join(directory, "LICENSES.txt"), licensesOf(folders));
   return folders;

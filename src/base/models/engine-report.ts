@@ -34,6 +34,8 @@ const EngineStanding = Type.Object({
   /** For a planned restart. It is held until the engine serves again. */
   turn: oneOf("none", "wanted", "held"),
   problem: Type.Optional(Type.String({ maxLength: workloadLimits.messageCharactersMax })),
+  /** `untested`: it wants the turn only to test its first reload. `tested`: it has passed that test. Since 0.12.0. */
+  reload: Type.Optional(oneOf("untested", "tested")),
 });
 export type EngineStanding = Static<typeof EngineStanding>;
 
@@ -57,6 +59,10 @@ export const EngineReport = Type.Object({
 });
 export type EngineReport = Static<typeof EngineReport>;
 
-/** `isCounted` is false until the leader knows the engine's lease. */
-export const EngineReply = Type.Object({ isCounted: Type.Boolean(), mayRestart: Type.Boolean() });
+/** `isCounted` is false until the leader knows the engine's lease. `mayTest`: another engine has passed its test, so this one needs no turn. */
+export const EngineReply = Type.Object({
+  isCounted: Type.Boolean(),
+  mayRestart: Type.Boolean(),
+  mayTest: Type.Optional(Type.Boolean()),
+});
 export type EngineReply = Static<typeof EngineReply>;

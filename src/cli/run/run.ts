@@ -35,6 +35,7 @@ import { startLeaseHolder } from "./handover.ts";
 import { ownHubCache, sharedHubCache } from "./hub-cache.ts";
 import { installedKernels } from "./installed-kernels.ts";
 import { detachSnapshot, readLaunch } from "./reload/engine-child.ts";
+import { withGate } from "./reload/gate.ts";
 import { RunDirectory } from "./run-directory.ts";
 
 export function addRun(commands: Commands): void {
@@ -66,7 +67,7 @@ export function addRun(commands: Commands): void {
     )
     .option(
       "--reload-timeout <duration>",
-      "With --reload: a reload or start has failed after this long (default: 10m, or 1.5 times the longest start)",
+      "With --reload: a reload, a start or a silent engine has failed after this long (default: 10m, or 1.5 times the longest start)",
     )
     .addOption(new Option("--supervised", "Start the engine on the models that --reload has leased").hideHelp())
     .option("--no-artifacts", "Do not restore or save compile caches")
@@ -114,7 +115,8 @@ export function addRun(commands: Commands): void {
     const caches = flags["artifacts"] === false ? {} : await compileCaches(context, flags, executable, argv, models);
     const given = { ...caches, ...process.env, HEADPOND_MODEL_DIR: directory, [runVariable]: "1" };
     const environment = engineEnvironment({ ...hub, endpoint }, given);
-    return execEngine(context, executable, withModels(argv, [{ ...main, directory }, ...others]), environment);
+    const command = withGate(withModels(argv, [{ ...main, directory }, ...others]), environment, launch?.gate);
+    return execEngine(context, executable, command.argv, command.environment);
   });
   explainForeignOptions(run);
 }

@@ -72,3 +72,57 @@ test("engines that wait behind a broken one fail the rollout without a verdict, 
   fleet.remove("a");
   assert.ok(fleet.report("e", queued, 0).mayRestart);
 });
+
+test("one engine tests a reload first; then all may, or a quarter at a time if that one had to restart", () => {
+  for (const [outcome, restarts, tests] of [
+    [{ reload: "tested" }, 0, 11],
+    [{}, 3, 0],
+  ] as const) {
+    const fleet = new EngineFleet(0, 0);
+    const ask = (from: number) => {
+      const replies = Array.from({ length: 12 - from }, (_, i) =>
+        fleet.report(`${from + i}`, { ...queued, reload: "untested" }, 0),
+      );
+      return [replies.filter(({ mayRestart }) => mayRestart).length, replies.filter(({ mayTest }) => mayTest).length];
+    };
+    assert.deepEqual(ask(0), [1, 0]);
+    fleet.report("0", { ...terms, state: "ready", turn: "none", ...outcome }, 0);
+    assert.deepEqual(ask(1), [restarts, tests]);
+  }
+});
+
+test("a lost engine counts only for the version that it was taking", () => {
+  let tag = "v2";
+  const fleet = new EngineFleet(0, 0, () => tag);
+  fleet.report("lost", { ...terms, state: "reloading", turn: "held" }, 0);
+  fleet.expire(silentMs, () => true);
+  assert.equal(fleet.rows().length, 1);
+  tag = "v3";
+  assert.deepEqual(fleet.rows(), []);
+  fleet.expire(silentMs, () => true);
+  assert.ok(fleet.report("next", queued, silentMs).mayRestart);
+});
+
+test("a long drain holds back neither the next version nor its rollout, unless no other engine is ready", () => {
+  const fleet = new EngineFleet(0, 0);
+  const flagsAt = (nowMs: number, commit: string) => {
+    fleet.report("a", { ...terms, engine: "a", commit, state: "draining", turn: "none" }, nowMs);
+    const [{ isAwaited = true, isBroken = false } = {}] = fleet.rows();
+    return [isAwaited, isBroken];
+  };
+  assert.deepEqual(
+    [flagsAt(0, "c"), flagsAt(6000, "c")],
+    [
+      [true, false],
+      [true, false],
+    ],
+  );
+  fleet.report("e", { ...terms, state: "ready", turn: "none" }, 6000);
+  assert.deepEqual(
+    [flagsAt(7000, "c"), flagsAt(8000, "d")],
+    [
+      [false, false],
+      [false, true],
+    ],
+  );
+});

@@ -13,16 +13,22 @@ type Entry = {
   readonly hasTurn: boolean;
   /** It has failed through no fault of a version, and has not served since. */
   readonly isBroken: boolean;
+  /** When it began its drain or reload, and the alias's commit then. */
+  readonly busy: { readonly sinceMs: number; readonly commit: string } | undefined;
+  /** The alias's `tag` when it reported. */
+  readonly tag: string;
   isSilent?: true;
 };
 type Row = Omit<WorkloadRow, "model" | "alias">;
 
 const restartingShareMax = 1 / 4;
+/** After this time in a drain or reload, an engine no longer keeps the next version from those that are ready. */
+const busyMsMax = 5000;
 
 const meanings = {
   fetching: { row: "progressing", count: "pending", activity: "fetches the next version, and has" },
   blocked: { row: "failed", count: "pending", activity: "cannot fetch the next version, and has" },
-  queued: { row: "progressing", count: "pending", activity: "waits for its turn to restart, and serves" },
+  queued: { row: "progressing", count: "pending", activity: "waits for its turn to switch, and serves" },
   paused: { row: "paused", count: "pending", activity: "was paused by another program, and has" },
   draining: { row: "progressing", count: "pending", activity: "finishes its requests on" },
   reloading: { row: "progressing", count: "starting", activity: "loads" },
@@ -37,8 +43,15 @@ export class EngineFleet {
   /** The engines that the previous leader knew, until they have reported or have had the time to. */
   #expected: number;
   #turns = 0;
+  /** The engines that have passed the test of a reload. */
+  readonly #tested = new Set<string>();
+  /** The commit that an engine has last become ready on. */
+  #readyCommit: string | undefined;
+  readonly #tag: () => string;
 
-  constructor(expected: number, nowMs: number) {
+  /** `tag` changes when the alias moves. */
+  constructor(expected: number, nowMs: number, tag = (): string => "") {
+    this.#tag = tag;
     this.#expected = expected;
     this.#sinceMs = nowMs;
   }
@@ -51,11 +64,17 @@ export class EngineFleet {
     return this.#entries.has(key);
   }
 
-  report(key: string, engine: Engine, nowMs: number): { readonly hasChanged: boolean; readonly mayRestart: boolean } {
+  report(key: string, engine: Engine, nowMs: number): Record<"hasChanged" | "mayRestart" | "mayTest", boolean> {
     const before = this.#entries.get(key);
-    const turnsMax = Math.max(1, Math.floor(this.size * restartingShareMax));
+    if (engine.reload === "tested") this.#tested.add(key);
+    else this.#tested.delete(key);
+    if (engine.state === "ready") this.#readyCommit = engine.commit;
+    const mayTest = engine.reload === "untested" && this.#tested.size > 0;
+    // If the first engine got there by a restart, the others will too, and take turns as for any restart.
+    const goesFirst = engine.reload === "untested" && this.#readyCommit !== engine.commit;
+    const turnsMax = goesFirst ? 1 : Math.max(1, Math.floor(this.size * restartingShareMax));
     // An engine that has not reported yet may hold a turn.
-    const isFree = this.#expected === 0 && this.#turns < turnsMax;
+    const isFree = this.#expected === 0 && this.#turns < turnsMax && !mayTest;
     const hadTurn = before?.hasTurn === true;
     // A service manager may have restarted `run` together with its engine.
     const isDown = engine.state === "starting" || engine.state === "failed";
@@ -65,20 +84,29 @@ export class EngineFleet {
       engine.state === "failed"
         ? engine.isExcused
         : before?.isBroken === true && (isDown || engine.state === "fetching");
-    this.#entries.set(key, { engine, reportedMs: nowMs, hasTurn, isBroken });
+    const isBusy = engine.state === "draining" || engine.state === "reloading";
+    const continues = before?.engine.state === engine.state && before.engine.version === engine.version;
+    const busy = continues ? before.busy : isBusy ? { sinceMs: nowMs, commit: engine.commit } : undefined;
+    const entry = { engine, reportedMs: nowMs, hasTurn, isBroken, busy, tag: this.#tag() };
+    this.#entries.set(key, entry);
     if (this.#entries.size >= this.#expected) this.#expected = 0;
-    const hasChanged = before?.isSilent === true || JSON.stringify(before?.engine) !== JSON.stringify(engine);
-    return { hasChanged, mayRestart: hasTurn };
+    const hasChanged =
+      before === undefined ||
+      before.isSilent === true ||
+      isSlow(before) !== isSlow(entry) ||
+      JSON.stringify(before.engine) !== JSON.stringify(engine);
+    return { hasChanged, mayRestart: hasTurn, mayTest };
   }
 
   remove(key: string): void {
     if (this.#entries.get(key)?.hasTurn === true) this.#turns--;
     this.#entries.delete(key);
+    this.#tested.delete(key);
   }
 
   /**
    * Forgets silent engines, and returns whether a row has changed. One that was trying a version, which may be what
-   * silenced it, stays for as long as its lease.
+   * silenced it, stays until its lease ends or the alias moves.
    */
   expire(nowMs: number, isLeased: (engine: Engine) => boolean): boolean {
     let hasChanged = this.#expected > 0 && nowMs - this.#sinceMs >= engineLimits.silentMs;
@@ -87,7 +115,7 @@ export class EngineFleet {
       if (nowMs - entry.reportedMs < engineLimits.silentMs) continue;
       const { engine, hasTurn, isSilent } = entry;
       const wasTrying = !engine.isExcused && ["starting", "failed"].includes(meanings[engine.state].count);
-      if ((hasTurn || wasTrying) && isLeased(engine)) entry.isSilent = true;
+      if ((hasTurn || wasTrying) && entry.tag === this.#tag() && isLeased(engine)) entry.isSilent = true;
       else this.remove(key);
       hasChanged ||= isSilent !== true || !this.has(key);
     }
@@ -95,13 +123,19 @@ export class EngineFleet {
   }
 
   rows(): Row[] {
-    const entries = [...this.#entries.values()];
+    const tag = this.#tag();
+    const entries = [...this.#entries.values()].filter((entry) => !entry.isSilent || entry.tag === tag);
+    const isAnyReady = entries.some(({ engine }) => engine.state === "ready");
     const holders = entries.filter(({ hasTurn }) => hasTurn);
     const isStuck =
       holders.length > 0 && holders.every(({ engine, isSilent }) => isSilent ?? engine.state === "failed");
     const broken = isStuck ? holders.find(({ isBroken }) => isBroken)?.engine : undefined;
     const rows = entries
-      .map((entry) => ({ ...rowOf(entry, isStuck), ...blockedBy(broken, entry.engine) }))
+      .map((entry) => ({
+        ...rowOf(entry, isStuck),
+        ...blockedBy(broken, entry.engine),
+        ...(isAnyReady && leftBehind(entry)),
+      }))
       .sort((a, b) => (a.workload < b.workload ? -1 : 1));
     if (this.#expected === 0) return rows;
     const activity = "has not reported to this leader yet";
@@ -116,6 +150,20 @@ function isAwaited({ state, isExcused, problem }: Engine, isStuck: boolean): boo
   if (state === "fetching") return problem === undefined;
   // In a large fleet, some engine is always joining or recovering.
   return state !== "starting" || !isExcused;
+}
+
+function isSlow({ busy, reportedMs }: Entry): boolean {
+  return busy !== undefined && reportedMs - busy.sinceMs >= busyMsMax;
+}
+
+/** A slow engine counts only for the version that it was taking. It admits no request, and takes the newest one next. */
+function leftBehind(entry: Entry): Partial<Row> {
+  if (!isSlow(entry)) return {};
+  // Beside a good version, a rollout passes over a broken workload.
+  return {
+    isAwaited: false,
+    ...(entry.busy?.commit !== entry.engine.commit && { isBroken: true, engines: { ...noEngines, pending: 1 } }),
+  };
 }
 
 /**

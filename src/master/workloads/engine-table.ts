@@ -46,11 +46,19 @@ export class EngineTable {
     this.#deps = dependencies;
     this.#stored = new StoredDocuments(dependencies, "engines/", workloadLimits.rowsMax);
     this.#fleets = terms.local(
-      () => new Map(this.#stored.all().map((each) => [each.alias, new EngineFleet(each.engines, clock.monotonicMs())])),
+      () =>
+        new Map(
+          this.#stored
+            .all()
+            .map((each) => [
+              each.alias,
+              new EngineFleet(each.engines, clock.monotonicMs(), () => this.#tagOf(each.alias)),
+            ]),
+        ),
     );
     this.#observe = metrics.histogram(
       "headpond_master_engine_phase_seconds",
-      "Time that engines under `run --reload` took to `fetch` and `compare` a version, to `drain`, `reload` and `resume`, or to `stop` and `start`. The outcome is `ok` or `failed`",
+      "Time that engines under `run --reload` took to `fetch` and `compare` a version (including the test before a first reload), to `drain`, `reload` and `resume`, or to `stop` and `start`. The outcome is `ok` or `failed`",
       phaseSeconds,
       ["phase", "outcome"],
     );
@@ -90,24 +98,25 @@ export class EngineTable {
     // A known engine stays while its worker restarts.
     const isKnown = this.#fleets().get(alias)?.has(key) === true;
     if (!isKnown && !this.#admits(report, alias, owner)) return { isCounted: false, mayRestart: false };
-    const fleet = getOrCreate(this.#fleets(), alias, () => new EngineFleet(0, nowMs));
+    const fleet = getOrCreate(this.#fleets(), alias, () => new EngineFleet(0, nowMs, () => this.#tagOf(alias)));
     for (const { phase, durationMs, hasFailed } of timings)
       this.#observe(durationMs / 1000, { phase, outcome: hasFailed ? "failed" : "ok" });
     if (standing === undefined) fleet.remove(key);
     const result = standing && fleet.report(key, { engine, worker, lease, version, commit, ...standing }, nowMs);
     if (result?.hasChanged !== false) this.#deps.onChange();
     if (!isKnown) await this.#journal(alias, fleet);
-    return { isCounted: true, mayRestart: result?.mayRestart === true };
+    return {
+      isCounted: true,
+      mayRestart: result?.mayRestart === true,
+      ...(result?.mayTest === true && { mayTest: true }),
+    };
   }
 
   /** Resolves when the alias no longer has this tag, or after `aliasWaitMs`. The tag is empty if there is no alias. */
   async awaitAlias(request: Followed & { readonly tag?: string }, signal: AbortSignal): Promise<{ tag: string }> {
-    const { aliases, clock, terms } = this.#deps;
+    const { clock, terms } = this.#deps;
     const alias = pathOf(request);
-    const tag = (): string => {
-      const target = aliases.get(alias)?.target;
-      return target === undefined ? "" : `${target.commit} ${aliases.get(alias)?.version}`;
-    };
+    const tag = (): string => this.#tagOf(alias);
     const ended = Promise.withResolvers<void>();
     const check = (): void => (tag() === request.tag ? undefined : ended.resolve());
     const waiters = getOrCreate(this.#waiters, alias, () => new Set()).add(check);
@@ -121,6 +130,11 @@ export class EngineTable {
       waiters.delete(check);
       if (waiters.size === 0) this.#waiters.delete(alias);
     }
+  }
+
+  #tagOf(alias: Path): string {
+    const { target, version } = this.#deps.aliases.get(alias) ?? {};
+    return target === undefined ? "" : `${target.commit} ${version}`;
   }
 
   /** The engine itself waits a minute for its worker before it reports a problem. */

@@ -4,15 +4,17 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { WorkerId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
-import { type Event, initial, missing, type Part, standingOf, step } from "../../cli/run/reload/machine.ts";
+import { type Event, initial, missing, type Part, step } from "../../cli/run/reload/machine.ts";
+import { standingOf } from "../../cli/run/reload/standing.ts";
 import { EngineFleet } from "../../master/workloads/engine-fleet.ts";
 import { testSeed } from "../seed.ts";
 
-/** A commit is `CONFIGURATION.NUMBER`. The configuration `q` is quantized, and no engine starts on `x`. */
+/** A commit is `CONFIGURATION.NUMBER`. The configuration `q` is quantized, `m` reloads wrongly, and no engine starts on `x`. Numbers that end in 3 or 7 are NaN. */
 function partOf(commit: string): Part {
   const files = new Map([["config.json", commit.charAt(0)]]);
   return {
     commit,
+    defect: commit.endsWith("3") ? "NaN" : undefined,
     structure: { files, tensors: new Map(), obstacle: commit.startsWith("q") ? "quantized" : undefined },
   };
 }
@@ -34,7 +36,8 @@ class SimulatedEngine {
     const before = this.state;
     this.state = step(before, event);
     const { phase, wanted, current } = this.state;
-    if (current !== before.current) assert.equal(this.commit, wanted[0], "it takes only the newest version");
+    if (current !== before.current && current[0] !== before.previous?.[0])
+      assert.equal(this.commit, wanted[0], "it takes only the newest version");
     if (phase === "serving") assert.equal(this.process?.weights, this.commit, "it serves what it has leased");
     if (phase === before.phase) return;
     assert.ok(!before.isEnding || phase === "ended", "nothing starts after a signal");
@@ -43,7 +46,7 @@ class SimulatedEngine {
     if (phase === "serving" || phase === "draining") this.isInPlannedRestart = false;
     if (phase === "stopping" && event.kind === "done") this.isInPlannedRestart = true;
     if (this.process === undefined) return;
-    if (phase === "reloading") {
+    if (phase === "reloading" || phase === "testing") {
       assert.ok(this.process.isDrained, "no request spans a reload");
       this.process.weights = undefined;
     } else if (phase === "resuming") {
@@ -62,16 +65,27 @@ class SimulatedEngine {
     const { phase } = this.state;
     if (phase === "stopping" || process?.startedOn.startsWith("x") === true) return this.exit();
     if (process && phase === "draining") process.isDrained = true;
-    if (process && phase === "reloading" && commit[0] === process.startedOn[0] && commit[0] !== "q")
-      process.weights = commit;
+    if (phase === "testing" && commit[0] === "m") return this.send({ kind: "unfit", reason: "it differs" });
+    const isLoading = phase === "reloading" || phase === "testing";
+    if (process && isLoading && commit[0] === process.startedOn[0] && !/^[qm]/.test(commit)) process.weights = commit;
+    if (process && phase === "reloading" && commit.endsWith("7")) {
+      return this.send({
+        kind: "failed",
+        reason: "NaN",
+        refusals: [{ index: 0, part: partOf(commit), reason: "NaN" }],
+      });
+    }
+    if (phase === "serving") this.send({ kind: "answered" });
+    if (this.state.phase !== phase) return;
     this.send({ kind: "done" });
   }
 
   misbehave(random: Random): void {
     const { phase } = this.state;
     if (this.process !== undefined && random.chance(0.3)) this.exit();
-    else if (phase === "starting") this.send({ kind: "overdue" });
-    else if (["draining", "reloading", "resuming"].includes(phase)) this.send({ kind: "failed", reason: "500" });
+    else if (["starting", "serving", "draining"].includes(phase) && random.chance(0.7)) this.send({ kind: "overdue" });
+    else if (["serving", "draining", "testing", "reloading", "resuming"].includes(phase))
+      this.send({ kind: "failed", reason: "500" });
   }
 }
 
@@ -85,8 +99,8 @@ function simulate(random: Random): void {
     const standing = standingOf(engine.state, 0);
     if (standing.state === "ready") assert.equal(engine.process?.weights, engine.state.wanted[0]);
     // The reply may be lost.
-    if (fleet.report(name, { ...terms, ...standing }, 0).mayRestart && random.chance(0.8))
-      engine.send({ kind: "granted" });
+    const { mayRestart, mayTest } = fleet.report(name, { ...terms, ...standing }, 0);
+    if ((mayRestart || mayTest) && random.chance(0.8)) engine.send({ kind: mayRestart ? "granted" : "proven" });
   };
   const actions = [
     report,
@@ -104,7 +118,8 @@ function simulate(random: Random): void {
   };
   const disturb = (rounds: number): void => {
     for (let round = 0; round < rounds; round++) {
-      if (random.chance(0.04)) history.push(`${random.pick(["a", "a", "a", "b", "q", "x"])}.${history.length}`);
+      if (random.chance(0.04))
+        history.push(`${random.pick(["a", "a", "a", "b", "m", "m", "q", "x"])}.${history.length}`);
       if (random.chance(0.01)) history.push(history.at(-2) ?? "a.0");
       if (random.chance(0.02)) fleet = new EngineFleet(fleet.size, 0);
       if (random.chance(0.1)) random.pick(engines).misbehave(random);

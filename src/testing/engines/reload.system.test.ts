@@ -58,6 +58,7 @@ async function switchVersions({ cluster, client, start }: EngineNode, model: str
   const newAdapter = await ask("sql");
   assert.ok(!isSameAnswer(zero, one) && !isSameAnswer(oldAdapter, newAdapter));
   assert.ok(swap.answers.every((each) => isSameAnswer(each, oldAdapter) || isSameAnswer(each, newAdapter)));
+  assert.deepEqual(swap.failures, []);
   await publish("chat", 2, "--wait");
   const two = await ask();
   assert.equal(await startTime(), firstStart);
@@ -92,5 +93,5 @@ async function switchVersions({ cluster, client, start }: EngineNode, model: str
   await writeModel(at("chat3"), checkpoint(model, 0, layers, 40));
   await publish("chat", 3);
   await until("new tied embeddings restart it", () => /restarting .* tied embedding/.test(engine.process.log));
-  return `${swap.failures.length} requests failed during the adapter's switch\n${engine.process.log.match(/^headpond: .*/gm)?.join("\n")}`;
+  return engine.process.log.match(/^headpond: .*/gm)?.join("\n") ?? "";
 }

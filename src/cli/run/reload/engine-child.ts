@@ -15,9 +15,14 @@ import { isModelWeights } from "../../../base/models/model-files.ts";
 import type { Clock } from "../../../io/clock.ts";
 import type { EngineModel } from "../engine-models.ts";
 import { isGroupRunning } from "../engine-processes.ts";
+import type { GateSettings } from "./gate.ts";
 import { neededFilesIn } from "./read-structure.ts";
 
-export type Launch = { readonly worker: WorkerId; readonly models: readonly [EngineModel, ...EngineModel[]] };
+export type Launch = {
+  readonly worker: WorkerId;
+  readonly models: readonly [EngineModel, ...EngineModel[]];
+  readonly gate?: GateSettings;
+};
 
 export type EngineChild = {
   /** Resolves when all its processes have ended. */

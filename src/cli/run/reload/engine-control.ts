@@ -1,4 +1,4 @@
-/** The work of each phase on the engine's process and its API, with the deadlines. A rejection means that it has failed. */
+/** Starts, watches and stops the engine's process, with the deadlines. engine-switch.ts changes its weights. */
 
 import { lstat, rm } from "node:fs/promises";
 import { toHeadpondError } from "../../../base/errors.ts";
@@ -6,21 +6,28 @@ import { formatDuration } from "../../../base/units.ts";
 import { timeoutSignal } from "../../../io/timeout-signal.ts";
 import type { Context } from "../../core/context.ts";
 import { type EngineChild, type Launch, startChild } from "./engine-child.ts";
-import type { HeldVersion } from "./followed-alias.ts";
+import { EngineSwitch, notFinite } from "./engine-switch.ts";
+import type { GateSettings } from "./gate.ts";
+import type { Started } from "./machine.ts";
+import { isFiniteScore } from "./scores.ts";
 import { isListening, VllmApi } from "./vllm-api.ts";
-import type { VllmCommand } from "./vllm-command.ts";
+import { obstacleOfRelease, type VllmCommand } from "./vllm-command.ts";
 
 export type Timeouts = { readonly drainMs: number; readonly loadMs: number | undefined };
 
 const loadMsDefault = 10 * 60_000;
 const probeMs = 250;
+const watchMs = 5000;
+const silentMsMax = 40_000;
+const gateTimeoutMs = 1000;
 const probeTimeoutMs = 30_000;
 /** An engine in an unknown state may never react to SIGTERM. */
 const stopMs = 30_000;
 
 export class EngineControl {
-  /** Whether the drain waits for another program to resume the engine. */
-  isPausedByOthers = false;
+  readonly switch: EngineSwitch;
+  /** Or why it has none. */
+  readonly #gate: GateSettings | string;
   readonly #context: Context;
   readonly #command: VllmCommand;
   readonly #timeouts: Timeouts;
@@ -28,11 +35,13 @@ export class EngineControl {
   #child: EngineChild | undefined;
   #longestStartMs = 0;
 
-  constructor(context: Context, command: VllmCommand, timeouts: Timeouts) {
+  constructor(context: Context, command: VllmCommand, timeouts: Timeouts, gate: GateSettings | string) {
     this.#context = context;
     this.#command = command;
     this.#timeouts = timeouts;
-    this.#api = new VllmApi(command);
+    this.#api = new VllmApi(command, typeof gate === "string" ? "" : gate.secret);
+    this.#gate = gate;
+    this.switch = new EngineSwitch({ ...timeouts, context, api: this.#api, deadlineMs: () => this.deadlineMs });
   }
 
   /** For a start or a reload. */
@@ -53,73 +62,81 @@ export class EngineControl {
   }
 
   launch(launch: Launch): EngineChild["exited"] {
-    this.#child = startChild(launch, this.#context.clock);
+    this.#child = startChild(
+      typeof this.#gate === "string" ? launch : { ...launch, gate: this.#gate },
+      this.#context.clock,
+    );
     return this.#child.exited.finally(() => {
       this.#child = undefined;
     });
   }
 
-  /** Waits for as long as it takes. Returns why the engine cannot reload, if it cannot. */
-  async untilReady(commit: string, signal: AbortSignal): Promise<string | undefined> {
+  /** Waits for as long as it takes. `isSwitch`: it has served another version, so this one is scored. */
+  async untilReady(commit: string, isSwitch: boolean, signal: AbortSignal): Promise<Started> {
     const { clock } = this.#context;
     for (const beganMs = clock.monotonicMs(); ; await clock.sleep(probeMs, signal)) {
       using probe = timeoutSignal(clock, probeTimeoutMs, { signal });
       const [health] = await Promise.allSettled([this.#api.checkHealth(probe.signal)]);
       if (health.status === "rejected") continue;
       this.#longestStartMs = Math.max(this.#longestStartMs, clock.monotonicMs() - beganMs);
-      return await this.#api.setVersion(commit, probe.signal).then(
-        () => this.#command.obstacle,
-        (error: unknown) => `the engine refuses its development routes: ${toHeadpondError(error).message}`,
-      );
+      const obstacles = await this.#obstacles(commit, probe.signal);
+      const score = isSwitch ? await this.#api.score(undefined, probe.signal).catch(() => "") : "";
+      return typeof score === "string" || isFiniteScore(score) ? obstacles : { ...obstacles, defect: notFinite };
     }
   }
 
-  async drain(signal: AbortSignal): Promise<void> {
-    const { clock, output } = this.#context;
-    const { drainMs } = this.#timeouts;
-    // A trainer that has put the engine to sleep may be using its memory.
-    for (this.isPausedByOthers = false; await this.#inTime(signal, (call) => this.#api.isPaused(call)); ) {
-      if (!this.isPausedByOthers)
-        output.note("headpond: another program has paused the engine: waiting until it resumes it");
-      this.isPausedByOthers = true;
-      await clock.sleep(probeMs, signal);
-    }
-    this.isPausedByOthers = false;
-    const drained = this.#api.pause("wait", signal);
-    if (await Promise.race([drained.then(() => true), clock.sleep(drainMs, signal)])) return;
-    output.note(`headpond: aborting the requests that remain after ${formatDuration(drainMs)} (--drain-timeout)`);
-    await this.#inTime(signal, (call) => this.#api.pause("abort", call));
-  }
-
-  reload(changed: readonly HeldVersion[], signal: AbortSignal): Promise<void> {
-    return this.#inTime(signal, async (call) => {
-      for (const { alias, held } of changed) {
-        const { directory = "", commit } = held.model;
-        for (const adapter of alias.terms.adapters) await this.#api.replaceAdapter(adapter, directory, call);
-        if (alias.terms.adapters.length > 0) continue;
-        await this.#api.reloadWeights(directory, call);
-        await this.#api.setVersion(commit, call);
+  /**
+   * Resolves when the engine hangs. `/health` does not ask its core, but `/is_paused` is answered between two steps,
+   * however many requests wait. One step can be long, so a silent engine is first only reported.
+   */
+  async untilHung(onSilence: (isSilent: boolean) => void, signal: AbortSignal): Promise<string> {
+    const { clock } = this.#context;
+    const within = <T>(work: Promise<T>) => Promise.race([work, clock.sleep(watchMs, signal)]);
+    for (;;) {
+      await clock.sleep(watchMs, signal);
+      const answered = Promise.allSettled([this.#api.isPaused(signal)]);
+      let silentMs = 0;
+      while ((await within(answered)) === undefined) {
+        using timeout = timeoutSignal(clock, gateTimeoutMs, { signal });
+        const { calls = 0 } = (await this.#api.gate("status", timeout.signal).catch(() => undefined)) ?? {};
+        if (calls === 0) silentMs += watchMs;
+        if (silentMs >= silentMsMax) onSilence(true);
+        if (silentMs >= Math.max(silentMsMax, this.deadlineMs))
+          return `it has not answered for ${formatDuration(silentMs)} (--reload-timeout)`;
       }
-    });
-  }
-
-  resume(signal: AbortSignal): Promise<void> {
-    return this.#inTime(signal, (call) => this.#api.resume(call));
+      if (silentMs >= silentMsMax) onSilence(false);
+    }
   }
 
   /** Returns false if there was no process. Without `mayKill`, the engine takes as long as it needs. */
-  stop(mayKill: boolean): boolean {
+  async stop(mayKill: boolean): Promise<boolean> {
+    const { clock } = this.#context;
     const child = this.#child;
     if (child === undefined) return false;
+    using timeout = timeoutSignal(clock, gateTimeoutMs);
+    // The server would wait for the requests that the gate holds.
+    if (mayKill) await this.#api.gate("stop", timeout.signal).catch(() => {});
     child.kill("SIGTERM");
-    const timer = mayKill ? this.#context.clock.timer(stopMs, () => child.kill("SIGKILL")) : undefined;
+    const timer = mayKill ? clock.timer(stopMs, () => child.kill("SIGKILL")) : undefined;
     void child.exited.then(() => timer?.clear());
     return true;
   }
 
-  async #inTime<T>(signal: AbortSignal, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
-    const message = `no response within ${formatDuration(this.deadlineMs)} (--reload-timeout)`;
-    using timeout = timeoutSignal(this.#context.clock, this.deadlineMs, { signal, message });
-    return await work(timeout.signal);
+  async #obstacles(commit: string, signal: AbortSignal): Promise<Started> {
+    const { obstacle, adapterObstacle } = this.#command;
+    const forAll = (reason: string): Started => ({ obstacle: reason, adapterObstacle: reason });
+    try {
+      const api = this.#api;
+      const [gate, release] = await Promise.all([
+        api.gate("status", signal),
+        api.release(signal),
+        api.setVersion(commit, signal),
+      ]);
+      if (gate === undefined)
+        return forAll(typeof this.#gate === "string" ? this.#gate : "the engine has not loaded Headpond's middleware");
+      return { obstacle: obstacle ?? obstacleOfRelease(release), adapterObstacle };
+    } catch (error) {
+      return forAll(`the engine refuses its development routes: ${toHeadpondError(error).message}`);
+    }
   }
 }

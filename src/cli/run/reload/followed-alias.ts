@@ -9,9 +9,10 @@ import type { Path } from "../../../base/path.ts";
 import type { ResolvedModel } from "../../../client/connect.ts";
 import { digestHex } from "../../../io/hash/hash.ts";
 import type { Start } from "../engine-models.ts";
+import { hasDiverged } from "./diverged-weights.ts";
 import { type HeldModel, holdModel, type Provide } from "./held-model.ts";
 import type { Part } from "./machine.ts";
-import { readStructure } from "./read-structure.ts";
+import type { Structure } from "./structure.ts";
 import type { LoraModule } from "./vllm-command.ts";
 
 /** `label` is e.g. `v12`. */
@@ -24,7 +25,8 @@ type Terms = {
   readonly word: string;
   readonly path: Path;
   readonly provide: Provide;
-  readonly isOnCpu: boolean;
+  /** Absent for an adapter. */
+  readonly readStructure?: (directory: string) => Promise<Structure>;
   /** Empty for the engine's model. */
   readonly adapters: readonly LoraModule[];
 };
@@ -104,9 +106,20 @@ export class FollowedAlias {
         const why = `it has no weights, or worker ${this.#start.worker} predates leases`;
         throw new HeadpondError("unsupported", `--reload cannot lease ${this.terms.word}: ${why}`);
       }
-      const structure = await timed("compare", readStructure(directory, this.terms.isOnCpu));
+      const { readStructure } = this.terms;
+      const structure = readStructure && (await timed("compare", readStructure(directory)));
+      // A header that cannot be read is the engine's to refuse.
+      const hasNan = await hasDiverged(directory).catch(() => false);
+      const defect = hasNan ? "most of its weights are NaN, as after diverged training" : undefined;
       const commit = leased === wanted || (await this.#hasFilesOf(held, wanted, signal)) ? wanted : leased;
-      return { alias: this, held, commit, structure, label: versionText(this.terms.path, { ...source, commit }) };
+      return {
+        alias: this,
+        held,
+        commit,
+        structure,
+        defect,
+        label: versionText(this.terms.path, { ...source, commit }),
+      };
     } catch (error) {
       await held.release();
       throw error;

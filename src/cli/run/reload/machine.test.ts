@@ -1,11 +1,14 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type Event, initial, type Part, type State, standingOf, step } from "./machine.ts";
+import { type Event, initial, missing, type Part, type State, step } from "./machine.ts";
+import { standingOf } from "./standing.ts";
 
-/** The first letter of a commit is its configuration. */
+/** The first letter of a commit is its configuration. That of an adapter is `L`. */
 const partOf = (commit: string): Part => ({
   commit,
-  structure: { files: new Map([["config.json", commit.charAt(0)]]), tensors: new Map() },
+  structure: commit.startsWith("L")
+    ? undefined
+    : { files: new Map([["config.json", commit.charAt(0)]]), tensors: new Map() },
 });
 const after = (first: string[], ...events: Event[]): State => events.reduce(step, initial(first.map(partOf)));
 const move = (...wanted: string[]): Event[] => [
@@ -17,7 +20,11 @@ const done: Event = { kind: "done" };
 test("a start that outlasts its version is reported as a start, and is not blamed on the next version", () => {
   const excused = { isExcused: true, turn: "none" };
   assert.deepEqual(standingOf(after(["a1"], ...move("a2")), 0), { ...excused, state: "starting" });
-  assert.deepEqual(standingOf(after(["a1"], { kind: "overdue" }, ...move("a2")), 0), { ...excused, state: "failed" });
+  assert.deepEqual(standingOf(after(["a1"], { kind: "overdue" }, ...move("a2")), 0), {
+    ...excused,
+    state: "failed",
+    problem: "it is not ready at its deadline",
+  });
   const restart: Event[] = [...move("b2"), { kind: "granted" }, done, { kind: "exited", reason: "" }];
   assert.ok(standingOf(after(["a1"], done, ...restart, ...move("b3")), 0).isExcused);
 });
@@ -27,4 +34,53 @@ test("the first alias grants a turn, and all aliases learn who holds it", () => 
   const turns = (state: State) => [0, 1].map((index) => standingOf(state, index).turn);
   assert.deepEqual(turns(queued), ["wanted", "none"]);
   assert.deepEqual(turns(step(queued, { kind: "granted" })), ["held", "held"]);
+});
+
+const granted: Event = { kind: "granted" };
+const exited: Event = { kind: "exited", reason: "a crash" };
+const summary = ({ phase, current }: State): string => [phase, ...current.map(({ commit }) => commit)].join(" ");
+
+test("only the first reload is tested, and after a failed test every version restarts the engine", () => {
+  const testing = [done, ...move("a2"), granted, done];
+  assert.equal(summary(after(["a1"], ...testing)), "testing a1");
+  assert.equal(summary(after(["a1"], ...testing, done, done, done, ...move("a3"), done)), "reloading a3");
+  const unfit: Event[] = [...testing, { kind: "unfit", reason: "it differs" }];
+  assert.equal(summary(after(["a1"], ...unfit)), "stopping a2");
+  assert.equal(summary(after(["a1"], ...unfit, exited, done, ...move("a3"), granted, done)), "stopping a3");
+});
+
+test("an engine with a long drain gives up its turn, and afterwards takes the newest version before it resumes", () => {
+  const slow: Event[] = [done, ...move("a2"), granted, { kind: "overdue" }];
+  assert.equal(standingOf(after(["a1"], ...slow), 0).turn, "none");
+  const drained: Event[] = [...slow, { kind: "moved", wanted: ["a3"] }, done];
+  assert.equal(summary(after(["a1"], ...drained)), "drained a1");
+  assert.equal(summary(after(["a1"], ...drained, ...move("a3"), { kind: "proven" }, done)), "reloading a3");
+  assert.equal(summary(after(["a1"], ...drained, done)), "resuming a1");
+});
+
+test("a refused adapter fails only its alias, until that moves", () => {
+  const quantized: Event = { kind: "done", started: { obstacle: "quantized" } };
+  const refusal: Event = { kind: "done", refusals: [{ index: 1, part: partOf("L2"), reason: "its rank" }] };
+  const refused = after(["a1", "L1"], quantized, ...move("a1", "L2"), done, refusal, done);
+  assert.deepEqual([summary(refused), missing(refused)], ["serving a1 L1", undefined]);
+  assert.deepEqual(
+    [0, 1].map((index) => standingOf(refused, index).state),
+    ["ready", "failed"],
+  );
+  assert.deepEqual(missing(step(refused, { kind: "moved", wanted: ["a2", "L2"] })), ["a2", "L1"]);
+  assert.deepEqual(missing(step(refused, { kind: "moved", wanted: ["a1", "L3"] })), ["a1", "L3"]);
+});
+
+test("an engine starts with an untried adapter only if it does not start without it", () => {
+  const restart = [done, ...move("b2", "L2"), granted, done, exited];
+  assert.equal(summary(after(["a1", "L1"], ...restart)), "starting b2 L1");
+  assert.equal(summary(after(["a1", "L1"], ...restart, done, done)), "reloading b2 L2");
+  assert.equal(summary(after(["a1", "L1"], ...restart, exited, exited)), "starting b2 L2");
+  const crashed = after(["a1", "L1"], done, ...move("a1", "L2"), done, exited, done, done);
+  assert.deepEqual([summary(crashed), standingOf(crashed, 1).state], ["serving a1 L1", "failed"]);
+});
+
+test("a version whose score is not finite after a restart has failed, and keeps the turn", () => {
+  const state = after(["a1"], done, ...move("b2"), granted, done, exited, { kind: "done", started: { defect: "NaN" } });
+  assert.deepEqual(standingOf(state, 0), { state: "failed", isExcused: false, turn: "held", problem: "NaN" });
 });

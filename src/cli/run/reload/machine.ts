@@ -1,24 +1,51 @@
 /**
  * Decides how an engine gets to the version that its aliases name. No I/O or clock.
  *
- *     starting → serving → draining → reloading → resuming → serving
+ *                                      testing (once)
+ *                                         ↕
+ *     starting → serving → draining → drained → reloading → resuming → serving
  *         ↑                    ↓ (a restart, or any failure)
  *         ├─────────────── stopping
  *         └─────────────── down (after a crash)
  *
- * The shell does the work of `phase`, fetches `missing`, and keeps `current` and `next` leased. It abandons the work of
- * a phase that has ended, so no event belongs to an earlier one.
+ * The shell does the work of `phase`, fetches `missing`, and keeps `previous`, `current` and `next` leased. It abandons
+ * the work of a phase that has ended, so no event belongs to an earlier one. standing.ts reports a state.
  */
 
-import type { EngineStanding } from "../../../base/models/engine-report.ts";
 import { restartReason, type Structure } from "./structure.ts";
 
-/** A leased version of the model, or of an adapter. */
-export type Part = { readonly commit: string; readonly structure: Structure };
+/** A leased version of the model, or of an adapter, which has no structure: vLLM takes it or refuses it. */
+export type Part = {
+  readonly commit: string;
+  readonly structure?: Structure | undefined;
+  /** Why no engine should switch to it. */
+  readonly defect?: string | undefined;
+};
 /** One for each followed alias. */
 export type Commits = readonly string[];
+/** A version that has failed, instead of which the engine keeps the previous one. */
+export type Refusal<P extends Part = Part> = { readonly index: number; readonly part: P; readonly reason: string };
 
-export type Phase = "starting" | "serving" | "draining" | "reloading" | "resuming" | "stopping" | "down" | "ended";
+/** What a start has found. */
+export type Started = {
+  /** Why the engine cannot reload its model, and why it cannot replace an adapter. */
+  readonly obstacle?: string | undefined;
+  readonly adapterObstacle?: string | undefined;
+  /** Why its answers are useless. */
+  readonly defect?: string | undefined;
+};
+
+export type Phase =
+  | "starting"
+  | "serving"
+  | "draining"
+  | "drained"
+  | "testing"
+  | "reloading"
+  | "resuming"
+  | "stopping"
+  | "down"
+  | "ended";
 
 export type State<P extends Part = Part> = {
   readonly phase: Phase;
@@ -26,15 +53,23 @@ export type State<P extends Part = Part> = {
   /** What the engine has, is loading, or will start on. */
   readonly current: readonly P[];
   readonly next?: readonly P[] | undefined;
+  /** Only while it is reloading: what it can return to. */
+  readonly previous?: readonly P[] | undefined;
+  /** Each lasts until its alias moves. */
+  readonly refusals: readonly Refusal<P>[];
   /** What it served before `current`, if that worked. */
   readonly baseline?: Commits | undefined;
-  /** Why this engine cannot reload any version. */
-  readonly obstacle?: string | undefined;
-  readonly hasTurn: boolean;
+  readonly started: Started;
+  /** The result of `testing`: a model that it reloads correctly, or why it reloads none. */
+  readonly tested?: Structure | string | undefined;
+  /** `turn`: it may go down. `test`: it needs no turn for its test, which another engine has passed. */
+  readonly grant?: "turn" | "test" | undefined;
   readonly hasServed: boolean;
+  /** It has crashed during a start, and has not served since. */
+  readonly failsToStart: boolean;
   /** In a row, on `current`. */
   readonly crashes: number;
-  /** Its start has taken too long. */
+  /** Its start has taken too long, or it has stopped answering. */
   readonly isOverdue: boolean;
   readonly isEnding: boolean;
   /** Why it is being restarted. */
@@ -44,19 +79,19 @@ export type State<P extends Part = Part> = {
 export type Event<P extends Part = Part> =
   | { readonly kind: "moved"; readonly wanted: Commits }
   | { readonly kind: "fetched"; readonly parts: readonly P[] }
-  /** The work of the phase has succeeded. For `serving`, the engine has stayed up. A start may find an obstacle. */
-  | { readonly kind: "done"; readonly obstacle?: string | undefined }
-  | { readonly kind: "failed"; readonly reason: string }
-  /** All processes of the engine have ended. */
-  | { readonly kind: "exited"; readonly reason: string }
-  | { readonly kind: "granted" | "overdue" | "interrupted" };
+  /** The work of the phase has ended. For `serving`, the engine has stayed up; for `drained`, it has waited long enough. */
+  | { readonly kind: "done"; readonly started?: Started | undefined; readonly refusals?: readonly Refusal<P>[] }
+  /** `unfit`: its test has shown that it reloads wrongly. `exited`: all of its processes have ended. */
+  | { readonly kind: "failed" | "unfit" | "exited"; readonly reason: string; readonly refusals?: readonly Refusal<P>[] }
+  /** `granted` and `proven` are the leader's replies. `answered` ends an `overdue` of a serving engine. */
+  | { readonly kind: "granted" | "proven" | "overdue" | "answered" | "interrupted" };
 
 /** An engine that has crashed this often in a row has failed. */
-const crashesMax = 3;
+export const crashesMax = 3;
 
 export function initial<P extends Part>(current: readonly P[]): State<P> {
-  const flags = { hasTurn: false, hasServed: false, isOverdue: false, isEnding: false };
-  return { phase: "starting", wanted: commitsOf(current), current, crashes: 0, ...flags };
+  const flags = { hasServed: false, failsToStart: false, isOverdue: false, isEnding: false };
+  return { phase: "starting", wanted: commitsOf(current), current, refusals: [], started: {}, crashes: 0, ...flags };
 }
 
 export function step<P extends Part>(state: State<P>, event: Event<P>): State<P> {
@@ -64,36 +99,34 @@ export function step<P extends Part>(state: State<P>, event: Event<P>): State<P>
 }
 
 /** The versions to fetch. */
-export function missing({ wanted, current, next, isEnding, phase }: State): Commits | undefined {
-  return isEnding || phase === "ended" || has(current, wanted) || has(next, wanted) ? undefined : wanted;
+export function missing(state: State): Commits | undefined {
+  const { current, next, isEnding, phase } = state;
+  const target = targetOf(state);
+  return isEnding || phase === "ended" || has(current, target) || has(next, target) ? undefined : target;
 }
 
 /** Why `next` needs a restart, if it does. */
-export function plannedRestart({ current, next, obstacle }: State): string | undefined {
-  const reasons = next?.map((part, i) => {
-    const before = current[i] ?? part;
-    return before.commit === part.commit ? undefined : (obstacle ?? restartReason(before.structure, part.structure));
+export function plannedRestart({ current, next, started, tested }: State): string | undefined {
+  const reasons = next?.map(({ commit, structure }, i) => {
+    if (commit === current[i]?.commit) return undefined;
+    if (structure === undefined) return started.adapterObstacle;
+    const obstacle = started.obstacle ?? started.defect ?? (typeof tested === "string" ? tested : undefined);
+    return obstacle ?? restartReason(current[i]?.structure ?? structure, structure);
   });
   return reasons?.find((reason) => reason !== undefined);
 }
 
-/** How the engine fares on the alias with this index. */
-export function standingOf(state: State, index: number): EngineStanding {
-  const { current, wanted, baseline, hasTurn } = state;
-  const isOnlyChange = baseline?.every((commit, i) => (commit !== current[i]?.commit) === (i === index)) === true;
-  const isBehind = current[index]?.commit !== wanted[index];
-  // The engines of the first alias share the turns.
-  const turn = hasTurn ? "held" : index === 0 && isQueued(state) ? "wanted" : "none";
-  return { state: progressOf(state, isBehind), isExcused: isBehind || !isOnlyChange, turn };
+/** Whether the engine has passed its test with a model like its current one. The model's alias is the first. */
+export function isTested({ tested, current: [model] }: State): boolean {
+  return typeof tested === "object" && model?.structure !== undefined && !restartReason(tested, model.structure);
 }
 
-function progressOf(state: State, isBehind: boolean): EngineStanding["state"] {
-  const { phase, next, crashes, isOverdue } = state;
-  const waitsForStart = phase === "starting" && next !== undefined;
-  if (isBehind && !waitsForStart) return phase === "draining" ? phase : isQueued(state) ? "queued" : "fetching";
-  if (crashes >= crashesMax || isOverdue) return "failed";
-  if (phase === "reloading" || phase === "resuming") return "reloading";
-  return phase === "serving" || phase === "draining" ? "ready" : "starting";
+/** What it waits for the leader to allow. A test that fails ends in a restart. */
+export function awaitedGrant(state: State): "restart" | "test" | undefined {
+  const { phase, grant, isOverdue } = state;
+  if ((phase !== "serving" && phase !== "drained") || grant === "turn" || isOverdue) return undefined;
+  if (plannedRestart(state) !== undefined) return "restart";
+  return needsTest(state) && grant === undefined ? "test" : undefined;
 }
 
 function apply<P extends Part>(state: State<P>, event: Event<P>): State<P> {
@@ -101,16 +134,42 @@ function apply<P extends Part>(state: State<P>, event: Event<P>): State<P> {
   switch (event.kind) {
     case "moved":
       return { ...state, wanted: event.wanted };
-    case "fetched":
-      return has(event.parts, state.wanted) ? { ...state, next: event.parts } : state;
+    case "fetched": {
+      const { parts } = event;
+      const refusals = parts.flatMap((part, index) =>
+        part.defect === undefined || part.commit === state.current[index]?.commit
+          ? []
+          : { index, part, reason: part.defect },
+      );
+      return has(parts, targetOf(state))
+        ? { ...state, next: parts, refusals: [...state.refusals, ...refusals] }
+        : state;
+    }
     case "granted":
-      return isQueued(state) ? { ...state, hasTurn: true } : state;
+      return awaitedGrant(state) === undefined ? state : { ...state, grant: "turn" };
+    case "proven":
+      return awaitedGrant(state) === "test" ? { ...state, grant: "test" } : state;
     case "done":
-      return finished(phase === "starting" ? { ...state, obstacle: event.obstacle } : state);
+      return finished(state, event);
     case "overdue":
-      return { ...state, isOverdue: true, reason: "it is not ready at its deadline" };
+      // An idle engine should go first instead.
+      if (phase === "draining")
+        return state.grant === "turn" && !plannedRestart(state) ? { ...state, grant: undefined } : state;
+      return {
+        ...state,
+        isOverdue: true,
+        reason: phase === "serving" ? "it has stopped answering" : "it is not ready at its deadline",
+      };
+    case "answered":
+      return { ...state, isOverdue: false };
+    case "unfit":
+      return { ...restarted(state), phase: "stopping", tested: event.reason, reason: event.reason };
     case "failed":
-      return { ...state, phase: "stopping", reason: event.reason };
+      return {
+        ...abandoned(state, event.reason, event.refusals),
+        phase: "stopping",
+        isOverdue: state.isOverdue && phase !== "serving",
+      };
     case "interrupted":
       return { ...state, isEnding: true, phase: phase === "down" ? "ended" : "stopping" };
     case "exited":
@@ -118,25 +177,35 @@ function apply<P extends Part>(state: State<P>, event: Event<P>): State<P> {
       if (phase === "stopping") return { ...state, phase: "starting" };
       // Probably its command is wrong. Later, even the exit code 0 is a crash: vLLM has it after its core has died.
       if (!state.hasServed) return { ...state, phase: "ended" };
-      return { ...state, phase: "down", crashes: state.crashes + 1, reason: event.reason };
+      return {
+        ...abandoned(state, event.reason),
+        phase: "down",
+        crashes: state.crashes + 1,
+        failsToStart: phase === "starting",
+      };
   }
 }
 
-function finished<P extends Part>(state: State<P>): State<P> {
+function finished<P extends Part>(
+  state: State<P>,
+  { started = state.started, refusals = [] }: Event<P> & { kind: "done" },
+): State<P> {
   switch (state.phase) {
     case "starting":
-    case "resuming":
-      return { ...state, phase: "serving", hasServed: true, hasTurn: false, isOverdue: false };
+    case "resuming": {
+      // A defective version goes no further than one that cannot start.
+      const grant = started.defect !== undefined && state.grant === "turn" ? "turn" : undefined;
+      return { ...state, phase: "serving", started, grant, hasServed: true, failsToStart: false, isOverdue: false };
+    }
     case "serving":
       return { ...state, crashes: 0 };
-    case "draining": {
-      // An alias may have moved during the drain. The weights are still untouched.
-      const reason = plannedRestart(state);
-      if (state.next === undefined || (reason !== undefined && !state.hasTurn)) return { ...state, phase: "resuming" };
-      return { ...adopted(state), phase: reason === undefined ? "reloading" : "stopping", reason };
-    }
+    case "draining":
+      return { ...state, phase: "drained" };
+    case "testing":
+      return { ...state, phase: "drained", tested: state.current[0]?.structure };
+    case "drained":
     case "reloading":
-      return { ...state, phase: "resuming" };
+      return { ...reverted(state, refusals), refusals: [...state.refusals, ...refusals], phase: "resuming" };
     case "down":
       return { ...state, phase: "starting" };
     case "stopping":
@@ -145,30 +214,90 @@ function finished<P extends Part>(state: State<P>): State<P> {
   }
 }
 
-/** Begins the switch to `next`, if the phase allows it. */
-function advance<P extends Part>(state: State<P>): State<P> {
-  const { phase, next, wanted, baseline } = state;
-  if (next === undefined) return state;
+/** Begins or continues the switch to `next`, if the phase allows it. */
+function advance<P extends Part>(given: State<P>): State<P> {
+  const refusals = given.refusals.filter(({ index, part }) => part.commit === given.wanted[index]);
+  const target = targetOf({ ...given, refusals });
   // A version that its alias has left may have been rolled back, so it is never loaded.
-  if (state.isEnding || !has(next, wanted) || has(state.current, wanted)) return { ...state, next: undefined };
-  if (phase === "serving") return isQueued(state) ? state : { ...state, phase: "draining" };
-  if (phase === "stopping") return adopted(state);
+  const next = given.isEnding || !has(given.next, target) || has(given.current, target) ? undefined : given.next;
+  const state = { ...given, refusals, next };
+  const { phase, baseline = [] } = state;
+  if (phase === "drained") return afterDrain(state);
+  if (next === undefined) return state;
+  if (phase === "serving") return awaitedGrant(state) || state.isOverdue ? state : { ...state, phase: "draining" };
+  const starting = restarted(state);
+  if (starting === state) return state;
   // Not `starting`, which may be the phase that has just crashed. The shell acts only on a change.
-  if (phase === "down") return { ...adopted(state), phase: "stopping" };
+  if (phase === "stopping" || phase === "down") return { ...starting, phase: "stopping" };
   // A slow start is not interrupted, or frequent versions would keep the engine from ever serving.
-  const isHopeless = state.crashes > 0 || (state.isOverdue && state.hasServed) || has(next, baseline ?? []);
+  const isHopeless = state.crashes > 0 || (state.isOverdue && state.hasServed) || has(next, baseline);
   if (phase !== "starting" || !isHopeless) return state;
-  return { ...adopted(state), phase: "stopping", reason: "the alias has left the version that it was starting on" };
+  return { ...starting, phase: "stopping", reason: "the alias has left the version that it was starting on" };
 }
 
-function adopted<P extends Part>(state: State<P>): State<P> {
-  const { current, next = current, phase, crashes } = state;
-  const baseline = phase === "draining" && crashes < crashesMax ? commitsOf(current) : undefined;
-  return { ...state, current: next, next: undefined, baseline, crashes: 0, isOverdue: false };
+/** An alias may have moved during the drain. Another drain could take as long, so the engine waits for that version. */
+function afterDrain<P extends Part>(state: State<P>): State<P> {
+  const { current, next } = state;
+  const awaited = awaitedGrant(state);
+  if (awaited === "test" || missing(state) !== undefined) return state;
+  if (awaited === "restart" || next === undefined) return { ...state, phase: "resuming" };
+  const reason = plannedRestart(state);
+  if (reason !== undefined) return { ...restarted(state), phase: "stopping", reason };
+  return needsTest(state)
+    ? { ...state, phase: "testing" }
+    : { ...adopted(state, next), phase: "reloading", previous: current };
 }
 
-function isQueued(state: State): boolean {
-  return state.phase === "serving" && !state.hasTurn && plannedRestart(state) !== undefined;
+/** An adapter that vLLM refuses would end a start, so new ones follow it, unless the engine does not start with the old ones. */
+function restarted<P extends Part>(state: State<P>): State<P> {
+  const { current, next = current, started, failsToStart } = state;
+  const takesAdapters = failsToStart || started.adapterObstacle !== undefined;
+  const parts = next.map((part, i) => (part.structure !== undefined || takesAdapters ? part : (current[i] ?? part)));
+  return has(parts, commitsOf(current)) ? state : adopted(state, parts);
+}
+
+function adopted<P extends Part>(state: State<P>, parts: readonly P[]): State<P> {
+  const { current, next, phase, crashes, started } = state;
+  const hasWorked =
+    (phase === "drained" || phase === "testing") && crashes < crashesMax && started.defect === undefined;
+  const baseline = hasWorked ? commitsOf(current) : undefined;
+  return {
+    ...state,
+    current: parts,
+    next: has(next, commitsOf(parts)) ? undefined : next,
+    baseline,
+    crashes: 0,
+    isOverdue: false,
+  };
+}
+
+/** After a failure, the engine starts with the adapters that it had. New ones are at fault if nothing else can be. */
+function abandoned<P extends Part>(state: State<P>, reason: string, known?: readonly Refusal<P>[]): State<P> {
+  const { current, previous = current } = state;
+  const changed = current.flatMap((part, index) =>
+    part.commit === previous[index]?.commit ? [] : { index, part, reason },
+  );
+  const adapters = changed.filter(({ part }) => part.structure === undefined);
+  const refusals = known ?? (adapters.length < changed.length ? [] : adapters);
+  return { ...reverted(state, [...adapters, ...refusals]), refusals: [...state.refusals, ...refusals], reason };
+}
+
+function reverted<P extends Part>(state: State<P>, parts: readonly Refusal<P>[]): State<P> {
+  const { current, previous = current } = state;
+  const kept = current.map((part, i) => (parts.some(({ index }) => index === i) ? (previous[i] ?? part) : part));
+  return { ...state, current: parts.length === 0 ? current : kept, previous: undefined };
+}
+
+function needsTest(state: State): boolean {
+  const [model] = state.next ?? [];
+  return model?.structure !== undefined && model.commit !== state.current[0]?.commit && !isTested(state);
+}
+
+/** What its aliases name, apart from what it has refused. */
+function targetOf({ wanted, current, refusals }: State): Commits {
+  return wanted.map((commit, i) =>
+    refusals.some(({ index }) => index === i) ? (current[i]?.commit ?? commit) : commit,
+  );
 }
 
 function commitsOf(parts: readonly Part[]): Commits {

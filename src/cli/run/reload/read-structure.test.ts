@@ -15,11 +15,11 @@ const base: Files = {
   "model.safetensors": safetensors([8, 8]),
 };
 
-async function structureOf(files: Files, isOnCpu = false) {
+async function structureOf(files: Files, isOnCpu = false, trustsCode = true) {
   const directory = await mkdtemp(join(tmpdir(), "headpond-structure-"));
   for (const [name, content] of Object.entries(files)) await writeFile(join(directory, name), content);
   await using _removal = { [Symbol.asyncDispose]: () => rm(directory, { recursive: true }) };
-  return await readStructure(directory, isOnCpu);
+  return await readStructure(directory, isOnCpu, () => trustsCode);
 }
 
 const reasonFor = async (changes: Files) =>
@@ -33,6 +33,15 @@ test("new values, a trainer's records and the formatting of the configuration ne
     await reasonFor({ ...records, "config.json": config, "model.safetensors": safetensors([8, 8], 2) }),
     undefined,
   );
+});
+
+test("without remote code, only the files that vLLM itself reads count", async () => {
+  const reason = async (name: string) =>
+    restartReason(await structureOf(base, false, false), await structureOf({ ...base, [name]: "x" }, false, false));
+  for (const name of ["custom_checkpoint_0.pkl", "meta.json", "modeling.py", "config.yaml"])
+    assert.equal(await reason(name), undefined);
+  for (const name of ["merges.txt", "chat_template.jinja", "preprocessor_config.json", "sparse_linear.pt"])
+    assert.ok(await reason(name), name);
 });
 
 test("new embeddings need a restart only if they are tied, and the engine runs on a CPU", async () => {

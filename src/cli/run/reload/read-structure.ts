@@ -18,6 +18,9 @@ type Header = Record<
   { readonly dtype?: string; readonly shape?: unknown; readonly data_offsets?: [number, number] } | null
 >;
 
+/** Whether the engine may read a file that is neither weights nor configuration, such as code. */
+type IsRead = (name: string) => boolean;
+
 const indexName = "model.safetensors.index.json";
 const embeddingName = /(?:embed_tokens|embed_in|wte|embeddings?|shared)\.weight$/;
 const outputName = /(?:lm_head|embed_out|^output)\.weight$/;
@@ -27,19 +30,25 @@ const configurations = ["config.json", "params.json", "generation_config.json", 
 const provenance = ["_name_or_path", "base_model_name_or_path", "peft_version"];
 
 /** The paths of the files that an engine may read, by name. */
-export async function neededFilesIn(directory: string): Promise<Map<string, string>> {
+export async function neededFilesIn(directory: string, isRead: IsRead = () => true): Promise<Map<string, string>> {
   const files = [...(await filesBelow(directory))];
   const sizes = await Promise.all(files.map(async ([name, path]) => [name, (await stat(path)).size] as const));
   const roles = rolesOf(new Map(sizes));
-  return new Map(files.filter(([name]) => isNeeded(roles.get(name))).sort(([a], [b]) => compareText(a, b)));
+  const isVllms = (name: string): boolean =>
+    isModelWeights(name) || (roles.get(name) === "configuration" && !/\.(?:py|ya?ml)$/.test(name));
+  return new Map(
+    files
+      .filter(([name]) => isNeeded(roles.get(name)) && (isVllms(name) || isRead(name)))
+      .sort(([a], [b]) => compareText(a, b)),
+  );
 }
 
 /**
  * Throws disk errors. `isOnCpu`: there vLLM keeps a packed copy of the output layer. If that layer is tied to the
  * embeddings, a reload leaves the copy as it was, so their values belong to the structure.
  */
-export async function readStructure(directory: string, isOnCpu: boolean): Promise<Structure> {
-  const paths = await neededFilesIn(directory);
+export async function readStructure(directory: string, isOnCpu: boolean, isRead?: IsRead): Promise<Structure> {
+  const paths = await neededFilesIn(directory, isRead);
   const [files, tensors] = [new Map<string, string>(), new Map<string, string>()];
   const unfit = (obstacle: string): Structure => ({ files, tensors, obstacle });
   const embeddings = new Map<string, () => Promise<string>>();
@@ -58,7 +67,6 @@ export async function readStructure(directory: string, isOnCpu: boolean): Promis
     } else if (configurations.includes(name)) {
       const text = canonical(await readFile(path, "utf8"));
       if (/"(?:quantization|compression)(?:_config)?":\s*\{/.test(text)) return unfit("the model is quantized");
-      if (/"(?:mamba_\w+":|model_type":\s*"\w*mamba)/.test(text)) return unfit("the model has Mamba layers");
       files.set(name, text);
     } else if (/^(?:hf_)?quant(?:ize|ization)?_config\.json$/.test(basename(name))) {
       return unfit("the model is quantized");
@@ -91,7 +99,7 @@ async function shardsAmong(paths: ReadonlyMap<string, string>): Promise<Set<stri
   return new Set(all.filter((name) => named.has(name) || name.startsWith("consolidated")));
 }
 
-async function readHeader(path: string): Promise<{ readonly header?: Header; readonly dataStart: number }> {
+export async function readHeader(path: string): Promise<{ readonly header?: Header; readonly dataStart: number }> {
   await using file = await open(path);
   const length = Number((await file.read(Buffer.alloc(8), 0, 8, 0)).buffer.readBigUInt64LE());
   const dataStart = 8 + length;

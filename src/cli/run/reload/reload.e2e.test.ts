@@ -11,9 +11,10 @@ import { withTraffic } from "../../../testing/engines/reloads.ts";
 import { safetensors } from "../../../testing/fixtures/weight-files.ts";
 import { writeModel } from "../../../testing/processes/cluster.ts";
 import { polling } from "../../../testing/until.ts";
+import { safetensorsFile } from "../../../testing/weights.ts";
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 20 });
-const standIn = join(import.meta.dirname, "../../../testing/engines/vllm-stand-in.ts");
+const standIn = join(import.meta.dirname, "../../../testing/engines/vllm_stand_in.py");
 
 /** Undefined while it is down. */
 function pidOf({ url }: Engine): Promise<string | undefined> {
@@ -25,7 +26,7 @@ function pidOf({ url }: Engine): Promise<string | undefined> {
 test("an engine under --reload follows its aliases", { timeout: 400_000 }, (t) =>
   withEngineNode("/nonexistent", async ({ cluster, client, start }) => {
     const at = (name: string): string => join(cluster.directory, name);
-    writeFileSync(at("bin/vllm"), `#!/bin/sh\nexec '${process.execPath}' '${standIn}' "$@"\n`, { mode: 0o755 });
+    writeFileSync(at("bin/vllm"), `#!/bin/sh\nexec python3 -S '${standIn}' "$@"\n`, { mode: 0o755 });
     const headpond = async (...words: string[]): Promise<string> => {
       const { code, stdout, stderr } = await cluster.run(...words);
       assert.equal(code, 0, stdout + stderr);
@@ -81,7 +82,8 @@ test("an engine under --reload follows its aliases", { timeout: 400_000 }, (t) =
 
     await t.test("twenty quick versions, a rollback and restarts of the cluster fail no request", async () => {
       const pid = await pidOf(engine);
-      const { answers, failures } = await withTraffic(ask, 5, async () => {
+      const askTwice = async () => (await Promise.all([ask(), ask()])).join();
+      const { answers, failures } = await withTraffic(askTwice, 5, async () => {
         for (let value = 4; value < 23; value++) {
           await write(value);
           await client.publish(at("chat"), "acme/chat");
@@ -94,7 +96,7 @@ test("an engine under --reload follows its aliases", { timeout: 400_000 }, (t) =
         await headpond("rollback", "acme/chat@prod", "--wait");
         await expect("a/23");
       });
-      assert.deepEqual([failures, answers.filter((answer) => !/^a\/\d+$/.test(answer))], [[], []]);
+      assert.deepEqual([failures, answers.filter((answer) => !/^a\/\d+,a\/\d+$/.test(answer))], [[], []]);
       assert.equal(await pidOf(engine), pid);
       await until("one version is leased", async () => (await leased()) === 1);
       assert.match(await headpond("rollout", "status", "acme/chat@prod"), /Engine\/\S+:\d+ serves v23/);
@@ -124,6 +126,37 @@ test("an engine under --reload follows its aliases", { timeout: 400_000 }, (t) =
       assert.deepEqual([await endless, await engine.complete("sql"), await pidOf(engine)], ["cut", "a/23+102", pid]);
     });
 
+    await t.test("a refused adapter and NaN weights fail their rollouts, and no request", async () => {
+      const pid = await pidOf(engine);
+      const { answers, failures } = await withTraffic(
+        () => engine.complete("sql"),
+        5,
+        async () => {
+          await assert.rejects(publishAdapter(66, ["q"]));
+          await writeModel(at("chat"), {
+            "model.safetensors": Buffer.from(safetensorsFile({ w: Buffer.alloc(64, 255) })),
+          });
+          await assert.rejects(rollOut("chat"));
+        },
+      );
+      assert.deepEqual([failures, [...new Set(answers)], await pidOf(engine)], [[], ["a/23+102"], pid]);
+      assert.match(engine.process.log, /acme\/sql v3 .*has failed.*rank is too high[^]*acme\/chat v25 .*are NaN/);
+    });
+
+    await t.test("a version whose score is not finite fails, and the engine restarts on the previous one", async () => {
+      await assert.rejects(publish(68));
+      await until("it is back", async () => (await ask().catch(() => "")) !== "");
+      await expect("a/23");
+      assert.match(engine.process.log, /v26 .*not finite[^]*restarting the engine on acme\/chat v23/);
+    });
+
+    await t.test("the development routes need the API key", async () => {
+      const statusWith = async (key: string) =>
+        (await fetch(`${engine.url}/is_paused`, { headers: { authorization: `Bearer ${key}` } })).status;
+      assert.deepEqual([await statusWith("other"), await statusWith("secret")], [401, 200]);
+      assert.equal((await fetch(`${engine.url}/headpond/close`, { method: "POST" })).status, 404);
+    });
+
     const other = await run("");
     await t.test("a version that crashes takes down one of two engines, and is rejected", async () => {
       const pids = await Promise.all([engine, other].map(pidOf));
@@ -139,12 +172,32 @@ test("an engine under --reload follows its aliases", { timeout: 400_000 }, (t) =
     await t.test("a signal during a reload ends the engine, even SIGKILL", async () => {
       await write(67);
       await client.publish(at("chat"), "acme/chat");
-      const loading = async () => (await headpond("rollout", "status", "acme/chat@prod")).match(/ loads v26/g)?.length;
+      const loading = async () => (await headpond("rollout", "status", "acme/chat@prod")).match(/ loads v28/g)?.length;
       await until("both reloads hang", async () => (await loading()) === 2);
       await Promise.all([engine.process.stop(), other.process.stop("SIGKILL")]);
       assert.deepEqual([engine.process.child.exitCode, await pidOf(engine), await loading()], [143, undefined, 1]);
       await until("the other has ended", async () => (await pidOf(other)) === undefined);
       assert.deepEqual(await client.leases.list({ path: "/models/acme/sql" }), []);
+    });
+
+    await t.test("an engine that reloads wrongly is restarted before it gives a wrong answer", async () => {
+      await write(1, "packed");
+      await client.publish(at("chat"), "acme/experts");
+      await until(
+        "its alias exists",
+        async () => (await client.resolveModel("acme/experts@prod").catch(() => undefined))?.commit !== undefined,
+      );
+      const packed = await start(
+        "VLLM_SERVER_DEV_MODE=1 headpond run --reload --no-artifacts acme/experts@prod -- vllm serve acme/experts",
+      );
+      await write(2, "packed");
+      await client.publish(at("chat"), "acme/experts");
+      await until("it serves the next version", async () => {
+        const answer = await packed.complete("acme/experts").catch(() => "packed/1");
+        assert.match(answer, /^packed\/[12]$/);
+        return answer === "packed/2";
+      });
+      assert.match(packed.process.log, /restarting .*reloading the same weights changed/);
     });
   }),
 );

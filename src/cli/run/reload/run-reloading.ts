@@ -1,5 +1,6 @@
 /** `run --reload`: checks the command, finds the aliases to follow, leases their first versions, and supervises the engine. */
 
+import { randomUUID } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { hostname } from "node:os";
 import { resolve } from "node:path";
@@ -20,7 +21,9 @@ import { findWorker } from "../find-worker.ts";
 import type { Launch } from "./engine-child.ts";
 import { EngineControl } from "./engine-control.ts";
 import { FollowedAlias, type HeldVersion } from "./followed-alias.ts";
+import { whyNoGate } from "./gate.ts";
 import { type HeldModel, holdModel, type Provide } from "./held-model.ts";
+import { readStructure } from "./read-structure.ts";
 import { Supervisor } from "./supervisor.ts";
 import { isListening } from "./vllm-api.ts";
 import { readVllmCommand, refusal, type VllmCommand } from "./vllm-command.ts";
@@ -42,9 +45,13 @@ export async function runReloading(
   const { address } = command;
   const place = "socketPath" in address ? resolve(address.socketPath) : formatAddress(address);
   if (await isListening(address)) throw refusal(`found another server at ${place}: stop it, or choose another --port`);
-  if (command.isExposed) {
-    const risk = "any client can pause it or replace its weights, even without its API key";
-    const remedy = "pass --host 127.0.0.1 behind a proxy, or restrict its port";
+  const gate = (await whyNoGate(findProgram(argv[0] ?? ""), argv, process.env)) ?? {
+    secret: randomUUID(),
+    apiKeys: command.apiKeys,
+  };
+  if (command.isExposed && (typeof gate === "string" || command.apiKeys.length === 0)) {
+    const risk = "any client can pause it or replace its weights";
+    const remedy = `${typeof gate === "string" ? "" : "set --api-key, "}pass --host 127.0.0.1 behind a proxy, or restrict its port`;
     output.note(`warning: the engine listens beyond loopback in development mode, so ${risk}: ${remedy}`);
   }
   const worker = await findWorker(context);
@@ -60,16 +67,12 @@ export async function runReloading(
       first.push(unsupervised.adopt(await source.fetch((_, work) => work, signal), ({ held }) => held.release()));
     } else slots.push(fixed.adopt(await holdModel(start, source, signal), (held) => held.release()));
   }
-  for (const { structure, alias } of first) {
-    const obstacle = command.obstacle ?? structure.obstacle;
-    if (obstacle) output.note(`headpond: each new version of ${alias.terms.word} will restart the engine: ${obstacle}`);
-  }
   const launchOf = (versions: readonly HeldVersion[]): Launch => {
     const held = slots.map((slot) => (typeof slot === "number" ? present(versions[slot], "a version").held : slot));
     const [main, ...others] = held.map(({ model }) => model);
     return { worker, models: [present(main, "the engine's model"), ...others] };
   };
-  const engine = new EngineControl(context, command, { drainMs, loadMs });
+  const engine = new EngineControl(context, command, { drainMs, loadMs }, gate);
   const name = `${hostname()}:${place.replace(/^127\.0\.0\.1:/, "")}`.slice(0, 300);
   unsupervised.move();
   return await new Supervisor({ context, engine, name, launchOf }, first).run();
@@ -80,6 +83,8 @@ async function sourcesOf(start: Start, command: VllmCommand, word: string): Prom
   const { context, flags, argv } = start;
   const [build] = await installedEngine(findProgram(argv[0] ?? ""), argv).catch(() => [String(flags["engine"])]);
   const isOnCpu = /[+.]cpu$/.test(build ?? "");
+  const isNamed = (name: string): boolean => command.trustsCode || argv.some((each) => each.includes(`/${name}`));
+  const read = (directory: string) => readStructure(directory, isOnCpu, isNamed);
   const sourceOf = async (written: string, provide: Provide, isMain: boolean): Promise<FollowedAlias | Provide> => {
     const target = await resolveModel(context, written);
     const path = target.name === undefined ? undefined : movingAlias(target);
@@ -88,7 +93,11 @@ async function sourcesOf(start: Start, command: VllmCommand, word: string): Prom
     if (isMain) requireServed(command, [written, target.name ?? written, directoryPlaceholder]);
     else if (!command.mayLoadAdapters && command.obstacle === undefined)
       throw refusal(`needs VLLM_ALLOW_RUNTIME_LORA_UPDATING=1 to follow ${written}: set it, or name a fixed version`);
-    return new FollowedAlias(start, { word: written, path, provide, adapters, isOnCpu }, target);
+    return new FollowedAlias(
+      start,
+      { word: written, path, provide, adapters, ...(isMain && { readStructure: read }) },
+      target,
+    );
   };
   const sources = [await sourceOf(word, (each) => provideMain(each, word), true)];
   for (const companion of companionsOf(flags, word, argv))

@@ -26,7 +26,13 @@ async function start(failures: number) {
   const output = { note: (line: string) => seen.notes.push(line) };
   const parts = {
     context: { clock, output, signal: new AbortController().signal },
-    engine: { deadlineMs: 1000, untilAddressIsFree() {}, launch: () => new Promise(() => {}), untilReady() {} },
+    engine: {
+      deadlineMs: 1000,
+      untilAddressIsFree() {},
+      launch: () => new Promise(() => {}),
+      untilReady: () => ({}),
+      untilHung: () => new Promise(() => {}),
+    },
     launchOf: () => ({ models: [held.model] }),
   };
   void new Supervisor(parts as never, [{ alias, held, structure, commit: "1" } as never]).run();

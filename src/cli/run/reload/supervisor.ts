@@ -9,7 +9,18 @@ import type { Context } from "../../core/context.ts";
 import type { Launch } from "./engine-child.ts";
 import type { EngineControl } from "./engine-control.ts";
 import type { FollowedAlias, HeldVersion, Timed } from "./followed-alias.ts";
-import { type Commits, type Event, initial, missing, plannedRestart, type State, standingOf, step } from "./machine.ts";
+import {
+  awaitedGrant,
+  type Commits,
+  type Event,
+  initial,
+  missing,
+  plannedRestart,
+  type Started,
+  type State,
+  step,
+} from "./machine.ts";
+import { standingOf } from "./standing.ts";
 
 type Parts = {
   readonly context: Context;
@@ -19,6 +30,12 @@ type Parts = {
   readonly launchOf: (versions: readonly HeldVersion[]) => Launch;
 };
 
+type TimedPhase = PhaseTiming["phase"] | "test";
+
+/** An engine whose drain takes longer lets another one be the first to test. */
+const quickDrainMs = 5000;
+/** How long requests wait after a drain, for a newer version or for the first engine's test. */
+const drainedMsMax = 60_000;
 const retryMs = 1000;
 const backoffMsMax = 30_000;
 /** An engine that has served for this long is not in a crash loop. */
@@ -27,7 +44,8 @@ const stableMs = 60_000;
 const blockedMs = 60_000;
 const overtakenFetchesToWarn = 3;
 const lastReportMs = 2000;
-const timedPhases: Partial<Record<State["phase"], PhaseTiming["phase"]>> = {
+const timedPhases: Partial<Record<State["phase"], TimedPhase>> = {
+  testing: "test",
   starting: "start",
   draining: "drain",
   reloading: "reload",
@@ -40,8 +58,6 @@ export class Supervisor {
   readonly #aliases: readonly FollowedAlias[];
   #state: State<HeldVersion>;
   readonly #held: Set<HeldVersion>;
-  /** Requests that were queued during a switch still name the adapter's previous directory. */
-  readonly #replacedAdapters = new Map<FollowedAlias, HeldVersion>();
   readonly #tasks = new Set<Promise<unknown>>();
   readonly #timings: PhaseTiming[] = [];
   /** Those of the running switch, for the log. */
@@ -91,10 +107,14 @@ export class Supervisor {
     const before = this.#state;
     const state = step(before, event);
     this.#state = state;
-    if (state.next !== before.next && standingOf(state, 0).turn === "wanted")
+    if (state.next !== before.next && awaitedGrant(state) === "restart")
       this.#note(`waiting for a turn to restart on ${describe(state.next ?? [])}: ${plannedRestart(state)}`);
+    const refusals = state.refusals.filter((each) => !before.refusals.includes(each));
+    for (const { part, reason } of refusals)
+      this.#note(`${describe([part])} has failed, so the engine keeps its version: ${reason}`);
     if (state.phase !== before.phase) {
-      const hasFailed = event.kind === "failed" || (event.kind === "exited" && before.phase !== "stopping");
+      const hasCrashed = event.kind === "exited" && before.phase !== "stopping";
+      const hasFailed = event.kind === "failed" || event.kind === "unfit" || hasCrashed || refusals.length > 0;
       const phase = timedPhases[before.phase];
       if (phase !== undefined) this.#record(phase, this.#phaseBeganMs, hasFailed);
       if (event.kind === "done" && (phase === "start" || phase === "resume")) this.#noteServing();
@@ -133,29 +153,37 @@ export class Supervisor {
 
   async #work(before: State<HeldVersion>, signal: AbortSignal): Promise<Event<HeldVersion> | undefined> {
     const { engine, context } = this.#parts;
-    const { phase, current, reason, crashes, isEnding } = this.#state;
+    const { phase, current, previous = current, reason, crashes, isEnding } = this.#state;
     switch (phase) {
       case "starting":
-        return { kind: "done", obstacle: await this.#start(signal) };
+        return { kind: "done", started: await this.#start(signal) };
       case "serving":
-        await context.clock.sleep(stableMs, signal);
-        break;
+        this.#dispatchAfter(stableMs, { kind: "done" });
+        return {
+          kind: "failed",
+          reason: await engine.untilHung((is) => signal.aborted || this.#onSilence(is), signal),
+        };
       case "draining":
-        await engine.drain(signal);
+        this.#dispatchAfter(quickDrainMs, { kind: "overdue" });
+        await engine.switch.drain(signal);
         break;
-      case "reloading": {
-        for (const old of before.current)
-          if (!current.includes(old) && old.alias.terms.adapters.length > 0) this.#replacedAdapters.set(old.alias, old);
-        const changed = current.filter((each) => !before.current.includes(each));
-        await engine.reload(changed, signal);
+      case "drained":
+        if (this.#fetchProblem === undefined) await context.clock.sleep(drainedMsMax, signal);
         break;
+      case "testing": {
+        const unfit = await engine.switch.test(present(current[0], "the model"), signal);
+        return unfit === undefined ? { kind: "done" } : { kind: "unfit", reason: unfit };
       }
+      case "reloading":
+        return engine.switch.reload(previous, current, signal);
       case "resuming":
-        await engine.resume(signal);
+        await engine.switch.resume(signal);
         break;
       case "stopping":
         if (!isEnding) this.#note(`restarting the engine on ${describe(current)}: ${reason}`);
-        return engine.stop(before.phase !== "serving") ? undefined : { kind: "exited", reason: "it had not started" };
+        return (await engine.stop(!isEnding || before.phase !== "serving" || before.isOverdue))
+          ? undefined
+          : { kind: "exited", reason: "it had not started" };
       case "down":
         this.#note(`restarting the engine in ${formatDuration(backoffMs(crashes))}: ${reason}`);
         await context.clock.sleep(backoffMs(crashes), signal);
@@ -166,12 +194,10 @@ export class Supervisor {
     return { kind: "done" };
   }
 
-  async #start(signal: AbortSignal): Promise<string | undefined> {
-    const { engine, context, launchOf } = this.#parts;
-    const { current } = this.#state;
-    this.#replacedAdapters.clear();
-    const deadline = context.clock.timer(engine.deadlineMs, () => this.#dispatch({ kind: "overdue" }));
-    signal.addEventListener("abort", () => deadline.clear());
+  async #start(signal: AbortSignal): Promise<Started> {
+    const { engine, launchOf } = this.#parts;
+    const { current, hasServed } = this.#state;
+    this.#dispatchAfter(engine.deadlineMs, { kind: "overdue" });
     // The files may still be there. If not, the engine says so.
     await Promise.allSettled(current.map(({ held }) => held.restore(signal)));
     await engine.untilAddressIsFree(signal);
@@ -181,7 +207,26 @@ export class Supervisor {
       this.#exitCode = code;
       this.#dispatch({ kind: "exited", reason });
     });
-    return engine.untilReady(launch.models[0].commit, signal);
+    const started = await engine.untilReady(launch.models[0].commit, hasServed, signal);
+    if (started.defect !== undefined) this.#note(`${describe(current)} has failed: ${started.defect}`);
+    for (const { alias, structure } of hasServed ? [] : current) {
+      const obstacle = structure === undefined ? started.adapterObstacle : (started.obstacle ?? structure.obstacle);
+      if (obstacle) this.#note(`each new version of ${alias.terms.word} will restart the engine: ${obstacle}`);
+    }
+    return started;
+  }
+
+  /** Unless the phase ends first. */
+  #dispatchAfter(delayMs: number, event: Event<HeldVersion>): void {
+    const timer = this.#parts.context.clock.timer(delayMs, () => this.#dispatch(event));
+    this.#phase.signal.addEventListener("abort", () => timer.clear());
+  }
+
+  #onSilence(isSilent: boolean): void {
+    if (isSilent === this.#state.isOverdue) return;
+    const restart = `it is restarted after ${formatDuration(this.#parts.engine.deadlineMs)} (--reload-timeout)`;
+    this.#note(isSilent ? `the engine has stopped answering: ${restart}` : "the engine answers again");
+    this.#dispatch({ kind: isSilent ? "overdue" : "answered" });
   }
 
   async #fetch(wanted: Commits, signal: AbortSignal): Promise<void> {
@@ -212,14 +257,16 @@ export class Supervisor {
         // Only a further failure blocks it, because a retry that works can take hours.
         this.#fetchProblem = { message, isBlocked: clock.monotonicMs() - this.#fetchesFailSinceMs >= blockedMs };
         this.#changed = renewed(this.#changed);
+        if (this.#state.phase === "drained") this.#dispatch({ kind: "done" });
         await clock.sleep(backoffMs(failures), signal).catch(() => {});
       }
     }
   }
 
   #releaseUnused(): void {
-    const { current, next = [], wanted } = this.#state;
-    const used = [...current, ...next, ...this.#replacedAdapters.values()];
+    const { current, next = [], previous = [] } = this.#state;
+    const used = [...current, ...next, ...previous];
+    const wanted = missing(this.#state) ?? [];
     for (const version of this.#held) {
       if (used.includes(version) || version.commit === wanted[this.#aliases.indexOf(version.alias)]) continue;
       this.#held.delete(version);
@@ -230,7 +277,12 @@ export class Supervisor {
   /** An engine that is shutting down leaves its rollouts at once, because it may be killed before it has finished. */
   async #keepReporting(index: number, signal: AbortSignal): Promise<void> {
     const { context, name } = this.#parts;
-    const version = (): HeldVersion => present(this.#state.current[index], "a version of each alias");
+    const version = (): HeldVersion => {
+      const { phase, current, next, refusals } = this.#state;
+      const own = present(current[index], "a version of each alias");
+      const tried = phase === "testing" ? next?.[index] : refusals.find((each) => each.index === index)?.part;
+      return { ...own, label: (tried ?? own).label };
+    };
     const news = () => ({ engine: name, commit: this.#state.wanted[index] ?? "", timings: this.#timings.splice(0) });
     let hasWarned = false;
     while (this.#state.phase !== "ended" && !this.#state.isEnding) {
@@ -239,11 +291,16 @@ export class Supervisor {
       let waitMs = retryMs;
       try {
         const call = { signal, timeoutMs: engineLimits.reportMs };
-        const { isCounted, mayRestart } = await version().alias.report(version(), { ...news(), standing }, call);
+        const { isCounted, mayRestart, mayTest } = await version().alias.report(
+          version(),
+          { ...news(), standing },
+          call,
+        );
         hasWarned = false;
         if (!isCounted) await version().held.restore(changed);
         else if (standing.turn !== "wanted") waitMs = engineLimits.reportMs;
         else if (mayRestart) this.#dispatch({ kind: "granted" });
+        else if (mayTest === true) this.#dispatch({ kind: "proven" });
       } catch (error) {
         if (!hasWarned && !changed.aborted)
           this.#note(`cannot report to the masters: ${toHeadpondError(error).message}`);
@@ -256,20 +313,21 @@ export class Supervisor {
   }
 
   #standing(index: number): ReturnType<typeof standingOf> {
-    const { reason, crashes } = this.#state;
     const standing = standingOf(this.#state, index);
-    if (standing.state === "draining" && this.#parts.engine.isPausedByOthers) return { ...standing, state: "paused" };
+    if (standing.state === "draining" && this.#parts.engine.switch.isPausedByOthers)
+      return { ...standing, state: "paused" };
     if (standing.state === "fetching" && this.#fetchProblem !== undefined) {
       const { isBlocked, message } = this.#fetchProblem;
       return { ...standing, state: isBlocked ? "blocked" : "fetching", problem: reportedText(message) };
     }
-    const isTroubled = standing.state === "failed" || (standing.state === "starting" && crashes > 0);
-    return isTroubled && reason !== undefined ? { ...standing, problem: reportedText(reason) } : standing;
+    return standing;
   }
 
-  #record(phase: PhaseTiming["phase"], beganMs: number, hasFailed: boolean): void {
+  #record(phase: TimedPhase, beganMs: number, hasFailed: boolean): void {
     const durationMs = Math.round(this.#parts.context.clock.monotonicMs() - beganMs);
-    if (this.#timings.length < engineLimits.timingsMax) this.#timings.push({ phase, durationMs, hasFailed });
+    // Masters of 0.11.0 refuse a report with any other phase.
+    if (this.#timings.length < engineLimits.timingsMax)
+      this.#timings.push({ phase: phase === "test" ? "compare" : phase, durationMs, hasFailed });
     this.#durationsMs.set(phase, durationMs);
   }
 

@@ -6,9 +6,12 @@ import { request as httpsRequest } from "node:https";
 import { connect } from "node:net";
 import { text } from "node:stream/consumers";
 import { HeadpondError, ignoring } from "../../../base/errors.ts";
+import { parseScore, type Score, scoringRequests } from "./scores.ts";
 import type { LoraModule, VllmAddress, VllmCommand } from "./vllm-command.ts";
 
 const quotedCharactersMax = 200;
+/** The gate keeps requests with this query out of the access log. */
+const quietly = "?headpond";
 
 export async function isListening(address: VllmAddress): Promise<boolean> {
   const socket = "socketPath" in address ? connect(address.socketPath) : connect(address);
@@ -19,8 +22,11 @@ export async function isListening(address: VllmAddress): Promise<boolean> {
 
 export class VllmApi {
   readonly #command: VllmCommand;
+  /** With it, a request passes the gate. */
+  readonly #secret: string;
 
-  constructor(command: VllmCommand) {
+  constructor(command: VllmCommand, secret: string) {
+    this.#secret = secret;
     this.#command = command;
   }
 
@@ -28,19 +34,42 @@ export class VllmApi {
     await this.#call("/health", undefined, signal);
   }
 
+  /** The version of vLLM, or empty. */
+  async release(signal: AbortSignal): Promise<string> {
+    return /"version":\s*"([^"]*)"/.exec((await this.#send("/version", undefined, signal)).answer)?.[1] ?? "";
+  }
+
+  /** A command of headpond_gate.py. Undefined if the engine has no gate. */
+  async gate(command: "status" | "close" | "cut" | "open" | "stop", signal: AbortSignal) {
+    const body = await this.#call(`/headpond/${command}${quietly}`, {}, signal).catch(ignoring("not-found"));
+    return body === undefined ? undefined : (JSON.parse(body) as { readonly calls: number });
+  }
+
+  /** Of the model or an adapter. A string says why there is none. */
+  async score(model: string | undefined, signal: AbortSignal): Promise<Score | string> {
+    const failures: string[] = [];
+    for (const [path, body] of Object.entries(scoringRequests)) {
+      const { status, answer } = await this.#send(path, { ...body, model }, signal);
+      const score = parseScore(status, answer);
+      if (score !== undefined) return score;
+      if (status !== 404) failures.push(describe(path, status, answer));
+    }
+    return failures[0] ?? `the engine has neither ${Object.keys(scoringRequests).join(" nor ")}`;
+  }
+
   /** Undefined if it lacks the routes of the development mode. */
   async isPaused(signal: AbortSignal): Promise<boolean | undefined> {
-    const body = await this.#call("/is_paused", undefined, signal).catch(ignoring("not-found"));
+    const body = await this.#call(`/is_paused${quietly}`, undefined, signal).catch(ignoring("not-found"));
     return body === undefined ? undefined : /"is_paused":\s*true/.test(body);
   }
 
-  /** Resolves when the running requests have finished or were aborted, and the prefix cache is empty. New ones queue. */
+  /** Resolves when the running requests have finished or were aborted, and the prefix cache is empty. */
   async pause(mode: "wait" | "abort", signal: AbortSignal): Promise<void> {
-    await this.#call(`/pause?mode=${mode}`, {}, signal);
+    await this.#call(`/pause?mode=${mode}`, {}, signal).catch(ignoring("not-found"));
   }
 
   async resume(signal: AbortSignal): Promise<void> {
-    await this.#call("/resume", {}, signal);
+    await this.#call("/resume", {}, signal).catch(ignoring("not-found"));
   }
 
   async reloadWeights(directory: string, signal: AbortSignal): Promise<void> {
@@ -52,18 +81,26 @@ export class VllmApi {
     await this.#call("/update_weight_version", { new_version: commit }, signal).catch(ignoring("not-found"));
   }
 
-  /**
-   * With `load_inplace`, both versions would share an id, so that queued requests mix them, and vLLM would read the
-   * adapter again for every step. Requests that arrive during the load wait for it.
-   */
+  /** With `load_inplace`, vLLM would read the adapter again for every step. */
   async replaceAdapter({ name, is_3d_lora_weight }: LoraModule, directory: string, signal: AbortSignal): Promise<void> {
     await this.#call("/v1/unload_lora_adapter", { lora_name: name }, signal).catch(ignoring("not-found"));
     await this.#call("/v1/load_lora_adapter", { lora_name: name, lora_path: directory, is_3d_lora_weight }, signal);
   }
 
   async #call(path: string, body: object | undefined, signal: AbortSignal): Promise<string> {
-    const { address, isTls, apiKey } = this.#command;
-    const headers = { "content-type": "application/json", ...(apiKey && { authorization: `Bearer ${apiKey}` }) };
+    const { status, answer } = await this.#send(path, body, signal);
+    if (status === 200) return answer;
+    throw new HeadpondError(status === 404 ? "not-found" : "unavailable", describe(path, status, answer));
+  }
+
+  async #send(path: string, body: object | undefined, signal: AbortSignal) {
+    const { address, isTls, apiKeys } = this.#command;
+    const [apiKey] = apiKeys;
+    const headers = {
+      "content-type": "application/json",
+      "x-headpond-gate": this.#secret,
+      ...(apiKey && { authorization: `Bearer ${apiKey}` }),
+    };
     // A kept connection might be closed by the server just as it is reused, which would look like a failure.
     const options = { ...address, path, method: body ? "POST" : "GET", headers, signal, agent: false };
     try {
@@ -73,12 +110,13 @@ export class VllmApi {
         request.on("response", resolve).on("error", reject);
         request.end(body && JSON.stringify(body));
       });
-      const answer = await text(response);
-      if (response.statusCode === 200) return answer;
-      const message = `${path} returned ${response.statusCode}: ${answer.slice(0, quotedCharactersMax)}`;
-      throw new HeadpondError(response.statusCode === 404 ? "not-found" : "unavailable", message);
+      return { status: response.statusCode ?? 0, answer: await text(response) };
     } catch (error) {
       throw signal.aborted ? signal.reason : error;
     }
   }
+}
+
+function describe(path: string, status: number, answer: string): string {
+  return `${path} returned ${status}: ${answer.slice(0, quotedCharactersMax)}`;
 }

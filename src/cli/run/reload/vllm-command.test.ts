@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { readVllmCommand } from "./vllm-command.ts";
+import { obstacleOfRelease, readVllmCommand } from "./vllm-command.ts";
 
 const development = { VLLM_SERVER_DEV_MODE: "1" };
 const read = (options: string, config = {}) =>
@@ -22,9 +22,21 @@ test("the address comes from the command line, and then from the configuration f
   assert.deepEqual(reached("--uds /run/v"), [{ socketPath: "/run/v" }, false]);
 });
 
-test("quantization, other loaders and several API servers need restarts", () => {
-  for (const options of ["-q fp8", "--load-format runai_streamer", "-dp 2", "--api-server-count 2"])
+test("quantization, expert balancing, other loaders and several API servers need restarts", () => {
+  for (const options of ["-q fp8", "--enable_eplb", "--load-format runai_streamer", "-dp 2", "--api-server-count 2"])
     assert.ok(read(options).obstacle, options);
+});
+
+test("only releases before 0.32.0 need restarts", () => {
+  const releases = ["0.9.2", "0.31.1", "0.32.0+cpu", "0.100.0", "1.0.0", ""];
+  assert.deepEqual(releases.filter(obstacleOfRelease), ["0.9.2", "0.31.1"]);
+});
+
+test("all API keys are found", () => {
+  assert.deepEqual(read("--api-key a b --port 1").apiKeys, ["a", "b"]);
+  assert.deepEqual(read("", { api_key: ["a", "b"] }).apiKeys, ["a", "b"]);
+  assert.deepEqual(read("--api-key=a=", { api_key: "b" }).apiKeys, ["a="]);
+  assert.deepEqual(read("").apiKeys, []);
 });
 
 test("adapters are read in both forms", () => {

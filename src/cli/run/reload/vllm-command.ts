@@ -14,14 +14,17 @@ export type VllmCommand = {
   readonly isTls: boolean;
   /** It listens beyond loopback. */
   readonly isExposed: boolean;
-  readonly apiKey: string | undefined;
+  readonly apiKeys: readonly string[];
   /** The words that may name its model. */
   readonly models: readonly string[];
   readonly hasRevision: boolean;
   readonly adapters: readonly LoraModule[];
   readonly mayLoadAdapters: boolean;
-  /** Why every version needs a restart. */
+  /** The model's own code may read any of its files. */
+  readonly trustsCode: boolean;
+  /** Why every version of the model needs a restart, and why every version of an adapter does. */
   readonly obstacle: string | undefined;
+  readonly adapterObstacle: string | undefined;
 };
 
 /** With these, further ranks run in other commands or behind other ports. */
@@ -47,7 +50,7 @@ export function readVllmCommand(argv: readonly string[], config: object, environ
       `works only with \`vllm serve\`, not with ${argv[0]}: start vLLM directly after --, or drop --reload`,
     );
   // The command line has precedence.
-  const words = [...Object.entries(config).flatMap(asOption), ...argv];
+  const words = [...Object.entries(config).flatMap(asOption), "--", ...argv];
   const value = (...names: string[]): string | undefined => optionValue(words, names);
   const spanning = spanningOption(words);
   if (spanning !== undefined)
@@ -59,24 +62,33 @@ export function readVllmCommand(argv: readonly string[], config: object, environ
   if (value("--ssl-cert-reqs") === "2")
     throw refusal("has no client certificate for --ssl-cert-reqs 2: check certificates in a proxy instead");
   if (!Number(environment["VLLM_SERVER_DEV_MODE"])) {
-    const risk = "Its routes let any client pause the engine or replace its weights, even with --api-key";
-    throw refusal(`needs vLLM's development mode: set VLLM_SERVER_DEV_MODE=1. ${risk}, so guard the engine's port`);
+    const risk = "Its routes let any client pause the engine or replace its weights";
+    throw refusal(
+      `needs vLLM's development mode: set VLLM_SERVER_DEV_MODE=1. ${risk}, so set --api-key, or guard the engine's port`,
+    );
   }
   const [socketPath, host, port] = [value("--uds"), value("--host") || "0.0.0.0", Number(value("--port") ?? 8000)];
   if (socketPath === undefined && !(Number.isInteger(port) && port > 0 && port < 65_536))
     throw refusal(`needs a fixed port, not --port ${value("--port")}`);
   const local = host === "0.0.0.0" ? "127.0.0.1" : host === "::" ? "::1" : host;
   const first = optionValue(argv, ["serve"]) ?? "-";
+  const mayLoadAdapters = /^\s*(?:1|true)\s*$/i.test(environment["VLLM_ALLOW_RUNTIME_LORA_UPDATING"] ?? "");
+  const keys = optionValues(words, "--api-key");
+  // Each has a gate and caches of its own.
+  const isSplit = Number(value("--api-server-count", "-asc") ?? value(...dataParallel)) > 1;
+  const split = isSplit ? "the engine has several API servers (set --api-server-count 1)" : undefined;
   return {
     address: socketPath === undefined ? { host: local, port } : { socketPath },
     isTls: value("--ssl-certfile") !== undefined,
     isExposed: socketPath === undefined && !isLoopback({ host, port }),
-    apiKey: value("--api-key") ?? environment["VLLM_API_KEY"],
+    apiKeys: (keys.length > 0 ? keys : [environment["VLLM_API_KEY"] ?? ""]).filter(Boolean),
     models: first.startsWith("-") ? [value("--model") ?? argv].flat() : [first],
     hasRevision: value("--revision") !== undefined,
     adapters: loraModules(argv),
-    mayLoadAdapters: /^\s*(?:1|true)\s*$/i.test(environment["VLLM_ALLOW_RUNTIME_LORA_UPDATING"] ?? ""),
-    obstacle: obstacleOf(words),
+    mayLoadAdapters,
+    trustsCode: words.some((word) => nameOf(word).startsWith("--trust-rem")),
+    obstacle: obstacleOf(words) ?? split,
+    adapterObstacle: split ?? (mayLoadAdapters ? undefined : "VLLM_ALLOW_RUNTIME_LORA_UPDATING is not set"),
   };
 }
 
@@ -113,18 +125,27 @@ function obstacleOf(words: readonly string[]): string | undefined {
   if (words.some(quantizes)) return "the engine quantizes the model";
   const format = optionValue(words, ["--load-format"]) ?? "auto";
   if (!reloadableFormats.includes(format)) return `vLLM cannot reload with --load-format ${format}`;
-  // A pause clears the caches of only the server that gets it.
-  if (Number(optionValue(words, ["--api-server-count", "-asc"]) ?? optionValue(words, dataParallel)) > 1)
-    return "the engine has several API servers (set --api-server-count 1)";
+  if (words.map(nameOf).includes("--enable-eplb"))
+    return "a reload would put balanced experts into their initial slots (--enable-eplb)";
   return undefined;
 }
 
-function loraModules(argv: readonly string[]): LoraModule[] {
-  const at = argv.findLastIndex((word) => nameOf(word) === "--lora-modules");
+/** Earlier releases can keep copies of the old weights, which a reload of the same weights does not show. */
+export function obstacleOfRelease(release: string): string | undefined {
+  return Number(/^0\.(\d+)\./.exec(release)?.[1]) < 32 ? `vLLM ${release} is older than 0.32.0` : undefined;
+}
+
+/** Of the last use of an option that takes several. */
+function optionValues(words: readonly string[], name: string): string[] {
+  const at = words.findLastIndex((word) => nameOf(word) === name);
   if (at < 0) return [];
-  const end = argv.findIndex((word, i) => i > at && word.startsWith("-"));
-  const entries = [argv[at]?.replace(/^[^=]*=?/, "") ?? "", ...argv.slice(at + 1, end < 0 ? undefined : end)];
-  return entries.flatMap((entry) => {
+  const end = words.findIndex((word, i) => i > at && word.startsWith("-"));
+  const joined = /=(.*)/s.exec(words[at] ?? "")?.[1];
+  return joined === undefined ? words.slice(at + 1, end < 0 ? undefined : end) : [joined];
+}
+
+function loraModules(argv: readonly string[]): LoraModule[] {
+  return optionValues(argv, "--lora-modules").flatMap((entry) => {
     const [, name, path = ""] = /^([^{=]+)=(.*)$/s.exec(entry) ?? [];
     try {
       return name === undefined ? { ...(JSON.parse(entry) as LoraModule) } : { name, path };

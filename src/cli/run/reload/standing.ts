@@ -1,0 +1,43 @@
+/** Says how an engine fares on one of its aliases, for the leader. Pure. */
+
+import type { EngineStanding } from "../../../base/models/engine-report.ts";
+import { reportedText } from "../../../base/status/site-reports.ts";
+import { awaitedGrant, crashesMax, isTested, type State } from "./machine.ts";
+
+export function standingOf(state: State, index: number): EngineStanding {
+  const { phase, current, wanted, baseline, grant, refusals, crashes, isOverdue, started } = state;
+  // The engines of the first alias share the turns.
+  const awaited = index === 0 ? awaitedGrant(state) : undefined;
+  const reload = awaited === "test" ? "untested" : index === 0 && isTested(state) ? "tested" : undefined;
+  const turns = { turn: grant === "turn" ? "held" : awaited ? "wanted" : "none", ...(reload && { reload }) } as const;
+  const refusal = refusals.find((each) => each.index === index);
+  if (refusal !== undefined)
+    return { state: "failed", isExcused: false, ...turns, problem: reportedText(refusal.reason) };
+  const isOnlyChange = baseline?.every((commit, i) => (commit !== current[i]?.commit) === (i === index)) === true;
+  const isBehind = current[index]?.commit !== wanted[index];
+  // It may only be busy, and it has answered on this version.
+  const isSilent = phase === "serving" && isOverdue;
+  const progress = isSilent ? "failed" : progressOf(state, isBehind);
+  const isTroubled = progress === "failed" || (progress === "starting" && crashes > 0);
+  const problem = (phase === "serving" && !isSilent && started.defect) || state.reason;
+  return {
+    state: progress,
+    isExcused: isBehind || !isOnlyChange || isSilent,
+    ...turns,
+    ...(isTroubled && problem !== undefined && { problem: reportedText(problem) }),
+  };
+}
+
+function progressOf(state: State, isBehind: boolean): EngineStanding["state"] {
+  const { phase, next, crashes, isOverdue, started } = state;
+  const isLoading = phase === "testing" || phase === "reloading" || phase === "resuming";
+  const waitsForStart = phase === "starting" && next !== undefined;
+  if (isBehind && !waitsForStart) {
+    if (isLoading) return "reloading";
+    return phase === "draining" ? phase : awaitedGrant(state) ? "queued" : "fetching";
+  }
+  if (crashes >= crashesMax || isOverdue) return "failed";
+  if (isLoading) return "reloading";
+  if (phase !== "serving" && phase !== "draining" && phase !== "drained") return "starting";
+  return started.defect === undefined ? "ready" : "failed";
+}
