@@ -2,6 +2,7 @@
 
 import type { FileVersionId } from "../../base/ids.ts";
 import type { SharingStatus } from "../../base/status/sharing.ts";
+import type { Metrics } from "../../io/metrics.ts";
 import type { LeaderParts } from "../leader/make-leadership.ts";
 import type { BaseParts } from "../state/make-state.ts";
 import type { WorkerParts } from "../workers/make-workers.ts";
@@ -35,15 +36,19 @@ export function makeSharing(parts: Parts) {
     storeOf: (mount) => stores.of(mount),
   });
   events.onRename((from, to) => sharing.noteRename(from, to));
-  metrics.total(
-    "headpond_master_contents_separated_total",
-    "Cached copies that files have got of their own, because they may no longer share one with another team",
-    () => separator.separatedCount,
-  );
+  addSharingMetrics(metrics, separator);
   const sharingStatus = (): SharingStatus | undefined => {
     const status = { unseparated: separator.waitingCount, mismatches: separated.mismatches() };
     if (separator.isRepairing) return { ...status, isRepairing: true };
     return status.unseparated + status.mismatches.length === 0 ? undefined : status;
   };
   return { contents, separator, separated, scopes, sharingStatus };
+}
+
+export function addSharingMetrics(metrics: Metrics, separator: Separator): void {
+  metrics.total(
+    "headpond_master_contents_separated_total",
+    "Cached copies that files have got of their own, because they may no longer share one with another team",
+    () => separator.separatedCount,
+  );
 }

@@ -33,6 +33,7 @@ import { addPruningMetrics } from "../../master/services/pruning.ts";
 import { addRolloutStateMetrics } from "../../master/services/rollouts.ts";
 import { addReuseMetrics } from "../../master/services/store-copies.ts";
 import { addWaitMetrics } from "../../master/services/waits.ts";
+import { addSharingMetrics } from "../../master/sharing/make-sharing.ts";
 import { addSiteMetrics } from "../../master/sites/make-sites.ts";
 import { EngineTable } from "../../master/workloads/engine-table.ts";
 import { rpcServerMetrics } from "../../rpc/server-metrics.ts";
@@ -65,6 +66,7 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
     addPinMetrics(metrics, inert()),
     addPruningMetrics(metrics, inert()),
     addReuseMetrics(metrics, inert(), inert()),
+    addSharingMetrics(metrics, inert()),
     addWaitMetrics(metrics, inert()),
     addQuotaMetrics(metrics, inert()),
     tunnelRoute(inert({ metrics })),
