@@ -8,7 +8,8 @@ export function standingOf(state: State, index: number): EngineStanding {
   const { phase, current, wanted, baseline, grant, refusals, crashes, isOverdue, started } = state;
   // The engines of the first alias share the turns.
   const awaited = index === 0 ? awaitedGrant(state) : undefined;
-  const reload = awaited === "test" ? "untested" : index === 0 && isTested(state) ? "tested" : undefined;
+  const reload: EngineStanding["reload"] =
+    awaited === "test" ? "untested" : index === 0 && isTested(state) ? "tested" : undefined;
   const turns = { turn: grant === "turn" ? "held" : awaited ? "wanted" : "none", ...(reload && { reload }) } as const;
   const refusal = refusals.find((each) => each.index === index);
   if (refusal !== undefined)
