@@ -126,3 +126,13 @@ test("a long drain holds back neither the next version nor its rollout, unless n
     ],
   );
 });
+
+test("a rollout does not pass over a slow reload, after which the engine answers on the version that it has loaded", () => {
+  const fleet = new EngineFleet(0, 0);
+  const slow: Engine = { ...terms, engine: "a", state: "reloading", turn: "none" };
+  fleet.report("a", slow, 0);
+  fleet.report("a", { ...slow, commit: "d" }, 6000);
+  fleet.report("e", { ...terms, commit: "d", state: "ready", turn: "none" }, 6000);
+  const [{ isAwaited, isBroken } = {}] = fleet.rows();
+  assert.deepEqual([isAwaited, isBroken], [false, undefined]);
+});

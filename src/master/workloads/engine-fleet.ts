@@ -156,13 +156,17 @@ function isSlow({ busy, reportedMs }: Entry): boolean {
   return busy !== undefined && reportedMs - busy.sinceMs >= busyMsMax;
 }
 
-/** A slow engine counts only for the version that it was taking. It admits no request, and takes the newest one next. */
+/**
+ * The next version does not wait for a slow engine. A draining one also counts only for the version that it was taking:
+ * it admits no request, and takes the newest one next. A reloading one will answer on what it is loading.
+ */
 function leftBehind(entry: Entry): Partial<Row> {
   if (!isSlow(entry)) return {};
+  const isPassed = entry.engine.state === "draining" && entry.busy?.commit !== entry.engine.commit;
   // Beside a good version, a rollout passes over a broken workload.
   return {
     isAwaited: false,
-    ...(entry.busy?.commit !== entry.engine.commit && { isBroken: true, engines: { ...noEngines, pending: 1 } }),
+    ...(isPassed && { isBroken: true, engines: { ...noEngines, pending: 1 } }),
   };
 }
 

@@ -83,6 +83,8 @@ class SimulatedEngine {
   misbehave(random: Random): void {
     const { phase } = this.state;
     if (this.process !== undefined && random.chance(0.3)) this.exit();
+    else if (phase === "draining" && random.chance(0.4))
+      this.send({ kind: random.pick(["paused", "withdrawn"] as const) });
     else if (["starting", "serving", "draining"].includes(phase) && random.chance(0.7)) this.send({ kind: "overdue" });
     else if (["serving", "draining", "testing", "reloading", "resuming"].includes(phase))
       this.send({ kind: "failed", reason: "500" });

@@ -41,7 +41,13 @@ export class EngineControl {
     this.#timeouts = timeouts;
     this.#api = new VllmApi(command, typeof gate === "string" ? "" : gate.secret);
     this.#gate = gate;
-    this.switch = new EngineSwitch({ ...timeouts, context, api: this.#api, deadlineMs: () => this.deadlineMs });
+    this.switch = new EngineSwitch({
+      ...timeouts,
+      context,
+      isSplit: command.isSplit,
+      api: this.#api,
+      deadlineMs: () => this.deadlineMs,
+    });
   }
 
   /** For a start or a reload. */
@@ -71,8 +77,8 @@ export class EngineControl {
     });
   }
 
-  /** Waits for as long as it takes. `isSwitch`: it has served another version, so this one is scored. */
-  async untilReady(commit: string, isSwitch: boolean, signal: AbortSignal): Promise<Started> {
+  /** Waits for as long as it takes. */
+  async untilReady(commit: string, isScored: boolean, signal: AbortSignal): Promise<Started> {
     const { clock } = this.#context;
     for (const beganMs = clock.monotonicMs(); ; await clock.sleep(probeMs, signal)) {
       using probe = timeoutSignal(clock, probeTimeoutMs, { signal });
@@ -80,7 +86,7 @@ export class EngineControl {
       if (health.status === "rejected") continue;
       this.#longestStartMs = Math.max(this.#longestStartMs, clock.monotonicMs() - beganMs);
       const obstacles = await this.#obstacles(commit, probe.signal);
-      const score = isSwitch ? await this.#api.score(undefined, probe.signal).catch(() => "") : "";
+      const score = isScored ? await this.#api.score(undefined, probe.signal).catch(() => "") : "";
       return typeof score === "string" || isFiniteScore(score) ? obstacles : { ...obstacles, defect: notFinite };
     }
   }

@@ -12,9 +12,12 @@ import type { VllmApi } from "./vllm-api.ts";
 type Parts = {
   readonly context: Context;
   readonly api: VllmApi;
+  readonly isSplit: boolean;
   readonly drainMs: number;
   readonly deadlineMs: () => number;
 };
+
+type Drain = { readonly isNeeded: () => boolean; readonly onPaused: () => void };
 
 const pollMs = 250;
 /** For aborted requests to send their last tokens. */
@@ -27,32 +30,39 @@ export class EngineSwitch {
   /** Whether the drain waits for another program to resume the engine. */
   isPausedByOthers = false;
   readonly #parts: Parts;
+  /** Whether the last drain has paused the engine. Any other pause is not ours to end. */
+  #hasPaused = false;
 
   constructor(parts: Parts) {
     this.#parts = parts;
   }
 
-  /** Leaves the engine empty and paused. */
-  async drain(signal: AbortSignal): Promise<void> {
-    const { context, api, drainMs } = this.#parts;
+  /** Leaves the engine empty and paused. Returns false instead after a rollback or another program's pause. */
+  async drain({ isNeeded, onPaused }: Drain, signal: AbortSignal): Promise<boolean> {
+    const { context, api, drainMs, isSplit } = this.#parts;
     const { clock, output } = context;
     const endsWithin = (work: Promise<unknown>, durationMs: number) =>
       Promise.race([work.then(() => true), clock.sleep(durationMs, signal)]);
     // A trainer that has put the engine to sleep may be using its memory.
     const isPaused = () => this.#inTime(signal, (call) => api.isPaused(call));
-    for (this.isPausedByOthers = false; await isPaused(); await clock.sleep(pollMs, signal)) {
-      if (!this.isPausedByOthers)
-        output.note("headpond: another program has paused the engine: waiting until it resumes it");
-      this.isPausedByOthers = true;
-    }
+    this.#hasPaused = false;
     this.isPausedByOthers = false;
-    const untilMs = clock.monotonicMs() + drainMs;
-    const closed = api.gate("close", signal);
-    const isClosed = await endsWithin(closed, drainMs);
     if (await isPaused()) {
-      await this.#inTime(signal, (call) => api.gate("open", call));
-      return this.drain(signal);
+      output.note("headpond: another program has paused the engine: waiting until it resumes it");
+      this.isPausedByOthers = true;
+      onPaused();
+      while (await isPaused()) await clock.sleep(pollMs, signal);
+      return false;
     }
+    const untilMs = clock.monotonicMs() + drainMs;
+    // Of several gates, the one that was closed might never be opened.
+    const closed = isSplit ? Promise.resolve() : api.gate("close", signal);
+    let isClosed = false;
+    do {
+      isClosed = (await endsWithin(closed, pollMs)) === true;
+      if ((await isPaused()) || !isNeeded()) return false;
+    } while (!isClosed && clock.monotonicMs() < untilMs);
+    this.#hasPaused = true;
     // The gate does not see a response that runs in the background.
     const isDrained =
       isClosed && (await endsWithin(api.pause("wait", signal), Math.max(abortedMs, untilMs - clock.monotonicMs())));
@@ -65,6 +75,7 @@ export class EngineSwitch {
       while (!(await endsWithin(closed, abortedMs))) await api.gate("cut", call);
       await api.pause("abort", call);
     });
+    return true;
   }
 
   /** Reloads the weights that the engine has. Returns why it must not reload any, if that changes its output. */
@@ -111,7 +122,7 @@ export class EngineSwitch {
   resume(signal: AbortSignal): Promise<void> {
     const { api } = this.#parts;
     return this.#inTime(signal, async (call) => {
-      await api.resume(call);
+      if (this.#hasPaused) await api.resume(call);
       await api.gate("open", call);
     });
   }
@@ -127,7 +138,13 @@ export class EngineSwitch {
       if (signal.aborted || !isHeadpondError(error)) throw error;
       return `vLLM refuses the adapter: ${error.message}`;
     }
-    if (adapters.length === 0) await api.reloadWeights(directory, signal);
+    if (adapters.length === 0) {
+      // It would outlast the reload, and be blamed on this version.
+      const before = await this.#score(undefined, signal);
+      if (typeof before !== "string" && !isFiniteScore(before))
+        throw new HeadpondError("corrupt", "an earlier request has left NaN in the engine");
+      await api.reloadWeights(directory, signal);
+    }
     const score = await this.#score(adapters[0]?.name, signal);
     if (typeof score !== "string" && !isFiniteScore(score)) return notFinite;
     if (adapters.length > 0) return undefined;

@@ -84,3 +84,30 @@ test("a version whose score is not finite after a restart has failed, and keeps 
   const state = after(["a1"], done, ...move("b2"), granted, done, exited, { kind: "done", started: { defect: "NaN" } });
   assert.deepEqual(standingOf(state, 0), { state: "failed", isExcused: false, turn: "held", problem: "NaN" });
 });
+
+test("an adapter that the old model has refused is tried again with a model of another structure", () => {
+  const refusal: Event = { kind: "done", refusals: [{ index: 1, part: partOf("L2"), reason: "its shapes" }] };
+  const switchTo = (model: string): Event[] => [
+    ...[done, ...move("a1", "L2"), done, refusal, done],
+    { kind: "moved", wanted: [model, "L2"] },
+    { kind: "fetched", parts: [model, "L1"].map(partOf) },
+    ...[granted, done],
+  ];
+  const restarted = after(["a1", "L1"], ...switchTo("b2"), exited, ...move("b2", "L2"), exited, exited);
+  assert.equal(summary(restarted), "starting b2 L2");
+  const reloaded = after(["a1", "L1"], ...switchTo("a2"), done, done, done);
+  assert.deepEqual([summary(reloaded), missing(reloaded)], ["serving a2 L1", undefined]);
+});
+
+const onSecond = [done, ...move("a2"), granted, done, done, done, done];
+
+test("an engine that hangs and then exits has crashed once, which does not fail its version", () => {
+  assert.equal(standingOf(after(["a1"], ...onSecond, { kind: "overdue" }, exited), 0).state, "starting");
+});
+
+test("a test of one structure does not let other engines skip their turns for another", () => {
+  const reloadAfter = (...events: Event[]) => standingOf(after(["a1"], ...onSecond, ...events), 0).reload;
+  assert.deepEqual([reloadAfter(), reloadAfter(...move("a3"))], ["tested", "tested"]);
+  assert.equal(reloadAfter(...move("b3")), undefined);
+  assert.equal(reloadAfter({ kind: "moved", wanted: ["b3"] }), undefined);
+});

@@ -55,7 +55,7 @@ export type State<P extends Part = Part> = {
   readonly next?: readonly P[] | undefined;
   /** Only while it is reloading: what it can return to. */
   readonly previous?: readonly P[] | undefined;
-  /** Each lasts until its alias moves. */
+  /** Each lasts until its alias moves, or the model's structure changes. */
   readonly refusals: readonly Refusal<P>[];
   /** What it served before `current`, if that worked. */
   readonly baseline?: Commits | undefined;
@@ -83,6 +83,8 @@ export type Event<P extends Part = Part> =
   | { readonly kind: "done"; readonly started?: Started | undefined; readonly refusals?: readonly Refusal<P>[] }
   /** `unfit`: its test has shown that it reloads wrongly. `exited`: all of its processes have ended. */
   | { readonly kind: "failed" | "unfit" | "exited"; readonly reason: string; readonly refusals?: readonly Refusal<P>[] }
+  /** Of a drain. `paused`: it waits for another program. `withdrawn`: it has ended without emptying the engine. */
+  | { readonly kind: "paused" | "withdrawn" }
   /** `granted` and `proven` are the leader's replies. `answered` ends an `overdue` of a serving engine. */
   | { readonly kind: "granted" | "proven" | "overdue" | "answered" | "interrupted" };
 
@@ -160,16 +162,16 @@ function apply<P extends Part>(state: State<P>, event: Event<P>): State<P> {
         isOverdue: true,
         reason: phase === "serving" ? "it has stopped answering" : "it is not ready at its deadline",
       };
+    case "paused":
+      return { ...state, grant: undefined };
+    case "withdrawn":
+      return { ...state, phase: "resuming" };
     case "answered":
       return { ...state, isOverdue: false };
     case "unfit":
       return { ...restarted(state), phase: "stopping", tested: event.reason, reason: event.reason };
     case "failed":
-      return {
-        ...abandoned(state, event.reason, event.refusals),
-        phase: "stopping",
-        isOverdue: state.isOverdue && phase !== "serving",
-      };
+      return { ...abandoned(state, event.reason, event.refusals), phase: "stopping" };
     case "interrupted":
       return { ...state, isEnding: true, phase: phase === "down" ? "ended" : "stopping" };
     case "exited":
@@ -261,10 +263,14 @@ function adopted<P extends Part>(state: State<P>, parts: readonly P[]): State<P>
   const hasWorked =
     (phase === "drained" || phase === "testing") && crashes < crashesMax && started.defect === undefined;
   const baseline = hasWorked ? commitsOf(current) : undefined;
+  // An adapter may have been published before the model that it was trained for.
+  const [from, to] = [current[0]?.structure, parts[0]?.structure];
+  const isOtherModel = from && to && from !== to && restartReason(from, to) !== undefined;
   return {
     ...state,
     current: parts,
     next: has(next, commitsOf(parts)) ? undefined : next,
+    refusals: isOtherModel ? [] : state.refusals,
     baseline,
     crashes: 0,
     isOverdue: false,
@@ -279,7 +285,14 @@ function abandoned<P extends Part>(state: State<P>, reason: string, known?: read
   );
   const adapters = changed.filter(({ part }) => part.structure === undefined);
   const refusals = known ?? (adapters.length < changed.length ? [] : adapters);
-  return { ...reverted(state, [...adapters, ...refusals]), refusals: [...state.refusals, ...refusals], reason };
+  // A silence ends with its process, whereas a start stays late.
+  const isOverdue = state.isOverdue && state.phase !== "serving";
+  return {
+    ...reverted(state, [...adapters, ...refusals]),
+    refusals: [...state.refusals, ...refusals],
+    reason,
+    isOverdue,
+  };
 }
 
 function reverted<P extends Part>(state: State<P>, parts: readonly Refusal<P>[]): State<P> {

@@ -2,14 +2,15 @@
 
 import type { EngineStanding } from "../../../base/models/engine-report.ts";
 import { reportedText } from "../../../base/status/site-reports.ts";
-import { awaitedGrant, crashesMax, isTested, type State } from "./machine.ts";
+import { awaitedGrant, crashesMax, isTested, missing, plannedRestart, type State } from "./machine.ts";
 
 export function standingOf(state: State, index: number): EngineStanding {
   const { phase, current, wanted, baseline, grant, refusals, crashes, isOverdue, started } = state;
   // The engines of the first alias share the turns.
   const awaited = index === 0 ? awaitedGrant(state) : undefined;
-  const reload: EngineStanding["reload"] =
-    awaited === "test" ? "untested" : index === 0 && isTested(state) ? "tested" : undefined;
+  // Its test says nothing about a version that may have another structure.
+  const isProof = index === 0 && isTested(state) && !missing(state) && !plannedRestart(state);
+  const reload: EngineStanding["reload"] = awaited === "test" ? "untested" : isProof ? "tested" : undefined;
   const turns = { turn: grant === "turn" ? "held" : awaited ? "wanted" : "none", ...(reload && { reload }) } as const;
   const refusal = refusals.find((each) => each.index === index);
   if (refusal !== undefined)

@@ -163,10 +163,12 @@ export class Supervisor {
           kind: "failed",
           reason: await engine.untilHung((is) => signal.aborted || this.#onSilence(is), signal),
         };
-      case "draining":
+      case "draining": {
         this.#dispatchAfter(quickDrainMs, { kind: "overdue" });
-        await engine.switch.drain(signal);
-        break;
+        const isNeeded = (): boolean => (this.#state.next ?? missing(this.#state)) !== undefined;
+        const onPaused = (): void => this.#dispatch({ kind: "paused" });
+        return (await engine.switch.drain({ isNeeded, onPaused }, signal)) ? { kind: "done" } : { kind: "withdrawn" };
+      }
       case "drained":
         if (this.#fetchProblem === undefined) await context.clock.sleep(drainedMsMax, signal);
         break;
@@ -207,7 +209,8 @@ export class Supervisor {
       this.#exitCode = code;
       this.#dispatch({ kind: "exited", reason });
     });
-    const started = await engine.untilReady(launch.models[0].commit, hasServed, signal);
+    const isScored = hasServed || current[0]?.defect !== undefined;
+    const started = await engine.untilReady(launch.models[0].commit, isScored, signal);
     if (started.defect !== undefined) this.#note(`${describe(current)} has failed: ${started.defect}`);
     for (const { alias, structure } of hasServed ? [] : current) {
       const obstacle = structure === undefined ? started.adapterObstacle : (started.obstacle ?? structure.obstacle);

@@ -14,6 +14,8 @@ export type VllmCommand = {
   readonly isTls: boolean;
   /** It listens beyond loopback. */
   readonly isExposed: boolean;
+  /** It has several API servers, each with a gate and caches of its own. A request reaches any one of them. */
+  readonly isSplit: boolean;
   readonly apiKeys: readonly string[];
   /** The words that may name its model. */
   readonly models: readonly string[];
@@ -74,13 +76,13 @@ export function readVllmCommand(argv: readonly string[], config: object, environ
   const first = optionValue(argv, ["serve"]) ?? "-";
   const mayLoadAdapters = /^\s*(?:1|true)\s*$/i.test(environment["VLLM_ALLOW_RUNTIME_LORA_UPDATING"] ?? "");
   const keys = optionValues(words, "--api-key");
-  // Each has a gate and caches of its own.
   const isSplit = Number(value("--api-server-count", "-asc") ?? value(...dataParallel)) > 1;
   const split = isSplit ? "the engine has several API servers (set --api-server-count 1)" : undefined;
   return {
     address: socketPath === undefined ? { host: local, port } : { socketPath },
     isTls: value("--ssl-certfile") !== undefined,
     isExposed: socketPath === undefined && !isLoopback({ host, port }),
+    isSplit,
     apiKeys: (keys.length > 0 ? keys : [environment["VLLM_API_KEY"] ?? ""]).filter(Boolean),
     models: first.startsWith("-") ? [value("--model") ?? argv].flat() : [first],
     hasRevision: value("--revision") !== undefined,
