@@ -89,7 +89,7 @@ export class Manifests {
       : [...neededFiles(version)].flatMap(([name, file]) => (changed.includes(file) ? name : []));
   }
 
-  /** Of an earlier commit. Reads nothing. */
+  /** Also of an earlier commit. Reads nothing. */
   knownDefect({ path, files }: VersionFiles): string | undefined {
     return this.#manifestOf(path) && this.#deps.mixed.knownIn(path, files)?.defect;
   }
@@ -113,7 +113,7 @@ export class Manifests {
     return untilAborted(this.#compare(version, signal), signal);
   }
 
-  /** Like `compare`, for a start. If the manifest cannot be read soon, the names of the shards decide. */
+  /** Like `compare`, for a start. If the store does not answer soon, the names of the shards and earlier findings decide. */
   async compareBriefly(version: Path, signal: AbortSignal): Promise<Comparison> {
     const { leadership, files } = this.#deps;
     const manifest = this.#manifestOf(version);
@@ -123,7 +123,8 @@ export class Manifests {
       return await this.#briefly(manifest.mountId, this.compare(version, signal));
     } catch {
       const known = await files.known(version, Number.POSITIVE_INFINITY, signal, belongsToModel);
-      return { defect: missingShard(essentialAmong(known.map(({ path }) => relativePath(path, version)))) };
+      const missing = missingShard(essentialAmong(known.map(({ path }) => relativePath(path, version))));
+      return { defect: missing ?? this.knownDefect({ path: version, files: known }) };
     }
   }
 

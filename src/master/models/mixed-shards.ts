@@ -54,10 +54,9 @@ export class MixedShards {
     return mixtures.find(({ shards }) => shards.some(({ path }) => path === file.path));
   }
 
-  /** For an earlier commit, whose files the store no longer has: what this leader found while it had them. */
+  /** What this leader has found so far, for an earlier commit or while the store is slow. Reads nothing. */
   knownIn(version: Path, files: readonly FileDescriptor[]): Mixture | undefined {
-    const etags = new Map(files.map(({ path, etag }) => [path, etag]));
-    return this.#found.get(version)?.find(({ shards }) => shards.every(({ path, etag }) => etags.get(path) === etag));
+    return this.#found.get(version)?.find(isAmong(files));
   }
 
   /** `present`: the files that the store and the manifest both have. Throws if the store fails. */
@@ -66,20 +65,31 @@ export class MixedShards {
     const needed = present.filter(({ isNeeded }) => isNeeded);
     const weights = needed.filter(({ entry }) => isModelWeights(entry.name));
     const suspects = this.#suspectsAmong(version, weights);
-    if (suspects.length === 0) return [];
     const mixtures: Mixture[] = [];
     const byName = new Map(needed.map(({ entry, file }) => [entry.name, file]));
-    for (const names of await inspection.shardSets(byName, closing)) {
+    for (const names of suspects.length === 0 ? [] : await inspection.shardSets(byName, closing)) {
       const isMember = ({ entry }: StoredFile): boolean => names.has(entry.name);
       const shards = weights.filter(isMember);
       const changed = shards.length > 1 ? await this.#firstChanged(suspects.filter(isMember), shards) : undefined;
       const mixture = changed && (await this.#judgeOnce(version, changed, shards));
       if (mixture !== undefined) mixtures.push(mixture);
     }
+    this.#record(version, [...byName.values()], mixtures);
     return mixtures;
   }
 
-  /** A replica has other etags throughout, which alone is no reason to read it. */
+  /** Replaces what is known of these files, because another manifest may show that they do belong together. */
+  #record(version: Path, files: readonly FileDescriptor[], mixtures: readonly Mixture[]): void {
+    const isReplaced = isAmong(files);
+    const all = [...(this.#found.get(version) ?? []).filter((each) => !isReplaced(each)), ...mixtures];
+    if (all.length === 0) this.#found.delete(version);
+    else this.#found.set(version, all.slice(-mixturesPerVersionMax));
+  }
+
+  /**
+   * A replica has other etags throughout, which alone is no reason to read it. If a sync has brought its own manifest,
+   * the shards that differ are those that it has not yet written.
+   */
   #suspectsAmong(version: Path, weights: readonly StoredFile[]): StoredFile[] {
     const { namespace } = this.#deps;
     const unproven = weights.length > 1 ? weights.filter((each) => !isProven(each)) : [];
@@ -87,7 +97,7 @@ export class MixedShards {
     const etags = new Map(weights.map(({ entry, file }) => [entry.name, file.etag]));
     const earlier = namespace.revisions(namespace.stat(version).inodeId).flatMap(({ files }) => files);
     const rewritten = new Set(earlier.flatMap(({ path, etag }) => (etags.get(path) === etag ? [] : path)));
-    return unproven.filter((each) => rewritten.has(each.entry.name) || this.#isKnownToDiffer(each));
+    return unproven.some((each) => rewritten.has(each.entry.name) || this.#isKnownToDiffer(each)) ? unproven : [];
   }
 
   async #firstChanged(suspects: readonly StoredFile[], shards: readonly StoredFile[]): Promise<StoredFile | undefined> {
@@ -110,21 +120,30 @@ export class MixedShards {
   }
 
   async #judge(version: Path, changed: StoredFile, shards: readonly StoredFile[]): Promise<Mixture | undefined> {
+    const files = shards.map(({ file }) => file);
+    // Reading a shard takes longer than a start waits, and workers may have cached all of them.
+    const suspect = ({ entry }: StoredFile): void => {
+      const defect = `its shards may not belong together (${changed.entry.name} differs from the manifest, and ${entry.name} matches it so far): finish the copy, or try again when they have been compared`;
+      this.#record(version, files, [{ shards: files, defect }]);
+    };
+    const proven = shards.find(isProven);
+    if (proven !== undefined) suspect(proven);
     const mistaken = await this.#deps.stored.mistakenFor(changed, shards);
-    const other = mistaken ?? shards.find(isProven) ?? (await this.#firstUnchanged(shards));
+    const other = mistaken ?? proven ?? (await this.#firstUnchanged(shards, suspect));
     if (other === undefined) return undefined;
     const what = mistaken
       ? `has the bytes of ${other.entry.name}`
       : `has been replaced, and ${other.entry.name} has not`;
     const remedy = `finish the copy, or restore the files. If that is intended, as with frozen layers, publish them as a new version, or remove ${version}/${manifestName}`;
     const defect = `its shards do not belong together (${changed.entry.name} ${what}): ${remedy}`;
-    const mixture = { shards: shards.map(({ file }) => file), defect };
-    this.#found.set(version, [...(this.#found.get(version) ?? []), mixture].slice(-mixturesPerVersionMax));
-    return mixture;
+    return { shards: files, defect };
   }
 
   /** Training may leave most of a shard as it was, so only all of its blocks show that it is unchanged. */
-  async #firstUnchanged(shards: readonly StoredFile[]): Promise<StoredFile | undefined> {
+  async #firstUnchanged(
+    shards: readonly StoredFile[],
+    onLikely: (shard: StoredFile) => void,
+  ): Promise<StoredFile | undefined> {
     const { stored } = this.#deps;
     const candidates = new Set(shards.filter((each) => !this.#isKnownToDiffer(each)));
     const compare = async (shard: StoredFile, block: number): Promise<void> => {
@@ -132,6 +151,7 @@ export class MixedShards {
     };
     await forEachConcurrently([...candidates], shardsAtOnce, (shard) => compare(shard, middleOf(shard)));
     for (const shard of candidates) {
+      onLikely(shard);
       const blocks = Array.from({ length: Math.ceil(shard.file.sizeBytes / manifestBlockBytes) }, (_, block) => block);
       blocks.sort((a, b) => (a % strideBlocks) - (b % strideBlocks));
       await forEachConcurrently(blocks, shardsAtOnce, (block) => compare(shard, block));
@@ -145,6 +165,11 @@ export class MixedShards {
     const hasOtherDigest = (provenSha256(shard) ?? entry.sha256) !== entry.sha256;
     return hasOtherDigest || file.sizeBytes !== entry.sizeBytes || this.#deps.stored.isKnownAsChanged(manifest, file);
   }
+}
+
+function isAmong(files: readonly FileDescriptor[]): (mixture: Mixture) => boolean {
+  const etags = new Map(files.map(({ path, etag }) => [path, etag]));
+  return ({ shards }) => shards.every(({ path, etag }) => etags.get(path) === etag);
 }
 
 function isProven(shard: StoredFile): boolean {

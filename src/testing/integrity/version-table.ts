@@ -29,11 +29,11 @@ function tensor(seed: number, sizeBytes = 4 * KiB): Buffer {
   return file.fill(noise.update(Buffer.alloc(sizeBytes)), file.length - sizeBytes);
 }
 
-const large = (seed: number, blocks = 1): Buffer => tensor(seed, blocks * manifestBlockBytes + KiB);
+export const large = (seed: number, blocks = 1): Buffer => tensor(seed, blocks * manifestBlockBytes + KiB);
 const indexOf = (...names: string[]) => ({
   "model.safetensors.index.json": JSON.stringify({ weight_map: Object.fromEntries(names.entries()) }),
 });
-const [one, two] = ["model-00001-of-00002.safetensors", "model-00002-of-00002.safetensors"] as const;
+export const [one, two] = ["model-00001-of-00002.safetensors", "model-00002-of-00002.safetensors"] as const;
 const sharded = { [one]: large(1), [two]: large(2) };
 const mixed = /shards do not belong together.*frozen layers/;
 const each = (content: string | undefined, ...names: string[]): Files =>
