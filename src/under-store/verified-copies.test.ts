@@ -5,7 +5,7 @@ import { MiB } from "../base/units.ts";
 import { digestHex } from "../io/hash/hash.ts";
 import { NodeClock } from "../io/node-clock.ts";
 import { MemoryUnderStore } from "../testing/under-stores/memory.ts";
-import { VerifiedCopies } from "./verified-copies.ts";
+import { isFaithfulCopy, VerifiedCopies } from "./verified-copies.ts";
 
 const bytes = randomBytes(5 * MiB + 100);
 
@@ -45,4 +45,19 @@ test("a copy with any wrong part or another size is removed, and not made again"
 test("the store's checksum finds what no sample does", async () => {
   const { publish } = await staged(Buffer.from(bytes).fill(0, 100_000, 100_008), true);
   await assert.rejects(publish(), { code: "corrupt" });
+});
+
+test("a checksum that a copy has only inherited does not hide its damage", async () => {
+  const store = new MemoryUnderStore({ clock: new NodeClock() });
+  const put = store.put.bind(store);
+  const digest = { algorithm: "sha256", value: digestHex("sha256", bytes) } as const;
+  store.put = (key, body) => put(key, body, { digest });
+  store.copyOf = () => Buffer.alloc(bytes.length);
+  const source = store.put("old", bytes);
+  assert.equal(await isFaithfulCopy(store, source, store.put("right", bytes), undefined), true);
+  assert.equal(await isFaithfulCopy(store, source, store.put("wrong", store.copyOf(bytes)), undefined), false);
+  const copies = new VerifiedCopies();
+  const handle = await store.staging.begin("new");
+  const { receipt } = await copies.stage(store, "new", handle, source, undefined);
+  await assert.rejects(copies.publish(store, "new", handle, { receipt }), { code: "corrupt" });
 });

@@ -1,14 +1,14 @@
 /**
- * Requires evidence for a copy that a store makes itself, because some stores confirm copies with wrong bytes. A checksum
- * that the store has computed decides. Without one, a sample of every part is read back, which finds a garbled or
- * misplaced part, but not a single wrong bit.
+ * Requires evidence for a copy that a store makes itself, because some stores confirm copies with wrong bytes. A sample
+ * of every part is read back, which finds a garbled or misplaced part. Only the store's checksum finds a single wrong
+ * bit, but an equal one may have been taken over from the source.
  */
 
 import { present } from "../base/assert.ts";
 import { BoundedMap } from "../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import { forEachConcurrently } from "../base/for-each-concurrently.ts";
-import { KiB } from "../base/units.ts";
+import { KiB, MiB } from "../base/units.ts";
 import { digestHex } from "../io/hash/hash.ts";
 import { type CopySource, maybePublished, type ObjectStaging, replacedSince } from "./staging.ts";
 import type { ObjectInfo, UnderStore } from "./under-store.ts";
@@ -23,6 +23,8 @@ const copyReceipt = /^copy (\d{1,5}) (\w+) (\S+) (.*)$/s;
 const sampleBytesMin = 512;
 const sampleBytesMax = 16 * KiB;
 const samplesAtOnce = 16;
+/** Below this size, equal checksums suffice, because samples would multiply the requests of a rename. */
+const alwaysSampledBytesMin = MiB;
 const garbledMax = 10_000;
 
 /** For two objects of one size. Undefined if only their bytes can tell. */
@@ -41,7 +43,9 @@ export async function isFaithfulCopy(
   if (source.sizeBytes !== copy.sizeBytes) return false;
   const partCount = Number(/-(\d{1,5})"$/.exec(copy.etag)?.[1] ?? 1);
   const sample = (object: ObjectInfo) => digestOfSamples(store, object, partCount, signal);
-  return compareChecksums(source, copy) ?? (await sample(source)) === (await sample(copy));
+  const isEqual = compareChecksums(source, copy);
+  if (isEqual === false || (isEqual && source.sizeBytes < alwaysSampledBytesMin)) return isEqual;
+  return (await sample(source)) === (await sample(copy));
 }
 
 /** Staged parts cannot be read, so a staged copy is checked as a part of publishing it, before its write commits. */
@@ -71,7 +75,7 @@ export class VerifiedCopies {
     const copy = { ...published, key };
     const matches = async (): Promise<boolean> => {
       const checksum = expected === "none" ? undefined : await checksumOf(store, copy, signal);
-      if (checksum?.split(":")[0] === expected.split(":")[0]) return checksum === expected;
+      if (checksum?.split(":")[0] === expected.split(":")[0] && checksum !== expected) return false;
       return (await digestOfSamples(store, copy, Number(partCount), signal)) === samples;
     };
     try {
