@@ -151,6 +151,8 @@ export class Session {
           isConflict(error) || isHeadpondError(error, "under-store", "already-exists", "version-mismatch", "no-space");
         if (isHeadpondError(error, "unknown-outcome")) unknown = error;
         if (unknown === undefined || isResult || !isHeadpondError(error)) throw error;
+        // The masters have stored that they cannot find out, and would answer every retry so.
+        if (isHeadpondError(error.cause, "unknown-outcome") && !error.cause.retryable) throw error;
         const pauseMs = deadline?.retryAfterMs(error, this.#clock.monotonicMs());
         if (pauseMs === undefined || session.ended || signal?.aborted) {
           const message = `it is not known whether the change took effect: ${error.message}`;

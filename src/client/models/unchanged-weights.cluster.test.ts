@@ -171,3 +171,16 @@ test("a version that matches its manifest is rolled out without a quiet time", a
   await client.publish(localModel(context).directory, "acme/chat");
   await cluster.until("prod exists", async () => (await client.aliases.list()).length === 1);
 });
+
+test("a wrong copy that may not be deleted fails the publish, which says why", async (context) => {
+  const { cluster, client, store } = await clusterWithClient(context);
+  cluster.memory(model).copyOf = (bytes) => Buffer.from(bytes).reverse();
+  store.inject({ operation: "remove", fault: { kind: "error", error: new HeadpondError("denied", "no deletes") } });
+  const { directory } = localModel(context);
+  await client.publish(directory, "acme/chat@v1");
+  const reasons: string[] = [];
+  const options = { onRetry: ({ message }: Error) => void reasons.push(message) };
+  await assert.rejects(client.publish(directory, "acme/chat@v2", options), { code: "version-mismatch" });
+  assert.match(reasons.join(), /wrong or unreadable copy.*--upload-all/);
+  assert.match((await client.checkManifest(`${model}/v2`)) ?? "", /cut off/);
+});
