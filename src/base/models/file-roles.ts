@@ -21,11 +21,11 @@ const loadedName =
 const scriptName = /(?:^|\/)(?!model|config|tokeniz|\w*process)[^/]*\.(?:py|ya?ml)$/;
 /** Tables and text, which may have any size without being weights. */
 export const textName = /\.(?:csv|tsv|jsonl?|txt|out|err|db|sqlite3?)$/;
-const noteNames = [
-  /(?:\.(?:md|rst|pdf|html|png|jpe?g|svg|out|err|bak|orig|md5|sha256|sig|gif|mp4|ipynb)|~)$/i,
-  /(?:^|[-_/])(?:results?|metrics|state|progress|history|loss(?:es)?|logs?|stdout|stderr)(?:[-_.][^/]*)?$/i,
-  /(?:^|\/)(?:readme|licen[cs]e|notice|copying|changelog|citation|notes?|use_policy|_success|sha\d+sums)(?:[-_.][^/]*)?$/i,
-];
+const reportName =
+  /\.(?:md|rst|pdf|html|png|jpe?g|svg|out|err)$|(?:^|[-_/])(?:results?|metrics|state|progress|history|loss(?:es)?|logs?|stdout|stderr)(?:[-_.][^/]*)?$/i;
+const noticeName =
+  /(?:^|\/)(?:readme|licen[cs]e|notice|copying|changelog|citation|notes?|use_policy|_success|sha\d+sums)(?:[-_.][^/]*)?$|(?:\.(?:bak|orig|md5|sha256|sig|gif|mp4|ipynb)|~)$/i;
+const tableName = /\.(?:[ct]sv|jsonl|db|sqlite3?)$/i;
 /** Beside a model: the sharded state of FSDP and DeepSpeed, and the weights that it was converted from. */
 const leftoverName =
   /(?:^|\/)(?:optim(?:izer)?|pytorch_model_fsdp)(?:_\d+)?\/|^(?:original\/|zero_to_fp32\.py$|latest$)/;
@@ -35,8 +35,14 @@ const runRecordName =
 const ambiguousName = /^original\/|^(?:scaler|sampler)/;
 const otherWeightsBytesMin = 64 * MiB;
 
-/** Without weights in a known format, every file but a log is needed. */
-export function rolesOf(sizes: ReadonlyMap<string, number>): Map<string, FileRole> {
+/**
+ * Without weights in a known format, every file but a log is needed. An `upload` would omit a file that is wrongly
+ * excused, so it excuses only what a trainer keeps writing. Its decisive files are a stored format: the fingerprint.
+ */
+export function rolesOf(
+  sizes: ReadonlyMap<string, number>,
+  of: "version" | "upload" = "version",
+): Map<string, FileRole> {
   const names = [...sizes.keys()];
   const own = new Set(essentialAmong(names).filter((name) => !isInLogFolder(name) && !isLogFile(name)));
   const weights = [...own].filter(isModelWeights);
@@ -45,17 +51,19 @@ export function rolesOf(sizes: ReadonlyMap<string, number>): Map<string, FileRol
   const roleOf = (name: string, sizeBytes: number): FileRole => {
     if (isLogFile(name) || (isInLogFolder(name) && (weights.length > 0 || textName.test(name)))) return "by-product";
     if (weights.length === 0) return scriptName.test(name) ? "script" : "configuration";
-    const isLeftover = components.size > 0 && leftoverName.test(name);
+    const mayGuess = of === "version" || tableName.test(name);
+    const isLeftover = mayGuess && components.size > 0 && leftoverName.test(name);
     const spare = (isLeftover || state.has(name)) && !ambiguousName.test(name) ? "by-product" : "note";
     if (!own.has(name) || isLeftover) return spare;
     if (isWeightsName(name)) return isModelWeights(name) ? "weights" : spare;
     // The name of a folder with weights says nothing about its files.
     const component = components.has(folderOf(name)) ? folderOf(name) : undefined;
     if (component !== undefined && isConfiguration(name)) return "configuration";
-    if (components.size > 0 && runRecordName.test(name.slice(component?.length)) && !name.endsWith(".py")) return spare;
+    const isRecord = runRecordName.test(name.slice(component?.length)) && !name.endsWith(".py");
+    if (mayGuess && components.size > 0 && isRecord) return spare;
     if (isConfiguration(name) || loadedName.test(name)) return scriptName.test(name) ? "script" : "configuration";
     if (sizeBytes >= otherWeightsBytesMin && !textName.test(name)) return "weights";
-    return noteNames.some((pattern) => pattern.test(name)) ? spare : "unknown";
+    return reportName.test(name) || (mayGuess && noticeName.test(name)) ? spare : "unknown";
   };
   return new Map(Array.from(sizes, ([name, sizeBytes]) => [name, roleOf(name, sizeBytes)]));
 }
@@ -72,7 +80,7 @@ export function isDecisiveRole(role: FileRole | undefined): boolean {
 
 /** The files that 0.11.0 took for needed. Its `contents` are a digest of them, so the result is a stored format. */
 export function formerlyNeeded(roles: ReadonlyMap<string, FileRole>): Set<string> {
-  const isTable = (name: string) => roles.get(name) === "unknown" && /\.(?:[ct]sv|jsonl|db|sqlite3?)$/i.test(name);
+  const isTable = (name: string) => roles.get(name) === "unknown" && tableName.test(name);
   const isRecord = (name: string) => runRecordName.test(name) || /(?:^|\/)hparams(?:[-_./]|$)/i.test(name);
   const all = [...roles.keys()].filter((name) => isNeeded(roles.get(name)) && !isTable(name));
   const own = all.filter(

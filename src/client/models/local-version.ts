@@ -42,7 +42,7 @@ export type LocalFile = {
   readonly source: SourceFile;
   /** See `isDecisiveRole`. */
   readonly isDecisive: boolean;
-  /** Empty unless the file is decisive, or has weights. */
+  /** Empty unless the file is decisive. */
   readonly sample: string;
   readonly isTrainingState: boolean;
 };
@@ -80,13 +80,11 @@ export async function readLocalVersion(
   for (const [name, source] of sources) {
     signal.throwIfAborted();
     const isDecisive = isDecisiveRole(roles.get(name));
-    const hasSpareWeights = roles.get(name) === "note" && isModelWeights(name);
-    const spare = hasSpareWeights ? await source.sample().catch(ignoring("version-mismatch")) : undefined;
     files.push({
       name,
       source,
       isDecisive,
-      sample: isDecisive ? await source.sample() : (spare ?? ""),
+      sample: isDecisive ? await source.sample() : "",
       isTrainingState: trainingState.has(name),
     });
   }
@@ -130,7 +128,7 @@ export async function requireUnchanged({ directory, options, files }: LocalVersi
 }
 
 function rolesIn(sources: ReadonlyMap<string, SourceFile>): Map<string, FileRole> {
-  return rolesOf(new Map(Array.from(sources, ([name, { sizeBytes }]) => [name, sizeBytes])));
+  return rolesOf(new Map(Array.from(sources, ([name, { sizeBytes }]) => [name, sizeBytes])), "upload");
 }
 
 /**

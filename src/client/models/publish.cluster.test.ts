@@ -155,3 +155,13 @@ test("a published version is rolled out without waiting for the leader's next re
     async () => (await client.aliases.list())[0]?.target.path === versionPath,
   );
 });
+
+test("a changed file that only its name excuses is published", async (context) => {
+  const { client } = await clusterWithClient(context);
+  const { directory, save } = localModel(context, { "model.onnx": "weights" });
+  await client.publish(directory, "acme/chat");
+  for (const name of ["LICENSE", "serve.sh", "doc_ids.json", "original/params.json"]) {
+    save(name, "[]");
+    assert.equal((await client.publish(directory, "acme/chat")).action, "create", name);
+  }
+});

@@ -183,7 +183,7 @@ export class VersionUpload {
     const missing = files.filter(({ name }) => !stored.has(name));
     const outdated = [...stored.keys()].filter((name) => !sizes.has(name));
     for (const name of outdated) sizes.set(name, stored.get(name)?.sizeBytes ?? 0);
-    const roles = rolesOf(sizes);
+    const roles = rolesOf(sizes, "upload");
     const decides = (name: string): boolean => (state === "finished" ? isNeeded : isDecisiveRole)(roles.get(name));
     if (outdated.some(decides) || (state !== "unfinished" && missing.some(({ name }) => decides(name))))
       return undefined;

@@ -107,10 +107,10 @@ async function publishBeside(context: TestContext, home: Cluster, name: string, 
     assert.equal((await publish(home, name, after)).version, "v2");
     return start(home, `${name}@v2`, after);
   }
-  assert.equal((await publish(home, name, after)).action, "none");
   const { reaches } = await withPolicy(context, home, name);
   const { target } = await reaches("v1");
-  await publish(home, `${name}@v2`, after);
+  assert.equal((await publish(home, name, after)).action, row.isUploaded ? "create" : "none");
+  if (!row.isUploaded) await publish(home, `${name}@v2`, after);
   assert.equal((await reaches("v2")).target.contents === target.contents, row.elsewhere === "copy");
 }
 

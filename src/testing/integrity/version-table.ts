@@ -14,6 +14,8 @@ export type Row = {
   readonly outcome: "same" | "new" | "damage";
   /** Another directory with this difference is a `copy`. By default it is a version of its own. */
   readonly elsewhere?: "copy" | "refused by publish";
+  /** `publish` makes a version of it, although it is housekeeping. */
+  readonly isUploaded?: true;
   /** In addition to `model`. */
   readonly before?: Files;
   readonly edit: Files;
@@ -53,14 +55,16 @@ const added = (...names: string[]) => ({ situation: `${names.join(", ")} added`,
 export const model: Files = { [one]: tensor(1), [two]: tensor(2), ...indexOf(one, two), "config.json": "{}" };
 
 export const table: readonly Row[] = [
-  { ...deleted("optimizer.pt", "trainer_state.json", "optimizer_0/a.distcp"), outcome: "same", elsewhere: "copy" },
+  { ...deleted("optimizer.pt", "trainer_state.json"), outcome: "same", elsewhere: "copy" },
+  { ...deleted("optimizer_0/a.distcp"), outcome: "same", elsewhere: "copy", isUploaded: true },
   { ...deleted("checkpoint-5/model.safetensors"), outcome: "same", elsewhere: "copy" },
   { ...edited("train.log", "wandb/run.json"), outcome: "same", elsewhere: "copy" },
   { situation: "all files encrypted again", edit: model, outcome: "same", elsewhere: "copy" },
-  { ...edited("README.md", "LICENSE", "train.sh"), outcome: "same" },
-  { ...added("results.csv", "eval/config.json", "loss.png"), outcome: "same" },
-  { ...deleted("original/consolidated.00.pth"), outcome: "same" },
-  { ...edited("scaler.pt"), outcome: "same" },
+  { ...edited("LICENSE"), outcome: "same", isUploaded: true },
+  { ...edited("train.sh", "eval/config.json"), outcome: "same", isUploaded: true },
+  { ...added("results.csv", "loss.png"), outcome: "same" },
+  { ...deleted("original/consolidated.00.pth"), outcome: "same", isUploaded: true },
+  { ...edited("README.md", "scaler.pt"), outcome: "same" },
 
   { ...edited("generation_config.json"), outcome: "new" },
   { ...edited("score_config.json"), outcome: "new" },
