@@ -11,6 +11,7 @@ import { HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.
 import { ProgressDeadline } from "../base/progress-deadline.ts";
 import { MiB } from "../base/units.ts";
 import type { Timer } from "../io/clock.ts";
+import { copyReceipt, type Sampled, sampleParts } from "../io/hash/copy-samples.ts";
 import { type MasterMethods, masterService } from "../rpc/master-service.ts";
 import type { ReplyOf } from "../rpc/method.ts";
 import type { WrittenObject } from "./data-port.ts";
@@ -58,13 +59,15 @@ export type CopiedFile = {
   readonly etag: string;
   readonly sha256: string;
   readonly timeoutMs: number;
+  /** The bytes that it should have. */
+  readonly expected: Sampled;
 };
 
 /** Writes a file without sending it. Throws `unsupported` if the masters or the store cannot copy. */
 export async function copyInStore(
   parts: WriterParts,
   path: string,
-  { from, etag, sha256, timeoutMs }: CopiedFile,
+  { from, etag, sha256, timeoutMs, expected }: CopiedFile,
   options: WriteOptions,
 ): Promise<WrittenFile> {
   const write = await StagedWrite.begin(parts, path, undefined, options);
@@ -77,6 +80,10 @@ export async function copyInStore(
       isLong: true,
       readOnly: true,
     });
+    // The masters compare the copy only with its source. Those of 0.11.0 take no samples.
+    const [, partCount, samples] = copyReceipt.exec(staged.receipt) ?? [];
+    if (samples !== undefined && samples !== (await sampleParts(expected, Number(partCount))))
+      throw new HeadpondError("corrupt", `the store returns other bytes for ${from} than were published: restore it`);
     // The store gives the etag and the time when it publishes the object.
     return await write.commit({ ...staged, etag: "", modifiedMs: 0, digest: { algorithm: "sha256", value: sha256 } });
   } finally {

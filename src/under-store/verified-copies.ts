@@ -7,9 +7,8 @@
 import { present } from "../base/assert.ts";
 import { BoundedMap } from "../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
-import { forEachConcurrently } from "../base/for-each-concurrently.ts";
-import { KiB, MiB } from "../base/units.ts";
-import { digestHex } from "../io/hash/hash.ts";
+import { MiB } from "../base/units.ts";
+import { copyReceipt, sampleParts } from "../io/hash/copy-samples.ts";
 import { type CopySource, maybePublished, type ObjectStaging, replacedSince } from "./staging.ts";
 import type { ObjectInfo, UnderStore } from "./under-store.ts";
 
@@ -18,11 +17,6 @@ type Signal = AbortSignal | undefined;
 
 /** S3's MD5 of an object or of its parts. Other etags may be times, and some gateways give zeros for every object. */
 const contentEtag = /^"(?!0{32})[0-9a-f]{32}(?:-\d+)?"$/;
-/** `copy PARTS SAMPLES CHECKSUM RECEIPT` describes the source, which may be gone when another leader publishes the copy. */
-const copyReceipt = /^copy (\d{1,5}) (\w+) (\S+) (.*)$/s;
-const sampleBytesMin = 512;
-const sampleBytesMax = 16 * KiB;
-const samplesAtOnce = 16;
 /** Below this size, equal checksums suffice, because samples would multiply the requests of a rename. */
 const alwaysSampledBytesMin = MiB;
 const garbledMax = 10_000;
@@ -110,21 +104,7 @@ async function checksumOf(store: UnderStore, { key, etag }: CopySource, signal: 
   return digest && `${digest.algorithm}:${digest.value}`;
 }
 
-/** Covers the size, both ends, and a range in each of `partCount` equal parts, of which the last may be shorter. */
-async function digestOfSamples(
-  store: Pick<UnderStore, "read">,
-  object: CopySource,
-  partCount: number,
-  signal: Signal,
-): Promise<string> {
-  const { sizeBytes } = object;
-  const steps = Math.max(2, partCount);
-  const length = Math.min(sizeBytes, sampleBytesMax, Math.max(sampleBytesMin, Math.floor(sizeBytes / steps / KiB)));
-  const positions = Array.from({ length: steps + 1 }, (_, step) => Math.floor(((sizeBytes - length) * step) / steps));
-  const digests: string[] = [];
-  await forEachConcurrently(length === 0 ? [] : new Set(positions), samplesAtOnce, async (position) => {
-    const bytes = await readObjectRange(store, object, { position, length, signal });
-    digests.push(`${position} ${digestHex("sha256", bytes)}`);
-  });
-  return digestHex("sha256", `${sizeBytes} ${digests.sort().join()}`);
+function digestOfSamples(store: Pick<UnderStore, "read">, object: CopySource, partCount: number, signal: Signal) {
+  const read = (position: number, length: number) => readObjectRange(store, object, { position, length, signal });
+  return sampleParts({ sizeBytes: object.sizeBytes, read }, partCount);
 }

@@ -184,3 +184,14 @@ test("a wrong copy that may not be deleted fails the publish, which says why", a
   assert.match(reasons.join(), /wrong or unreadable copy.*--upload-all/);
   assert.match((await client.checkManifest(`${model}/v2`)) ?? "", /cut off/);
 });
+
+test("weights whose earlier object is garbled are uploaded", async (context) => {
+  const { cluster, client } = await clusterWithClient(context);
+  const stored = (version: string) => present(cluster.memory(model).peek(`acme/chat/${version}/model.onnx`), version);
+  const { directory } = localModel(context);
+  await client.publish(directory, "acme/chat@v1");
+  // As release 0.11.0 may have left it: the masters know it by the right SHA-256.
+  stored("v1").reverse();
+  await client.publish(directory, "acme/chat@v2");
+  assert.ok(weights.equals(stored("v2")));
+});

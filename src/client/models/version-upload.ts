@@ -317,7 +317,8 @@ export class VersionUpload {
       stallTimeoutMs === undefined ? this.#deadline.timeoutMs + sizeBytes / copyBytesPerMsMin : stallTimeoutMs / 2,
     );
     try {
-      await this.#client.copyInStore(`${path}/${name}`, { ...unchanged, timeoutMs }, writeOptions(path, file, signal));
+      const source = { ...unchanged, timeoutMs, expected: file.source };
+      await this.#client.copyInStore(`${path}/${name}`, source, writeOptions(path, file, signal));
     } catch (thrown) {
       signal.throwIfAborted();
       if (!this.#mayCopy || isHeadpondError(thrown, "version-mismatch", "not-found", "already-exists")) return false;
