@@ -29,7 +29,10 @@ test("an engine that never answers again has hung", async (t) =>
   assert.deepEqual(await watch(t, [0, 1e7]), ["silent", "hung"]));
 
 test("an engine that works on another program's call has not", async (t) =>
-  assert.deepEqual(await watch(t, [1e7], 1), []));
+  assert.deepEqual(await watch(t, [500_000], 1), []));
+
+test("if that call never ends, it is reported, and restarts nothing", async (t) =>
+  assert.deepEqual(await watch(t, [1e7], 1), ["silent"]));
 
 test("the gate is left out where vLLM could not load it", async () => {
   assert.match((await whyNoGate("python3", ["python3", "-sE", "-m", "vllm"], {})) ?? "", /-sE/);

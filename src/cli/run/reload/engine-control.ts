@@ -97,20 +97,23 @@ export class EngineControl {
    */
   async untilHung(onSilence: (isSilent: boolean) => void, signal: AbortSignal): Promise<string> {
     const { clock } = this.#context;
+    const hungMs = Math.max(silentMsMax, this.deadlineMs);
     const within = <T>(work: Promise<T>) => Promise.race([work, clock.sleep(watchMs, signal)]);
     for (;;) {
       await clock.sleep(watchMs, signal);
       const answered = Promise.allSettled([this.#api.isPaused(signal)]);
-      let silentMs = 0;
+      let [waitedMs, silentMs, isSilent] = [0, 0, false];
       while ((await within(answered)) === undefined) {
         using timeout = timeoutSignal(clock, gateTimeoutMs, { signal });
         const { calls = 0 } = (await this.#api.gate("status", timeout.signal).catch(() => undefined)) ?? {};
         if (calls === 0) silentMs += watchMs;
-        if (silentMs >= silentMsMax) onSilence(true);
-        if (silentMs >= Math.max(silentMsMax, this.deadlineMs))
-          return `it has not answered for ${formatDuration(silentMs)} (--reload-timeout)`;
+        waitedMs += watchMs;
+        // Another program's call explains a silence, but may itself be waiting for a hung core.
+        isSilent = silentMs >= silentMsMax || waitedMs >= hungMs;
+        if (isSilent) onSilence(true);
+        if (silentMs >= hungMs) return `it has not answered for ${formatDuration(silentMs)} (--reload-timeout)`;
       }
-      if (silentMs >= silentMsMax) onSilence(false);
+      if (isSilent) onSilence(false);
     }
   }
 

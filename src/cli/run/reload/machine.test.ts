@@ -111,3 +111,11 @@ test("a test of one structure does not let other engines skip their turns for an
   assert.equal(reloadAfter(...move("b3")), undefined);
   assert.equal(reloadAfter({ kind: "moved", wanted: ["b3"] }), undefined);
 });
+
+test("after the rollback of a model that did not start, the engine starts with the adapters that it has served", () => {
+  const failing = [done, ...move("b2", "L2"), granted, done, exited, exited, exited, exited];
+  const back = [...failing, ...move("a1", "L2"), exited];
+  assert.equal(summary(after(["a1", "L1"], ...back)), "starting a1 L1");
+  const up = after(["a1", "L1"], ...back, done, done);
+  assert.deepEqual([summary(up), up.servedAdapters], ["reloading a1 L2", undefined]);
+});

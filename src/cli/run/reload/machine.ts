@@ -55,6 +55,8 @@ export type State<P extends Part = Part> = {
   readonly next?: readonly P[] | undefined;
   /** Only while it is reloading: what it can return to. */
   readonly previous?: readonly P[] | undefined;
+  /** Only until a restart succeeds: the adapters to return to, by alias. They stay leased too. */
+  readonly servedAdapters?: readonly (P | undefined)[] | undefined;
   /** Each lasts until its alias moves, or the model's structure changes. */
   readonly refusals: readonly Refusal<P>[];
   /** What it served before `current`, if that worked. */
@@ -65,7 +67,7 @@ export type State<P extends Part = Part> = {
   /** `turn`: it may go down. `test`: it needs no turn for its test, which another engine has passed. */
   readonly grant?: "turn" | "test" | undefined;
   readonly hasServed: boolean;
-  /** It has crashed during a start, and has not served since. */
+  /** It has crashed during a start of its current model, and has not served since. */
   readonly failsToStart: boolean;
   /** In a row, on `current`. */
   readonly crashes: number;
@@ -197,7 +199,8 @@ function finished<P extends Part>(
     case "resuming": {
       // A defective version goes no further than one that cannot start.
       const grant = started.defect !== undefined && state.grant === "turn" ? "turn" : undefined;
-      return { ...state, phase: "serving", started, grant, hasServed: true, failsToStart: false, isOverdue: false };
+      const flags = { hasServed: true, failsToStart: false, isOverdue: false };
+      return { ...state, phase: "serving", started, grant, servedAdapters: undefined, ...flags };
     }
     case "serving":
       return { ...state, crashes: 0 };
@@ -252,10 +255,12 @@ function afterDrain<P extends Part>(state: State<P>): State<P> {
 
 /** An adapter that vLLM refuses would end a start, so new ones follow it, unless the engine does not start with the old ones. */
 function restarted<P extends Part>(state: State<P>): State<P> {
-  const { current, next = current, started, failsToStart } = state;
+  const { current, next = current, started } = state;
+  const { servedAdapters = current.map((part) => (part.structure === undefined ? part : undefined)) } = state;
+  const failsToStart = state.failsToStart && !changesModel(state);
   const takesAdapters = failsToStart || started.adapterObstacle !== undefined;
-  const parts = next.map((part, i) => (part.structure !== undefined || takesAdapters ? part : (current[i] ?? part)));
-  return has(parts, commitsOf(current)) ? state : adopted(state, parts);
+  const parts = takesAdapters ? next : next.map((part, i) => servedAdapters[i] ?? part);
+  return has(parts, commitsOf(current)) ? state : { ...adopted(state, parts), failsToStart, servedAdapters };
 }
 
 function adopted<P extends Part>(state: State<P>, parts: readonly P[]): State<P> {
@@ -302,8 +307,12 @@ function reverted<P extends Part>(state: State<P>, parts: readonly Refusal<P>[])
 }
 
 function needsTest(state: State): boolean {
+  return changesModel(state) && !isTested(state);
+}
+
+function changesModel(state: State): boolean {
   const [model] = state.next ?? [];
-  return model?.structure !== undefined && model.commit !== state.current[0]?.commit && !isTested(state);
+  return model?.structure !== undefined && model.commit !== state.current[0]?.commit;
 }
 
 /** What its aliases name, apart from what it has refused. */

@@ -227,7 +227,7 @@ export class Supervisor {
 
   #onSilence(isSilent: boolean): void {
     if (isSilent === this.#state.isOverdue) return;
-    const restart = `it is restarted after ${formatDuration(this.#parts.engine.deadlineMs)} (--reload-timeout)`;
+    const restart = `it is restarted after ${formatDuration(this.#parts.engine.deadlineMs)} (--reload-timeout), unless another program's call is open`;
     this.#note(isSilent ? `the engine has stopped answering: ${restart}` : "the engine answers again");
     this.#dispatch({ kind: isSilent ? "overdue" : "answered" });
   }
@@ -267,8 +267,8 @@ export class Supervisor {
   }
 
   #releaseUnused(): void {
-    const { current, next = [], previous = [] } = this.#state;
-    const used = [...current, ...next, ...previous];
+    const { current, next = [], previous = [], servedAdapters = [] } = this.#state;
+    const used = [...current, ...next, ...previous, ...servedAdapters];
     const wanted = missing(this.#state) ?? [];
     for (const version of this.#held) {
       if (used.includes(version) || version.commit === wanted[this.#aliases.indexOf(version.alias)]) continue;
