@@ -27,6 +27,8 @@ export type FileLocations = {
   readonly workers: readonly WorkerAddress[];
   /** Required by workers if access control is on. It expires. */
   readonly ticket?: string | undefined;
+  /** Set if the same bytes have another id now, because they were separated from another team's. */
+  readonly file?: FileDescriptor;
 };
 
 export type FileSourceParts = {
@@ -122,7 +124,7 @@ export class FileSource {
       try {
         const bytes = await this.#parts.dataPort.read({
           address: worker.data,
-          file: this.file,
+          file: this.#known.locations.file ?? this.file,
           position,
           length,
           ticket: this.#known.locations.ticket,
@@ -143,8 +145,8 @@ export class FileSource {
   #rest(worker: WorkerAddress, { position, end, check }: ReadCursor, range: ByteRange): DataRange {
     const { signal } = range;
     const reader = this.#readerOf(range);
-    const { ticket } = this.#known.locations;
-    return { address: worker.data, file: this.file, position, length: end - position, ticket, signal, check, reader };
+    const { ticket, file = this.file } = this.#known.locations;
+    return { address: worker.data, file, position, length: end - position, ticket, signal, check, reader };
   }
 
   #readerOf({ reader }: ByteRange): string | undefined {
@@ -412,8 +414,8 @@ class Attempts {
   }
 
   #choose(): WorkerAddress[] {
-    const { file, place, preferred, health } = this.#parts;
-    const { holders, workers } = this.#known.locations;
+    const { place, preferred, health } = this.#parts;
+    const { holders, workers, file = this.#parts.file } = this.#known.locations;
     const others = workers.filter((worker) => worker.id !== preferred?.id);
     return [
       ...chooseWorkers({

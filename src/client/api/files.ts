@@ -2,7 +2,8 @@
 
 import type { WorkerAddress } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
-import type { FileDescriptor } from "../../base/file.ts";
+import { isHeadpondError, isOutage } from "../../base/errors.ts";
+import { type FileDescriptor, isSameObject } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { WorkerList } from "../../base/worker-messages.ts";
 import { timeoutSignal } from "../../io/timeout-signal.ts";
@@ -251,13 +252,25 @@ export abstract class FilesApi extends NamespaceApi {
     }
   }
 
-  async #locate({ id, path }: FileDescriptor, signal: AbortSignal | undefined): Promise<FileLocations> {
+  async #locate(file: FileDescriptor, signal: AbortSignal | undefined): Promise<FileLocations> {
     const options = { timeoutMs: locateTimeoutMs, ...defined({ signal }) };
-    const [{ holders, ticket }, { workers }] = await Promise.all([
-      this.#core.read(methods.describe, { id, path }, options),
-      this.workers(options),
-    ]);
-    return { holders, workers, ticket };
+    const { id, path } = file;
+    try {
+      const [{ holders, ticket }, { workers }] = await Promise.all([
+        this.#core.read(methods.describe, { id, path }, options),
+        this.workers(options),
+      ]);
+      return { holders, workers, ticket };
+    } catch (error) {
+      // After a separation, the id of a shared file is another team's or nobody's.
+      const mayBeShared = file.digest !== undefined || file.sameAs !== undefined;
+      if (!mayBeShared || !isHeadpondError(error, "not-found", "denied")) throw error;
+      const { value: now } = await this.#open(path, options, undefined).catch((failure: unknown) => {
+        throw isOutage(failure) ? failure : error;
+      });
+      if (!isSameObject(file, now.file)) throw error;
+      return { file: now.file, holders: now.holders, workers: now.workers.workers, ticket: now.ticket };
+    }
   }
 
   async #workersFor(
