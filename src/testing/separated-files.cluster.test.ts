@@ -28,16 +28,22 @@ test("after an upgrade, a wrongly merged file has its own bytes", async (suite) 
 
   const { commit } = await client.revision("/models/b/m");
   const clock = new NodeClock();
+  let skippedMs = 0;
+  suite.mock.method(clock, "monotonicMs", () => skippedMs);
+  // A busy machine must not look like an outage of the masters.
+  suite.mock.method(clock, "timer", () => ({ clear: () => {} }));
   const caller = { client, require: () => {}, requireBytes: async () => {} };
   const rows = new Map<Path, Commit>();
-  const tree = new VersionedTree({
-    ...{ root: rootPath, hubRoot: "/models" as Path, clock, cacheMs: 0 },
-    access: { client, caller: async () => caller },
-    commits: { rows, set: (key, row) => void rows.set(key, row), delete: (key) => void rows.delete(key) },
-    isInUse: () => true,
-    exported: async () => undefined,
-  });
-  const textIn = async (listed: Commit | undefined) => {
+  const treeOf = (rows: Map<Path, Commit>) =>
+    new VersionedTree({
+      ...{ root: rootPath, hubRoot: "/models" as Path, clock, cacheMs: 0 },
+      access: { client, caller: async () => caller },
+      commits: { rows, set: (key, row) => void rows.set(key, row), delete: (key) => void rows.delete(key) },
+      isInUse: () => true,
+      exported: async () => undefined,
+    });
+  const [tree, fixed] = [treeOf(rows), treeOf(new Map())];
+  const textIn = async (listed: Pick<Commit, "files"> | undefined) => {
     await using file = client.openVersion(listed?.files[0]?.file ?? assert.fail());
     return Buffer.from(await file.read({ position: 0, length: 5 })).toString();
   };
@@ -46,6 +52,11 @@ test("after an upgrade, a wrongly merged file has its own bytes", async (suite) 
     "for a client that has listed its commit": async () => textIn(await client.revision("/models/b/m")),
     "at its commit in the Hub mirror": () => download(commit),
     "at main in the Hub mirror": () => download("main"),
+    "at its commit in a FUSE mount": async () => {
+      skippedMs += 60_000;
+      const opened = await fixed.open(`/.versions/models/b/m/${commit}/model.onnx` as Path, suite.signal);
+      return textIn({ files: "file" in opened ? [{ path, file: opened.file }] : [] });
+    },
     "behind its name in a FUSE mount": async () => {
       await tree.readLink("/models/b/m" as Path, suite.signal);
       return textIn([...rows.values()][0]);
