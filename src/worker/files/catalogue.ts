@@ -88,9 +88,10 @@ export class Catalogue {
 
   /** The tree of a version, if the masters have ever said that this path has it. */
   known(path: Path, version: string, subset: string | undefined): Tree | undefined {
-    const { name, commit = version } = this.#names.of(path);
+    const { commit = version } = this.#names.of(path);
     const { current } = this.#deps.reconciler.state;
-    return [name, this.#names.localOf(path)]
+    return this.#names
+      .allowed(path)
       .map((each) => current.get(keyOf({ name: each, commit, ...(subset && { subset }) })))
       .find((tree) => tree?.roots.includes(path) === true && this.#names.mayUse(tree, path));
   }

@@ -15,6 +15,7 @@ import type { Tree } from "./core/state.ts";
 type ModelName = { readonly name: string; readonly commit?: string; readonly isLocal?: boolean };
 
 const rememberedMax = 100_000;
+const localPattern = /^_local\/[^/]+\/[0-9a-f]{32}$/;
 
 export class TreeNames {
   readonly #hubRoot: Path;
@@ -37,8 +38,15 @@ export class TreeNames {
   of(path: Path): ModelName {
     const known = repositoryName(path, this.#hubRoot);
     if (known === undefined || `/${known.name}`.includes("/.")) return { name: this.localOf(path), isLocal: true };
-    const isRefused = this.#hasTeams && known.commit !== undefined && (this.#namings.get(path) ?? "none") === "none";
+    const isOnlyStated = known.commit !== undefined && (this.#namings.get(path) ?? "none") === "none";
+    const isRefused = this.#hasTeams && (isOnlyStated || localPattern.test(known.name));
     return isRefused ? { ...known, name: this.localOf(path), isLocal: true } : known;
+  }
+
+  /** The names that its trees may have. A recovered tree keeps its name until the masters have judged its path. */
+  allowed(path: Path): string[] {
+    const stated = this.#namings.has(path) ? undefined : repositoryName(path, this.#hubRoot);
+    return [(stated ?? this.of(path)).name, this.localOf(path)];
   }
 
   localOf(path: Path): string {
@@ -53,7 +61,7 @@ export class TreeNames {
   /** Whether one of its paths has got it under an earlier release, or before access control was on. */
   isWrong(tree: Tree, path: Path): boolean {
     if (!this.#hasTeams) return false;
-    return !this.mayUse(tree, path) || ![this.of(path).name, this.localOf(path)].includes(tree.record.name);
+    return !this.mayUse(tree, path) || !this.allowed(path).includes(tree.record.name);
   }
 
   readonly isTrusted = (path: Path): boolean => this.#namings.get(path) === "trusted";
