@@ -12,9 +12,11 @@ import type { Namespace } from "../../namespace/namespace.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
 import type { RetainedVersions } from "../models/retained-versions.ts";
+import type { Terms } from "../state/term.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import { lifeOf, type VersionKey } from "./dead-versions.ts";
+import { LaterPins } from "./later-pins.ts";
 import { type Copies, chooseReplicas } from "./replica-choice.ts";
 
 /** Whether each reason sets the bit. The others leave it as it is. */
@@ -35,7 +37,7 @@ export const setsPin = {
   revision: false,
   /** It is pinned, but this worker has cached it only to send it to another region. */
   relayed: false,
-  /** A new leader has not evaluated the policies yet. */
+  /** A new leader has not evaluated the policies yet, or the search for a pin is under way. */
   unknown: false,
 } as const;
 
@@ -48,6 +50,7 @@ const copiesRememberedMax = 1_000_000;
 
 export type ProtectionDependencies = {
   readonly namespace: Namespace;
+  readonly terms: Terms;
   readonly leadership: Pick<Leadership, "mountById">;
   readonly blockMap: Pick<BlockMap, "forEachHolder" | "isPinned" | "isComplete" | "onChange">;
   readonly registry: Pick<WorkerRegistry, "get">;
@@ -59,6 +62,7 @@ export type ProtectionDependencies = {
 };
 
 export class Protection {
+  readonly laterPins: () => LaterPins;
   readonly #deps: ProtectionDependencies;
   /** Copies that are reported as pinned, while an order to unpin them is on its way. */
   readonly #released: BoundedMap<string, true>;
@@ -67,6 +71,7 @@ export class Protection {
   constructor(dependencies: ProtectionDependencies) {
     const { blockMap, clock } = dependencies;
     this.#deps = dependencies;
+    this.laterPins = dependencies.terms.local(() => new LaterPins(dependencies.namespace));
     const expiry = { afterMs: releaseTimeoutMs, nowMs: () => clock.monotonicMs() };
     this.#released = new BoundedMap({ entriesMax: copiesRememberedMax, expiry });
     blockMap.onChange(({ worker, version: { id, inodeId, contentVersion }, wasPinned }) => {
@@ -87,12 +92,18 @@ export class Protection {
         held.isRetainedOn(version.id, { id, place: worker.address.place, labels: worker.labels })
       );
     };
+    const isPinned = file !== undefined && (file.pinned || this.laterPins().has(version.id));
+    let searched: ReturnType<LaterPins["search"]> | undefined;
     let otherwise: ReasonOn | undefined;
     return (worker) => {
-      if (file?.pinned === true && !this.#relayed.has(`${worker} ${version.id}`)) return "pin";
+      if (isPinned && !this.#relayed.has(`${worker} ${version.id}`)) return "pin";
       if (isRetainedOn(worker)) return "policy";
       otherwise ??= this.#storageReason(version, file);
-      return otherwise(worker) ?? (file?.pinned === true ? "relayed" : undefined);
+      const reason = otherwise(worker) ?? (isPinned ? "relayed" : undefined);
+      if (reason !== undefined || file === undefined || this.pinBit(worker, version) !== true) return reason;
+      // Only a copy that would lose its pin is worth the search.
+      searched ??= this.laterPins().search(version.id);
+      return searched === "none" ? undefined : searched;
     };
   }
 

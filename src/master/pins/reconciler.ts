@@ -188,7 +188,7 @@ export class PinReconciler {
   }
 
   *#below(path: Path): Generator<Check> {
-    const { namespace, blockMap } = this.#deps;
+    const { namespace, blockMap, protection } = this.#deps;
     const top = namespace.find(path);
     if (top === undefined) return;
     let rows = 0;
@@ -196,7 +196,10 @@ export class PinReconciler {
       // A tree can be much larger than all caches.
       if (rows > blockMap.versionCount) return this.checkAll();
       rows += page.length;
-      for (const status of page) yield { version: keyOfStatus(status) };
+      for (const status of page) {
+        if (status.pinned && status.cachedAs !== undefined) protection.laterPins().note(status.cachedAs, status.path);
+        yield { version: keyOfStatus(status) };
+      }
     }
   }
 
