@@ -101,7 +101,8 @@ export class Admission {
     const { firstContact } = this.#state;
     if (firstContact !== undefined) await firstContact;
     const holder = this.#state.isOn ? this.#holderOf(shown.ticket, subject) : undefined;
-    const redact = holder === undefined ? unchanged : withoutPaths;
+    const own = subject !== undefined && "lease" in subject ? subject.lease : holder?.path;
+    const redact: Redact = holder === undefined ? unchanged : (error) => withoutPaths(error, own);
     const transfer = cut === undefined ? undefined : { holder, cut };
     if (transfer !== undefined) this.#transfers.add(transfer);
     try {
@@ -146,7 +147,7 @@ function unchanged(error: unknown): unknown {
   return error;
 }
 
-/** Files with the same content share an id, so the path that the worker knows may be one that the client may not read. */
-export function withoutPaths(error: unknown): unknown {
-  return redactError(error, { sees: () => false, known: [] });
+/** Files with the same content share an id, so the worker may know a path other than `own`, which the ticket is for. */
+export function withoutPaths(error: unknown, own?: string): unknown {
+  return redactError(error, { sees: () => false, known: own === undefined ? [] : [own] });
 }
