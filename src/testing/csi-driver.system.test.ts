@@ -249,6 +249,19 @@ test(
   },
 );
 
+test("the volumes of two teams have their own files, although their names and commits are equal", options, async () => {
+  await withNode(async ({ node, admin, store }) => {
+    const ann = await addAccount(admin, "ann", { "/models/ann": "write" });
+    const bob = await addAccount(admin, "bob", { "/models/acme": "load" });
+    const lookalike = `ann/models--acme--a/snapshots/${(await admin.revision("/models/acme/a")).commit}`;
+    await writeModel(join(store, lookalike), { "config.json": "{}", "model.bin": weights("x") });
+    const ofAnn = await node.publish("ann", { model: `/models/${lookalike}` }, ann);
+    assertWeights(join(await node.publish("bob", { model: "acme/a" }, bob), "model.bin"), "1");
+    assertWeights(join(ofAnn, "model.bin"), "x");
+    await assert.rejects(node.publish("refused", { model: "acme/a" }, ann), { code: status.PERMISSION_DENIED });
+  });
+});
+
 test("no new pod gets a rejected commit under the alias's name, with or without masters", options, async () => {
   await withNode(async ({ node, admin, store }) => {
     const setProd = async (version: string, rollback = false) =>

@@ -5,7 +5,9 @@ import { randomBytes } from "node:crypto";
 import { existsSync, readFileSync } from "node:fs";
 import { mkdtempDisposable } from "node:fs/promises";
 import { tmpdir } from "node:os";
+import { buffer } from "node:stream/consumers";
 import { type TestContext, test } from "node:test";
+import type { WorkerId } from "../base/ids.ts";
 import type { Path } from "../base/path.ts";
 import { MiB } from "../base/units.ts";
 import { connect } from "../client/connect.ts";
@@ -176,3 +178,65 @@ for (const order of [
     );
   });
 }
+
+test("a directory that is named like another's local name does not replace its files", async (context) => {
+  const { client, put, starts } = await start(context);
+  const hashOf = (path: string) => digestHex("sha256", path).slice(0, 32);
+  const paths = Array.from({ length: 20 }, (_, at) => `/team/${at}/run`);
+  // Only then can it be the name of a version.
+  const path = paths.find((each) => /[a-e]\d+$/.test(hashOf(each))) ?? assert.fail();
+  put(path, weights);
+  const lookalike = `/models/_local/run/${hashOf(path)}/snapshots/${(await client.revision(path)).commit}`;
+  put(lookalike, other);
+  await using _running = await client.acquireModel(lookalike, { holder: "test", worker: "w1" as WorkerId });
+  await starts(path, weights);
+});
+
+test("a digest mismatch names the reader's own file", async (context) => {
+  const { cluster, ann, grant } = await start(context);
+  await grant("/team", "read");
+  await cluster.until("the worker checks tickets", () => cluster.workers[0]?.worker.access.isOn === true);
+  cluster.put("/team/model.bin", "other", { digest: { algorithm: "sha256", value: digestHex("sha256", weights) } });
+  await using file = await ann.open("/team/model.bin");
+  await assert.rejects(file.read({ position: 0, length: MiB }), ({ message }: Error) => {
+    assert.doesNotMatch(message, /hidden path/);
+    return message.includes("/team/model.bin");
+  });
+});
+
+for (const isRemoved of [false, true]) {
+  test(`a separated file stays readable under its former id, which ${isRemoved ? "no file" : "another team"} has`, async (context) => {
+    const { cluster, client, ann, grant, put, isShared } = await start(context);
+    for (const path of [v1, v2]) put(path, weights);
+    await client.stat(`${v1}/model.onnx`);
+    const [open, replaced] = [await client.open(`${v2}/model.onnx`), await client.open(`${v2}/model.onnx`)];
+    assert.ok(isShared());
+    await grant(v2, "read");
+    await cluster.until("they are separated", () => !isShared());
+    await cluster.until("the worker checks tickets", () => cluster.workers[0]?.worker.access.isOn === true);
+    if (isRemoved) await client.remove(v1, { recursive: true });
+    const range = { position: 0, length: MiB };
+    assert.ok(weights.equals(await open.read(range)));
+    assert.ok(weights.equals(await buffer(ann.openVersion(open.descriptor).stream())));
+    if (!isRemoved) return;
+    put(v2, other);
+    await assert.rejects(replaced.read(range), { code: "compacted" });
+  });
+}
+
+test("a pin counts after the first thousand names of a content", async (context) => {
+  const { cluster, client } = await start(context);
+  for (let at = 1000; at < 2010; at++) cluster.put(`/team/${at}`, "same", { sha256: true });
+  for await (const _ of client.sync("/team", { recursive: true }));
+  const { id } = (await client.location("/team/2009")).file;
+  assert.equal(id, (await client.location("/team/1000")).file.id);
+  await (await client.load("/team/1000")).done();
+  const isPinned = () => cluster.workers[0]?.worker.cache.get(id)?.isPinned === true;
+  for (const path of ["/team/2008", "/team/2009"]) await client.pin(path);
+  await cluster.until("it is pinned", isPinned);
+  await client.pin("/team/2009", false);
+  for (let round = 0; round < 3; round++) await client.free("/team/1000");
+  assert.ok(isPinned());
+  await client.pin("/team/2008", false);
+  await cluster.until("it is unpinned", () => !isPinned());
+});
