@@ -31,9 +31,12 @@ export class LaterPins {
 
   has(id: FileVersionId): boolean {
     const path = this.#paths.get(id);
-    if (path !== undefined && this.#namespace.currentAt(id, path)?.pinned === true) return true;
-    this.#paths.delete(id);
-    return false;
+    return path !== undefined && this.#namespace.currentAt(id, path)?.pinned === true;
+  }
+
+  /** Whether it has had a pin since a search last found none. */
+  wasNoted(id: FileVersionId): boolean {
+    return this.#paths.get(id) !== undefined;
   }
 
   /** `unknown`: there are more files to look at. */
@@ -43,8 +46,12 @@ export class LaterPins {
     for (let count = 0; count < namesPerCall; count++) {
       const next = names.next();
       // The files of revisions come last.
-      if (next.done === true || typeof next.value.reference !== "number") return "none";
-      if (next.value.describe()?.pinned === true) this.note(id, next.value.path);
+      if (next.done === true || typeof next.value.reference !== "number") {
+        this.#paths.delete(id);
+        return "none";
+      }
+      if (next.value.describe()?.pinned !== true) continue;
+      this.note(id, next.value.path);
       if (this.has(id)) return "pin";
     }
     this.#searches.set(id, names);

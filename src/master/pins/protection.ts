@@ -100,8 +100,9 @@ export class Protection {
       if (isRetainedOn(worker)) return "policy";
       otherwise ??= this.#storageReason(version, file);
       const reason = otherwise(worker) ?? (isPinned ? "relayed" : undefined);
-      if (reason !== undefined || file === undefined || this.pinBit(worker, version) !== true) return reason;
-      // Only a copy that would lose its pin is worth the search.
+      if (reason !== undefined || file === undefined) return reason;
+      // Only a copy that would lose its pin is worth the search. Its bit may not be reported yet.
+      if (this.pinBit(worker, version) !== true && !this.laterPins().wasNoted(version.id)) return undefined;
       searched ??= this.laterPins().search(version.id);
       return searched === "none" ? undefined : searched;
     };
