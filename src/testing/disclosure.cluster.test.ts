@@ -11,6 +11,7 @@ import { digestHex } from "../io/hash/hash.ts";
 import type { RpcClient } from "../rpc/client.ts";
 import { masterService } from "../rpc/master-service.ts";
 import type { AnyMethod, RequestOf } from "../rpc/method.ts";
+import { Descriptors } from "../worker/masters/descriptors.ts";
 import { FakeWorker, nodeToken } from "./fixtures/master.ts";
 import { outcomeOf, sampleRequest } from "./fixtures/sample-requests.ts";
 import { type MemoryGateways, startMemoryGateways } from "./memory/gateways.ts";
@@ -192,9 +193,12 @@ test("no HTTP route names a hidden path, or tells it from a missing one", async 
   }
 });
 
-test("the data port does not name the hidden file that has the same content as a readable one", async () => {
+test("the data port does not name the hidden file that has the same content as a readable one", async (context) => {
   const { file, ticket = "" } = await ann.call(methods.open, { path: "/models/own/v1/model.safetensors" });
   const url = `http://${gateways.cluster.workers[0]?.wire.address}/v1/files/${file.id}`;
+  // A worker that has all of a content may know it only by another path.
+  const path = `/models/${secret}/v1/model.safetensors`;
+  context.mock.method(Descriptors.prototype, "findForReader", async () => ({ ...file, path }));
   for (const headers of [{ range: "bytes=999-" }, { "if-match": '"other"' }]) {
     const response = await fetch(url, { headers: { ...headers, "x-headpond-ticket": ticket } });
     assert.match(await response.text(), /"\(hidden path\)/);
