@@ -12,7 +12,7 @@ import type { ModelCatalogue } from "../base/models/catalogue.ts";
 import { hubRootDefault } from "../base/models/model-roots.ts";
 import type { Logger } from "../io/logger.ts";
 import type { ReadWaits } from "../io/read-waits.ts";
-import { BlockCache } from "./cache/block-cache.ts";
+import { BlockCache, type BlockCacheOptions } from "./cache/block-cache.ts";
 import type { EgressMeter } from "./egress/meter.ts";
 import { EgressStore } from "./egress/store.ts";
 import type { Fetcher } from "./fetch/fetcher.ts";
@@ -97,7 +97,11 @@ export class Worker {
   /** Recovers the cache, listens, and attaches to the masters, without waiting for them. */
   static async start(options: WorkerOptions): Promise<Worker> {
     const limits = { ...workerLimits, ...options.limits };
-    const { files, cache } = await openCache(options, limits);
+    let worker: Worker | undefined;
+    const { files, cache } = await openCache(
+      { ...options, hasAccessControl: () => worker?.access.isOn ?? true },
+      limits,
+    );
     const egressStore = await openEgressStore(options, cache);
     const access = await AccessState.open({
       ...options,
@@ -106,7 +110,6 @@ export class Worker {
       isExpected: options.expectsAccess === true || options.tls !== undefined,
       hasCredentials: options.nodeToken !== undefined || options.tls !== undefined,
     });
-    let worker: Worker | undefined;
     try {
       const id = await resolveId(options, cache);
       worker = new Worker(options, id, { cache, files, egressStore, access }, limits);
@@ -295,7 +298,10 @@ function openEgressStore({ disk, directories, logger }: WorkerOptions, cache: Bl
   return EgressStore.open(directory?.disk ?? disk, `${path}/headpond-egress`, logger, directory);
 }
 
-async function openCache(options: WorkerOptions, limits: WorkerLimits): Promise<Pick<Opened, "cache" | "files">> {
+async function openCache(
+  options: WorkerOptions & Pick<BlockCacheOptions, "hasAccessControl">,
+  limits: WorkerLimits,
+): Promise<Pick<Opened, "cache" | "files">> {
   const { links, showsModels, clock, logger, hubRoot = hubRootDefault, verifyReads = "recent" } = options;
   let files: ModelFiles | undefined;
   const openExports = async (cache: BlockCache): Promise<ModelFiles | undefined> => {

@@ -48,6 +48,8 @@ export type BlockCacheOptions = {
   readonly sharedSpace?: SharedSpace;
   /** Mount path of the Hub repositories, if not the default. */
   readonly hubRoot?: Path | undefined;
+  /** Default: it is on. */
+  readonly hasAccessControl?: () => boolean;
   readonly prepareDirectory?: CacheDirectoryDependencies["prepareDirectory"];
   /** Called after recovery and before any eviction; absent if cached files have no other hard links. */
   readonly openExports?: (cache: BlockCache) => Promise<CacheExports | undefined>;
@@ -107,6 +109,7 @@ export class BlockCache {
     });
     this.#leftovers = new Leftovers({
       hubRoot: options.hubRoot,
+      hasAccessControl: options.hasAccessControl ?? (() => true),
       add: (directory, state) => this.#table.add(directory, state),
       drop: (file) => this.#table.drop(file),
     });

@@ -334,6 +334,25 @@ test("trusted masters of a new cluster get every file whose content they describ
   await cache.close();
 });
 
+test("another version gets a leftover by its digest only while access control is off", async () => {
+  const at = (version: string) => `/models/acme/m/${version}/model.safetensors` as Path;
+  const held = { ...workerStorageFile(1, large), pinned: false, path: at("v1") };
+  for (const isOn of [false, true]) {
+    const disk = new MemoryDisk();
+    await disk.makeDirectory("/c");
+    const directories = [{ path: "/c", capacityBytes: 2 ** 40 }];
+    const rules = { trustsCluster: () => true, hasAccessControl: () => isOn };
+    const cache = await BlockCache.open({ disk, clock, logger: new RecordingLogger(), directories, ...rules });
+    await cache.bindCluster(first, askNobody);
+    await store(cache, held);
+    await cache.get(held.id)?.setDigestVerified();
+    await cache.bindCluster(fresh, askNobody);
+    assert.equal((await cache.open({ ...renumbered(held), path: at("v2") })).isComplete, !isOn);
+    if (isOn) assert.ok((await cache.open({ ...renumbered(held, 7), etag: '"copied"' })).isComplete);
+    await cache.close();
+  }
+});
+
 test("a power failure while ids change hands never gives a file another's bytes, or loses a last copy", async () => {
   const [one, two] = [describe(11, large), describe(13, large)];
   const swapped = new Map([

@@ -25,6 +25,7 @@ export function isLeftover({ inodeId }: Pick<FileDescriptor, "inodeId">): boolea
 
 type Dependencies = {
   readonly hubRoot: Path | undefined;
+  readonly hasAccessControl: () => boolean;
   readonly add: (directory: CacheDirectory, state: IndexState) => CachedFile;
   /** Removes the file from the cache and from disk. */
   readonly drop: (file: CachedFile) => Promise<void>;
@@ -85,8 +86,8 @@ export class Leftovers {
   }
 
   /**
-   * A digest alone counts only within a repository, as in the namespace: a store could claim the digest of a file that
-   * its users may not read.
+   * A store could claim the digest of a file that its users may not read, and the former grants are unknown. So with
+   * access control, a digest alone counts only at the same path, and otherwise within a repository.
    */
   #hasContent({ descriptor: held, digestVerified }: CachedFile, wanted: FileDescriptor): boolean {
     const one = held.digest;
@@ -94,7 +95,8 @@ export class Leftovers {
     const isComparable = one !== undefined && one.algorithm === other?.algorithm;
     if (held.blockSizeBytes !== wanted.blockSizeBytes || (isComparable && one.value !== other.value)) return false;
     if (isSameObject(held, wanted)) return true;
-    const scopeOf = ({ path }: FileDescriptor): Path => repositoryOf(path, this.#deps.hubRoot) ?? path;
+    const { hubRoot, hasAccessControl } = this.#deps;
+    const scopeOf = ({ path }: FileDescriptor) => (hasAccessControl() ? path : (repositoryOf(path, hubRoot) ?? path));
     return isComparable && one.algorithm === "sha256" && digestVerified && scopeOf(held) === scopeOf(wanted);
   }
 
