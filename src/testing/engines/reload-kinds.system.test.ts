@@ -65,7 +65,8 @@ async function switchVersions(t: TestContext, { cluster, start }: EngineNode, ki
   const serve = (model: string, adapter: string) =>
     `vllm serve ${model} ${server} ${options} ${isAdapter ? `--lora-modules tuned=${adapter}` : ""}`;
   const fresh = await start(`${variables} ${serve(at(isAdapter ? "dense-1" : `${name}-2`), at("adapter-2"))}`);
-  const second = await ask(fresh, kind).finally(() => fresh.process.stop());
+  const second = await ask(fresh, kind);
+  await fresh.process.stop();
 
   const model = isAdapter ? "acme/base" : `acme/${name}`;
   if (isAdapter) await cluster.run("publish", at("dense-1"), model, "--wait");
