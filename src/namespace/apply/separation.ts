@@ -31,7 +31,7 @@ export function applySeparateContents(
   return { ok: true, ids };
 }
 
-/** Earlier releases merged files whoever could read or write them, so the leader must check what they have left. */
+/** Earlier releases merged files regardless of their grants, so the leader must check what they have left. */
 export function noteEarlierMerges(tree: Tree, levelBefore: number): void {
   const { featureLevel, fileCount } = tree.state.header;
   if (levelBefore < teamsLevel && featureLevel >= teamsLevel && fileCount > 0)

@@ -1,4 +1,4 @@
-/** What each difference from a published version means. docs/reference/publishing.md has a short form. */
+/** The meaning of each difference from a published version. docs/reference/publishing.md has a short form. */
 
 import { createCipheriv } from "node:crypto";
 import { KiB } from "../../base/units.ts";

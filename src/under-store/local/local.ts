@@ -7,7 +7,7 @@
  * Writes go to a temporary file, are flushed, and get their name atomically.
  *
  * Symbolic links are followed only inside the mount unless `links=all` is set, and only if the guard of
- * `restrictLinks` agrees. Each call checks anew, but Node has no `openat`: a user with write access to the directory can
+ * `restrictLinks` agrees. Each call checks again, but Node has no `openat`: a user with write access to the directory can
  * still win a race between the check and the system call.
  */
 

@@ -1,5 +1,5 @@
 /**
- * Who may call each RPC method of the data port. A method without a rule does not compile, and a handler can be served
+ * The permitted callers of each RPC method of the data port. A method without a rule does not compile, and a handler can be served
  * only through `guardedHandlers`.
  */
 
