@@ -81,13 +81,14 @@ test("a packed tarball holds the program and its manual, and installs for the wh
     "dist/cli/io-thread.js",
     "dist/cli/self-test-thread.js",
     "dist/io/system/self-test-thread.js",
+    "dist/cli/headpond_gate.py",
     "dist/cli/LICENSES.txt",
     "docs/reference/sdk.md",
   ]) {
     assert.ok(files.includes(`package/${name}`), name);
   }
   const allowed =
-    /^package\/((package\.json|README\.md|LICENSE)$|bin\/|dist\/.*(\.js|\.js\.map|\.d\.ts|\/LICENSES\.txt)$|docs\/.*\.md$)|^$/;
+    /^package\/((package\.json|README\.md|LICENSE)$|bin\/|dist\/.*(\.js|\.js\.map|\.d\.ts|_gate\.py|\/LICENSES\.txt)$|docs\/.*\.md$)|^$/;
   const isDevelopmentFile = (file: string): boolean =>
     /(?<!self-)test|scripts/.test(file) && !file.startsWith("package/docs/");
   const unwanted = files.filter((file) => !allowed.test(file) || isDevelopmentFile(file));

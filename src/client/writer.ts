@@ -11,7 +11,7 @@ import { HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.
 import { ProgressDeadline } from "../base/progress-deadline.ts";
 import { MiB } from "../base/units.ts";
 import type { Timer } from "../io/clock.ts";
-import { copyReceipt, type Sampled, sampleParts } from "../io/hash/copy-samples.ts";
+import type { Sampled } from "../io/hash/copy-samples.ts";
 import { type MasterMethods, masterService } from "../rpc/master-service.ts";
 import type { ReplyOf } from "../rpc/method.ts";
 import type { WrittenObject } from "./data-port.ts";
@@ -80,6 +80,8 @@ export async function copyInStore(
       isLong: true,
       readOnly: true,
     });
+    // Hashing has a top-level await, which would keep `require` from loading the SDK.
+    const { copyReceipt, sampleParts } = await import("../io/hash/copy-samples.ts");
     // The masters compare the copy only with its source. Those of 0.11.0 take no samples.
     const [, partCount, samples] = copyReceipt.exec(staged.receipt) ?? [];
     if (samples !== undefined && samples !== (await sampleParts(expected, Number(partCount))))
