@@ -86,7 +86,7 @@ export class EngineControl {
       if (health.status === "rejected") continue;
       this.#longestStartMs = Math.max(this.#longestStartMs, clock.monotonicMs() - beganMs);
       const obstacles = await this.#obstacles(commit, probe.signal);
-      const score = isScored ? await this.#api.score(undefined, probe.signal).catch(() => "") : "";
+      const score = isScored ? await this.#api.score("finiteness", undefined, probe.signal).catch(() => "") : "";
       return typeof score === "string" || isFiniteScore(score) ? obstacles : { ...obstacles, defect: notFinite };
     }
   }

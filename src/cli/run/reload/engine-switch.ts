@@ -6,7 +6,7 @@ import { timeoutSignal } from "../../../io/timeout-signal.ts";
 import type { Context } from "../../core/context.ts";
 import type { HeldVersion } from "./followed-alias.ts";
 import type { Event, Refusal } from "./machine.ts";
-import { isFiniteScore, isWithinNoise, type Score } from "./scores.ts";
+import { isFiniteScore, isWithinNoise, type Score, type ScoreUse } from "./scores.ts";
 import type { VllmApi } from "./vllm-api.ts";
 
 type Parts = {
@@ -84,13 +84,13 @@ export class EngineSwitch {
     return this.#inTime(signal, async (call) => {
       const before: Score[] = [];
       while (before.length < scoresBeforeTest) {
-        const score = await this.#score(undefined, call);
+        const score = await this.#score("comparison", undefined, call);
         if (typeof score === "string") return `a reload cannot be tested, because ${score}`;
         if (!isFiniteScore(score)) throw new HeadpondError("corrupt", notFinite);
         before.push(score);
       }
       await api.reloadWeights(held.model.directory ?? "", call);
-      const after = await this.#score(undefined, call);
+      const after = await this.#score("comparison", undefined, call);
       if (typeof after !== "string" && isWithinNoise(before, after)) return undefined;
       return "in a test, reloading the same weights changed the engine's output";
     });
@@ -140,12 +140,12 @@ export class EngineSwitch {
     }
     if (adapters.length === 0) {
       // It would outlast the reload, and be blamed on this version.
-      const before = await this.#score(undefined, signal);
+      const before = await this.#score("finiteness", undefined, signal);
       if (typeof before !== "string" && !isFiniteScore(before))
         throw new HeadpondError("corrupt", "an earlier request has left NaN in the engine");
       await api.reloadWeights(directory, signal);
     }
-    const score = await this.#score(adapters[0]?.name, signal);
+    const score = await this.#score("finiteness", adapters[0]?.name, signal);
     if (typeof score !== "string" && !isFiniteScore(score)) return notFinite;
     if (adapters.length > 0) return undefined;
     // It gave one in its test.
@@ -155,10 +155,10 @@ export class EngineSwitch {
   }
 
   /** The pause afterwards empties the prefix cache. */
-  async #score(adapter: string | undefined, signal: AbortSignal): Promise<Score | string> {
+  async #score(use: ScoreUse, adapter: string | undefined, signal: AbortSignal): Promise<Score | string> {
     const { api } = this.#parts;
     await api.resume(signal);
-    const score = await api.score(adapter, signal);
+    const score = await api.score(use, adapter, signal);
     await api.pause("abort", signal);
     return score;
   }

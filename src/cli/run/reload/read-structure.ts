@@ -1,6 +1,5 @@
 /** Reads the structure of a leased version: its small files, and the headers of its weights. */
 
-import { createHash } from "node:crypto";
 import { createReadStream } from "node:fs";
 import { open, readFile, stat } from "node:fs/promises";
 import { basename, dirname } from "node:path";
@@ -11,6 +10,7 @@ import { isModelWeights } from "../../../base/models/model-files.ts";
 import { headerBytesMax } from "../../../base/models/weight-headers.ts";
 import { MiB } from "../../../base/units.ts";
 import { filesBelow } from "../../../io/disk/local-tree.ts";
+import { Xxh64 } from "../../../io/hash/hash.ts";
 import type { Structure } from "./structure.ts";
 
 type Header = Record<
@@ -126,7 +126,7 @@ function canonical(text: string): string {
 }
 
 async function digestOf(path: string, range?: { start: number; end: number }): Promise<string> {
-  const hash = createHash("sha256");
+  const hash = new Xxh64();
   for await (const chunk of createReadStream(path, { highWaterMark: MiB, ...range })) hash.update(chunk as Buffer);
-  return hash.digest("hex");
+  return hash.hex();
 }

@@ -10,18 +10,23 @@ const notFinite = /\bnans?\b|\binfinity\b|out of range float/i;
 /** For the last digits of equal results. */
 const roundingError = 1e-6;
 
-/** An engine has one of these routes. Several tokens cover both prefill and decoding. */
-export const scoringRequests = {
-  "/v1/completions": {
-    prompt: tokens,
-    max_tokens: 3,
-    temperature: 0,
-    logprobs: 0,
-    ignore_eos: true,
-    return_tokens_as_token_ids: true,
-  },
-  "/pooling": { input: tokens },
-} as const;
+/** A `comparison` covers both prefill and decoding. One pass over the weights shows `finiteness`, while requests wait. */
+export type ScoreUse = "comparison" | "finiteness";
+
+/** An engine has one of these routes. */
+export function scoringRequests(use: ScoreUse): Record<string, object> {
+  return {
+    "/v1/completions": {
+      prompt: tokens,
+      max_tokens: use === "comparison" ? 3 : 1,
+      temperature: 0,
+      logprobs: 0,
+      ignore_eos: true,
+      return_tokens_as_token_ids: true,
+    },
+    "/pooling": { input: tokens },
+  };
+}
 
 type Response = {
   readonly choices?: readonly { readonly logprobs?: { readonly token_logprobs?: unknown } | null }[];

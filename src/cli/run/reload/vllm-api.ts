@@ -6,7 +6,7 @@ import { request as httpsRequest } from "node:https";
 import { connect } from "node:net";
 import { text } from "node:stream/consumers";
 import { HeadpondError, ignoring } from "../../../base/errors.ts";
-import { parseScore, type Score, scoringRequests } from "./scores.ts";
+import { parseScore, type Score, type ScoreUse, scoringRequests } from "./scores.ts";
 import type { LoraModule, VllmAddress, VllmCommand } from "./vllm-command.ts";
 
 const quotedCharactersMax = 200;
@@ -46,15 +46,16 @@ export class VllmApi {
   }
 
   /** Of the model or an adapter. A string says why there is none. */
-  async score(model: string | undefined, signal: AbortSignal): Promise<Score | string> {
+  async score(use: ScoreUse, model: string | undefined, signal: AbortSignal): Promise<Score | string> {
     const failures: string[] = [];
-    for (const [path, body] of Object.entries(scoringRequests)) {
+    const requests = scoringRequests(use);
+    for (const [path, body] of Object.entries(requests)) {
       const { status, answer } = await this.#send(path, { ...body, model }, signal);
       const score = parseScore(status, answer);
       if (score !== undefined) return score;
       if (status !== 404) failures.push(describe(path, status, answer));
     }
-    return failures[0] ?? `the engine has neither ${Object.keys(scoringRequests).join(" nor ")}`;
+    return failures[0] ?? `the engine has neither ${Object.keys(requests).join(" nor ")}`;
   }
 
   /** Undefined if it lacks the routes of the development mode. */
