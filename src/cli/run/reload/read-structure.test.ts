@@ -42,6 +42,8 @@ test("without remote code, only the files that vLLM itself reads count", async (
     assert.equal(await reason(name), undefined);
   for (const name of ["merges.txt", "chat_template.jinja", "preprocessor_config.json", "sparse_linear.pt"])
     assert.ok(await reason(name), name);
+  for (const name of ["bpe.codes", "normalizer.json", "vocab-src.json", "entity_vocab.json", "dict.txt"])
+    assert.ok(await reason(name), name);
 });
 
 test("new embeddings need a restart only if they are tied, and the engine runs on a CPU", async () => {

@@ -25,6 +25,9 @@ const indexName = "model.safetensors.index.json";
 const embeddingName = /(?:embed_tokens|embed_in|wte|embeddings?|shared)\.weight$/;
 const outputName = /(?:lm_head|embed_out|^output)\.weight$/;
 const mainWeightsName = /^(?:(?:pytorch_|tf_|flax_|adapter_)?model|consolidated)[.-]|\.(?:gguf|onnx)$/;
+/** The `VOCAB_FILES_NAMES` of transformers whose role is `unknown`. Roles are part of a stored format. */
+const rareTokenizerName =
+  /^(?:bpe\.codes|dict\.txt|\w+\.tokenizer|(?:\w+_vocab|vocab-\w+|byte_maps|emoji|normalizer|word_(?:pronunciation|shape))\.json)$/;
 const configurations = ["config.json", "params.json", "generation_config.json", "adapter_config.json"];
 /** They record where and by what a checkpoint was saved. */
 const provenance = ["_name_or_path", "base_model_name_or_path", "peft_version"];
@@ -35,7 +38,9 @@ export async function neededFilesIn(directory: string, isRead: IsRead = () => tr
   const sizes = await Promise.all(files.map(async ([name, path]) => [name, (await stat(path)).size] as const));
   const roles = rolesOf(new Map(sizes));
   const isVllms = (name: string): boolean =>
-    isModelWeights(name) || (roles.get(name) === "configuration" && !/\.(?:py|ya?ml)$/.test(name));
+    isModelWeights(name) ||
+    rareTokenizerName.test(name) ||
+    (roles.get(name) === "configuration" && !/\.(?:py|ya?ml)$/.test(name));
   return new Map(
     files
       .filter(([name]) => isNeeded(roles.get(name)) && (isVllms(name) || isRead(name)))
