@@ -100,6 +100,8 @@ export const LoadPlan = Type.Object({
   base: Type.Optional(PlannedBase),
   /** The commit that is loaded, if its store keeps it when `path` moves on. Since 0.10.0. */
   commit: Type.Optional(Type.String()),
+  /** For the user: the store does not respond, so the files may be outdated. Since 0.12.0. */
+  warning: Type.Optional(Type.String()),
 });
 export type LoadPlan = Static<typeof LoadPlan>;
 

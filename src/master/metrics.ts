@@ -62,6 +62,7 @@ export function addMasterMetrics(context: MasterContext, parts: Components): voi
     countLoad(1, { state });
     if (state === "succeeded") observeLoad((finishedMs - createdMs) / 1000);
   });
+  metrics.gauge("headpond_master_stores_silent", "Mounts whose under store does not respond", () => sync.silence.count);
   metrics.gauge("headpond_master_loads_stalled", "Running loads that receive no data", () => jobs.stalledCount);
   metrics.gaugeVector(
     "headpond_master_clock_offset_seconds",

@@ -5,7 +5,6 @@ import type { MountId } from "../ids.ts";
 import { isInProgress } from "../in-progress.ts";
 import { getOrCreate } from "../maps.ts";
 import { Count, MountIdSchema, PathSchema, type Static, TimeMs, Type } from "../schema.ts";
-import { waitLimits } from "./waits.ts";
 
 export const storeRequestLimits = {
   /** Requests are counted in this many one-minute intervals. */
@@ -13,8 +12,6 @@ export const storeRequestLimits = {
   /** Mounts that one heartbeat reports. */
   mountsReportedMax: 100,
   errorCharactersMax: 500,
-  /** A request counts as stalled after this time even if the store answers others. */
-  stalledAloneMs: 60_000,
 } as const;
 
 export const StoreRequests = Type.Object({
@@ -73,14 +70,10 @@ export function sumRequests(all: Iterable<StoreRequests>): StoreRequests {
   return sum;
 }
 
-type Running = { readonly requests: Set<{ readonly startMs: number }>; answeredMs?: number };
-
 export class RecentStoreRequests {
   readonly #monotonicMs: () => number;
   /** By minute, oldest first. */
   readonly #minutes = new Map<number, Map<MountId, StoreRequests>>();
-  /** The requests that `measure` waits for, oldest first, and when the store last answered another. */
-  readonly #running = new Map<MountId, Running>();
 
   constructor(monotonicMs: () => number) {
     this.#monotonicMs = monotonicMs;
@@ -112,44 +105,13 @@ export class RecentStoreRequests {
   async measure<T>(mount: MountId, request: () => Promise<T>): Promise<T> {
     const startMs = this.#monotonicMs();
     try {
-      const result = await this.watch(mount, request);
+      const result = await request();
       this.succeeded(mount, this.#monotonicMs() - startMs);
       return result;
     } catch (error) {
       this.failed(mount, error);
       throw error;
     }
-  }
-
-  /** Notes that a short request is running, without counting its result. */
-  async watch<T>(mount: MountId, request: () => Promise<T>): Promise<T> {
-    const running = getOrCreate(this.#running, mount, (): Running => ({ requests: new Set() }));
-    const own = { startMs: this.#monotonicMs() };
-    running.requests.add(own);
-    try {
-      const result = await request();
-      running.answeredMs = this.#monotonicMs();
-      return result;
-    } finally {
-      running.requests.delete(own);
-      if (running.requests.size === 0) this.#running.delete(mount);
-    }
-  }
-
-  /** The age of the oldest measured request, if it is stalled. One that queues behind others gets more time. */
-  stalledMs(mount: MountId): number | undefined {
-    const [oldest] = this.#running.get(mount)?.requests ?? [];
-    if (oldest === undefined) return undefined;
-    const nowMs = this.#monotonicMs();
-    const ageMs = Math.round(nowMs - oldest.startMs);
-    const silentMs = this.silentMs(mount);
-    return silentMs >= waitLimits.stuckMs || ageMs >= storeRequestLimits.stalledAloneMs ? ageMs : undefined;
-  }
-
-  /** For how long measured requests have waited without any answer. */
-  silentMs(mount: MountId): number {
-    const { requests: [oldest] = [], answeredMs = -Infinity } = this.#running.get(mount) ?? {};
-    return oldest === undefined ? 0 : this.#monotonicMs() - Math.max(oldest.startMs, answeredMs);
   }
 
   /** The mounts that had requests. */

@@ -21,7 +21,7 @@ import { throughOutages } from "../../client/job.ts";
 import { type CachedVersion, loadedBy, type WantedModel } from "../../client/models/directory.ts";
 import { selectionOfNames } from "../../client/models/name-paths.ts";
 import type { ResolvedModel } from "../../client/models/resolve-name.ts";
-import { loadablePath } from "../../client/models/resolve-name.ts";
+import { loadablePath, newWarning } from "../../client/models/resolve-name.ts";
 import { loadSets } from "../artifacts/load-sets.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
@@ -94,14 +94,20 @@ export function addLoad({ program, signal }: Commands): void {
           return 0;
         }
       }
+      const noteWarning = (plan: LoadPlan): void => {
+        const warning = newWarning(resolved, plan);
+        if (warning !== undefined) context.output.note(`warning: ${warning}`);
+      };
       if (flags["plan"] === true) {
         const plan = await client.planLoad(path, { ...request, ...selected, ...base, signal });
+        noteWarning(plan);
         context.output.result(plan, () => showPlan(context, plan));
         return plan.problems.length === 0 ? 0 : 1;
       }
       const options = { ...request, pin: flags["pin"] === true, signal };
       const maxListingAgeMs = Math.floor(context.clock.monotonicMs() - startedMs);
       const load = await client.load(path, { ...options, ...selected, ...base, maxListingAgeMs });
+      noteWarning(load.plan);
       const wanted = flags["artifacts"] as true | string | undefined;
       // Artifacts are small, and an engine needs them first.
       const extras = wanted === undefined ? [] : await loadSets(context, path, wanted, options);

@@ -3,7 +3,7 @@
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, isErrorCode, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import type { JobStatus } from "../../base/jobs.ts";
+import type { JobStatus, LoadPlan } from "../../base/jobs.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -23,6 +23,7 @@ import { selectionOfNames } from "./name-paths.ts";
 import {
   loadablePath,
   type NameClient,
+  newWarning,
   type ResolvedModel,
   type ResolveModelOptions,
   resolveModel,
@@ -128,7 +129,7 @@ async function cacheModel(
   try {
     if (present !== undefined && !wasEvicted) {
       // A dry run checks the store as a load does, but waits for no journal write.
-      await request.client.planLoad(wanted.path, loadOptions(request, wanted));
+      noteWarning(request, wanted, await request.client.planLoad(wanted.path, loadOptions(request, wanted)));
       const current = await directories.find(wanted, worker);
       if (current !== undefined) return [wanted, current];
     }
@@ -144,6 +145,11 @@ async function cacheModel(
     options.onNote?.(`using the cached version of ${wanted.path}: ${error.message}`);
     return [wanted, present];
   }
+}
+
+function noteWarning({ options }: Export, wanted: ResolvedModel, plan: LoadPlan): void {
+  const warning = newWarning(wanted, plan);
+  if (warning !== undefined) options.onNote?.(`warning: ${warning}`);
 }
 
 /** As opposed to a refusal by the Hub, or by a store during the job. */
@@ -166,6 +172,7 @@ async function load(request: Export, wanted: ResolvedModel): Promise<Pick<Wanted
   const { path } = wanted;
   const call = defined({ signal: options.signal });
   const job = await client.load(path, loadOptions(request, wanted));
+  noteWarning(request, wanted, job.plan);
   const watch = async (onAnswer: () => void): Promise<JobStatus> => {
     let last = job.started;
     for await (last of job.progress(call)) onAnswer();

@@ -6,6 +6,7 @@
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
+import type { LoadPlan } from "../../base/jobs.ts";
 import { parseModelPath } from "../../base/models/aliases.ts";
 import { hidesRepository, isHubRefusal } from "../../base/models/hub-errors.ts";
 import { type HubSettings, hubSettingsDefault } from "../../base/models/hub-settings.ts";
@@ -60,7 +61,7 @@ export type ResolvedModel = {
   readonly unfinished?: Path;
   /** The commits that differ from `version` only in files that no engine needs, oldest first. Absent if there are none. */
   readonly equivalents?: readonly string[];
-  /** For the user: files have changed since they were published, or a newer version was passed over. */
+  /** For the user: files have changed since they were published, a newer version was passed over, or the store is silent. */
   readonly warning?: string;
   /** The files that the name chooses: `org/name:Q4_K_M` is `{ weights: "gguf:Q4_K_M" }`. */
   readonly selection?: FileSelection;
@@ -84,6 +85,7 @@ type Lookup = {
   readonly token: string | undefined;
   /** Older masters cannot use a caller's token. */
   readonly checksAccess: boolean;
+  readonly onWarning: (warning: string) => void;
 };
 
 type Located = Omit<ResolvedModel, "name" | "revision" | "selection">;
@@ -105,13 +107,19 @@ export async function resolveModel(
   if (named.kind === "path" && named.path.startsWith("/")) return { path: parsePath(named.path), source: "cluster" };
   const { hub: ofMasters } = await client.serverInfo(call);
   const settings = { ...hubSettingsDefault, ...ofMasters, ...overrides };
-  const lookup = { client, call, settings, offline, token: hubToken, checksAccess: ofMasters !== undefined };
+  let warning: string | undefined;
+  const onWarning = (text: string): void => {
+    warning = text;
+  };
+  const lookup = { client, call, settings, offline, token: hubToken, checksAccess: ofMasters !== undefined, onWarning };
   if (named.kind === "path") return locatePath(lookup, named.path);
   const { repository, revision, quantization } = named;
   const literal = await directoryWithColon(lookup, named);
   if (literal !== undefined) return { path: literal, source: "cluster" };
+  const found = named.isHubOnly ? await locateOnHub(lookup, named) : await locate(lookup, named);
   return {
-    ...(named.isHubOnly ? await locateOnHub(lookup, named) : await locate(lookup, named)),
+    ...(found.commit !== revision && defined({ warning })),
+    ...found,
     name: repository.name,
     ...defined({ revision }),
     ...(quantization === undefined ? {} : { selection: { weights: `gguf:${quantization}` } }),
@@ -134,6 +142,14 @@ export function loadablePath({
   if (model.problem === "missing") throw revisionNotFound(name, revision);
   const remedy = "name its current version, or an alias of that commit";
   throw new HeadpondError("unsupported", `${repository} was overwritten since ${model.version}: ${remedy}`);
+}
+
+/**
+ * The warning of a load's plan, unless the name has already given it.
+ * @internal
+ */
+export function newWarning(model: ResolvedModel, { warning }: Pick<LoadPlan, "warning">): string | undefined {
+  return warning !== undefined && model.warning?.includes(warning) !== true ? warning : undefined;
 }
 
 /** A directory such as `library/llama3:8b` takes precedence over a quantization of `library/llama3`. */
@@ -316,8 +332,8 @@ async function findOnHub(
  * Throws the Hub's refusal if neither the cluster's token nor the caller's may read the model, which would otherwise
  * fail file by file during the load. Without a verdict it passes, so that cached models work during an outage.
  */
-async function requireAccess(path: Path, { client, token, call }: Lookup): Promise<void> {
-  const access = { ...call, to: "bytes", orMount: true, timeoutMs: accessTimeoutMs } as const;
+async function requireAccess(path: Path, { client, token, call, onWarning }: Lookup): Promise<void> {
+  const access = { ...call, to: "bytes", orMount: true, onWarning, timeoutMs: accessTimeoutMs } as const;
   try {
     await client.authorize(path, access).catch((error: unknown) => {
       if (token === undefined || !isHubRefusal(error)) throw error;

@@ -11,7 +11,6 @@ import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/erro
 import { getOrCreate } from "../../base/maps.ts";
 import { joinPath, type Path, relativePath } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
-import type { Clock } from "../../io/clock.ts";
 import { keyOf, type MountRow } from "../../namespace/registry.ts";
 import type { AccessNotes, AccessRequest, StoreRef } from "../../under-store/under-store.ts";
 import type { Leadership } from "../leader/leadership.ts";
@@ -31,7 +30,6 @@ type HubAccessDependencies = {
   readonly stores: Pick<UnderStores, "of">;
   readonly files: Pick<TreeFiles, "forEach" | "describe" | "isRetained">;
   readonly notices: Notices;
-  readonly clock: Clock;
   readonly closing: AbortSignal;
 };
 
@@ -59,7 +57,7 @@ export class HubAccess {
       const asked = this.#ask(mount, repository, access, signal);
       if (!isKept) return await asked;
       // The Hub is asked only to learn whether the repository is private, which must not delay a pinned model.
-      return (await this.#orLate(asked, () => records.get(repository)?.notes)) ?? (await asked);
+      return (await this.#orLate(repository, asked, () => records.get(repository)?.notes)) ?? (await asked);
     } catch (error) {
       const record = records.get(repository);
       if (!isKept || record === undefined) throw error;
@@ -73,6 +71,7 @@ export class HubAccess {
       const asked = this.#observe(mount, repository).finally(() => this.#checks.delete(repository.path));
       const recorded = (): HubRecord | undefined => this.#deps.records.get(repository);
       const found = await this.#orLate(
+        repository,
         asked.then((notes) => ({ notes })),
         () => recorded() && { notes: visibleNotes(recorded()) },
       );
@@ -110,7 +109,7 @@ export class HubAccess {
       });
     };
     const asked = this.#deps.stores.of(mount).then((store) => store.refs?.(keyOf(mount, repository.path), signal));
-    return (await this.#orLate(asked, known).catch(() => undefined)) ?? known();
+    return (await this.#orLate(repository, asked, known).catch(() => undefined)) ?? known();
   }
 
   async #observe(mount: MountRow, repository: MountedRepository): Promise<AccessNotes | undefined> {
@@ -164,21 +163,25 @@ export class HubAccess {
     signal: AbortSignal,
   ): Promise<AccessNotes> {
     const store = await this.#deps.stores.of(mount);
-    const ask = async () => store.authorize?.(keyOf(mount, repository.path), access, { signal });
-    const notes = (await this.#deps.leadership.sync.requests.watch(mount.id, ask)) ?? {};
+    const { silence } = this.#deps.leadership.sync;
+    const ask = async (own: AbortSignal | undefined) =>
+      store.authorize?.(keyOf(mount, repository.path), access, { signal: own });
+    // A probe must not keep a caller's token.
+    const asking =
+      access.token === undefined ? silence.ask(mount.id, ask, signal) : silence.askOnce(mount.id, () => ask(signal));
+    const notes = (await asking) ?? {};
     if (notes["private"] !== undefined) await this.#deps.records.change(repository, () => undefined);
     return notes;
   }
 
   /** Resolves with `fallback()` if `asked` takes long. `asked` continues. */
-  async #orLate<T>(asked: Promise<T>, fallback: () => T | undefined): Promise<T | undefined> {
-    const late = Promise.withResolvers<T | undefined>();
-    const timer = this.#deps.clock.timer(recordedAfterMs, () => late.resolve(fallback()));
-    try {
-      return await Promise.race([asked, late.promise]);
-    } finally {
-      timer.clear();
-    }
+  async #orLate<T>(
+    { mountId, path }: MountedRepository,
+    asked: Promise<T>,
+    fallback: () => T | undefined,
+  ): Promise<T | undefined> {
+    const { silence } = this.#deps.leadership.sync;
+    return (await silence.wait(mountId, path, asked, recordedAfterMs)) ? asked : fallback();
   }
 }
 

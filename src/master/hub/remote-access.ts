@@ -12,12 +12,13 @@ import type { AccessNotes } from "../../under-store/under-store.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { homeCommitsAttribute } from "../models/commits.ts";
 import { HomeMirror } from "../policies/home-mirror.ts";
+import type { StoreRequest } from "../state/silent-stores.ts";
 import { HubRecords, type MountedRepository } from "./records.ts";
 
 /** Time that a request waits for the other cluster before it uses what is known. */
 const knownAfterMs = 2500;
 
-type Parts = Pick<Leadership, "namespace" | "proposer" | "terms" | "clock">;
+type Parts = Pick<Leadership, "namespace" | "proposer" | "terms" | "sync">;
 
 export class RemoteAccess {
   readonly #parts: Parts;
@@ -36,21 +37,26 @@ export class RemoteAccess {
     });
   }
 
-  /** `ask` asks the other cluster. */
-  async authorize(mount: MountRow, path: Path, ask: () => Promise<AccessNotes>): Promise<AccessNotes> {
+  /** `request` asks the other cluster. */
+  async authorize(
+    mount: MountRow,
+    path: Path,
+    request: StoreRequest<AccessNotes>,
+    { signal, hasToken }: { readonly signal: AbortSignal; readonly hasToken: boolean },
+  ): Promise<AccessNotes> {
+    const { silence } = this.#parts.sync;
+    // A probe must not keep a caller's token.
+    const ask = () =>
+      hasToken ? silence.askOnce(mount.id, () => request(signal)) : silence.ask(mount.id, request, signal);
     const repository = this.#repositoryOf(mount, path);
     const asked = repository === undefined ? ask() : this.#recorded(repository, ask());
     const known = repository ? this.#records.get(repository)?.notes : this.#mirror.isFromHome(path) ? {} : undefined;
     if (known === undefined) return asked;
-    const late = Promise.withResolvers<AccessNotes>();
-    const timer = this.#parts.clock.timer(knownAfterMs, () => late.resolve(known));
     try {
-      return await Promise.race([asked, late.promise]);
+      return (await silence.wait(mount.id, path, asked, knownAfterMs)) ? await asked : known;
     } catch (error) {
       if (isHubRefusal(error)) throw error;
       return known;
-    } finally {
-      timer.clear();
     }
   }
 

@@ -29,6 +29,7 @@ export function makeLeadership(parts: BaseParts & Pick<ServedVersions, "servedNe
       ageMs: (stampMs) => proposer.ageMs(stampMs),
     },
     storeOf: (mount) => stores.of(mount),
+    silence: stores.silence,
     absentNames: new AbsentNames({ namespace, proposer, hubRoot: parts.hubRoot ?? hubRootDefault }),
     slices,
     clock,

@@ -107,7 +107,7 @@ export class StagedWriteService {
     const isRefused = mount.readOnly || path === mount.path;
     const staging = hasNoStore || isRefused ? undefined : await this.#stagingOf(mount);
     const known = { signal, isSoleWriter, ifAbsent: condition.exclusive };
-    const begun = staging && leadership.sync.requests.watch(mount.id, () => staging.begin(keyOf(mount, path), known));
+    const begun = staging && leadership.sync.silence.askOnce(mount.id, () => staging.begin(keyOf(mount, path), known));
     const handle = await begun?.catch((error: unknown) => {
       if (!isHeadpondError(error, "denied", "read-only") || isRefusedLink(error)) throw error;
       // The workers may have more rights than the masters, which is enough for a direct write.

@@ -120,7 +120,7 @@ export class Manifests {
     if (manifest === undefined) return this.compare(version, signal);
     leadership.requireLeader();
     try {
-      return await this.#briefly(manifest.mountId, this.compare(version, signal));
+      return await this.#briefly(manifest.mountId, version, this.compare(version, signal));
     } catch {
       const known = await files.known(version, Number.POSITIVE_INFINITY, signal, belongsToModel);
       const missing = missingShard(essentialAmong(known.map(({ path }) => relativePath(path, version))));
@@ -133,7 +133,9 @@ export class Manifests {
     const { leadership, files } = this.#deps;
     const mount = leadership.mountOf(version);
     if (mount !== undefined)
-      await this.#briefly(mount.id, files.follow(version, signal, { maxAgeMs: defectAgeMsMax })).catch(() => {});
+      await this.#briefly(mount.id, version, files.follow(version, signal, { maxAgeMs: defectAgeMsMax })).catch(
+        () => {},
+      );
   }
 
   /**
@@ -162,7 +164,7 @@ export class Manifests {
     if (file === undefined || file.blockSizeBytes !== manifestBlockBytes || !belongsToModel(file.path)) return notNamed;
     try {
       const answer = this.#answer(file, suspect);
-      return await (waits ? answer : this.#briefly(file.mountId, answer));
+      return await (waits ? answer : this.#briefly(file.mountId, file.path, answer));
     } catch (error) {
       if (isDamagedManifest(error)) return { state: "refused", reason: error.message };
       return {
@@ -350,14 +352,12 @@ export class Manifests {
   }
 
   /** The work continues after the timeout, so that a later request finds its result. */
-  async #briefly<T>(mountId: MountId, work: Promise<T>): Promise<T> {
+  async #briefly<T>(mountId: MountId, path: Path, work: Promise<T>): Promise<T> {
     const isSlow = this.#slowMounts.has(mountId);
-    const late = Promise.withResolvers<never>();
-    const timer = this.#deps.leadership.clock.timer(isSlow ? slowStore.waitMs : briefWaitMs, () => {
-      if (!isSlow) this.#slowMounts.set(mountId, true);
-      late.reject(new HeadpondError("timeout", "the under store has not responded yet"));
-    });
-    return Promise.race([work, late.promise]).finally(() => timer.clear());
+    const { silence } = this.#deps.leadership.sync;
+    if (await silence.wait(mountId, path, work, isSlow ? slowStore.waitMs : briefWaitMs)) return work;
+    if (!isSlow && !silence.isSilent(mountId)) this.#slowMounts.set(mountId, true);
+    throw new HeadpondError("timeout", "the under store has not responded yet");
   }
 }
 

@@ -76,6 +76,7 @@ import { mountHealth } from "./mount-health.ts";
 import { MountService } from "./mounts.ts";
 import { NamespaceChanges } from "./namespace-changes.ts";
 import { NamespaceReads } from "./namespace-reads.ts";
+import { warningIfOutdated } from "./outdated-middleware.ts";
 import { pinnedReads } from "./pinned-reads.ts";
 import { PriceService } from "./prices.ts";
 import { addPruningMetrics, Pruning } from "./pruning.ts";
@@ -170,7 +171,6 @@ export function makeServices(context: MasterContext, parts: Components) {
     stores,
     files,
     notices: parts.state.notices,
-    clock,
     closing: lifecycle.closing,
   });
   const hubMonitor = new HubMonitor({
@@ -506,6 +506,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     (next) => redacted(next, access, where),
     (next) => markImmutable(next, leadership),
     (next) => withReadLeases(next, { leases: readLeases, leadership }),
+    (next) => warningIfOutdated(next, leadership),
     (next) =>
       aliased(next, { aliases, leadership, versionDirectories, earlier, manifests, damageOf: parts.rollouts.damageOf }),
     (next) => guarded(next, { access, where, catchUp: () => leadership.barrier({}) }),

@@ -12,7 +12,7 @@ import { isServing, type WorkerRegistry } from "../workers/worker-registry.ts";
 export type MountHealthSources = {
   readonly mounts: readonly { readonly id: MountId; readonly path: Path }[];
   readonly registry: Pick<WorkerRegistry, "all">;
-  readonly sync: Pick<MetadataSync, "requests" | "listedWallMs">;
+  readonly sync: Pick<MetadataSync, "requests" | "silence" | "listedWallMs">;
   readonly stores: Pick<UnderStores, "missingFeatures">;
   readonly originLimits: Pick<OriginRateLimits, "states">;
 };
@@ -29,7 +29,7 @@ export function mountHealth({ mounts, registry, sync, originLimits, stores }: Mo
     isThrottled: limits.get(path)?.isThrottled ?? false,
     ...defined({
       missingFeatures: stores.missingFeatures(id),
-      stalledMs: sync.requests.stalledMs(id),
+      stalledMs: sync.silence.stalledMs(id),
       listedMs: sync.listedWallMs.get(id),
       bytesPerSecond: reads.get(id)?.reduce((sum, { bytesPerSecond = 0 }) => sum + bytesPerSecond, 0),
       bytesPerSecondMax: limits.get(path)?.rates.bytesPerSecond,

@@ -233,10 +233,11 @@ export class MountService {
     const { token, to, orMount = false } = request;
     const access = { to, ...defined({ token }) };
     if (!isHubMount(mount)) {
-      const ask = async () =>
-        (await (await this.#stores.of(mount)).authorize?.(keyOf(mount, path), access, { signal })) ?? {};
-      const isRemote = mount.uri.startsWith("headpond://");
-      return { notes: { ...(await (isRemote ? this.#remoteAccess.authorize(mount, path, ask) : ask())) } };
+      const ask = async (own: AbortSignal | undefined) =>
+        (await (await this.#stores.of(mount)).authorize?.(keyOf(mount, path), access, { signal: own })) ?? {};
+      if (!mount.uri.startsWith("headpond://")) return { notes: { ...(await ask(signal)) } };
+      const caller = { signal, hasToken: token !== undefined };
+      return { notes: { ...(await this.#remoteAccess.authorize(mount, path, ask, caller)) } };
     }
     const notes = { ...(await this.#hubAccess.authorize(mount, path, { ...access, orMount }, signal)) };
     // Lookups that failed without this caller's token may succeed now.

@@ -1,6 +1,9 @@
 /**
- * Names a silent under store just before the deadline of a request that waits for it. Otherwise the caller would only
- * learn that its master has not answered. The call to the store continues, so a retry can still get its result.
+ * Answers requests whose under store is silent. When most of a request's time has passed, it lets the request fall back
+ * on what is known (state/silent-stores.ts).
+ *
+ * A request that still waits just before its deadline gets an error that names the store. Otherwise the caller would
+ * only learn that its master has not answered. The call to the store continues, so a retry can still get its result.
  * A listing has no deadline, and may state how long it waits for a silent store.
  */
 
@@ -16,17 +19,24 @@ type StreamRequest = { readonly path: Path; readonly recursive?: boolean; readon
 /** Leaves the time to fall back on an earlier listing. */
 const storeTimeoutMsMin = 4000;
 const pollMs = 500;
+/** The share of its timeout that a request waits for a store if it can do without. */
+const patienceShare = 0.7;
 
 export function namingSilentStores(handlers: Handlers<MasterMethods>, leadership: Leadership): Handlers<MasterMethods> {
   const { clock, sync } = leadership;
   const watched = <T>(work: Promise<T>, path: Path, context: RequestContext): Promise<T> => {
-    const mount = leadership.mountOf(path);
-    if (mount === undefined) return work;
     const waitMs = answerWithinMs(context.remainingMs());
+    const patienceMs = patienceShare * waitMs;
     return new Promise((resolve, reject) => {
-      const timer = clock.timer(waitMs, () => {
-        if (sync.requests.silentMs(mount.id) > waitMs / 2)
+      const nameStore = (): void => {
+        const mount = leadership.mountOf(path);
+        if (mount !== undefined && sync.silence.unansweredMs(mount.id) > waitMs / 2)
           reject(silentStore(`${path}: the under store ${describeStore(mount)}`, "unknown"));
+      };
+      let timer = clock.timer(patienceMs, () => {
+        timer = clock.timer(waitMs - patienceMs, nameStore);
+        for (const each of leadership.mountsWithin(path))
+          sync.silence.noteDeadline(each.mount.id, each.path, patienceMs);
       });
       work.finally(() => timer.clear()).then(resolve, reject);
     });
@@ -65,11 +75,11 @@ async function* watchedStream<T>(
           .mountsWithin(request.path)
           .filter(
             ({ path, mount }) =>
-              (request.recursive === true || path === request.path) && sync.requests.silentMs(mount.id) > 0,
+              (request.recursive === true || path === request.path) && sync.silence.unansweredMs(mount.id) > 0,
           );
         const [first] = busy;
         // The stream may be waiting for any store that still answers.
-        if (first === undefined || busy.some(({ mount }) => sync.requests.silentMs(mount.id) < timeoutMs))
+        if (first === undefined || busy.some(({ mount }) => sync.silence.unansweredMs(mount.id) < timeoutMs))
           timer = clock.timer(pollMs, check);
         else reject(silentStore(`${first.path}: the under store ${describeStore(first.mount)}`, "none"));
       };

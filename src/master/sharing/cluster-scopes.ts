@@ -19,7 +19,7 @@ import type { UnderStores } from "../state/under-stores.ts";
 
 type Dependencies = {
   readonly leadership: Pick<Leadership, "mounts" | "mountById" | "mountOf" | "clock">;
-  readonly stores: Pick<UnderStores, "of">;
+  readonly stores: Pick<UnderStores, "of" | "silence">;
   readonly sharing: SharingRule;
   readonly clusterId: string;
   readonly timeoutMs: number;
@@ -97,7 +97,8 @@ export class ClusterScopes {
   async #ask(mount: MountRow, paths: readonly Path[]): Promise<readonly string[]> {
     const { leadership, stores, timeoutMs } = this.#deps;
     const message = `the cluster at ${mount.path} does not respond`;
-    if (this.#paused.has(mount.id)) throw new HeadpondError("unavailable", message);
+    if (this.#paused.has(mount.id) || stores.silence.isSilent(mount.id))
+      throw new HeadpondError("unavailable", message);
     using deadline = timeoutSignal(leadership.clock, timeoutMs, { message });
     const keys = paths.map((path) => relativePath(path, mount.path));
     try {

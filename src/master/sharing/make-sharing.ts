@@ -34,6 +34,7 @@ export function makeSharing(parts: Parts) {
     separator,
     mountOf: (mountId) => leadership.mountById(mountId),
     storeOf: (mount) => stores.of(mount),
+    silence: stores.silence,
   });
   events.onRename((from, to) => sharing.noteRename(from, to));
   addSharingMetrics(metrics, separator);

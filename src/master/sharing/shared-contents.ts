@@ -20,6 +20,7 @@ import type { Namespace } from "../../namespace/namespace.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { SharingRule } from "../state/sharing-rule.ts";
+import type { SilentStores } from "../state/silent-stores.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { SyncedMount } from "../sync/view.ts";
 import type { BlockMap } from "../workers/block-map.ts";
@@ -50,6 +51,7 @@ export type SharedContentsDependencies = {
   readonly proposer: Proposer;
   readonly mountOf: (id: MountId) => SyncedMount | undefined;
   readonly storeOf: (mount: SyncedMount) => Promise<UnderStore>;
+  readonly silence: Pick<SilentStores, "isSilent">;
   /** Per request to an under store. */
   readonly timeoutMs: number;
   readonly slices: TimeSlices;
@@ -186,6 +188,7 @@ export class SharedContents {
       const name = JSON.stringify([mountId, file.key, file.etag]);
       const known = this.#confirmations.get(name);
       if (known !== undefined) return known;
+      if (this.#deps.silence.isSilent(mountId)) return false;
       const isConfirmed = await this.#ask(store, file);
       this.#confirmations.set(name, isConfirmed);
       return isConfirmed;

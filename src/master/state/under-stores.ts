@@ -23,6 +23,7 @@ import { type ArchiveIndexes, type ReadOptions, type UnderStore } from "../../un
 import { VerifiedCopies } from "../../under-store/verified-copies.ts";
 import { storeOptions } from "./mount-options.ts";
 import type { MountSecrets } from "./mount-secrets.ts";
+import { SilentStores } from "./silent-stores.ts";
 
 /** The options include secrets. */
 export type StoreSource = { readonly uri: string; readonly options: Readonly<Record<string, string>> };
@@ -61,6 +62,7 @@ type UnderStoresDependencies = {
 
 export class UnderStores {
   readonly copies = new VerifiedCopies();
+  readonly silence: SilentStores;
   readonly #deps: UnderStoresDependencies;
   readonly #opened = new Map<MountId, Opened>();
   #onRangeRead: RangeListener = () => {};
@@ -69,6 +71,7 @@ export class UnderStores {
 
   constructor(dependencies: UnderStoresDependencies) {
     this.#deps = dependencies;
+    this.silence = new SilentStores(dependencies);
   }
 
   /** The store of a mount. If opening fails, it throws, and the next call tries again. */
@@ -212,6 +215,7 @@ export class UnderStores {
 
   async close(): Promise<void> {
     this.#closed = true;
+    this.silence.close();
     const opened = [...this.#opened.values()];
     this.#opened.clear();
     await Promise.allSettled(opened.map(async ({ store }) => (await store).close()));
@@ -224,6 +228,7 @@ export class UnderStores {
   #closeStore(id: MountId, { store }: Opened): void {
     const { logger } = this.#deps;
     this.#opened.delete(id);
+    this.silence.forget(id);
     store
       .then((opened) => opened.close())
       .catch((error: unknown) => logger.warn("an under store did not close cleanly", { mountId: id, error }));

@@ -1,11 +1,13 @@
 /**
- * Journals the names of models that a site's home did not have when it was last asked. `org/name` means the Hub's model
- * only if the cluster has no such directory, so without this record it could not be resolved while the link is down.
- * Other unknown names still fail then: home may have a private model of that name.
+ * Remembers the names of models that a store did not have when it was last asked. `org/name` means the Hub's model only
+ * if the cluster has no such directory, so without this record it could not be resolved while the store is silent.
+ * Other unknown names still fail then: the store may have a private model of that name. A site journals the names that
+ * its home lacks, because its link may be down for days.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { repositoryOfDirectory } from "../../base/models/hub-layout.ts";
-import { isWithin, type Path, relativePath } from "../../base/path.ts";
+import { baseName, isWithin, type Path, parentPath, relativePath } from "../../base/path.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Proposer } from "../state/proposer.ts";
@@ -13,6 +15,8 @@ import type { SyncedMount } from "./view.ts";
 
 const absentNamesMax = 10_000;
 const prefix = "absent/";
+/** What follows a model's name: a revision, in either spelling, or a quantization. */
+const suffix = /(?<=.)(?:[@:]|\.at\.).*$/s;
 
 export type AbsentNamesDependencies = {
   readonly namespace: Pick<Namespace, "documents" | "find">;
@@ -22,23 +26,38 @@ export type AbsentNamesDependencies = {
 
 export class AbsentNames {
   readonly #deps: AbsentNamesDependencies;
+  readonly #recent = new BoundedMap<string, true>({ entriesMax: absentNamesMax });
 
   constructor(dependencies: AbsentNamesDependencies) {
     this.#deps = dependencies;
   }
 
-  /** Whether the path names such a model, a revision or quantization of it, or something in it. */
+  /** Whether the path names a model that home lacked, a revision or quantization of it, or something in it. */
   has(path: Path, mount: SyncedMount): boolean {
-    const { namespace } = this.#deps;
-    const model = this.#modelOf(path, mount);
-    if (model === undefined || namespace.find(model) !== undefined) return false;
-    return namespace.documents.setting(keyOf(model, mount)) !== undefined;
+    const model = isHome(mount) ? this.#unknownModelOf(path) : undefined;
+    return model !== undefined && this.#deps.namespace.documents.setting(keyOf(model, mount)) !== undefined;
   }
 
-  /** Called when home says that the path does not exist. */
+  /**
+   * Whether the path counts as absent while its store is silent: like `has` for any store, or it is the name of a known
+   * model with a suffix, which a directory could have too.
+   */
+  isPresumed(path: Path, mount: SyncedMount): boolean {
+    const { namespace, hubRoot } = this.#deps;
+    const cached = parentPath(path) === hubRoot ? repositoryOfDirectory(baseName(path)) : undefined;
+    const named = cached === undefined ? path : (`${hubRoot}/${cached.name}` as Path);
+    const [extra] = suffix.exec(baseName(named)) ?? [];
+    if (extra !== undefined && namespace.find(named.slice(0, -extra.length) as Path)?.kind === "directory") return true;
+    const model = this.#unknownModelOf(path);
+    return model !== undefined && this.#recent.has(`${mount.id} ${model}`);
+  }
+
+  /** Called when the store says that the path does not exist. */
   async add(path: Path, mount: SyncedMount): Promise<void> {
     const { namespace, proposer } = this.#deps;
-    if (this.#modelOf(path, mount) !== path || namespace.documents.setting(keyOf(path, mount)) !== undefined) return;
+    if (this.#modelOf(path) !== path) return;
+    this.#recent.set(`${mount.id} ${path}`, true);
+    if (!isHome(mount) || namespace.documents.setting(keyOf(path, mount)) !== undefined) return;
     const timeMs = proposer.nowMs();
     const all = namespace.documents.settings(prefix, 2 * absentNamesMax);
     const oldest = all.length < absentNamesMax ? [] : all.toSorted((a, b) => Number(b.value) - Number(a.value));
@@ -48,14 +67,23 @@ export class AbsentNames {
     await proposer.propose({ kind: "set-setting", key: keyOf(path, mount), value: String(timeMs), timeMs });
   }
 
-  /** `ROOT/org/name` or `ROOT/models--org--name`, on a mount of home. */
-  #modelOf(path: Path, { options }: SyncedMount): Path | undefined {
+  #unknownModelOf(path: Path): Path | undefined {
+    const model = this.#modelOf(path);
+    return model === undefined || this.#deps.namespace.find(model) !== undefined ? undefined : model;
+  }
+
+  /** `ROOT/org/name` or `ROOT/models--org--name`. */
+  #modelOf(path: Path): Path | undefined {
     const { hubRoot } = this.#deps;
-    if (options["site"] === undefined || !isWithin(path, hubRoot)) return undefined;
+    if (!isWithin(path, hubRoot)) return undefined;
     const [first = "", second] = relativePath(path, hubRoot).split("/");
     if (repositoryOfDirectory(first)) return `${hubRoot}/${first}` as Path;
     return second === undefined ? undefined : (`${hubRoot}/${first}/${second.replace(/[@:].*$/s, "")}` as Path);
   }
+}
+
+function isHome({ options }: SyncedMount): boolean {
+  return options["site"] !== undefined;
 }
 
 function keyOf(model: Path, { id }: SyncedMount): string {

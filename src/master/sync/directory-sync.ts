@@ -9,13 +9,13 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { ListedRow } from "../../base/file.ts";
 import type { InodeId } from "../../base/ids.ts";
 import { isWithin, type Path } from "../../base/path.ts";
-import type { RecentStoreRequests } from "../../base/status/store-requests.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import { syncRowsMax } from "../../namespace/command.ts";
 import { keyOf } from "../../namespace/registry.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
 import type { Proposer } from "../state/proposer.ts";
+import type { StoreRequest } from "../state/silent-stores.ts";
 import type { Terms } from "../state/term.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import { ListingMerge } from "./listing-merge.ts";
@@ -55,7 +55,7 @@ type DirectorySyncDependencies = {
   readonly proposer: Pick<Proposer, "propose" | "nowMs">;
   readonly storeOf: (mount: SyncedMount) => Promise<UnderStore>;
   readonly slices: TimeSlices;
-  readonly requests: Pick<RecentStoreRequests, "measure">;
+  readonly ask: <T>(mount: SyncedMount, request: StoreRequest<T>, signal: AbortSignal) => Promise<T>;
   readonly terms: Terms;
   readonly clock: Clock;
   readonly onListed: (mount: SyncedMount) => void;
@@ -185,8 +185,8 @@ export class DirectorySync {
     const directories: string[] = [];
     let isComplete = true;
     do {
-      const options = { isMount: directory === mount.path, continuation, signal };
-      const page = await this.#deps.requests.measure(mount.id, () => listPage(store, key, options));
+      const options = { isMount: directory === mount.path, continuation };
+      const page = await this.#deps.ask(mount, (own) => listPage(store, key, { ...options, signal: own }), signal);
       this.#deps.onListed(mount);
       signal.throwIfAborted();
       if (page.partial === true) isComplete = false;
@@ -310,7 +310,7 @@ async function listPage(
     isMount,
     continuation,
     signal,
-  }: { readonly isMount: boolean; readonly continuation: string | undefined; readonly signal: AbortSignal },
+  }: { readonly isMount: boolean; readonly continuation: string | undefined; readonly signal: AbortSignal | undefined },
 ): ReturnType<UnderStore["list"]> {
   try {
     return await store.list(key, {

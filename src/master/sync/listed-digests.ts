@@ -16,6 +16,7 @@ import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
+import type { SilentStores } from "../state/silent-stores.ts";
 import type { SyncedMount } from "./view.ts";
 
 /** Concurrent requests per caller. */
@@ -31,6 +32,7 @@ export type ListedDigestsDependencies = {
   readonly lookUp: (path: Path, mount: SyncedMount) => Promise<void>;
   /** How long a request waits for the digests of cached files. */
   readonly timeoutMs: number;
+  readonly silence: Pick<SilentStores, "wait">;
   readonly clock: Clock;
   readonly logger: Logger;
 };
@@ -109,20 +111,18 @@ export class ListedDigests {
 
   /** Only logs a failure of the under store. */
   async #askBriefly(files: readonly FileDescriptor[], mount: SyncedMount, signal: AbortSignal | undefined) {
-    const { clock, logger, timeoutMs } = this.#deps;
+    const { clock, logger, timeoutMs, silence } = this.#deps;
     if ((this.#pausedUntilMs.get(mount.id) ?? 0) > clock.monotonicMs()) return;
     const late = new AbortController();
-    const timer = clock.timer(timeoutMs, () => {
-      late.abort(new HeadpondError("timeout", `the under store did not respond within ${timeoutMs} ms`));
-    });
     try {
-      await untilAborted(this.#askAll(files, mount, late.signal), signal);
+      const asking = this.#askAll(files, mount, late.signal);
+      if (!(await untilAborted(silence.wait(mount.id, files[0]?.path ?? mount.path, asking, timeoutMs), signal)))
+        throw new HeadpondError("timeout", "the under store has not responded yet");
     } catch (error) {
       signal?.throwIfAborted();
       this.#pausedUntilMs.set(mount.id, clock.monotonicMs() + pauseMs);
       logger.warn("could not query the digests of cached files again", { mount: mount.path, error });
     } finally {
-      timer.clear();
       late.abort();
     }
   }

@@ -174,12 +174,12 @@ export class RootedSync extends MetadataSync {
     const mount = view.mount(mountId);
     if (mount?.root === undefined) return;
     const store = await storeOf(mount);
-    const root = await this.requests.measure(mountId, async () => store.currentRoot?.(signal));
+    const root = await this.ask(mount, async (own) => store.currentRoot?.(own), signal);
     if (root === undefined) return;
     this.#indexing.delete(mountId);
     if (root !== mount.root) {
       try {
-        await this.requests.measure(mountId, () => store.list(root, { limit: 1, signal }));
+        await this.ask(mount, (own) => store.list(root, { limit: 1, signal: own }), signal);
       } catch (thrown) {
         if (isInProgress(thrown)) {
           this.#indexing.add(mountId);

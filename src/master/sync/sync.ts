@@ -3,7 +3,7 @@
  * one `head`, a directory is listed on first use, and metadata older than the mount's interval is refreshed before it
  * is served (master/state/mount-options.ts). A whole tree can be synced on demand, with progress.
  *
- * If the under store is unreachable or slow, known metadata is still served. Only unknown paths fail, with its error.
+ * If the under store is silent or slow, known metadata is still served. Only unknown paths fail, with its error.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
@@ -24,6 +24,7 @@ import type { SyncProgress } from "../../rpc/master/namespace-reads.ts";
 import { isWithdrawn, type ListEntry, type UnderStore } from "../../under-store/under-store.ts";
 import { type SyncPolicy, syncPolicy } from "../state/mount-options.ts";
 import type { Proposer } from "../state/proposer.ts";
+import type { SilentStores, StoreRequest } from "../state/silent-stores.ts";
 import type { Terms } from "../state/term.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { AbsentNames } from "./absent-names.ts";
@@ -38,7 +39,7 @@ export type SyncLimits = {
   readonly rememberedMax: number;
   /** Lifetime of a negative lookup result. */
   readonly absentMs: number;
-  /** Background work skips an under store for this long after a failure. */
+  /** Background refreshes skip an under store for this long after one has failed. */
   readonly pauseAfterFailureMs: number;
   /** Concurrent listings per tree. */
   readonly listingsAtOnce: number;
@@ -86,6 +87,7 @@ export type MetadataSyncDependencies = {
   readonly view: SyncView;
   readonly proposer: Pick<Proposer, "propose" | "nowMs" | "ageMs">;
   readonly storeOf: (mount: SyncedMount) => Promise<UnderStore>;
+  readonly silence: SilentStores;
   readonly absentNames?: AbsentNames;
   readonly slices: TimeSlices;
   readonly clock: Clock;
@@ -97,6 +99,7 @@ export class MetadataSync {
   /** This master's listings and lookups, and when it last listed a directory of each mount. */
   readonly requests: RecentStoreRequests;
   readonly listedWallMs = new Map<MountId, number>();
+  readonly silence: SilentStores;
   readonly #deps: MetadataSyncDependencies;
   readonly #limits: SyncLimits;
   readonly #directories: DirectorySync;
@@ -127,8 +130,9 @@ export class MetadataSync {
     this.#checked = times((path) => view.inode(path) === undefined);
     this.#fresh = times((_, untilMs) => untilMs <= clock.monotonicMs());
     this.requests = new RecentStoreRequests(() => clock.monotonicMs());
+    this.silence = dependencies.silence;
     const onListed = ({ id }: SyncedMount): void => void this.listedWallMs.set(id, Math.round(clock.wallMs()));
-    this.#directories = new DirectorySync({ ...dependencies, requests: this.requests, onListed });
+    this.#directories = new DirectorySync({ ...dependencies, ask: (...request) => this.ask(...request), onListed });
     const lookUp = (path: Path, mount: SyncedMount): Promise<void> => this.#lookUp(path, mount);
     this.digests = new ListedDigests({ ...dependencies, lookUp, timeoutMs: this.#limits.digestTimeoutMs });
   }
@@ -144,6 +148,11 @@ export class MetadataSync {
 
   get listingCount(): number {
     return this.#directories.listingCount;
+  }
+
+  /** Makes a lookup or listing, counts it, and notes whether the store answers. */
+  protected ask<T>({ id }: SyncedMount, request: StoreRequest<T>, signal?: AbortSignal): Promise<T> {
+    return this.requests.measure(id, () => this.silence.ask(id, request, signal));
   }
 
   /** Call before a `stat` or `open` under a mount. Returns undefined if the known metadata can be served at once. */
@@ -254,19 +263,31 @@ export class MetadataSync {
 
   /**
    * Syncs the whole subtree for a load, with one listing of each directory since the monotonic time `startedMs`. If the
-   * under store fails transiently, falls back to previously synced metadata.
+   * under store is silent or fails transiently, falls back to previously synced metadata.
    */
   async freshen(path: Path, mount: SyncedMount, signal: AbortSignal, choice: TreeChoice = {}): Promise<void> {
     const tree = { startedMs: this.#deps.clock.monotonicMs(), ...choice };
+    const isKnown = (): boolean => {
+      const known = this.#deps.view.inode(path);
+      return known !== undefined && (known.kind === "file" || known.syncedMs > 0);
+    };
+    signal.throwIfAborted();
+    // After a fallback the sync continues without its caller, so that the next one finds its result.
+    const cancelling = new AbortController();
+    const cancel = (): void => cancelling.abort(signal.reason);
+    signal.addEventListener("abort", cancel);
+    const syncing = (async () => {
+      for await (const _ of this.sync(path, mount, true, cancelling.signal, tree));
+    })();
     try {
-      for await (const _ of this.sync(path, mount, true, signal, tree));
+      await (isKnown() ? this.silence.wait(mount.id, path, syncing) : syncing);
     } catch (thrown) {
       const error = toHeadpondError(thrown);
-      const known = this.#deps.view.inode(path);
-      const isKnown = known !== undefined && (known.kind === "file" || known.syncedMs > 0);
-      if (signal.aborted || !(error.retryable || isWithdrawn(error)) || !isKnown) throw error;
+      if (signal.aborted || !(error.retryable || isWithdrawn(error)) || !isKnown()) throw error;
       if (!isInProgress(error))
         this.#deps.logger.warn("under store is unreachable; using cached metadata", { path, error });
+    } finally {
+      signal.removeEventListener("abort", cancel);
     }
   }
 
@@ -274,14 +295,13 @@ export class MetadataSync {
   async *#relistTree(
     tree: Omit<Tree, "directoryId"> & { readonly startedMs: number },
   ): AsyncGenerator<SyncProgress, boolean> {
-    const { path, mount, signal } = tree;
+    const { path, mount } = tree;
     const inode = this.#deps.view.inode(path);
     if (inode?.kind !== "directory") return false;
     try {
       yield* this.#syncTree({ ...tree, directoryId: inode.inodeId });
     } catch (error) {
       if (isHeadpondError(error, "not-found", "not-a-directory")) return false;
-      if (!signal.aborted && toHeadpondError(error).retryable) this.#pause(mount);
       throw error;
     }
     return this.#directories.isListedSince(mount, path, tree.startedMs);
@@ -377,7 +397,7 @@ export class MetadataSync {
         if (!isHeadpondError(error, "not-found")) throw error;
       }
     };
-    await this.#waitBriefly({ done: this.#orPause(mount, refresh()), isSlow: false });
+    await this.#waitBriefly(path, mount, { done: this.#orPause(mount, refresh()), isSlow: false });
   }
 
   /**
@@ -396,7 +416,7 @@ export class MetadataSync {
     const listed = this.ensureTree(path, mount, this.#deps.terms.current.signal, age).then((timeMs) => {
       oldestMs = timeMs;
     });
-    await untilAborted(this.#waitBriefly({ done: this.#orPause(mount, listed), isSlow: false }), signal);
+    await untilAborted(this.#waitBriefly(path, mount, { done: this.#orPause(mount, listed), isSlow: false }), signal);
     return oldestMs;
   }
 
@@ -410,8 +430,11 @@ export class MetadataSync {
       if (listed !== undefined && listed.syncedMs > 0) return undefined;
     }
     // A recorded absence is known metadata too.
-    if (this.#deps.absentNames?.has(path, mount)) return this.#refresh(path, mount, () => this.#lookUp(path, mount));
-    return this.#lookUp(path, mount);
+    const { absentNames } = this.#deps;
+    if (absentNames?.has(path, mount)) return this.#refresh(path, mount, () => this.#lookUp(path, mount));
+    const lookup = this.#lookUp(path, mount);
+    if (policy.kind === "always" || absentNames?.isPresumed(path, mount) !== true) return lookup;
+    return this.silence.wait(mount.id, path, lookup).then(() => {});
   }
 
   #isListedWithin(directory: Path, intervalMs: number): boolean {
@@ -446,19 +469,11 @@ export class MetadataSync {
       refresh = { done: done.finally(() => this.#refreshes.delete(path)), isSlow: false };
       this.#refreshes.set(path, refresh);
     }
-    return refresh.isSlow ? undefined : this.#waitBriefly(refresh);
+    return refresh.isSlow ? undefined : this.#waitBriefly(path, mount, refresh);
   }
 
-  async #waitBriefly(refresh: Refresh): Promise<void> {
-    const over = new AbortController();
-    const timeout = this.#deps.clock.sleep(this.#limits.staleTimeoutMs, over.signal).then(
-      () => {
-        refresh.isSlow = true;
-      },
-      () => {},
-    );
-    await Promise.race([refresh.done, timeout]);
-    over.abort();
+  async #waitBriefly(path: Path, { id }: SyncedMount, refresh: Refresh): Promise<void> {
+    if (!(await this.silence.wait(id, path, refresh.done, this.#limits.staleTimeoutMs))) refresh.isSlow = true;
   }
 
   /** Single-flight `head` of one path. The result adds, updates or removes the inode. */
@@ -495,7 +510,7 @@ export class MetadataSync {
     let entry: ListEntry | undefined;
     try {
       const options = { isKnown: view.inode(path) !== undefined };
-      entry = await this.requests.measure(mount.id, () => store.head(keyOf(now, path), options));
+      entry = await this.ask(mount, (signal) => store.head(keyOf(now, path), { ...options, signal }));
     } catch (thrown) {
       if (isWithdrawn(thrown)) {
         this.#checked().set(path, clock.monotonicMs());
@@ -503,7 +518,6 @@ export class MetadataSync {
       }
       if (isInProgress(thrown)) throw thrown;
       const error = toHeadpondError(thrown);
-      if (error.retryable) this.#pause(mount);
       const where = `${path}: under store ${store.uri} of mount ${mount.path} did not answer`;
       throw new HeadpondError(error.code, `${where}: ${error.message}`, {
         cause: thrown,
@@ -591,7 +605,7 @@ export class MetadataSync {
     } catch (error) {
       // A deleted repository says nothing about the others in the mount.
       if (isHeadpondError(error, "cancelled", "not-leader") || isWithdrawn(error) || isInProgress(error)) return;
-      this.#pause(mount);
+      this.#pausedUntilMs.set(mount.id, this.#deps.clock.monotonicMs() + this.#limits.pauseAfterFailureMs);
       const message = "could not refresh from the under store; using cached metadata";
       this.#deps.logger.warn(message, { mount: mount.path, error });
     }
@@ -599,10 +613,6 @@ export class MetadataSync {
 
   #isPaused({ id }: SyncedMount): boolean {
     return (this.#pausedUntilMs.get(id) ?? 0) > this.#deps.clock.monotonicMs();
-  }
-
-  #pause(mount: SyncedMount): void {
-    this.#pausedUntilMs.set(mount.id, this.#deps.clock.monotonicMs() + this.#limits.pauseAfterFailureMs);
   }
 
   #policyOf(mount: SyncedMount): SyncPolicy {

@@ -165,6 +165,8 @@ export const locationMethods = {
       refs: Type.Optional(Type.Array(Type.Object({ ref: Type.String(), commit: Type.String() }))),
       /** The directory that would take the name from the Hub, if the cluster has nothing there. Since 0.7.0. */
       vacant: Type.Optional(PathText),
+      /** For the user: the store does not respond, so its files may be outdated. Since 0.12.0. */
+      warning: Type.Optional(Type.String()),
     }),
   ),
   /** Checks that the under store really serves the content `etag` at a path, with the digest that it advertises. */

@@ -1,0 +1,138 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { HeadpondError } from "../../base/errors.ts";
+import type { MountId } from "../../base/ids.ts";
+import type { Path } from "../../base/path.ts";
+import { silentLogger } from "../../io/logger.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
+import { SilentStores, silenceLimits } from "./silent-stores.ts";
+
+const id = 1 as MountId;
+const [chat, other] = ["/models/chat", "/models/other"] as [Path, Path];
+const hourMs = 3_600_000;
+
+function setUp() {
+  const clock = new ManualClock();
+  const silence = new SilentStores({ clock, logger: silentLogger });
+  /** A request takes the latency that the store had when it was sent. */
+  const store = { latencyMs: 10, error: undefined as Error | undefined, requests: 0 };
+  const request = async (signal: AbortSignal | undefined): Promise<void> => {
+    store.requests++;
+    const { error } = store;
+    await clock.sleep(store.latencyMs, signal);
+    if (error !== undefined) throw error;
+  };
+  /** Waits as a start does, whose deadline is noted after `patienceMs`. */
+  const start = async ({ path = chat, patienceMs = hourMs, waitMsMax = Infinity } = {}) => {
+    const beganMs = clock.monotonicMs();
+    const timer = clock.timer(patienceMs, () => silence.noteDeadline(id, path, patienceMs));
+    let outcome: { isFresh: boolean; afterMs: number } | undefined;
+    const end = (isFresh: boolean): void => {
+      outcome = { isFresh, afterMs: clock.monotonicMs() - beganMs };
+    };
+    silence.wait(id, path, silence.ask(id, request), waitMsMax).then(end, () => end(false));
+    while (outcome === undefined) await clock.advance(10);
+    timer.clear();
+    return outcome;
+  };
+  return { clock, silence, store, request, start };
+}
+
+test("only the first start waits for a silent store, however long the outage lasts", async () => {
+  const { clock, silence, store, start } = setUp();
+  store.latencyMs = hourMs;
+  assert.deepEqual(await start(), { isFresh: false, afterMs: silenceLimits.silentAfterMs });
+  for (const pauseMs of [0, 600_000]) {
+    await clock.advance(pauseMs);
+    const waits = [await start(), await start({ path: other }), await start()];
+    assert.ok(waits.every(({ isFresh }) => !isFresh));
+    assert.ok(waits.reduce((sum, { afterMs }) => sum + afterMs, 0) <= silenceLimits.graceMsMin + 20);
+  }
+  assert.equal(silence.count, 1);
+});
+
+test("a start with a short timeout falls back before it, but a tiny one makes no store silent", async () => {
+  const { silence, store, start } = setUp();
+  store.latencyMs = 900;
+  assert.deepEqual(await start({ patienceMs: 100 }), { isFresh: true, afterMs: 900 });
+  store.latencyMs = hourMs;
+  assert.deepEqual(await start({ patienceMs: 2000 }), { isFresh: false, afterMs: 2000 });
+  assert.ok(silence.isSilent(id));
+});
+
+test("a slow store is waited for, and once it is known as slow, another caller's timeout changes nothing", async () => {
+  const { clock, silence, store, start } = setUp();
+  store.latencyMs = 8000;
+  assert.deepEqual(await start(), { isFresh: true, afterMs: 8000 });
+  clock.timer(3000, () => silence.noteDeadline(id, other, 3000));
+  assert.deepEqual(await start(), { isFresh: true, afterMs: 8000 });
+});
+
+test("a failure without an answer makes a store silent, and a refusal or throttling does not", async () => {
+  for (const [code, isSilent] of [
+    ["under-store", true],
+    ["denied", false],
+    ["overloaded", false],
+    ["cancelled", false],
+  ] as const) {
+    const { silence, store, start } = setUp();
+    store.error = new HeadpondError(code, code);
+    await start();
+    assert.equal(silence.isSilent(id), isSilent, code);
+  }
+});
+
+test("the probe ends the silence of an idle store", async () => {
+  const { clock, silence, store, start } = setUp();
+  store.latencyMs = hourMs;
+  await start();
+  await clock.advance(60_000);
+  store.latencyMs = 3000;
+  await clock.advance(silenceLimits.silentAfterMs + silenceLimits.probeEveryMs + 3000);
+  assert.ok(!silence.isSilent(id));
+  assert.deepEqual(await start({ path: other }), { isFresh: true, afterMs: 3000 });
+});
+
+test("a start gets the newest files from a store that has just returned, before any probe", async () => {
+  const { clock, store, start } = setUp();
+  store.error = new HeadpondError("under-store", "connection refused");
+  await start();
+  store.error = undefined;
+  assert.deepEqual(await start(), { isFresh: true, afterMs: 10 });
+  const { requests } = store;
+  await clock.advance(60_000);
+  assert.equal(store.requests, requests);
+});
+
+test("a request that hangs while others are answered holds up only its own path, and only once", async () => {
+  const { clock, silence, store, request, start } = setUp();
+  store.latencyMs = hourMs;
+  clock.timer(4000, () => {
+    store.latencyMs = 10;
+    void silence.ask(id, request);
+  });
+  assert.deepEqual(await start({ patienceMs: 5000 }), { isFresh: false, afterMs: 5000 });
+  assert.deepEqual([silence.isSilent(id, chat), silence.isSilent(id, other)], [true, false]);
+  store.latencyMs = 2000;
+  assert.equal((await start({ path: other })).isFresh, true);
+  assert.equal((await start()).afterMs, silenceLimits.graceMsMax);
+});
+
+test("the brief waits of one start do not add up", async () => {
+  const { store, start } = setUp();
+  store.latencyMs = hourMs;
+  const waits = [await start({ waitMsMax: 2500 }), await start({ path: other, waitMsMax: 2500 })];
+  assert.deepEqual(
+    waits.map(({ afterMs }) => afterMs),
+    [2500, silenceLimits.graceMsMin],
+  );
+});
+
+test("an unmounted store is no longer probed", async () => {
+  const { clock, silence, store, start } = setUp();
+  store.error = new HeadpondError("under-store", "connection refused");
+  await start();
+  silence.forget(id);
+  await clock.advance(0);
+  assert.deepEqual([silence.count, clock.pendingCount], [0, 0]);
+});
