@@ -113,20 +113,25 @@ test("a grant on one version moves no alias, and a reader starts it while its we
   await cluster.until("v2 is served", async () => (await client.aliases.list())[0]?.target.path === v2);
   const served = await client.aliases.withRejected({});
   assert.ok(isShared());
-  const refused = Promise.withResolvers<void>();
+  const asked = Promise.withResolvers<void>();
   const isRightFor = Reflect.get(SeparatedFiles.prototype, "isRightFor");
   context.mock.method(
     SeparatedFiles.prototype,
     "isRightFor",
     function (this: SeparatedFiles, ...files: Parameters<typeof isRightFor>) {
-      return refused.promise.then(() => isRightFor.apply(this, files));
+      return asked.promise.then(() => isRightFor.apply(this, files));
     },
   );
   const load = ann.load.bind(ann);
-  ann.load = (...request) => load(...request).finally(refused.resolve);
+  ann.load = (...request) => load(...request).finally(asked.resolve);
   await grant(v2, "read", "bob");
   await cluster.until("they are separated", () => !isShared());
-  await starts("acme/chat@prod", weights, ann).finally(refused.resolve);
+  for (const options of [{ to: "all" }, { to: "worker=w1", pin: true }])
+    await assert.rejects(load(v2, options), { code: "denied" });
+  put("/models/acme/other", other);
+  await client.stat("/models/acme/other/model.onnx");
+  await assert.rejects(load("/models/acme", { to: "worker=w1" }), { code: "denied" });
+  await starts("acme/chat@prod", weights, ann).finally(asked.resolve);
   await starts("acme/chat@v1", weights, ann);
   assert.deepEqual(await client.aliases.withRejected({}), served);
   put("/models/acme/cold", other);

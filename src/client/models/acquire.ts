@@ -136,12 +136,10 @@ async function cacheModel(
     const loaded = { ...wanted, ...(await load(request, wanted)) };
     return [loaded, await directories.loaded(loaded, worker)];
   } catch (error) {
-    if (isRefusedByMasters(error)) {
-      // A lease needs only `read`, if nothing has to be loaded.
-      const cached = present ?? (await directories.findSeparated(wanted, worker));
-      if (cached !== undefined && cached.commit === wanted.commit) return [wanted, cached];
-    }
-    if (present === undefined || !isHeadpondError(error, "unavailable", "timeout", "overloaded")) throw error;
+    if (present === undefined) throw error;
+    // A lease needs only `read`, and nothing had to be loaded.
+    if (present.commit === wanted.commit && isRefusedByMasters(error)) return [wanted, present];
+    if (!isHeadpondError(error, "unavailable", "timeout", "overloaded")) throw error;
     options.onNote?.(`using the cached version of ${wanted.path}: ${error.message}`);
     return [wanted, present];
   }

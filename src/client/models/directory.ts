@@ -1,7 +1,7 @@
 /** Finds, awaits and leases the directory in which a worker exports a model as ordinary files. */
 
 import { defined } from "../../base/defined.ts";
-import { HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { type JobStatus } from "../../base/jobs.ts";
 import { commitPath, mayHaveAlias } from "../../base/models/aliases.ts";
@@ -10,7 +10,7 @@ import { snapshotOf } from "../../base/models/hub-layout.ts";
 import type { ModelStatus } from "../../base/models/model-status.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
-import { formatBytes, formatCount } from "../../base/units.ts";
+import { formatCount } from "../../base/units.ts";
 import type { ModelsApi } from "../api/models.ts";
 import type { AcquireLeaseOptions, Lease, Leases } from "../leases.ts";
 import type { CallOptions } from "../master-calls.ts";
@@ -95,18 +95,6 @@ export class ModelDirectories {
       // The selected weights may not have been listed yet.
       if (isHeadpondError(error, "not-found") && error.details?.["unfinished"] === undefined) return undefined;
       throw error;
-    }
-  }
-
-  /** Like `find`, but waits while the worker replaces files that it has shared with another team. */
-  async findSeparated(wanted: WantedModel, worker: WorkerId): Promise<CachedVersion | undefined> {
-    for (const deadline = new WaitDeadline(this.#parts); ; await deadline.pause()) {
-      const model = await this.model(wanted.path, wanted.selection).catch(ignoring("not-found"));
-      const place = model?.places.find((each) => each.worker === worker);
-      if (place?.isSeparating !== true) return model && cachedVersion(wanted, model, worker);
-      const message = `worker ${worker} is copying the shared files of ${wanted.path}, and has ${formatBytes(place.bytes)}`;
-      deadline.noteProgress(message);
-      if (deadline.isOver) throw new HeadpondError("unavailable", `${message}: start it again`);
     }
   }
 

@@ -7,6 +7,7 @@ import { hubSettingsDefault, wholeHubUri } from "../../base/models/hub-settings.
 import { hubRootDefault } from "../../base/models/model-roots.ts";
 import type { Path } from "../../base/path.ts";
 import type { Metrics } from "../../io/metrics.ts";
+import type { LoadRequest } from "../../rpc/master/jobs.ts";
 import { normaliseUnderStoreUri, redactUnderStoreOptions } from "../../under-store/open.ts";
 import { makeArchiver, withBacklogLimit } from "../archive/make-archiver.ts";
 import { Access } from "../auth/access.ts";
@@ -82,6 +83,7 @@ import { PriceService } from "./prices.ts";
 import { addPruningMetrics, Pruning } from "./pruning.ts";
 import { withReadLeases } from "./read-lease-middleware.ts";
 import type { RecordedUses } from "./recorded-uses.ts";
+import { isRestoringLoad } from "./restoring-loads.ts";
 import { addRolloutStateMetrics, RolloutService } from "./rollouts.ts";
 import { SecretService } from "./secrets.ts";
 import { SessionService } from "./sessions.ts";
@@ -493,7 +495,9 @@ export function makeServices(context: MasterContext, parts: Components) {
     leadership.requireLeader();
     return jobs.status(id).path;
   };
-  const where = { inode: (id: InodeId) => leadership.namespace.get(id)?.path, job, owners };
+  const isRestoring = (request: LoadRequest): boolean =>
+    isRestoringLoad({ namespace, blockMap, separated: parts.models.separated }, request);
+  const where = { inode: (id: InodeId) => leadership.namespace.get(id)?.path, job, owners, isRestoring };
   const { earlier, manifests } = parts.models;
   const trees = new RevisionTrees({ namespace, blockMap, revisions: parts.models.revisions });
   addFindingMetrics(context, handlers, () => leadership.leads);

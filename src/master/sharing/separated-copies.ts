@@ -110,6 +110,12 @@ export class SeparatedCopies {
     return this.#entries().size === 0;
   }
 
+  /** Whether a separation that is still followed has made this id. */
+  has(id: FileVersionId): boolean {
+    const record = this.#entries().get(id)?.record;
+    return record !== undefined && record.isDone !== true;
+  }
+
   /** Whether the worker was told to cache this new id, and has not done so yet. */
   isCaching(worker: WorkerId, id: FileVersionId): boolean {
     const entry = this.#entries().get(id);

@@ -26,6 +26,9 @@ export const jobRules: RulesOf<typeof jobMethods> = {
   estimate: { ...loadFromBase, audit: "quiet", workerCertificate: "allow", aliases: "pin" },
   load: {
     ...loadFromBase,
+    allows: (requester, request, where) =>
+      loadFromBase.allows(requester, request, where) ||
+      (requester.may("read", request.path) && where.isRestoring?.(request) === true),
     audit: "change",
     workerCertificate: "allow",
     aliases: "pin",

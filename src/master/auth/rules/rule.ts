@@ -7,6 +7,7 @@
 import type { InodeId, JobId, WorkerId } from "../../../base/ids.ts";
 import type { HubSettings } from "../../../base/models/hub-settings.ts";
 import type { Path } from "../../../base/path.ts";
+import type { LoadRequest } from "../../../rpc/master/jobs.ts";
 import type { ItemOf, Method, ReplyOf, RequestOf } from "../../../rpc/method.ts";
 import type { RequestContext } from "../../../rpc/server.ts";
 import type { TicketSubject, TicketTerms } from "../../../rpc/tickets.ts";
@@ -71,6 +72,8 @@ export type IdResolver = {
   /** Throws `not-leader`, `not-found`. */
   readonly job: (id: JobId) => Path;
   readonly owners: Pick<WorkerOwners, "owns">;
+  /** Whether the load only waits for files that its worker is copying after a separation. */
+  readonly isRestoring?: (request: LoadRequest) => boolean;
 };
 
 /** Filters one reply, or the items of one stream, for one caller. */
