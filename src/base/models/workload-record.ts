@@ -94,7 +94,14 @@ export const WorkloadRecord = Type.Object({
   /** A later object of the same name starts afresh. */
   uid: Type.String(),
   /** For each name, the commit of the pods whose template has none. */
-  bases: Type.Array(Type.Object({ name: Type.String(), commit: Type.String() })),
+  bases: Type.Array(
+    Type.Object({
+      name: Type.String(),
+      commit: Type.String(),
+      /** Its templates have the name's present commit. Since 0.12.0. */
+      isWritten: Type.Optional(Type.Boolean()),
+    }),
+  ),
   progress: Type.Array(WorkloadProgress),
   /** The last patch of its templates. */
   patched: Type.Optional(
@@ -109,6 +116,8 @@ export const WorkloadRecord = Type.Object({
       retry: Type.Optional(Type.String()),
     }),
   ),
+  /** Its new ranks wait for the controller. Since 0.12.0. */
+  needsController: Type.Optional(Type.Boolean()),
 });
 export type WorkloadRecord = Static<typeof WorkloadRecord>;
 

@@ -209,10 +209,14 @@ function checkKubernetes({ kubernetes, policies = [], nowMs }: ClusterFacts): Fi
   const { pods, problem, silentMs, hasReported, hiddenBlockedCount = 0, workloadFindings = [] } = kubernetes;
   const controller = { code: "controller", check: "controller", state: "warning" } as const;
   if (silentMs >= podLimits.silentMs) {
+    const { dependentWorkloads: dependents = [] } = kubernetes;
     // Each CachedModel is a policy with this prefix.
     const isExpected =
-      policies.some(({ name }) => name.startsWith("k8s.")) || (hasReported && silentMs < controllerMissedMs);
-    const message = `no report for ${formatDuration(silentMs)}, so CachedModel resources wait, and stuck pods go unnoticed`;
+      dependents.length > 0 ||
+      policies.some(({ name }) => name.startsWith("k8s.")) ||
+      (hasReported && silentMs < controllerMissedMs);
+    const named = dependents.length === 0 ? "" : `, as in ${some(dependents)}`;
+    const message = `no report for ${formatDuration(silentMs)}, so CachedModel resources wait, and stuck pods go unnoticed. Where groups follow an alias, their new pods wait too${named}`;
     return isExpected ? [{ ...controller, message, remedy: "Check the controller's pod and its log." }] : [];
   }
   const stuck = pods.filter((pod) => isBlocked(pod) && nowMs - pod.sinceMs >= podLimits.stuckMs);

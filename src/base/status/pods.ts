@@ -53,6 +53,8 @@ export const KubernetesStatus = Type.Object({
   /** Blocked pods that the caller may not see. */
   hiddenBlockedCount: Type.Optional(Count),
   workloadFindings,
+  /** While the controller is silent: the workloads whose new ranks wait for it. Since 0.12.0. */
+  dependentWorkloads: Type.Optional(Type.Array(Type.String({ maxLength: 400 }), { maxItems: 1000 })),
 });
 export type KubernetesStatus = Static<typeof KubernetesStatus>;
 

@@ -15,17 +15,23 @@ export function addKubernetesCsi({ program, signal }: Commands): void {
     .option("--keeper-dir <path>", "The directory of this node's keeper. Enables volumes with mode: lazy")
     .option("--compile-caches <size>", "Restore and save the compile cache volumes of pods, each of at most this size")
     .option("--follow-aliases", "Mount the commits in the annotations of pods. Needs a controller with the same option")
+    .option(
+      "--group-labels <list>",
+      "As for the controller. Without it, every following pod waits for the controller (env: HEADPOND_GROUP_LABELS)",
+    )
     .option("--node <name>", "Name of this Kubernetes node (default: the host name)")
     .option("--http <address>", "Listen address for health checks and metrics", "0.0.0.0:7085")
     .option("--mirror <address>", "Listen address of the pods' Hub mirrors, which are at /pods/POD_UID (default: none)")
     .serve(signal, async (context, flags) => {
       const { serveCsi } = await import("./serve-csi.ts");
+      const groupLabels = (flags["groupLabels"] as string | undefined) ?? process.env["HEADPOND_GROUP_LABELS"];
       const driver = await serveCsi(context, {
         kubeletDirectory: String(flags["kubeletDir"]).replace(/(?<!\/)\/+$/, ""),
         keeperDirectory: flags["keeperDir"] as string | undefined,
         compileCacheBytes:
           flags["compileCaches"] === undefined ? undefined : parseSizeSetting(String(flags["compileCaches"])),
         followsAliases: flags["followAliases"] === true,
+        groupLabels: groupLabels?.split(/[\s,]+/).filter(Boolean),
         nodeName: String(flags["node"] ?? hostname()),
         http: String(flags["http"]),
         mirror: flags["mirror"] as string | undefined,

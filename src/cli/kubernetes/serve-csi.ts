@@ -47,6 +47,7 @@ export type CsiOptions = {
   /** The size of a compile cache volume. Absent: such volumes are neither restored nor saved. */
   readonly compileCacheBytes: number | undefined;
   readonly followsAliases: boolean;
+  readonly groupLabels: readonly string[] | undefined;
   readonly nodeName: string;
   readonly http: string;
   /** Absent: pods get no mirror. */
@@ -90,6 +91,7 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
   const parts = { node, connectAs, metrics, events: openEvents(options.nodeName, runtime), ...options };
   const commits = new PodCommits({
     api: options.followsAliases ? connectToKubernetes() : undefined,
+    groupLabels: options.groupLabels,
     volumesOf: (uid) => volumes.ofPod(uid).map(({ record }) => record),
     events: parts.events,
     metrics,

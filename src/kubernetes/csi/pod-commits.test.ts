@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { V1ObjectMeta } from "@kubernetes/client-node";
+import type { V1Container, V1ObjectMeta } from "@kubernetes/client-node";
 import { ownedBy, podSpecOf, workloadOf } from "../../testing/kubernetes/workload-objects.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { PodCommits } from "./pod-commits.ts";
@@ -11,8 +11,18 @@ const [v1, v2] = ["1".repeat(40), "2".repeat(40)];
 const pod = { name: "chat-0", namespace: "team", uid: "1", serviceAccount: "default" };
 const request: VolumeRequest = { target: "/t", pod, spec: { model, layout: "flat", waits: true }, credentials: {} };
 
+type Options = {
+  readonly isOn?: boolean;
+  readonly owner?: V1ObjectMeta;
+  /** Added to the pod's. By default it is a rank. */
+  readonly metadata?: V1ObjectMeta;
+  readonly containers?: V1Container[];
+  readonly groupLabels?: string[] | undefined;
+};
+
 /** The keys of `annotations` lack their prefix. */
-function start(annotations: Record<string, string>, { isOn = true, owner = {} as V1ObjectMeta } = {}) {
+function start(annotations: Record<string, string>, options: Options = {}) {
+  const { isOn = true, owner = {}, metadata = { labels: { group: "a" } }, containers = [] } = options;
   const [clock, stop] = [new ManualClock(), new AbortController()];
   const [events, volumes]: [string[], VolumeRequest[]] = [[], []];
   const readOwner = async () => ({ metadata: owner });
@@ -20,11 +30,13 @@ function start(annotations: Record<string, string>, { isOn = true, owner = {} as
     metadata: {
       ...pod,
       ownerReferences: ownedBy(workloadOf("StatefulSet", {})),
-      annotations: Object.fromEntries(
-        Object.entries(annotations).map(([key, value]) => [`headpond.dev/${key}`, value]),
-      ),
+      ...metadata,
+      annotations: {
+        ...Object.fromEntries(Object.entries(annotations).map(([key, value]) => [`headpond.dev/${key}`, value])),
+        ...metadata.annotations,
+      },
     },
-    spec: podSpecOf({ m: { model } }),
+    spec: { ...podSpecOf({ m: { model } }), containers },
   });
   const apps = {
     readNamespacedStatefulSet: readOwner,
@@ -33,6 +45,7 @@ function start(annotations: Record<string, string>, { isOn = true, owner = {} as
   };
   const commits = new PodCommits({
     api: isOn ? { core: { readNamespacedPod }, apps } : undefined,
+    groupLabels: "groupLabels" in options ? options.groupLabels : ["group"],
     volumesOf: () => volumes,
     events: { record: (_, { reason }) => void events.push(reason) },
     metrics: { awaitingCommit: 0 },
@@ -50,7 +63,7 @@ test("a volume gets the commit of its own name, and only if the pod follows that
   await assert.rejects(start({ model, commit: "v2" }).commit(), { code: "invalid" });
 });
 
-test("a pod without a commit for its name waits, and says so once", async () => {
+test("a rank without a commit for its name waits, and says so once", async () => {
   const annotations = { model, commit: v1, "commit-of": "acme/former@prod" };
   const { clock, events, commit } = start(annotations);
   const waiting = commit();
@@ -86,4 +99,49 @@ test("a volume keeps its commit when the annotation changes or following is turn
     volumes.push({ ...request, spec: { ...request.spec, commit: v1 } });
     assert.equal(await commit(), v1);
   }
+});
+
+/** What a pod has after a minute without the controller. */
+async function outcomeOf(annotations: Record<string, string>, options: Options): Promise<string> {
+  const { clock, stop, events, commit } = start(annotations, options);
+  const outcome = commit().then(
+    (found) => found ?? "the alias",
+    () => "nothing",
+  );
+  await clock.advance(60_000);
+  stop.abort();
+  return `${await outcome}: ${events}`;
+}
+
+test("without the controller, a pod that is no rank resolves its alias itself", async () => {
+  const ownedByKind = (kind: string) => ({ ownerReferences: ownedBy(workloadOf(kind, {})) });
+  for (const metadata of [{}, { ownerReferences: [] }, ...["ReplicaSet", "DaemonSet", "Job"].map(ownedByKind)])
+    assert.equal(await outcomeOf({ model }, { metadata }), "the alias: ModelUnassigned");
+  const owner = workloadOf("StatefulSet", {}).metadata;
+  assert.equal(await outcomeOf({}, { metadata: {}, owner }), "the alias: ModelUnassigned");
+  assert.equal(await outcomeOf({ model, commit: v1, provisional: "true" }, { metadata: {} }), `${v1}: ModelUnassigned`);
+});
+
+test("a pod that is no rank still takes the commit that a running controller gives it", async () => {
+  const annotations = { model };
+  const { clock, commit } = start(annotations, { metadata: {} });
+  const waiting = commit();
+  await clock.advance(2000);
+  Object.assign(annotations, { commit: v1, assigned: model });
+  await clock.advance(5000);
+  assert.equal(await waiting, v1);
+});
+
+test("every kind of rank waits for the controller, as does a pod that reads its commit", async () => {
+  const ownedByPod = { ownerReferences: ownedBy(workloadOf("Pod", {})) };
+  const fieldRef = { fieldPath: "metadata.annotations['headpond.dev/commit']" };
+  const cases: Options[] = [
+    {},
+    { metadata: { annotations: { "batch.kubernetes.io/job-completion-index": "0" } } },
+    { metadata: ownedByPod },
+    { metadata: {}, owner: ownedByPod },
+    { metadata: {}, containers: [{ name: "engine", env: [{ name: "COMMIT", valueFrom: { fieldRef } }] }] },
+    { metadata: {}, groupLabels: undefined },
+  ];
+  for (const options of cases) assert.equal(await outcomeOf({ model }, options), "nothing: ModelAwaitingCommit");
 });

@@ -1,6 +1,7 @@
 /**
- * Gives a volume the commit that its pod's annotations have for its model, and waits for the controller if a following
- * pod has none yet. The commit only selects a version: the pod is admitted to it with its own token, as to any other.
+ * Gives a volume the commit that its pod's annotations have for its model. If a following pod has none yet, the ranks of
+ * a group wait for the controller, and any other pod soon resolves the name itself. The commit only selects a version:
+ * the pod is admitted to it with its own token, as to any other.
  */
 
 import type { AppsV1Api, CoreV1Api, V1ObjectMeta, V1Pod } from "@kubernetes/client-node";
@@ -9,6 +10,8 @@ import { HeadpondError, ignoring, toHeadpondError } from "../../base/errors.ts";
 import { commitPattern } from "../../base/models/name.ts";
 import type { Clock } from "../../io/clock.ts";
 import { callKubernetes } from "../api.ts";
+import { scanObject } from "../following/markers.ts";
+import { controllerOf } from "../following/objects.ts";
 import {
   annotatedCommit,
   annotatedNames,
@@ -19,6 +22,7 @@ import {
   modelAnnotation,
 } from "../model-annotations.ts";
 import type { PodEvents, PodReference } from "../pod-events.ts";
+import { declaredGroup } from "../pod-groups.ts";
 import type { CsiMetrics } from "./metrics.ts";
 import type { VolumeRequest, VolumeSpec } from "./volume-request.ts";
 
@@ -26,8 +30,8 @@ const podCommitLimits = {
   /** The first and the longest pause between two reads of a pod. */
   pollMinMs: 100,
   pollMaxMs: 3000,
-  /** A running controller needs less, so a shorter wait gets no event. */
-  quietMs: 3000,
+  /** A running controller needs less. After this time, a rank gets an event, and another pod stops waiting. */
+  assignmentMs: 3000,
 };
 
 export type PodCommitsApi = {
@@ -38,6 +42,8 @@ export type PodCommitsApi = {
 type Dependencies = {
   /** Absent where following is off. */
   readonly api: PodCommitsApi | undefined;
+  /** Those of the controller. If they are unknown, any pod may be a rank. */
+  readonly groupLabels: readonly string[] | undefined;
   readonly volumesOf: (uid: string) => readonly Pick<VolumeRequest, "target" | "spec">[];
   readonly events: PodEvents;
   readonly metrics: Pick<CsiMetrics, "awaitingCommit">;
@@ -64,17 +70,18 @@ export class PodCommits {
 
   async #await(api: PodCommitsApi, pod: PodReference, spec: VolumeSpec, signal: AbortSignal) {
     const { clock, events, metrics } = this.#deps;
-    const { pollMinMs, pollMaxMs, quietMs } = podCommitLimits;
+    const { pollMinMs, pollMaxMs, assignmentMs } = podCommitLimits;
     const startMs = clock.monotonicMs();
     let recorded: string | undefined;
     metrics.awaitingCommit++;
     try {
       for (let attempts = 0; ; attempts++) {
-        const found = await this.#read(api, pod, spec).catch(toHeadpondError);
+        const isOverdue = clock.monotonicMs() - startMs >= assignmentMs;
+        const found = await this.#read(api, pod, spec, isOverdue).catch(toHeadpondError);
         if (!(found instanceof HeadpondError)) return found;
         if (found.code === "invalid" || found.code === "not-found") throw found;
         const message = `${spec.model} has no commit yet: ${found.message}`;
-        if (message !== recorded && clock.monotonicMs() - startMs >= quietMs) {
+        if (message !== recorded && isOverdue) {
           events.record(pod, { subject: spec.model, type: "Warning", reason: "ModelAwaitingCommit", message });
           recorded = message;
         }
@@ -88,7 +95,8 @@ export class PodCommits {
   }
 
   /** Undefined if the annotations leave the choice to the volume. */
-  async #read(api: PodCommitsApi, { name, namespace, uid }: PodReference, spec: VolumeSpec) {
+  async #read(api: PodCommitsApi, reference: PodReference, spec: VolumeSpec, isOverdue: boolean) {
+    const { name, namespace, uid } = reference;
     const request = api.core.readNamespacedPod({ name, namespace });
     const pod = await callKubernetes(this.#deps.clock, `read the pod ${namespace}/${name}`, request);
     if (pod.metadata?.uid !== uid) throw new HeadpondError("not-found", `the pod ${namespace}/${name} was replaced`);
@@ -107,25 +115,41 @@ export class PodCommits {
     if (!isAnnotated && !(await this.#followsByLabel(api, pod, spec.model))) return undefined;
     const cause = isAnnotated ? `the annotation ${modelAnnotation}` : `its workload's label ${followLabel}`;
     const remedy = "If this lasts, check that the controller runs, and run `headpond doctor`";
-    throw new HeadpondError("unavailable", `the pod waits for Headpond's controller, because of ${cause}. ${remedy}`);
+    if (!isOverdue || (await this.#needsController(api, pod)))
+      throw new HeadpondError("unavailable", `the pod waits for Headpond's controller, because of ${cause}. ${remedy}`);
+    const message = `The controller has not assigned a commit of ${spec.model}, so the pod starts without waiting for it`;
+    this.#deps.events.record(reference, { subject: spec.model, type: "Normal", reason: "ModelUnassigned", message });
+    return commit;
   }
 
-  async #followsByLabel({ apps }: PodCommitsApi, { metadata = {}, spec }: V1Pod, model: string): Promise<boolean> {
+  /** It is a rank, or its containers read the commit. */
+  async #needsController(api: PodCommitsApi, { metadata = {}, spec }: V1Pod): Promise<boolean> {
+    const { groupLabels } = this.#deps;
+    if (groupLabels === undefined || declaredGroup(metadata, groupLabels) !== undefined) return true;
+    if (scanObject(spec).readsCommit) return true;
+    const top = (await this.#builtInOwner(api, metadata)) ?? metadata;
+    return controllerOf({ metadata: top })?.kind === "Pod";
+  }
+
+  async #followsByLabel(api: PodCommitsApi, { metadata = {}, spec }: V1Pod, model: string): Promise<boolean> {
     const isInline = spec?.volumes?.some(({ csi }) => csi?.volumeAttributes?.["model"]?.trim() === model) === true;
     if (!isInline || model.startsWith("hf://")) return false;
-    const { namespace = "" } = metadata;
-    const controllerOf = (of: V1ObjectMeta | undefined) => of?.ownerReferences?.find(({ controller }) => controller);
-    const owner = async (of: V1ObjectMeta | undefined, kind: "ReplicaSet" | "Deployment" | "StatefulSet") => {
-      const reference = controllerOf(of);
+    const top = await this.#builtInOwner(api, metadata);
+    return top?.labels?.[followLabel] === "true" && controllerOf({ metadata: top }) === undefined;
+  }
+
+  /** The pod's StatefulSet or Deployment. */
+  async #builtInOwner({ apps }: PodCommitsApi, pod: V1ObjectMeta): Promise<V1ObjectMeta | undefined> {
+    const { namespace = "" } = pod;
+    const owner = async (metadata: V1ObjectMeta | undefined, kind: "ReplicaSet" | "Deployment" | "StatefulSet") => {
+      const reference = metadata && controllerOf({ metadata });
       if (reference?.kind !== kind || reference.apiVersion !== "apps/v1") return undefined;
       const { name } = reference;
       const request: Promise<{ metadata?: V1ObjectMeta }> = apps[`readNamespaced${kind}`]({ name, namespace });
       const action = `read the ${kind} ${namespace}/${name}`;
       return (await callKubernetes(this.#deps.clock, action, request).catch(ignoring("not-found")))?.metadata;
     };
-    const top =
-      (await owner(metadata, "StatefulSet")) ?? (await owner(await owner(metadata, "ReplicaSet"), "Deployment"));
-    return top?.labels?.[followLabel] === "true" && controllerOf(top) === undefined;
+    return (await owner(pod, "StatefulSet")) ?? (await owner(await owner(pod, "ReplicaSet"), "Deployment"));
   }
 }
 

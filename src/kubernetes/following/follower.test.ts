@@ -283,9 +283,9 @@ test("leases reveal two versions in a group, even where following is off, but tw
   assert.equal(world.writes, 0);
 });
 
-test("a pod whose lease contradicts its annotation is not available, and does not count against the version", async () => {
+test("a rank whose lease contradicts its annotation is not available, and does not count against the version", async () => {
   const world = new FollowingWorld();
-  const pod = world.createPod(world.add("Deployment", { template: templateOf(prod) }), templateOf(prod));
+  const pod = world.createPod(world.add("Deployment", { template: templateOf(prod) }), templateOf(prod), "g");
   await world.pass();
   world.start(pod, 2);
   world.start(world.createPod(world.workloads?.[0] ?? assert.fail(), templateOf(prod)), 1);
@@ -304,4 +304,46 @@ test("a pod gets its commit while the masters are down, and a kind that cannot b
   Object.assign(world, { areMastersDown: false, workloads: [] }).kinds.set("Stack.example.com", false);
   world.restart();
   assert.deepEqual([await world.findings(), world.report.incomplete], ["", ["Stack/team/chat"]]);
+});
+
+test("a recreated workload starts on the present version, not on that of its namesake's record", async () => {
+  const world = new FollowingWorld();
+  world.add("Deployment", { template: templateOf(prod) });
+  await world.pass();
+  world.versions.set(prod, 2);
+  world.workloads = [];
+  const pod = world.createPod(world.add("Deployment", { template: templateOf(prod) }), templateOf(prod));
+  await world.pass();
+  assert.deepEqual([world.reads(world.start(pod)), world.templateCommits.filter(Boolean)], [[2], []]);
+});
+
+test("an undo that only removes the commit gets one event that points to headpond rollback", async () => {
+  const world = new FollowingWorld();
+  const spec = { template: templateOf(prod) };
+  const deployment = world.add("Deployment", spec);
+  await world.pass();
+  world.versions.set(prod, 2);
+  await world.pass();
+  world.start(world.createPod(deployment, spec.template));
+  await world.findings();
+  await world.pass();
+  const warnings = () => world.events.filter((event) => event.startsWith("ModelCommitRestored"));
+  assert.deepEqual(warnings(), []);
+  spec.template = templateOf(prod);
+  world.restart();
+  await world.findings();
+  assert.deepEqual([warnings().length, world.templateCommits.filter(Boolean)], [1, []]);
+  assert.match(warnings()[0] ?? "", /rollout undo .* still get 2a+; to go back, run: headpond rollback acme\/chat@prod/);
+});
+
+test("the controller's own removal of a commit, after a rollback, is not taken for an undo", async () => {
+  const world = new FollowingWorld();
+  const pod = world.createPod(world.add("Deployment", { template: templateOf(prod) }), templateOf(prod));
+  for (const version of [1, 2, 1]) {
+    world.versions.set(prod, version);
+    await world.findings();
+    world.start(pod);
+  }
+  assert.deepEqual(world.templateCommits.filter(Boolean), []);
+  assert.doesNotMatch(world.events.join(), /ModelCommitRestored/);
 });

@@ -13,6 +13,7 @@ import type {
 } from "@kubernetes/client-node";
 import { defined } from "../../base/defined.ts";
 import { followLabel, modelAnnotation } from "../model-annotations.ts";
+import { jobIndexAnnotation } from "../pod-groups.ts";
 import { driverName, ownAnnotations, type Scan, scanObject } from "./markers.ts";
 import { setupDigest } from "./setup-digest.ts";
 
@@ -111,7 +112,7 @@ function reducedMetadata(metadata: V1ObjectMeta, labels: readonly string[]): Met
     uid,
     labels: pick(metadata.labels ?? {}, labels),
     ...pick(metadata, ["resourceVersion", "generation", "creationTimestamp", "deletionTimestamp", "ownerReferences"]),
-    ...(annotations && { annotations: ownAnnotations(annotations) }),
+    ...(annotations && { annotations: { ...ownAnnotations(annotations), ...pick(annotations, [jobIndexAnnotation]) } }),
   };
 }
 

@@ -2,7 +2,8 @@
  * Decides the commits of a workload's templates and pods. No I/O.
  *
  * A template gets a commit only when its pods must be replaced anyway. Until then the workload's record has one for it,
- * the *base*, which each pod gets as an annotation. All pods of one revision therefore have the same commit.
+ * the *base*, which each pod gets as an annotation. All pods of one revision therefore have the same commit, unless
+ * the controller was away when they started. The ranks of a group always do.
  */
 
 import { defined } from "../../base/defined.ts";
@@ -11,7 +12,7 @@ import type { WorkloadRecord } from "../../base/models/workload-record.ts";
 import { annotatedCommit, assignedAnnotation, assignedNames, commitAnnotations } from "../model-annotations.ts";
 import { commitAt, commitOperations, type Marker, mapOperations, type Operation } from "./markers.ts";
 import type { Target } from "./names.ts";
-import { controllerOf, type Owner } from "./objects.ts";
+import type { Owner } from "./objects.ts";
 import { hasStarted, timeOf } from "./pod-health.ts";
 import { commitOf, type Mounts, originalOf, type Rank, ranksOf } from "./ranks.ts";
 import { followedMarkers, type Member, type Workload } from "./workloads.ts";
@@ -68,7 +69,7 @@ export function planWorkload(facts: PlanFacts): Plan {
   // A pod is judged by the commit that it is about to get.
   const assigned = names.map((plan) => ({
     ...plan,
-    ranks: plan.ranks.map((rank) => ({ ...rank, declared: rank.declared ?? chosen.get(rank.member)?.get(plan.name) })),
+    ranks: plan.ranks.map((rank) => ({ ...rank, declared: chosen.get(rank.member)?.get(plan.name) ?? rank.declared })),
   }));
   return { names: assigned, ...template, assignments: assignmentsOf(chosen) };
 }
@@ -154,9 +155,7 @@ function chooseCommits(facts: PlanFacts, names: readonly NamePlan[], isStopped: 
   const chosen = new Map<Member, Map<string, string | undefined>>();
   for (const plan of names) {
     const { name, target, ranks } = plan;
-    for (const rank of ranks.filter(
-      ({ declared, member }) => declared === undefined && member.follows.includes(name),
-    )) {
+    for (const rank of ranks.filter((each) => each.member.follows.includes(name) && isOpen(facts, plan, each))) {
       const { member, mounted } = rank;
       const hasOwnChoice = hasStarted(member.pod) && member.volumes.some((volume) => volume.name === name);
       // Without a commit to follow, the driver resolves the name, and shows the pod why that fails.
@@ -174,6 +173,15 @@ function chooseCommits(facts: PlanFacts, names: readonly NamePlan[], isStopped: 
   return chosen;
 }
 
+/** It has no commit, or has yet to start on one that the name has left, in a workload that nothing rolls. */
+function isOpen({ workload }: PlanFacts, { target, base }: NamePlan, rank: Rank): boolean {
+  const { member, declared, mounted, isPinned } = rank;
+  if (declared === undefined) return true;
+  const isAlone = !member.isRank && workload.groups.get(member.group)?.length === 1;
+  const isOutdated = base === undefined && declared !== (target.commit ?? declared);
+  return isAlone && isOutdated && !isPinned && mounted === undefined && !hasStarted(member.pod);
+}
+
 function assignmentsOf(chosen: Chosen): Plan["assignments"] {
   return [...chosen].flatMap(([member, commits]) => {
     const { annotations } = member.pod.metadata ?? {};
@@ -186,28 +194,36 @@ function assignmentsOf(chosen: Chosen): Plan["assignments"] {
 }
 
 /** The commit for a pod that has none. Undefined while it must wait. */
-function choose({ workload, nowMs }: PlanFacts, plan: NamePlan, { group, pod }: Member, isStopped: boolean) {
+function choose({ workload, nowMs }: PlanFacts, plan: NamePlan, member: Member, isStopped: boolean) {
   const { name, target, ranks, written, base } = plan;
-  const commitAmong = (isPeer: (other: Member) => boolean): string | undefined => {
-    const peers = ranks.filter(({ member }) => isPeer(member));
-    return (
-      peers.find(({ mounted }) => mounted)?.mounted ??
-      peers.find(({ declared }) => declared)?.declared ??
-      peers.find(({ proposed }) => proposed)?.proposed
-    );
-  };
-  const ofGroup = commitAmong((other) => other.group === group);
+  const { group, pod } = member;
+  const peers = ranks.filter((rank) => rank.member.group === group);
+  const others = peers.filter((rank) => rank.member !== member);
+  const mounted = others.find((rank) => rank.mounted)?.mounted;
+  if (mounted !== undefined) return mounted;
+  if (others.some((rank) => mayResolveItself(rank, name))) return undefined;
+  const ofGroup = others.find(({ declared }) => declared)?.declared ?? peers.find(({ proposed }) => proposed)?.proposed;
   if (ofGroup !== undefined) return ofGroup;
   // The Jobs of one engine are separate workloads.
   const [ofOtherJob] = (workload.isListed ? [] : (workload.groups.get(group) ?? [])).flatMap(
-    (other) => annotatedCommit(other.pod.metadata?.annotations, name) ?? [],
+    (other) => (other === member ? [] : (annotatedCommit(other.pod.metadata?.annotations, name) ?? [])),
   );
   if (ofOtherJob !== undefined) return ofOtherJob;
-  // Nothing rolls such pods, so those that an owner starts afresh get the present version.
-  if (base === undefined || isStopped)
-    return commitAmong((other) => controllerOf(other.pod)?.uid === controllerOf(pod)?.uid) ?? target.commit;
+  // Nothing rolls such pods, so each new one gets the present version.
+  if (base === undefined || isStopped) return target.commit;
   if (!hasListedTemplates(workload.owner, name) || written[0] === undefined) return base;
   return nowMs - timeOf(pod.metadata?.creationTimestamp) >= planLimits.headMs ? written[0] : undefined;
+}
+
+/** Only a pod's ownership of others makes it a leader, which its driver cannot see. Its lease will show its choice. */
+function mayResolveItself({ member, isPinned }: Rank, name: string): boolean {
+  const hasVolume = member.volumes.some((volume) => volume.name === name);
+  return !member.isRank && !isPinned && hasVolume && !hasStarted(member.pod);
+}
+
+/** Whether new ranks would get their commit of the name from the controller, and not from their template. */
+export function assignsRanks({ owner }: Workload, { name, written, ranks }: NamePlan): boolean {
+  return ranks.some(({ member }) => member.isRank) && (written.includes(undefined) || hasListedTemplates(owner, name));
 }
 
 function hasListedTemplates({ markers }: Owner, name: string): boolean {

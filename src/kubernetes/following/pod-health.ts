@@ -152,8 +152,23 @@ export function blockingPods(
     if (isReadyNow(pod) || !(ordinal >= first) || (revision !== undefined && revision === status.updateRevision))
       return false;
     // A pod of the last complete revision may only be starting or busy.
-    return revision !== status.currentRevision || healthOf(pod, workload, nowMs) === "crashing" || isRejected(pod);
+    const mayRecover = hasStarted(pod) && healthOf(pod, workload, nowMs) !== "crashing" && !isRejected(pod);
+    return revision !== status.currentRevision || !mayRecover;
   });
+}
+
+/**
+ * The outdated pods of a Deployment whose version is gone, while a new pod finds no node. They hold their GPUs, and
+ * Kubernetes removes none of them until a new pod is ready.
+ */
+export function strandedPods(
+  workload: Owner,
+  { outdated, current }: Record<"outdated" | "current", readonly V1Pod[]>,
+  lacksVersion: (pod: V1Pod) => boolean,
+): V1Pod[] {
+  if (workload.kind !== "Deployment" || !isBuiltIn(workload) || workload.spec.paused === true) return [];
+  const needsNode = current.some((pod) => conditionOf(pod, "PodScheduled")?.status === "False");
+  return needsNode ? outdated.filter((pod) => !hasStarted(pod) && lacksVersion(pod)).slice(0, 1) : [];
 }
 
 /** Objects from a watch have times as text. */

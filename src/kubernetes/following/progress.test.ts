@@ -165,14 +165,16 @@ test("only a StatefulSet's broken and outdated pods are deleted", () => {
     pod("chat-1", "old", { ready: false }),
     pod("chat-2", "abandoned", { ready: false }),
     pod("chat-3", "abandoned"),
+    pod("chat-4", "old", { ready: false, state: { waiting: { reason: "ContainerCreating" } } }),
+    pod("chat-5", "new", { ready: false, state: { waiting: { reason: "ContainerCreating" } } }),
   ];
   const deleted = (changes: Partial<Owner>, isRejected = false) =>
     blockingPods({ ...set, ...changes }, pods, () => isRejected, 100_000)
       .map(({ metadata }) => metadata?.name)
       .join();
-  assert.equal(deleted({}), "chat-0,chat-2");
-  assert.equal(deleted({}, true), "chat-0,chat-1,chat-2");
-  assert.equal(deleted({ spec: { updateStrategy: { rollingUpdate: { partition: 1 } } } }), "chat-2");
+  assert.equal(deleted({}), "chat-0,chat-2,chat-4");
+  assert.equal(deleted({}, true), "chat-0,chat-1,chat-2,chat-4");
+  assert.equal(deleted({ spec: { updateStrategy: { rollingUpdate: { partition: 1 } } } }), "chat-2,chat-4");
   assert.equal(deleted({ spec: { updateStrategy: { type: "OnDelete" } } }), "");
   assert.equal(deleted({ metadata: { ...set.metadata, generation: 2 } }), "");
   assert.equal(deleted({ kind: "Deployment" }), "");

@@ -52,7 +52,9 @@ export function ranksOf(members: readonly Member[], name: string, mounts: Mounts
       const possible = new Set(possibleCommits(member, name, { leases, declared, target }, mounts));
       const [mounted] = possible.size === 1 ? possible : [];
       const isAmbiguous = given === undefined && possible.size > 1 && !possible.has(undefined);
-      return { member, declared, proposed, isPinned, mounted, isAmbiguous };
+      // Its driver had stopped waiting when the controller's choice arrived, or had already taken an earlier one.
+      const isOverruled = !member.isRank && !isPinned && mounted !== undefined && mounted !== declared;
+      return { member, declared: isOverruled ? undefined : declared, proposed, isPinned, mounted, isAmbiguous };
     });
 }
 

@@ -1,18 +1,14 @@
 /**
- * One pass over one workload: applies its plan, judges its pods, and deletes those that block a StatefulSet. A name that
+ * One pass over one workload: applies its plan, judges its pods, and deletes those that block its update. A name that
  * cannot be followed affects no other name.
  */
 
 import type { V1Pod } from "@kubernetes/client-node";
 import { defined } from "../../base/defined.ts";
-import { HeadpondError, ignoring, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { recordLimits, type WorkloadRecord } from "../../base/models/workload-record.ts";
 import type { WorkloadReportRow } from "../../base/models/workload-report.ts";
 import type { Path } from "../../base/path.ts";
-import type { PendingPod } from "../../base/status/pods.ts";
-import type { HeadpondClient } from "../../client/connect.ts";
-import type { Clock } from "../../io/clock.ts";
-import type { Logger } from "../../io/logger.ts";
 import { annotatedNames, followLabel, modelAnnotation } from "../model-annotations.ts";
 import type { PodEvent } from "../pod-events.ts";
 import { cannotFollow, checkMounted, checkRequests, type Finding, revertedFinding } from "./findings.ts";
@@ -20,8 +16,7 @@ import { commitAt, mapOperations, type Operation } from "./markers.ts";
 import type { FollowingMetrics } from "./metrics.ts";
 import type { Target, WorkloadNames } from "./names.ts";
 import { isBuiltIn, type Owner } from "./objects.ts";
-import { type NamePlan, type Plan, planWorkload } from "./plan.ts";
-import { blockingPods } from "./pod-health.ts";
+import { assignsRanks, type NamePlan, type Plan, planWorkload } from "./plan.ts";
 import {
   deadlineAnnotation,
   deadlineSecondsOf,
@@ -32,11 +27,11 @@ import {
 } from "./progress.ts";
 import { commitOf, isContradicted, leasesOf, type Mounts, ranksOf } from "./ranks.ts";
 import type { Records } from "./records.ts";
+import { type UnblockContext, unblock } from "./unblock.ts";
 import { followedMarkers, followsByLabel, lacksEngines, membersUsing, replicasOf, type Workload } from "./workloads.ts";
 
 /** On a workload with the label: why it does not follow. Operators would copy it to their pods, and so restart them. */
 const problemAnnotation = "headpond.dev/follow-error";
-const rejectionsMs = 5000;
 
 /** Each throws `already-exists` if the object has changed since it was read. */
 export interface WorkloadWriter {
@@ -47,24 +42,17 @@ export interface WorkloadWriter {
 }
 
 /** What all workloads of a pass share. */
-export type StepContext = {
+export type StepContext = UnblockContext & {
   readonly objects: WorkloadWriter;
-  readonly client: Pick<HeadpondClient, "rollouts">;
   readonly names: WorkloadNames;
   readonly mounts: Mounts;
-  readonly waiting: ReadonlyMap<string, PendingPod>;
   readonly arePodsOutdated: boolean;
   /** When the pods were last known to be current. */
   readonly observedMs: number;
   readonly records: Records;
-  /** Pods that were just deleted. A StatefulSet may create one as it was. */
-  readonly deleted: { get(key: string): true | undefined; set(key: string, value: true): unknown };
   /** Notes an error that does not end the step. */
   readonly failed: (error: unknown) => void;
   readonly metrics: FollowingMetrics;
-  readonly clock: Clock;
-  readonly logger: Logger;
-  readonly signal: AbortSignal;
 };
 
 export type StepResult = {
@@ -94,13 +82,21 @@ export async function followWorkload(workload: Workload, context: StepContext): 
   const names = plan.names.filter(({ written }) => written.length > 0);
   const before = record?.progress ?? earlierProgress(owner);
   const remember = (progress: WorkloadRecord["progress"], patched: WorkloadRecord["patched"]): void => {
-    const bases = names.flatMap(({ name, base, target }) =>
-      base === undefined || target.error?.code === "invalid" ? [] : { name, commit: base },
-    );
-    const next = { workload: workload.name, uid: owner.metadata.uid, bases, progress, ...defined({ patched }) };
+    const bases = names.flatMap(({ name, base, target, written, isStale }) => {
+      if (base === undefined || target.error?.code === "invalid") return [];
+      return { name, commit: base, ...(!isStale && written.some(Boolean) && { isWritten: true }) };
+    });
+    const next = {
+      ...{ workload: workload.name, uid: owner.metadata.uid, bases, progress, ...defined({ patched }) },
+      ...(names.some((each) => assignsRanks(workload, each)) && { needsController: true }),
+    };
     records.set(workload.name, bases.length + progress.length === 0 ? undefined : next);
   };
   remember(before, record?.patched);
+  for (const { name, base } of names.filter((each) => hasLostCommit(each, record))) {
+    const message = `kubectl rollout undo or another edit has removed the commit of ${name}, but its pods still get ${base}; ${undoRemedy(owner, name)}`;
+    objects.recordEvent(owner, { subject: `${name} ${base}`, type: "Warning", reason: "ModelCommitRestored", message });
+  }
 
   const stopped = plan.patched?.isStopped === true ? [revertedFinding(workload)] : [];
   const findings = [...checkRequests(workload, plan.names, mounts), ...nameFindings(workload, plan), ...stopped];
@@ -197,9 +193,7 @@ async function patchOwner(
     name,
     target: { commit },
   } of names.filter(({ isStale }) => isStale)) {
-    const request = followsByLabel(owner) ? `label ${followLabel}` : `annotation ${modelAnnotation}`;
-    const remedy = `to go back, run: headpond rollback ${name}; to stop following, remove the ${request}`;
-    const restored = `Restored commit ${commit} of ${name}, which kubectl rollout undo or another edit had replaced; ${remedy}`;
+    const restored = `Restored commit ${commit} of ${name}, which kubectl rollout undo or another edit had replaced; ${undoRemedy(owner, name)}`;
     const event: Omit<PodEvent, "subject"> = isRepeated
       ? { type: "Warning", reason: "ModelCommitRestored", message: restored }
       : {
@@ -210,6 +204,17 @@ async function patchOwner(
     objects.recordEvent(owner, { subject: `${name} ${commit}`, ...event });
   }
   return undefined;
+}
+
+/** The template is again the one from before the first rollout. It needs no patch, because the base has moved too. */
+function hasLostCommit({ name, written, isStale }: NamePlan, record: WorkloadRecord | undefined): boolean {
+  const hadCommit = record?.bases.some((each) => each.name === name && each.isWritten) === true;
+  return hadCommit && !isStale && !written.some(Boolean);
+}
+
+function undoRemedy(owner: Owner, name: string): string {
+  const request = followsByLabel(owner) ? `label ${followLabel}` : `annotation ${modelAnnotation}`;
+  return `to go back, run: headpond rollback ${name}; to stop following, remove the ${request}`;
 }
 
 /** Leaves out a name whose lookup has met an outage. `obstacle` has kept the template from getting its new commits. */
@@ -257,25 +262,3 @@ function followedAliases(
   );
 }
 
-async function unblock({ name: workload, owner }: Workload, followed: readonly Followed[], context: StepContext) {
-  const { objects, client, deleted, clock, logger, signal } = context;
-  for (const { alias, commit, pods } of followed.filter(({ error }) => error === undefined)) {
-    const commits = new Map(pods.filter((each) => each.commit !== commit).map((each) => [each.pod, each.commit]));
-    const outdated = [...commits.keys()];
-    if (blockingPods(owner, outdated, () => true, clock.wallMs()).length === 0) continue;
-    const call = { path: alias, signal, timeoutMs: rejectionsMs };
-    const [rollout] = (await client.rollouts.list(call).catch(ignoring("unsupported"))) ?? [];
-    const isRejected = (pod: V1Pod): boolean =>
-      rollout?.rejected.some((each) => each.commit !== undefined && each.commit === commits.get(pod)) === true;
-    for (const pod of blockingPods(owner, outdated, isRejected, clock.wallMs())) {
-      const name = pod.metadata?.name ?? "";
-      const key = `${workload} ${name} ${commit}`;
-      if (deleted.get(key)) continue;
-      await objects.deletePod(pod);
-      deleted.set(key, true);
-      const message = `Deleted the pod ${name}: it is not ready on a version that ${alias} has left, and blocked the update`;
-      objects.recordEvent(owner, { subject: name, type: "Normal", reason: "ModelPodDeleted", message });
-      logger.info("deleted a pod that blocked a StatefulSet", { workload, pod: name });
-    }
-  }
-}

@@ -3,6 +3,7 @@
 import type { V1PersistentVolume, V1Pod } from "@kubernetes/client-node";
 import { getOrCreate } from "../../base/maps.ts";
 import { annotatedNames, followLabel, hasEarlierCommit } from "../model-annotations.ts";
+import { declaredGroup } from "../pod-groups.ts";
 import { commitAt, type Marker, modelVolume } from "./markers.ts";
 import {
   controllerOf,
@@ -39,13 +40,15 @@ export type Member = {
   readonly name: string;
   /** Equal for the ranks of one engine. */
   readonly group: string;
+  /** It has a declared group, or descends from a pod. Otherwise its driver may resolve its names without the controller. */
+  readonly isRank: boolean;
   /** Inline volumes and claims, with the commits in their attributes. */
   readonly volumes: readonly {
     readonly name: string;
     readonly commit: string | undefined;
     readonly isEager: boolean;
   }[];
-  /** The names for which the driver waits until the pod has a commit. */
+  /** The names for which the driver expects a commit from the controller. */
   readonly follows: readonly string[];
 };
 
@@ -114,7 +117,7 @@ export function workloadsOf({ pods, owners, volumes, kinds, groupLabels }: Clust
   }
   const claims = volumesByClaim(volumes);
   for (const pod of pods.filter(({ spec }) => spec !== undefined)) {
-    const { namespace, name, annotations, labels } = pod.metadata as Metadata;
+    const { namespace, name, annotations } = pod.metadata as Metadata;
     const all = pod.spec?.volumes ?? [];
     const own = all.flatMap(
       ({ csi, persistentVolumeClaim: claim }) =>
@@ -124,9 +127,8 @@ export function workloadsOf({ pods, owners, volumes, kinds, groupLabels }: Clust
     const chain = own.length + annotated.length > 0 ? chainOf(linkOf(pod)) : undefined;
     const workload = workloadOf(chain);
     if (chain === undefined || workload === undefined) continue;
-    const label = groupLabels.find((key) => labels?.[key] !== undefined);
+    const declared = declaredGroup(pod.metadata as Metadata, groupLabels);
     const leader = chain.findLast(({ kind }) => kind === "Pod");
-    const group = label === undefined ? `${leader?.metadata.uid}` : `${namespace} ${label} ${labels?.[label]}`;
     const inline = followsByLabel(workload.owner) ? all.flatMap(({ csi }) => modelVolume(csi)?.name ?? []) : [];
     const follows = [...new Set([...annotated, ...inline.filter((each) => !/^(\/|hf:\/\/)/.test(each))])];
     const isLeaving =
@@ -135,7 +137,8 @@ export function workloadsOf({ pods, owners, volumes, kinds, groupLabels }: Clust
     (isLeaving ? workload.leaving : workload.members).push({
       pod,
       name: `${namespace}/${name}`,
-      group,
+      group: declared ?? `${leader?.metadata.uid}`,
+      isRank: declared !== undefined || leader !== chain[0],
       volumes: own,
       follows,
     });

@@ -16,6 +16,8 @@ type ReceivedReport = { readonly term: number; readonly atMs: number; readonly r
 type Dependencies = {
   readonly clock: Clock;
   readonly term: () => number;
+  /** The workloads whose new ranks wait for the controller. */
+  readonly dependents: () => readonly string[];
   /** A worker has the name of its node. */
   readonly leasesOn: (node: string) => readonly Pick<LeaseStatus, "holder" | "createdMs">[];
 };
@@ -23,11 +25,13 @@ type Dependencies = {
 export class KubernetesReports {
   readonly #clock: Clock;
   readonly #leasesOn: Dependencies["leasesOn"];
+  readonly #dependents: Dependencies["dependents"];
   readonly #term: () => number;
   #received: ReceivedReport | undefined;
 
   constructor(parts: Dependencies) {
     this.#leasesOn = parts.leasesOn;
+    this.#dependents = parts.dependents;
     this.#clock = parts.clock;
     this.#term = parts.term;
   }
@@ -63,6 +67,12 @@ export class KubernetesReports {
     const { atMs, report } = this.#received;
     const silentMs = Math.round(nowMs - atMs);
     const current = report !== undefined && silentMs < podLimits.silentMs ? report : { pods: [] };
-    return { ...current, silentMs, hasReported: report !== undefined };
+    const dependentWorkloads = silentMs < podLimits.silentMs ? [] : this.#dependents().slice(0, podLimits.reportedMax);
+    return {
+      ...current,
+      silentMs,
+      hasReported: report !== undefined,
+      ...(dependentWorkloads.length > 0 && { dependentWorkloads }),
+    };
   }
 }

@@ -311,6 +311,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     clock,
     term: () => leadership.journal.status().term,
     leasesOn: (node) => registry.get(node as WorkerId)?.leases ?? [],
+    dependents: () => parts.workloads.dependents(),
   });
   const activity = new Activity({
     kubernetes,

@@ -1,4 +1,4 @@
-/** Journals the Kubernetes controller's records. No master acts on them, so they need no feature level. */
+/** Journals the Kubernetes controller's records. No rollout depends on them, so they need no feature level. */
 
 import { recordLimits, type WorkloadRecord, type WorkloadRecordChanges } from "../../base/models/workload-record.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "../policies/stored-documents.ts";

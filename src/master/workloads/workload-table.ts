@@ -52,6 +52,13 @@ export class WorkloadTable {
     return this.#rowsOf(this.#entries());
   }
 
+  /** Those whose new ranks wait for the controller. */
+  dependents(): string[] {
+    const known = new Set(this.#entries().map(({ row }) => row.workload));
+    const records = this.records.all().filter(({ needsController }) => needsController === true);
+    return records.map(({ workload }) => workload).filter((workload) => known.has(workload));
+  }
+
   /** Calls `listener` when a model's rows change in more than their age, or are confirmed after `staleMs`. */
   onChange(listener: (model: Path) => void): void {
     this.#listeners.push(listener);

@@ -93,6 +93,11 @@ export class FollowingWorld extends MemoryWorkloads {
     return Object.assign(pod, { status: podOf("", {}, this.clock.wallMs()).status });
   }
 
+  /** Those that the masters have. */
+  get records(): WorkloadRecord[] {
+    return [...this.#records.values()];
+  }
+
   /** The version in each of its volumes. Empty until it has started. */
   reads(pod: V1Pod): number[] {
     return this.#mounts.get(pod)?.map(({ commit }) => Number.parseInt(commit, 10)) ?? [];

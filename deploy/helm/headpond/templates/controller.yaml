@@ -72,7 +72,16 @@ spec:
       serviceAccountName: {{ $name }}
       priorityClassName: {{ .Values.masters.priorityClassName | quote }}
       {{- include "headpond.podSpec" $component | nindent 6 }}
-      {{- include "headpond.systemNodes" . | nindent 6 }}
+      nodeSelector: {{ toJson .Values.masters.nodeSelector }}
+      # The ranks of groups wait for the controller, and by default a lost node keeps its pods for five minutes.
+      # Kubernetes applies the first toleration that matches.
+      tolerations:
+        {{- range list "not-ready" "unreachable" }}
+        - { key: node.kubernetes.io/{{ . }}, operator: Exists, effect: NoExecute, tolerationSeconds: 2 }
+        {{- end }}
+        {{- range .Values.masters.tolerations }}
+        - {{ toJson . }}
+        {{- end }}
       affinity:
         nodeAffinity: {{- include "headpond.systemNodeAffinity" . | nindent 10 }}
       containers:

@@ -25,7 +25,7 @@ export const diagnosticsRules: RulesOf<typeof diagnosticsMethods> = {
     aliases: "ignore",
     // The report names the pods and models of every team.
     view: ({ caller, grants }) => ({
-      show: ({ pods, silentMs, hasReported, workloadFindings }) => {
+      show: ({ pods, silentMs, hasReported, workloadFindings, dependentWorkloads }) => {
         const team = teamOf(caller, grants);
         const { own = [], others = [] } = Object.groupBy(pods, ({ pod }) =>
           pod.split("/")[0] === team ? "own" : "others",
@@ -37,6 +37,9 @@ export const diagnosticsRules: RulesOf<typeof diagnosticsMethods> = {
           hiddenBlockedCount: others.filter(isBlocked).length,
           ...(workloadFindings && {
             workloadFindings: workloadFindings.filter(({ workload }) => workload.split("/")[1] === team),
+          }),
+          ...(dependentWorkloads && {
+            dependentWorkloads: dependentWorkloads.filter((workload) => workload.split("/")[1] === team),
           }),
         };
       },

@@ -1,0 +1,65 @@
+/** Deletes the outdated pods that serve nothing, and that keep Kubernetes from updating their workload. */
+
+import type { V1Pod } from "@kubernetes/client-node";
+import { ignoring } from "../../base/errors.ts";
+import type { PendingPod } from "../../base/status/pods.ts";
+import type { HeadpondClient } from "../../client/connect.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Logger } from "../../io/logger.ts";
+import type { PodEvent } from "../pod-events.ts";
+import type { Owner } from "./objects.ts";
+import { blockingPods, strandedPods } from "./pod-health.ts";
+import type { Followed } from "./progress.ts";
+import type { Workload } from "./workloads.ts";
+
+const rejectionsMs = 5000;
+
+export type UnblockContext = {
+  readonly objects: { deletePod(pod: V1Pod): Promise<void>; recordEvent(owner: Owner, event: PodEvent): void };
+  readonly client: Pick<HeadpondClient, "rollouts">;
+  /** By `namespace/name`. */
+  readonly waiting: ReadonlyMap<string, PendingPod>;
+  /** Pods that were just deleted. Their owner may create one as it was. */
+  readonly deleted: { get(key: string): true | undefined; set(key: string, value: true): unknown };
+  readonly clock: Clock;
+  readonly logger: Logger;
+  readonly signal: AbortSignal;
+};
+
+export async function unblock(
+  { name: workload, owner }: Workload,
+  followed: readonly Followed[],
+  context: UnblockContext,
+): Promise<void> {
+  const { objects, deleted, logger } = context;
+  for (const each of followed.filter(({ error }) => error === undefined)) {
+    for (const pod of await obstaclesOf(owner, each, context)) {
+      const name = pod.metadata?.name ?? "";
+      // Only a StatefulSet gives the replacement the same name.
+      const key = `${workload} ${owner.kind === "StatefulSet" ? name : ""} ${each.commit}`;
+      if (deleted.get(key)) continue;
+      await objects.deletePod(pod);
+      deleted.set(key, true);
+      const message = `Deleted the pod ${name}: it is not ready on a version that ${each.alias} has left, and blocked the update`;
+      objects.recordEvent(owner, { subject: name, type: "Normal", reason: "ModelPodDeleted", message });
+      logger.info("deleted a pod that blocked an update", { workload, pod: name });
+    }
+  }
+}
+
+async function obstaclesOf(owner: Owner, { alias, commit, pods }: Followed, context: UnblockContext): Promise<V1Pod[]> {
+  const { client, waiting, clock, signal } = context;
+  const commits = new Map(pods.filter((each) => each.commit !== commit).map((each) => [each.pod, each.commit]));
+  const outdated = [...commits.keys()];
+  if (blockingPods(owner, outdated, () => true, clock.wallMs()).length === 0) {
+    const current = pods.flatMap(({ pod }) => (commits.has(pod) ? [] : pod));
+    const lacksVersion = ({ metadata }: V1Pod): boolean =>
+      waiting.get(`${metadata?.namespace}/${metadata?.name}`)?.cause === "not-found";
+    return strandedPods(owner, { outdated, current }, lacksVersion);
+  }
+  const call = { path: alias, signal, timeoutMs: rejectionsMs };
+  const [rollout] = (await client.rollouts.list(call).catch(ignoring("unsupported"))) ?? [];
+  const isRejected = (pod: V1Pod): boolean =>
+    rollout?.rejected.some((each) => each.commit !== undefined && each.commit === commits.get(pod)) === true;
+  return blockingPods(owner, outdated, isRejected, clock.wallMs());
+}
