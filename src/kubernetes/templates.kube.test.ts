@@ -36,6 +36,7 @@ async function render(values: Values) {
     compared: all.filter(({ metadata }) => metadata?.annotations?.["helm.sh/hook"] === undefined),
     master: find("StatefulSet", "master")?.spec?.template?.spec,
     worker: find("DaemonSet", "worker")?.spec?.template?.spec,
+    controller: find("Deployment", "controller")?.spec?.template?.spec,
     keeper: find("DaemonSet", "keeper")?.spec?.template?.spec,
   };
 }
@@ -53,6 +54,16 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
     const ruleCount = async (masters: Values): Promise<number> =>
       (await template({ masters })).split("requiredDuringSchedulingIgnoredDuringExecution").length;
     assert.equal(await ruleCount({ affinity: { podAntiAffinity: {} } }), await ruleCount({ avoidGpuNodes: false }));
+  });
+
+  test("replace a lost node's controller whatever the masters tolerate, and give the driver its group labels", async () => {
+    const masters = { tolerations: [{ operator: "Exists" }] };
+    const { controller, worker } = await render({ masters, controller: { followAliases: true, groupLabels: ["a", "b"] } });
+    assert.deepEqual(
+      controller?.tolerations?.map(({ key, tolerationSeconds }) => [key, tolerationSeconds]),
+      [["node.kubernetes.io/not-ready", 2], ["node.kubernetes.io/unreachable", 2], [undefined, undefined]],
+    );
+    assert.equal(worker?.containers[1]?.env?.find(({ name }) => name === "HEADPOND_GROUP_LABELS")?.value, "a,b");
   });
 
   test("let the driver read pods only if compile caches are enabled", async () => {

@@ -74,12 +74,14 @@ export const RolloutWorkload = Type.Object({
   reason: Type.Optional(Type.String({ maxLength: 500 })),
   /** On the served version. Since 0.11.0, like the following. */
   engines: Type.Optional(EngineCounts),
-  /** False if a later version need not wait for it, e.g. because it was preempted. */
+  /** False if a later version need not wait for it, e.g. because it was preempted. True: even if it has failed. */
   isAwaited: Type.Optional(Type.Boolean()),
   /** It failed before it got this version, and has never run it. */
   isBroken: Type.Optional(Type.Boolean()),
   /** Only for an engine under `run --reload`, which counts as one pod: e.g. `serves v12`. */
   activity: Type.Optional(Type.String({ maxLength: 300 })),
+  /** It is progressing, and an engine has recently crashed on the served version. Since 0.12.0. */
+  hasCrashed: Type.Optional(Type.Boolean()),
 });
 export type RolloutWorkload = Static<typeof RolloutWorkload>;
 

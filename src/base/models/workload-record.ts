@@ -14,6 +14,8 @@ export const recordLimits = {
   namesMax: 64,
   /** Engines of one workload whose crashes are timed separately. */
   crashesMax: 32,
+  /** Groups of one workload whose back-off is remembered. */
+  backOffsMax: 256,
 } as const;
 
 /** The recent crashes of one engine. */
@@ -29,6 +31,10 @@ const EngineCrashes = Type.Object({
   hasRecovered: Type.Optional(Type.Boolean()),
 });
 export type EngineCrashes = Static<typeof EngineCrashes>;
+
+/** A rank has given up waiting for another. Until the kubelet restarts it, by the nodes' clocks, the others may do the same. */
+const BackOff = Type.Object({ engine: Type.String(), untilMs: TimeMs });
+export type BackOff = Static<typeof BackOff>;
 
 /** How a workload fared before its present commit. */
 const Baseline = Type.Object({
@@ -56,6 +62,8 @@ const Baseline = Type.Object({
   startsMs: Type.Optional(Type.Array(Count)),
   /** Its engines kept crashing on the present commit before any edit. */
   hasCrashedUnedited: Type.Optional(Type.Boolean()),
+  /** When it first ran each of `workedOn`, which orders the moves of its aliases. Since 0.12.0. */
+  firstRuns: Type.Optional(Type.Array(Type.Object({ commit: Type.String(), atMs: TimeMs }))),
 });
 export type Baseline = Static<typeof Baseline>;
 
@@ -86,6 +94,8 @@ const WorkloadProgress = Type.Object({
   isStarved: Type.Optional(Type.Boolean()),
   /** Since when its pods cannot be observed. */
   outdatedSinceMs: Type.Optional(TimeMs),
+  /** Since 0.12.0. */
+  backOffs: Type.Optional(Type.Array(BackOff)),
 });
 export type WorkloadProgress = Static<typeof WorkloadProgress>;
 

@@ -1,10 +1,10 @@
 /**
- * Decides whether a workload's failing engines count against their version. They do if the workload ran the previous
- * version, and nothing else about it has changed since. No I/O.
+ * Records how a workload has fared on the commits of one alias, and derives its standing from that record and its
+ * pods. The standing says whether its failing engines count against their version. No I/O.
  */
 
 import { defined } from "../../base/defined.ts";
-import { type EngineCounts, noEngines } from "../../base/models/engine-counts.ts";
+import { type Standing, standingIn } from "../../base/models/standings.ts";
 import type { Baseline } from "../../base/models/workload-record.ts";
 import { countOf, type Engine } from "./engines.ts";
 
@@ -16,16 +16,21 @@ const editMs = 30_000;
 /** An engine that became ready later than this after its start had probably been ready before. */
 const startMsMax = 3_600_000;
 
+/** The present commit of an alias, and the baseline of the previous pass. */
+export type AliasRecord = { readonly commit: string; readonly baseline: Baseline | undefined };
+
 export type BaselineFacts = {
   readonly commit: string;
   readonly hasMoved: boolean;
   /** The commit of the previous pass. */
   readonly lastCommit: string | undefined;
-  /** A digest of everything else that makes up its pods. */
+  /** A digest of what else makes up its pods, and Headpond cannot undo. */
   readonly setup: string;
   readonly engines: readonly Engine[];
   /** Those on other commits. */
   readonly others: ReadonlyMap<string, readonly Engine[]>;
+  /** Its other aliases that have moved since it first ran `commit`. */
+  readonly laterMoves: readonly AliasRecord[];
   readonly isPaused: boolean;
   readonly deadlineMs: number;
   readonly nowMs: number;
@@ -35,6 +40,8 @@ export function nextBaseline(before: Baseline | undefined, facts: BaselineFacts)
   const { commit, hasMoved, setup, engines, others, deadlineMs, nowMs } = facts;
   const next = withEdits({ setup, workedOn: [], ...before }, facts);
   const hasWorked = next.workedOn.includes(commit);
+  // Its failures belong to the trial of another alias, and must not excuse the next version of this one.
+  const isOvershadowed = facts.laterMoves.some(isBeingTried);
   if (hasMoved) {
     // A return puts the failure down to the version that it leaves.
     const isReturn = hasWorked || next.cameFrom === commit;
@@ -55,15 +62,22 @@ export function nextBaseline(before: Baseline | undefined, facts: BaselineFacts)
     delete next.hasCrashedUnedited;
     const isStable = next.workedBefore !== true || nowMs - readyMs >= stableDeadlines * deadlineMs;
     const workedOn = [...next.workedOn.filter((each) => each !== commit), commit].slice(-commitsMax);
+    const firstRuns = workedOn.map((each) => ({
+      commit: each,
+      atMs: Math.min(firstRunMsOf({ commit: each, baseline: before }), nowMs),
+    }));
+    const unreliable = engines.filter(({ isUnreliable }) => isUnreliable).length;
     return {
       ...next,
       works: true,
-      failing: engines.filter(({ isUnreliable }) => isUnreliable).length,
+      failing: isOvershadowed ? Math.min(unreliable, next.failing ?? 0) : unreliable,
       workedOn,
+      firstRuns,
       readyMs,
       ...(isStable && { stableOn: commit }),
     };
   }
+  if (isOvershadowed) return next;
   // Where the commit has worked, a single engine may be what a preemption has left: the one on a broken GPU.
   const looping = engines.filter(({ isLooping }) => isLooping).length;
   if (
@@ -72,7 +86,7 @@ export function nextBaseline(before: Baseline | undefined, facts: BaselineFacts)
   )
     next.hasCrashedUnedited = true;
   // A new version that is replaced before its verdict says nothing about the workload.
-  const isOpen = next.workedBefore === true && next.stableOn !== commit && countOf(engines, "failed") === 0;
+  const isOpen = isBeingTried({ commit, baseline: next }) && countOf(engines, "failed") === 0;
   const isFailing = failingOf(engines.filter(({ isRestarting }) => !isRestarting)) > 0;
   return isFailing && !isOpen ? { ...next, works: false } : next;
 }
@@ -82,36 +96,29 @@ export function startMsOf(baseline: Baseline | undefined): number {
   return Math.max(0, ...(baseline?.startsMs ?? []));
 }
 
-/** Why its failures say nothing about the version. */
-export function excuseOf(
-  { workedBefore, editedMs, stableOn, hasCrashedUnedited }: Baseline,
-  others: BaselineFacts["others"],
-): string | undefined {
+export function standingOf(
+  { workedBefore, workedOn, editedMs, stableOn, hasCrashedUnedited }: Baseline,
+  { commit, others, laterMoves }: Pick<BaselineFacts, "commit" | "others" | "laterMoves">,
+): Standing {
   const control = stableOn === undefined ? [] : (others.get(stableOn) ?? []);
-  if (failingOf(control) > countOf(control, "ready")) return "its pods on an earlier version fail too";
-  if (editedMs !== undefined && hasCrashedUnedited !== true) return "the workload has changed in other ways too";
-  return workedBefore === true ? undefined : "the workload did not run the previous version either";
+  return standingIn({
+    previous: workedBefore === undefined ? "unknown" : workedBefore ? "worked" : "failed",
+    hasRun: workedOn.includes(commit),
+    isEdited: editedMs !== undefined && hasCrashedUnedited !== true,
+    hasLaterMove: laterMoves.length > 0,
+    failsOnEarlier: failingOf(control) > countOf(control, "ready"),
+  });
 }
 
-/** It failed before this commit, and has never run it. */
-export function isBroken({ workedBefore, workedOn }: Baseline, commit: string): boolean {
-  return workedBefore === false && !workedOn.includes(commit);
+/** Infinite if it has never run the commit, so aliases that have moved since it last worked are equally late. */
+export function firstRunMsOf({ commit, baseline }: AliasRecord): number {
+  if (baseline?.workedOn.includes(commit) !== true) return Number.POSITIVE_INFINITY;
+  return baseline.firstRuns?.find((each) => each.commit === commit)?.atMs ?? 0;
 }
 
-export function countEngines(
-  engines: readonly Engine[],
-  baseline: Baseline,
-  commit: string,
-  isExcused: boolean,
-): EngineCounts {
-  const counts = { ...noEngines, ready: countOf(engines, "ready"), pending: countOf(engines, "pending", "blocked") };
-  // The starts of a broken workload are no trial, and must not dilute the later failures of the others.
-  if (isBroken(baseline, commit)) return { ...counts, excused: countOf(engines, "starting") + failingOf(engines) };
-  if (isExcused) return { ...counts, starting: countOf(engines, "starting"), excused: failingOf(engines) };
-  const failed = countOf(engines, "failed");
-  // As many failed on the previous version, e.g. on a broken GPU.
-  const excused = failed <= (baseline.failingBefore ?? 0) ? failed : 0;
-  return { ...counts, starting: countOf(engines, "starting", "troubled"), failed: failed - excused, excused };
+/** It ran the previous commit, and has not run this one for long. */
+function isBeingTried({ commit, baseline }: AliasRecord): boolean {
+  return baseline?.workedBefore === true && baseline.stableOn !== commit;
 }
 
 /** Notes an edit, and forgets it once engines have run with it. Older pods prove nothing, unless it has replaced none. */

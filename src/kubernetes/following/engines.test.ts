@@ -148,7 +148,7 @@ test("an edit does not excuse crashes that began before it, but does excuse thos
 
 test("a workload whose crashed pod is being recreated does not fail before its engine's deadline", () => {
   const at = afterV1();
-  for (let s = 0; s < 600; s += 20) at(s, "2", [podAt(s, { start: 1e6, run: 100 })]);
+  for (let s = 0; s < 600; s += 20) at(s, "2", [podAt(s, { start: 1e6, run: 250 })]);
   assert.equal(at(620, "2", [{ metadata: { name: "b", creationTimestamp: date(619) } }]).state, "progressing");
-  assert.partialDeepStrictEqual(at(720, "2", [podAt(720, { from: 630, start: 1e6 })]), { state: "failed", failed: 1 });
+  assert.partialDeepStrictEqual(at(860, "2", [podAt(860, { from: 630, start: 1e6 })]), { state: "failed", failed: 1 });
 });

@@ -1,18 +1,19 @@
 /**
  * Finds the state of each engine of a workload on one commit. An engine is a pod, or the pods of one group. Each has its
- * own deadline, which runs only once all its pods have started. No I/O.
+ * own deadline, which runs only once all its pods have started, and fails earlier by its third crash. No I/O.
  */
 
 import type { V1Pod } from "@kubernetes/client-node";
-import { type EngineCrashes, recordLimits } from "../../base/models/workload-record.ts";
+import { crashesMax, type Tally } from "../../base/models/standings.ts";
+import { type BackOff, type EngineCrashes, recordLimits } from "../../base/models/workload-record.ts";
 import type { Owner } from "./objects.ts";
 import {
+  failedRestartsOf,
   hasRestarted,
   hasWaitedSince,
   healthOf,
   isBlocked,
   isReadyNow,
-  keepsRestarting,
   lastCrashOf,
   readinessChangedMs,
   startedMsOf,
@@ -53,8 +54,12 @@ export type EngineFacts = {
   readonly observedMs: number;
 };
 
-export function observeEngines(facts: EngineFacts, recorded: readonly EngineCrashes[] = []) {
-  const all = noteCrashes(facts, recorded);
+type Recorded = { readonly crashes?: readonly EngineCrashes[]; readonly backOffs?: readonly BackOff[] };
+
+export function observeEngines(facts: EngineFacts, recorded: Recorded = {}) {
+  const backOffs = noteBackOffs(facts, recorded.backOffs ?? []);
+  const all = noteCrashes(facts, recorded.crashes ?? [], backOffs);
+  const exhausted = new Set<Engine>();
   const crashes = [...all.values()].slice(0, recordLimits.crashesMax);
   const engines = Array.from(podsByGroup(facts.pods), ([group, pods]): Engine => {
     const own = all.get(group);
@@ -62,9 +67,9 @@ export function observeEngines(facts: EngineFacts, recorded: readonly EngineCras
     const known = index < 0 ? beyondLimit(pods, own, crashes[recordLimits.crashesMax - 1]) : own;
     const timed = known?.hasRecovered === true ? undefined : known;
     const createdMs = Math.max(...pods.map(({ metadata }) => timeOf(metadata?.creationTimestamp)));
-    const state = stateOf(pods, timed, facts);
+    const state = stateOf(pods, timed, backOffs.get(group) ?? 0, facts);
     if (own !== undefined && index >= 0 && state === "ready") crashes[index] = { ...own, hasRecovered: true };
-    return {
+    const engine = {
       state,
       createdMs,
       isRestarting: state === "troubled" && timed?.count === 1,
@@ -72,8 +77,18 @@ export function observeEngines(facts: EngineFacts, recorded: readonly EngineCras
       isUnreliable: state === "failed" || (own !== undefined && own.lastMs - own.firstMs >= facts.deadlineMs),
       startMs: Math.max(0, Math.max(...pods.map(readinessChangedMs)) - Math.max(...pods.map(startedMsOf))),
     };
+    if (state === "troubled" && (timed?.count ?? 0) >= crashesMax) exhausted.add(engine);
+    return engine;
   });
-  return { engines, crashes };
+  // One on a broken GPU can crash three times while the others still pull their image.
+  const isConclusive = exhausted.size > countOf(engines, "pending");
+  return {
+    engines: engines.map(
+      (each): Engine => (isConclusive && exhausted.has(each) ? { ...each, state: "failed", isUnreliable: true } : each),
+    ),
+    crashes,
+    backOffs: Array.from(backOffs, ([engine, untilMs]) => ({ engine, untilMs })).slice(-recordLimits.backOffsMax),
+  };
 }
 
 /** An engine for which the record has no room shares the timer of the `last` one in it, and its pods count its crashes. */
@@ -83,8 +98,9 @@ function beyondLimit(
   last: EngineCrashes | undefined,
 ): EngineCrashes | undefined {
   if (last === undefined) return own;
-  if (pods.some((pod) => keepsRestarting(pod, statusLagMs)) && !pods.some((pod) => hasWaitedSince(pod, Infinity)))
-    return { ...last, count: 2, hasRecovered: false };
+  const restarts = Math.max(...pods.map((pod) => failedRestartsOf(pod, statusLagMs)));
+  if (restarts > 1 && !pods.some((pod) => hasWaitedSince(pod, Infinity)))
+    return { ...last, count: pods.length > 1 ? 2 : restarts, hasRecovered: false };
   return own && { ...own, firstMs: last.firstMs };
 }
 
@@ -92,9 +108,19 @@ export function countOf(engines: readonly Engine[], ...states: Engine["state"][]
   return engines.filter(({ state }) => states.includes(state)).length;
 }
 
+/** Beyond `replicas`, only failed engines count. A surge would let one replica pass for two that have tried a version. */
+export function tallyOf(engines: readonly Engine[], replicas = Number.POSITIVE_INFINITY): Tally {
+  const failed = countOf(engines, "failed");
+  const ready = Math.min(countOf(engines, "ready"), replicas);
+  const troubled = Math.min(countOf(engines, "troubled"), Math.max(0, replicas - ready - failed));
+  const starting = Math.min(countOf(engines, "starting"), Math.max(0, replicas - ready - failed - troubled));
+  return { ready, starting, troubled, failed, pending: countOf(engines, "pending", "blocked") };
+}
+
 function stateOf(
   pods: readonly V1Pod[],
   crashes: EngineCrashes | undefined,
+  backOffUntilMs: number,
   { owner, deadlineMs, nowMs, observedMs }: EngineFacts,
 ): Engine["state"] {
   const healths = pods.map((pod) => healthOf(pod, owner, nowMs));
@@ -105,28 +131,50 @@ function stateOf(
     return (unready.length > 0 ? observedMs : crashes.lastMs) - crashes.firstMs >= deadlineMs ? "failed" : "troubled";
   if (healths.includes("pending")) return "pending";
   if (unready.length === 0) return crashes === undefined ? "starting" : "troubled";
-  const startedMs = Math.max(...pods.map(startedMsOf), crashes?.firstMs ?? 0);
+  const startedMs = Math.max(...pods.map(startedMsOf), crashes?.firstMs ?? 0, backOffUntilMs);
   const sinceMs = Math.max(startedMs, Math.min(...unready.map(readinessChangedMs)));
   if (observedMs - sinceMs >= deadlineMs) return "failed";
   return crashes !== undefined || sinceMs > startedMs + statusLagMs ? "troubled" : "starting";
 }
 
-function noteCrashes({ pods, leaving, deadlineMs, startMs, nowMs }: EngineFacts, recorded: readonly EngineCrashes[]) {
+/** A rank may give up waiting for one that cannot start, or whose image or volume is still loading. */
+function lacksRank(pod: V1Pod, ranks: readonly V1Pod[], endedMs: number): boolean {
+  return ranks.some((rank) => rank !== pod && (isBlocked(rank) || hasWaitedSince(rank, endedMs)));
+}
+
+/** By engine. An entry lasts for as long as a pod can still show a crash that it covers. */
+function noteBackOffs({ pods, nowMs }: EngineFacts, recorded: readonly BackOff[]): Map<string, number> {
+  const recent = recorded.filter(({ untilMs }) => nowMs - untilMs < crashMemoryMs);
+  const all = new Map(recent.map(({ engine, untilMs }) => [engine, untilMs]));
+  for (const [engine, ranks] of podsByGroup(pods))
+    for (const pod of ranks) {
+      const crash = ranks.length > 1 ? lastCrashOf(pod, nowMs) : undefined;
+      if (crash !== undefined && lacksRank(pod, ranks, crash.endedMs))
+        all.set(engine, Math.max(all.get(engine) ?? 0, crash.endedMs + crash.backOffMs));
+    }
+  return all;
+}
+
+function noteCrashes(
+  { pods, leaving, deadlineMs, startMs, nowMs }: EngineFacts,
+  recorded: readonly EngineCrashes[],
+  backOffs: ReadonlyMap<string, number>,
+) {
   const all = new Map(recorded.map((each) => [each.engine, each]));
   const left = new Set(leaving.map(({ pod }) => pod));
   const crashing = new Set<string>();
   for (const [engine, ranks] of podsByGroup([...pods, ...leaving])) {
-    // A rank may give up waiting for one that cannot start, or whose image or volume is still loading.
     if (ranks.some(isBlocked)) continue;
+    const backOffUntilMs = backOffs.get(engine);
     for (const pod of ranks) {
       const isStopped = left.has(pod) && !(pod.metadata?.deletionTimestamp !== undefined && hasRestarted(pod, nowMs));
       const crash = isStopped ? undefined : lastCrashOf(pod, nowMs);
-      if (crash === undefined || ranks.some((rank) => rank !== pod && hasWaitedSince(rank, crash.endedMs))) continue;
+      if (crash === undefined || crash.endedMs < (backOffUntilMs ?? 0) || lacksRank(pod, ranks, crash.endedMs)) continue;
       crashing.add(engine);
       const { startedMs, endedMs, isLooping } = crash;
       const known = all.get(engine);
       if (known === undefined)
-        all.set(engine, { engine, count: isLooping ? 2 : 1, firstMs: nowMs, lastMs: nowMs, endedMs });
+        all.set(engine, { engine, count: isLooping && backOffUntilMs === undefined ? 2 : 1, firstMs: nowMs, lastMs: nowMs, endedMs });
       // Ranks that ran together have crashed once.
       else if (endedMs > known.endedMs && startedMs >= known.endedMs)
         all.set(engine, { engine, count: known.count + 1, firstMs: known.firstMs, lastMs: nowMs, endedMs });

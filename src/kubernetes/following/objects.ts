@@ -15,7 +15,7 @@ import { defined } from "../../base/defined.ts";
 import { followLabel, modelAnnotation } from "../model-annotations.ts";
 import { jobIndexAnnotation } from "../pod-groups.ts";
 import { driverName, ownAnnotations, type Scan, scanObject } from "./markers.ts";
-import { setupDigest } from "./setup-digest.ts";
+import { setupDigests } from "./setup-digest.ts";
 
 /** An object of any kind. Other kinds have some of the fields of the built-in ones, with the same meaning. */
 export type OwnerObject = {
@@ -30,7 +30,8 @@ export type Metadata = V1ObjectMeta & { readonly name: string; readonly namespac
 /** An object that pods can descend from. */
 export type Owner = Kind &
   Scan &
-  Required<Omit<OwnerObject, "metadata">> & { readonly metadata: Metadata; readonly setup?: string };
+  Partial<ReturnType<typeof setupDigests>> &
+  Required<Omit<OwnerObject, "metadata">> & { readonly metadata: Metadata };
 
 export function ownerOf({ apiVersion, kind }: Kind, { metadata = {}, spec = {}, status = {} }: OwnerObject): Owner {
   const scan = scanObject(spec, metadata.annotations);
@@ -40,11 +41,11 @@ export function ownerOf({ apiVersion, kind }: Kind, { metadata = {}, spec = {}, 
     (key) => Number.isSafeInteger(spec[key]) && Number(spec[key]) >= 0,
   );
   const common = pick(spec, ["paused", ...counts]);
-  const setup = setupDigest(spec);
-  if (!isBuiltIn(base)) return { ...base, setup, spec: common, status: {} };
+  const digests = setupDigests(spec);
+  if (!isBuiltIn(base)) return { ...base, ...digests, spec: common, status: {} };
   return {
     ...base,
-    setup,
+    ...digests,
     spec: { ...common, ...pick(spec, ["updateStrategy", "ordinals"]) },
     status: pick(status, ["observedGeneration", "conditions", "currentRevision", "updateRevision"]),
   };

@@ -12,6 +12,9 @@ export const workloadPodLimits = {
   restartedMsMax: 300_000,
 };
 
+/** The kubelet doubles its pause before each restart of a container, within these bounds. */
+const [backOffMsMin, backOffMsMax] = [10_000, 300_000];
+
 /**
  * `ready`: has stayed ready. `settling`: has just become ready. `crashing`: a container has ended, and has not run for
  * long enough since. `unready`: runs, but is not ready. `pending`: a container has yet to start, or its node is lost.
@@ -60,15 +63,12 @@ export function hasWaitedSince(pod: V1Pod, timeMs: number): boolean {
   return !hasRun && !hasEnded && timeOf(pod.metadata?.creationTimestamp) < timeMs;
 }
 
-/** A container has restarted several times, and the pod has not been ready since the last. */
-export function keepsRestarting(pod: V1Pod, lagMs: number): boolean {
-  return (
-    !isReadyNow(pod) &&
-    containersOf(pod).some(
-      ({ ready, restartCount, lastState }) =>
-        !ready && restartCount > 1 && readinessChangedMs(pod) <= timeOf(lastState?.terminated?.finishedAt) + lagMs,
-    )
+/** The most restarts of a container after whose last one the pod has not been ready. */
+export function failedRestartsOf(pod: V1Pod, lagMs: number): number {
+  const failing = containersOf(pod).filter(
+    ({ ready, lastState }) => !ready && readinessChangedMs(pod) <= timeOf(lastState?.terminated?.finishedAt) + lagMs,
   );
+  return isReadyNow(pod) ? 0 : Math.max(0, ...failing.map(({ restartCount }) => restartCount));
 }
 
 /** Its containers were last reported as ready, but it is not: its node is lost, or a readiness gate is closed. */
@@ -76,13 +76,14 @@ function isCutOff(pod: V1Pod): boolean {
   return !isReadyNow(pod) && pod.status?.containerStatuses?.every(({ ready }) => ready) === true;
 }
 
-/** The run that has made a pod `crashing`. */
+/** The run that has made a pod `crashing`. The next one starts within `backOffMs` of its end. */
 export function lastCrashOf(pod: V1Pod, nowMs: number) {
   const container = crashedContainer(pod, nowMs);
   if (container === undefined) return undefined;
   const { startedAt, finishedAt } = endingOf(pod, container) ?? {};
   const isLooping = container.restartCount > 0 && container.state?.waiting?.reason === "CrashLoopBackOff";
-  return { startedMs: timeOf(startedAt ?? finishedAt), endedMs: timeOf(finishedAt), isLooping };
+  const backOffMs = Math.min(backOffMsMin * 2 ** container.restartCount, backOffMsMax + backOffMsMin);
+  return { startedMs: timeOf(startedAt ?? finishedAt), endedMs: timeOf(finishedAt), isLooping, backOffMs };
 }
 
 /** A deletion ends the present run, which is no crash. */

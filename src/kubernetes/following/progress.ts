@@ -10,30 +10,29 @@ import { defined } from "../../base/defined.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
 import { noEngines } from "../../base/models/engine-counts.ts";
-import { recordLimits, type WorkloadProgress } from "../../base/models/workload-record.ts";
+import { countEngines, excuseOf } from "../../base/models/standings.ts";
+import type { WorkloadProgress } from "../../base/models/workload-record.ts";
 import {
   type CommitPods,
   type WorkloadProblem,
   type WorkloadReportRow,
   workloadLimits,
 } from "../../base/models/workload-report.ts";
-import { type Path, parsePath } from "../../base/path.ts";
+import type { Path } from "../../base/path.ts";
 import type { PendingPod } from "../../base/status/pods.ts";
-import { countEngines, excuseOf, isBroken, nextBaseline, startMsOf } from "./baseline.ts";
-import { countOf, type Engine, type GroupedPod, observeEngines } from "./engines.ts";
+import { nextBaseline, standingOf, startMsOf } from "./baseline.ts";
+import { type AliasState, type Companions, companionsOf } from "./companions.ts";
+import { countOf, type Engine, type GroupedPod, observeEngines, tallyOf } from "./engines.ts";
 import { isBuiltIn, type Owner } from "./objects.ts";
 import { hasRestarted, hasStarted, healthOf, problemOf, timeOf } from "./pod-health.ts";
-import { setupDigest } from "./setup-digest.ts";
 import type { Workload } from "./workloads.ts";
 
 /** On a workload without `progressDeadlineSeconds`, by its author. */
 export const deadlineAnnotation = "headpond.dev/progress-deadline-seconds";
-/** Where the controller of 0.10.0 kept its timers (docs/formats/csi.md). */
-export const progressAnnotation = "headpond.dev/progress";
 const deadlineSecondsDefault = 600;
 /** The default deadline is at least this multiple of the time that the workload's engines have needed to start. */
 const startMargin = 1.5;
-const commitDigits = 12;
+export const commitDigits = 12;
 /** How long an operator may take to react, e.g. to create pods after it has deleted all. */
 const operatorMs = 30_000;
 /** How long a pod may take to disappear after its grace period. */
@@ -66,7 +65,7 @@ export type WorkloadFacts = {
 export type WorkloadObservation = {
   /** One for each alias. */
   readonly rows: WorkloadReportRow[];
-  /** Those of `rows` whose deadline has only now passed. */
+  /** Those of `rows` that have only now failed. */
   readonly newlyFailed: WorkloadReportRow[];
   readonly progress: WorkloadProgress[];
 };
@@ -76,14 +75,14 @@ export function observeWorkload(
   followed: readonly Followed[],
   recorded: readonly WorkloadProgress[],
 ): WorkloadObservation {
-  const commits = new Map([...recorded, ...followed].map(({ alias, commit }) => [alias, digitsOf(commit)]));
-  const { setup = "" } = facts.workload.owner;
-  const results = followed.map((each) => {
+  const aliases = followed.map((each): AliasState => {
     const last = recorded.find(({ alias }) => alias === each.alias);
+    return { followed: each, last, commit: digitsOf(each.commit), baseline: last?.baseline };
+  });
+  const results = aliases.map((own) => {
+    const { followed: each, last } = own;
     if (facts.arePodsOutdated === true) return { last, ...unobserved(facts, each, last) };
-    // A new version of another model in the same pods is a change like any other.
-    const others = Object.fromEntries([...commits].filter(([alias]) => alias !== each.alias));
-    return { last, ...observe(facts, each, last, commits.size > 1 ? setupDigest([setup, others]) : setup) };
+    return { last, ...observe(facts, each, last, companionsOf(own, aliases)) };
   });
   return {
     rows: results.map(({ row }) => row),
@@ -96,25 +95,6 @@ export function observeWorkload(
 export function deadlineSecondsOf({ metadata, spec }: Owner): number | undefined {
   const text = metadata.annotations?.[deadlineAnnotation] ?? String(deadlineSecondsDefault);
   return spec.progressDeadlineSeconds ?? (/^[1-9]\d*$/.test(text) ? Number(text) : undefined);
-}
-
-/** Reads `progressAnnotation`. Anyone who may edit the workload may have edited it. */
-export function earlierProgress({ metadata }: Owner): WorkloadProgress[] {
-  const count = (value: unknown) => (Number.isSafeInteger(value) && Number(value) >= 0 ? Number(value) : undefined);
-  try {
-    const all = JSON.parse(metadata.annotations?.[progressAnnotation] ?? "{}") as Record<string, WorkloadProgress>;
-    return Object.entries(all)
-      .slice(0, recordLimits.namesMax)
-      .map(([alias, { commit, sinceMs, readyPods, wasAvailable, hasFailed }]) => ({
-        alias: parsePath(alias),
-        commit: commit.substring(0, commitDigits),
-        wasAvailable: wasAvailable === true,
-        hasFailed: hasFailed === true,
-        ...defined({ sinceMs: count(sinceMs), readyPods: count(readyPods) }),
-      }));
-  } catch {
-    return [];
-  }
 }
 
 type Result = { readonly row: WorkloadReportRow; readonly after: WorkloadProgress };
@@ -168,47 +148,63 @@ function unobserved(facts: WorkloadFacts, followed: Followed, last: WorkloadProg
   };
 }
 
-function observe(facts: WorkloadFacts, followed: Followed, last: WorkloadProgress | undefined, setup: string): Result {
+function observe(
+  facts: WorkloadFacts,
+  followed: Followed,
+  last: WorkloadProgress | undefined,
+  companions: Companions,
+): Result {
   const { nowMs, observedMs = nowMs } = facts;
   const { owner } = facts.workload;
+  const { laterMoves } = companions;
   const commit = digitsOf(followed.commit);
   const hasMoved = last?.commit !== commit;
-  const known: WorkloadProgress = last === undefined || hasMoved ? { alias: followed.alias, commit } : last;
-  const { crashes: recorded, crash: lastCrash, isStarved: _starved, outdatedSinceMs: _ms, ...before } = known;
+  // New pods come with the move of any alias, and the crashes and timers are those of the old ones.
+  const fresh = { alias: followed.alias, commit, ...(!hasMoved && defined({ wasAvailable: last?.wasAvailable })) };
+  const known: WorkloadProgress = last === undefined || hasMoved || companions.haveMoved ? fresh : last;
+  const { crashes: _crashes, backOffs: _backOffs, crash: lastCrash, isStarved: _starved, outdatedSinceMs: _ms, ...before } = known;
   const startMs = startMsOf(last?.baseline);
   const shared = { owner, deadlineMs: deadlineMsOf(owner, startMs), startMs, nowMs, observedMs };
-  const { engines, crashes } = observeEngines(
-    { ...shared, pods: ownPods(followed), leaving: followed.leaving },
-    recorded,
-  );
+  const without = (suspect: ReadonlySet<V1Pod>, all: readonly GroupedPod[]): GroupedPod[] => {
+    const troubled = all.filter(({ pod }) => suspect.has(pod) && healthOf(pod, owner, nowMs) !== "ready");
+    const groups = new Set(troubled.map(({ group }) => group));
+    return all.filter(({ group }) => !groups.has(group));
+  };
+  const own = without(companions.outdatedPods, ownPods(followed));
+  const observed = observeEngines({ ...shared, pods: own, leaving: followed.leaving }, known);
+  const { engines, crashes, backOffs } = observed;
   const others = new Map<string, Engine[]>();
-  for (const [other, pods] of Map.groupBy(followed.pods, (each) => digitsOf(each.commit)))
+  for (const [other, all] of Map.groupBy(followed.pods, (each) => digitsOf(each.commit))) {
+    const pods = without(companions.unprovenPods, all);
     if (other !== commit) others.set(other, observeEngines({ ...shared, pods, leaving: [] }).engines);
+  }
   const isPaused = owner.spec.paused === true || isRefused(owner);
   const baseline = nextBaseline(last?.baseline, {
     ...shared,
     commit,
     hasMoved,
     lastCommit: last?.commit,
-    setup,
+    setup: owner.setup ?? "",
     engines,
     others,
+    laterMoves,
     isPaused,
   });
+  const standing = standingOf(baseline, { commit, others, laterMoves });
 
   const pods = countPods(facts, followed);
   const {
     timers,
     problem: obstacle,
     ...stage
-  } = stageOf(facts, followed, before, pods, { engines, crashes }, shared.deadlineMs);
+  } = stageOf(facts, followed, before, pods, observed, shared.deadlineMs);
   const isFailing = countOf(engines, "troubled", "failed") > 0;
   const crashing = crashOf(facts, followed);
   const crash = crashes.length > 0 ? (lastCrash ?? crashing) : undefined;
   const found = obstacle ?? (isFailing ? (crashing ?? crash) : undefined) ?? firstProblem(facts, followed);
   const problem = found ?? (stage.state === "failed" ? noProgress : undefined);
-  const excuse = isFailing ? excuseOf(baseline, others) : undefined;
-  const counts = countEngines(engines, baseline, commit, excuse !== undefined);
+  const excuse = isFailing ? excuseOf(standing) : undefined;
+  const counts = countEngines(standing, tallyOf(engines, isBuiltIn(owner) ? followed.replicas : undefined), baseline.failingBefore ?? 0);
   const lacksNodes = (countOf(engines, "blocked") > 0 || isRefused(owner)) && counts.starting === 0;
   const isStarved = lacksNodes
     ? (last?.isStarved ?? timers.hasFailed ?? timers.wasAvailable) === true
@@ -221,6 +217,7 @@ function observe(facts: WorkloadFacts, followed: Followed, last: WorkloadProgres
       ...defined({ crash }),
       ...(crashes.length > 0 && { crashes }),
       ...(isStarved && { isStarved }),
+      ...(backOffs.length > 0 && { backOffs }),
     },
     row: {
       ...pods,
@@ -232,7 +229,7 @@ function observe(facts: WorkloadFacts, followed: Followed, last: WorkloadProgres
       ...(crash && { hasCrashed: true }),
       engines: counts,
       ...(stage.state === "progressing" && !isAwaited && { isAwaited }),
-      ...(isBroken(baseline, commit) && { isBroken: true }),
+      ...(standing === "broken" && { isBroken: true }),
     },
   };
 }

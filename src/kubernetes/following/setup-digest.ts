@@ -1,4 +1,4 @@
-/** A digest of what a workload's specification says about its pods, apart from their number and their commits. */
+/** A digest of what a workload's specification says about its pods, apart from their number, commits and restarts. */
 
 import { digestHex } from "../../io/hash/hash.ts";
 
@@ -6,8 +6,18 @@ import { digestHex } from "../../io/hash/hash.ts";
 const ignoredKeys =
   /^(?:(?:min|max)?replicas|paused|suspend|\w*strategy|progressDeadlineSeconds|minReadySeconds|revisionHistoryLimit|commit|commitOf|headpond\.dev\/.*)$/i;
 
-export function setupDigest(spec: unknown): string {
-  return digestHex("sha1", leavesOf(spec, "").sort().join("\n")).slice(0, 12);
+/** The time that `kubectl rollout restart` writes, or Argo Rollouts' own. */
+const restartPattern = /^[^=]*\/restart(?:ed)?At=/;
+
+/** `withRestarts` is the digest of 0.11.0, if that differs. */
+export function setupDigests(spec: unknown): { readonly setup: string; readonly withRestarts?: string } {
+  const all = leavesOf(spec, "").sort();
+  const lasting = all.filter((leaf) => !restartPattern.test(leaf));
+  return { setup: digestOf(lasting), ...(lasting.length < all.length && { withRestarts: digestOf(all) }) };
+}
+
+function digestOf(leaves: readonly string[]): string {
+  return digestHex("sha1", leaves.join("\n")).slice(0, 12);
 }
 
 function leavesOf(value: unknown, at: string): string[] {

@@ -11,6 +11,7 @@ import type { WorkloadReportRow } from "../../base/models/workload-report.ts";
 import type { Path } from "../../base/path.ts";
 import { annotatedNames, followLabel, modelAnnotation } from "../model-annotations.ts";
 import type { PodEvent } from "../pod-events.ts";
+import { progressAnnotation, storedProgress } from "./earlier-records.ts";
 import { cannotFollow, checkMounted, checkRequests, type Finding, revertedFinding } from "./findings.ts";
 import { commitAt, mapOperations, type Operation } from "./markers.ts";
 import type { FollowingMetrics } from "./metrics.ts";
@@ -20,10 +21,8 @@ import { assignsRanks, type NamePlan, type Plan, planWorkload } from "./plan.ts"
 import {
   deadlineAnnotation,
   deadlineSecondsOf,
-  earlierProgress,
   type Followed,
   observeWorkload,
-  progressAnnotation,
 } from "./progress.ts";
 import { commitOf, isContradicted, leasesOf, type Mounts, ranksOf } from "./ranks.ts";
 import type { Records } from "./records.ts";
@@ -80,7 +79,7 @@ export async function followWorkload(workload: Workload, context: StepContext): 
   const nowMs = Math.floor(clock.wallMs());
   const plan = planWorkload({ workload, targets, mounts, record, nowMs });
   const names = plan.names.filter(({ written }) => written.length > 0);
-  const before = record?.progress ?? earlierProgress(owner);
+  const before = storedProgress(owner, record);
   const remember = (progress: WorkloadRecord["progress"], patched: WorkloadRecord["patched"]): void => {
     const bases = names.flatMap(({ name, base, target, written, isStale }) => {
       if (base === undefined || target.error?.code === "invalid") return [];
@@ -111,7 +110,7 @@ export async function followWorkload(workload: Workload, context: StepContext): 
   remember([...judged.progress, ...unjudged], refusal === undefined ? plan.patched : record?.patched);
   for (const { problem, model, alias, commit } of judged.newlyFailed) {
     const why = [problem?.pod, problem?.message].filter(Boolean).join(": ");
-    const message = `Missed the progress deadline on commit ${commit} of ${model}@${alias}: ${why}`;
+    const message = `Keeps crashing or has missed its progress deadline on commit ${commit} of ${model}@${alias}: ${why}`;
     objects.recordEvent(owner, {
       subject: `${model} ${commit}`,
       type: "Warning",

@@ -25,6 +25,7 @@ import { restAfter } from "../state/loop.ts";
 import type { Terms } from "../state/term.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import { type Buckets, bucketsOf, tagged, tagOf } from "./buckets.ts";
+import { inFormat } from "./earlier-formats.ts";
 import { type ModelAtHome, modelForSite, offerOf } from "./model-for-site.ts";
 
 /** The longest pause after a snapshot. */
@@ -179,41 +180,24 @@ export class DesiredState {
     format: number,
   ): Promise<Buckets> {
     const isShared = ({ path }: { readonly path: Path }): boolean => paths.some((root) => isWithin(path, root));
-    const entries: HomeEntry[] = [tagged({ key: entryKeys.paths, paths: [...paths] })];
+    const entries: HomeEntry[] = [];
+    const add = (entry: Omit<HomeEntry, "tag">): void => void entries.push(tagged(inFormat(entry, format)));
+    add({ key: entryKeys.paths, paths: [...paths] });
     const names = new Set<string>();
     for (const { policy, patterns } of rules) {
       const own = patterns.filter(({ base }) => paths.some((root) => isWithin(base, root) || isWithin(root, base)));
       if (own.length === 0) continue;
       names.add(policy.name);
-      entries.push(
-        tagged({
-          key: entryKeys.policy(policy.name),
-          ...(format >= 2 && defined({ team: teamOfPolicy(policy) })),
-          policy: forSite(
-            policy,
-            own.map(({ text }) => text),
-          ),
-        }),
-      );
+      const match = own.map(({ text }) => text);
+      const team = teamOfPolicy(policy);
+      add({ key: entryKeys.policy(policy.name), ...defined({ team }), policy: forSite(policy, match) });
     }
     const audience = { site, isShared, policies: names, epoch };
     const cluster = tagOf(this.#deps.clusterId);
     const visit = (atHome: ModelAtHome): void => {
       const model = isShared(atHome) ? modelForSite(atHome, audience) : undefined;
       if (model === undefined) return;
-      // An older site would store the entry's tag without the fields that it does not know.
-      const { paused, keepsCommits, hasTags, good, ...rest } = model;
-      const shown = {
-        ...rest,
-        ...(format >= 2 && { epoch: cluster }),
-        ...(format >= 3 && defined({ paused })),
-        ...(format < 6 && {
-          versions: model.versions.flatMap(({ contents: _, isOverwritten, ...each }) => (isOverwritten ? [] : each)),
-        }),
-        ...(format >= 4 && defined({ keepsCommits, hasTags })),
-        ...(format >= 6 && defined({ good })),
-      };
-      entries.push(tagged({ key: entryKeys.model(model.path), model: shown }));
+      add({ key: entryKeys.model(model.path), model: { ...model, epoch: cluster } });
     };
     await this.#deps.slices.forEach(models.values(), visit, this.#deps.closing);
     return bucketsOf(entries);

@@ -29,6 +29,7 @@ import type { NameStore } from "../policies/name-store.ts";
 import type { SiteReport } from "../rollout/facts.ts";
 import { type NameState, pathOf, targetAt } from "../rollout/state.ts";
 import type { Terms } from "../state/term.ts";
+import { fromSite } from "../workloads/earlier-reports.ts";
 import type { Site } from "./desired-state.ts";
 
 type TrackedSite = {
@@ -342,7 +343,7 @@ function cleanRow(
     bytesTotal,
     isRejected,
     ...defined({ reason: reason && reportedText(reason), serving: clean(serving), next: clean(next) }),
-    ...defined({ engines, workloads: workloads?.slice(0, rolloutLimits.siteWorkloadsMax).map(withCleanTexts) }),
+    ...defined({ engines, workloads: workloads?.slice(0, rolloutLimits.siteWorkloadsMax).map(withCleanTexts).map(fromSite) }),
     outdated: outdated.flatMap((use) =>
       isShared(use.version)
         ? { ...use, version: withCleanTexts(use.version), holders: use.holders.map(reportedText) }

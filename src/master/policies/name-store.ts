@@ -23,6 +23,7 @@ import {
   pathOf,
 } from "../rollout/state.ts";
 import type { Notices } from "../state/notices.ts";
+import { withWatch } from "./earlier-names.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.ts";
 
 export const aliasesMax = 10_000;
@@ -47,7 +48,7 @@ export class NameStore {
   readonly #parts: NameStoreParts;
   readonly #aliases: StoredDocuments<AliasDocument>;
   readonly #others: StoredDocuments<StoredName>;
-  readonly #states = new WeakMap<AliasDocument, StoredName>();
+  readonly #states = new WeakMap<AliasDocument | StoredName, StoredName>();
   readonly #mutex = new Mutex();
   /** Counts this master's attempts to change a name. */
   revision = 0;
@@ -62,7 +63,9 @@ export class NameStore {
 
   find(path: Path): StoredName | undefined {
     const alias = this.#aliases.get(path);
-    return alias === undefined ? this.#others.get(path) : this.#stateOf(alias);
+    if (alias !== undefined) return this.#stateOf(alias);
+    const other = this.#others.get(path);
+    return other && this.#completed(other);
   }
 
   get(name: Name): StoredName {
@@ -73,7 +76,8 @@ export class NameStore {
   all(begin = ""): StoredName[] {
     const others = this.#others
       .all(begin)
-      .filter((state) => !isAlias(state) || this.#aliases.get(pathOf(state)) === undefined);
+      .filter((state) => !isAlias(state) || this.#aliases.get(pathOf(state)) === undefined)
+      .map((state) => this.#completed(state));
     return [...this.#aliases.all(begin).map((alias) => this.#stateOf(alias)), ...others];
   }
 
@@ -157,6 +161,10 @@ export class NameStore {
     if (alias === undefined) await this.#aliases.change(path, () => undefined);
   }
 
+  #completed(state: StoredName): StoredName {
+    return getOrCreate(this.#states, state, () => withWatch(state));
+  }
+
   /** An earlier release changes the alias's own fields only, so those have the last word. */
   #stateOf(document: AliasDocument): StoredName {
     return getOrCreate(this.#states, document, () => {
@@ -168,7 +176,7 @@ export class NameStore {
         const { by, ...to } = pending;
         next = { to, by, kind: rest.isFromHome === true ? "home" : "manual" };
       }
-      return { ...emptyName(series, name), ...rollout, ...rest, serving: target, next };
+      return withWatch({ ...emptyName(series, name), ...rollout, ...rest, serving: target, next });
     });
   }
 }

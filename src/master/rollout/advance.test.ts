@@ -1,12 +1,14 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { noEngines } from "../../base/models/engine-counts.ts";
+import type { RolloutWorkload } from "../../base/models/rollouts.ts";
 import type { Path } from "../../base/path.ts";
 import { advance, type Facts } from "./advance.ts";
 import { choose, promote } from "./commands.ts";
 import type { Plan } from "./plan.ts";
 import type { SiteProgress } from "./site-progress.ts";
 import { emptyName, type Gates, isRestored, type NameState, ofPolicy, switched } from "./state.ts";
+import { watchOf } from "./watch.ts";
 import { passWaves } from "./waves.ts";
 
 const v1 = { path: "/chat/v1" as Path };
@@ -114,7 +116,8 @@ const crashing = {
 } as const;
 
 function finishingWith(gates: Gates): NameState {
-  return { ...switched(first, v2, by, 1), finishing: { to: v2, from: v1, by, gates, sites: ["eu"] } };
+  const finishing = { to: v2, from: v1, by, gates, sites: ["eu"] };
+  return { ...switched(first, v2, by, 1), finishing, watch: watchOf(finishing), good: [v1] };
 }
 
 test("a version that has just aborted itself is not rolled out again, whatever the policy says by now", () => {
@@ -124,6 +127,28 @@ test("a version that has just aborted itself is not rolled out again, whatever t
     const { state } = advance(before, { ...facts, plan, workloadsOn: () => [crashing] });
     assert.deepEqual([state.history.map(({ to }) => to), state.next], [[v1, v2, v1], undefined]);
   }
+});
+
+test("once the rollout has ended, removing --auto-abort from the policy disarms the abort", () => {
+  const ended = { ...finishingWith({ waves: [], autoAbort: true }), finishing: undefined };
+  const servedWith = (autoAbort: boolean) => {
+    const plan = planWith({ newest: v2, fallback: v2, gates: { waves: [], autoAbort } });
+    return advance(ended, { ...facts, plan, workloadsOn: () => [crashing] }).state.serving;
+  };
+  assert.deepEqual([servedWith(true), servedWith(false)], [v1, v2]);
+});
+
+test("a wait names the workload whose engines have crashed, before a larger one that only starts", () => {
+  const engines = { ...noEngines, starting: 1 };
+  const starting = { workload: "large", state: "progressing", wantedPods: 9, readyPods: 0, engines } as const;
+  const crashed = { ...starting, workload: "small", wantedPods: 1, hasCrashed: true, reason: "exited with code 7" };
+  const endingWith = (...workloads: RolloutWorkload[]) =>
+    advance(finishingWith({ waves: [] }), { ...facts, plan: planWith({ newest: v2 }), workloadsOn: () => workloads })
+      .ending;
+  const { cause, reason, detail } = endingWith(starting, crashed) ?? assert.fail();
+  assert.deepEqual([cause, reason], ["workloads", "the rollout waits for a workload whose engines have crashed"]);
+  assert.match(detail ?? "", /^small .*exited with code 7/);
+  assert.equal(endingWith(starting)?.reason, "the rollout waits for a workload");
 });
 
 test("failed engines count while their site loads further copies, and only hold the rollout once it is silent", () => {

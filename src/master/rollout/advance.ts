@@ -33,7 +33,7 @@ import {
 } from "./state.ts";
 import { hasLoaded, type Placement, withTargets } from "./targets.ts";
 import { type Cause, isStuck, type LoadWait, pauseWait, restoreWait, type Step, type Wait } from "./waits.ts";
-import { isArmed, isBaselineOpen, observe, watched, watchOf, withWatch } from "./watch.ts";
+import { isArmed, isBaselineOpen, observe, watched, watchOf } from "./watch.ts";
 import { passWaves } from "./waves.ts";
 
 export type Facts = {
@@ -70,13 +70,11 @@ export function advance(before: NameState, facts: Facts): Step {
 type Served = Step & { readonly awaited?: ModelVersion };
 
 /** Judges the served version. Ends its rollout and its watch, or aborts it. */
-function finish(before: NameState, facts: Facts): Served {
+function finish(state: NameState, facts: Facts): Served {
   const { plan, nowMs, epoch } = facts;
-  const { serving } = before;
-  if (serving === undefined || plan === undefined || isRestored(before, epoch))
-    return { state: withoutWatch(withoutFinishing(before)) };
-  const state = withWatch(before);
-  const { finishing, watch } = state;
+  const { serving, finishing, watch } = state;
+  if (serving === undefined || plan === undefined || isRestored(state, epoch))
+    return { state: withoutWatch(withoutFinishing(state)) };
   const seen = observe(state, serving, plan, facts.workloadsOn(serving));
   const ending = finishing && finishingWait(finishing, seen);
   if (watch !== undefined && seen.wait !== undefined && mustAbort(state, isArmed(state, plan), seen.wait)) {

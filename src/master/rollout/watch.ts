@@ -45,20 +45,6 @@ export function watchOf({ to, by, gates }: Finishing, peak?: number): Watch {
   return { to, by, windowMs: gates.abortWindowMs ?? abortWindowMsDefault, autoAbort: gates.autoAbort, peak };
 }
 
-/** Completes what a leader of 0.10.0 has journaled. It has no watch, and takes the previous version for good. */
-export function withWatch(state: NameState): NameState {
-  const { finishing, serving, series, good } = state;
-  const watch = isSameVersion(state.watch?.to, serving, series) ? state.watch : undefined;
-  if (finishing === undefined || finishing.gates.abortWindowMs !== undefined)
-    return watch === state.watch ? state : { ...state, watch };
-  return {
-    ...state,
-    finishing: { ...finishing, gates: { ...finishing.gates, abortWindowMs: abortWindowMsDefault } },
-    watch: watch ?? watchOf(finishing),
-    good: good ?? (finishing.from && [finishing.from]),
-  };
-}
-
 /** Counts the time in which engines run the version, and ends the watch after its window. */
 export function watched(state: NameState, seen: Observation, ending: Cause | undefined, nowMs: number): NameState {
   const { watch, good, series } = state;

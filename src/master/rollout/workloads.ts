@@ -30,9 +30,7 @@ export type ClusterWorkloads = {
 type Row = WorkloadRow & { readonly ageMs: number };
 
 /** The most relevant first. */
-const standings = ["awaited", "unknown", "failed", "pending", "broken", "paused", "available"] as const;
-/** The words with which a controller of 0.10.0, which counts no engines, names a pod that has started. */
-const startedPattern = /exited with code|has ended|runs, but is not ready/;
+const standings = ["crashing", "awaited", "unknown", "failed", "pending", "broken", "paused", "available"] as const;
 
 /** `commit` is the served one, if that is known. The most relevant come first. */
 export function workloadsFrom(
@@ -87,8 +85,9 @@ export function workloadWait(
     case "available":
       return undefined;
     case "progressing": {
-      const cause = standingOf(workload) === "awaited" ? "workloads" : "workload-pending";
-      return { cause, reason: `${subject} waits for ${which}`, detail };
+      const cause = isUndecided(workload) ? "workloads" : "workload-pending";
+      const crashes = workload.hasCrashed === true ? " whose engines have crashed" : "";
+      return { cause, reason: `${subject} waits for ${which}${crashes}`, detail };
     }
     case "paused":
       return { cause: "workload-paused", reason: `${subject} waits for ${which} that is paused`, detail };
@@ -104,14 +103,11 @@ export function workloadWait(
 /** Whether a workload holds later waves even if most engines run the version, because its own result is open. */
 export function isUndecided(workload: RolloutWorkload): boolean {
   const standing = standingOf(workload);
-  return standing === "awaited" || standing === "unknown" || (standing === "failed" && workload.engines === undefined);
+  return standing === "failed" ? workload.isAwaited === true : ["crashing", "awaited", "unknown"].includes(standing);
 }
 
-function enginesOf({ engines, readyPods, hasMissedDeadline, state, reason = "" }: RolloutWorkload): EngineCounts {
-  if (engines !== undefined) return engines;
-  const started = Number(startedPattern.test(reason));
-  const counts = { ...noEngines, ready: readyPods, [hasMissedDeadline === true ? "failed" : "starting"]: started };
-  return state === "unknown" ? asUnobserved(counts) : counts;
+function enginesOf({ engines = noEngines }: RolloutWorkload): EngineCounts {
+  return engines;
 }
 
 function workloadFrom(row: Row, commit = row.commit): RolloutWorkload {
@@ -137,15 +133,16 @@ function workloadFrom(row: Row, commit = row.commit): RolloutWorkload {
   return {
     ...base,
     state: row.state,
-    ...(failure === "deadline" && engines === undefined && { hasMissedDeadline: true }),
     ...defined({ reason, isAwaited, isBroken }),
+    ...(row.state === "progressing" && row.hasCrashed === true && { hasCrashed: true }),
   };
 }
 
-function standingOf({ state, isAwaited = true, isBroken }: RolloutWorkload): (typeof standings)[number] {
+function standingOf({ state, isAwaited = true, isBroken, hasCrashed }: RolloutWorkload): (typeof standings)[number] {
   if (state !== "progressing" && state !== "failed") return state;
   if (isBroken === true) return "broken";
-  return state === "failed" ? state : isAwaited ? "awaited" : "pending";
+  if (state === "failed") return state;
+  return isAwaited ? (hasCrashed === true ? "crashing" : "awaited") : "pending";
 }
 
 function rankOf(workload: RolloutWorkload, isBad: boolean): number {

@@ -198,6 +198,7 @@ function rowOf({ engine, isSilent, isBroken }: Entry, isStuck: boolean): Row {
     ageMs: 0,
     ...defined({ isOutdated: isSilent }),
     ...(message !== undefined && { problem: { message } }),
+    ...(engine.state === "starting" && engine.problem !== undefined && { hasCrashed: true }),
     ...(isBroken && { isBroken }),
     ...(!isAwaited(engine, isStuck) && { isAwaited: false }),
   };

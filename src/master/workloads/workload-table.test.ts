@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { noEngines } from "../../base/models/engine-counts.ts";
 import { type WorkloadReportRow, workloadLimits } from "../../base/models/workload-report.ts";
 import type { Path } from "../../base/path.ts";
 import { silentLogger } from "../../io/logger.ts";
@@ -14,7 +15,7 @@ const chat = "/models/acme/chat" as Path;
 const sql = "/models/acme/sql" as Path;
 
 function rowOf(name: string, more: Partial<WorkloadReportRow> = {}): WorkloadReportRow {
-  const pods = { wantedPods: 2, readyPods: 2, otherPods: 0 };
+  const pods = { wantedPods: 2, readyPods: 2, otherPods: 0, engines: { ...noEngines, ready: 2 } };
   return { workload: `Deployment/team/${name}`, model: chat, alias: "prod", ...pods, state: "available", ...more };
 }
 
@@ -31,7 +32,7 @@ function start(featureLevel = workloadsLevel) {
   };
   const documents = {
     setting: (key: string) => settings.get(key),
-    settings: () => Array.from(settings, ([key, value]) => ({ key, value })),
+    settings: (prefix: string) => Array.from(settings, ([key, value]) => ({ key, value })).filter(({ key }) => key.startsWith(prefix)),
   };
   const parts = { terms, documents: () => documents, proposer: { propose, nowMs: () => clock.wallMs() } };
   const table = new WorkloadTable({
@@ -64,7 +65,10 @@ test("a new leader knows the followers, and counts none as available until the c
   const { table, elect } = start();
   await table.receive({ rows: [rowOf("a", { commit: "1" }), rowOf("b")] });
   await elect();
-  const unknown = (name: string) => rowOf(name, { wantedPods: 0, readyPods: 0, state: "progressing" });
+  const unknown = (name: string) => {
+    const { engines: _, ...row } = rowOf(name, { wantedPods: 0, readyPods: 0, state: "progressing" });
+    return row;
+  };
   assert.deepEqual(table.of(chat), [unknown("a"), unknown("b")]);
   await table.receive({ rows: [], incomplete: ["Deployment/team/b"] });
   assert.deepEqual(table.all(), [unknown("b")]);
@@ -84,4 +88,29 @@ test("below its feature level, the table works from memory", async () => {
   const { table, written } = start(workloadsLevel - 1);
   await table.receive({ rows: [rowOf("a")] });
   assert.deepEqual([table.of(chat).length, written], [1, []]);
+});
+
+test("a failed workload of a 0.10.0 controller counts as one engine only if its pod has started", async () => {
+  const { table } = start();
+  const rows = ["container engine exited with code 1", "Unschedulable: no GPU"].map((message, index) => {
+    const { engines: _, ...row } = rowOf(`w${index}`, { readyPods: 0, state: "failed", failure: "deadline" });
+    return { ...row, problem: { message } };
+  });
+  await table.receive({ rows });
+  assert.partialDeepStrictEqual(table.all(), [
+    { engines: { failed: 1 }, isAwaited: true },
+    { engines: { failed: 0 }, isAwaited: true },
+  ]);
+});
+
+test("a new leader knows whose ranks wait for the controller, until their workloads are forgotten", async () => {
+  const { table, elect } = start();
+  const rows = [rowOf("a"), rowOf("b")];
+  const set = rows.map(({ workload }, i) => ({ workload, uid: "", bases: [], progress: [], needsController: i > 0 }));
+  await table.records.change({ set, remove: [] });
+  await table.receive({ rows });
+  await elect();
+  assert.deepEqual(table.dependents(), ["Deployment/team/b"]);
+  await table.receive({ rows: [] });
+  assert.deepEqual(table.dependents(), []);
 });

@@ -14,6 +14,7 @@ import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import { workloadsLevel } from "../../namespace/feature-level.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "../policies/stored-documents.ts";
+import { fromController } from "./earlier-reports.ts";
 import { WorkloadRecords } from "./workload-records.ts";
 
 type Follower = Pick<WorkloadReportRow, "workload" | "alias">;
@@ -69,8 +70,8 @@ export class WorkloadTable {
     const confirmedMs = this.#deps.clock.monotonicMs();
     const former = this.#entries();
     const staying = new Set(incomplete);
-    const updated = new Map(updates.map((row) => [keyOf(row), row]));
-    const entries = new Map<string, Entry>(rows.map((row) => [keyOf(row), { row, confirmedMs }]));
+    const updated = new Map(updates.map((row) => [keyOf(row), fromController(row)]));
+    const entries = new Map<string, Entry>(rows.map((row) => [keyOf(row), { row: fromController(row), confirmedMs }]));
     for (const entry of former) {
       const key = keyOf(entry.row);
       if (entries.has(key) || entries.size >= workloadLimits.rowsMax) continue;

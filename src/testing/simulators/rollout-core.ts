@@ -9,6 +9,7 @@ import * as commands from "../../master/rollout/commands.ts";
 import * as deciding from "../../master/rollout/decide-model.ts";
 import * as demands from "../../master/rollout/demands.ts";
 import * as evaluation from "../../master/rollout/evaluation.ts";
+import * as judging from "../../master/rollout/judge.ts";
 import * as names from "../../master/rollout/names.ts";
 import * as plans from "../../master/rollout/plan.ts";
 import * as reports from "../../master/rollout/site-report.ts";
@@ -19,7 +20,7 @@ export const coreFiles = [
   "base/status/rollouts.ts",
   ...["objects", "progress"].map((name) => `kubernetes/following/${name}.ts`),
   ...["model-for-site", "site-tracker"].map((name) => `master/follow/${name}.ts`),
-  ...["commands", "decide-model", "demands", "evaluation", "names", "plan", "site-report", "state", "status"].map(
+  ...["commands", "decide-model", "demands", "evaluation", "judge", "names", "plan", "site-report", "state", "status"].map(
     (name) => `master/rollout/${name}.ts`,
   ),
 ];
@@ -35,6 +36,7 @@ export const realCore = {
   ...deciding,
   ...demands,
   ...evaluation,
+  ...judging,
   ...names,
   ...reports,
   ...states,

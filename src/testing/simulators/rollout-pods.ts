@@ -1,10 +1,12 @@
 /** A Deployment of the rollout simulator, with its scheduler and kubelets. The real controller code reports its pods. */
 
 import type { V1ContainerStatus, V1Pod } from "@kubernetes/client-node";
+import { crashesMax } from "../../base/models/standings.ts";
 import type { WorkloadProgress } from "../../base/models/workload-record.ts";
 import type { WorkloadReportRow } from "../../base/models/workload-report.ts";
 import type { Path } from "../../base/path.ts";
 import { workloadOf } from "../kubernetes/workload-objects.ts";
+import { type Adapter, adapterAlias } from "./rollout-adapter.ts";
 import { series, tickMs } from "./rollout-cluster.ts";
 import type { RolloutCore } from "./rollout-core.ts";
 
@@ -15,12 +17,16 @@ export type Behaviour = {
   readonly startMs: number;
   /** Each run ends after this time. */
   runMs: number;
+  /** The first runs of each pod that end at once, as while a database comes up. */
+  readonly falseStarts?: number;
 };
 
 type Pod = {
   readonly name: string;
   readonly version: number;
+  readonly adapter: number;
   readonly image: Deployment["image"];
+  readonly restartedMs: number;
   readonly createdMs: number;
   state: "pending" | "starting" | "ready" | "crashed";
   gpu?: number | undefined;
@@ -44,14 +50,18 @@ export class Deployment {
   hasLostSecret = false;
   isPaused = false;
   isRecreated = false;
+  /** The time of the last `kubectl rollout restart`. */
+  restartedMs = 0;
+  adapter: Adapter | undefined;
   pods: Pod[] = [];
-  /** The versions on which a pod has been in trouble for a whole deadline, each with the version that came next. */
+  /** The versions on which a pod has been in trouble for a whole deadline or three crashes, each with the version that came next. */
   readonly leftFailing = new Map<number, number>();
   #hasFailed = false;
   #template = 0;
+  #adapterTemplate = 0;
   #serial = 0;
   #record: WorkloadProgress[] = [];
-  #seen: { pods: { pod: V1Pod; group: string; commit: string }[]; atMs: number } = { pods: [], atMs: 0 };
+  #seen: { pods: { pod: V1Pod; group: string; commit: string; adapter: number }[]; atMs: number } = { pods: [], atMs: 0 };
   #owner: { readonly key: string; readonly owner: ReturnType<RolloutCore["ownerOf"]> } | undefined;
 
   constructor(name: string, replicas: number, core: RolloutCore, behaviours: ReadonlyMap<number, Behaviour>) {
@@ -76,44 +86,45 @@ export class Deployment {
     for (const pod of this.pods) if (pod.state === "ready" && pod.restarts === 0) this.#crash(pod, nowMs);
   }
 
-  /** One pass of the controller. A watch that hangs counts as failed only after a while. */
+  /** One pass of the controller, with the row of the model first. A watch that hangs counts as failed only after a while. */
   report(serving: number, nowMs: number, isApiDown: boolean): WorkloadReportRow[] {
     if (!isApiDown) {
       this.#hasFailed ||= this.pods.some(
         ({ version, state, restarts, createdMs }) =>
-          version === this.#template && (restarts > 0 || state === "starting") && nowMs - createdMs >= deadlineMs,
+          version === this.#template &&
+          (restarts + Number(state === "crashed") >= crashesMax ||
+            ((restarts > 0 || state === "starting") && nowMs - createdMs >= deadlineMs)),
       );
       if (serving !== this.#template) {
         if (this.#hasFailed) this.leftFailing.set(this.#template, serving);
         this.#hasFailed = false;
       }
       this.#template = serving;
-      const pods = this.pods.map((pod) => ({ pod: objectOf(pod), group: pod.name, commit: String(pod.version) }));
+      this.#adapterTemplate = this.adapter?.serving ?? 0;
+      const pods = this.pods.map((pod) => ({ pod: objectOf(pod), group: pod.name, commit: String(pod.version), adapter: pod.adapter }));
       this.#seen = { pods, atMs: nowMs };
     }
     if (this.#template === 0) return [];
-    const { replicas, isPaused: paused, image } = this;
-    const key = `${replicas} ${paused} ${image}`;
+    const { replicas, isPaused: paused, image, restartedMs } = this;
+    const key = `${replicas} ${paused} ${image} ${restartedMs}`;
     if (this.#owner === undefined || (this.#owner.key !== key && !isApiDown)) {
       const spec = { replicas, paused, progressDeadlineSeconds: deadlineMs / 1000 };
       const manifest = workloadOf("Deployment", { model: { model: "m@prod" } }, spec);
       manifest.spec?.template?.spec?.containers.push({ name: "engine", image });
+      const annotations = restartedMs === 0 ? {} : { "kubectl.kubernetes.io/restartedAt": String(restartedMs) };
+      Object.assign(manifest.spec?.template ?? {}, { metadata: { annotations } });
       this.#owner = { key, owner: this.#core.ownerOf(manifest, manifest) };
     }
     const { owner } = this.#owner;
     const { pods, atMs } = this.#seen;
     const workload = { name: this.#name, owner, leaving: [] };
+    const shared = { replicas: owner.spec.replicas, leaving: [] };
+    const model = { ...shared, alias: `${series}@prod` as Path, commit: String(this.#template), pods };
+    const withAdapter = pods.map((each) => ({ ...each, commit: String(each.adapter) }));
+    const adapter = { ...shared, alias: adapterAlias, commit: String(this.#adapterTemplate), pods: withAdapter };
     const { rows, progress } = this.#core.observeWorkload(
       { workload, waiting: new Map(), observedMs: atMs, arePodsOutdated: nowMs - atMs > 6 * tickMs, nowMs },
-      [
-        {
-          alias: `${series}@prod` as Path,
-          commit: String(this.#template),
-          replicas: owner.spec.replicas,
-          pods,
-          leaving: [],
-        },
-      ],
+      this.adapter === undefined ? [model] : [model, adapter],
       this.#record,
     );
     this.#record = progress;
@@ -121,10 +132,11 @@ export class Deployment {
   }
 
   #roll(nowMs: number): void {
-    const { replicas, image } = this;
+    const { replicas, image, restartedMs } = this;
+    const [version, adapter] = [this.#template, this.#adapterTemplate];
     this.pods = this.pods.filter(({ gpu = 0 }) => gpu <= this.gpus);
     if (this.isPaused && this.pods.length > 0) return;
-    const isNew = (pod: Pod): boolean => pod.version === this.#template && pod.image === image;
+    const isNew = (pod: Pod): boolean => pod.version === version && pod.adapter === adapter && pod.image === image && pod.restartedMs === restartedMs;
     const fresh = this.pods.filter(isNew).slice(0, replicas);
     const needed = replicas - Math.floor(replicas / 4) - fresh.filter(({ state }) => state === "ready").length;
     const old = this.pods
@@ -134,8 +146,7 @@ export class Deployment {
       const times = { createdMs: nowMs, changedMs: nowMs, startedMs: 0 };
       fresh.push({
         name: `p${this.#serial++}`,
-        version: this.#template,
-        image,
+        ...{ version, adapter, image, restartedMs },
         state: "pending",
         restarts: 0,
         ...times,
@@ -149,8 +160,8 @@ export class Deployment {
 
   #run(pod: Pod, nowMs: number): void {
     if (pod.gpu === undefined || pod.image === "missing") return;
-    const { startMs = 0, runMs = 0 } = this.#behaviours.get(pod.version) ?? {};
-    const isDoomed = pod.image === "crashing" || pod.gpu === this.brokenGpu || this.hasLostSecret;
+    const { startMs = 0, runMs = 0, falseStarts = 0 } = this.#behaviours.get(pod.version) ?? {};
+    const isDoomed = pod.image === "crashing" || pod.gpu === this.brokenGpu || this.hasLostSecret || pod.restarts < falseStarts || pod.version < (this.adapter?.needs(pod.adapter) ?? 0);
     if (pod.state === "pending") Object.assign(pod, { state: "starting", startedMs: nowMs });
     else if (pod.state === "crashed") {
       if (nowMs - Number(pod.last?.finishedAt) >= Math.min(4, pod.restarts) * tickMs)

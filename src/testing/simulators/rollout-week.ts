@@ -5,6 +5,7 @@
  */
 
 import { Random } from "../../base/random.ts";
+import { Adapter } from "./rollout-adapter.ts";
 import {
   numberOf,
   type SimulatedCluster,
@@ -34,6 +35,8 @@ type Fleet = {
   readonly bystander: Deployment | undefined;
   isApiDown: boolean;
   isControllerDown: boolean;
+  /** Its adapter gets a version for this one of the model, some ticks after the cluster has switched to that. */
+  companion?: { readonly version: number; ticks: number } | undefined;
 };
 
 export class OrdinaryWeek {
@@ -82,6 +85,7 @@ export class OrdinaryWeek {
     this.#fleets = clusters.map((cluster) => {
       const production = new Deployment("production", random.pick([1, 1, 2, 3, 8]), core, this.#behaviours);
       production.isRecreated = random.chance(0.3);
+      if (random.chance(0.4)) production.adapter = new Adapter();
       const bystander = random.chance(0.4)
         ? new Deployment("bystander", random.pick([1, 3]), core, this.#behaviours)
         : undefined;
@@ -111,6 +115,8 @@ export class OrdinaryWeek {
     this.#wait(random.between(2, 14));
     for (let episode = 0; episode < episodes; episode++) {
       const kind = random.pick(["good", "good", "bad", "late"] as const);
+      if (random.chance(0.1)) good = this.#shakyEpisode();
+      if (random.chance(0.3)) this.#badAdapterEpisode(good);
       if (kind === "good") good = this.#goodEpisode();
       else good = kind === "bad" ? this.#badEpisode(good) : this.#lateEpisode(good);
     }
@@ -130,6 +136,28 @@ export class OrdinaryWeek {
     // Its edits must have proven harmless before the next version can be blamed.
     this.#wait(deadlineMs / tickMs + 4);
     return version;
+  }
+
+  /** Two crashes are no failure. Within the window, any further one would be the third. */
+  #shakyEpisode(): number {
+    const version = this.#publish("good");
+    const recover = change(this.#behaviours.get(version) as Behaviour, { startMs: tickMs, falseStarts: 2 });
+    this.#note("falseStarts");
+    this.#settleOn(version);
+    recover();
+    this.#wait(windowTicks + 4);
+    return version;
+  }
+
+  /** Only the adapter goes back, although the abort of the model may still be armed. */
+  #badAdapterEpisode(good: number): void {
+    const { adapter } = this.#random.pick(this.#fleets).production;
+    if (adapter === undefined) return;
+    const before = adapter.serving;
+    adapter.publish(Infinity);
+    this.#note("badAdapters");
+    this.#until("the bad adapter is not rejected", () => adapter.serving === before);
+    this.#settleOn(good);
   }
 
   #repair(production: Deployment): void {
@@ -154,7 +182,9 @@ export class OrdinaryWeek {
     const random = this.#random;
     let last = this.#publish("bad");
     const sequel = random.pick(["none", "bad", "good"] as const);
-    if (sequel !== "none") {
+    if (sequel === "none")
+      for (const fleet of this.#fleets) fleet.companion = { version: last, ticks: random.between(0, 4) };
+    else {
       this.#wait(random.between(1, 14));
       last = this.#publish(sequel);
     }
@@ -171,6 +201,7 @@ export class OrdinaryWeek {
         last = this.#publish("good");
       }
     }
+    for (const fleet of this.#fleets) fleet.companion = undefined;
     this.#settleOn(last);
     return last;
   }
@@ -257,6 +288,7 @@ export class OrdinaryWeek {
       ["controllerOutages", "controller", () => change(fleet, { isControllerDown: true })],
       ["silentSites", "link", () => (cluster instanceof Site ? change(cluster, { isCut: true }) : undefined)],
       ["reboots", "nodes", () => once(() => production.reboot(this.nowMs))],
+      ["rolloutRestarts", "restart", () => once(() => Object.assign(production, { restartedMs: this.nowMs }))],
       ["restartedMasters", "masters", () => once(() => this.#home.elect(this.nowMs + 2 * tickMs))],
     ];
   }
@@ -267,6 +299,7 @@ export class OrdinaryWeek {
       production.pods.every(
         (pod) =>
           pod.version === version &&
+          pod.adapter === (production.adapter?.serving ?? 0) &&
           (pod.gpu === production.brokenGpu || (pod.state === "ready" && this.nowMs - pod.changedMs >= 4 * tickMs)),
       );
     this.#until(
@@ -308,14 +341,22 @@ export class OrdinaryWeek {
     this.#trace?.(`${this.nowMs / 1000} s: ${this.#describe()}`);
   }
 
-  #runPods({ cluster, production, bystander, isApiDown, isControllerDown }: Fleet): void {
+  #runPods(fleet: Fleet): void {
+    const { cluster, production, bystander, isApiDown, isControllerDown, companion } = fleet;
     const { nowMs } = this;
     const { serving } = cluster;
     const all = bystander === undefined ? [production] : [production, bystander];
+    if (companion?.version === serving && companion.ticks-- === 0 && production.adapter !== undefined) {
+      production.adapter.publish(serving);
+      this.#note("adaptersWithTheirModel");
+    }
     for (const each of all) each.tick(nowMs, isApiDown);
     if (production.readyOn(serving) > 0) this.#everReady.add(serving);
     if (isControllerDown || !cluster.isLeading) return;
-    cluster.reported = { rows: all.flatMap((each) => each.report(serving, nowMs, isApiDown)), atMs: nowMs };
+    const reports = all.map((each) => each.report(serving, nowMs, isApiDown));
+    cluster.reported = { rows: reports.flatMap((rows) => rows.slice(0, 1)), atMs: nowMs };
+    const adapterRow = reports[0]?.[1];
+    if (adapterRow !== undefined && production.adapter?.judge(adapterRow, this.#world.core)) this.#note("adapterReturns");
     const isSeen = !isApiDown && this.#home.isLeading && !(cluster instanceof Site && cluster.isCut);
     const hasStayed = production.pods.some(
       (pod) =>
@@ -346,7 +387,7 @@ export class OrdinaryWeek {
     const { state, cause, detail = "", judgement } = this.#home.status() ?? {};
     const pods = this.#fleets.map(
       ({ cluster, production }) =>
-        `${cluster.name} [${production.pods.map((pod) => `${pod.version}${pod.state[0]}`).join(" ")}]`,
+        `${cluster.name} [${production.pods.map((pod) => `${pod.version}${production.adapter ? `+${pod.adapter}` : ""}${pod.state[0]}`).join(" ")}]`,
     );
     return `v${this.#home.serving}, ${pods.join(", ")}; ${state} ${cause}, ${judgement?.verdict} ${Object.values(judgement?.engines ?? {})} ${detail}`;
   }

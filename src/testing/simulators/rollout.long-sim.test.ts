@@ -37,6 +37,7 @@ test("60 fixed seeds violate no rule of rollouts", () => {
     "evictions",
     "stalls",
     ...["lateFailures", "failuresAfterWindow", "badVersions", "brokenGpus", "preemptions", "apiOutages"],
+    ...["rolloutRestarts", "falseStarts", "badAdapters", "adaptersWithTheirModel"],
   ]) {
     assert.ok((totals.get(name) ?? 0) > 5, `${name} occur`);
   }
@@ -140,6 +141,17 @@ const verdictBugs: typeof bugs = [
     rejectsGood,
     24,
   ],
+  ["two crashes are a failure", "../../base/models/standings", "crashesMax = 3", "crashesMax = 2", rejectsGood, 1],
+  ["a restart excuses a version", `${following}/setup-digest`, "!restartPattern.test(leaf)", "true", /not rejected/, 1],
+  [
+    "aliases that move together excuse each other",
+    `${following}/companions`,
+    "firstRunMsOf(other) > firstRunMsOf(own)",
+    "firstRunMsOf(other) >= firstRunMsOf(own)",
+    /not rejected|does not end/,
+    1,
+  ],
+  ["a bad adapter counts against its model", `${following}/baseline`, "laterMoves.length > 0", "false", rejectsGood, 1],
   ["one failed engine rejects a version", "judge", "2 * failed > Math.max(tried, peak)", "failed > 0", rejectsGood, 7],
   ["the abort is disarmed with the rollout's end", "watch", ">= watch.windowMs", ">= 0", /not rejected|cached/, 1],
   ["the abort is never disarmed", "watch", ">= watch.windowMs", ">= Infinity", rejectsGood, 1],

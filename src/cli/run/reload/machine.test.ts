@@ -119,3 +119,16 @@ test("after the rollback of a model that did not start, the engine starts with t
   const up = after(["a1", "L1"], ...back, done, done);
   assert.deepEqual([summary(up), up.servedAdapters], ["reloading a1 L2", undefined]);
 });
+
+test("aliases that move together share the blame for a crash, and one that has stayed has none", () => {
+  const excuses = (state: State) => [0, 1].map((index) => standingOf(state, index).isExcused);
+  const restart = [granted, done, exited];
+  assert.deepEqual(excuses(after(["a1", "a1"], done, ...move("b2", "b2"), ...restart)), [false, false]);
+  assert.deepEqual(excuses(after(["a1", "a1"], done, ...move("b2", "a1"), ...restart)), [false, true]);
+  const crashes = [exited, exited, exited, done, exited, done, exited];
+  const withAdapter = after(["a1", "L1"], done, ...move("b2", "L2"), ...restart, ...crashes);
+  assert.deepEqual(
+    [summary(withAdapter), standingOf(withAdapter, 0).state, excuses(withAdapter)],
+    ["down b2 L2", "failed", [false, false]],
+  );
+});

@@ -12,6 +12,7 @@
  * the work of a phase that has ended, so no event belongs to an earlier one. standing.ts reports a state.
  */
 
+import { crashesMax } from "../../../base/models/standings.ts";
 import { restartReason, type Structure } from "./structure.ts";
 
 /** A leased version of the model, or of an adapter, which has no structure: vLLM takes it or refuses it. */
@@ -89,9 +90,6 @@ export type Event<P extends Part = Part> =
   | { readonly kind: "paused" | "withdrawn" }
   /** `granted` and `proven` are the leader's replies. `answered` ends an `overdue` of a serving engine. */
   | { readonly kind: "granted" | "proven" | "overdue" | "answered" | "interrupted" };
-
-/** An engine that has crashed this often in a row has failed. */
-export const crashesMax = 3;
 
 export function initial<P extends Part>(current: readonly P[]): State<P> {
   const flags = { hasServed: false, failsToStart: false, isOverdue: false, isEnding: false };
@@ -267,7 +265,10 @@ function adopted<P extends Part>(state: State<P>, parts: readonly P[]): State<P>
   const { current, next, phase, crashes, started } = state;
   const hasWorked =
     (phase === "drained" || phase === "testing") && crashes < crashesMax && started.defect === undefined;
-  const baseline = hasWorked ? commitsOf(current) : undefined;
+  // The versions that are on trial stay so when further aliases join them.
+  const tried = current.flatMap(({ commit }, i) => (commit === state.baseline?.[i] ? [] : commit === parts[i]?.commit));
+  const continues = phase !== "drained" && phase !== "testing" && tried.length > 0 && tried.every(Boolean);
+  const baseline = hasWorked ? commitsOf(current) : continues ? state.baseline : undefined;
   // An adapter may have been published before the model that it was trained for.
   const [from, to] = [current[0]?.structure, parts[0]?.structure];
   const isOtherModel = from && to && from !== to && restartReason(from, to) !== undefined;

@@ -1,8 +1,9 @@
 /** Says how an engine fares on one of its aliases, for the leader. Pure. */
 
 import type { EngineStanding } from "../../../base/models/engine-report.ts";
+import { crashesMax, standingIn } from "../../../base/models/standings.ts";
 import { reportedText } from "../../../base/status/site-reports.ts";
-import { awaitedGrant, crashesMax, isTested, missing, plannedRestart, type State } from "./machine.ts";
+import { awaitedGrant, isTested, missing, plannedRestart, type State } from "./machine.ts";
 
 export function standingOf(state: State, index: number): EngineStanding {
   const { phase, current, wanted, baseline, grant, refusals, crashes, isOverdue, started } = state;
@@ -15,16 +16,20 @@ export function standingOf(state: State, index: number): EngineStanding {
   const refusal = refusals.find((each) => each.index === index);
   if (refusal !== undefined)
     return { state: "failed", isExcused: false, ...turns, problem: reportedText(refusal.reason) };
-  const isOnlyChange = baseline?.every((commit, i) => (commit !== current[i]?.commit) === (i === index)) === true;
   const isBehind = current[index]?.commit !== wanted[index];
   // It may only be busy, and it has answered on this version.
   const isSilent = phase === "serving" && isOverdue;
   const progress = isSilent ? "failed" : progressOf(state, isBehind);
   const isTroubled = progress === "failed" || (progress === "starting" && crashes > 0);
   const problem = (phase === "serving" && !isSilent && started.defect) || state.reason;
+  const standing = standingIn({
+    previous: baseline === undefined ? "unknown" : "worked",
+    hasLaterMove: baseline?.[index] === current[index]?.commit,
+    isInconclusive: isBehind || isSilent,
+  });
   return {
     state: progress,
-    isExcused: isBehind || !isOnlyChange || isSilent,
+    isExcused: standing !== "on-trial",
     ...turns,
     ...(isTroubled && problem !== undefined && { problem: reportedText(problem) }),
   };
