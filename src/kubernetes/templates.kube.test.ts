@@ -58,10 +58,17 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
 
   test("replace a lost node's controller whatever the masters tolerate, and give the driver its group labels", async () => {
     const masters = { tolerations: [{ operator: "Exists" }] };
-    const { controller, worker } = await render({ masters, controller: { followAliases: true, groupLabels: ["a", "b"] } });
+    const { controller, worker } = await render({
+      masters,
+      controller: { followAliases: true, groupLabels: ["a", "b"] },
+    });
     assert.deepEqual(
       controller?.tolerations?.map(({ key, tolerationSeconds }) => [key, tolerationSeconds]),
-      [["node.kubernetes.io/not-ready", 2], ["node.kubernetes.io/unreachable", 2], [undefined, undefined]],
+      [
+        ["node.kubernetes.io/not-ready", 2],
+        ["node.kubernetes.io/unreachable", 2],
+        [undefined, undefined],
+      ],
     );
     assert.equal(worker?.containers[1]?.env?.find(({ name }) => name === "HEADPOND_GROUP_LABELS")?.value, "a,b");
   });

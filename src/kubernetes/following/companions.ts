@@ -4,7 +4,7 @@ import type { V1Pod } from "@kubernetes/client-node";
 import type { WorkloadProgress } from "../../base/models/workload-record.ts";
 import { type AliasRecord, firstRunMsOf } from "./baseline.ts";
 
-export type AliasState = AliasRecord & {
+type AliasState = AliasRecord & {
   /** From the previous pass. */
   readonly last: WorkloadProgress | undefined;
   readonly followed: { readonly pods: readonly { readonly pod: V1Pod; readonly commit: string | undefined }[] };

@@ -169,12 +169,19 @@ function noteCrashes(
     for (const pod of ranks) {
       const isStopped = left.has(pod) && !(pod.metadata?.deletionTimestamp !== undefined && hasRestarted(pod, nowMs));
       const crash = isStopped ? undefined : lastCrashOf(pod, nowMs);
-      if (crash === undefined || crash.endedMs < (backOffUntilMs ?? 0) || lacksRank(pod, ranks, crash.endedMs)) continue;
+      if (crash === undefined || crash.endedMs < (backOffUntilMs ?? 0) || lacksRank(pod, ranks, crash.endedMs))
+        continue;
       crashing.add(engine);
       const { startedMs, endedMs, isLooping } = crash;
       const known = all.get(engine);
       if (known === undefined)
-        all.set(engine, { engine, count: isLooping && backOffUntilMs === undefined ? 2 : 1, firstMs: nowMs, lastMs: nowMs, endedMs });
+        all.set(engine, {
+          engine,
+          count: isLooping && backOffUntilMs === undefined ? 2 : 1,
+          firstMs: nowMs,
+          lastMs: nowMs,
+          endedMs,
+        });
       // Ranks that ran together have crashed once.
       else if (endedMs > known.endedMs && startedMs >= known.endedMs)
         all.set(engine, { engine, count: known.count + 1, firstMs: known.firstMs, lastMs: nowMs, endedMs });

@@ -333,7 +333,10 @@ test("an undo that only removes the commit gets one event that points to headpon
   world.restart();
   await world.findings();
   assert.deepEqual([warnings().length, world.templateCommits.filter(Boolean)], [1, []]);
-  assert.match(warnings()[0] ?? "", /rollout undo .* still get 2a+; to go back, run: headpond rollback acme\/chat@prod/);
+  assert.match(
+    warnings()[0] ?? "",
+    /rollout undo .* still get 2a+; to go back, run: headpond rollback acme\/chat@prod/,
+  );
 });
 
 test("the controller's own removal of a commit, after a rollback, is not taken for an undo", async () => {

@@ -205,8 +205,8 @@ function choose({ workload, nowMs }: PlanFacts, plan: NamePlan, member: Member, 
   const ofGroup = others.find(({ declared }) => declared)?.declared ?? peers.find(({ proposed }) => proposed)?.proposed;
   if (ofGroup !== undefined) return ofGroup;
   // The Jobs of one engine are separate workloads.
-  const [ofOtherJob] = (workload.isListed ? [] : (workload.groups.get(group) ?? [])).flatMap(
-    (other) => (other === member ? [] : (annotatedCommit(other.pod.metadata?.annotations, name) ?? [])),
+  const [ofOtherJob] = (workload.isListed ? [] : (workload.groups.get(group) ?? [])).flatMap((other) =>
+    other === member ? [] : (annotatedCommit(other.pod.metadata?.annotations, name) ?? []),
   );
   if (ofOtherJob !== undefined) return ofOtherJob;
   // Nothing rolls such pods, so each new one gets the present version.

@@ -21,7 +21,7 @@ import {
 import type { Path } from "../../base/path.ts";
 import type { PendingPod } from "../../base/status/pods.ts";
 import { nextBaseline, standingOf, startMsOf } from "./baseline.ts";
-import { type AliasState, type Companions, companionsOf } from "./companions.ts";
+import { type Companions, companionsOf } from "./companions.ts";
 import { countOf, type Engine, type GroupedPod, observeEngines, tallyOf } from "./engines.ts";
 import { isBuiltIn, type Owner } from "./objects.ts";
 import { hasRestarted, hasStarted, healthOf, problemOf, timeOf } from "./pod-health.ts";
@@ -75,7 +75,7 @@ export function observeWorkload(
   followed: readonly Followed[],
   recorded: readonly WorkloadProgress[],
 ): WorkloadObservation {
-  const aliases = followed.map((each): AliasState => {
+  const aliases = followed.map((each) => {
     const last = recorded.find(({ alias }) => alias === each.alias);
     return { followed: each, last, commit: digitsOf(each.commit), baseline: last?.baseline };
   });
@@ -162,7 +162,14 @@ function observe(
   // New pods come with the move of any alias, and the crashes and timers are those of the old ones.
   const fresh = { alias: followed.alias, commit, ...(!hasMoved && defined({ wasAvailable: last?.wasAvailable })) };
   const known: WorkloadProgress = last === undefined || hasMoved || companions.haveMoved ? fresh : last;
-  const { crashes: _crashes, backOffs: _backOffs, crash: lastCrash, isStarved: _starved, outdatedSinceMs: _ms, ...before } = known;
+  const {
+    crashes: _crashes,
+    backOffs: _backOffs,
+    crash: lastCrash,
+    isStarved: _starved,
+    outdatedSinceMs: _ms,
+    ...before
+  } = known;
   const startMs = startMsOf(last?.baseline);
   const shared = { owner, deadlineMs: deadlineMsOf(owner, startMs), startMs, nowMs, observedMs };
   const without = (suspect: ReadonlySet<V1Pod>, all: readonly GroupedPod[]): GroupedPod[] => {
@@ -193,18 +200,18 @@ function observe(
   const standing = standingOf(baseline, { commit, others, laterMoves });
 
   const pods = countPods(facts, followed);
-  const {
-    timers,
-    problem: obstacle,
-    ...stage
-  } = stageOf(facts, followed, before, pods, observed, shared.deadlineMs);
+  const { timers, problem: obstacle, ...stage } = stageOf(facts, followed, before, pods, observed, shared.deadlineMs);
   const isFailing = countOf(engines, "troubled", "failed") > 0;
   const crashing = crashOf(facts, followed);
   const crash = crashes.length > 0 ? (lastCrash ?? crashing) : undefined;
   const found = obstacle ?? (isFailing ? (crashing ?? crash) : undefined) ?? firstProblem(facts, followed);
   const problem = found ?? (stage.state === "failed" ? noProgress : undefined);
   const excuse = isFailing ? excuseOf(standing) : undefined;
-  const counts = countEngines(standing, tallyOf(engines, isBuiltIn(owner) ? followed.replicas : undefined), baseline.failingBefore ?? 0);
+  const counts = countEngines(
+    standing,
+    tallyOf(engines, isBuiltIn(owner) ? followed.replicas : undefined),
+    baseline.failingBefore ?? 0,
+  );
   const lacksNodes = (countOf(engines, "blocked") > 0 || isRefused(owner)) && counts.starting === 0;
   const isStarved = lacksNodes
     ? (last?.isStarved ?? timers.hasFailed ?? timers.wasAvailable) === true

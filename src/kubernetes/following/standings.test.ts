@@ -69,7 +69,9 @@ function after(...history: string[]): Workload {
 
 test("an engine fails by its third crash, and not by its second", () => {
   const workload = after("1");
-  const failed = [0, 1, 2].flatMap((count) => workload.pass(1000 + 10 * count, "2", ["2", exited(1000 + 10 * count, count)]));
+  const failed = [0, 1, 2].flatMap((count) =>
+    workload.pass(1000 + 10 * count, "2", ["2", exited(1000 + 10 * count, count)]),
+  );
   assert.deepEqual(failed, [0, 0, 1]);
 });
 
@@ -86,7 +88,8 @@ test("ranks that miss each other because one was pending do not fail, but do if 
   const leader = exited(2000, 7, "g.0");
   const failed = [pass(2000, leader, creating("g.1"))];
   // The leader's next start is five minutes away.
-  for (const count of [0, 1, 2, 3]) failed.push(pass(2050 + 50 * count, leader, exited(2050 + 50 * count, count, "g.1")));
+  for (const count of [0, 1, 2, 3])
+    failed.push(pass(2050 + 50 * count, leader, exited(2050 + 50 * count, count, "g.1")));
   for (const count of [4, 5, 6])
     failed.push(pass(2000 + 90 * count, hanging(2300, "g.0"), exited(2000 + 90 * count, count, "g.1")));
   assert.deepEqual(failed, [0, 0, 0, 0, 0, 0, 0, 1]);
@@ -142,7 +145,12 @@ test("a workload that was broken before is excused for the next version of each 
 });
 
 /** The digests that 0.11.0 has stored for this workload. */
-const released = { plain: "9d1726eb34b0", restarted: "ae508a8ebf82", besideAdapter: "3f8e83ba54d2", besideModel: "a3b8b850cc9f" };
+const released = {
+  plain: "9d1726eb34b0",
+  restarted: "ae508a8ebf82",
+  besideAdapter: "3f8e83ba54d2",
+  besideModel: "a3b8b850cc9f",
+};
 const restartedAt = { "kubectl.kubernetes.io/restartedAt": "2027-01-01T00:00:00Z" };
 
 test("the setup in a record of 0.11.0 is taken for an edit only if the workload has changed since", () => {

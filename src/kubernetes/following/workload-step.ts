@@ -18,12 +18,7 @@ import type { FollowingMetrics } from "./metrics.ts";
 import type { Target, WorkloadNames } from "./names.ts";
 import { isBuiltIn, type Owner } from "./objects.ts";
 import { assignsRanks, type NamePlan, type Plan, planWorkload } from "./plan.ts";
-import {
-  deadlineAnnotation,
-  deadlineSecondsOf,
-  type Followed,
-  observeWorkload,
-} from "./progress.ts";
+import { deadlineAnnotation, deadlineSecondsOf, type Followed, observeWorkload } from "./progress.ts";
 import { commitOf, isContradicted, leasesOf, type Mounts, ranksOf } from "./ranks.ts";
 import type { Records } from "./records.ts";
 import { type UnblockContext, unblock } from "./unblock.ts";
@@ -260,4 +255,3 @@ function followedAliases(
     },
   );
 }
-

@@ -343,7 +343,10 @@ function cleanRow(
     bytesTotal,
     isRejected,
     ...defined({ reason: reason && reportedText(reason), serving: clean(serving), next: clean(next) }),
-    ...defined({ engines, workloads: workloads?.slice(0, rolloutLimits.siteWorkloadsMax).map(withCleanTexts).map(fromSite) }),
+    ...defined({
+      engines,
+      workloads: workloads?.slice(0, rolloutLimits.siteWorkloadsMax).map(withCleanTexts).map(fromSite),
+    }),
     outdated: outdated.flatMap((use) =>
       isShared(use.version)
         ? { ...use, version: withCleanTexts(use.version), holders: use.holders.map(reportedText) }

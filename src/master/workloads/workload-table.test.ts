@@ -32,7 +32,8 @@ function start(featureLevel = workloadsLevel) {
   };
   const documents = {
     setting: (key: string) => settings.get(key),
-    settings: (prefix: string) => Array.from(settings, ([key, value]) => ({ key, value })).filter(({ key }) => key.startsWith(prefix)),
+    settings: (prefix: string) =>
+      Array.from(settings, ([key, value]) => ({ key, value })).filter(({ key }) => key.startsWith(prefix)),
   };
   const parts = { terms, documents: () => documents, proposer: { propose, nowMs: () => clock.wallMs() } };
   const table = new WorkloadTable({

@@ -20,9 +20,18 @@ export const coreFiles = [
   "base/status/rollouts.ts",
   ...["objects", "progress"].map((name) => `kubernetes/following/${name}.ts`),
   ...["model-for-site", "site-tracker"].map((name) => `master/follow/${name}.ts`),
-  ...["commands", "decide-model", "demands", "evaluation", "judge", "names", "plan", "site-report", "state", "status"].map(
-    (name) => `master/rollout/${name}.ts`,
-  ),
+  ...[
+    "commands",
+    "decide-model",
+    "demands",
+    "evaluation",
+    "judge",
+    "names",
+    "plan",
+    "site-report",
+    "state",
+    "status",
+  ].map((name) => `master/rollout/${name}.ts`),
 ];
 
 export const realCore = {

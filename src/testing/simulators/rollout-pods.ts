@@ -61,7 +61,10 @@ export class Deployment {
   #adapterTemplate = 0;
   #serial = 0;
   #record: WorkloadProgress[] = [];
-  #seen: { pods: { pod: V1Pod; group: string; commit: string; adapter: number }[]; atMs: number } = { pods: [], atMs: 0 };
+  #seen: { pods: { pod: V1Pod; group: string; commit: string; adapter: number }[]; atMs: number } = {
+    pods: [],
+    atMs: 0,
+  };
   #owner: { readonly key: string; readonly owner: ReturnType<RolloutCore["ownerOf"]> } | undefined;
 
   constructor(name: string, replicas: number, core: RolloutCore, behaviours: ReadonlyMap<number, Behaviour>) {
@@ -101,7 +104,12 @@ export class Deployment {
       }
       this.#template = serving;
       this.#adapterTemplate = this.adapter?.serving ?? 0;
-      const pods = this.pods.map((pod) => ({ pod: objectOf(pod), group: pod.name, commit: String(pod.version), adapter: pod.adapter }));
+      const pods = this.pods.map((pod) => ({
+        pod: objectOf(pod),
+        group: pod.name,
+        commit: String(pod.version),
+        adapter: pod.adapter,
+      }));
       this.#seen = { pods, atMs: nowMs };
     }
     if (this.#template === 0) return [];
@@ -136,7 +144,8 @@ export class Deployment {
     const [version, adapter] = [this.#template, this.#adapterTemplate];
     this.pods = this.pods.filter(({ gpu = 0 }) => gpu <= this.gpus);
     if (this.isPaused && this.pods.length > 0) return;
-    const isNew = (pod: Pod): boolean => pod.version === version && pod.adapter === adapter && pod.image === image && pod.restartedMs === restartedMs;
+    const isNew = (pod: Pod): boolean =>
+      pod.version === version && pod.adapter === adapter && pod.image === image && pod.restartedMs === restartedMs;
     const fresh = this.pods.filter(isNew).slice(0, replicas);
     const needed = replicas - Math.floor(replicas / 4) - fresh.filter(({ state }) => state === "ready").length;
     const old = this.pods
@@ -161,7 +170,12 @@ export class Deployment {
   #run(pod: Pod, nowMs: number): void {
     if (pod.gpu === undefined || pod.image === "missing") return;
     const { startMs = 0, runMs = 0, falseStarts = 0 } = this.#behaviours.get(pod.version) ?? {};
-    const isDoomed = pod.image === "crashing" || pod.gpu === this.brokenGpu || this.hasLostSecret || pod.restarts < falseStarts || pod.version < (this.adapter?.needs(pod.adapter) ?? 0);
+    const isDoomed =
+      pod.image === "crashing" ||
+      pod.gpu === this.brokenGpu ||
+      this.hasLostSecret ||
+      pod.restarts < falseStarts ||
+      pod.version < (this.adapter?.needs(pod.adapter) ?? 0);
     if (pod.state === "pending") Object.assign(pod, { state: "starting", startedMs: nowMs });
     else if (pod.state === "crashed") {
       if (nowMs - Number(pod.last?.finishedAt) >= Math.min(4, pod.restarts) * tickMs)

@@ -356,7 +356,8 @@ export class OrdinaryWeek {
     const reports = all.map((each) => each.report(serving, nowMs, isApiDown));
     cluster.reported = { rows: reports.flatMap((rows) => rows.slice(0, 1)), atMs: nowMs };
     const adapterRow = reports[0]?.[1];
-    if (adapterRow !== undefined && production.adapter?.judge(adapterRow, this.#world.core)) this.#note("adapterReturns");
+    if (adapterRow !== undefined && production.adapter?.judge(adapterRow, this.#world.core))
+      this.#note("adapterReturns");
     const isSeen = !isApiDown && this.#home.isLeading && !(cluster instanceof Site && cluster.isCut);
     const hasStayed = production.pods.some(
       (pod) =>
