@@ -81,7 +81,7 @@ async function buildStandalone(directory) {
     const source = join(root, "node_modules", name);
     // Absent: an optional package of another platform, or one nested in its dependent.
     if (!existsSync(source)) continue;
-    cpSync(source, join(directory, "node_modules", name), { recursive: true });
+    cpSync(realpathSync(source), join(directory, "node_modules", name), { recursive: true });
     const { dependencies, optionalDependencies } = JSON.parse(readFileSync(join(source, "package.json"), "utf8"));
     for (const dependency of Object.keys({ ...dependencies, ...optionalDependencies })) names.add(dependency);
   }
