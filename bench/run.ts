@@ -7,6 +7,7 @@
 
 import { parseArgs } from "node:util";
 import { adapters } from "./adapters.ts";
+import { badVersion } from "./bad-version.ts";
 import { compileCache } from "./compile-cache.ts";
 import { webConsole } from "./console.ts";
 import { distribute } from "./distribute.ts";
@@ -82,6 +83,7 @@ const benchmarks: readonly Benchmark[] = [
   writeBack,
   podStart,
   following,
+  badVersion,
   compileCache,
   reload,
   s3Read,

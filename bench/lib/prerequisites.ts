@@ -6,6 +6,7 @@ import { messageOf } from "../../src/base/errors.ts";
 import { GiB } from "../../src/base/units.ts";
 import { findPythonEngines } from "../../src/testing/engines/install.ts";
 import { whyNoFuse } from "../../src/testing/fuse/mount-namespace.ts";
+import { whyNoCluster } from "../../src/testing/kubernetes/scripts.ts";
 import { whyNoNamespaces } from "../../src/testing/processes/network-namespaces.ts";
 import { imageNode } from "../../src/testing/processes/node-releases.ts";
 import { findS3Clients } from "../../src/testing/processes/s3-clients.ts";
@@ -32,6 +33,7 @@ export async function missingPrerequisites(benchmarks: readonly string[]): Promi
   if (isDue("distribute", "encoding", "fuse", "site-fleet", "start")) report(whyNoNamespaces());
   if (isDue("start")) report(whyNoSlowDisk(tmpdir()));
   if (isDue("fuse")) report(whyNoFuse());
+  if (isDue("bad-version")) report(whyNoCluster());
   if (missing.length > 0) return missing;
 
   if (isDue("start", "upload", "s3-clients")) expect((await findS3Clients()).tools);

@@ -12,7 +12,7 @@ const startedPattern = /exited with code|has ended|runs, but is not ready/;
 export function fromController(row: WorkloadReportRow): WorkloadReportRow {
   if (row.engines !== undefined) return row;
   const engines = estimate(row.readyPods, row.problem?.message, row.failure === "deadline");
-  return { ...row, engines, ...(row.state === "failed" && { isAwaited: true }) };
+  return { ...row, engines, ...(row.failure === "deadline" && { isAwaited: true }) };
 }
 
 export function fromSite(workload: RolloutWorkload): RolloutWorkload {

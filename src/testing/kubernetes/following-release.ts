@@ -44,6 +44,8 @@ export async function installFollowing(cluster: TestCluster, controller: Values 
   return {
     release,
     publish,
+    /** Only adds a version to the store. */
+    write,
     pods,
     /** Waits until the pods, in the order of their names, have read these versions. */
     untilRead: (app: string, ...versions: readonly string[]) =>
