@@ -29,7 +29,9 @@ async function run({ size, emit, note }: BenchmarkContext): Promise<void> {
   if (obstacle !== undefined) throw new Error(obstacle);
   const cluster = await openCluster();
   const { release, pods, write } = await installFollowing(cluster);
-  await release.headpond(..."policy set chat --match /models/acme/chat --to all --keep 2 --alias prod --auto-abort".split(" "));
+  await release.headpond(
+    ..."policy set chat --match /models/acme/chat --to all --keep 2 --alias prod --auto-abort".split(" "),
+  );
   await cluster.apply([deploymentOf(cluster)], "-n", "team");
   const podWith = (what: string, isIt: (pod: V1Pod) => boolean) =>
     eventually(what, async () => (await pods("chat")).find(isIt), waitMs);
@@ -41,7 +43,10 @@ async function run({ size, emit, note }: BenchmarkContext): Promise<void> {
       return status?.state === "complete" && status.judgement?.verdict === "good";
     });
     await write(`v${version}`);
-    const crashing = await podWith("a pod has crashed", ({ status }) => status?.containerStatuses?.[0]?.lastState?.terminated !== undefined);
+    const crashing = await podWith(
+      "a pod has crashed",
+      ({ status }) => status?.containerStatuses?.[0]?.lastState?.terminated !== undefined,
+    );
     // Its first crash may have left no trace by now, and cannot have come before this.
     const crashedMs = sinceMs(crashing, "PodReadyToStartContainers") ?? assert.fail("the pod has no sandbox");
     const serving = await podWith("a pod is ready again", (pod) => (sinceMs(pod, "Ready") ?? 0) > crashedMs);
@@ -49,7 +54,12 @@ async function run({ size, emit, note }: BenchmarkContext): Promise<void> {
     seconds.push(((sinceMs(serving, "Ready") ?? Number.NaN) - crashedMs) / 1000);
     note(`v${version}: ${seconds.at(-1)} s`);
   }
-  const result = { system: "headpond", metric: "outage_seconds", unit: "s", conditions: "one replica, default deadline" };
+  const result = {
+    system: "headpond",
+    metric: "outage_seconds",
+    unit: "s",
+    conditions: "one replica, default deadline",
+  };
   emitBeside(emit, { ...result, ...summary(seconds) }, new Map([[`${outageSecondsMax} s`, outageSecondsMax]]));
 }
 

@@ -15,6 +15,8 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { noEngines } from "../../base/models/engine-counts.ts";
 import { manifestName } from "../../base/models/model-files.ts";
 import type { Path } from "../../base/path.ts";
 import { connect, HeadpondError, type PublishPlan, type PublishProgress } from "../../client/connect.ts";
@@ -90,6 +92,24 @@ test("publish", { timeout: 300_000 }, async (context) => {
     assert.equal(code, 5);
     assert.match(stderr, /^waiting: .*0 of 2 pods ready on the served version: pod ml\/chat-1: no such volume/m);
     assert.match(stderr, /has not been rolled out: .*pod ml\/chat-1: no such volume/);
+  });
+
+  await context.test("--wait names a crash loop before its verdict", async () => {
+    const path = "/models/acme/looping" as Path;
+    await client.policies.set("looping", { match: [path], to: "all", alias: "prod" });
+    await publish(saved("sound"), "acme/looping", "--wait");
+    const row = { workload: "Deployment/ml/chat", model: path, alias: "prod", wantedPods: 1, readyPods: 0, otherPods: 0 };
+    await client.reportWorkloads({ rows: [{ ...row, state: "progressing" }] });
+    const next = saved("crashing");
+    const { commit } = (await publish(next, "acme/looping@v2")).json;
+    const problem = { pod: "ml/chat-1", message: "container vllm exited with code 1 (Error), restart count 1" };
+    const engines = { ...noEngines, starting: 1 };
+    await client.reportWorkloads({ rows: [{ ...row, commit, state: "progressing", engines, problem, hasCrashed: true }] });
+    while ((await client.rollouts.list({ path }))[0]?.serving?.commit !== commit) await sleep(50, undefined, { signal: context.signal });
+    const words = ["publish", next, "acme/looping@v2", "--wait", "--timeout", "2s", "--masters", masters];
+    const { stderr } = await runCli(words, directory);
+    await client.reportWorkloads({ rows: [] });
+    assert.match(stderr, /^waiting: .* whose engines have crashed: .*pod ml\/chat-1: container vllm exited with code 1/m);
   });
 
   await context.test("free says that it has not asked the store for a path that it does not know", async () => {

@@ -278,6 +278,17 @@ test("selectors and copies become a placement, and long names stay valid and dis
   assert.equal(new Set([...long.map(nodeLabelOf), ...long.map(policyNameOf)]).size, 4);
 });
 
+test("doctor names the workloads whose ranks wait for a silent controller, also under a new leader", async (context) => {
+  const { client } = await start(context);
+  const facts = await client.facts(await client.cluster());
+  const warnings = (dependentWorkloads: string[]) =>
+    checkCluster({ ...facts, kubernetes: { pods: [], silentMs: 90_000, hasReported: false, dependentWorkloads } })
+      .filter(({ code }) => code === "controller")
+      .map(({ message }) => message);
+  assert.match(warnings(["RayCluster/team/chat"]).join(), /their new pods wait too, as in RayCluster\/team\/chat$/);
+  assert.deepEqual(warnings([]), []);
+});
+
 test("a pod that cannot mount its volume is a problem in the checks, the console and the metrics", async (context) => {
   const { client, objects, pass, master } = await start(context);
   const pod = { pod: "team/prod", node: "gpu-9", model: "acme/chat", cause: "no-driver", detail: "not registered" };
