@@ -98,18 +98,31 @@ test("publish", { timeout: 300_000 }, async (context) => {
     const path = "/models/acme/looping" as Path;
     await client.policies.set("looping", { match: [path], to: "all", alias: "prod" });
     await publish(saved("sound"), "acme/looping", "--wait");
-    const row = { workload: "Deployment/ml/chat", model: path, alias: "prod", wantedPods: 1, readyPods: 0, otherPods: 0 };
+    const row = {
+      workload: "Deployment/ml/chat",
+      model: path,
+      alias: "prod",
+      wantedPods: 1,
+      readyPods: 0,
+      otherPods: 0,
+    };
     await client.reportWorkloads({ rows: [{ ...row, state: "progressing" }] });
     const next = saved("crashing");
     const { commit } = (await publish(next, "acme/looping@v2")).json;
     const problem = { pod: "ml/chat-1", message: "container vllm exited with code 1 (Error), restart count 1" };
     const engines = { ...noEngines, starting: 1 };
-    await client.reportWorkloads({ rows: [{ ...row, commit, state: "progressing", engines, problem, hasCrashed: true }] });
-    while ((await client.rollouts.list({ path }))[0]?.serving?.commit !== commit) await sleep(50, undefined, { signal: context.signal });
+    await client.reportWorkloads({
+      rows: [{ ...row, commit, state: "progressing", engines, problem, hasCrashed: true }],
+    });
+    while ((await client.rollouts.list({ path }))[0]?.serving?.commit !== commit)
+      await sleep(50, undefined, { signal: context.signal });
     const words = ["publish", next, "acme/looping@v2", "--wait", "--timeout", "2s", "--masters", masters];
     const { stderr } = await runCli(words, directory);
     await client.reportWorkloads({ rows: [] });
-    assert.match(stderr, /^waiting: .* whose engines have crashed: .*pod ml\/chat-1: container vllm exited with code 1/m);
+    assert.match(
+      stderr,
+      /^waiting: .* whose engines have crashed: .*pod ml\/chat-1: container vllm exited with code 1/m,
+    );
   });
 
   await context.test("free says that it has not asked the store for a path that it does not know", async () => {
