@@ -3,28 +3,31 @@
  * target path in one step: a mount that is made read-only afterwards would stay writable on the host.
  *
  * A pod that does not wait starts with an early mount: an empty placeholder, or the FUSE mount of a lazy volume. The
- * model's directory is later mounted over it, and is seen by the containers that start after that.
+ * model's directory is later mounted over it, and is seen by the containers that start after that. So is a model that the
+ * worker has repaired in a way that the existing mount does not show.
  */
 
 import { defined } from "../../base/defined.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import { directoryOfRepository, refPath, snapshotPath } from "../../base/models/hub-layout.ts";
 import { commitPattern } from "../../base/models/name.ts";
+import { SingleFlight } from "../../base/single-flight.ts";
 import { type Disk, replaceFile } from "../../io/disk/disk.ts";
 import type { Links } from "../../io/disk/links.ts";
 import { fileSystemType } from "../../io/fuse/mounting.ts";
 import type { BindMounts } from "../../io/system/bind-mounts.ts";
 import type { LazyMounts } from "./lazy-mounts.ts";
+import { findLayers, type ModelLayers } from "./model-layers.ts";
 import type { AdmittedModel, PinnedCommit, VolumeRecord, VolumeStore } from "./volume-store.ts";
 
 type Volume = Pick<VolumeRecord, "id" | "target" | "spec" | "pod">;
-/** A directory, and where it is mounted relative to the target. */
-type Bind = readonly [source: string, at: string];
+/** A file, a directory or the layers of an overlay, and where that is mounted relative to the target. */
+type Bind = readonly [sources: readonly string[], at: string];
 
 type Dependencies = {
   /** Creates files that every user can read. */
   readonly disk: Disk;
-  readonly links: Pick<Links, "lstat">;
+  readonly links: Pick<Links, "lstat" | "target">;
   readonly mounts: BindMounts;
   /** Absent unless lazy volumes are enabled. */
   readonly lazy: LazyMounts | undefined;
@@ -35,6 +38,8 @@ type Dependencies = {
 
 export class VolumeMounts {
   readonly #deps: Dependencies;
+  /** By directory, so that a hung drive blocks one thread for each model, and not for each pod. */
+  readonly #finding = new SingleFlight<string, ModelLayers>();
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
@@ -86,11 +91,8 @@ export class VolumeMounts {
     };
     const directory = await this.requireLazy().create(target, { source: spec.model, view, hubToken }, signal);
     await this.#deps.mounts.unmount(target);
-    await this.#publish(
-      id,
-      target,
-      await this.#layOut(volume, "lazy-hub", { model, commit: pinned.commit, directory }),
-    );
+    const around = await this.#layOut(volume, "lazy-hub", model, pinned.commit);
+    await this.#publish(id, target, [...around, [[directory], pathInVolume(volume, model, pinned.commit)]]);
   }
 
   /** Mounts an empty directory, with which the pod can start. */
@@ -101,7 +103,7 @@ export class VolumeMounts {
     // It may be marked from before a reboot.
     await disk.removeTree(placeholder);
     await disk.makeDirectory(placeholder);
-    await this.#publish(id, target, [[placeholder, ""]]);
+    await this.#publish(id, target, [[[placeholder], ""]]);
   }
 
   /** Containers that started with the placeholder do not see the model mounted over it, but they see this file. */
@@ -112,22 +114,37 @@ export class VolumeMounts {
     await (await disk.open(`${store.directoryOf(id)}/placeholder/ready`, "open-or-create")).close();
   }
 
-  /** Throws `unsupported` if the model spans several disks. */
-  async mountModel(volume: Volume, model: AdmittedModel, commit: string, directory: string): Promise<void> {
-    const { id, target, spec } = volume;
-    if (await this.isSpread(directory)) {
-      throw new HeadpondError(
-        "unsupported",
-        `${spec.model} is spread over several cache directories of this node, and a volume can mount only one: use a cache directory that fits the model, or mode: lazy`,
-      );
-    }
-    await this.#publish(id, target, await this.#layOut(volume, "hub", { model, commit, directory }));
+  /** Waits for each drive of an exported model. Throws `unavailable` if one has failed. */
+  layersOf(directory: string): Promise<ModelLayers> {
+    return this.#finding.runAfterCurrent(directory, async () => {
+      await this.#requireExported(directory);
+      const found = await findLayers(directory, this.#deps);
+      for (const layer of found.layers.slice(0, -1)) await this.#requireExported(layer);
+      return found;
+    });
   }
 
-  /** Whether some files of an exported model are on other disks. */
-  async isSpread(directory: string): Promise<boolean> {
-    await this.#requireExported(directory);
-    return this.#hasLinks(directory);
+  async mountModel(volume: Volume, model: AdmittedModel, commit: string, { layers, files }: ModelLayers): Promise<void> {
+    const at = pathInVolume(volume, model, commit);
+    const hidden = [...files].filter(([, { isHidden }]) => isHidden);
+    await this.#publish(volume.id, volume.target, [
+      ...(await this.#layOut(volume, "hub", model, commit)),
+      [layers, at],
+      ...hidden.map(([name, { layer }]): Bind => [[`${layer}/${name}`], `${at}/${name}`]),
+    ]);
+  }
+
+  /**
+   * The name of a file that the directory has, and the mounted model has lost. An overlay keeps showing a file that was
+   * truncated and replaced, and a bind mount cannot follow one to another drive.
+   */
+  async lostFile(volume: Volume, model: AdmittedModel, commit: string, { files }: ModelLayers) {
+    const root = volume.target + pathInVolume(volume, model, commit);
+    for (const [name, { sizeBytes }] of files) {
+      const shown = await this.#deps.links.lstat(`${root}/${name}`).catch(() => undefined);
+      if (shown?.kind !== "file" || shown.sizeBytes < sizeBytes) return name;
+    }
+    return undefined;
   }
 
   /** Unmounts and removes the target. Does nothing if it does not exist. */
@@ -141,34 +158,23 @@ export class VolumeMounts {
     });
   }
 
-  /** For the layout `hub`, builds a Hub client's cache around the directory, under `name` in the volume's state. */
-  async #layOut(
-    { id, spec }: Volume,
-    name: "hub" | "lazy-hub",
-    {
-      model,
-      commit,
-      directory,
-    }: { readonly model: AdmittedModel; readonly commit: string; readonly directory: string },
-  ): Promise<Bind[]> {
+  /** For the layout `hub`, builds the Hub client's cache that surrounds the model, under `name` in the volume's state. */
+  async #layOut({ id, spec, target }: Volume, name: "hub" | "lazy-hub", model: AdmittedModel, commit: string): Promise<Bind[]> {
     const { disk, mounts, store } = this.#deps;
-    if (spec.layout === "flat") return [[directory, ""]];
+    if (spec.layout === "flat") return [];
     const root = `${store.directoryOf(id)}/${name}`;
-    const shown = model.fixed?.version === commit ? model.fixed.commit : commit;
-    const repository = `/${directoryOfRepository({ kind: "model", name: model.name })}`;
-    const snapshot = snapshotPath(repository, shown);
+    // Running containers have it.
+    if (await this.hasModel(target)) return [[[root], ""]];
+    const { repository, shown } = hubNames(model, commit);
     await mounts.unmount(`${store.directoryOf(id)}/stage`);
     await disk.removeTree(root);
-    await disk.makeDirectory(root + snapshot);
+    await disk.makeDirectory(root + snapshotPath(repository, shown));
     for (const ref of refsOf(model)) {
       const path = root + refPath(repository, ref);
       await disk.makeDirectory(path.slice(0, path.lastIndexOf("/")));
       await replaceFile(disk, path, Buffer.from(shown));
     }
-    return [
-      [root, ""],
-      [directory, snapshot],
-    ];
+    return [[[root], ""]];
   }
 
   async #publish(id: string, target: string, binds: readonly Bind[]): Promise<void> {
@@ -178,7 +184,10 @@ export class VolumeMounts {
     await disk.makeDirectory(stage);
     if (!(await this.isMounted(target))) await disk.makeDirectory(target);
     try {
-      for (const [source, at] of binds) await mounts.bindReadOnly(source, stage + at);
+      for (const [sources, at] of binds) {
+        const [only = ""] = sources;
+        await (sources.length > 1 ? mounts.overlayReadOnly(sources, stage + at) : mounts.bindReadOnly(only, stage + at));
+      }
       await mounts.publish(stage, target);
     } finally {
       await mounts.unmount(stage);
@@ -187,23 +196,29 @@ export class VolumeMounts {
 
   async #requireExported(directory: string): Promise<void> {
     const { disk, cacheDirectories } = this.#deps;
-    const real = await disk.realPath(directory).catch(() => "");
-    for (const root of cacheDirectories) {
+    const isIn = (root: string): number => Number(directory.startsWith(`${root}/`));
+    const real = await disk.realPath(directory).catch((cause: unknown) => {
+      if (!cacheDirectories.some(isIn) || errnoOf(cause) === "ENOENT") return "";
+      throw new HeadpondError("unavailable", `${directory} cannot be mounted yet: ${errnoOf(cause)}`, { cause });
+    });
+    // Any other drive may hang.
+    for (const root of cacheDirectories.toSorted((a, b) => isIn(b) - isIn(a))) {
       if (real.startsWith(`${await disk.realPath(root).catch(() => root)}/files/`)) return;
     }
     const remedy = "give the driver the worker's cache directories, at the same paths";
     throw new HeadpondError("unsupported", `${directory} is not in a cache directory of the driver: ${remedy}`);
   }
+}
 
-  /** Files on other disks are symbolic links, which lead nowhere in a pod. */
-  async #hasLinks(directory: string): Promise<boolean> {
-    const { disk, links } = this.#deps;
-    for (const name of await disk.list(directory)) {
-      const { kind } = (await links.lstat(`${directory}/${name}`)) ?? {};
-      if (kind === "link" || (kind === "directory" && (await this.#hasLinks(`${directory}/${name}`)))) return true;
-    }
-    return false;
-  }
+/** Where the model's files are, relative to the target. */
+function pathInVolume({ spec }: Volume, model: AdmittedModel, commit: string): string {
+  const { repository, shown } = hubNames(model, commit);
+  return spec.layout === "flat" ? "" : snapshotPath(repository, shown);
+}
+
+function hubNames({ name, fixed }: AdmittedModel, commit: string) {
+  const shown = fixed?.version === commit ? fixed.commit : commit;
+  return { repository: `/${directoryOfRepository({ kind: "model", name })}`, shown };
 }
 
 /** `main` always names the mounted commit, so that an engine finds the model without a revision. */

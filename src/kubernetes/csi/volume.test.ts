@@ -24,7 +24,7 @@ test("a volume's lease ends with the boot, also if it is acquired through a mast
     leases: { acquireVersion: acquire },
     workerAddress: "worker:7080",
     store: { save: nothing },
-    mounts: { hasModel: async () => false, mountModel: nothing, markPlaceholder: nothing },
+    mounts: { hasModel: async () => false, layersOf: nothing, mountModel: nothing, markPlaceholder: nothing },
     onMounted: nothing,
     clock: new NodeClock(),
     logger: silentLogger,

@@ -7,7 +7,7 @@
  */
 
 import { exponentialMs } from "../../base/backoff.ts";
-import { HeadpondError, isHeadpondError, isOutage, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring, isHeadpondError, isOutage, toHeadpondError } from "../../base/errors.ts";
 import { type JobId, type WorkerId } from "../../base/ids.ts";
 import type { JobStatus } from "../../base/jobs.ts";
 import { exportProblemOf } from "../../base/models/export-problems.ts";
@@ -19,6 +19,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { PodEvent, PodEvents } from "../pod-events.ts";
 import { type ModelAccess, rejectedCommit } from "./model-access.ts";
+import type { ModelLayers } from "./model-layers.ts";
 import type { VolumeMounts } from "./volume-mounts.ts";
 import type { Credentials } from "./volume-request.ts";
 import { nextStep } from "./volume-steps.ts";
@@ -62,6 +63,8 @@ export type VolumeDependencies = {
   readonly isRejectedOnNode: (exported: ExportedModel) => Promise<boolean>;
   readonly onMounted: (waitedMs: number) => void;
 };
+
+type Loss = { readonly model: AdmittedModel; readonly commit: string; readonly layers: ModelLayers; readonly name: string };
 
 /** `published` settles when the kubelet can be answered. `done` never rejects. */
 type Task = { readonly published: Promise<void>; readonly done: Promise<void>; readonly stop: AbortController };
@@ -129,6 +132,25 @@ export class Volume {
     await this.stop();
     this.#credentials = credentials;
     this.resume();
+  }
+
+  /** Set if the worker has replaced a file that the mounted model has lost. Waits for the model's drives. */
+  async findLoss(): Promise<Loss | undefined> {
+    const { mounts } = this.#deps;
+    const { model, commit, exported, target } = this.#record;
+    if (!model || !commit || !exported || this.isPreparing || !(await mounts.hasModel(target))) return undefined;
+    // The worker reports a model that is still incomplete.
+    const layers = await mounts.layersOf(exported.directory).catch(ignoring("unavailable", "unsupported"));
+    const name = layers && (await mounts.lostFile(this.#record, model, commit, layers));
+    return layers === undefined || name === undefined ? undefined : { model, commit, layers, name };
+  }
+
+  /** Running containers keep the former mount. */
+  async mountAgain({ model, commit, layers, name }: Loss): Promise<void> {
+    if (this.isPreparing) return;
+    await this.#deps.mounts.mountModel(this.#record, model, commit, layers);
+    const loss = `the worker has replaced ${name}, and running containers must restart to read it`;
+    this.#event("Warning", "ModelRemounted", `Mounted ${this.#record.spec.model} again: ${loss}`);
   }
 
   /** Runs `acquire` with the key of a further lease, which is released with the volume. `id` names what it protects. */
@@ -250,16 +272,18 @@ export class Volume {
 
   async #mount(model: AdmittedModel, lease: Lease, signal: AbortSignal): Promise<void> {
     const { mounts } = this.#deps;
-    const { spec } = this.#record;
+    const { spec, pinned } = this.#record;
     const { commit, bytes, worker, path, directory } = lease;
     const exported = { worker, path, directory };
-    if (spec.isLazy && (await this.#mustStayLazy(model, exported, commit, signal))) return;
+    if (pinned !== undefined && pinned.commit !== commit) return this.#stayLazy(worker, signal);
     await this.#update({ commit, exported, cached: undefined });
-    await mounts.mountModel(this.#record, model, commit, exported.directory);
+    this.#status = "waiting for the drives that have its files";
+    // A hung drive must not hold up the volume's removal, and with it those of other pods.
+    await mounts.mountModel(this.#record, model, commit, await untilAborted(mounts.layersOf(directory), signal));
     await mounts.markPlaceholder(this.#record);
     // After a reboot the pod waits for the model again, with its own token.
     if (this.#record.isPublished === true) await this.#update({ isPublished: false });
-    if (this.#record.pinned === undefined) return this.#noteMounted(commit, `(${formatBytes(bytes)})`);
+    if (pinned === undefined) return this.#noteMounted(commit, `(${formatBytes(bytes)})`);
     this.#event("Normal", "ModelLoaded", `Loaded ${spec.model} at commit ${commit} (${formatBytes(bytes)})`);
   }
 
@@ -284,22 +308,11 @@ export class Volume {
     onPublished();
   }
 
-  /** The directory cannot serve the pod if it is spread over several disks, or if the model changed during the load. */
-  async #mustStayLazy(model: AdmittedModel, exported: ExportedModel, commit: string, signal: AbortSignal) {
-    const { access, mounts, leases, workerAddress: address } = this.#deps;
-    const { spec, leaseKey: key, pinned: earlier } = this.#record;
-    if ((earlier?.commit ?? commit) === commit && !(await mounts.isSpread(exported.directory))) return false;
-    const pinned = earlier ?? (await access.pin(spec, model, signal));
-    const isLeased = pinned.commit === commit;
-    if (!isLeased) await leases.release({ worker: exported.worker, key, address }, { signal });
-    await this.#update({
-      pinned,
-      staysLazy: true,
-      isPublished: true,
-      cached: undefined,
-      exported: isLeased ? exported : undefined,
-    });
-    return true;
+  /** The model has changed during the load, so the directory has another commit than the pod has seen. */
+  async #stayLazy(worker: WorkerId, signal: AbortSignal): Promise<void> {
+    const { leases, workerAddress: address } = this.#deps;
+    await leases.release({ worker, key: this.#record.leaseKey, address }, { signal });
+    await this.#update({ staysLazy: true, isPublished: true, cached: undefined, exported: undefined });
   }
 
   #noteMounted(commit: string, detail: string): void {

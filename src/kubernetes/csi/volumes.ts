@@ -1,7 +1,7 @@
 /**
  * All volumes of a node, by target path. Unpublishing needs neither a master nor the worker: the lease is released
  * afterwards, and a periodic sweep repeats that, removes the volumes of pods that are gone, and replaces FUSE mounts
- * that have died.
+ * that have died. A second loop mounts a model again if the worker has replaced a file that the volume has lost.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
@@ -9,6 +9,7 @@ import { compareText } from "../../base/compare.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { Mutex } from "../../base/mutex.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { CsiMetrics } from "./metrics.ts";
 import { type KnownModel, Volume, type VolumeDependencies, volumeLimits } from "./volume.ts";
@@ -19,6 +20,8 @@ const volumesLimits = {
   /** Volumes on one node, including those whose leases are still to be released. */
   volumesMax: 2048,
   sweepMs: 10_000,
+  /** The pause between two comparisons of all mounted files with the worker's: this multiple of the time that one takes. */
+  comparePause: { perCost: 100, minMs: 10_000, maxMs: 120_000 },
   /** How long after its last volume a service account can still mount the same model while no master responds. */
   admissionMs: 10 * 60_000,
 };
@@ -39,7 +42,7 @@ export class Volumes {
   readonly #changes = new Mutex();
   readonly #closing = new AbortController();
   #sweepSoon = new AbortController();
-  #sweeping: Promise<void> = Promise.resolve();
+  #sweeping: Promise<unknown> = Promise.resolve();
 
   private constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
@@ -56,7 +59,7 @@ export class Volumes {
       else volumes.#add(record);
     }
     dependencies.metrics.counts = () => volumes.#counts();
-    volumes.#sweeping = volumes.#sweepUntilClosed();
+    volumes.#sweeping = Promise.all([volumes.#sweepUntilClosed(), volumes.#compareUntilClosed()]);
     return volumes;
   }
 
@@ -178,6 +181,27 @@ export class Volumes {
         if (!signal.aborted) logger.warn("could not release a lease yet", { error: toHeadpondError(error).message });
       }
       await clock.sleep(volumesLimits.sweepMs, AbortSignal.any([signal, this.#sweepSoon.signal])).catch(() => {});
+    }
+  }
+
+  /** Apart from the sweep, because it waits for drives that hang. */
+  async #compareUntilClosed(): Promise<void> {
+    const { clock, logger } = this.#deps;
+    const { signal } = this.#closing;
+    const { perCost, minMs, maxMs } = volumesLimits.comparePause;
+    while (!signal.aborted) {
+      const startMs = clock.monotonicMs();
+      for (const [target, volume] of [...this.#volumes]) {
+        try {
+          const loss = await untilAborted(volume.findLoss(), signal);
+          if (loss) await this.#changes.run(async () => this.#volumes.get(target) === volume && volume.mountAgain(loss));
+        } catch (error) {
+          if (signal.aborted) return;
+          logger.warn("could not check whether a volume has all its files", { target, error });
+        }
+      }
+      const pauseMs = Math.min(maxMs, Math.max(minMs, perCost * (clock.monotonicMs() - startMs)));
+      await clock.sleep(pauseMs, signal).catch(() => {});
     }
   }
 

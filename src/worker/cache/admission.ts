@@ -22,7 +22,7 @@ type Dependencies = {
   /** The cached file. Throws if its id names other content. */
   readonly known: (descriptor: FileDescriptor) => CachedFile | undefined;
   /** Moves a matching staged file, leftover or unpacked file into the cache. */
-  readonly promote: (descriptor: FileDescriptor, home: CacheDirectory | undefined) => Promise<CachedFile | undefined>;
+  readonly promote: (descriptor: FileDescriptor) => Promise<CachedFile | undefined>;
   readonly add: (directory: CacheDirectory, descriptor: FileDescriptor) => CachedFile;
   readonly evict: (files: readonly CachedFile[]) => Promise<void>;
 };
@@ -31,7 +31,7 @@ export type SpaceRequest = {
   /** Absent: the whole file. */
   readonly blocks?: ReadonlySet<BlockIndex> | undefined;
   readonly evicts: Evicts;
-  /** The directory that was chosen for the file's model. */
+  /** The preferred directory, if the file is not cached yet. */
   readonly home?: CacheDirectory | undefined;
 };
 
@@ -49,11 +49,7 @@ export class Admission {
   async reserve(descriptor: FileDescriptor, request: SpaceRequest): Promise<CachedFile> {
     const { known, space, lock } = this.#deps;
     const cached = known(descriptor);
-    if (
-      cached !== undefined &&
-      space.bytesLacking(cached, request.blocks) === 0 &&
-      !space.isStray(cached, request.home)
-    ) {
+    if (cached !== undefined && space.bytesLacking(cached, request.blocks) === 0) {
       space.extend(cached, request);
       return cached;
     }
@@ -65,8 +61,8 @@ export class Admission {
 
   async #reserve(descriptor: FileDescriptor, request: SpaceRequest): Promise<CachedFile> {
     const { known, promote, space, add, evict } = this.#deps;
-    const cached = known(descriptor) ?? (await promote(descriptor, request.home));
-    if (cached !== undefined && !space.isStray(cached, request.home)) {
+    const cached = known(descriptor) ?? (await promote(descriptor));
+    if (cached !== undefined) {
       if (await this.#grow(cached, request)) return cached;
       if (!cached.isGone && !(request.evicts === "models" && space.canMove(cached))) {
         throw space.noSpace(descriptor.path, space.bytesLacking(cached, request.blocks), [cached.directory]);

@@ -190,11 +190,10 @@ export class BlockCache {
       space: this.#space,
       blockSizeBytesMax: this.limits.blockSizeBytesMax,
       known: (descriptor) => this.#known(descriptor),
-      promote: async (descriptor, home) =>
+      promote: async (descriptor) =>
         this.hungDrives.restore(descriptor.id) ??
         (await this.staging.promote(descriptor)) ??
-        // A volume can mount only one drive, so an unpacked file must not split its model.
-        (await this.scratch.adopt(descriptor, this.#directories.length === 1 ? this.#directories[0] : home)) ??
+        (await this.scratch.adopt(descriptor)) ??
         (this.#owner.unclaimed.size === 0 ? this.#leftovers.adopt(descriptor) : undefined),
       add: (directory, descriptor) =>
         this.hungDrives.restore(descriptor.id) ?? this.#table.add(directory, emptyIndexState(descriptor)),
@@ -298,22 +297,19 @@ export class BlockCache {
   /**
    * Returns the version with its full size reserved, evicting others if that is necessary and sufficient. Throws
    * `no-space`, or `version-mismatch` if the id is cached with different content. A caller that uses the file must call
-   * `acquire` or `protect` in the same event-loop tick. `home` is the directory that its model should be in.
+   * `acquire` or `protect` in the same event-loop tick. A file that is not cached yet goes to `home` if it can.
    */
   open(descriptor: FileDescriptor, home?: CacheDirectory): Promise<CachedFile> {
     return this.#admissions.reserve(descriptor, { evicts: "models", home });
   }
 
-  /**
-   * For files that are about to be opened together: the directory of each one's model, if one can hold all of it.
-   * Otherwise an unpacked file stays where it is.
-   */
+  /** For files that are about to be opened together. See `CacheSpace.homesOf`. */
   homesOf(descriptors: readonly FileDescriptor[]): ReadonlyMap<FileVersionId, CacheDirectory> {
-    const homes = new Map(this.#space.homesOf(descriptors, (id) => this.get(id)));
-    for (const descriptor of descriptors) {
-      const directory = homes.get(descriptor.id) ?? this.scratch.directoryOf(descriptor);
-      if (directory !== undefined) homes.set(descriptor.id, directory);
-    }
+    const cached = descriptors.flatMap(({ id }) => this.get(id) ?? []);
+    // A model's own files do not count as evictable.
+    for (const file of cached) file.protect();
+    const homes = this.#space.homesOf(descriptors.filter(({ id }) => this.get(id) === undefined));
+    for (const file of cached) file.unprotect();
     return homes;
   }
 

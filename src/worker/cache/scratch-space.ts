@@ -111,18 +111,12 @@ export class ScratchSpace {
     if (unpacked?.file !== undefined && (await unpacked.file.sync())) unpacked.offer = { sha256 };
   }
 
-  /** Where `adopt` could take the file. */
-  directoryOf(content: Content): CacheDirectory | undefined {
-    const { file, offer } = this.#unpacked.get(keyOf(content)) ?? {};
-    return offer && file?.directory;
-  }
-
-  /** Moves an offered file into the cache, if all of it is in `directory`. Needs the admission lock. */
-  async adopt(descriptor: FileDescriptor, directory: CacheDirectory | undefined): Promise<CachedFile | undefined> {
+  /** Moves an offered file into the cache, if all of it is in one directory. Needs the admission lock. */
+  async adopt(descriptor: FileDescriptor): Promise<CachedFile | undefined> {
     const { sizeBytes, blockSizeBytes, digest } = descriptor;
     const { file, offer, blocks: all } = this.#unpacked.get(keyOf(descriptor)) ?? {};
-    if (!offer || !file || file.directory !== directory || !directory.isUsable || !this.#fits(descriptor))
-      return undefined;
+    if (!offer || !file?.directory.isUsable || !this.#fits(descriptor)) return undefined;
+    const { directory } = file;
     const count = blockCount(sizeBytes, blockSizeBytes);
     const blocks = [...(all?.values() ?? [])].filter(({ stored, index }) => stored?.file === file && index < count);
     if (file.blockCount !== count || blocks.reduce((sum, { length }) => sum + length, 0) !== sizeBytes)

@@ -210,45 +210,26 @@ export class CacheSpace {
     return !this.#isInUse(file) && this.#healthy().some((directory) => directory !== file.directory);
   }
 
-  /** Whether the file is an unused fragment, such as a header, outside the directory of its model. */
-  isStray(file: CachedFile, home: CacheDirectory | undefined): boolean {
-    return home !== undefined && file.directory !== home && !file.isFull && this.canMove(file);
-  }
-
   /**
-   * Chooses one directory for each model among these files, by the model's size, because a volume can mount only one.
-   * It prefers the directory that has most of the model, then one with free space, then one that can evict enough.
+   * Chooses one directory for the uncached files of each model, if one can take them all: the model's usual one while it
+   * has free space, or else the emptiest. Nothing depends on that, but a drive's failure then stops fewer models, and a
+   * container can mount such a model's directory alone.
    */
-  homesOf(
-    descriptors: readonly FileDescriptor[],
-    cached: (id: FileVersionId) => CachedFile | undefined,
-  ): ReadonlyMap<FileVersionId, CacheDirectory> {
+  homesOf(uncached: readonly FileDescriptor[]): ReadonlyMap<FileVersionId, CacheDirectory> {
     const homes = new Map<FileVersionId, CacheDirectory>();
     const healthy = this.#healthy();
     if (healthy.length < 2 || this.#deps.exports() === undefined) return homes;
     // Admissions wait for the deletions under way, so their space counts as free.
     const promised = new Map(healthy.map((each) => [each, -this.#leavingBytes(each)]));
-    for (const [folder, model] of Map.groupBy(descriptors, ({ path }) => this.#folderOf(path))) {
-      const files = model.flatMap(({ id }) => cached(id) ?? []);
+    for (const [folder, model] of Map.groupBy(uncached, ({ path }) => this.#folderOf(path))) {
       const sizeBytes = model.reduce((sum, each) => sum + wholePages(each.sizeBytes), 0);
-      // The model's own files do not count as evictable.
-      for (const file of files) file.protect();
-      const candidates = healthy.flatMap((directory) => {
-        const own = files.filter((file) => file.directory === directory);
-        const bytes = own.reduce((sum, file) => sum - (this.#reservations.get(file)?.bytes ?? 0), sizeBytes);
-        const totalBytes = bytes + (promised.get(directory) ?? 0);
-        const heldBytes = own.filter(isCostlyToMove).reduce((sum, file) => sum + file.heldBytes, 0);
-        const spareBytes = directory.freeBytes - totalBytes;
-        const isUsual = spareBytes >= 0 && this.#homes.get(folder) === directory;
-        return this.#canHold(directory, totalBytes) ? [{ directory, totalBytes, heldBytes, spareBytes, isUsual }] : [];
-      });
-      for (const file of files) file.unprotect();
-      const [best] = candidates.sort(
-        (a, b) => b.heldBytes - a.heldBytes || Number(b.isUsual) - Number(a.isUsual) || b.spareBytes - a.spareBytes,
-      );
+      const total = (directory: CacheDirectory): number => sizeBytes + (promised.get(directory) ?? 0);
+      const spare = (directory: CacheDirectory): number => directory.freeBytes - total(directory);
+      const able = healthy.filter((each) => this.#canHold(each, total(each))).sort((a, b) => spare(b) - spare(a));
+      const best = able.find((each) => each === this.#homes.get(folder) && spare(each) >= 0) ?? able[0];
       if (best === undefined) continue;
-      promised.set(best.directory, best.totalBytes);
-      for (const { id } of model) homes.set(id, best.directory);
+      promised.set(best, total(best));
+      for (const { id } of model) homes.set(id, best);
     }
     return homes;
   }
@@ -453,9 +434,4 @@ export class CacheSpace {
 
 export function isUsed(file: CachedFile): boolean {
   return file.isPinned || file.isOpen || file.isProtected;
-}
-
-/** Small files are copied into an export wherever they are, and a header is cheap to fetch again. */
-function isCostlyToMove({ hasDataFile, isFull, heldBytes, descriptor }: CachedFile): boolean {
-  return hasDataFile && (isFull || heldBytes > 2 * descriptor.blockSizeBytes);
 }
