@@ -3,7 +3,13 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type Path, rootPath } from "../base/path.ts";
+import { CommitIds } from "../gateway/fuse/commit-ids.ts";
 import type { Commit } from "../gateway/fuse/commit-tree.ts";
+import { Contents, type ContentsParts } from "../gateway/fuse/contents.ts";
+import { FixedCommitTree } from "../gateway/fuse/fixed-commit-tree.ts";
+import { ReadWindow } from "../gateway/fuse/read-window.ts";
+import type { CallContext } from "../gateway/fuse/session.ts";
+import type { Opened } from "../gateway/fuse/tree.ts";
 import { VersionedTree } from "../gateway/fuse/versioned-tree.ts";
 import { digestHex } from "../io/hash/hash.ts";
 import { NodeClock } from "../io/node-clock.ts";
@@ -34,19 +40,38 @@ test("after an upgrade, a wrongly merged file has its own bytes", async (suite) 
   suite.mock.method(clock, "timer", () => ({ clear: () => {} }));
   const caller = { client, require: () => {}, requireBytes: async () => {} };
   const rows = new Map<Path, Commit>();
+  const access = { client, caller: async () => caller };
+  const partsOf = (rows: Map<Path, Commit>) => {
+    const set = (key: Path, row: Commit) => void rows.set(key, row);
+    const commits = { rows, set, delete: (key: Path) => void rows.delete(key) };
+    return { commits, ids: new CommitIds({ commits, access, clock }), access, clock };
+  };
   const treeOf = (rows: Map<Path, Commit>) =>
     new VersionedTree({
-      ...{ root: rootPath, hubRoot: "/models" as Path, clock, cacheMs: 0 },
-      access: { client, caller: async () => caller },
-      commits: { rows, set: (key, row) => void rows.set(key, row), delete: (key) => void rows.delete(key) },
+      ...{ root: rootPath, hubRoot: "/models" as Path, cacheMs: 0, ...partsOf(rows) },
       isInUse: () => true,
       exported: async () => undefined,
     });
+  /** The mount of a lazy volume, and a handle of its file that reads through the SDK. */
+  const mountLazily = async (key: Path) => {
+    const { commits, ids } = partsOf(new Map([[key, await client.revision(key)]]));
+    const tree = new FixedCommitTree({ key, commits: commits.rows, ids, access, holds: undefined });
+    const contents = new Contents({
+      ...{ client, clock, window: new ReadWindow(() => 0), commitAt: () => undefined, onRead: () => {} },
+      findSeparated: (file, _, isRefused) => ids.current(key, file, isRefused),
+    } satisfies Partial<ContentsParts> as Partial<ContentsParts> as ContentsParts);
+    const open = () => tree.open("/model.onnx" as Path);
+    const handle = contents.open(await open(), "/model.onnx" as Path, 2);
+    const call = { signal: suite.signal, retrying: (step) => step() } as CallContext;
+    return { open, read: async () => String(Buffer.from((await handle.read(0, 5, call)).reply.subarray(-5))) };
+  };
+  const [lazy, running] = [await mountLazily("/models/b/m" as Path), await mountLazily("/models/b/m" as Path)];
   const [tree, fixed] = [treeOf(rows), treeOf(new Map())];
   const textIn = async (listed: Pick<Commit, "files"> | undefined) => {
     await using file = client.openVersion(listed?.files[0]?.file ?? assert.fail());
     return Buffer.from(await file.read({ position: 0, length: 5 })).toString();
   };
+  const textOf = (opened: Opened) => textIn({ files: "file" in opened ? [{ path, file: opened.file }] : [] });
   const download = async (revision: string) => (await fetch(`${world.hub}/b/m/resolve/${revision}/model.onnx`)).text();
   const readers = {
     "for a client that has listed its commit": async () => textIn(await client.revision("/models/b/m")),
@@ -54,9 +79,10 @@ test("after an upgrade, a wrongly merged file has its own bytes", async (suite) 
     "at main in the Hub mirror": () => download("main"),
     "at its commit in a FUSE mount": async () => {
       skippedMs += 60_000;
-      const opened = await fixed.open(`/.versions/models/b/m/${commit}/model.onnx` as Path, suite.signal);
-      return textIn({ files: "file" in opened ? [{ path, file: opened.file }] : [] });
+      return textOf(await fixed.open(`/.versions/models/b/m/${commit}/model.onnx` as Path, suite.signal));
     },
+    "in a lazy volume": async () => textOf(await lazy.open()),
+    "in a file that a lazy volume has open": () => running.read(),
     "behind its name in a FUSE mount": async () => {
       await tree.readLink("/models/b/m" as Path, suite.signal);
       return textIn([...rows.values()][0]);

@@ -3,11 +3,12 @@
  * fetches them with a reader's priority, and files that are not cached here through the read window.
  */
 
-import { isHeadpondError } from "../../base/errors.ts";
+import { ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
 import { newHandleReader } from "../../base/reader-id.ts";
 import { KiB, MiB } from "../../base/units.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Linux } from "../../io/fuse/linux.ts";
 import type { Commit } from "./commit-tree.ts";
@@ -28,6 +29,8 @@ import { UnverifiedPages, type UnverifiedPagesParts } from "./unverified-pages.t
 export type ContentsParts = UnverifiedPagesParts & {
   readonly client: VersionSource;
   readonly findRenumbered: (file: FileDescriptor, path: Path, signal: AbortSignal) => Promise<FileDescriptor>;
+  /** See `CommitIds.current`. Returns the same id outside a commit. */
+  readonly findSeparated: (file: FileDescriptor, path: Path, isRefused: boolean) => Promise<FileDescriptor>;
   readonly window: ReadWindow;
   /** Absent outside a worker. */
   readonly holds: Holds | undefined;
@@ -83,8 +86,10 @@ type Shared = ContentsParts & { readonly spare: Buffer[] };
 
 class FileContent implements Content {
   readonly #shared: Shared;
-  /** Its id changes if the worker joins another cluster. Its bytes never do. */
+  /** Its id changes if the worker joins another cluster, or the file is separated from another team's. */
   #file: FileDescriptor;
+  /** Its commit keeps this one for as long as restored masters do not know the commit. */
+  #formerId: string | undefined;
   readonly #path: Path;
   readonly #leaveCommit: (() => void) | undefined;
   readonly #behind: ReadBehind | undefined;
@@ -203,11 +208,30 @@ class FileContent implements Content {
   async #fill(target: Uint8Array, position: number, call: Pick<CallContext, "signal" | "retrying">): Promise<void> {
     if ((await this.#held?.read(target, position, this.#reader)) === true) return;
     try {
-      await call.retrying(() => this.#readMissing(target, position, call.signal), { file: this.#file, position });
+      await call.retrying(() => this.#readUnderCurrentId(target, position, call.signal), { file: this.#file, position });
       this.#pages?.noteRead(position, target.length);
     } catch (error) {
       this.#pages?.noteFailure(error);
       throw error;
+    }
+  }
+
+  /** The former id of a separated file is another team's or nobody's, and its blocks would take the space twice. */
+  async #readUnderCurrentId(target: Uint8Array, position: number, signal: AbortSignal): Promise<void> {
+    const follow = async (isRefused: boolean): Promise<FileDescriptor> => {
+      const former = this.#file;
+      const file = await untilAborted(this.#shared.findSeparated(former, this.#path, isRefused), signal);
+      if (file.id !== former.id && file.id !== this.#formerId) this.#takeId(former, file);
+      return this.#file;
+    };
+    const { id } = await follow(false);
+    try {
+      await this.#readMissing(target, position, signal);
+    } catch (error) {
+      if (!isHeadpondError(error, "compacted", "not-found", "denied")) throw error;
+      const now = await follow(true).catch(ignoring("not-found", "denied"));
+      if (now === undefined || now.id === id) throw error;
+      await this.#readMissing(target, position, signal);
     }
   }
 
@@ -219,7 +243,8 @@ class FileContent implements Content {
       if (!isHeadpondError(error, "compacted")) throw error;
       if (this.#held?.isGone !== false) this.#replaceHeld(holds?.findLeftover(this.#file));
       if ((await this.#held?.read(target, position, this.#reader)) === true) return;
-      await this.#renumber(signal);
+      const former = this.#file;
+      this.#takeId(former, await this.#shared.findRenumbered(former, this.#path, signal));
     }
     if (holds !== undefined && !this.#isBulk && !(this.#isPrefetched && prefetcher !== undefined)) {
       // The worker reserves only the blocks of this read, and those that the window requests ahead.
@@ -232,10 +257,9 @@ class FileContent implements Content {
     return this.#isReserved ? this.#readRange(target, position, signal) : this.#readWindow(target, position, signal);
   }
 
-  async #renumber(signal: AbortSignal): Promise<void> {
-    const former = this.#file;
-    const file = await this.#shared.findRenumbered(former, this.#path, signal);
+  #takeId(former: FileDescriptor, file: FileDescriptor): void {
     if (this.#file !== former) return;
+    this.#formerId = former.id;
     this.#file = file;
     this.#pages?.renumber(file);
     this.#shared.window.drop(this.#reader);
@@ -260,8 +284,9 @@ class FileContent implements Content {
     const { holds, clock, prefetcher } = this.#shared;
     this.#isReserved &&= this.#held?.isGone === false;
     if (holds === undefined || this.#isReserved || clock.monotonicMs() < this.#holdAgainMs) return;
-    const held = await holds.hold(this.#file, "read");
-    if (this.#isClosed) return held?.release();
+    const file = this.#file;
+    const held = await holds.hold(file, "read");
+    if (this.#isClosed || this.#file !== file) return held?.release();
     if (held !== undefined) {
       this.#held?.release();
       this.#held = held;

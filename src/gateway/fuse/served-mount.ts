@@ -11,16 +11,18 @@ import type { Linux } from "../../io/fuse/linux.ts";
 import type { LockedMemory, MemoryFile } from "../../io/fuse/memory-file.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { PendingRead, ReadWaits } from "../../io/read-waits.ts";
-import { type Commit, CommitTree } from "./commit-tree.ts";
+import { CommitIds } from "./commit-ids.ts";
+import type { Commit } from "./commit-tree.ts";
 import { Contents } from "./contents.ts";
 import { retrying } from "./failures.ts";
 import { FileSystem, type FileSystemParts } from "./file-system.ts";
+import { FixedCommitTree } from "./fixed-commit-tree.ts";
 import { Holds } from "./holds.ts";
 import { withHubToken } from "./hub-token.ts";
 import type { LocalCache } from "./local-cache.ts";
 import type { ChannelToKeeper, MountCredentials, ServerStatus } from "./messages.ts";
 import type { FuseMetrics } from "./metrics.ts";
-import { type MountRecord, StateTables } from "./mount-state.ts";
+import { type MountRecord, StateTables, type Table } from "./mount-state.ts";
 import { NamespaceTree } from "./namespace-tree.ts";
 import { Nodes } from "./nodes.ts";
 import { PageStores } from "./page-stores.ts";
@@ -116,11 +118,12 @@ export class ServedMount {
     const access = this.#access;
     const holds = this.#holds;
     const state = this.#state;
-    const tree = await this.#makeTree();
+    const commits = state.table<Path, Commit>("commits");
+    const ids = new CommitIds({ commits, access, clock });
+    const tree = await this.#makeTree(commits, ids);
     this.#closing.signal.throwIfAborted();
-    const commits = state.table<Path, Commit>("commits").rows;
-    const commitAt = (path: Path) =>
-      commits.get(view.kind === "commit" ? view.path : (commitDirectoryOf(path) ?? path));
+    const keyOf = (path: Path): Path => (view.kind === "commit" ? view.path : (commitDirectoryOf(path) ?? path));
+    const commitAt = (path: Path) => commits.rows.get(keyOf(path));
     const namespacePath = (path: Path): Path => {
       const commit = commitAt(path);
       const directory = view.kind === "tree" ? commitDirectoryOf(path) : undefined;
@@ -137,6 +140,7 @@ export class ServedMount {
       invalidate: (node) => void this.#keeper?.call("invalidate", node).catch(() => {}),
       client: withHubToken(access.client, () => this.credentials.hubToken),
       findRenumbered: (file, path, signal) => findRenumbered(access.client, file, commitAt(path), signal),
+      findSeparated: (file, path, isRefused) => ids.current(keyOf(path), file, isRefused),
       window: this.#parts.window,
       holds,
       prefetcher,
@@ -263,22 +267,20 @@ export class ServedMount {
     await spools.release(hasEnded).catch((error: unknown) => logger.warn("failed to remove a spool", { error }));
   }
 
-  async #makeTree(): Promise<Tree> {
+  async #makeTree(commits: Table<Path, Commit>, ids: CommitIds): Promise<Tree> {
     const { record, clock, worker } = this.#parts;
     const { view, options } = record;
     const access = this.#access;
-    const commits = this.#state.table<Path, Commit>("commits");
     if (view.kind === "commit") {
-      let commit = commits.rows.get(view.path);
-      if (commit === undefined) {
+      if (!commits.rows.has(view.path)) {
         const { signal } = this.#closing;
         const call = { signal, selection: view.selection };
         const ask = () => access.client.revision(view.path, view.commit, call);
-        commit = await retrying(ask, { clock, signal, timeoutMs: options.timeoutMs });
+        const commit = await retrying(ask, { clock, signal, timeoutMs: options.timeoutMs });
         commits.set(view.path, commit);
+        ids.renew(view.path, commit.files);
       }
-      this.#holds?.useCommit(commit);
-      return new CommitTree(commit, access);
+      return new FixedCommitTree({ key: view.path, commits: commits.rows, ids, access, holds: this.#holds });
     }
     const hasModels = isWithin(view.path, view.hubRoot) || isWithin(view.hubRoot, view.path);
     if (options.live || !hasModels) return new NamespaceTree(view.path, access);
@@ -292,7 +294,7 @@ export class ServedMount {
     };
     const isInUse = (path: Path): boolean => this.#serving?.fileSystem.nodes.idOf(path) !== undefined;
     const { path: root, hubRoot } = view;
-    return new VersionedTree({ root, hubRoot, access, clock, cacheMs: options.cacheMs, commits, isInUse, exported });
+    return new VersionedTree({ root, hubRoot, access, clock, cacheMs: options.cacheMs, commits, ids, isInUse, exported });
   }
 
   async #followChanges(fileSystem: FileSystem): Promise<void> {

@@ -9,7 +9,6 @@ import { compareCodePoints } from "../../base/compare.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import { getOrRequest } from "../../base/maps.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
-import { withCurrentIds } from "../../base/models/current-ids.ts";
 import {
   directoryOfRepository,
   hubCacheDirectory,
@@ -31,9 +30,8 @@ import {
   relativePath,
   rootPath,
 } from "../../base/path.ts";
-import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
-import { timeoutSignal } from "../../io/timeout-signal.ts";
+import type { CommitIds } from "./commit-ids.ts";
 import { type Commit, CommitTree } from "./commit-tree.ts";
 import { HubModels } from "./hub-models.ts";
 import type { Table } from "./mount-state.ts";
@@ -58,6 +56,7 @@ export type VersionedTreeParts = {
   readonly cacheMs: number;
   /** The commits in use, by their path in the mount. They stay readable after the masters have dropped them. */
   readonly commits: Table<Path, Commit>;
+  readonly ids: Pick<CommitIds, "check" | "renew">;
   /** Whether the kernel still knows this directory. */
   readonly isInUse: (path: Path) => boolean;
   /** Where the worker exports the commit, if links should lead there. */
@@ -71,9 +70,6 @@ export const versionedTreeLimits = {
   modelsMax: 10_000,
   /** Commits that are kept although no process uses them. */
   idleCommitsMax: 32,
-  /** How often the ids of a kept commit's files are checked, and how long an open waits for that. */
-  recheckMs: 30_000,
-  recheckWaitMs: 500,
 } as const;
 
 const versions = joinPath(rootPath, versionsDirectory);
@@ -95,7 +91,6 @@ export class VersionedTree implements Tree {
   readonly #trees = new WeakMap<Commit, CommitTree>();
   readonly #isModel: BoundedMap<Path, Promise<boolean>>;
   readonly #current: BoundedMap<Path, Promise<Path>>;
-  readonly #checks: BoundedMap<Path, Promise<void>>;
 
   constructor(parts: VersionedTreeParts) {
     this.#parts = parts;
@@ -104,8 +99,6 @@ export class VersionedTree implements Tree {
     const expiry = { afterMs: parts.cacheMs, nowMs: () => parts.clock.monotonicMs() };
     this.#isModel = new BoundedMap({ entriesMax: versionedTreeLimits.modelsMax, expiry });
     this.#current = new BoundedMap({ entriesMax: versionedTreeLimits.modelsMax, expiry });
-    const { modelsMax: entriesMax, recheckMs: afterMs } = versionedTreeLimits;
-    this.#checks = new BoundedMap({ entriesMax, expiry: { ...expiry, afterMs } });
   }
 
   async lookup(path: Path, signal: AbortSignal): Promise<Entry> {
@@ -138,7 +131,7 @@ export class VersionedTree implements Tree {
   async open(path: Path, signal: AbortSignal): Promise<Opened> {
     if (this.#isInHub(path)) return { text: baseName(await this.#hubTarget(path)) };
     const key = commitDirectoryOf(path);
-    if (key !== undefined) await getOrRequest(this.#checks, key, () => this.#recheck(key));
+    if (key !== undefined) await this.#parts.ids.check(key);
     const found = await this.#commitAt(path);
     return found === undefined ? this.#live.open(path, signal) : found.tree.open(found.path);
   }
@@ -233,35 +226,14 @@ export class VersionedTree implements Tree {
   }
 
   async #keep(model: Path, revision: string): Promise<Path> {
-    const { commits, isInUse } = this.#parts;
+    const { commits, ids, isInUse } = this.#parts;
     const { key, path, commit, files } = await this.#resolve(model, revision);
-    this.#checks.set(key, Promise.resolve());
-    if (commits.rows.has(key)) {
-      this.#renew(key, files);
-      return key;
-    }
+    ids.renew(key, files);
+    if (commits.rows.has(key)) return key;
     const idle = [...commits.rows.keys()].filter((kept) => !isInUse(kept));
     for (const old of idle.slice(0, -versionedTreeLimits.idleCommitsMax)) commits.delete(old);
     commits.set(key, { path, commit, files });
     return key;
-  }
-
-  /** A kept commit is also served without a master, and after the masters have dropped it. */
-  async #recheck(key: Path): Promise<void> {
-    const { commits, access, clock } = this.#parts;
-    const known = commits.rows.get(key);
-    if (known === undefined) return;
-    using timeout = timeoutSignal(clock, versionedTreeLimits.recheckWaitMs);
-    const listing = access.client.revision(known.path, snapshotOf(known.path) === undefined ? known.commit : "main");
-    const listed = await untilAborted(listing, timeout.signal).catch(() => undefined);
-    if (listed !== undefined) this.#renew(key, listed.files);
-  }
-
-  #renew(key: Path, listed: Commit["files"]): void {
-    const { commits } = this.#parts;
-    const known = commits.rows.get(key);
-    const files = known && withCurrentIds(known.files, listed);
-    if (known !== undefined && files !== undefined) commits.set(key, { ...known, files });
   }
 
   async #resolve(model: Path, revision: string): Promise<Commit & { readonly key: Path }> {
