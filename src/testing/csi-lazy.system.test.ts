@@ -227,12 +227,12 @@ test("lazy volumes", { skip: whyNoFuse(), timeout: 900_000 }, async (t) => {
       await node.unpublish("moving");
     });
 
-    await scenario("a model that is spread over two disks stays on the FUSE mount, under a lease", async () => {
+    await scenario("a model that is spread over two disks needs no FUSE mount", async () => {
       const model = stage.putModel("acme/wide", 2, 33 * MiB);
       await (await client.load("/models/acme/wide")).done();
       const target = await node.publish("wide", { model: "acme/wide", mode: "lazy" });
       await until("the volume is settled", async () => /"mounted"\} 1\n/.test(await node.metrics()));
-      assert.deepEqual([await node.isFuse(target), (await client.leases.list()).length], [true, 1]);
+      assert.deepEqual([await node.isFuse(target), (await client.leases.list()).length], [false, 1]);
       assert.equal(await readerInContainer(stage, target).call("read", second), model.digests[1]);
       await node.unpublish("wide");
     });

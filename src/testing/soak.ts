@@ -1,7 +1,7 @@
 /**
  * `npm run soak -- NAME [--seeds N] [--seed S] [--jobs J]`: simulated histories, one for each seed from S on, on J processors. Prints every violation with
  * the seed that repeats it, and in the end, or when it is interrupted, which seeds were run; ends with 1 if there was a violation.
- * `integrity`, `drives`, `mounts` and `week` also run real processes, and have options of their own.
+ * `integrity`, `drives`, `volumes`, `mounts` and `week` also run real processes, and have options of their own.
  */
 
 import { type ChildProcess, fork } from "node:child_process";
@@ -11,6 +11,7 @@ import { join } from "node:path";
 import { parseArgs } from "node:util";
 import { drivesUsage, soakDrives } from "./integrity/drive-soak.ts";
 import { integrityUsage, soakIntegrity } from "./integrity/integrity-soak.ts";
+import { soakVolumes, volumesUsage } from "./kubernetes/volume-soak.ts";
 import { soakWeek, weekUsage } from "./kubernetes/week-soak.ts";
 import { mountsUsage, soakMounts } from "./mounts/mounts-soak.ts";
 import { type History, runHistory, type SoakName, soakNames, ticksPerSeed } from "./simulators/soak-batch.ts";
@@ -25,11 +26,12 @@ const batchSeeds: Record<SoakName, number> = {
   "shared-journal": 25,
   writes: 25,
   teams: 25,
+  exports: 100,
   "raft-core": 500,
   rollouts: 1000,
 };
 const progressEveryMs = 60_000;
-const usage = `usage: npm run soak -- ${soakNames.join("|")} [--seeds N] [--seed FIRST] [--jobs N]\n       ${integrityUsage}\n       ${drivesUsage}\n       ${mountsUsage}\n       ${weekUsage}`;
+const usage = `usage: npm run soak -- ${soakNames.join("|")} [--seeds N] [--seed FIRST] [--jobs N]\n       ${integrityUsage}\n       ${drivesUsage}\n       ${volumesUsage}\n       ${mountsUsage}\n       ${weekUsage}`;
 
 class Soak {
   readonly #name: SoakName;
@@ -128,6 +130,7 @@ export function ranges(numbers: readonly number[]): string {
 async function main(): Promise<number> {
   if (process.argv[2] === "integrity") return soakIntegrity(process.argv.slice(3));
   if (process.argv[2] === "drives") return soakDrives(process.argv.slice(3));
+  if (process.argv[2] === "volumes") return soakVolumes(process.argv.slice(3));
   if (process.argv[2] === "mounts") return soakMounts(process.argv.slice(3));
   if (process.argv[2] === "week") return soakWeek(process.argv.slice(3));
   const { values, positionals } = parseArgs({
@@ -143,7 +146,7 @@ async function main(): Promise<number> {
     console.error(usage);
     return 2;
   }
-  const length = name === "teams" ? "" : `, ${ticksPerSeed} ticks each before they heal`;
+  const length = name === "teams" || name === "exports" ? "" : `, ${ticksPerSeed} ticks each before they heal`;
   console.log(`${name}: seeds ${first} to ${first + seeds - 1}${length}`);
   const soak = new Soak(name);
   // Here, one history can be debugged.

@@ -15,8 +15,8 @@ export type PublishOptions = {
   readonly timeoutMs?: number;
 };
 
-/** `prefix` enters the node's mount namespace, and `args` are further options of the driver. */
-type Launch = { readonly prefix: readonly string[]; readonly args: readonly string[] };
+/** `prefix` enters the node's mount namespace, and `args` are further options of the driver. `program` runs another release. */
+type Launch = { readonly prefix: readonly string[]; readonly args: readonly string[]; readonly program?: () => readonly string[] };
 
 export class CsiNode {
   readonly cluster: TestCluster;
@@ -48,7 +48,8 @@ export class CsiNode {
     await this.driver?.process.stop("SIGKILL");
     const config = join(this.cluster.directory, "worker-0.yaml");
     const args = ["kubernetes", "csi", "--config", config, "--kubelet-dir", this.#kubelet, "--http", "127.0.0.1:0"];
-    const options = { prefix: this.containerPrefix, environment: { ...process.env, ...this.#environment } };
+    const prefix = [...this.containerPrefix, ...(this.#launch.program?.() ?? [])];
+    const options = { prefix, environment: { ...process.env, ...this.#environment } };
     this.driver = await startRole("driver", [...args, ...this.#launch.args], options);
   }
 

@@ -29,6 +29,7 @@ export type Version = {
 export type Machine = {
   readonly product: Product;
   readonly disk: MemoryLinks;
+  readonly drives: readonly string[];
   readonly random: Random;
   /** By drive: the wall time until which it answers nothing, or refuses all changes. */
   readonly hungUntilMs: Map<string, number>;
@@ -42,16 +43,16 @@ export type Machine = {
   readonly onChange: () => void;
 };
 
-export const drives = ["/a", "/b"];
 const blockBytes = 4096;
 /** Four versions. */
 export const driveBytes = 20 * blockBytes;
 export const limits = { ...modelFilesLimits, compareMs: 10_000, replacedKeptMs: 20_000 };
 
-export function makeVersion(path: Path, number: number): Version {
+/** `shared`: the files whose content it has in common with another version. */
+export function makeVersion(path: Path, number: number, shared: Version["files"] = new Map()): Version {
   const sizes = { "1.bin": 2 * blockBytes, "2.bin": 2 * blockBytes, "config.json": 100 };
   const files = Object.entries(sizes).map(([name, sizeBytes], i) => {
-    const file = describeFile(10 * number + i + 1, sizeBytes, blockBytes);
+    const file = shared.get(name) ?? describeFile(10 * number + i + 1, sizeBytes, blockBytes);
     return [name, { ...file, path: `${path}/${name}` as Path }] as const;
   });
   return { path, version: String(number).padStart(40, "0"), files: new Map(files) };
@@ -64,12 +65,13 @@ export function contentOf({ id, sizeBytes }: FileDescriptor): Buffer {
 export class ExportsNode {
   readonly clock: ManualClock;
   readonly #machine: Machine;
-  readonly #counters = new Map(drives.map((drive) => [drive, { completed: 0, inFlight: 0 }]));
+  readonly #counters: ReadonlyMap<string, { completed: number; inFlight: number }>;
   #parts: { readonly cache: BlockCache; readonly files: ModelFiles } | undefined;
 
   /** To kill it, stop advancing its clock. */
   constructor(machine: Machine, wallMs: number) {
     this.#machine = machine;
+    this.#counters = new Map(machine.drives.map((drive) => [drive, { completed: 0, inFlight: 0 }]));
     this.clock = new ManualClock({ wallMs });
   }
 
@@ -82,7 +84,7 @@ export class ExportsNode {
   }
 
   async open(): Promise<void> {
-    const { product, boot } = this.#machine;
+    const { product, boot, drives } = this.#machine;
     const disk = this.#throughDrive(this.#machine.disk);
     const common = { clock: this.clock, logger: silentLogger, hubRoot: "/models" as Path };
     await product.BlockCache.open({
@@ -90,6 +92,7 @@ export class ExportsNode {
       disk,
       boot,
       directories: drives.map((path) => ({ path, capacityBytes: driveBytes })),
+      limits: { blockSizeBytesMax: blockBytes },
       buffersWrites: true,
       spareMemoryBytes: () => 2 ** 30,
       openExports: async (cache) => {
@@ -127,6 +130,21 @@ export class ExportsNode {
     } finally {
       for (const file of kept) file.unprotect();
     }
+  }
+
+  /** Stages all weights at once, as `publish` through this worker does. */
+  async upload({ files }: Version): Promise<void> {
+    const { staging } = this.cache;
+    const send = async (descriptor: FileDescriptor): Promise<void> => {
+      const { id, path, sizeBytes, mountId, key, etag } = descriptor;
+      // `receive` leaves out files as small as these.
+      const file = await staging.receiveToKeep(id, path, sizeBytes, "here");
+      await file.add(contentOf(descriptor));
+      file.confirm({ mountId, key, etag, sha256: "" });
+      if (await file.end()) await staging.adopt(descriptor);
+      else await staging.discard(file);
+    };
+    await Promise.allSettled([...files.values()].filter(({ sizeBytes }) => sizeBytes > blockBytes).map(send));
   }
 
   #catalogue(): ModelCatalogue {

@@ -1,19 +1,19 @@
 /**
- * Runs a worker's cache and exports from a seed, through starts, new versions, alias moves, evictions, lost files, hung
- * and failed drives, kills and power cuts. It judges by what a program reads through each name and lease, after every
- * change on the disk. When the faults have ended, every model must start, and nothing may be left behind.
+ * Runs a worker's cache and exports from a seed, through starts, new versions, uploads, alias moves, evictions, lost
+ * files, hung and failed drives, kills and power cuts. It judges by what a program reads through each name, lease and
+ * volume, after every change on the disk. When the faults have ended, every model must start, and nothing may be left behind.
  */
 
 import assert from "node:assert/strict";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
-import { MemoryFileNode, type MemoryNode } from "../memory/memory-disk-tree.ts";
+import { findLayers } from "../../kubernetes/csi/model-layers.ts";
+import { MemoryDirectory, MemoryFileNode, type MemoryNode } from "../memory/memory-disk-tree.ts";
 import { fileSystemOf, MemoryLinks } from "../memory/memory-links.ts";
 import {
   contentOf,
   driveBytes,
-  drives,
   ExportsNode,
   limits,
   type Machine,
@@ -28,17 +28,38 @@ type Engine = {
   readonly directory: string;
   /** Its files as it has opened them, unless it closes them after reading. */
   readonly mapped: ReadonlyMap<FileDescriptor, MemoryNode>;
+  /** What its container finds under a name, if it has a volume. */
+  readonly volume: ((name: string) => MemoryNode | undefined) | undefined;
   /** A drive has refused writes, so it may lose files. It must still read no wrong byte. */
   mayFail: boolean;
 };
 
+/** `spreads`: new versions may share files with others, or be uploaded through the worker. */
+export type Profile = { readonly drives: readonly string[]; readonly spreads: boolean };
+
+export const plainProfile: Profile = { drives: ["/a", "/b"], spreads: false };
+const profiles = [plainProfile, { ...plainProfile, spreads: true }, { drives: ["/a", "/b", "/c"], spreads: true }];
+
 const models = ["/models/org/x", "/models/org/y"] as Path[];
 const steps = 40;
+const weights = ["1.bin", "2.bin"];
+
+/** One history. By default the seed also selects the profile. */
+export async function simulateExports(product: Product, seed: number, profile = profiles[seed % profiles.length]) {
+  const simulator = new ExportsSimulator(product, seed, profile);
+  const violation = await simulator.run().then(
+    () => undefined,
+    (error: Error) => `${error.message}\n${simulator.history.join("\n")}`,
+  );
+  return { ticks: steps, violation, counts: simulator.counts };
+}
 
 export class ExportsSimulator {
   readonly machine: Machine;
   readonly history: string[] = [];
+  readonly counts = { volumes: 0, "volumes on several drives": 0 };
   node: ExportsNode;
+  readonly #spreads: boolean;
   readonly #engines = new Set<Engine>();
   readonly #keys = new Set<string>();
   #keyCount = 0;
@@ -46,16 +67,18 @@ export class ExportsSimulator {
   #lastHangEndMs = 0;
   #violation: string | undefined;
 
-  constructor(product: Product, seed: number) {
+  constructor(product: Product, seed: number, { drives, spreads } = plainProfile) {
+    this.#spreads = spreads;
     const disk = new MemoryLinks();
     disk.openFiles = () => [...this.#engines].flatMap(({ mapped }) => [...mapped.values()]);
     this.machine = {
       product,
       disk,
+      drives,
       random: new Random(seed),
       hungUntilMs: new Map(),
       brokenUntilMs: new Map(),
-      versions: models.map(makeVersion),
+      versions: models.map((path, number) => makeVersion(path, number)),
       aliases: new Map(),
       mastersAwayUntilMs: 0,
       boot: { id: "first", atMs: 0 },
@@ -106,6 +129,7 @@ export class ExportsSimulator {
     } as const;
     this.#keys.add(key);
     let directory: string | undefined;
+    let volume: Engine["volume"];
     for (let attempt = 1; directory === undefined; attempt++) {
       try {
         await node.load(version);
@@ -114,7 +138,9 @@ export class ExportsSimulator {
         if (isOld) await node.files.awaitExport(path, "", commit);
         const shown = node.files.shown().find((each) => each.commit === commit);
         const wanted = isOld ? { directory: shown?.directory } : { version: commit };
-        ({ directory } = await node.files.lease({ ...terms, path, ...wanted }));
+        const lease = await node.files.lease({ ...terms, path, ...wanted });
+        if (!isLong) volume = await this.#mount(lease.directory);
+        ({ directory } = lease);
       } catch (error) {
         if (attempt === 12) throw error;
         await node.clock.sleep(250);
@@ -128,7 +154,7 @@ export class ExportsSimulator {
         this.#violation ??= `a long lease has the unsynced ${directory}/${name}`;
     }
     const mayFail = [...brokenUntilMs.values()].some((untilMs) => untilMs + 5000 > node.clock.wallMs());
-    const engine = { key, version, directory, mapped, mayFail };
+    const engine = { key, version, directory, mapped, volume, mayFail };
     this.#engines.add(engine);
     this.history.push(`${node.clock.wallMs() - 1e12} ${key} has ${directory}`);
     return engine;
@@ -165,7 +191,7 @@ export class ExportsSimulator {
 
   /** Ends the faults and the engines. */
   async settle(): Promise<void> {
-    const { versions, aliases, disk, hungUntilMs, brokenUntilMs } = this.machine;
+    const { versions, aliases, disk, drives, hungUntilMs, brokenUntilMs } = this.machine;
     const { cache, files, clock } = this.node;
     const stopAll = () => this.finish("a release", Promise.all(Array.from(this.#keys, (key) => this.stop(key))));
     const endMs = Math.max(clock.wallMs(), this.#lastHangEndMs, ...hungUntilMs.values(), ...brokenUntilMs.values());
@@ -209,10 +235,11 @@ export class ExportsSimulator {
 
   #actions(): Record<string, () => unknown> {
     const { machine, node } = this;
-    const { random, versions, aliases, disk } = machine;
+    const { random, versions, aliases, disk, drives } = machine;
     const engine = random.pick([undefined, ...this.#engines]);
     const version = (random.chance(0.5) ? engine?.version : undefined) ?? random.pick(versions.slice(-4));
-    const drive = engine === undefined ? random.pick(drives) : fileSystemOf(engine.directory);
+    const isAnyDrive = engine === undefined || (this.#spreads && random.chance(0.5));
+    const drive = isAnyDrive ? random.pick(drives) : fileSystemOf(engine.directory);
     const inSeconds = (min: number, max: number): number => node.clock.wallMs() + 1000 * random.between(min, max);
     // They may fail during a fault, or for lack of space.
     const begin = (work: Promise<unknown>): void => void work.catch(() => {});
@@ -231,7 +258,7 @@ export class ExportsSimulator {
       },
       [`fail ${drive}`]: () => node.cache.directories.find(({ path }) => path === drive)?.fail(new Error("a fault")),
       [`lose a file of ${number}`]: () => {
-        const file = node.cache.get(version.files.get("1.bin")?.id ?? assert.fail());
+        const file = node.cache.get(version.files.get(this.#spreads ? random.pick(weights) : "1.bin")?.id ?? assert.fail());
         if (file?.isComplete === true)
           begin(
             disk
@@ -252,11 +279,35 @@ export class ExportsSimulator {
       [`stop ${engine?.key}`]: () => engine && begin(this.stop(engine.key)),
       [`free ${number}`]: () => begin(node.cache.free(Array.from(version.files.values(), ({ id }) => id))),
       publish: () => versions.push(makeVersion(version.path, versions.length)),
+      ...(this.#spreads && {
+        [`publish with files of ${number}`]: () => {
+          const shared = new Map([...version.files].filter(() => random.chance(0.5)));
+          versions.push(makeVersion(random.pick(models), versions.length, shared));
+        },
+        upload: () => {
+          const uploaded = makeVersion(version.path, versions.length);
+          versions.push(uploaded);
+          begin(node.upload(uploaded).then(() => this.start(uploaded)));
+        },
+      }),
       [`alias ${number}`]: () => {
         aliases.set(version.path, version);
         node.files.noteAliases(String(this.history.length));
       },
     };
+  }
+
+  /** A mount keeps its directories, whatever happens to their paths. A symbolic link in it leads nowhere. */
+  async #mount(directory: string): Promise<Engine["volume"]> {
+    const { disk } = this.machine;
+    const { layers, files } = await findLayers(directory, { disk, links: disk });
+    const roots = layers.map((layer) => disk.nodeAt(layer));
+    const hidden = [...files].filter(([, { isHidden }]) => isHidden);
+    const covers = new Map(hidden.map(([name, { layer }]) => [name, disk.nodeAt(`${layer}/${name}`)]));
+    this.counts.volumes++;
+    if (layers.length > 1) this.counts["volumes on several drives"]++;
+    return (name) =>
+      covers.get(name) ?? roots.flatMap((root) => (root instanceof MemoryDirectory && root.entries.get(name)) || [])[0];
   }
 
   #hasFault(drive: string): boolean {
@@ -265,15 +316,20 @@ export class ExportsSimulator {
   }
 
   #check(): void {
-    const { disk } = this.machine;
+    const { disk, drives } = this.machine;
     for (const folder of drives.flatMap((drive) => [`${drive}/files/org`, `${drive}/files/.hub`])) {
       for (const [path] of disk.walk(folder)) {
         const directory = disk.resolve(path);
         if (directory !== path) this.#checkDirectory(directory, `the name ${path}`, { mayLack: true, isDurable: true });
       }
     }
-    for (const { key, directory, mapped, mayFail } of this.#engines) {
+    for (const { key, version, directory, mapped, volume, mayFail } of this.#engines) {
       this.#checkDirectory(directory, `the engine of ${key}`, { mayLack: mayFail, isDurable: false });
+      for (const [name, file] of version.files) {
+        const found = volume && read(volume(name), file);
+        if (found === "wrong bytes" || (found === "nothing" && !mayFail))
+          this.#violation ??= `the engine of ${key} finds ${found} as ${name} in its volume`;
+      }
       for (const [file, node] of mapped) {
         const found = read(node, file);
         if (found === "wrong bytes" || (found === "nothing" && !mayFail))

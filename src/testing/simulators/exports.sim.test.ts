@@ -8,21 +8,19 @@ import { fileSystemOf } from "../memory/memory-links.ts";
 import { releaseOnly } from "../release-check.ts";
 import { testSeed } from "../seed.ts";
 import { limits, type Product } from "./exports-node.ts";
-import { ExportsSimulator } from "./exports-simulator.ts";
+import { ExportsSimulator, type Profile, plainProfile, simulateExports } from "./exports-simulator.ts";
 import { edit, plantCopy } from "./planted-copy.ts";
 
 const product = { BlockCache, ModelFiles };
 
-async function run(tested: Product, first: number, count: number): Promise<void> {
+async function run(tested: Product, first: number, count: number, profile?: Profile): Promise<void> {
   for (let seed = first; seed < first + count; seed++) {
-    const simulator = new ExportsSimulator(tested, seed);
-    await simulator.run().catch((cause: Error) => {
-      throw new Error(`SEED=${seed}: ${cause.message}\n${simulator.history.join("\n")}`, { cause });
-    });
+    const { violation } = await simulateExports(tested, seed, profile);
+    if (violation !== undefined) throw new Error(`SEED=${seed}: ${violation}`);
   }
 }
 
-test("programs read the right bytes through every name and lease, and nothing is left behind", () =>
+test("programs read the right bytes through every name, lease and volume, and nothing is left behind", () =>
   run(product, testSeed(releaseOnly ? 1 : undefined), releaseOnly ? 10 : 200));
 
 for (const [name, seed] of [
@@ -32,7 +30,7 @@ for (const [name, seed] of [
   ["a tree that is rebuilt on its own drive leaves no links on the other", 900000548],
   ["a returning drive leaves no orphan of a file that a hung drive is still writing", 710000621],
 ] as const) {
-  test(name, () => run(product, seed, 1));
+  test(name, () => run(product, seed, 1, plainProfile));
 }
 
 const step = "worker/files/core/step";

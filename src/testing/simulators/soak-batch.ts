@@ -3,7 +3,10 @@
  * MB per history. Usage: `soak-batch.ts NAME FIRST_SEED SEEDS`
  */
 
+import { BlockCache } from "../../worker/cache/block-cache.ts";
+import { ModelFiles } from "../../worker/files/model-files.ts";
 import { checkTeams } from "../teams/checker.ts";
+import { simulateExports } from "./exports-simulator.ts";
 import { simulateMasters } from "./master-simulator.ts";
 import { type Journal, sicknessesOf } from "./master-simulator-sickness.ts";
 import { simulate } from "./raft-core-simulator.ts";
@@ -28,6 +31,7 @@ const soaks = {
   "shared-master": (seed) => soakMasters(seed, "shared"),
   "shared-journal": (seed) => simulateShared({ seed, ticks: ticksPerSeed }),
   rollouts: (seed) => simulateRollouts(seed),
+  exports: (seed) => simulateExports({ BlockCache, ModelFiles }, seed),
   teams: (seed) => checkTeams(seed),
   writes: (seed) => simulateWrites({ seed, ticks: ticksPerSeed }),
   "raft-core": (seed) => {
