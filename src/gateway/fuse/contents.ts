@@ -208,7 +208,10 @@ class FileContent implements Content {
   async #fill(target: Uint8Array, position: number, call: Pick<CallContext, "signal" | "retrying">): Promise<void> {
     if ((await this.#held?.read(target, position, this.#reader)) === true) return;
     try {
-      await call.retrying(() => this.#readUnderCurrentId(target, position, call.signal), { file: this.#file, position });
+      await call.retrying(() => this.#readUnderCurrentId(target, position, call.signal), {
+        file: this.#file,
+        position,
+      });
       this.#pages?.noteRead(position, target.length);
     } catch (error) {
       this.#pages?.noteFailure(error);

@@ -294,7 +294,17 @@ export class ServedMount {
     };
     const isInUse = (path: Path): boolean => this.#serving?.fileSystem.nodes.idOf(path) !== undefined;
     const { path: root, hubRoot } = view;
-    return new VersionedTree({ root, hubRoot, access, clock, cacheMs: options.cacheMs, commits, ids, isInUse, exported });
+    return new VersionedTree({
+      root,
+      hubRoot,
+      access,
+      clock,
+      cacheMs: options.cacheMs,
+      commits,
+      ids,
+      isInUse,
+      exported,
+    });
   }
 
   async #followChanges(fileSystem: FileSystem): Promise<void> {

@@ -124,7 +124,12 @@ export class VolumeMounts {
     });
   }
 
-  async mountModel(volume: Volume, model: AdmittedModel, commit: string, { layers, files }: ModelLayers): Promise<void> {
+  async mountModel(
+    volume: Volume,
+    model: AdmittedModel,
+    commit: string,
+    { layers, files }: ModelLayers,
+  ): Promise<void> {
     const at = pathInVolume(volume, model, commit);
     const hidden = [...files].filter(([, { isHidden }]) => isHidden);
     await this.#publish(volume.id, volume.target, [
@@ -159,7 +164,12 @@ export class VolumeMounts {
   }
 
   /** For the layout `hub`, builds the Hub client's cache that surrounds the model, under `name` in the volume's state. */
-  async #layOut({ id, spec, target }: Volume, name: "hub" | "lazy-hub", model: AdmittedModel, commit: string): Promise<Bind[]> {
+  async #layOut(
+    { id, spec, target }: Volume,
+    name: "hub" | "lazy-hub",
+    model: AdmittedModel,
+    commit: string,
+  ): Promise<Bind[]> {
     const { disk, mounts, store } = this.#deps;
     if (spec.layout === "flat") return [];
     const root = `${store.directoryOf(id)}/${name}`;
@@ -186,7 +196,9 @@ export class VolumeMounts {
     try {
       for (const [sources, at] of binds) {
         const [only = ""] = sources;
-        await (sources.length > 1 ? mounts.overlayReadOnly(sources, stage + at) : mounts.bindReadOnly(only, stage + at));
+        await (sources.length > 1
+          ? mounts.overlayReadOnly(sources, stage + at)
+          : mounts.bindReadOnly(only, stage + at));
       }
       await mounts.publish(stage, target);
     } finally {

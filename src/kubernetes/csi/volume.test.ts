@@ -6,13 +6,10 @@ import { silentLogger } from "../../io/logger.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { Volume, type VolumeDependencies } from "./volume.ts";
 
-test("a volume's lease ends with the boot, also if it is acquired through a master, so no pod waits for its sync", async () => {
-  const requests: AcquireLeaseOptions[] = [];
-  const acquire = async (request: AcquireLeaseOptions) => {
-    requests.push(request);
-    if (request.address !== undefined) throw new HeadpondError("unauthenticated", "the worker needs a ticket");
-    return { commit: "c", bytes: 1 };
-  };
+function makeVolume(
+  acquire: (request: AcquireLeaseOptions) => Promise<unknown>,
+  layersOf?: () => Promise<unknown>,
+): Volume {
   const nothing = async (): Promise<void> => {};
   const dependencies = {
     access: {
@@ -24,16 +21,42 @@ test("a volume's lease ends with the boot, also if it is acquired through a mast
     leases: { acquireVersion: acquire },
     workerAddress: "worker:7080",
     store: { save: nothing },
-    mounts: { hasModel: async () => false, layersOf: nothing, mountModel: nothing, markPlaceholder: nothing },
+    mounts: {
+      hasModel: async () => false,
+      layersOf: layersOf ?? nothing,
+      mountModel: nothing,
+      markPlaceholder: nothing,
+    },
     onMounted: nothing,
     clock: new NodeClock(),
     logger: silentLogger,
   } as unknown as VolumeDependencies;
   const spec = { model: "acme/a", layout: "flat", waits: true } as const;
-  const volume = new Volume(
+  return new Volume(
     { format: 1, id: "v", leaseKey: "k", accessHash: "h", target: "/t", pod: undefined, spec },
     dependencies,
   );
+}
+
+test("a volume that waits for a hung drive says so, and can be removed", async () => {
+  const call = new AbortController();
+  const hang = (): Promise<never> => {
+    call.abort();
+    return new Promise(() => {});
+  };
+  const volume = makeVolume(async () => ({ commit: "c", bytes: 1 }), hang);
+  await assert.rejects(volume.publish({}, call.signal), { code: "timeout", message: /waiting for the drives/ });
+  await volume.retire();
+  assert.equal(volume.isPreparing, false);
+});
+
+test("a volume's lease ends with the boot, also if it is acquired through a master, so no pod waits for its sync", async () => {
+  const requests: AcquireLeaseOptions[] = [];
+  const volume = makeVolume(async (request) => {
+    requests.push(request);
+    if (request.address !== undefined) throw new HeadpondError("unauthenticated", "the worker needs a ticket");
+    return { commit: "c", bytes: 1 };
+  });
   await volume.publish({}, new AbortController().signal);
   assert.deepEqual(
     requests.map(({ address, kind, endsWithBoot }) => ({ address, kind, endsWithBoot })),

@@ -64,7 +64,12 @@ export type VolumeDependencies = {
   readonly onMounted: (waitedMs: number) => void;
 };
 
-type Loss = { readonly model: AdmittedModel; readonly commit: string; readonly layers: ModelLayers; readonly name: string };
+type Loss = {
+  readonly model: AdmittedModel;
+  readonly commit: string;
+  readonly layers: ModelLayers;
+  readonly name: string;
+};
 
 /** `published` settles when the kubelet can be answered. `done` never rejects. */
 type Task = { readonly published: Promise<void>; readonly done: Promise<void>; readonly stop: AbortController };

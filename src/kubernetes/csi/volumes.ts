@@ -194,7 +194,8 @@ export class Volumes {
       for (const [target, volume] of [...this.#volumes]) {
         try {
           const loss = await untilAborted(volume.findLoss(), signal);
-          if (loss) await this.#changes.run(async () => this.#volumes.get(target) === volume && volume.mountAgain(loss));
+          if (loss)
+            await this.#changes.run(async () => this.#volumes.get(target) === volume && volume.mountAgain(loss));
         } catch (error) {
           if (signal.aborted) return;
           logger.warn("could not check whether a volume has all its files", { target, error });

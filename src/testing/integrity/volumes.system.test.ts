@@ -17,7 +17,10 @@ const options = { skip: whyNoMounts(), timeout: 600_000 };
 
 function makeModel(shards: number, shardBytes: number): ModelBytes {
   const names = Array.from({ length: shards }, (_, i) => `weights-${i}.bin`);
-  return { "config.json": Buffer.from("{}"), ...Object.fromEntries(names.map((name) => [name, randomBytes(shardBytes)])) };
+  return {
+    "config.json": Buffer.from("{}"),
+    ...Object.fromEntries(names.map((name) => [name, randomBytes(shardBytes)])),
+  };
 }
 
 test("every volume that fits has its bytes through publishes, frees, prunes and restarts", options, async () => {
@@ -38,7 +41,9 @@ test("a model of hundreds of shards that is larger than a drive takes one mount"
     const at = (path: string): string => node.namespace.path(path);
     const links = readdirSync(at(directory), { withFileTypes: true }).filter((each) => each.isSymbolicLink());
     const [name = "", part = ""] = links.flatMap((link) => [link.name, readlinkSync(at(join(directory, link.name)))]);
-    const own = readdirSync(at(directory)).find((each) => /bin$/.test(each) && !links.some((link) => link.name === each));
+    const own = readdirSync(at(directory)).find(
+      (each) => /bin$/.test(each) && !links.some((link) => link.name === each),
+    );
 
     await t.test("a stale copy on another drive hides no file", async () => {
       const stale = at(part.replace(name, own ?? ""));
@@ -61,7 +66,9 @@ test("a model of hundreds of shards that is larger than a drive takes one mount"
         renameSync(at(`${part}.new`), at(part));
         assert.deepEqual(node.differences(target, files), [name]);
         await node.csi.restartDriver();
-        await until("both volumes are whole", () => [target, hub()].every((each) => node.differences(each, files).length === 0));
+        await until("both volumes are whole", () =>
+          [target, hub()].every((each) => node.differences(each, files).length === 0),
+        );
       } finally {
         process.kill(pid, "SIGCONT");
       }

@@ -16,7 +16,11 @@ export type PublishOptions = {
 };
 
 /** `prefix` enters the node's mount namespace, and `args` are further options of the driver. `program` runs another release. */
-type Launch = { readonly prefix: readonly string[]; readonly args: readonly string[]; readonly program?: () => readonly string[] };
+type Launch = {
+  readonly prefix: readonly string[];
+  readonly args: readonly string[];
+  readonly program?: () => readonly string[];
+};
 
 export class CsiNode {
   readonly cluster: TestCluster;

@@ -21,7 +21,9 @@ export type ModelBytes = Readonly<Record<string, Buffer>>;
 /** Each is read whenever a role starts: the words that run an earlier release instead of the checkout. */
 export type Programs = { worker?: readonly string[]; driver?: readonly string[] };
 
-type Parts = Pick<DrivesNode, "cluster" | "client" | "namespace" | "drives" | "programs"> & { readonly kubelet: string };
+type Parts = Pick<DrivesNode, "cluster" | "client" | "namespace" | "drives" | "programs"> & {
+  readonly kubelet: string;
+};
 
 export const driveCount = 4;
 export const driveMiB = 10;
@@ -58,7 +60,8 @@ export class DrivesNode {
     // These characters separate the options of an overlay.
     const disks = Array.from({ length: driveCount }, (_, i) => join(root, `drive ${i},a:b`));
     const [kubelet, store] = [join(root, "kubelet"), join(root, "store")];
-    for (const directory of [...disks, store, join(kubelet, "plugins_registry")]) mkdirSync(directory, { recursive: true });
+    for (const directory of [...disks, store, join(kubelet, "plugins_registry")])
+      mkdirSync(directory, { recursive: true });
     for (const disk of disks) await namespace.run(["mount", "-t", "tmpfs", "-o", "size=96m", "drive", disk]);
     await namespace.run(["mount", "--bind", "--make-shared", kubelet, kubelet]);
     const drives = disks.map((disk) => join(disk, "cache"));

@@ -49,7 +49,9 @@ class History {
       "restart the worker": [1, () => node.restartWorker(random.pick(["SIGKILL", "SIGTERM"]))],
       "restart the driver": [1, () => node.csi.restartDriver()],
     } as const;
-    const actions = Object.entries(round).flatMap(([name, [count, act]]) => Array.from({ length: count }, () => ({ name, act })));
+    const actions = Object.entries(round).flatMap(([name, [count, act]]) =>
+      Array.from({ length: count }, () => ({ name, act })),
+    );
     await this.#publish();
     for (let left: typeof actions = [], step = 0; step < steps; step++) {
       if (left.length === 0) left = random.shuffle([...actions]);
@@ -105,7 +107,11 @@ class History {
     for (const { options } of mounts) assert.deepEqual(options.slice(0, 3), ["ro", "nosuid", "nodev"]);
     if (mounts.some(({ type }) => type === "overlay")) this.#count("volumes on several drives");
     for (const name of ["weights-0.bin", "extra/deep/table.bin", "new"]) node.assertReadOnly(join(directory, name));
-    this.#pods.set(pod, { version, directory, subPath: await node.bindPrivately(pod, join(directory, "extra"), "sub") });
+    this.#pods.set(pod, {
+      version,
+      directory,
+      subPath: await node.bindPrivately(pod, join(directory, "extra"), "sub"),
+    });
   }
 
   async #stopOne(): Promise<void> {
@@ -151,7 +157,11 @@ export async function checkVolumes(seed: number, steps: number): Promise<Readonl
 export async function soakVolumes(args: readonly string[]): Promise<number> {
   const text = { type: "string" } as const;
   const { values } = parseArgs({ args, options: { seed: text, seeds: text, steps: text } });
-  const [first, seeds, steps] = [Number(values.seed ?? randomInt(1, 2 ** 31)), Number(values.seeds ?? 5), Number(values.steps ?? 280)];
+  const [first, seeds, steps] = [
+    Number(values.seed ?? randomInt(1, 2 ** 31)),
+    Number(values.seeds ?? 5),
+    Number(values.steps ?? 280),
+  ];
   const isValid = [first, seeds - 1, steps - 1].every((number) => Number.isSafeInteger(number) && number >= 0);
   const obstacle = isValid ? whyNoMounts() : `usage: ${volumesUsage}`;
   if (obstacle !== false) {

@@ -2,12 +2,14 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import type { Path } from "../../base/path.ts";
 import { readTextFile, replaceFile } from "../../io/disk/disk.ts";
 import { BlockCache } from "../../worker/cache/block-cache.ts";
 import { ModelFiles } from "../../worker/files/model-files.ts";
+import { describeFile } from "../fixtures/descriptors.ts";
 import { diskError } from "../memory/memory-disk-tree.ts";
 import { fileSystemOf } from "../memory/memory-links.ts";
-import { driveBytes, ExportsNode, limits, type Version } from "./exports-node.ts";
+import { contentOf, driveBytes, ExportsNode, limits, makeVersion, type Version } from "./exports-node.ts";
 import { ExportsSimulator } from "./exports-simulator.ts";
 
 async function opened() {
@@ -69,6 +71,99 @@ test("a model with a file on a hung drive holds up no other start on its own dri
   await simulator.finish("a start that displaces the file", waiting);
   assert.ok(cache.hasUsableDrive, cache.problems().join());
   await simulator.settle();
+});
+
+test("a running volume keeps a file that is fetched again onto another drive, and so does the next one", async () => {
+  const simulator = new ExportsSimulator({ BlockCache, ModelFiles }, 1, { drives: ["/a", "/b", "/c"], spreads: true });
+  const { machine, node } = simulator;
+  await simulator.finish("the worker's start", node.open());
+  const files = new Map(makeVersion("/models/org/x" as Path, 2).files);
+  files.set("3.bin", { ...describeFile(29, 8192, 4096), path: "/models/org/x/3.bin" as Path });
+  const version = { ...makeVersion("/models/org/x" as Path, 2), files };
+  machine.versions.push(version);
+  const idOf = (name: string) => files.get(name)?.id ?? assert.fail();
+  const load = (drives: Readonly<Record<string, number>>) => {
+    const homes = Object.entries(drives).map(
+      ([name, at]) => [idOf(name), node.cache.directories[at] ?? assert.fail()] as const,
+    );
+    return simulator.finish("a load", node.load(version, new Map(homes)));
+  };
+  await load({ "1.bin": 0, "2.bin": 2, "3.bin": 2 });
+  const first = await simulator.finish("the first start", simulator.start(version));
+  await simulator.pass(5000);
+  const lost = node.cache.get(idOf("2.bin")) ?? assert.fail();
+  await simulator.finish(
+    "the loss",
+    machine.disk.unlink(lost.dataPath).then(() => lost.inspect()),
+  );
+  await load({ "2.bin": 1 });
+  const second = await simulator.finish("the second start", simulator.start(version, { maps: false }));
+  const whole = [...files.keys()];
+  const shown = ({ volume }: typeof first) =>
+    whole.filter(
+      (name) =>
+        volume?.(name)?.inode === machine.disk.nodeAt(machine.disk.resolve(`${second.directory}/${name}`))?.inode,
+    );
+  assert.deepEqual(
+    [fileSystemOf(second.directory), shown(second), first.volume?.("2.bin") !== undefined],
+    ["/b", whole, true],
+  );
+  // Both directories have had a file in the same directory of the third drive.
+  await simulator.finish("the release", simulator.stop(first.key));
+  await simulator.pass(60_000);
+  assert.deepEqual([machine.disk.nodeAt(first.directory), shown(second)], [undefined, whole]);
+  await simulator.settle();
+});
+
+test("an upload whose drive hangs while it enters the cache gives its space back once", async () => {
+  const { simulator, disk, version, hang } = await opened();
+  const { staging } = simulator.node.cache;
+  const descriptor = version.files.get("1.bin") ?? assert.fail();
+  const { id, path, sizeBytes, mountId, key, etag } = descriptor;
+  const file = await simulator.finish("the staging", staging.receiveToKeep(id, path, sizeBytes, "here"));
+  hang(file.directory.path, 100_000);
+  void file.add(contentOf(descriptor).subarray(0, 4096));
+  await simulator.pass(100);
+  file.confirm({ mountId, key, etag, sha256: "" });
+  await simulator.finish("the adoption", staging.adopt(descriptor));
+  await simulator.settle();
+  assert.equal(disk.nodeAt(file.directory.dataPath(id)), undefined);
+});
+
+test("a tree that a program opens while its names are being removed stays", async (t) => {
+  const { simulator, disk, cache, files, version, load } = await opened();
+  await load(version);
+  const { directory } = files.shown()[0] ?? assert.fail();
+  const weights = disk.nodeAt(`${directory}/1.bin`) ?? assert.fail();
+  const unlink = disk.unlink.bind(disk);
+  t.mock.method(disk, "unlink", (path: string) => {
+    if (path === "/a/files/org/x") disk.openFiles = () => [weights];
+    return unlink(path);
+  });
+  await simulator.finish(
+    "free",
+    cache.free(
+      Array.from(version.files.values(), ({ id }) => id),
+      true,
+    ),
+  );
+  await simulator.pass(5000);
+  assert.deepEqual(disk.openFiles(), [weights]);
+  assert.deepEqual([disk.resolve("/a/files/org/x"), disk.walk(directory).length], [directory, version.files.size]);
+});
+
+test("the files of a drive that has returned are not READY until they are verified, also without an export", async () => {
+  const { simulator, cache, version } = await opened();
+  const weights = version.files.get("1.bin") ?? assert.fail();
+  await simulator.finish("a load", simulator.node.load({ ...version, files: new Map([["1.bin", weights]]) }));
+  await simulator.pass(5000);
+  const isReady = () => cache.get(weights.id)?.isComplete === true && cache.get(weights.id)?.isSuspect === false;
+  assert.ok(isReady());
+  cache.get(weights.id)?.directory.fail(new Error("a fault"));
+  await simulator.pass(30_000);
+  assert.deepEqual([cache.get(weights.id)?.isFull, isReady()], [true, false]);
+  await simulator.finish("a start", simulator.start(version));
+  assert.ok(isReady());
 });
 
 test("an error on the drive of one file does not fail the drive of its model's directory", async () => {

@@ -6,6 +6,7 @@
 
 import assert from "node:assert/strict";
 import type { FileDescriptor } from "../../base/file.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
 import { findLayers } from "../../kubernetes/csi/model-layers.ts";
@@ -34,7 +35,7 @@ type Engine = {
   mayFail: boolean;
 };
 
-/** `spreads`: new versions may share files with others, or be uploaded through the worker. */
+/** `spreads`: new versions may share files with others, be uploaded through the worker, or be loaded onto any drives. */
 export type Profile = { readonly drives: readonly string[]; readonly spreads: boolean };
 
 export const plainProfile: Profile = { drives: ["/a", "/b"], spreads: false };
@@ -62,6 +63,8 @@ export class ExportsSimulator {
   readonly #spreads: boolean;
   readonly #engines = new Set<Engine>();
   readonly #keys = new Set<string>();
+  /** The directories that each version was leased in. */
+  readonly #directories = new Map<Version, Set<string>>();
   #keyCount = 0;
   /** A second hang of a drive may end before the first, whose requests then go on waiting. */
   #lastHangEndMs = 0;
@@ -139,6 +142,7 @@ export class ExportsSimulator {
         const shown = node.files.shown().find((each) => each.commit === commit);
         const wanted = isOld ? { directory: shown?.directory } : { version: commit };
         const lease = await node.files.lease({ ...terms, path, ...wanted });
+        getOrCreate(this.#directories, version, () => new Set()).add(lease.directory);
         if (!isLong) volume = await this.#mount(lease.directory);
         ({ directory } = lease);
       } catch (error) {
@@ -258,7 +262,9 @@ export class ExportsSimulator {
       },
       [`fail ${drive}`]: () => node.cache.directories.find(({ path }) => path === drive)?.fail(new Error("a fault")),
       [`lose a file of ${number}`]: () => {
-        const file = node.cache.get(version.files.get(this.#spreads ? random.pick(weights) : "1.bin")?.id ?? assert.fail());
+        const file = node.cache.get(
+          version.files.get(this.#spreads ? random.pick(weights) : "1.bin")?.id ?? assert.fail(),
+        );
         if (file?.isComplete === true)
           begin(
             disk
@@ -283,6 +289,14 @@ export class ExportsSimulator {
         [`publish with files of ${number}`]: () => {
           const shared = new Map([...version.files].filter(() => random.chance(0.5)));
           versions.push(makeVersion(random.pick(models), versions.length, shared));
+        },
+        // As reads of single files do.
+        [`scatter ${number}`]: () => {
+          const homes = Array.from(
+            version.files.values(),
+            ({ id }) => [id, random.pick(node.cache.directories)] as const,
+          );
+          begin(node.load(version, new Map(homes)).then(start));
         },
         upload: () => {
           const uploaded = makeVersion(version.path, versions.length);
@@ -325,9 +339,11 @@ export class ExportsSimulator {
     }
     for (const { key, version, directory, mapped, volume, mayFail } of this.#engines) {
       this.#checkDirectory(directory, `the engine of ${key}`, { mayLack: mayFail, isDurable: false });
+      // If no drive is left for a further directory, a leased one gets a link that its volume cannot follow.
+      const mayLack = mayFail || (this.#directories.get(version)?.size ?? 0) > 1;
       for (const [name, file] of version.files) {
         const found = volume && read(volume(name), file);
-        if (found === "wrong bytes" || (found === "nothing" && !mayFail))
+        if (found === "wrong bytes" || (found === "nothing" && !mayLack))
           this.#violation ??= `the engine of ${key} finds ${found} as ${name} in its volume`;
       }
       for (const [file, node] of mapped) {

@@ -61,6 +61,12 @@ const bugs = [
     1,
   ],
   [
+    "a leased directory gets a link to another drive",
+    edit("worker/files/reconciler", "&& needsOtherDrive(tree, files)", "&& false"),
+    /nothing as .* in its volume/,
+    32,
+  ],
+  [
     "a hung drive truncates its files",
     edit("worker/cache/hung-drives", "file.noteDisplaced()", 'file.discard("")'),
     /the engine .* nothing/,

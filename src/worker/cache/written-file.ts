@@ -232,6 +232,8 @@ export class WrittenFile {
     this.#wakeFollowers();
     this.#isReleased = true;
     await this.#closeUnused();
+    // Its drive has hung meanwhile, so `drop` releases the space.
+    if (this.#isAbandoned) return undefined;
     const state = { ...emptyIndexState(descriptor), durable };
     state.checksums.set(this.#checksums);
     // The digest was computed while the bytes streamed through.

@@ -8,10 +8,19 @@ import type { Findings } from "./core/step.ts";
 import type { Files, ModelTrees, TreeRecord } from "./model-tree.ts";
 import type { ExportGuard } from "./verification-passes.ts";
 
-type Parts = { readonly cache: BlockCache; readonly guard: ExportGuard; readonly trees: ModelTrees };
+type Parts = {
+  readonly cache: BlockCache;
+  readonly guard: ExportGuard;
+  readonly trees: ModelTrees;
+  readonly homeOf: () => string | undefined;
+};
 
 /** Throws disk errors. */
-export async function inspect(tree: Tree, isLeased: boolean, { cache, guard, trees }: Parts): Promise<Findings> {
+export async function inspect(
+  tree: Tree,
+  isLeased: boolean,
+  { cache, guard, trees, homeOf }: Parts,
+): Promise<Findings> {
   const { record, held } = tree;
   const linked = [...held.values()].filter(({ directory, hasDataFile }) => hasDataFile && directory.isUsable);
   await Promise.all(linked.map((file) => file.directory.whileUsable(file.inspect().catch(() => {}))));
@@ -30,7 +39,7 @@ export async function inspect(tree: Tree, isLeased: boolean, { cache, guard, tre
   const isLinked = isIntact(cache, tree) && (hasHungPart ? wasLinked : await trees.isIntact(record, held));
   if (!isLinked && all.some(hangs)) return { kind: "missing" };
   // A container that has mounted the directory cannot follow a symbolic link to another drive.
-  const isElsewhere = !isIntact(cache, tree) && (homeOf(files) !== tree.drive || hasDisplacedFiles(cache, tree));
+  const isElsewhere = !isIntact(cache, tree) && (homeOf() !== tree.drive || hasDisplacedFiles(cache, tree));
   const isMoved = isElsewhere && (!isLeased || hasHungPart || (await trees.isWhole(record, files)));
   if (all.some((file) => !file.isComplete || cache.get(file.id) !== file)) return { kind: "incomplete" };
   const isVerified = all.every((file) => guard.mayExpose(file));
@@ -59,7 +68,14 @@ export function cachedFiles(cache: BlockCache, { files }: TreeRecord): Files | u
   return found;
 }
 
-/** The drive with the largest file. */
-export function homeOf(files: Files): string | undefined {
+/** Whether linking these files would give the tree a symbolic link that a container with its directory cannot follow. */
+export function needsOtherDrive({ drive, held }: Tree, files: Files): boolean {
+  return [...files.values()].some(
+    ({ id, directory, hasDataFile }) =>
+      hasDataFile && directory.path !== drive && directory !== held.get(id)?.directory,
+  );
+}
+
+export function driveOfLargest(files: Files): string | undefined {
   return [...files.values()].sort((a, b) => b.descriptor.sizeBytes - a.descriptor.sizeBytes)[0]?.directory.path;
 }

@@ -17,7 +17,7 @@ import type { BlockCache } from "../cache/block-cache.ts";
 import type { Catalogue } from "./catalogue.ts";
 import type { Tree } from "./core/state.ts";
 import type { FileLists } from "./file-lists.ts";
-import { cachedFiles, homeOf, isIntact } from "./findings.ts";
+import { cachedFiles, isIntact } from "./findings.ts";
 import type { LeaseQuotas } from "./lease-quotas.ts";
 import { type Lease, type LeaseRequest, type LeaseStore, sizedFiles } from "./lease-store.ts";
 import type { Reconciler } from "./reconciler.ts";
@@ -169,13 +169,12 @@ export class LeaseRequests {
     const { state, verifier } = reconciler;
     reconciler.note({ kind: "started", tree });
     cache.hungDrives.displace([...(cachedFiles(cache, tree.record)?.values() ?? [])]);
-    if (state.isCurrent(tree) && homeOf(cachedFiles(cache, tree.record) ?? new Map()) === tree.drive)
-      cache.hungDrives.recall(tree.held);
+    if (state.isCurrent(tree) && reconciler.homeOf(tree.record) === tree.drive) cache.hungDrives.recall(tree.held);
     const cached = cachedFiles(cache, tree.record);
     if (verifier === undefined || cached === undefined || !state.isCurrent(tree) || this.#deps.lists.isOutdated(tree))
       return "lost";
     const files = [...cached.values()];
-    const hasMoved = !isIntact(cache, tree) && homeOf(cached) !== tree.drive;
+    const hasMoved = !isIntact(cache, tree) && reconciler.homeOf(tree.record) !== tree.drive;
     if (hasMoved || files.some((file) => file.isStale && !file.isComplete)) return "lost";
     if (!reconciler.driveOf(tree).directory.isUsable) return "waiting";
     if (!files.every((file) => verifier.guard.mayExpose(file, sinceMs))) {

@@ -2,8 +2,8 @@
  * One commit of a model as an ordinary directory next to the cache: hard links to the cache's data files, and copies of
  * small and empty files, which have none. The directory appears and disappears atomically, by a rename.
  *
- * Hard links cannot cross file systems. If a model spans several disks, its directory is on the disk with the largest
- * file; a file on another disk gets a hard link there and a symbolic link here.
+ * Hard links cannot cross file systems. If a model spans several disks, a file on another disk gets a hard link there,
+ * under the same relative name, and a symbolic link here. Volumes rely on that name (kubernetes/csi/model-layers.ts).
  *
  *     files/org/name                       -> .versions/org/name/COMMIT      appears last, goes first
  *     files/.versions/org/name/COMMIT/...  the files
@@ -65,7 +65,12 @@ const nameDepth = 3;
 /** `name` differs from the tree's own name for an alias. */
 type NamedTree = { readonly name: string; readonly tree: TreeName };
 
-type MakeOptions = { readonly isInPlace: boolean; readonly isSynced: boolean };
+/** `keptParts`: as for `remove`. */
+type MakeOptions = {
+  readonly isInPlace: boolean;
+  readonly isSynced: boolean;
+  readonly keptParts: readonly CachedFile[];
+};
 
 const recordBytesMax = 64 * 1024 * 1024;
 /** Files linked concurrently. */
@@ -175,7 +180,7 @@ export class ModelTrees {
     return relinking(files.values(), () => this.#make(record, files, how));
   }
 
-  async #make(record: TreeRecord, files: Files, { isInPlace, isSynced }: MakeOptions): Promise<void> {
+  async #make(record: TreeRecord, files: Files, { isInPlace, isSynced, keptParts }: MakeOptions): Promise<void> {
     const staged = await this.#spare();
     const path = this.pathOf(record);
     const folders = new Set(record.files.map(([name]) => `${staged}/${name}`.replace(/\/[^/]*$/, "")));
@@ -199,7 +204,7 @@ export class ModelTrees {
       }
     } catch (error) {
       await this.#disk.removeTree(staged).catch(() => {});
-      if (!isInPlace) await this.#removeParts(record, files.values()).catch(() => {});
+      if (!isInPlace) await this.#removeParts(record, files, keptParts).catch(() => {});
       throw error;
     }
   }
@@ -218,14 +223,17 @@ export class ModelTrees {
     if ((await this.#links.target(path)) === target) await this.#unlink(path);
   }
 
-  /** Its names must be removed first. Programs with open files can keep reading. `files`: those it was built from. */
-  async remove(record: TreeRecord, files: Files): Promise<void> {
+  /**
+   * Its names must be removed first. Programs with open files can keep reading. `files`: those it was built from. `kept`:
+   * the parts of the version's other trees, which are in the same directories as its own.
+   */
+  async remove(record: TreeRecord, files: Files, kept: readonly CachedFile[]): Promise<void> {
     await this.unlinkSnapshot(record);
     const going = await this.#spare();
     await this.#disk.rename(this.pathOf(record), going).catch(ignoreAbsent);
     await relinking(files.values(), async () => {
       await this.#disk.removeTree(going);
-      await this.#removeParts(record, files.values());
+      await this.#removeParts(record, files, kept);
     });
     await this.#unlink(this.#recordPath(record));
     await this.#removeEmpty(parentOf(this.pathOf(record)), `${this.path}/${versionsDirectory}`);
@@ -311,9 +319,16 @@ export class ModelTrees {
   }
 
   /** Parts on a failed or hung disk are left to `keepParts`. */
-  async #removeParts(record: TreeRecord, files: Iterable<CachedFile>): Promise<void> {
-    for (const { path, isUsable, disk } of new Set(Array.from(files, ({ directory }) => directory))) {
-      if (isUsable && path !== this.cacheDirectory) await disk.removeTree(`${path}/files/.parts/${partsName(record)}`);
+  async #removeParts(record: TreeRecord, files: Files, kept: readonly CachedFile[]): Promise<void> {
+    for (const directory of new Set(Array.from(files.values(), (file) => file.directory))) {
+      const { path, disk } = directory;
+      if (!directory.isUsable || path === this.cacheDirectory) continue;
+      const keptIds = new Set(kept.flatMap((file) => (file.directory === directory ? file.id : [])));
+      const parts = `${path}/files/.parts/${partsName(record)}`;
+      if (keptIds.size === 0) await disk.removeTree(parts);
+      else
+        for (const [name, id] of record.files)
+          if (!keptIds.has(id)) await disk.unlink(`${parts}/${name}`).catch(ignoreAbsent);
     }
   }
 

@@ -12,15 +12,16 @@ import { watchedLinks } from "../../io/disk/watched-disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CacheDirectory } from "../cache/cache-directory.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
 import { State, type Tree } from "./core/state.ts";
 import { type Action, type Event, type Findings, step, type TreeEvent } from "./core/step.ts";
 import type { Removal } from "./core/wanted.ts";
 import { DriveQueue } from "./drive-queue.ts";
-import { cachedFiles, homeOf, inspect, isIntact } from "./findings.ts";
+import { cachedFiles, driveOfLargest, inspect, isIntact, needsOtherDrive } from "./findings.ts";
 import { type LeaseStore, sizedFiles } from "./lease-store.ts";
 import { type Files, keyOf, ModelTrees, type TreeName, type TreeRecord } from "./model-tree.ts";
 import { recoverTrees } from "./recovery.ts";
-import { findUse, sharesPart } from "./tree-use.ts";
+import { findUse } from "./tree-use.ts";
 import { type ExportGuard, VerificationPasses, type VerificationPassLimits } from "./verification-passes.ts";
 
 export type ReconcilerLimits = VerificationPassLimits & {
@@ -103,7 +104,21 @@ export class Reconciler {
 
   inspect(tree: Tree): Promise<Findings> {
     const { guard } = present(this.verifier, "a read guard");
-    return inspect(tree, this.#isLeased(tree), { cache: this.#deps.cache, guard, trees: this.driveOf(tree).trees });
+    const parts = { cache: this.#deps.cache, guard, trees: this.driveOf(tree).trees };
+    return inspect(tree, this.#isLeased(tree), { ...parts, homeOf: () => this.homeOf(tree.record) });
+  }
+
+  /**
+   * The drive on which a version's directory belongs: that of its largest file, unless linking it there would take a
+   * file from the holder of a lease. Undefined unless all its files are cached.
+   */
+  homeOf(record: TreeRecord): string | undefined {
+    const files = cachedFiles(this.#deps.cache, record);
+    const usual = files && driveOfLargest(files);
+    if (files === undefined || usual === undefined) return undefined;
+    const taken = this.treesOf(record).filter((tree) => this.#isLeased(tree) && needsOtherDrive(tree, files));
+    const others = [...this.drives].flatMap(([path, { directory }]) => (directory.isUsable ? path : []));
+    return [usual, ...others].find((path) => !taken.some(({ drive }) => drive === path)) ?? usual;
   }
 
   /** The directories of a version on all drives. */
@@ -117,10 +132,10 @@ export class Reconciler {
     const { clusterId } = cache;
     const files = cachedFiles(cache, record) ?? new Map<never, never>();
     if (isForStart) cache.hungDrives.displace([...files.values()]);
-    const drive = this.drives.get(homeOf(files) ?? "");
+    const drive = this.drives.get(this.homeOf(record) ?? "");
     await drive?.queue[isForStart ? "run" : "runBriefly"](async () => {
       const { path } = drive.directory;
-      if (this.#isClosed || homeOf(cachedFiles(cache, record) ?? new Map()) !== path) return;
+      if (this.#isClosed || this.homeOf(record) !== path) return;
       if (!this.treesOf(record).every(mayReplace)) return;
       const pause = [...this.#pauses].find(({ ids }) => record.files.some(([, id]) => ids.has(id)));
       if (pause !== undefined && !isForStart) {
@@ -328,7 +343,7 @@ export class Reconciler {
         return { kind: "used", use };
       }
       case "remove":
-        await trees.remove(record, new Map([...held].filter(([, file]) => !sharesPart(this.state, tree, file))));
+        await trees.remove(record, held, this.#partsOfOthers(tree));
         logger.info("a model is no longer there as files", { path: record.root, commit: record.commit });
         return { kind: "removed" };
       case "check":
@@ -347,7 +362,8 @@ export class Reconciler {
       file.wasExported = file.hasDataFile;
     }
     try {
-      await this.driveOf(tree).trees.make(record, files, { isInPlace: stage !== "planned", isSynced });
+      const how = { isInPlace: stage !== "planned", isSynced, keptParts: this.#partsOfOthers(tree) };
+      await this.driveOf(tree).trees.make(record, files, how);
     } finally {
       for (const file of all) file.release();
     }
@@ -391,6 +407,12 @@ export class Reconciler {
 
   #isLeased({ directory }: Tree): boolean {
     return this.#deps.leases.hasDirectory(directory);
+  }
+
+  /** The files that the version's other trees have on drives other than their own. */
+  #partsOfOthers(tree: Tree): CachedFile[] {
+    const others = this.treesOf(tree.record).filter((other) => other !== tree);
+    return others.flatMap(({ held, drive }) => [...held.values()].filter(({ directory }) => directory.path !== drive));
   }
 
   #treesOn(path: string): Tree[] {

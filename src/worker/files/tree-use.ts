@@ -9,7 +9,6 @@ import { isModelWeights } from "../../base/models/model-files.ts";
 import type { Links } from "../../io/disk/links.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { State, Tree } from "./core/state.ts";
-import { keyOf } from "./model-tree.ts";
 
 /** Other trees that are examined for one tree. If none of them explains its use, it stays. */
 const rivalsMax = 8;
@@ -55,12 +54,6 @@ export async function isLinkedElsewhere(state: State, links: Links, file: Cached
 /** The trees that have this very copy of a version. */
 export function treesLinking(state: State, file: CachedFile): Tree[] {
   return [...(state.byFile.get(file.id) ?? [])].filter(({ held }) => held.get(file.id) === file);
-}
-
-/** Whether another directory of the tree's version uses the same link on a third drive. */
-export function sharesPart(state: State, tree: Tree, file: CachedFile): boolean {
-  const users = treesLinking(state, file).filter(({ drive }) => drive !== file.directory.path);
-  return users.includes(tree) && users.some((other) => other !== tree && keyOf(other.record) === keyOf(tree.record));
 }
 
 function lacksWeightsOf({ record }: Tree, other: Tree): boolean {
