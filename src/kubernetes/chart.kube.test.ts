@@ -198,9 +198,7 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
     assert.deepEqual(await uids(), earlier);
   });
 
-  test("an upgrade to five masters and a rollback to three restart every pod, and lose no change, cache or credential", {
-    skip: releaseOnly,
-  }, async () => {
+  test("an upgrade to five masters and a rollback to three restart every pod, and lose no change, cache or credential", async () => {
     await release.headpond("load", "hf://acme/tiny", "--to", "all");
     const earlier = { status: await status(), secrets: await secrets(), uids: await uids(), cdnBytes: origin.cdnBytes };
     // A client in another namespace makes changes throughout, and stops at its first failure.

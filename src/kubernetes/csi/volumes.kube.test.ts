@@ -10,7 +10,7 @@ import type { LeaseStatus } from "../../base/models/leases.ts";
 import { MiB } from "../../base/units.ts";
 import { eventually, gpuNodes, openCluster, type TestCluster } from "../../testing/kubernetes/cluster.ts";
 import { ClusterHub } from "../../testing/kubernetes/hub.ts";
-import { createNamespace, describePods, idlePod, podWithModel, Release } from "../../testing/kubernetes/release.ts";
+import { cacheDisk, createNamespace, describePods, idlePod, podWithModel, Release } from "../../testing/kubernetes/release.ts";
 import { checkout, whyNoCluster } from "../../testing/kubernetes/scripts.ts";
 import { findGoProgram } from "../../testing/processes/go-program.ts";
 import { installForRelease, isReleaseCheck, releaseOnly } from "../../testing/release-check.ts";
@@ -76,7 +76,7 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
       hub: { endpoint: origin.hub.endpoint },
       // Only the tests of the release check need several.
       masters: { replicas: isReleaseCheck ? 3 : 1 },
-      cache: { capacity: "64MiB" },
+      cache: { hostPath: [cacheDisk, `${cacheDisk}/second`], capacity: "32MiB" },
       csi: { lazy: { enabled: true } },
       grants: [{ namespace: "team", right: "load", path: "/" }],
     });
@@ -177,6 +177,25 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
     await cluster.kubectl("delete", "pods", "claim", "gated", "no-token", "-n", "team");
   });
 
+  test("a restricted pod reads a model that is larger than a drive, also through a subPath", async () => {
+    const names = ["unet/1.bin", "unet/2.bin", "unet/3.bin"];
+    const files = Object.fromEntries(names.map((name) => [name, randomBytes(12 * MiB)]));
+    origin.hub.addCommit("acme/wide", { "config.json": "{}", ...files });
+    await cluster.kubectl("delete", "pod/cold-4", "-n", "team");
+    await eventually("its node has no lease", async () => (await leases()).every(({ worker }) => worker !== "node-4"));
+    const volumeMounts = [
+      { name: "model", mountPath: "/model" },
+      { name: "model", mountPath: "/sub/unet", subPath: "unet" },
+    ];
+    await create(podWithModel(cluster, "wide", 4, { model: "hf://acme/wide" }, {}, { volumeMounts }));
+    await running("wide");
+    const sums = Object.entries(files).map(([name, bytes]) => `${createHash("sha256").update(bytes).digest("hex")}  ${name}\n`);
+    const script = "for each in /model /sub; do cd $each; sha256sum unet/*; done; grep ' /model ' /proc/mounts | cut -d, -f1-3";
+    assert.equal(await shell("wide", script), `${[...sums, ...sums].join("")}headpond-model /model overlay ro,nosuid,nodev\n`);
+    await cluster.kubectl("delete", "pod/wide", "-n", "team");
+    await eventually("no mount is left", async () => !/headpond-model/.test(await cluster.onNode(4, "cat", "/proc/mounts")));
+  });
+
   test("the driver passes csi-sanity", async (context) => {
     const source = { module: "github.com/kubernetes-csi/csi-test/v5/pkg/sanity", version: "v5.6.0" };
     const program = await installForRelease(() => findGoProgram("csi-sanity", source));
@@ -204,9 +223,7 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
     assert.match(node, /SUCCESS! -- 8 Passed \| 0 Failed/);
   });
 
-  test("a pod reads on through free, eviction, killed drivers and workers, a lost leader and an upgrade", {
-    skip: releaseOnly,
-  }, async (context) => {
+  test("a pod reads on through free, eviction, killed drivers and workers, a lost leader and an upgrade", async (context) => {
     const loop = `while sleep 0.2; do echo "${digest}  /model/model.safetensors" | sha256sum -c 2>&1; done`;
     await create(podWithModel(cluster, "reader", 2, tiny, {}, { command: ["sh", "-c", loop] }));
     await running("reader");
