@@ -191,13 +191,13 @@ function checkTransfers(workers: ClusterStatus["workers"]): Finding[] {
   });
 }
 
-/** An exported model stays in one cache directory, because a volume can mount only one. */
+/** A load prefers one cache directory for an exported model. */
 function checkDrives(workers: ClusterStatus["workers"]): Finding[] {
   const unstriped = workers.filter(
     (each) => each.state !== "lost" && each.showsModels === true && each.directoryBytesMax !== undefined,
   );
   if (unstriped.length === 0) return [];
-  const message = `each model uses only one of the cache directories of ${some(unstriped.map(({ id }) => id))}, and so the bandwidth of one drive`;
+  const message = `most models use only one of the cache directories of ${some(unstriped.map(({ id }) => id))}, and so the bandwidth of one drive`;
   const remedy = "Stripe the drives as RAID 0, and give worker.dirs one directory on them.";
   return [{ code: "unstriped-drives", check: "drives", state: "warning", message, remedy }];
 }

@@ -45,6 +45,11 @@ test("a model of hundreds of shards that is larger than a drive takes one mount"
       (each) => /bin$/.test(each) && !links.some((link) => link.name === each),
     );
 
+    await t.test("the pod's mirror serves a file of another drive", async () => {
+      const response = await fetch(`${node.csi.mirrorOf("flat")}/acme/wide/resolve/main/${name}`);
+      assert.ok(files[name]?.equals(Buffer.from(await response.arrayBuffer())));
+    });
+
     await t.test("a stale copy on another drive hides no file", async () => {
       const stale = at(part.replace(name, own ?? ""));
       writeFileSync(stale, Buffer.alloc(100 * KiB));
