@@ -121,9 +121,8 @@ test("an upload whose drive hangs while it enters the cache gives its space back
   const descriptor = version.files.get("1.bin") ?? assert.fail();
   const { id, path, sizeBytes, mountId, key, etag } = descriptor;
   const file = await simulator.finish("the staging", staging.receiveToKeep(id, path, sizeBytes, "here"));
+  await simulator.finish("the upload", file.add(contentOf(descriptor)).then(() => file.end()));
   hang(file.directory.path, 100_000);
-  void file.add(contentOf(descriptor).subarray(0, 4096));
-  await simulator.pass(100);
   file.confirm({ mountId, key, etag, sha256: "" });
   await simulator.finish("the adoption", staging.adopt(descriptor));
   await simulator.settle();
