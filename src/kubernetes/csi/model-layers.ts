@@ -45,7 +45,7 @@ export async function findLayers(directory: string, reader: Reader): Promise<Mod
     for (const [name, layer] of homes) {
       const entry = layers.get(layer)?.get(name);
       if (entry?.kind !== "file") throw new Error(`${layer}/${name} is missing`);
-      const [first] = layers.entries().find(([, entries]) => entries.has(name)) ?? [];
+      const [first] = [...layers].find(([, entries]) => entries.has(name)) ?? [];
       files.set(name, { layer, sizeBytes: entry.sizeBytes, isHidden: first !== layer });
     }
     return { layers: [...layers.keys()], files };

@@ -10,7 +10,14 @@ import type { LeaseStatus } from "../../base/models/leases.ts";
 import { MiB } from "../../base/units.ts";
 import { eventually, gpuNodes, openCluster, type TestCluster } from "../../testing/kubernetes/cluster.ts";
 import { ClusterHub } from "../../testing/kubernetes/hub.ts";
-import { cacheDisk, createNamespace, describePods, idlePod, podWithModel, Release } from "../../testing/kubernetes/release.ts";
+import {
+  cacheDisk,
+  createNamespace,
+  describePods,
+  idlePod,
+  podWithModel,
+  Release,
+} from "../../testing/kubernetes/release.ts";
 import { checkout, whyNoCluster } from "../../testing/kubernetes/scripts.ts";
 import { findGoProgram } from "../../testing/processes/go-program.ts";
 import { installForRelease, isReleaseCheck, releaseOnly } from "../../testing/release-check.ts";
@@ -189,11 +196,20 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
     ];
     await create(podWithModel(cluster, "wide", 4, { model: "hf://acme/wide" }, {}, { volumeMounts }));
     await running("wide");
-    const sums = Object.entries(files).map(([name, bytes]) => `${createHash("sha256").update(bytes).digest("hex")}  ${name}\n`);
-    const script = "for each in /model /sub; do cd $each; sha256sum unet/*; done; grep ' /model ' /proc/mounts | cut -d, -f1-3";
-    assert.equal(await shell("wide", script), `${[...sums, ...sums].join("")}headpond-model /model overlay ro,nosuid,nodev\n`);
+    const sums = Object.entries(files).map(
+      ([name, bytes]) => `${createHash("sha256").update(bytes).digest("hex")}  ${name}\n`,
+    );
+    const script =
+      "for each in /model /sub; do cd $each; sha256sum unet/*; done; grep ' /model ' /proc/mounts | cut -d, -f1-3";
+    assert.equal(
+      await shell("wide", script),
+      `${[...sums, ...sums].join("")}headpond-model /model overlay ro,nosuid,nodev\n`,
+    );
     await cluster.kubectl("delete", "pod/wide", "-n", "team");
-    await eventually("no mount is left", async () => !/headpond-model/.test(await cluster.onNode(4, "cat", "/proc/mounts")));
+    await eventually(
+      "no mount is left",
+      async () => !/headpond-model/.test(await cluster.onNode(4, "cat", "/proc/mounts")),
+    );
   });
 
   test("the driver passes csi-sanity", async (context) => {

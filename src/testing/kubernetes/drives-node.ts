@@ -47,7 +47,11 @@ export class DrivesNode {
     this.drives = drives;
     this.programs = programs;
     this.#kubelet = kubelet;
-    const launch = { prefix: namespace.prefix, args: ["--mirror", "127.0.0.1:0"], program: () => programs.driver ?? [] };
+    const launch = {
+      prefix: namespace.prefix,
+      args: ["--mirror", "127.0.0.1:0"],
+      program: () => programs.driver ?? [],
+    };
     this.csi = new CsiNode(cluster, kubelet, {}, launch);
   }
 

@@ -123,7 +123,8 @@ class History {
 
   async #prune(model: string): Promise<void> {
     const { policies } = this.#node.client;
-    const plan = await Array.fromAsync(policies.planPrune(`/models/${model}`, { keep: 1 }));
+    const plan = [];
+    for await (const version of policies.planPrune(`/models/${model}`, { keep: 1 })) plan.push(version);
     for await (const { path, neededBy } of policies.prune(plan)) {
       if (neededBy !== undefined) continue;
       this.#versions = this.#versions.filter(({ name }) => `/models/${name.replace("@", "/")}` !== path);

@@ -121,7 +121,10 @@ test("an upload whose drive hangs while it enters the cache gives its space back
   const descriptor = version.files.get("1.bin") ?? assert.fail();
   const { id, path, sizeBytes, mountId, key, etag } = descriptor;
   const file = await simulator.finish("the staging", staging.receiveToKeep(id, path, sizeBytes, "here"));
-  await simulator.finish("the upload", file.add(contentOf(descriptor)).then(() => file.end()));
+  await simulator.finish(
+    "the upload",
+    file.add(contentOf(descriptor)).then(() => file.end()),
+  );
   hang(file.directory.path, 100_000);
   file.confirm({ mountId, key, etag, sha256: "" });
   await simulator.finish("the adoption", staging.adopt(descriptor));
