@@ -42,7 +42,7 @@ test("a model of hundreds of shards that is larger than a drive takes one mount"
     const links = readdirSync(at(directory), { withFileTypes: true }).filter((each) => each.isSymbolicLink());
     const [name = "", part = ""] = links.flatMap((link) => [link.name, readlinkSync(at(join(directory, link.name)))]);
     const own = readdirSync(at(directory)).find(
-      (each) => /bin$/.test(each) && !links.some((link) => link.name === each),
+      (each) => each.endsWith("bin") && !links.some((link) => link.name === each),
     );
 
     await t.test("the pod's mirror serves a file of another drive", async () => {
