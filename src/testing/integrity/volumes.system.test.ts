@@ -27,9 +27,9 @@ test("every volume that fits has its bytes through publishes, frees, prunes and 
   await checkVolumes(testSeed(), releaseOnly ? 14 : 140);
 });
 
-test("a model of hundreds of shards that is larger than a drive takes one mount", options, async (t) => {
+test("a model that is larger than a drive takes one mount", options, async (t) => {
   await DrivesNode.with(async (node) => {
-    const files = makeModel(200, 100 * KiB);
+    const files = releaseOnly ? makeModel(12, MiB) : makeModel(200, 100 * KiB);
     const model = await node.publish("acme/wide", files);
     const target = await node.csi.publish("flat", { model });
     assert.deepEqual([node.differences(target, files), (await node.mountsBelow(target)).length], [[], 1]);
@@ -52,7 +52,7 @@ test("a model of hundreds of shards that is larger than a drive takes one mount"
 
     await t.test("a stale copy on another drive hides no file", async () => {
       const stale = at(part.replace(name, own ?? ""));
-      writeFileSync(stale, Buffer.alloc(100 * KiB));
+      writeFileSync(stale, Buffer.alloc(files[name]?.length ?? 0));
       const hub = modelIn(node, await node.csi.publish("hub", { model, layout: "hub" }), "hub");
       assert.deepEqual(node.differences(hub, files), []);
       node.assertReadOnly(join(hub, own ?? ""));
