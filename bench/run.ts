@@ -53,6 +53,7 @@ import { siteLink } from "./site-link.ts";
 import { slowMaster } from "./slow-master.ts";
 import { snapshot } from "./snapshot.ts";
 import { start } from "./start.ts";
+import { startFirst } from "./start-first.ts";
 import { tlsCost } from "./tls.ts";
 import { tracingCost } from "./tracing.ts";
 import { upload } from "./upload.ts";
@@ -62,6 +63,7 @@ import { writeBack } from "./write-back.ts";
 
 const benchmarks: readonly Benchmark[] = [
   start,
+  startFirst,
   warmRun,
   image,
   failover,

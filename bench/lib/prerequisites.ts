@@ -30,13 +30,13 @@ export async function missingPrerequisites(benchmarks: readonly string[]): Promi
   const expect = (found: object): void => report("missing" in found && String(found.missing));
   const { bavail, bsize } = statfsSync(tmpdir());
   report(bavail * bsize < freeBytesMin && `${tmpdir()} needs ${freeBytesMin / GiB} GiB of free space`);
-  if (isDue("distribute", "encoding", "fuse", "site-fleet", "start")) report(whyNoNamespaces());
+  if (isDue("distribute", "encoding", "fuse", "site-fleet", "start", "start-first")) report(whyNoNamespaces());
   if (isDue("start")) report(whyNoSlowDisk(tmpdir()));
   if (isDue("fuse")) report(whyNoFuse());
   if (isDue("bad-version")) report(whyNoCluster());
   if (missing.length > 0) return missing;
 
-  if (isDue("start", "upload", "s3-clients")) expect((await findS3Clients()).tools);
+  if (isDue("start", "start-first", "upload", "s3-clients")) expect((await findS3Clients()).tools);
   if (isDue("s3-clients")) expect((await findS3Clients()).streamer);
   if (isDue("start", "reload", "compile-cache")) expect(await findPythonEngines());
   if (isDue("start")) await imageNode().catch((error: unknown) => report(messageOf(error)));

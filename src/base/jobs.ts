@@ -163,5 +163,7 @@ export const JobStatus = Type.Object({
   commit: Type.Optional(Type.String()),
   /** Narrows `errorCode`, e.g. `over-quota` or `model-too-large`. Older masters omit it. */
   problem: Type.Optional(Type.String()),
+  /** An engine waits for the load. Absent for a prefetch. Since 0.12.0. */
+  isStart: Type.Optional(Type.Boolean()),
 });
 export type JobStatus = Static<typeof JobStatus>;

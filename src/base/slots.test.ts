@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate as turn } from "node:timers/promises";
-import { type Release, readerPriority, Slots } from "./slots.ts";
+import { type Release, Slots } from "./slots.ts";
+import { loadPriority, readerPriority } from "./urgency.ts";
 
 const load = (): number => 5;
 
@@ -58,4 +59,32 @@ test("a free slot goes to the store that has the fewest, and is returned only on
   release?.();
   await turn();
   assert.deepEqual(admitted, ["idle"]);
+});
+
+test("teams that start divide a second limit while a prefetch has all slots, within half of the total", () => {
+  const startsOf = (slots: Slots, team: string): number => {
+    let count = 0;
+    while (slots.tryTake({ store: "s", priority: () => loadPriority(5, true), team }) !== undefined) count++;
+    return count;
+  };
+  const slots = new Slots({ name: "tests", limit: 8, reserve: { forStarts: 8 } });
+  assert.equal(takeAll(slots, "s").length, 8);
+  assert.deepEqual([startsOf(slots, "a"), startsOf(slots, "b"), takeAll(slots, "s").length], [8, 4, 0]);
+  assert.equal(startsOf(new Slots({ name: "tests", limit: 8, reserve: { forStarts: 8 } }), "a"), 8);
+  const bounded = new Slots({ name: "tests", limit: 8, reserve: { forStarts: 8, perStore: 2, total: 4 } });
+  takeAll(bounded, "s");
+  assert.deepEqual([startsOf(bounded, "a"), takeAll(bounded, "other").length], [2, 2]);
+});
+
+test("under a hard limit, freed slots go to the starts of each team in turn, and then to prefetches", async () => {
+  const slots = new Slots({ name: "tests", limit: 1 });
+  const order: string[] = [];
+  const work = (team: string, priority: number) =>
+    slots.run({ priority: () => priority, team }, async () => void order.push(team));
+  await Promise.all([
+    ...[..."ppp"].map((team) => work(team, loadPriority(9))),
+    ...[..."aaa"].map((team) => work(team, loadPriority(9, true))),
+    ...[..."bb"].map((team) => work(team, loadPriority(0, true))),
+  ]);
+  assert.equal(order.join(""), "pababapp");
 });

@@ -3,23 +3,25 @@
  *
  * One store may use the whole limit. Work for a store that hangs never returns its slots, and a load returns them late,
  * so waiting for a slot would make other stores and readers depend on them. Instead each store, and the readers of each
- * store, may always have a few slots, even if the limit is then exceeded.
+ * store, may always have a few slots, even if the limit is then exceeded. So may starts, because the prefetches that
+ * they overtake keep their slots.
  */
 
 import { HeadpondError } from "./errors.ts";
 import { getOrCreate } from "./maps.ts";
+import { isAwaited, type Priority, readerPriority, Turns, urgencyOf, type Work } from "./urgency.ts";
 
-/** A smaller number goes first. */
-export type Priority = number;
-/** A client waits for the work. */
-export const readerPriority: Priority = 0;
-
-/** Slots beyond the limit. Neither `perStore` nor `forReaders` counts for more than the limit itself. */
+/** Slots beyond the limit. No reserve counts for more than the limit itself. */
 export type Reserve = {
   /** A store that has fewer slots gets one, whatever the other stores have. */
   readonly perStore?: number;
   /** A reader gets a slot if the readers of its store have fewer, whatever background work has. */
   readonly forReaders?: number;
+  /**
+   * The teams that start from a store divide this many slots, whatever its prefetches have. They use at most half of
+   * `total`, so that starts from a hanging store leave the reserves of others.
+   */
+  readonly forStarts?: number;
   /** Most slots beyond the limit, for a resource that has a hard bound. Default: the sum over all stores. */
   readonly total?: number;
 };
@@ -41,6 +43,7 @@ export type SlotRequest = {
   readonly store?: unknown;
   /** Evaluated whenever a slot frees up, since it may rise during the wait. Default: that of a reader. */
   readonly priority?: (() => Priority) | undefined;
+  readonly team?: string | undefined;
   readonly signal?: AbortSignal | undefined;
 };
 
@@ -48,14 +51,21 @@ export type SlotRequest = {
 export type Release = () => void;
 
 type Waiter = {
-  readonly priority: () => Priority;
+  readonly work: () => Work;
   readonly resolve: (release: Release) => void;
   /** Also leaves the queue. */
   readonly reject: (error: Error) => void;
 };
 
 /** A store that has slots or waiters. */
-type Store = { readonly key: unknown; readonly waiters: Set<Waiter>; takenCount: number; readerCount: number };
+type Store = {
+  readonly key: unknown;
+  readonly waiters: Set<Waiter>;
+  takenCount: number;
+  readerCount: number;
+  /** The slots of starts, by team. */
+  readonly starts: Map<string | undefined, number>;
+};
 
 const asReader = (): Priority => readerPriority;
 
@@ -64,6 +74,7 @@ export class Slots {
   readonly #storeMax: number;
   readonly #waitersMax: number;
   readonly #stores = new Map<unknown, Store>();
+  readonly #turns = new Turns();
   #limit: number;
   #reserve: Reserve;
   #takenCount = 0;
@@ -87,7 +98,15 @@ export class Slots {
 
   /** Whether a reader of the store would get a slot now. */
   hasSlotFor(store: unknown): boolean {
-    return this.#admits(this.#stores.get(store) ?? { takenCount: 0, readerCount: 0 }, true);
+    return this.#admits(this.#stores.get(store) ?? newStore(store), { priority: readerPriority });
+  }
+
+  /** Whether a reader or a start has a slot, or waits for one. */
+  get isAwaited(): boolean {
+    return [...this.#stores.values()].some(
+      ({ readerCount, starts, waiters }) =>
+        readerCount + starts.size > 0 || [...waiters].some(({ work }) => isAwaited(work().priority)),
+    );
   }
 
   waitersOf(store: unknown): number {
@@ -116,17 +135,17 @@ export class Slots {
   }
 
   /** A slot, if one can be had without waiting. */
-  tryTake({ store: key, priority = asReader }: SlotRequest): Release | undefined {
+  tryTake({ store: key, priority = asReader, team }: SlotRequest): Release | undefined {
     const store = this.#store(key);
-    const isReader = priority() === readerPriority;
-    if (this.#admits(store, isReader)) return this.#occupy(store, isReader);
+    const work = { priority: priority(), team };
+    if (this.#admits(store, work)) return this.#occupy(store, work);
     this.#forgetIfIdle(store);
     return undefined;
   }
 
   /** Waits for a slot. Rejects with the signal's reason, or with `overloaded` if the store's queue is full. */
   take(request: SlotRequest): Promise<Release> {
-    const { signal, priority = asReader } = request;
+    const { signal, priority = asReader, team } = request;
     if (signal?.aborted === true) return Promise.reject(signal.reason as Error);
     const release = this.tryTake(request);
     if (release !== undefined) return Promise.resolve(release);
@@ -138,7 +157,7 @@ export class Slots {
     return new Promise((resolve, reject) => {
       const onAbort = (): void => waiter.reject(signal?.reason as Error);
       const waiter: Waiter = {
-        priority,
+        work: () => ({ priority: priority(), team }),
         resolve: (given) => {
           signal?.removeEventListener("abort", onAbort);
           resolve(given);
@@ -157,41 +176,57 @@ export class Slots {
   }
 
   /**
-   * Gives slots to the waiters that may have one: by priority, then to the store with the fewest slots, then in order of
-   * arrival. Call when the priority of a waiter has risen to that of a reader.
+   * Gives slots to the waiters that may have one: in the order of `urgency.ts`, then to the store with the fewest slots,
+   * then in order of arrival. Call when the priority of a waiter has risen to that of a reader or a start.
    */
   admitWaiters(): void {
     while (this.#waiterCount > 0) {
-      let next: { readonly store: Store; readonly waiter: Waiter; readonly priority: Priority } | undefined;
+      let next: { readonly store: Store; readonly waiter: Waiter; readonly work: Work } | undefined;
       for (const store of this.#stores.values()) {
-        const waiter = this.#admits(store, true) ? mostUrgent(store.waiters) : undefined;
-        if (waiter === undefined) continue;
-        const priority = waiter.priority();
-        if (!this.#admits(store, priority === readerPriority)) continue;
-        if (next === undefined || (priority - next.priority || store.takenCount - next.store.takenCount) < 0) {
-          next = { store, waiter, priority };
-        }
+        const first = this.#firstOf(store);
+        if (first === undefined) continue;
+        const order = next && (this.#turns.compare(first.work, next.work) || store.takenCount - next.store.takenCount);
+        if (order === undefined || order < 0) next = { store, ...first };
       }
       if (next === undefined) return;
       this.#dequeue(next.store, next.waiter);
-      next.waiter.resolve(this.#occupy(next.store, next.priority === readerPriority));
+      this.#turns.granted(next.work);
+      next.waiter.resolve(this.#occupy(next.store, next.work));
     }
   }
 
-  #admits({ takenCount, readerCount }: Pick<Store, "takenCount" | "readerCount">, isReader: boolean): boolean {
-    if (takenCount >= this.#storeMax) return false;
-    if (this.#takenCount < this.#limit) return true;
-    const { perStore = 0, forReaders = 0, total = Number.POSITIVE_INFINITY } = this.#reserve;
-    if (this.#takenCount >= this.#limit + total) return false;
-    if (takenCount < Math.min(perStore, this.#limit)) return true;
-    return isReader && readerCount < Math.min(forReaders, this.#limit);
+  #firstOf(store: Store): { readonly waiter: Waiter; readonly work: Work } | undefined {
+    const mayAdmit = this.#reserve.forStarts !== undefined || this.#admits(store, { priority: readerPriority });
+    if (!mayAdmit) return undefined;
+    return this.#turns.next(store.waiters, (waiter) => {
+      const work = waiter.work();
+      return this.#admits(store, work) ? work : undefined;
+    });
   }
 
-  #occupy(store: Store, isReader: boolean): Release {
+  #admits({ takenCount, readerCount, starts }: Store, { priority, team }: Work): boolean {
+    if (takenCount >= this.#storeMax) return false;
+    if (this.#takenCount < this.#limit) return true;
+    const { perStore = 0, forReaders = 0, forStarts = 0, total = Number.POSITIVE_INFINITY } = this.#reserve;
+    if (this.#takenCount >= this.#limit + total) return false;
+    if (takenCount < Math.min(perStore, this.#limit)) return true;
+    if (priority === readerPriority) return readerCount < Math.min(forReaders, this.#limit);
+    if (!isAwaited(priority) || this.#takenCount >= this.#limit + total / 2) return false;
+    // Blocks that are fetched ahead of readers have no team, and count together with those of the readers.
+    const ownCount = (starts.get(team) ?? 0) + (team === undefined ? readerCount : 0);
+    return ownCount < Math.min(forStarts, this.#limit) / (starts.size + (starts.has(team) ? 0 : 1));
+  }
+
+  #occupy(store: Store, { priority, team }: Work): Release {
+    const urgency = urgencyOf(priority);
     const count = (change: number): void => {
       this.#takenCount += change;
       store.takenCount += change;
-      if (isReader) store.readerCount += change;
+      if (urgency === "reader") store.readerCount += change;
+      if (urgency !== "start") return;
+      const startCount = (store.starts.get(team) ?? 0) + change;
+      if (startCount === 0) store.starts.delete(team);
+      else store.starts.set(team, startCount);
     };
     count(1);
     let isReleased = false;
@@ -205,7 +240,7 @@ export class Slots {
   }
 
   #store(key: unknown): Store {
-    return getOrCreate(this.#stores, key, () => ({ key, waiters: new Set(), takenCount: 0, readerCount: 0 }));
+    return getOrCreate(this.#stores, key, () => newStore(key));
   }
 
   #dequeue(store: Store, waiter: Waiter): void {
@@ -218,14 +253,6 @@ export class Slots {
   }
 }
 
-/** The first of those with the best priority. */
-function mostUrgent(waiters: Iterable<Waiter>): Waiter | undefined {
-  let best: Waiter | undefined;
-  let bestPriority = Number.POSITIVE_INFINITY;
-  for (const waiter of waiters) {
-    const priority = waiter.priority();
-    if (priority === readerPriority) return waiter;
-    if (priority < bestPriority) [best, bestPriority] = [waiter, priority];
-  }
-  return best;
+function newStore(key: unknown): Store {
+  return { key, waiters: new Set(), takenCount: 0, readerCount: 0, starts: new Map() };
 }

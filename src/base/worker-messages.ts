@@ -130,6 +130,10 @@ export const WorkerOrder = Type.Union([
         Type.Object({ file: FileVersionIdSchema, bases: Type.Array(FileVersionIdSchema, { maxItems: baseFilesMax }) }),
       ),
     ),
+    /** An engine waits for the files. Since 0.12.0, like `team`. */
+    isStart: Type.Optional(Type.Boolean()),
+    /** The team whose turns the load takes. */
+    team: Type.Optional(Type.String()),
   }),
   Type.Object({ kind: Type.Literal("cancel-load"), jobId: JobIdSchema }),
   Type.Object({

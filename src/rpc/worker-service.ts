@@ -32,7 +32,7 @@
  * - `held=1`: serve the block only if it is present.
  * - `passes=1`: the peer follows redirects and relays the block to others.
  * - `slow=0`: the peer would fetch the block itself if it were redirected to its own id.
- * - `urgency=<n>`: priority.
+ * - `urgency=<n>`: priority (`base/urgency.ts`).
  * - `run=<n>`, `waiting=<domain>,...`, `together=<domain>,...`, `cluster=<id>`: see the constants below.
  *
  * Errors are `ErrorDocument`s with the status from the error table. With access control on, readers and writers present

@@ -16,9 +16,9 @@ import { HeadpondError, throwIfCancelled } from "../base/errors.ts";
 import type { ContentDigest } from "../base/file.ts";
 import type { BlockIndex } from "../base/ids.ts";
 import { checkName, pathBytesMax } from "../base/path.ts";
-import type { Priority } from "../base/slots.ts";
 import type { StoreFeature } from "../base/status/store-features.ts";
 import type { LinkGuard, LinkUse } from "../base/symlinks.ts";
+import type { Priority } from "../base/urgency.ts";
 import type { HttpClientResponse } from "../io/http/client-response.ts";
 import type { FileRange } from "../io/ring/receive-file.ts";
 import type { ReceiveOrder } from "../io/ring/receive-run.ts";
@@ -63,6 +63,7 @@ export type ListOptions = {
 export type ReadBudget = {
   /** The position among the requests that wait for the store. Absent: that of a reader. */
   readonly priority?: () => Priority;
+  readonly team?: string | undefined;
   /** Longest delay before the first retry after an error; doubles. Absent: the store's own. */
   readonly backoffMs?: number;
   /** Awaited before each request, including retries. */

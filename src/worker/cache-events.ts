@@ -1,5 +1,6 @@
 /** Passes the cache's events on to the components that act on them. */
 
+import { readerPriority } from "../base/urgency.ts";
 import type { BlockCache } from "./cache/block-cache.ts";
 import type { DamageRecords } from "./cache/damage-records.ts";
 import type { Fetcher } from "./fetch/fetcher.ts";
@@ -11,7 +12,6 @@ import type { MasterLinks } from "./masters/master-links.ts";
 import type { WorkerMetrics } from "./metrics.ts";
 import type { UnderStores } from "./origin/under-stores.ts";
 import type { HeldFiles } from "./serve/held-files.ts";
-import { readerPriority } from "./slots.ts";
 import type { DamageLog } from "./verify/damage-log.ts";
 import type { FileDigests } from "./verify/file-digest.ts";
 import type { FileRepairs } from "./verify/file-repairs.ts";

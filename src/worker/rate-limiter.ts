@@ -1,18 +1,20 @@
 /**
  * A token bucket for bytes or requests. While tokens remain, a caller proceeds at once and may go into debt; otherwise
- * it waits, in priority order. Any interval admits at most rate x time + burst + one piece.
+ * it waits, in the order of `base/urgency.ts`. Any interval admits at most rate x time + burst + one piece.
  */
 
+import { present } from "../base/assert.ts";
+import { type Priority, Turns, type Work } from "../base/urgency.ts";
 import type { Clock, Timer } from "../io/clock.ts";
-import type { Priority } from "./slots.ts";
 
-type Waiter = { readonly priority: () => Priority; readonly amount: number; readonly resolve: () => void };
+type Waiter = { readonly work: () => Work; readonly amount: number; readonly resolve: () => void };
 
 export class RateLimiter {
   readonly #clock: Clock;
   readonly #burstMs: number;
   readonly #burstMin: number;
   readonly #waiters = new Set<Waiter>();
+  readonly #turns = new Turns();
   /** Per second; undefined: unlimited. */
   #rate: number | undefined;
   #balance = 0;
@@ -46,7 +48,12 @@ export class RateLimiter {
   }
 
   /** Undefined if the caller may proceed; otherwise a promise to await, which rejects with the signal's reason. */
-  take(amount: number, priority: () => Priority, signal: AbortSignal | undefined): Promise<void> | undefined {
+  take(
+    amount: number,
+    priority: () => Priority,
+    signal: AbortSignal | undefined,
+    team?: string,
+  ): Promise<void> | undefined {
     if (this.#rate === undefined) return undefined;
     this.#refill();
     if (this.#balance > 0 && this.#waiters.size === 0) {
@@ -60,7 +67,7 @@ export class RateLimiter {
         reject(signal?.reason as Error);
       };
       const waiter: Waiter = {
-        priority,
+        work: () => ({ priority: priority(), team }),
         amount,
         resolve: () => {
           signal?.removeEventListener("abort", onAbort);
@@ -93,7 +100,11 @@ export class RateLimiter {
     this.#timer = undefined;
     this.#refill();
     while (this.#waiters.size > 0 && (this.#rate === undefined || this.#balance > 0)) {
-      const next = this.#mostUrgent() as Waiter;
+      const { waiter: next, work } = present(
+        this.#turns.next(this.#waiters, (waiter) => waiter.work()),
+        "a waiter",
+      );
+      this.#turns.granted(work);
       this.#waiters.delete(next);
       if (this.#rate !== undefined) this.#balance -= next.amount;
       next.resolve();
@@ -101,12 +112,6 @@ export class RateLimiter {
     if (this.#waiters.size === 0 || this.#rate === undefined || this.#rate === 0) return;
     const waitMs = (-this.#balance / this.#rate) * 1000;
     this.#timer = this.#clock.timer(Math.min(waitMaxMs, Math.ceil(waitMs) + 1), () => this.#pump());
-  }
-
-  #mostUrgent(): Waiter | undefined {
-    let best: Waiter | undefined;
-    for (const waiter of this.#waiters) if (best === undefined || waiter.priority() < best.priority()) best = waiter;
-    return best;
   }
 }
 

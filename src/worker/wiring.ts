@@ -1,5 +1,6 @@
 /** Builds the components of a worker around an open cache, each folder's from those before it. worker.ts runs them. */
 
+import { loadPriority } from "../base/urgency.ts";
 import { HttpServer } from "../io/http/server.ts";
 import { WorkerAdmin } from "./admin.ts";
 import { DamageRecords } from "./cache/damage-records.ts";
@@ -17,7 +18,6 @@ import type { OpenedWorker, WorkerContext } from "./options.ts";
 import { makeOrigin } from "./origin/make-origin.ts";
 import { Admission } from "./serve/admission.ts";
 import { makeServing } from "./serve/make-serving.ts";
-import { loadPriority } from "./slots.ts";
 import { addStateGauges } from "./state-gauges.ts";
 import { WorkerStatus } from "./status.ts";
 import { DamageLog } from "./verify/damage-log.ts";

@@ -211,6 +211,8 @@ export class Worker {
     await written.close();
     await fetching.fetcher.close();
     for (const store of fetching.frameStores) store.close();
+    this.#parts.origin.shaper.close();
+    peering.bandwidth.shaper.close();
     await origins.close();
     await digests.close();
     await reports.settle();

@@ -92,6 +92,11 @@ export type PolicyTeam = { readonly team?: string };
 export const StoredPolicy = Type.Object({ ...firstStoredFields, ...laterPolicyFields });
 export type StoredPolicy = Static<typeof StoredPolicy>;
 
+/** The controller is an administrator, and names each `CachedModel` as the owner of its policy. */
+export function teamOfPolicy({ team, owner = "" }: StoredPolicy & PolicyTeam): string | undefined {
+  return team ?? /^cachedmodel\/([a-z0-9-]+)\//.exec(owner)?.[1];
+}
+
 export const PolicyStatus = Type.Object({
   ...firstStoredFields,
   /** Number of models that the policy governs. */

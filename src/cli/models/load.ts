@@ -104,7 +104,7 @@ export function addLoad({ program, signal }: Commands): void {
         context.output.result(plan, () => showPlan(context, plan));
         return plan.problems.length === 0 ? 0 : 1;
       }
-      const options = { ...request, pin: flags["pin"] === true, signal };
+      const options = { ...request, pin: flags["pin"] === true, isStart: wantsPath, signal };
       const maxListingAgeMs = Math.floor(context.clock.monotonicMs() - startedMs);
       const load = await client.load(path, { ...options, ...selected, ...base, maxListingAgeMs });
       noteWarning(load.plan);

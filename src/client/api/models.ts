@@ -44,6 +44,8 @@ export type LoadOptions = ChangeOptions & {
   readonly to?: string;
   /** 0 (lowest) to 9 (highest). Default 5. */
   readonly priority?: number;
+  /** An engine waits for this load, so it goes before all prefetches. `acquireModel` sets it. Default false. */
+  readonly isStart?: boolean;
   /** The files to load from each model, e.g. `{ weights: "auto" }`. Default: all. Masters before 0.3.0 ignore it. */
   readonly selection?: FileSelection | undefined;
   /** Protect the loaded files from eviction. Default false. */
@@ -160,9 +162,9 @@ export abstract class ModelsApi extends FilesApi {
    * const { state } = await job.done();
    */
   async load(model: string, options: LoadOptions = {}): Promise<LoadJob> {
-    const { to = "all", priority, pin, maxListingAgeMs } = options;
+    const { to = "all", priority, pin, maxListingAgeMs, isStart = false } = options;
     const { path, selection, base } = await this.resolveLoad(model, options);
-    const fields = defined({ priority, pin, selection, base, maxListingAgeMs });
+    const fields = defined({ priority, pin, selection, base, maxListingAgeMs, isStart });
     const reply = await this.#core.session.change(
       methods.load,
       { path, to, ...fields, ...requested(options) },

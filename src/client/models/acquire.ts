@@ -161,7 +161,7 @@ function loadOptions(
   { selection }: ResolvedModel,
 ): LoadOptions {
   const maxListingAgeMs = Math.floor(clock.monotonicMs() - startedMs);
-  return { to: `worker=${worker}`, selection, maxListingAgeMs, ...defined({ signal }) };
+  return { to: `worker=${worker}`, isStart: true, selection, maxListingAgeMs, ...defined({ signal }) };
 }
 
 /** Returns what was loaded. It differs from an alias or a tag, which may move meanwhile. */

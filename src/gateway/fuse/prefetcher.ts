@@ -166,7 +166,7 @@ export class Prefetcher {
     const named = status.target ?? status.path;
     const target = selection === undefined ? named : (parentPath(named) ?? rootPath);
     caller.require("load", target);
-    await access.client.load(target, { to: `worker=${worker}`, priority: 8, signal, selection });
+    await access.client.load(target, { to: `worker=${worker}`, priority: 8, isStart: true, signal, selection });
   }
 
   #isCached(ids: Model["ids"]): boolean {

@@ -9,6 +9,7 @@ import type tls from "node:tls";
 import { assert } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { runInline } from "../io-threads.ts";
+import type { ValveRef } from "../ring/valve.ts";
 import type { FileSender } from "../sendfile/file-sender.ts";
 import { type Body, postable, sendBody } from "../sendfile/send.ts";
 import type { BufferPool } from "../system/aligned-buffer.ts";
@@ -40,6 +41,7 @@ export type SendOptions = {
   /** Counts sent bytes. With `stepBytes` it is called after that many, and a returned promise pauses the send. */
   readonly onSent?: (bytes: number) => Promise<void> | void;
   readonly stepBytes?: number | undefined;
+  readonly valve?: ValveRef | undefined;
 };
 
 /** How long an I/O thread may delay its report of sent bytes. */
@@ -191,8 +193,8 @@ export class HttpResponse {
    * Returns the number of bytes sent. Rejects like `write`; nothing can be sent after that.
    */
   async send(sender: FileSender | undefined, body: Body, options: SendOptions = {}): Promise<number> {
-    const { signal = this.#request.connectionSignal, stepBytes, onSent = () => {} } = options;
-    const order = { body, stepBytes, progressMs, stallTimeoutMs: this.#connection.limits.stallTimeoutMs };
+    const { signal = this.#request.connectionSignal, stepBytes, valve, onSent = () => {} } = options;
+    const order = { body, stepBytes, valve, progressMs, stallTimeoutMs: this.#connection.limits.stallTimeoutMs };
     const call = { signal, onUpdate: onSent };
     const write = (bytes: Uint8Array): Promise<void> => this.write(bytes);
     const posted = this.canSendFile ? postable(body) : undefined;

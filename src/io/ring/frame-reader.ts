@@ -79,7 +79,6 @@ export class FrameReader {
       // Unlike `set`, `fill` is a plain memory copy also for unaligned shared memory.
       onBytes(target.subarray(at, at + plainBytes).fill(plain));
       at += plainBytes;
-      await this.#progress.backpressure();
     }
   }
 
@@ -91,8 +90,13 @@ export class FrameReader {
 
   async #read(length: number): Promise<Uint8Array> {
     const bytes = this.#payload.subarray(0, length);
-    const count = await this.#source.readInto(bytes, (piece) => this.#progress.add(piece.length));
-    if (count < length) throw malformed("the response ends early");
+    for (let at = 0; at < length; ) {
+      await this.#progress.backpressure();
+      const part = bytes.subarray(at, Math.min(length, at + this.#progress.allowedBytes));
+      const count = await this.#source.readInto(part, (piece) => this.#progress.add(piece.length));
+      if (count < part.length) throw malformed("the response ends early");
+      at += count;
+    }
     return bytes;
   }
 

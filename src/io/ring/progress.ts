@@ -1,17 +1,20 @@
 /** Reports the bytes of a transfer to the main thread in few messages, and lets it limit the transfer's rate. */
 
 import type { Call } from "../io-threads.ts";
+import { Valve, type ValveRef } from "./valve.ts";
 
 export type ProgressOptions = {
   /** The interval between reports; 0 reports every piece. */
   readonly progressMs: number;
   /** If set, the transfer pauses after this many bytes until the main thread has answered its report. */
   readonly stepBytes: number | undefined;
+  readonly valve?: ValveRef | undefined;
 };
 
 export class Progress {
   readonly #call: Call<number, unknown>;
   readonly #options: ProgressOptions;
+  readonly #valve: Valve | undefined;
   #unreportedBytes = 0;
   #stepLeftBytes: number;
   #timer: NodeJS.Timeout | undefined;
@@ -19,12 +22,13 @@ export class Progress {
   constructor(call: Call<number, unknown>, options: ProgressOptions) {
     this.#call = call;
     this.#options = options;
+    this.#valve = options.valve && new Valve(options.valve);
     this.#stepLeftBytes = options.stepBytes ?? Number.POSITIVE_INFINITY;
   }
 
   /** The most that may be moved before the next call of `backpressure`. */
   get allowedBytes(): number {
-    return this.#stepLeftBytes;
+    return Math.min(this.#stepLeftBytes, this.#valve?.allowedBytes ?? Number.POSITIVE_INFINITY);
   }
 
   /** With 0, only asks for a report. */
@@ -32,15 +36,17 @@ export class Progress {
     const { progressMs, stepBytes } = this.#options;
     this.#unreportedBytes += bytes;
     this.#stepLeftBytes -= bytes;
+    this.#valve?.count(bytes);
     if (progressMs === 0 && stepBytes === undefined) this.report();
     else this.#timer ??= setTimeout(() => this.report(), this.#delayMs());
   }
 
-  /** Returns a promise to await if the step is used up. */
+  /** Returns a promise to await if the step is used up, or the valve is shut. */
   backpressure(): Promise<unknown> | undefined {
-    if (this.#stepLeftBytes > 0) return undefined;
+    const passage = (): Promise<void> | undefined => this.#valve?.passage(this.#call.signal);
+    if (this.#stepLeftBytes > 0) return passage();
     this.#stepLeftBytes = this.#options.stepBytes ?? 0;
-    return this.#call.ask(this.#take());
+    return this.#call.ask(this.#take()).then(passage);
   }
 
   report(): void {

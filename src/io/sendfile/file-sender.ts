@@ -6,6 +6,7 @@
 import { HeadpondError } from "../../base/errors.ts";
 import { KiB, MiB } from "../../base/units.ts";
 import { type CallOptions, type IoThreads, runInline } from "../io-threads.ts";
+import { Valve } from "../ring/valve.ts";
 import { type SystemCalls, systemCalls } from "../system/system-calls.ts";
 import type { ThreadSocket } from "../tls/thread-socket.ts";
 import { type FileBody, type SendOrder, sendBody } from "./send.ts";
@@ -52,9 +53,12 @@ export class FileSender {
     }
     let { body } = order;
     let inlineBytes = 0;
-    const isInline = order.stepBytes === undefined && body.kind === "file" && this.#mayInline(body);
+    const valve = order.valve && new Valve(order.valve);
+    const isPaced = order.stepBytes !== undefined || valve?.isLimited === true;
+    const isInline = !isPaced && body.kind === "file" && this.#mayInline(body);
     if (isInline && body.kind === "file") {
       inlineBytes = this.#sendInline(socket, body);
+      valve?.count(inlineBytes);
       if (inlineBytes > 0) options.onUpdate?.(inlineBytes);
       if (inlineBytes === body.lengthBytes) return inlineBytes;
       body = { ...body, position: body.position + inlineBytes, lengthBytes: body.lengthBytes - inlineBytes };

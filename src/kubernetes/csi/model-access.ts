@@ -177,7 +177,8 @@ export class ModelAccess {
     const load = async (client: HeadpondClient): Promise<JobId> => {
       // A new leader does not have the Hub token yet.
       if (hubUri !== undefined && hubToken !== undefined) await client.resolveModel(hubUri, { hubToken, signal });
-      const start = async (what: Path) => (await client.load(what, { to, signal, ...selectionOf(spec) })).id;
+      const start = async (what: Path) =>
+        (await client.load(what, { to, isStart: true, signal, ...selectionOf(spec) })).id;
       if (chosen === undefined) return start(path);
       return start(commitPath(path, chosen)).catch((error: unknown) => {
         // Masters before 0.11.0 know no such path.

@@ -6,6 +6,7 @@ import { type Path, parsePath } from "../../base/path.ts";
 import { parsePlaceSelector } from "../../base/place.ts";
 import type { LoadRequest } from "../../rpc/master/jobs.ts";
 import { type BaseModel, type JobDocument, type JobSeed, type LoadedCommit } from "../state/job-document.ts";
+import { isStart, priorityDefault } from "./job-work.ts";
 import type { PlannedFields } from "./planner.ts";
 import type { JobRun } from "./run.ts";
 
@@ -19,16 +20,16 @@ export type Retrier = Charged & { readonly mayRead?: (path: Path) => boolean };
 export type AtCommit = { readonly version?: LoadedCommit | undefined };
 
 /** `demand` names a policy's demand. Job documents store it as `wish`. */
-export type JobRequest = LoadRequest & Charged & AtCommit & { readonly demand?: string | undefined };
-
-export const priorityDefault = 5;
+export type JobRequest = LoadRequest &
+  Charged &
+  AtCommit & { readonly demand?: string | undefined; readonly policyTeam?: string | undefined };
 
 /** Throws `invalid` for a malformed path, target or selection. */
 export function seedOf(request: JobRequest): JobSeed {
   const path = parsePath(request.path);
   parsePlaceSelector(request.to);
   const selection = normalizeSelection(request.selection);
-  return {
+  const seed: JobSeed = {
     format: 1,
     kind: "load",
     path,
@@ -37,9 +38,12 @@ export function seedOf(request: JobRequest): JobSeed {
     pin: request.pin ?? false,
     ...defined({ wish: request.demand, selection, version: request.version }),
     ...baseOf(request),
-    ...defined({ team: request.team }),
+    ...defined({ team: request.team, policyTeam: request.policyTeam }),
     state: "planning",
   };
+  // A retry that reaches this release from an earlier one must give the same seed.
+  const stated = request.isStart ?? isStart(seed);
+  return stated === isStart(seed) ? seed : { ...seed, isStart: stated };
 }
 
 export function baseOf({ base, baseCommit }: Pick<LoadRequest, "base" | "baseCommit">): { readonly base?: BaseModel } {

@@ -222,9 +222,14 @@ export class Jobs {
     this.#onEnded = listener;
   }
 
-  /** Running jobs that have received nothing in the last seconds. */
+  /** Running jobs that have received nothing in the last seconds, except prefetches that a start has overtaken. */
   get stalledCount(): number {
-    return [...this.#running().keys()].filter((id) => !this.isQueued(id) && this.find(id)?.rate === 0).length;
+    const running = [...this.#running().keys()].flatMap((id) => (this.isQueued(id) ? [] : (this.find(id) ?? [])));
+    const waiting = ({ workers }: JobStatus) => workers.flatMap(({ worker, ready }) => (ready ? [] : worker));
+    const starting = new Set(running.filter(({ isStart, rate }) => isStart === true && rate > 0).flatMap(waiting));
+    const isOvertaken = (job: JobStatus): boolean =>
+      job.isStart !== true && waiting(job).some((id) => starting.has(id));
+    return running.filter((job) => job.rate === 0 && !isOvertaken(job)).length;
   }
 
   /** The jobs that are running or being planned. */

@@ -81,3 +81,31 @@ test("other loads queue in order, also under a new leader, unless they are more 
   arrive();
   assert.equal(await outcome(third), "succeeded");
 });
+
+test("workers learn which loads are starts, also from clients that do not say so and under a new leader", async (context) => {
+  const { master, workers } = await start(context, 2);
+  const worker = workers[0] as FakeWorker;
+  const requests = [
+    [{ to: "worker=w0" }, true],
+    [{ to: "worker=w0", priority: 8 }, true],
+    [{ to: "all", priority: 0, isStart: true }, true],
+    [{ to: "worker=w0", isStart: false }, undefined],
+    [{ to: "worker=w0", priority: 4 }, undefined],
+    [{ to: "worker=w0", pin: true }, undefined],
+    [{ to: "worker=w0|w1", priority: 9 }, undefined],
+  ] as const;
+  const expected = new Map<JobId, boolean | undefined>();
+  for (const [request, isStart] of requests) {
+    const { job } = await master.client.call(methods.load, { path: "/m/a", ...request });
+    assert.equal(job.isStart, isStart, JSON.stringify(request));
+    expected.set(job.id, isStart);
+  }
+  await master.restart();
+  worker.orders.length = 0;
+  await worker.reattach();
+  await master.until("all are ordered again", () => orderedJobs(worker).length === expected.size);
+  const ordered = worker.orders.flatMap((order) =>
+    order.kind === "load" ? [[order.jobId, order.isStart] as const] : [],
+  );
+  assert.deepEqual(new Map(ordered), expected);
+});

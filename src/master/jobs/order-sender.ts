@@ -1,6 +1,7 @@
 /** Sends the orders of load jobs to workers: what to load, and which jobs have ended. */
 
 import { present } from "../../base/assert.ts";
+import { defined } from "../../base/defined.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { JobId } from "../../base/ids.ts";
 import type { LoadPlan } from "../../base/jobs.ts";
@@ -9,6 +10,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
 import type { Protection } from "../pins/protection.ts";
 import type { JobDocument } from "../state/job-document.ts";
+import { isStart, workOf } from "./job-work.ts";
 import type { LoadSpans } from "./load-spans.ts";
 import type { JobPlannerDependencies } from "./planner.ts";
 import type { JobRun, LoadOrder } from "./run.ts";
@@ -54,10 +56,20 @@ export class OrderSender {
         this.#deps.protection.onLoad(worker, files, worker === plan.encoding?.entryWorker);
         const bases = basesField(run.document, files);
         const together = domains.length > 1 ? { domains: [...domains] } : {};
+        const turn = defined({ isStart: isStart(run.document) || undefined, team: workOf(run.document).team });
         const trace = this.#spans.orderField(run.id);
         registry
           .get(worker)
-          ?.sink?.push({ kind: "load", jobId: run.id, priority, files: [...files], ...together, ...trace, ...bases });
+          ?.sink?.push({
+            kind: "load",
+            jobId: run.id,
+            priority,
+            files: [...files],
+            ...together,
+            ...trace,
+            ...bases,
+            ...turn,
+          });
       }
     }
   }

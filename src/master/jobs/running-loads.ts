@@ -6,19 +6,22 @@
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import type { Path } from "../../base/path.ts";
+import { compareWork, lineOf, type Work } from "../../base/urgency.ts";
+import { workOf } from "./job-work.ts";
 import type { JobRun } from "./run.ts";
 import { loadingWorkers } from "./status.ts";
 
 export type QueueLimits = {
-  /** A load waits while this many paths of at least its priority are loading. */
+  /** A load waits while this many paths that are at least as urgent are loading. */
   readonly runningMax: number;
-  /** Loads that each under store may have, even if those of other stores have reached `runningMax`. */
+  /** Starts, and prefetches, that each team may have from each under store, even if other loads have reached `runningMax`. */
   readonly runningPerStore: number;
 };
 
 export type RunningJob = {
   readonly run: JobRun;
   readonly store: string;
+  readonly work: Work;
   /** It reserves its space, but sends no orders yet. */
   isQueued: boolean;
   /** Its end is being journaled, so it sends no more orders. */
@@ -80,6 +83,7 @@ export class RunningLoads {
     const job = {
       run,
       store,
+      work: workOf(run.document),
       isQueued: true,
       ending: false,
       isBlocked: false,
@@ -121,19 +125,17 @@ export class RunningLoads {
     }
   }
 
-  /** Lets queued jobs run, by priority and then by age. A job with nothing to transfer never waits. */
+  /**
+   * Lets queued jobs run, in the order of `base/urgency.ts` and then by age. It is the turn of the team that has the
+   * fewest loads. A job with nothing to transfer never waits.
+   */
   admit(): void {
     if (!this.#isAdmissionDue) return;
     this.#isAdmissionDue = false;
-    const { runningMax, runningPerStore } = this.#limits;
-    const loads = new Map<Path, { readonly store: string; readonly priority: number }>();
-    const count = ({
-      store,
-      run: {
-        document: { path, priority },
-      },
-    }: RunningJob): void => {
-      if (priority > (loads.get(path)?.priority ?? -1)) loads.set(path, { store, priority });
+    const loads = new Map<Path, RunningJob>();
+    const count = (job: RunningJob): void => {
+      const known = loads.get(job.run.document.path);
+      if (known === undefined || compareWork(job.work, known.work) < 0) loads.set(job.run.document.path, job);
     };
     const queued: RunningJob[] = [];
     for (const job of this.#jobs.values()) {
@@ -142,17 +144,39 @@ export class RunningLoads {
       else if (job.isQueued) queued.push(job);
       else if (!job.isBlocked) count(job);
     }
-    queued.sort(({ run: a }, { run: b }) => b.document.priority - a.document.priority || a.id - b.id);
-    const fullStores = new Set<string>();
-    for (const job of queued) {
-      const { path, priority } = job.run.document;
-      if (!loads.has(path) && !fullStores.has(job.store)) {
-        const ahead = [...loads.values()].filter((load) => load.priority >= priority);
-        const ofStore = ahead.filter(({ store }) => store === job.store).length;
-        if (ahead.length >= runningMax && ofStore >= Math.min(runningPerStore, runningMax)) fullStores.add(job.store);
-      }
-      job.isQueued = !loads.has(path) && fullStores.has(job.store);
+    const full = new Set<string>();
+    for (const job of inTurns(queued, loads.values())) {
+      const line = `${job.store} ${lineOf(job.work)}`;
+      const isLoading = loads.has(job.run.document.path);
+      if (!isLoading && !full.has(line) && this.#mustWait(job, loads.values())) full.add(line);
+      job.isQueued = !isLoading && full.has(line);
       if (!job.isQueued) count(job);
     }
   }
+
+  #mustWait({ store, work }: RunningJob, loads: Iterable<RunningJob>): boolean {
+    const { runningMax, runningPerStore } = this.#limits;
+    // It is the other teams' turn, so a higher priority does not take a start past theirs.
+    const ahead = [...loads].filter(
+      (load) => compareWork(load.work, work, ({ team }) => Number(team === work.team)) <= 0,
+    );
+    const own = ahead.filter((load) => load.store === store && lineOf(load.work) === lineOf(work));
+    return ahead.length >= runningMax && own.length >= Math.min(runningPerStore, runningMax);
+  }
+}
+
+/** A job's turn is the number of loads that are before it in its line. */
+function inTurns(queued: readonly RunningJob[], running: Iterable<RunningJob>): RunningJob[] {
+  const lengths = new Map<string, number>();
+  const append = (job: RunningJob) => {
+    const turn = lengths.get(lineOf(job.work)) ?? 0;
+    lengths.set(lineOf(job.work), turn + 1);
+    return { ...job.work, job, turn };
+  };
+  for (const job of running) append(job);
+  return queued
+    .toSorted((a, b) => compareWork(a.work, b.work) || a.run.id - b.run.id)
+    .map(append)
+    .sort((a, b) => compareWork(a, b, ({ turn }) => turn) || a.turn - b.turn || a.job.run.id - b.job.run.id)
+    .map(({ job }) => job);
 }

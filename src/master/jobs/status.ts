@@ -4,6 +4,7 @@ import { defined } from "../../base/defined.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import type { JobFailure, JobStatus, JobWorkerProgress, LoadPlan, WireTraffic } from "../../base/jobs.ts";
 import { type JobDocument, writeJobDocument } from "../state/job-document.ts";
+import { isStart } from "./job-work.ts";
 
 export function jobStatus(
   id: JobId,
@@ -57,6 +58,7 @@ export function jobStatus(
     ...defined({ errorCode: document.planError?.code, problem: document.planError?.problem }),
     ...(traffic === undefined || traffic.wireBytes === traffic.plainBytes ? {} : { encoding: traffic }),
     ...defined({ entryWorker, commit: plan.commit }),
+    ...(isStart(document) ? { isStart: true } : {}),
   };
 }
 

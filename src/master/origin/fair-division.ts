@@ -1,20 +1,31 @@
 /** Max-min fair division of a quota. Pure. */
 
 /**
- * Max-min fair shares of `total`: no share exceeds its demand while a larger demand has less. The surplus is split
- * equally, as headroom for growing demand. The shares add up to `total`, unless there are no demands.
+ * Weighted max-min fair shares of `total`: no share exceeds its demand while a larger demand has less for its weight. The
+ * surplus is split by weight, as headroom for growing demand. The shares add up to `total`, unless there are no demands.
  */
-export function fairShares(total: number, wants: readonly number[]): number[] {
-  const shares = wants.map(() => 0);
-  const order = wants.map((_, index) => index).sort((a, b) => (wants[a] as number) - (wants[b] as number));
-  let left = total;
-  for (const [at, index] of order.entries()) {
-    const share = Math.max(0, Math.min(wants[index] as number, left / (order.length - at)));
-    shares[index] = share;
-    left -= share;
+export function fairShares(total: number, wants: readonly number[], weights = wants.map(() => 1)): number[] {
+  const parts = wants.map((want, index) => ({ want, weight: weights[index] as number, share: 0 }));
+  const allWeight = weights.reduce((sum, weight) => sum + weight, 0);
+  let [left, leftWeight] = [total, allWeight];
+  for (const part of parts.toSorted((a, b) => a.want / a.weight - b.want / b.weight)) {
+    part.share = Math.max(0, Math.min(part.want, left, (left * part.weight) / leftWeight));
+    left -= part.share;
+    leftWeight = Math.max(Number.MIN_VALUE, leftWeight - part.weight);
   }
-  if (left > 0) for (const index of order) shares[index] = (shares[index] as number) + left / order.length;
-  return shares;
+  return parts.map(({ share, weight }) => share + (Math.max(0, left) * weight) / allWeight);
+}
+
+/** Raises whole shares of 0 to 1, at the cost of the largest. */
+export function atLeastOne(shares: readonly number[]): number[] {
+  const raised = [...shares];
+  for (const [index, share] of shares.entries()) {
+    const most = share > 0 ? 0 : Math.max(...raised);
+    if (most < 2) continue;
+    raised[raised.indexOf(most)] = most - 1;
+    raised[index] = 1;
+  }
+  return raised;
 }
 
 /** Rounds shares to integers. The first ones get the remainder. */

@@ -85,3 +85,31 @@ for (const count of [40, 700]) {
     );
   });
 }
+
+test("a worker that reads for a start gets almost the whole limit, and the others learn of it and keep a request", () => {
+  const count = 20;
+  const limit = new OriginRateLimit({ configured, grantor: "g", nowMs: -60_000, workerCount: count });
+  const members = Array.from(
+    { length: count },
+    (_, i): Member => ({ id: `w${i}` as WorkerId, lease: undefined, sentMs: 0, wants: true, active: 1 }),
+  );
+  const leasesAfter = (fromMs: number, awaited: Partial<OriginDemand>): OriginLease[] => {
+    for (let nowMs = fromMs; nowMs < fromMs + 500; nowMs += 100) {
+      for (const [i, member] of members.entries()) {
+        member.lease = limit.demand(member.id, { ...demandOf(member, nowMs), ...(i === 0 && awaited) }, nowMs, count);
+        member.sentMs = nowMs;
+      }
+    }
+    return members.map(({ lease }) => lease ?? assert.fail());
+  };
+  const [start, ...others] = leasesAfter(0, { awaitedBytesPerSecond: 19e6 });
+  assert.ok((start?.limits.bytesPerSecond ?? 0) > 0.85e9);
+  assert.equal(start?.awaitedElsewhere, undefined);
+  for (const { limits, awaitedElsewhere } of others) {
+    assert.ok((limits.bytesPerSecond ?? 0) > 0 && (limits.requests ?? 0) >= 1);
+    assert.equal(awaitedElsewhere, 1e6);
+  }
+  for (const { limits, awaitedElsewhere } of leasesAfter(500, {})) {
+    assert.deepEqual([Math.round((limits.bytesPerSecond ?? 0) / 1e6), awaitedElsewhere], [50, undefined]);
+  }
+});

@@ -11,6 +11,7 @@
  * Running requests are not aborted when a lease shrinks; they count against their worker until they end.
  */
 
+import { defined } from "../../base/defined.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import {
   type OriginDemand,
@@ -19,7 +20,8 @@ import {
   type OriginRates,
   originRateNames,
 } from "../../base/origin-lease.ts";
-import { fairShares, wholeShares } from "./fair-division.ts";
+import { prefetchShare } from "../../base/urgency.ts";
+import { atLeastOne, fairShares, wholeShares } from "./fair-division.ts";
 import { OriginThrottle } from "./throttle.ts";
 
 export type OriginBudgetLimits = {
@@ -80,6 +82,8 @@ type Division = {
   readonly atMs: number;
   readonly demanding: readonly Holder[];
   readonly indexOf: ReadonlyMap<Holder, number>;
+  /** Those that read for readers or starts, and the sum of those rates. */
+  readonly awaited: { readonly rates: ReadonlyMap<Holder, number>; readonly bytesPerSecond: number };
   readonly targets: Map<
     OriginRateName,
     { readonly pool: number; readonly floor: number; readonly shares: readonly number[] }
@@ -150,6 +154,9 @@ export class OriginRateLimit {
       if (extra < target * 0.9 || extra > target * 1.1) isSettled = false;
     }
     const renewMs = this.#renewMs(workerCount);
+    const awaitedElsewhere = awaitedBeside(holder, division);
+    // A start has no rate yet when it begins.
+    if (awaitedElsewhere === 0 || demand.awaitedBytesPerSecond === 0) isSettled = false;
     const soon = !isSettled && demand.active + demand.waiting > 0;
     const leaseMs = renewMs * this.#limits.renewalsPerLease;
     const lease: OriginLease = {
@@ -162,6 +169,7 @@ export class OriginRateLimit {
       floor,
       floorMs: this.#limits.floorMs,
       pauseMs: this.#throttle.pauseMs(nowMs),
+      ...defined({ awaitedElsewhere }),
     };
     holder.grants.push({ sequence: lease.sequence, given, untilMs: nowMs + leaseMs });
     holder.floor = floor;
@@ -231,7 +239,13 @@ export class OriginRateLimit {
     }
     const demanding = [...this.#holders.values()].filter((holder) => this.#isDemanding(holder, nowMs));
     const indexOf = new Map(demanding.map((holder, index) => [holder, index]));
-    this.#division = { atMs: nowMs, demanding, indexOf, targets: new Map() };
+    const rates = new Map<Holder, number>();
+    for (const holder of demanding) {
+      const rate = holder.demand.awaitedBytesPerSecond;
+      if (rate !== undefined) rates.set(holder, rate);
+    }
+    const awaited = { rates, bytesPerSecond: [...rates.values()].reduce((sum, rate) => sum + rate, 0) };
+    this.#division = { atMs: nowMs, demanding, indexOf, awaited, targets: new Map() };
     return this.#division;
   }
 
@@ -306,9 +320,17 @@ export class OriginRateLimit {
     nowMs: number,
   ): readonly number[] {
     const wants = demanding.map(({ demand }) => Math.max(0, wanted(demand, name, pool) - floor));
-    const shares = fairShares(pool, wants);
+    const awaitedCount = demanding.filter(isAwaited).length;
+    // All prefetches together have their share, however many workers run them.
+    const weight = (prefetchShare * awaitedCount) / (demanding.length - awaitedCount) || 1;
+    const shares = fairShares(
+      pool,
+      wants,
+      demanding.map((holder) => (isAwaited(holder) ? 1 : Math.min(1, weight))),
+    );
     if (name !== "requests") return shares;
-    if (pool >= demanding.length) return wholeShares(pool, shares);
+    // With a floor of no requests, a worker whose share rounds to none would make no progress.
+    if (pool >= demanding.length) return floor >= 1 ? wholeShares(pool, shares) : atLeastOne(wholeShares(pool, shares));
     const slots = Math.max(1, Math.floor(pool));
     const inTurn = new Set(this.#byTurn(demanding, nowMs).slice(0, slots));
     return demanding.map((holder) => (inTurn.has(holder) ? 1 : 0));
@@ -354,6 +376,17 @@ export class OriginRateLimit {
     const { renewMinMs, renewMaxMs, renewMsPerWorker } = this.#limits;
     return Math.min(renewMaxMs, Math.max(renewMinMs, workerCount * renewMsPerWorker));
   }
+}
+
+function isAwaited({ demand }: Holder): boolean {
+  return demand.awaitedBytesPerSecond !== undefined;
+}
+
+/** See `OriginLease.awaitedElsewhere`. */
+function awaitedBeside(holder: Holder, { demanding, awaited }: Division): number | undefined {
+  const own = awaited.rates.get(holder);
+  if (awaited.rates.size === (own === undefined ? 0 : 1)) return undefined;
+  return Math.max(0, awaited.bytesPerSecond - (own ?? 0)) / Math.max(1, demanding.length - 1);
 }
 
 /** The most that a worker can be using beyond its floor, by its leases and its running requests. */

@@ -8,7 +8,7 @@ import type { SizedFile } from "../../base/auth/quotas.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { areasOf } from "../../base/models/placement.ts";
-import type { PolicyTeam, StoredPolicy } from "../../base/models/policies.ts";
+import { teamOfPolicy } from "../../base/models/policies.ts";
 import { Readiness, type ReadinessDependencies } from "../policies/readiness.ts";
 import type { Decision } from "../rollout/decisions.ts";
 import { nameOf } from "../rollout/demand-names.ts";
@@ -65,11 +65,6 @@ export function withinQuotas(
     else getOrCreate(refused, decision, () => new Map()).set(version, refusal);
   }
   return { claims, decisions: decisions.map((decision) => without(decision, refused.get(decision))) };
-}
-
-/** The controller is an administrator, and names each `CachedModel` as the owner of its policy. */
-export function teamOfPolicy({ team, owner = "" }: StoredPolicy & PolicyTeam): string | undefined {
-  return team ?? /^cachedmodel\/([a-z0-9-]+)\//.exec(owner)?.[1];
 }
 
 function retainedBy(decision: Decision, { blockMap }: ReadinessDependencies): Retained[] {

@@ -17,6 +17,8 @@ export type Demand = {
   readonly files: readonly FileDescriptor[];
   readonly copies: number;
   readonly priority: number;
+  /** The team of its policy, whose turns its loads take. */
+  readonly team?: string | undefined;
   /** The eligible workers. Default: all live workers. */
   readonly within?: ReadonlySet<WorkerId>;
   /** Prefer workers near this location. */

@@ -1,6 +1,7 @@
 /** The copies that a model's policies and names require. The replication manager loads them. */
 
-import { priorityDefault } from "../jobs/documents.ts";
+import { teamOfPolicy } from "../../base/models/policies.ts";
+import { priorityDefault } from "../jobs/job-work.ts";
 import type { PolicyDemand } from "../replication/demand.ts";
 import { baseOf, type Decision } from "./decisions.ts";
 import { nameOf } from "./demand-names.ts";
@@ -21,6 +22,7 @@ export function demandsOfPolicy(decision: Decision, loads: NameLoads): PolicyDem
       files: wantedFiles(version),
       selection: policy.selection ?? version.selection,
       priority: policy.priority ?? priorityDefault,
+      team: teamOfPolicy(policy),
       base: baseOf(decision, version),
       isNew: awaited.includes(version) || (version === newest && version.readyMs === undefined),
       isServed: served.includes(version),

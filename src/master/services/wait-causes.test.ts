@@ -61,6 +61,13 @@ test("every cause of a load is produced", () => {
   for (const state of ["succeeded", "cancelled"]) assert.deepEqual(loadWaits(factsOf({ job: { state } })), []);
 });
 
+test("a prefetch that a start has overtaken waits for its turn, however slowly its data arrives", () => {
+  for (const worker of [{ idleMs }, { limit: "origin" }, { slowPeer: "w2" as WorkerId }] as const) {
+    assert.equal(only({ worker: { ...worker, isOvertaken: true } }).cause, "queued");
+    assert.notEqual(only({ worker }).cause, "queued");
+  }
+});
+
 test("a pause that the mount's rate limit explains is not a stall", () => {
   const causes = [50_000, 500_000_000].map((rate) => only({ originBytesPerSecond: rate, worker: { idleMs } }).cause);
   assert.deepEqual(causes, ["origin-slow", "stalled"]);

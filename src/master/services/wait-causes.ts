@@ -45,6 +45,8 @@ export type WorkerFacts = {
   readonly idleMs: number;
   /** It receives data for another load of at least the same priority. */
   readonly isBusy: boolean;
+  /** This load is a prefetch, and the worker receives data for a start. */
+  readonly isOvertaken?: boolean;
 };
 
 export type LoadFacts = {
@@ -99,7 +101,10 @@ const explanations: Readonly<Record<Explained, readonly [why: string, remedy?: s
   disk: ["the disk limits the rate", "Use a faster disk, or add disks to `worker.dirs`."],
   cpu: ["the CPU limits the rate", "Give the worker more cores, and check `worker.threads`."],
   network: ["the network interface is saturated", "List any further interfaces in `worker.cards`."],
-  queued: ["it waits for its turn", "See `headpond jobs ls`. Cancel other loads, or use a higher `--priority`."],
+  queued: [
+    "it waits for its turn",
+    "See `headpond jobs ls`. Starts go first. Cancel other loads, or use a higher `--priority`.",
+  ],
   planning: ["its files are being listed, and its workers chosen"],
   transferring: ["data is arriving"],
   verifying: ["its files are being verified"],
@@ -251,6 +256,7 @@ function causeOfProgress(part: JobWorkerProgress, worker: WorkerFacts, facts: Lo
   // Bytes count as done when they arrive, before they are written.
   if (part.bytesDone >= part.bytesTotal) return worker.limit === "disk" ? "disk" : "verifying";
   if (budget !== undefined && (part.bytesDone === 0 || worker.idleMs >= waitCauseLimits.budgetIdleMs)) return "budget";
+  if (worker.isOvertaken === true) return "queued";
   // A worker that is saturated itself finds every peer slow.
   if (worker.slowPeer !== undefined && (worker.limit ?? "origin") === "origin") return "peer-slow";
   // Reads that share a slow link complete their blocks rarely.

@@ -13,6 +13,7 @@ import { matchesPlace, parsePlaceSelector } from "../../base/place.ts";
 import { isWorkerNamed } from "../../base/status/node-names.ts";
 import { isCutOff, type SiteReports } from "../../base/status/site-reports.ts";
 import { isStopped, loadCauses, type NamedReader, type Wait, waitCauses, waitLimits } from "../../base/status/waits.ts";
+import { isAwaited, loadPriority, type Priority } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Metrics } from "../../io/metrics.ts";
@@ -68,7 +69,7 @@ type Rollout = { readonly wait: Wait; readonly series: Path };
 class TermState {
   progress = new Map<JobId, ReadonlyMap<WorkerId, Progress>>();
   /** The highest priority among the loads for which each worker receives data. */
-  busy = new Map<WorkerId, number>();
+  busy = new Map<WorkerId, Priority>();
   loads: readonly Wait[] = [];
   /** When each current cause was first seen, by `keyOf`. */
   readonly since = { load: new Map<string, number>(), rollout: new Map<string, number>() };
@@ -191,7 +192,8 @@ export class Waits {
     const before = this.#state().progress;
     this.#state().progress = new Map();
     this.#state().busy = new Map();
-    for (const { id, workers, priority } of active) {
+    for (const { id, workers, priority: requested, isStart } of active) {
+      const priority = loadPriority(requested, isStart);
       const own = new Map<WorkerId, Progress>();
       for (const { worker, bytesDone: bytes, ready } of workers) {
         if (ready) continue;
@@ -199,7 +201,7 @@ export class Waits {
         const progress = last?.bytes === bytes ? last : { bytes, changedMs: nowMs, hasMoved: last !== undefined };
         own.set(worker, progress);
         if (progress.hasMoved && nowMs - progress.changedMs < waitCauseLimits.stalledMs) {
-          this.#state().busy.set(worker, Math.max(priority, this.#state().busy.get(worker) ?? 0));
+          this.#state().busy.set(worker, Math.min(priority, this.#state().busy.get(worker) ?? priority));
         }
       }
       this.#state().progress.set(id, own);
@@ -254,6 +256,7 @@ export class Waits {
       originBytesPerSecond: Math.min(...origins.map(({ rates }) => rates.bytesPerSecond ?? Number.POSITIVE_INFINITY)),
       worker: (id) => {
         const worker = registry.get(id);
+        const busy = this.#state().busy.get(id) ?? Number.POSITIVE_INFINITY;
         return {
           isServing: isServing(worker?.state),
           limit: worker?.limit,
@@ -263,7 +266,8 @@ export class Waits {
           )?.detail,
           hasProblems: (worker?.problems.length ?? 0) > 0,
           idleMs: nowMs - (this.#state().progress.get(job.id)?.get(id)?.changedMs ?? nowMs),
-          isBusy: (this.#state().busy.get(id) ?? -1) >= job.priority,
+          isBusy: busy <= loadPriority(job.priority, job.isStart),
+          isOvertaken: isAwaited(busy) && job.isStart !== true,
         };
       },
       nowMs: clock.wallMs(),

@@ -57,6 +57,10 @@ const requestFields = {
   version: Type.Optional(LoadedCommit),
   /** The team whose quota applies. A policy's loads have none, because the policy counts. */
   team: Type.Optional(Type.String()),
+  /** The team of the policy, whose turns the load takes. Since 0.12.0, like `isStart`. */
+  policyTeam: Type.Optional(Type.String()),
+  /** Absent where the other fields imply it (master/jobs/job-work.ts). */
+  isStart: Type.Optional(Type.Boolean()),
 };
 
 /**

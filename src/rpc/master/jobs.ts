@@ -32,7 +32,12 @@ const baseFields = {
 };
 /** A listing of the store that began at most this long ago is not repeated. Since 0.10.0. */
 const maxListingAgeMs = Type.Optional(Count);
-export const LoadRequest = Type.Object({ ...firstLoadFields, selection, ...baseFields, maxListingAgeMs });
+/**
+ * An engine waits for the load, so it goes before prefetches. Default: true for a load onto one named worker, without
+ * `pin`, at priority 5 or more. Since 0.12.0.
+ */
+const isStart = Type.Optional(Type.Boolean());
+export const LoadRequest = Type.Object({ ...firstLoadFields, selection, ...baseFields, maxListingAgeMs, isStart });
 export type LoadRequest = Static<typeof LoadRequest>;
 
 /** Totals of a `free` over all workers, and the files that it skipped because they are pinned or being loaded. */
@@ -66,7 +71,7 @@ export const jobMethods = {
   ),
   load: unary(
     "load",
-    Type.Object({ ...firstLoadFields, ...mutation, selection, ...baseFields, maxListingAgeMs }),
+    Type.Object({ ...firstLoadFields, ...mutation, selection, ...baseFields, maxListingAgeMs, isStart }),
     Type.Object({ job: JobStatus, plan: LoadPlan }),
   ),
   /** The paths of the models whose name contains `search`. Cached models come first. Any master answers. */

@@ -10,6 +10,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import type { Place } from "../../base/place.ts";
 import { Slots } from "../../base/slots.ts";
+import { loadPriority } from "../../base/urgency.ts";
 import type { WorkerList } from "../../base/worker-messages.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { claimRelayLimits } from "../../worker/claims/relay.ts";
@@ -30,7 +31,6 @@ import { DomainWaits } from "../../worker/peers/domain-waits.ts";
 import { Liveness, livenessLimits, type ProbeResult } from "../../worker/peers/liveness.ts";
 import { Members } from "../../worker/peers/members.ts";
 import { SourceThroughput } from "../../worker/peers/source-throughput.ts";
-import { loadPriority } from "../../worker/slots.ts";
 import type { ProcessClock } from "./fleet-time.ts";
 
 const { originReadsMax } = fetcherLimits;

@@ -7,10 +7,10 @@
 import type { MountId, WorkerId } from "../../base/ids.ts";
 import type { OriginDemand, OriginLease, OriginRates } from "../../base/origin-lease.ts";
 import type { Random } from "../../base/random.ts";
+import { readerPriority } from "../../base/urgency.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { OriginRateLimit, originBudgetLimits } from "../../master/origin/rate-limit.ts";
 import { OriginShares } from "../../worker/origin/shares.ts";
-import { readerPriority } from "../../worker/slots.ts";
 import { ManualClock } from "../memory/manual-clock.ts";
 
 const mountId = 1 as MountId;

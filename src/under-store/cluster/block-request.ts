@@ -49,7 +49,7 @@ export async function requestBlocks(http: HttpClient, read: RemoteRead, target: 
   if (expected !== undefined) query.set(expectedParameter, Buffer.from(expected).toString("hex"));
   if (from > 0) query.set("from", String(from));
   if (servesRuns && count > 1) query.set(runParameter, String(count));
-  if (servesRuns && budget?.priority !== undefined) query.set("urgency", String(budget.priority()));
+  if (budget?.priority !== undefined) query.set("urgency", String(budget.priority()));
   if (bases !== undefined) query.set(encodingsParameter, encodingName);
   if (bases !== undefined && bases.length > 0) query.set(basesParameter, bases.map((base) => base?.id).join(","));
   const tickets = bases?.map((base) => base?.ticket) ?? [];

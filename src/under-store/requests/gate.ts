@@ -82,7 +82,7 @@ export class RequestGate {
     progress?: RangeProgress,
   ): Promise<T> {
     for (let attemptNumber = 1; ; attemptNumber++) {
-      const release = await this.#queue.enter(this.#store, signal, budget?.priority);
+      const release = await this.#queue.enter(this.#store, signal, budget?.priority, budget?.team);
       let failure: HeadpondError;
       try {
         await budget?.beforeRequest(signal);

@@ -4,7 +4,8 @@
  */
 
 import { HeadpondError, throwIfCancelled } from "../../base/errors.ts";
-import { type Priority, type Release, Slots } from "../../base/slots.ts";
+import { type Release, Slots } from "../../base/slots.ts";
+import type { Priority } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
 
 export type QueueLimits = {
@@ -66,7 +67,12 @@ export class RequestQueue {
   }
 
   /** Waits for a slot, and for the end of a pause. */
-  async enter(store: string, signal: AbortSignal | undefined, priority?: () => Priority): Promise<Release> {
+  async enter(
+    store: string,
+    signal: AbortSignal | undefined,
+    priority?: () => Priority,
+    team?: string,
+  ): Promise<Release> {
     throwIfCancelled(signal);
     if (this.#slots.waitersOf(store) >= this.#limits.queueMax) {
       throw new HeadpondError("overloaded", `${this.#limits.queueMax} requests already wait for ${store}`, {
@@ -75,7 +81,7 @@ export class RequestQueue {
     }
     let release: Release | undefined;
     try {
-      release = await this.#slots.take({ store, signal, priority });
+      release = await this.#slots.take({ store, signal, priority, team });
       for (;;) {
         const pauseMs = this.#pausedUntilMs - this.#clock.monotonicMs();
         if (pauseMs <= 0) return release;

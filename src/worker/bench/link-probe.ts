@@ -6,6 +6,7 @@
 import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
+import { loadPriority } from "../../base/urgency.ts";
 import { type DrainRequest, drainUrl } from "../../io/http/drain-url.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
@@ -15,7 +16,6 @@ import type { Throughput } from "../../rpc/bench-schemas.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { PeerBandwidth } from "../peers/bandwidth.ts";
 import type { Members } from "../peers/members.ts";
-import { loadPriority } from "../slots.ts";
 import { withScratchFile } from "./scratch-file.ts";
 
 /** Connections of one measurement: two for each I/O thread, within these bounds. */

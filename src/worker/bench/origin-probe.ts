@@ -7,6 +7,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import { MiB } from "../../base/units.ts";
+import { loadPriority } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
 import { cpuTimes } from "../../io/system/cpu-times.ts";
 import type { FileRange, OriginProbeReply } from "../../rpc/bench-schemas.ts";
@@ -16,7 +17,6 @@ import { admitRead } from "../egress/read-admission.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
 import type { OriginShares } from "../origin/shares.ts";
 import type { UnderStores } from "../origin/under-stores.ts";
-import { loadPriority } from "../slots.ts";
 
 /** Size of a request. Smaller ones are used if there would be too few to keep all connections busy. */
 const requestBytesMax = 32 * MiB;

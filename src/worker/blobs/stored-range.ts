@@ -4,12 +4,12 @@ import { HeadpondError, throwIfCancelled, toHeadpondError } from "../../base/err
 import type { MountId } from "../../base/ids.ts";
 import { ProgressDeadline } from "../../base/progress-deadline.ts";
 import { MiB } from "../../base/units.ts";
+import { readerPriority } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { BlobRequest } from "../../rpc/blob-owners.ts";
 import { admitRead, type EgressDependencies, ReadAdmission } from "../egress/read-admission.ts";
 import { type OriginShares } from "../origin/shares.ts";
 import { type UnderStores } from "../origin/under-stores.ts";
-import { readerPriority } from "../slots.ts";
 
 export type RangeDependencies = EgressDependencies & {
   readonly stores: Pick<UnderStores, "get" | "locationOf">;

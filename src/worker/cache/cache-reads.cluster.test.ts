@@ -5,8 +5,8 @@ import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
+import { readerPriority } from "../../base/urgency.ts";
 import { type TestCluster, testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
-import { readerPriority } from "../slots.ts";
 import { readGuardLimits } from "../verify/read-guard.ts";
 import type { Worker } from "../worker.ts";
 

@@ -4,8 +4,8 @@ import type { EgressBudget } from "../../base/egress/budget.ts";
 import { defaultTable, type PriceLocation, Prices } from "../../base/egress/prices.ts";
 import type { MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
+import { loadPriority } from "../../base/urgency.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
-import { loadPriority } from "../slots.ts";
 import { Allowances, allowanceLimits } from "./allowances.ts";
 
 const [store, self] = ["aws/us-east-1", "gcp/us-central1"] as unknown as readonly [PriceLocation, PriceLocation];

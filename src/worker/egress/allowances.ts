@@ -16,9 +16,9 @@ import { type PriceLocation, type PriceView, regionOf } from "../../base/egress/
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import { type Priority, readerPriority } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
 import { timeoutSignal } from "../../io/timeout-signal.ts";
-import { type Priority, readerPriority } from "../slots.ts";
 
 type CountedFile = Pick<FileDescriptor, "mountId" | "path">;
 

@@ -18,7 +18,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import type { NoticeReason } from "../../base/transfer-notices.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
-import type { Priority } from "../slots.ts";
+import type { Priority } from "../../base/urgency.ts";
 import { type Deadlines, withDeadline } from "./limits.ts";
 import type { EncodingMetrics } from "./metrics.ts";
 import type { NoticeLog } from "./notice-log.ts";

@@ -5,6 +5,7 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
+import type { Priority } from "../../base/urgency.ts";
 import { type IoThreads, runInline } from "../../io/io-threads.ts";
 import {
   type BlockInput,
@@ -17,7 +18,6 @@ import {
 import type { ReceivedFrames } from "../../io/ring/frame-reader.ts";
 import { BufferPool } from "../../io/system/aligned-buffer.ts";
 import { refOf } from "../../io/system/shared-buffers.ts";
-import type { Priority } from "../slots.ts";
 import { BaseMatcher, type BaseMatcherDependencies, type Bases } from "./base-matcher.ts";
 import type { FrameStore, StoredFrames } from "./frame-store.ts";
 import { withDeadline } from "./limits.ts";

@@ -4,8 +4,7 @@ import { encodingName, waitFrame } from "../../base/codec/frames.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
 import { encodingHeader, runHeader } from "../../rpc/worker-service.ts";
-import type { PeerBandwidth } from "../peers/bandwidth.ts";
-import type { Priority } from "../slots.ts";
+import type { PeerBandwidth, Sending } from "../peers/bandwidth.ts";
 import type { StoredFrames } from "./frame-store.ts";
 import type { Deadlines } from "./limits.ts";
 import type { EncodingMetrics } from "./metrics.ts";
@@ -19,7 +18,7 @@ export type FrameSending = Deadlines & {
 
 type Request = {
   readonly blockCount: number;
-  readonly priority: Priority;
+  readonly sending: Sending;
   /** Aborted when the requester disconnects. */
   readonly signal: AbortSignal;
   /** Counts bytes on the wire. */
@@ -58,17 +57,11 @@ export class FrameResponse {
 
   async send({ body, lengthBytes }: StoredFrames, plainBytes: number): Promise<void> {
     const { sender, bandwidth, metrics } = this.#deps;
-    const { priority, signal, onSent } = this.#request;
     await this.#waitFrames;
     this.#begin();
-    await this.#response.sendChunk(sender, body, lengthBytes, {
-      signal,
-      stepBytes: bandwidth.sending.stepBytes,
-      onSent: (bytes) => {
-        onSent(bytes);
-        return bandwidth.sending.take(bytes, () => priority, signal);
-      },
-    });
+    await bandwidth.send(this.#request.sending, this.#request, (options) =>
+      this.#response.sendChunk(sender, body, lengthBytes, options),
+    );
     metrics.transferred("sent", lengthBytes, plainBytes);
   }
 

@@ -3,11 +3,11 @@
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import type { Priority } from "../../base/urgency.ts";
 import type { BufferRead } from "../../io/ring/encode-block.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fill } from "../fill/fill.ts";
-import type { Priority } from "../slots.ts";
 
 export type FetchOptions = { readonly priority: Priority; readonly signal: AbortSignal };
 

@@ -11,6 +11,7 @@ import type { PriceLocation } from "../../base/egress/prices.ts";
 import { type ErrorCode, HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { originFailuresOf } from "../../base/origin-failures.ts";
+import { readerPriority } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import { isOverBudget } from "../egress/allowances.ts";
@@ -20,7 +21,6 @@ import type { Holders } from "../peers/holders.ts";
 import type { Members } from "../peers/members.ts";
 import type { SourceThroughput } from "../peers/source-throughput.ts";
 import { type AttemptWatch, watchAttempt } from "../progress-watchdog.ts";
-import { readerPriority } from "../slots.ts";
 import type { CrossRegionSources, OutsideSource } from "./cross-region-sources.ts";
 import type { PendingRun, PlannedFill } from "./pending-run.ts";
 import { fromHolders, type Plan } from "./source.ts";
@@ -267,7 +267,8 @@ function watchThroughput({ fill, clock, outsideThroughput }: Entry, from: string
     abortReason: () => {
       const nowMs = clock.monotonicMs();
       // Before its first byte a source may itself be waiting, which says nothing about its throughput.
-      if (fill.filledBytes <= first.bytes) first = { bytes: fill.filledBytes, atMs: nowMs };
+      if (fill.filledBytes <= first.bytes || fill.isOvertaken === true)
+        first = { bytes: fill.filledBytes, atMs: nowMs };
       // The origin is never abandoned: it may be the only source.
       return from !== "origin" && nowMs - first.atMs >= measureMs && isSlow() ? slow : undefined;
     },

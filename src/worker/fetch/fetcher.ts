@@ -7,6 +7,7 @@ import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/erro
 import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import { isAwaited, readerPriority, type Work } from "../../base/urgency.ts";
 import type { Ring } from "../../io/ring/ring.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { ClaimSession } from "../claims/session.ts";
@@ -19,7 +20,6 @@ import { changedContent } from "../origin/source.ts";
 import { BlockChains } from "../peers/block-chains.ts";
 import type { Holders } from "../peers/holders.ts";
 import { SourceThroughput } from "../peers/source-throughput.ts";
-import { type Priority, readerPriority } from "../slots.ts";
 import { Cancellations } from "./cancellations.ts";
 import type { CrossRegionSources } from "./cross-region-sources.ts";
 import { type FetchLoop, fetchRun } from "./fetch-loop.ts";
@@ -30,6 +30,7 @@ import { OwnPaths } from "./own-paths.ts";
 import { PeerReader, type PeerReaderDependencies } from "./peer-reader.ts";
 import { PendingRun } from "./pending-run.ts";
 import { Planner, type PlannerDependencies } from "./planner.ts";
+import { Promotions } from "./promotions.ts";
 
 export type FetcherLimits = FillLimits & {
   /** Sources tried for one block before it counts as unavailable. */
@@ -104,8 +105,7 @@ export type FetcherDependencies = FillDependencies &
     };
   };
 
-export type FetchOptions = {
-  readonly priority: Priority;
+export type FetchOptions = Work & {
   /** Other regions that wait for the block. */
   readonly waiting?: readonly string[];
   /** A peer has asked this worker as the block's owner. */
@@ -130,6 +130,7 @@ export class Fetcher {
   readonly #local: LocalCopies;
   readonly #groups: GroupFetch;
   readonly #cancellations: Cancellations;
+  readonly #promotions: Promotions;
   /** Until when a content counts as missing from its store. */
   readonly #staleUntilMs = new WeakMap<CachedFile, number>();
 
@@ -142,6 +143,7 @@ export class Fetcher {
       return (kind === "origin" || kind === "none") && !dependencies.hasNoUnderStore(file);
     };
     this.#cancellations = new Cancellations(dependencies.clock, (fill) => this.#fills.delete(fill));
+    this.#promotions = new Promotions(dependencies);
     this.#deps = dependencies;
     this.#capacity = new FillCapacity(dependencies, signal);
     this.chains = new BlockChains(() => dependencies.clock.monotonicMs());
@@ -275,10 +277,10 @@ export class Fetcher {
       const running = this.#fills.get(file, block);
       // A stored block without a buffer has passed through a ring, and a new fill reads it from the disk.
       const joins = running?.file === file && (running.phase !== "stored" || running.isReadable);
-      const fill = joins ? running : new Fill({ file, block, priority: options.priority });
+      const fill = joins ? running : new Fill({ file, block, priority: options.priority, team: options.team });
       fill.waits.add(options.waiting ?? [], this.#deps.members.domain);
       fill.addWaiter(options.waiter);
-      if (joins) this.raisePriority(fill, options.priority);
+      if (joins) this.raisePriority(fill, options);
       else begun.push(...this.#register(fill, options));
       return fill;
     });
@@ -287,14 +289,25 @@ export class Fetcher {
   }
 
   /** Call when a request joins a running fill. */
-  raisePriority(fill: Fill, priority: Priority): void {
-    if (priority >= fill.priority) return;
+  raisePriority(fill: Fill, { priority, team }: Work): void {
+    if (priority > fill.priority) return;
+    // A peer's request may have begun the fill, and names no team.
+    if (priority === fill.priority) return void (fill.team ??= team);
+    const wasAwaited = isAwaited(fill.priority);
     fill.priority = priority;
-    if (priority !== readerPriority) return;
+    fill.team = team;
     // Only a reader breaks up the run: a load wants the blocks in sequence anyway.
-    this.#resumeAlone(fill);
+    if (priority === readerPriority) this.#resumeAlone(fill);
+    else if (wasAwaited || !isAwaited(priority)) return;
+    if (!wasAwaited) this.#promotions.add(fill);
     this.#deps.origin.shares.of(fill.file.descriptor.mountId).slots.admitWaiters();
     this.#capacity.admitWaiters();
+  }
+
+  /** Raises the priority of the file's running fills: of all, or of those from `first` to before `end`. */
+  promote(file: CachedFile, work: Work, first = 0, end = file.blockCount): void {
+    for (const fill of this.#fills.of(file))
+      if (fill.block >= first && fill.block < end) this.raisePriority(fill, work);
   }
 
   /**

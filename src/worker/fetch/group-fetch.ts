@@ -11,6 +11,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, FileVersionId, MountId, WorkerId } from "../../base/ids.ts";
 import { appendTo } from "../../base/maps.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import { loadPriority } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -22,7 +23,6 @@ import type { EgressMeter } from "../egress/meter.ts";
 import { admitRead, ReadAdmission } from "../egress/read-admission.ts";
 import type { OriginShares } from "../origin/shares.ts";
 import type { Members } from "../peers/members.ts";
-import { loadPriority } from "../slots.ts";
 import type { CrossRegionSources } from "./cross-region-sources.ts";
 import type { GroupRequest } from "./peer-client.ts";
 

@@ -75,6 +75,7 @@ export function makeFetching(context: WorkerContext, parts: Needed) {
     buffers,
     threads,
     bandwidth: peering.bandwidth,
+    shaper: origin.shaper,
     crcs,
     peers,
     limits: limits.fetcher,

@@ -3,7 +3,7 @@
 import { HttpClient } from "../../io/http/client.ts";
 import { nodeHeader } from "../../rpc/access-updates.ts";
 import type { WorkerContext } from "../options.ts";
-import { peerBandwidth } from "../peers/bandwidth.ts";
+import { PeerBandwidth } from "../peers/bandwidth.ts";
 import { Holders } from "../peers/holders.ts";
 import { Members } from "../peers/members.ts";
 import { PlainBlocks } from "../peers/plain-blocks.ts";
@@ -63,6 +63,6 @@ export function makePeering(context: WorkerContext) {
     throughput,
     holders,
     plainBlocks,
-    bandwidth: peerBandwidth(clock, context.peerRate),
+    bandwidth: new PeerBandwidth(clock, context.peerRate),
   };
 }

@@ -11,8 +11,8 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
-import { readerPriority } from "../../base/slots.ts";
 import { formatDuration } from "../../base/units.ts";
+import { aheadOfReaderPriority, type Priority, urgencyOf } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpClient, HttpClientRequest } from "../../io/http/client.ts";
 import { HttpClientConnection } from "../../io/http/client-connection.ts";
@@ -208,7 +208,7 @@ export class PeerClient {
         headers: { [descriptorHeader]: described(first.file.descriptor), ...traceHeaders() },
         signal: both,
         isBulk: !first.file.isSmall,
-        pool: poolOf(first.file, first.priority === readerPriority),
+        pool: poolOf(first.file, first.priority),
         connectTimeoutMs:
           this.#limits.connectTimeoutMs * (request.waiting === undefined ? 1 : crossRegionTimeoutFactor),
         idleTimeoutMs: watchedIdleMs,
@@ -258,7 +258,8 @@ export class PeerClient {
         url: `http://${address}/v1/groups${query.size > 0 ? `?${query}` : ""}`,
         headers: { "content-type": "application/json", ...traceHeaders() },
         body: Buffer.from(JSON.stringify(files.map(({ id }) => id))),
-        pool: poolOf(files[0], false),
+        // Small files must not wait for the connections of a prefetch that is being slowed.
+        pool: poolOf(files[0], aheadOfReaderPriority),
         signal: AbortSignal.any([signal, attempt.signal]),
         connectTimeoutMs: this.#limits.connectTimeoutMs,
         idleTimeoutMs: this.#limits.blockTimeoutMs,
@@ -350,6 +351,21 @@ export class PeerClient {
       await response.bytes(4096);
     } catch {
       // The next receiver reports it, or the peer's own checks find it.
+    }
+  }
+
+  /** Tells a peer that the blocks from `first` to before `end` have become more urgent. Never rejects. */
+  async promote(
+    address: string,
+    { id }: Pick<CachedFile, "id">,
+    { first, end, priority }: { readonly first: number; readonly end: number; readonly priority: Priority },
+  ): Promise<void> {
+    const url = `http://${address}/v1/promoted/${id}/${first}?end=${end}&urgency=${priority}`;
+    try {
+      const response = await this.#control.request({ ...this.#alive(address), method: "POST", url });
+      await response.bytes(4096);
+    } catch {
+      // The blocks still arrive, and later requests have the new priority.
     }
   }
 
@@ -465,8 +481,8 @@ export class PeerClient {
 }
 
 /** A request keeps its connection while the peer waits for a hanging under store, or for its turn in a load. */
-function poolOf(file: CachedFile | undefined, isForReader: boolean): string {
-  return `${file?.descriptor.mountId} ${isForReader ? "readers" : "loads"}`;
+function poolOf(file: CachedFile | undefined, priority: Priority): string {
+  return `${file?.descriptor.mountId} ${urgencyOf(priority)}`;
 }
 
 function blockUrl(request: PeerBlockRequest, fill: Fill, blocks: number, clusterId: string | undefined): string {

@@ -126,7 +126,7 @@ export class PeerReader {
     const { response, checksums, signal, onBytes } = blocks;
     const { events, logger, bandwidth, members, peers } = this.#deps;
     const limitRate = (bytes: number): Promise<void> | undefined => {
-      const paced = bandwidth.receiving.take(bytes, () => run.priority, signal);
+      const paced = bandwidth.receiving.take(bytes, () => run.priority, signal, run.team);
       if (paced !== undefined) run.awaitsResources = true;
       return paced?.finally(() => (run.awaitsResources = false));
     };

@@ -13,7 +13,7 @@ export type PlannedFill = Pick<
   Fill,
   "block" | "length" | "phase" | "filledBytes" | "awaitsResources" | "readsOrigin" | "priority" | "waits"
 > &
-  Partial<Pick<Fill, "encodedBytes">> & {
+  Partial<Pick<Fill, "encodedBytes" | "isOvertaken">> & {
     readonly file: OutsideFile & Pick<CachedFile, "descriptor" | "has" | "isGone" | "goneError">;
   };
 

@@ -7,12 +7,12 @@
  */
 
 import { assert } from "../../base/assert.ts";
+import { readerPriority } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
 import { BufferPool } from "../../io/system/aligned-buffer.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { smallBytes } from "../cache/index-file.ts";
 import { PassThroughFile } from "../cache/pass-through-file.ts";
-import { readerPriority } from "../slots.ts";
 import type { Fill } from "./fill.ts";
 
 /** Bytes of a fill that stay valid until they are given back, exactly once. */

@@ -5,10 +5,11 @@
  */
 
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
+import { type Priority, readerPriority } from "../../base/urgency.ts";
 import { Ring } from "../../io/ring/ring.ts";
+import type { Valve } from "../../io/ring/valve.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { DomainWaits } from "../peers/domain-waits.ts";
-import { type Priority, readerPriority } from "../slots.ts";
 
 export type FillPhase =
   /** Queued, or asking; bytes may arrive. */
@@ -26,6 +27,10 @@ export class Fill {
   readonly block: BlockIndex;
   readonly length: number;
   priority: Priority;
+  /** The team of the load that gave it its priority. */
+  team: string | undefined;
+  /** That of its latest transfer. */
+  valve: Valve | undefined;
   /** The peer that the bytes are coming from; it must not be served from this fill. */
   asking: WorkerId | undefined;
   /** Other regions that wait for the block. */
@@ -64,11 +69,13 @@ export class Fill {
     readonly file: CachedFile;
     readonly block: BlockIndex;
     readonly priority: Priority;
+    readonly team?: string | undefined;
   }) {
     this.file = options.file;
     this.block = options.block;
     this.length = options.file.blockLength(options.block);
     this.priority = options.priority;
+    this.team = options.team;
     this.verified = this.#verified.promise;
     this.stored = this.#stored.promise;
     // Waiters see a failure, but there may be none.
@@ -91,6 +98,11 @@ export class Fill {
 
   set awaitsResources(awaits: boolean) {
     this.#awaitsResources = awaits;
+  }
+
+  /** Its transfer is being slowed for more urgent ones, so its rate says nothing about the source. */
+  get isOvertaken(): boolean {
+    return this.valve?.isLimited === true;
   }
 
   /** The ring that the bytes arrive in or are still in. */

@@ -5,11 +5,13 @@
 
 import type { BlockIndex } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
-import { type Priority, type Release, readerPriority, type SlotRequest, Slots } from "../../base/slots.ts";
+import { type Release, type SlotRequest, Slots } from "../../base/slots.ts";
+import { type Priority, readerPriority } from "../../base/urgency.ts";
 import type { CrcAlgorithm } from "../../io/hash/crc-combine.ts";
 import type { IoThreads } from "../../io/io-threads.ts";
 import type { CacheDirectory } from "../cache/cache-directory.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
+import type { TrafficShaper } from "../traffic-shaper.ts";
 import { type FillBuffers, smallCountMax } from "./buffers.ts";
 import type { Fill } from "./fill.ts";
 
@@ -54,6 +56,7 @@ export type FillDependencies = {
   readonly limits: FillLimits;
   readonly crcs: BlockCrcs;
   readonly threads: IoThreads;
+  readonly shaper: TrafficShaper;
 };
 
 /** Reads that have permanent buffers. */
@@ -86,19 +89,23 @@ export class FillCapacity {
   readonly limits: FillLimits;
   readonly digests: BlockCrcs;
   readonly threads: IoThreads;
+  readonly shaper: TrafficShaper;
   /** Without the reserve. */
   readonly #buffersMax: number;
   /** By cache directory, so that a slow or hung drive holds only its own. */
   readonly #drives = new Map<CacheDirectory, { readonly reads: Slots; readonly writes: Slots }>();
   #writesBeside = 0;
 
-  constructor({ buffers, limits, crcs, threads }: FillDependencies, signal: AbortSignal) {
+  constructor({ buffers, limits, crcs, threads, shaper }: FillDependencies, signal: AbortSignal) {
     this.digests = crcs;
     this.threads = threads;
+    this.shaper = shaper;
     this.buffers = buffers;
     this.signal = signal;
     this.limits = limits;
-    const reserve = { perStore: limits.reservedPerMount, forReaders: limits.reservedPerMount };
+    const { reservedPerMount } = limits;
+    const forStarts = Math.max(limits.originReadsMax, limits.peerReadsMax);
+    const reserve = { perStore: reservedPerMount, forReaders: reservedPerMount, forStarts };
     const bufferReserve = { ...reserve, total: limits.reservedBuffers };
     this.#buffersMax = buffers.surgeCountMax - limits.reservedBuffers;
     this.bufferSlots = new Slots({ name: "buffers", limit: this.#buffersMax, reserve: bufferReserve });
@@ -133,7 +140,7 @@ export class FillCapacity {
     return true;
   }
 
-  /** Call when a reader has begun to wait for a fill of a load. */
+  /** Call when a reader or a start has begun to wait for a fill of a less urgent load. */
   admitWaiters(): void {
     for (const slots of [this.peerReads, this.ownReads, this.bufferSlots, this.smallBufferSlots]) slots.admitWaiters();
   }
@@ -231,7 +238,9 @@ export class FillResources {
     if (isBeside) this.giveSlots();
     try {
       // Finish the write even if the worker is stopping.
-      await diskWrites.run({ priority: () => fill.priority }, () => fill.file.commit(fill.block, buffer, checksum));
+      await diskWrites.run({ priority: () => fill.priority, team: fill.team }, () =>
+        fill.file.commit(fill.block, buffer, checksum),
+      );
       this.#keepWarm(buffer);
     } finally {
       if (isBeside) this.capacity.endWriteBeside();
@@ -268,7 +277,8 @@ export class FillResources {
   }
 
   #request(priority: () => Priority): SlotRequest {
-    return { store: this.fill.file.descriptor.mountId, priority, signal: this.capacity.signal };
+    const { file, team } = this.fill;
+    return { store: file.descriptor.mountId, priority, team, signal: this.capacity.signal };
   }
 
   giveSlots(): void {

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, JobId } from "../../base/ids.ts";
+import { loadPriority } from "../../base/urgency.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { IoThreads } from "../../io/io-threads.ts";
@@ -20,7 +21,6 @@ import {
 import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import { ScriptedHttpServer } from "../../testing/processes/scripted-http-server.ts";
 import { openUnderStore } from "../../under-store/open.ts";
-import { loadPriority } from "../slots.ts";
 import type { Worker } from "../worker.ts";
 import type { Fill } from "./fill.ts";
 

@@ -10,7 +10,8 @@
 import { present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex } from "../../base/ids.ts";
-import { type Priority, readerPriority, type Slots } from "../../base/slots.ts";
+import type { Slots } from "../../base/slots.ts";
+import { aheadOfReaderPriority, type Priority, readerPriority } from "../../base/urgency.ts";
 import type { DiskFile } from "../../io/disk/disk.ts";
 import type { OwnWrites } from "../../io/disk/own-writes.ts";
 import type { CrcAlgorithm } from "../../io/hash/crc-combine.ts";
@@ -20,10 +21,11 @@ import type { ReceivedFrames } from "../../io/ring/frame-reader.ts";
 import type { FileRange } from "../../io/ring/receive-file.ts";
 import type { ReceiveOrder, ReceiveOutcome, ReceiveUpdate } from "../../io/ring/receive-run.ts";
 import { Ring } from "../../io/ring/ring.ts";
+import type { Valve } from "../../io/ring/valve.ts";
 import { RingWriter, type WriteFailure, type WriteOrder } from "../../io/ring/writer.ts";
 import { BlockDiffers } from "../cache/block-differs.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
-import { aheadOfReaderPriority } from "../slots.ts";
+import type { ShapedTransfer } from "../traffic-shaper.ts";
 import type { Fill } from "./fill.ts";
 import type { FillResources } from "./resources.ts";
 
@@ -50,6 +52,8 @@ export type RunPart = {
   /** Takes the next chunk, which must stay valid until a returned promise resolves. */
   readonly append: (chunk: Uint8Array) => Promise<void> | undefined;
 };
+
+type ReadPart = (part: RunPart) => Promise<void>;
 
 /** Where a ring is written. */
 type Target = {
@@ -86,6 +90,7 @@ export class Run {
   #ringFrom = 0;
   /** Work that still uses the ring although its source may have been abandoned; never rejects. */
   #pending: Promise<unknown> | undefined;
+  #transfer: ShapedTransfer | undefined;
 
   /** Only a run of one block may already have bytes. */
   constructor(blocks: readonly FillResources[], onBlock: OnBlock) {
@@ -122,6 +127,14 @@ export class Run {
     return this.#blocks.reduce((best, { fill }) => Math.min(best, fill.priority), this.#last.fill.priority);
   }
 
+  get team(): string | undefined {
+    return this.#last.fill.team;
+  }
+
+  get isOvertaken(): boolean {
+    return this.current.isOvertaken;
+  }
+
   get awaitsResources(): boolean {
     return this.current.awaitsResources;
   }
@@ -153,9 +166,16 @@ export class Run {
       this.#collect();
       return paced;
     };
-    const receiving = this.#openTarget().then(async (target) => {
+    const receiving = this.#shaped(async (valve) => {
+      const target = await this.#openTarget();
       const order = (isPosted: boolean): ReceiveOrder => {
-        return { isUrgent, progressMs: isPosted ? progressMs : 0, ...options, ...target.order(isPosted) };
+        return {
+          isUrgent,
+          progressMs: isPosted ? progressMs : 0,
+          valve: valve.ref,
+          ...options,
+          ...target.order(isPosted),
+        };
       };
       try {
         const outcome = await ("file" in source
@@ -175,7 +195,28 @@ export class Run {
    * Receives the missing bytes through `read`: all at once if `isOneRead`, and else block by block. `read` may instead
    * call `receive`.
    */
-  async readFrom(isOneRead: boolean, read: (part: RunPart) => Promise<void>): Promise<"complete" | "short"> {
+  readFrom(isOneRead: boolean, read: ReadPart): Promise<"complete" | "short"> {
+    return this.#shaped((valve) => this.#readFrom(isOneRead, read, valve));
+  }
+
+  async #shaped<T>(move: (valve: Valve) => Promise<T>): Promise<T> {
+    if (this.#transfer !== undefined) return move(this.#transfer.valve);
+    const transfer = this.#last.capacity.shaper.begin({
+      work: () => this,
+      mountId: this.file.descriptor.mountId,
+      isFromOutside: this.current.readsOrigin,
+    });
+    this.#transfer = transfer;
+    for (const { fill } of this.#blocks) fill.valve = transfer.valve;
+    try {
+      return await move(transfer.valve);
+    } finally {
+      this.#transfer = undefined;
+      transfer.end();
+    }
+  }
+
+  async #readFrom(isOneRead: boolean, read: ReadPart, valve: Valve): Promise<"complete" | "short"> {
     const target = await this.#openTarget();
     const writer = new RingWriter(target.order(false), () => this.#collect());
     const { ring } = writer;
@@ -206,12 +247,17 @@ export class Run {
       this.#pending = appended.catch(() => {});
       return appended;
     };
+    const appendInTurn = (chunk: Uint8Array): Promise<void> | undefined => {
+      const passage = (): Promise<void> | undefined => valve.passage(this.#last.capacity.signal);
+      valve.count(chunk.length);
+      return append(chunk)?.then(passage) ?? passage();
+    };
     try {
       while (writer.block < ring.blockCount) {
         await nextSpace();
         const from = ring.get("received");
         const length = isOneRead ? ring.ref.lengthBytes - from : space.length;
-        await read({ position: this.#ringPosition() + from, length, into: space, append });
+        await read({ position: this.#ringPosition() + from, length, into: space, append: appendInTurn });
         if (ring.get("received") !== from + length) return "short";
         if (writer.block < ring.blockCount) endBlock();
         this.#collect();

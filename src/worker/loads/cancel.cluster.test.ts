@@ -2,9 +2,9 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { BlockIndex, JobId } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import { readerPriority } from "../../base/urgency.ts";
 import { testBlockBytes, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
 import { PeerClient } from "../fetch/peer-client.ts";
-import { readerPriority } from "../slots.ts";
 import type { Worker } from "../worker.ts";
 
 type ReadArguments = Parameters<PeerClient["readBlocks"]>;

@@ -6,6 +6,7 @@
 import type { BlockBitmap } from "../../base/blocks.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { parseFileVersionId, type WorkerId } from "../../base/ids.ts";
+import { loadPriority } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
@@ -32,7 +33,6 @@ import type { PeerClient } from "../fetch/peer-client.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
 import { Liveness, livenessLimits } from "../peers/liveness.ts";
 import type { Members } from "../peers/members.ts";
-import { loadPriority } from "../slots.ts";
 
 /** The load starts the block with its own priority, which applies if it is higher. */
 const claimPriority = loadPriority(0);

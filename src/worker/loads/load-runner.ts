@@ -7,12 +7,13 @@
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import type { FileVersionId, JobId, MountId } from "../../base/ids.ts";
+import type { FileVersionId, JobId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { originFailuresOf } from "../../base/origin-failures.ts";
 import { MiB } from "../../base/units.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import { lineOf, loadPriority, type Priority } from "../../base/urgency.ts";
 import type { WorkerOrder } from "../../base/worker-messages.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -26,14 +27,13 @@ import type { OfferedBases } from "../encoding/offered-bases.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import type { FileSpans, LoadFileSpan } from "../file-spans.ts";
 import type { LoadingDomains } from "../peers/loading-domains.ts";
-import { loadPriority, type Priority } from "../slots.ts";
 import type { FileDigests } from "../verify/file-digest.ts";
 import type { ReadGuard } from "../verify/read-guard.ts";
 import { HeldTasks } from "./held-tasks.ts";
 import type { Scheduler } from "./scheduler.ts";
 
 export type LoadRunnerLimits = {
-  /** Files of one mount in the scheduler's queue, counting jobs of equal or higher priority. Those that await a digest do not count. */
+  /** Files of one mount and line in the scheduler's queue, counting jobs of equal or higher priority. Those that await a digest do not count. */
   readonly filesMax: number;
   /** Small files are fetched in groups: files and bytes per group, and concurrent groups per mount. */
   readonly groupFilesMax: number;
@@ -94,6 +94,9 @@ type Task = {
   readonly jobId: JobId;
   readonly descriptor: FileDescriptor;
   readonly priority: Priority;
+  readonly team: string;
+  /** Its mount, urgency and team. The limits apply to each line. */
+  readonly line: string;
   readonly order: number;
   readonly end: TaskEnd;
   /** All blocks have arrived; the task only verifies and flushes them. */
@@ -129,8 +132,8 @@ export class LoadRunner {
   readonly #deps: LoadRunnerDependencies;
   /** By job and file, so that a repeated order finds its task. */
   readonly #waiting = new Map<string, Task>();
-  /** Waiting tasks with reserved space. */
-  readonly #ready = new Map<MountId, ReadyTasks>();
+  /** Waiting tasks with reserved space, by line. */
+  readonly #ready = new Map<string, ReadyTasks>();
   readonly #running = new Set<Promise<void>>();
   readonly #active = new Map<string, Task>();
   /** Running groups and their first tasks. */
@@ -190,6 +193,7 @@ export class LoadRunner {
       domains,
       files.map(({ id }) => id),
     );
+    const work = { priority: loadPriority(order.priority, order.isStart), team: order.team ?? "" };
     const tasks: Task[] = [];
     for (const descriptor of inFetchOrder(files, this.#deps.limits)) {
       const key = keyOf({ jobId, descriptor });
@@ -198,7 +202,8 @@ export class LoadRunner {
       const task = {
         jobId: order.jobId,
         descriptor,
-        priority: loadPriority(order.priority),
+        ...work,
+        line: `${descriptor.mountId} ${lineOf(work)}`,
         order: this.#order++,
         end: new TaskEnd(),
         isFetched: false,
@@ -240,9 +245,12 @@ export class LoadRunner {
     for (const jobId of [...this.#kept.keys()]) this.#releaseJob(jobId);
   }
 
-  /** The limits apply per mount, so that a slow or silent store does not hold up loads from other stores. */
+  /** The limits apply per line, so that neither a silent store nor a team with many files holds up the others. */
   #startMore(): void {
-    for (const ready of this.#ready.values()) this.#startFrom(ready);
+    for (const [line, ready] of this.#ready) {
+      this.#startFrom(ready);
+      if (ready.size === 0) this.#ready.delete(line);
+    }
   }
 
   #startFrom(ready: ReadyTasks): void {
@@ -251,17 +259,15 @@ export class LoadRunner {
       if (next === undefined) return;
       const [key, task] = next;
       const { filesMax, groupsMax } = this.#deps.limits;
-      const isSameMount = ({ descriptor }: Task): boolean => descriptor.mountId === task.descriptor.mountId;
+      const isAhead = ({ line, priority }: Task): boolean => line === task.line && priority <= task.priority;
       if (isSmallFile(task)) {
-        const groups = [...this.#groups.values()].filter(
-          (other) => isSameMount(other) && other.priority <= task.priority,
-        );
+        const groups = [...this.#groups.values()].filter(isAhead);
         if (groups.length >= groupsMax) return;
         this.#startGroup(task);
         continue;
       }
       const before = [...this.#active.values()].filter(
-        (other) => !isSmallFile(other) && !other.isFetched && isSameMount(other) && other.priority <= task.priority,
+        (other) => !isSmallFile(other) && !other.isFetched && isAhead(other),
       );
       if (before.length >= filesMax) return;
       this.#take(key, task);
@@ -341,9 +347,9 @@ export class LoadRunner {
     return undefined;
   }
 
-  /** The ready tasks of this one's mount and priority. */
-  #queueOf({ descriptor, priority }: Task): Map<string, Task> {
-    const ready = getOrCreate(this.#ready, descriptor.mountId, (): ReadyTasks => new Map());
+  /** The ready tasks of this one's line and priority. */
+  #queueOf({ line, priority }: Task): Map<string, Task> {
+    const ready = getOrCreate(this.#ready, line, (): ReadyTasks => new Map());
     return getOrCreate(ready, priority, () => new Map());
   }
 
@@ -412,7 +418,7 @@ export class LoadRunner {
 
   async #fetchFile(task: Task): Promise<void> {
     const { cache, digests, fetcher, scheduler, untilListed } = this.#deps;
-    const { descriptor, priority, jobId } = task;
+    const { descriptor, priority, team, jobId } = task;
     const { signal } = task.end;
     task.isFetched = false;
     const file = await cache.open(descriptor);
@@ -421,7 +427,7 @@ export class LoadRunner {
     if (descriptor.pinned) file.setPinned(true);
     await untilListed();
     await fetcher.paths.during(file, descriptor, async () => {
-      await scheduler.fetch(file, { priority, signal, order: task.order });
+      await scheduler.fetch(file, { priority, team, signal, order: task.order });
       task.isFetched = true;
       this.#startMore();
       await file.unlessDisplaced(digests.verify(file, signal));

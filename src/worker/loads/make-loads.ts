@@ -1,5 +1,6 @@
 /** Builds the claims, the scheduler, and its two users: load jobs and bulk readers. */
 
+import { aheadOfReaderPriority } from "../../base/urgency.ts";
 import { inSpan } from "../../io/tracing/span.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { FetchingParts } from "../fetch/make-fetching.ts";
@@ -8,7 +9,6 @@ import { FileSpans } from "../file-spans.ts";
 import type { MasterConnection } from "../masters/master-link.ts";
 import type { WorkerContext } from "../options.ts";
 import type { OriginParts } from "../origin/make-origin.ts";
-import { aheadOfReaderPriority } from "../slots.ts";
 import type { VerificationParts } from "../verify/make-verification.ts";
 import { Claims } from "./claims.ts";
 import { LoadReports } from "./load-reports.ts";
@@ -75,8 +75,9 @@ export function makeLoads(context: WorkerContext, parts: Needed) {
         return fetcher.hasNoPeers;
       },
       // The scheduler starts runs on behalf of other callers than its own.
-      startRun: (file, blocks, { priority }) =>
-        inSpan(spans?.ownerOf(file.id), () => fetcher.startRun(file, blocks, { priority, waiter: "load" })),
+      startRun: (file, blocks, { priority, team }) =>
+        inSpan(spans?.ownerOf(file.id), () => fetcher.startRun(file, blocks, { priority, team, waiter: "load" })),
+      promote: (file, work) => fetcher.promote(file, work),
       cancel: (file) => fetcher.cancel(file),
       resume: (file) => fetcher.resume(file),
       inFlight: (file) => fetcher.inFlight(file),

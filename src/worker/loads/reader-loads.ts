@@ -12,10 +12,10 @@ import { BlockBitmap } from "../../base/blocks.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { Slots } from "../../base/slots.ts";
 import { MiB } from "../../base/units.ts";
+import { aheadOfReaderPriority } from "../../base/urgency.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { ByteRange } from "../cache/read-demand.ts";
-import { aheadOfReaderPriority } from "../slots.ts";
 import type { Claims } from "./claims.ts";
 import type { Scheduler } from "./scheduler.ts";
 
@@ -61,7 +61,7 @@ export type BulkRead = {
 type Demand = { readers: number; readonly requested: BlockBitmap; linger?: Timer; load?: AbortController };
 
 const unscheduled: BulkRead = { isScheduled: () => false, end: () => {} };
-/** Ahead of all load jobs, but behind the block that a reader waits for. */
+/** Beside the starts, and behind the block that a reader waits for. */
 export const readersPosition = { priority: aheadOfReaderPriority, order: Number.MIN_SAFE_INTEGER, isForReaders: true };
 
 export class ReaderLoads {

@@ -7,6 +7,9 @@
  * On fast links the window is divided among the first few files, and each part passes on to a later file in the same
  * way. Without claims, the scheduler cuts the runs itself, and a lone worker's load shares them among several files. A
  * file that readers wait for goes first, and a file that stalls is passed by the files behind it.
+ *
+ * Starts and prefetches, and those of different teams, form lines. Each line is such a pipeline, and they advance side by
+ * side: slots and the traffic shaper divide the link among them.
  */
 
 import { BlockBitmap } from "../../base/blocks.ts";
@@ -14,13 +17,13 @@ import { toHeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, MountId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import { compareWork, isAwaited, lineOf, type Work } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { isFeeding } from "../claims/route.ts";
 import type { ClaimSession, SessionUser } from "../claims/session.ts";
 import { ClaimWindow, longRing, type WindowLimits } from "../claims/window.ts";
 import { ProgressWatchdog } from "../progress-watchdog.ts";
-import type { Priority } from "../slots.ts";
 
 export type SchedulerLimits = {
   /** Claimed runs of one mount requested at once, or three times the window if that is more. Most only wait for a peer. */
@@ -77,21 +80,18 @@ export type SchedulerDependencies<F extends ScheduledFile> = {
   readonly fetcher: {
     /** No peer owns blocks, so consecutive blocks have one source even without claims. */
     readonly hasNoPeers: boolean;
-    startRun(
-      file: F,
-      blocks: readonly BlockIndex[],
-      options: { readonly priority: Priority },
-    ): readonly { readonly stored: Promise<void> }[];
+    startRun(file: F, blocks: readonly BlockIndex[], work: Work): readonly { readonly stored: Promise<void> }[];
     inFlight(file: F): readonly { readonly block: BlockIndex; readonly bytes: number }[];
     isOriginAhead(file: F): boolean | undefined;
+    /** Raises the priority of the file's runs. */
+    promote?(file: F, work: Work): void;
     /** Ends the file's runs that nothing else waits for. */
     cancel?(file: F): void;
     resume?(file: F): void;
   };
 };
 
-export type FileRequest = {
-  readonly priority: Priority;
+export type FileRequest = Work & {
   /** Position among the files of one priority; lower goes first. Ties go by path, which all workers agree on. */
   readonly order: number;
   /** Readers wait for the file, so the worker joins its table at once. */
@@ -156,6 +156,8 @@ class Entry<F extends ScheduledFile> {
   position = { before: 0, after: 0 };
   /** Blocks missing from the earlier files whose part of the window it will take over. */
   backlog = 0;
+  /** The number of files among which its line divides the claim window. */
+  parts = 1;
   /** The part of the window that those files left, at the last report. */
   reportedCapacity = 0;
 
@@ -187,8 +189,6 @@ class MountQueue<F extends ScheduledFile> {
   #tickedMs = 0;
   /** The time per block of the run that ended last. */
   #blockMs = 0;
-  /** The number of files among which the claim window is divided now. */
-  #parts = 1;
 
   constructor(dependencies: SchedulerDependencies<F>) {
     this.#deps = dependencies;
@@ -224,6 +224,7 @@ class MountQueue<F extends ScheduledFile> {
     const entry = this.#entries.find((known) => known.file === file) ?? new Entry(file);
     if (entry.requests.size === 0) this.#entries.push(entry);
     entry.requests.add(request);
+    if (entry.request === request) this.#deps.fetcher.promote?.(file, request);
     this.#deps.fetcher.resume?.(file);
     this.#sort();
     // Files that are requested together are queued together before any of them is planned.
@@ -260,8 +261,19 @@ class MountQueue<F extends ScheduledFile> {
     this.#entries.sort((a, b) => compareRequests(a.request, b.request) || (pathOf(a) < pathOf(b) ? -1 : 1));
   }
 
-  /** Joins the tables of files whose turn is near, and requests runs in queue order. */
   readonly #advance = (): void => {
+    const lines = Map.groupBy(this.#entries, ({ request }) => lineOf(request));
+    for (const line of lines.values()) {
+      // A prefetch also queues behind those of other teams that have a higher priority.
+      const [{ request: first }] = line as [Entry<F>];
+      const isAhead = ({ request }: Entry<F>): boolean =>
+        !isAwaited(first.priority) && !isAwaited(request.priority) && compareWork(request, first) < 0;
+      this.#advanceLine(line, lines.size === 1 ? [] : this.#entries.filter(isAhead));
+    }
+  };
+
+  /** Joins the tables of files whose turn is near, and requests runs in queue order. */
+  #advanceLine(line: readonly Entry<F>[], ahead: readonly Entry<F>[]): void {
     const { limits } = this.#deps;
     const { claims, run } = this.#window.size;
     // Far down a long ring, blocks arrive much later than they are claimed.
@@ -271,13 +283,16 @@ class MountQueue<F extends ScheduledFile> {
     const near = 2 * claims * run + rate * limits.joinAheadMs;
     let unclaimed = 0;
     let unstarted = 0;
-    let runsBefore = 0;
-    let before = 0;
-    let after = this.#entries.reduce((sum, { missing }) => sum + missing, 0);
-    this.#parts = this.#countParts();
-    const backlogs = new Array<number>(this.#parts).fill(0);
-    for (const entry of this.#entries) {
-      const parts = this.#partsFor(entry);
+    const moving = ahead.filter(({ idleMs }) => idleMs < limits.stallMs);
+    let runsBefore = moving.reduce((sum, { running }) => sum + running, 0);
+    let before = moving.reduce((sum, { missing }) => sum + missing, 0);
+    let after = line.reduce((sum, { missing }) => sum + missing, 0);
+    const lineParts = this.#countParts(line);
+    const backlogs = new Array<number>(lineParts).fill(before / lineParts);
+    for (const entry of line) {
+      // A file for readers has a whole window, beside the divided one: alone, it could not fill a fast link.
+      const parts = entry.request.isForReaders === true ? 1 : lineParts;
+      entry.parts = parts;
       entry.backlog = parts === 1 ? before : Math.min(...backlogs);
       // In a long ring, a file may be fully claimed before the worker knows any rate, so it always joins some ahead.
       // Workers learn of claims almost at once, and would all join at once: most decide by what they have received.
@@ -288,7 +303,7 @@ class MountQueue<F extends ScheduledFile> {
       if (entry.file.isFull && entry.running === 0) entry.ended.resolve();
       else if (!entry.planned.isFull) this.#plan(entry, isNear);
       const allRuns = this.#runsMax(entry, claims);
-      const runsMax = Math.min(allRuns - runsBefore, this.#shareOf(entry, allRuns));
+      const runsMax = Math.min(allRuns - runsBefore, this.#shareOf(entry, line, allRuns));
       while (entry.running < runsMax && entry.pending.length > 0) this.#start(entry, this.#nextRun(entry));
       if (entry.planned.isFull && entry.pending.length + entry.running === 0) entry.ended.resolve();
       if (entry.idleMs >= limits.stallMs) continue;
@@ -298,12 +313,12 @@ class MountQueue<F extends ScheduledFile> {
       if (entry.received === 0) unstarted++;
       runsBefore += entry.running;
     }
-  };
+  }
 
-  #countParts(): number {
+  #countParts(line: readonly Entry<F>[]): number {
     const { files } = this.#window.size;
     if (files === 1) return 1;
-    const moving = this.#entries.filter(
+    const moving = line.filter(
       ({ idleMs, missing, request }) =>
         request.isForReaders !== true && missing > 0 && idleMs < this.#deps.limits.stallMs,
     );
@@ -314,11 +329,6 @@ class MountQueue<F extends ScheduledFile> {
     return length < 2 * files ? length : files;
   }
 
-  /** A file for readers has a whole window, beside the divided one: alone, it could not fill a fast link. */
-  #partsFor({ request }: Entry<F>): number {
-    return request.isForReaders === true ? 1 : this.#parts;
-  }
-
   #runsMax({ session }: Entry<F>, claims: number): number {
     const { runsAheadMax } = this.#deps.limits;
     if (session?.isClosed !== false) return directRunsAtOnce(this.#deps.limits);
@@ -327,12 +337,12 @@ class MountQueue<F extends ScheduledFile> {
   }
 
   /** The runs that a file may have, so that its neighbours of the same priority get equal parts as far as they need them. */
-  #shareOf(entry: Entry<F>, allRuns: number): number {
+  #shareOf(entry: Entry<F>, line: readonly Entry<F>[], allRuns: number): number {
     const { fetcher, limits } = this.#deps;
     const { priority, isForReaders } = entry.request;
-    const files = fetcher.hasNoPeers ? limits.directFilesMax : this.#parts;
+    const files = fetcher.hasNoPeers ? limits.directFilesMax : entry.parts;
     if (entry.pending.length === 0 || isForReaders === true || files === 1) return allRuns;
-    const others = this.#entries
+    const others = line
       .filter((other) => other !== entry && other.request.priority === priority && other.idleMs < limits.stallMs)
       .slice(0, files - 1);
     const equal = Math.floor(allRuns / (others.length + 1));
@@ -374,8 +384,7 @@ class MountQueue<F extends ScheduledFile> {
         entry.reportedCapacity = this.#capacityOf(entry);
         const followsOn = entry.request.isForReaders === true || entry.position.before > 0;
         const expects = followsOn && this.#workers !== undefined ? { expects: this.#workers } : {};
-        const queue =
-          this.#partsFor(entry) === 1 ? entry.position : { ...entry.position, share: entry.reportedCapacity };
+        const queue = entry.parts === 1 ? entry.position : { ...entry.position, share: entry.reportedCapacity };
         return { queue, window: this.#window.size, ...expects };
       },
     };
@@ -384,7 +393,7 @@ class MountQueue<F extends ScheduledFile> {
   /** The whole runs that fit into the file's part of the window behind its backlog, in blocks. */
   #capacityOf(entry: Entry<F>): number {
     const { claims, run } = this.#window.size;
-    return Math.max(0, Math.ceil(claims / this.#partsFor(entry)) - Math.ceil(Math.round(entry.backlog) / run)) * run;
+    return Math.max(0, Math.ceil(claims / entry.parts) - Math.ceil(Math.round(entry.backlog) / run)) * run;
   }
 
   /** Slow runs get shorter towards the end of the queue, or the link would idle while the slowest connection finishes. */
@@ -404,7 +413,7 @@ class MountQueue<F extends ScheduledFile> {
     if (blocks.length === 0) return;
     entry.running++;
     const startedMs = this.#deps.clock.monotonicMs();
-    const fills = this.#deps.fetcher.startRun(file, blocks, { priority: entry.request.priority });
+    const fills = this.#deps.fetcher.startRun(file, blocks, entry.request);
     Promise.all(fills.map(({ stored }) => stored)).then(
       () => {
         entry.running--;
@@ -468,5 +477,5 @@ function directRunBlocks(queuedBlocks: number, limits: SchedulerLimits & WindowL
 }
 
 function compareRequests(a: FileRequest, b: FileRequest): number {
-  return a.priority - b.priority || a.order - b.order;
+  return compareWork(a, b) || a.order - b.order;
 }

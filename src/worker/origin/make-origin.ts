@@ -1,4 +1,4 @@
-/** Builds the under stores, with their rate limits and egress accounting. */
+/** Builds the under stores, with their rate limits and egress accounting, and the shaper of all received blocks. */
 
 import { locationOfPlace } from "../../base/egress/prices.ts";
 import { Allowances } from "../egress/allowances.ts";
@@ -6,6 +6,7 @@ import { EgressMeter } from "../egress/meter.ts";
 import { EgressReporter } from "../egress/reporter.ts";
 import { siteCharger } from "../egress/site-traffic.ts";
 import type { WorkerContext } from "../options.ts";
+import { TrafficShaper } from "../traffic-shaper.ts";
 import { OriginShares } from "./shares.ts";
 import { UnderStores } from "./under-stores.ts";
 
@@ -14,7 +15,7 @@ export type OriginParts = ReturnType<typeof makeOrigin>;
 export function makeOrigin(context: WorkerContext) {
   const { place, clock, logger, limits, metrics, links, prices, history } = context;
   const stores = new UnderStores({ open: context.openUnderStore, logger });
-  const origins = new OriginShares({
+  const origins: OriginShares = new OriginShares({
     clock,
     logger,
     limits: limits.originShares,
@@ -22,7 +23,9 @@ export function makeOrigin(context: WorkerContext) {
     lease: (demands) => links.leaseOrigins(demands),
     onWaited: (mountId, ms) => metrics.originWaited(ms, stores.path(mountId)),
     onThrottled: (mountId) => history.originRequests.throttled(mountId),
+    onAwaitedElsewhere: () => shaper.review(),
   });
+  const shaper = new TrafficShaper({ clock, awaitedElsewhere: (mountId) => origins.of(mountId).awaitedElsewhere });
   const self = locationOfPlace(place);
   const allowances = new Allowances({
     clock,
@@ -51,5 +54,13 @@ export function makeOrigin(context: WorkerContext) {
     logger,
     limits: limits.egressReports,
   });
-  return { stores, origins, allowances, egress, egressReports, chargeSite: siteCharger(self, allowances, egress) };
+  return {
+    stores,
+    origins,
+    shaper,
+    allowances,
+    egress,
+    egressReports,
+    chargeSite: siteCharger(self, allowances, egress),
+  };
 }

@@ -1,17 +1,17 @@
-/** Bytes per second over about the last five seconds of activity. */
+/** Bytes per second over about the last window of activity. */
 
 import type { Clock } from "../../io/clock.ts";
 
-const windowMs = 5000;
-
 export class RateMeter {
   readonly #clock: Clock;
+  readonly #windowMs: number;
   #total = 0;
   #windowBytes = 0;
   #windowStartMs: number;
   #rate = 0;
 
-  constructor(clock: Clock) {
+  constructor(clock: Clock, windowMs = 5000) {
+    this.#windowMs = windowMs;
     this.#clock = clock;
     this.#windowStartMs = clock.monotonicMs();
   }
@@ -30,14 +30,14 @@ export class RateMeter {
   rate(): number {
     this.#roll();
     const elapsedMs = this.#clock.monotonicMs() - this.#windowStartMs;
-    return elapsedMs < windowMs / 5 ? this.#rate : Math.max(this.#rate, (this.#windowBytes * 1000) / elapsedMs);
+    return elapsedMs < this.#windowMs / 5 ? this.#rate : Math.max(this.#rate, (this.#windowBytes * 1000) / elapsedMs);
   }
 
   #roll(): void {
     const now = this.#clock.monotonicMs();
     const elapsedMs = now - this.#windowStartMs;
-    if (elapsedMs < windowMs) return;
-    this.#rate = elapsedMs < 2 * windowMs ? (this.#windowBytes * 1000) / elapsedMs : 0;
+    if (elapsedMs < this.#windowMs) return;
+    this.#rate = elapsedMs < 2 * this.#windowMs ? (this.#windowBytes * 1000) / elapsedMs : 0;
     this.#windowBytes = 0;
     this.#windowStartMs = now;
   }

@@ -8,11 +8,11 @@ import type { PriceLocation } from "../../base/egress/prices.ts";
 import type { MountId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import { isAwaited, type Priority } from "../../base/urgency.ts";
 import { type EgressDependencies, ReadAdmission } from "../egress/read-admission.ts";
 import type { Fill } from "../fill/fill.ts";
 import type { FillResources } from "../fill/resources.ts";
 import { type OnBlock, Run } from "../fill/run.ts";
-import type { Priority } from "../slots.ts";
 import { AlternatePaths } from "./alternate-paths.ts";
 import { changedContent, type OriginDependencies, readOrigin, type StallPolicy, silentAttemptsMax } from "./source.ts";
 import { SlotYielded, StalledFiles } from "./stalled-files.ts";
@@ -102,7 +102,7 @@ export class OriginReader {
       if (signal.aborted || store?.readBlocks === undefined) throw error;
     }
     try {
-      share.want();
+      share.want(isAwaited(run.priority));
       await run.begin(share.slots);
       if (run.file.isStale) throw changedContent(run);
       await announce(admission, run);

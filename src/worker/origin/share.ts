@@ -6,7 +6,8 @@
 
 import type { MountId } from "../../base/ids.ts";
 import type { OriginDemand, OriginLease, OriginRates } from "../../base/origin-lease.ts";
-import { type Priority, Slots } from "../../base/slots.ts";
+import { Slots } from "../../base/slots.ts";
+import type { Priority } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { ReadBudget } from "../../under-store/under-store.ts";
 import { RateLimiter } from "../rate-limiter.ts";
@@ -19,6 +20,9 @@ const burstMs = 200;
 const burstBytesMin = 64 * 1024;
 /** A store counts as throttling for this long after the pause that it demanded. */
 const throttledAfterPauseMs = 3000;
+/** Reads for readers and starts are measured over this long, and still count this long after their last bytes. */
+const awaitedWindowMs = 1000;
+const awaitedLingerMs = 100;
 
 type Lease = {
   readonly sequence: number;
@@ -27,6 +31,7 @@ type Lease = {
   readonly untilMs: number;
   readonly floor: OriginRates;
   readonly floorUntilMs: number;
+  readonly awaitedElsewhere: number | undefined;
 };
 
 export class OriginShare {
@@ -42,6 +47,7 @@ export class OriginShare {
   readonly #requests: RateLimiter;
   readonly #usedBytes: RateMeter;
   readonly #usedRequests: RateMeter;
+  readonly #awaitedBytes: RateMeter;
   readonly #onUpdate: () => void;
   readonly #onWaited: (ms: number) => void;
   readonly #onThrottled: (() => void) | undefined;
@@ -54,6 +60,9 @@ export class OriginShare {
   #wasHeldBack = false;
   /** The leader believes that this worker has or wants reads. */
   #isKnownToWant = false;
+  /** It also knows that a reader or a start waits for some of them. */
+  #isKnownAwaited = false;
+  #awaitedMs = Number.NEGATIVE_INFINITY;
 
   constructor(options: {
     readonly mountId: MountId;
@@ -75,12 +84,13 @@ export class OriginShare {
     this.slots = new Slots({
       name: `origin reads of mount ${mountId}`,
       limit: options.readsMax,
-      reserve: { forReaders: readerReads },
+      reserve: { forReaders: readerReads, forStarts: options.readsMax },
     });
     this.#bytes = new RateLimiter({ clock, burstMs, burstMin: burstBytesMin });
     this.#requests = new RateLimiter({ clock, burstMs, burstMin: 1 });
     this.#usedBytes = new RateMeter(clock);
     this.#usedRequests = new RateMeter(clock);
+    this.#awaitedBytes = new RateMeter(clock, awaitedWindowMs);
   }
 
   get isWanted(): boolean {
@@ -120,9 +130,21 @@ export class OriginShare {
     return Math.max(0, (this.#lease?.untilMs ?? 0) - this.#clock.monotonicMs());
   }
 
-  /** A read is about to wait for a slot. */
-  want(): void {
-    if (this.#isKnownToWant) return;
+  /** See `OriginLease.awaitedElsewhere`. */
+  get awaitedElsewhere(): number | undefined {
+    return this.leaseLeftMs > 0 ? this.#lease?.awaitedElsewhere : undefined;
+  }
+
+  /** Bytes have arrived for a reader or a start. */
+  noteAwaited(bytes: number): void {
+    this.#awaitedBytes.add(bytes);
+    this.#awaitedMs = this.#clock.monotonicMs();
+  }
+
+  /** A read is about to wait for a slot. `isAwaited`: it is for a reader or a start. */
+  want(isAwaited = false): void {
+    if (this.#isKnownToWant && (this.#isKnownAwaited || !isAwaited)) return;
+    this.#isKnownAwaited ||= isAwaited;
     this.#isKnownToWant = true;
     this.#renewAtMs = 0;
     this.apply();
@@ -133,6 +155,7 @@ export class OriginShare {
   budget(
     priority: () => Priority,
     stopped: AbortSignal,
+    team?: string,
   ): ReadBudget & {
     readonly limitRate: (bytes: number) => Promise<void> | undefined;
     readonly stepBytes: number | undefined;
@@ -147,14 +170,14 @@ export class OriginShare {
           if (pauseMs <= 0) break;
           await this.#clock.sleep(pauseMs, either);
         }
-        const turn = this.#requests.take(1, priority, either);
+        const turn = this.#requests.take(1, priority, either, team);
         if (turn !== undefined) await this.#heldBack(turn, sinceMs);
         this.#usedRequests.add(1);
       },
       throttled: (pauseMs) => this.throttled(pauseMs),
       limitRate: (bytes) => {
         this.#usedBytes.add(bytes);
-        const turn = this.#bytes.take(bytes, priority, stopped);
+        const turn = this.#bytes.take(bytes, priority, stopped, team);
         return turn === undefined ? undefined : this.#heldBack(turn, this.#clock.monotonicMs());
       },
     };
@@ -176,6 +199,7 @@ export class OriginShare {
     const isHeldBack = this.#wasHeldBack || this.#bytes.waiterCount + this.#requests.waiterCount > 0;
     this.#wasHeldBack = false;
     this.#isKnownToWant = this.isWanted;
+    this.#isKnownAwaited = this.slots.isAwaited || nowMs - this.#awaitedMs < awaitedLingerMs;
     const active = Math.max(this.slots.takenCount, this.layerReads);
     const waiting = this.slots.waiterCount + (this.takesLayerRead ? 0 : this.layerReads);
     const used = {
@@ -194,6 +218,7 @@ export class OriginShare {
       used,
       isHeldBack,
       ...(throttledMs === undefined ? {} : { throttledMs }),
+      ...(this.#isKnownAwaited ? { awaitedBytesPerSecond: this.#awaitedBytes.rate() } : {}),
     };
   }
 
@@ -206,10 +231,10 @@ export class OriginShare {
 
   /** Applies the leader's response to a demand sent at `sentMs`; the lease runs from that time. */
   grant(lease: OriginLease, sentMs: number): void {
-    const { sequence, grantor, limits, floor } = lease;
+    const { sequence, grantor, limits, floor, awaitedElsewhere } = lease;
     if (this.#lease?.grantor === grantor && this.#lease.sequence >= sequence) return;
     const untilMs = sentMs + lease.leaseMs;
-    this.#lease = { sequence, grantor, limits, untilMs, floor, floorUntilMs: sentMs + lease.floorMs };
+    this.#lease = { sequence, grantor, limits, untilMs, floor, floorUntilMs: sentMs + lease.floorMs, awaitedElsewhere };
     this.#renewAtMs = sentMs + lease.renewMs;
     if (lease.pauseMs > 0) {
       this.#pausedUntilMs = Math.max(this.#pausedUntilMs, this.#clock.monotonicMs() + lease.pauseMs);
@@ -225,7 +250,7 @@ export class OriginShare {
     const quota = requests ?? Number.POSITIVE_INFINITY;
     const limit = Math.min(this.#readsMax, quota);
     this.#readsLimit = limit;
-    this.slots.setLimit(limit, { forReaders: readerReads, total: quota - limit });
+    this.slots.setLimit(limit, { forReaders: readerReads, forStarts: limit, total: quota - limit });
     this.#bytes.setRate(bytesPerSecond);
     this.#requests.setRate(requestsPerSecond);
     const lease = this.#lease;

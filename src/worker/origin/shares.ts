@@ -29,6 +29,8 @@ export type OriginSharesDependencies = {
   readonly lease: (demands: OriginDemand[]) => Promise<readonly OriginLease[]>;
   readonly onWaited?: (mountId: MountId, ms: number) => void;
   readonly onThrottled?: (mountId: MountId) => void;
+  /** Other workers read a store for readers or starts. */
+  readonly onAwaitedElsewhere?: () => void;
 };
 
 export class OriginShares {
@@ -121,6 +123,7 @@ export class OriginShares {
         const given = leases.get(share.mountId);
         if (given === undefined) share.noteNoReply(demands[at] as OriginDemand, limits.retryMs);
         else share.grant(given, sentMs);
+        if (given?.awaitedElsewhere !== undefined) this.#deps.onAwaitedElsewhere?.();
       }
     } catch (error) {
       logger.debug("no leader gave a share of an under store", { error: toHeadpondError(error).message });

@@ -12,8 +12,8 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
 import { withOriginFailures } from "../../base/origin-failures.ts";
 import { RangeProgress } from "../../base/progress-deadline.ts";
-import type { Priority } from "../../base/slots.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import { isAwaited, type Priority } from "../../base/urgency.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import { CallerError, type ReadOptions, type UnderStore } from "../../under-store/under-store.ts";
 import { BlockDiffers } from "../cache/block-differs.ts";
@@ -233,11 +233,12 @@ async function readOnce(
   });
   const share = shares.of(descriptor.mountId);
   const priority = (): Priority => run.priority;
-  const { throttled, beforeRequest, limitRate, stepBytes } = share.budget(priority, attempt.signal);
+  const { throttled, beforeRequest, limitRate, stepBytes } = share.budget(priority, attempt.signal, run.team);
   /** Call when the bytes are in the ring. */
   const onReceived = (bytes: number): Promise<void> | undefined => {
     if (attempt.signal.aborted) return undefined;
     watch.noteBytes();
+    if (isAwaited(run.priority)) share.noteAwaited(bytes);
     if (!watch.isLate) return watch.withoutStallTimer(limitRate(bytes));
     attempt.abort(new ReadRestarted());
     return undefined;
@@ -264,6 +265,7 @@ async function readOnce(
     onUnused: (bytes) => onUnused?.(run, bytes),
     budget: {
       priority,
+      team: run.team,
       throttled,
       beforeRequest: (by) => watch.withoutStallTimer(beforeRequest(by)),
       backoffMs: limits.backoffMs,
@@ -385,6 +387,7 @@ class ReadWatch {
   }
 
   get isLate(): boolean {
+    if (this.#run.isOvertaken) this.#mayRestart = false;
     const { blockSizeBytes } = this.#run.file.descriptor;
     const { filledBytes, length } = this.#run;
     const end = Math.min(length, this.#timedFrom - (this.#timedFrom % blockSizeBytes) + blockSizeBytes);

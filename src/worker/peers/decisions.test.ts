@@ -3,10 +3,10 @@ import { test } from "node:test";
 import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
 import { Slots } from "../../base/slots.ts";
+import { loadPriority, readerPriority } from "../../base/urgency.ts";
 import type { Holding } from "../../base/worker-messages.ts";
 import { Crc32c } from "../../io/hash/crc32c.ts";
 import { ChangeSet } from "../cache/change-set.ts";
-import { loadPriority, readerPriority } from "../slots.ts";
 import { chooseSource, takesItselfForOwner } from "./source-choice.ts";
 
 const ids = (...names: string[]): WorkerId[] => names as WorkerId[];

@@ -3,6 +3,7 @@
 import { encodingName } from "../../base/codec/frames.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type BlockIndex, type FileVersionId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
+import { type Priority, readerPriority } from "../../base/urgency.ts";
 import { baseFilesMax } from "../../base/worker-messages.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import {
@@ -14,7 +15,6 @@ import {
   waitingParameter,
 } from "../../rpc/worker-service.ts";
 import type { Bases } from "../encoding/base-matcher.ts";
-import { type Priority, readerPriority } from "../slots.ts";
 
 export type BlockRequest = {
   readonly block: BlockIndex;

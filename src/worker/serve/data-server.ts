@@ -244,6 +244,9 @@ export class DataServer {
     if (kind === "damaged" && method === "POST" && first !== undefined && second !== undefined) {
       return peers.serveDamaged(response, first, second);
     }
+    if (kind === "promoted" && method === "POST" && first !== undefined && second !== undefined) {
+      return peers.servePromoted(request, response, first, second);
+    }
     const { plainBlocks } = this.#options;
     if (kind === "plain-token" && method === "GET" && first === undefined && plainBlocks !== undefined) {
       return plainBlocks.serveToken(request, response);

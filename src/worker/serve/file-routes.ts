@@ -5,7 +5,8 @@ import { errorTable, HeadpondError, isHeadpondError, toHeadpondError } from "../
 import type { FileDescriptor } from "../../base/file.ts";
 import { parseFileVersionId } from "../../base/ids.ts";
 import { hostReader, readerIdLengthMax } from "../../base/reader-id.ts";
-import { readerPriority, Slots } from "../../base/slots.ts";
+import { Slots } from "../../base/slots.ts";
+import { readerPriority } from "../../base/urgency.ts";
 import { httpDate, judge } from "../../io/http/conditions.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";

@@ -8,6 +8,7 @@ import { type FileDescriptor, isReusedContent } from "../../base/file.ts";
 import { isSameFile } from "../../base/file-system-etag.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
+import { aheadOfReaderPriority } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { IoThreads } from "../../io/io-threads.ts";
 import { timeoutSignal } from "../../io/timeout-signal.ts";
@@ -17,7 +18,6 @@ import type { Fetcher } from "../fetch/fetcher.ts";
 import type { Scheduler } from "../loads/scheduler.ts";
 import type { ClusterBinding } from "../masters/cluster-binding.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
-import { loadPriority } from "../slots.ts";
 import { checkRange } from "../verify/check-range.ts";
 import type { ReadGuard } from "../verify/read-guard.ts";
 
@@ -44,7 +44,7 @@ export const heldFileLimits = {
 } as const;
 
 /** Ahead of all load jobs, but behind the block that a reader waits for. */
-const priority = loadPriority(9);
+const priority = aheadOfReaderPriority;
 
 export class HeldFiles {
   readonly #deps: HeldFilesDependencies;

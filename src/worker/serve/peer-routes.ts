@@ -2,7 +2,7 @@
  * Routes for other workers. `GET /v1/blocks/<id>/<block>` streams a block while it arrives, with its checksum in a
  * trailer, or in a header if the block is cached. `GET /v1/holdings/<id>` returns the bitmap of blocks that are cached
  * or arriving from the under store. `POST /v1/damaged/<id>/<block>` reports a block that did not match its checksum.
- * `HEAD /v1/alive` is the liveness probe.
+ * `POST /v1/promoted/<id>/<block>` raises the priority of blocks. `HEAD /v1/alive` is the liveness probe.
  */
 
 import { BlockBitmap, blockCount } from "../../base/blocks.ts";
@@ -10,6 +10,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import { type BlockIndex, type FileVersionId, parseFileVersionId } from "../../base/ids.ts";
 import { type Release, Slots } from "../../base/slots.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import { type Priority, readerPriority } from "../../base/urgency.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import {
@@ -33,11 +34,11 @@ import { defersToNext } from "../fetch/owner-plan.ts";
 import { groupBytesMax, groupFilesMax, throughputHeader } from "../fetch/peer-client.ts";
 import type { Fill } from "../fill/fill.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
+import type { Sending } from "../peers/bandwidth.ts";
 import { type ChainLink, sentOn } from "../peers/block-chains.ts";
 import type { Members } from "../peers/members.ts";
 import { takesItselfForOwner } from "../peers/source-choice.ts";
 import type { ThroughputMonitor } from "../peers/throughput-monitor.ts";
-import { type Priority, readerPriority } from "../slots.ts";
 import type { FileDigests } from "../verify/file-digest.ts";
 import { type BlockRequest, parseBlockIndex, parseBlockRequest } from "./block-request.ts";
 import { answerReadError, requireCluster } from "./file-routes.ts";
@@ -63,9 +64,11 @@ export type PeerRoutesDependencies = BlockSenderDependencies & {
   readonly onSentOn: () => void;
 };
 
+type Asked = BlockRequest & { readonly sending: Sending };
+
 const groupRequestBytesMax = 64 * 1024;
-/** Transfers that each mount, and the readers of each mount, may have beyond the limit. */
-export const streamReserve = { perStore: 16, forReaders: 16 };
+/** Transfers that each mount, and the readers and the starts of each mount, may have beyond the limit. */
+export const streamReserve = { perStore: 16, forReaders: 16, forStarts: 64 };
 const onlyBlock = 0 as BlockIndex;
 
 export class PeerRoutes {
@@ -137,6 +140,18 @@ export class PeerRoutes {
     response.empty(204);
   }
 
+  /** A reader or a start now waits for blocks that a peer has already requested. */
+  servePromoted(request: HttpRequest, response: HttpResponse, idText: string, blockText: string): void {
+    const { cache, fetcher, bandwidth } = this.#deps;
+    const { id } = parseFileVersionId(idText);
+    const { block, priority } = parseBlockRequest(request, blockText);
+    const end = parseBlockIndex(request.query.get("end") ?? "");
+    const file = cache.get(id) ?? cache.passThrough(id);
+    if (file !== undefined) fetcher.promote(file, { priority }, block, end);
+    bandwidth.promote(id, block, end, priority);
+    response.empty(204);
+  }
+
   /** Sends, for each requested file in order: its length (0 if it is not here), its checksum and its bytes. */
   async serveGroup(request: HttpRequest, response: HttpResponse): Promise<void> {
     const { cache, fetcher, onSent } = this.#deps;
@@ -170,20 +185,23 @@ export class PeerRoutes {
     }
   }
 
-  async #serveBlock(request: HttpRequest, response: HttpResponse, idText: string, asked: BlockRequest): Promise<void> {
-    const { cache, descriptors, fetcher, loads, members, throughput, onSentOn } = this.#deps;
+  async #serveBlock(request: HttpRequest, response: HttpResponse, idText: string, wanted: BlockRequest): Promise<void> {
+    const { cache, descriptors, fetcher, loads, members, throughput, bandwidth, onSentOn } = this.#deps;
     const { id } = parseFileVersionId(idText);
-    const { block } = asked;
+    const { block } = wanted;
     requireCluster(request.query.get(clusterParameter), cache.clusterId);
     const held = await this.#held(id);
-    if (asked.heldOnly && held === undefined) throw notHeld(idText, block);
+    if (wanted.heldOnly && held === undefined) throw notHeld(idText, block);
     const claimed = request.headers[descriptorHeader];
     const descriptor =
-      held !== undefined && (asked.heldOnly || held.isFull)
+      held !== undefined && (wanted.heldOnly || held.isFull)
         ? held.descriptor
         : await descriptors.findForPeer(id, claimed);
     const count = blockCount(descriptor.sizeBytes, descriptor.blockSizeBytes);
     if (block >= count) throw new HeadpondError("invalid", `${id} has ${count} blocks: ${block} is not one of them`);
+    const blocks = { file: descriptor, block, endBlock: block + wanted.run };
+    using sending = bandwidth.open({ ...blocks, priority: wanted.priority, keepsPace: wanted.waiting !== undefined });
+    const asked = { ...wanted, sending };
     const read = held !== undefined && asked.heldOnly ? readOf(held) : await cache.reads.beginBlock(descriptor, block);
     const { file } = read;
     let chainLink: ChainLink | undefined;
@@ -227,7 +245,7 @@ export class PeerRoutes {
         joinChain(asked.from === 0 && running.filledBytes > 0);
         running.waits.add(asked.waiting ?? [], members.domain);
         running.addWaiter(request.signal);
-        fetcher.raisePriority(running, asked.priority);
+        fetcher.raisePriority(running, asked);
         return await this.#sendGrowing(request, response, running, asked);
       }
       if (asked.heldOnly) throw notHeld(idText, block);
@@ -277,12 +295,7 @@ export class PeerRoutes {
   }
 
   /** Sends consecutive blocks of a load in one response, as many as are cached or arriving. False if at most one is. */
-  async #serveRun(
-    request: HttpRequest,
-    response: HttpResponse,
-    file: CachedFile,
-    asked: BlockRequest,
-  ): Promise<boolean> {
+  async #serveRun(request: HttpRequest, response: HttpResponse, file: CachedFile, asked: Asked): Promise<boolean> {
     const { fetcher, loads } = this.#deps;
     const { block: first, from, by, claimant, priority } = asked;
     const missing: BlockIndex[] = [];
@@ -293,6 +306,7 @@ export class PeerRoutes {
       if (running !== undefined && running.phase !== "failed") {
         if (running.asking !== undefined && running.asking === by) break;
         running.addWaiter(request.signal);
+        fetcher.raisePriority(running, asked);
       } else if (claimant === undefined || !loads.receiveClaim(file, end, claimant)) break;
       else missing.push(end);
     }
@@ -338,13 +352,13 @@ export class PeerRoutes {
     { signal }: HttpRequest,
     response: HttpResponse,
     file: CachedFile,
-    asked: BlockRequest,
+    asked: Asked,
     fill?: Fill,
   ): Promise<boolean> {
     const { encoder, frameSending, onSent } = this.#deps;
-    const { block, from, priority } = asked;
+    const { block, from, priority, sending } = asked;
     if (frameSending === undefined || asked.bases === undefined) return false;
-    const out = new FrameResponse(frameSending, response, { blockCount: 1, priority, signal, onSent });
+    const out = new FrameResponse(frameSending, response, { blockCount: 1, sending, signal, onSent });
     if (fill !== undefined) {
       let shownBytes = 0;
       await out.during(untilAborted(fill.verified, signal), () => {
@@ -362,12 +376,7 @@ export class PeerRoutes {
   }
 
   /** False if the block turned out to be damaged and must be fetched. */
-  async #sendHeld(
-    request: HttpRequest,
-    response: HttpResponse,
-    file: CachedFile,
-    asked: BlockRequest,
-  ): Promise<boolean> {
+  async #sendHeld(request: HttpRequest, response: HttpResponse, file: CachedFile, asked: Asked): Promise<boolean> {
     const { block, priority, from } = asked;
     const checksum = await this.#heldChecksum(file, block, priority);
     if (checksum === undefined) return false;
@@ -384,7 +393,7 @@ export class PeerRoutes {
   /**
    * Sends the head with the first bytes, so that an earlier error can set the status; then the rest and the checksum.
    */
-  async #sendGrowing(request: HttpRequest, response: HttpResponse, fill: Fill, asked: BlockRequest): Promise<void> {
+  async #sendGrowing(request: HttpRequest, response: HttpResponse, fill: Fill, asked: Asked): Promise<void> {
     const { from, takesTail } = asked;
     const { throughput } = this.#deps;
     await fill.arrival(from);
@@ -405,18 +414,14 @@ export class PeerRoutes {
 }
 
 /** The order to send the one requested block without its checksum. */
-function sendOf(
-  { signal }: HttpRequest,
-  file: CachedFile,
-  { block, from, priority, claimant }: BlockRequest,
-): BlockSend {
+function sendOf({ signal }: HttpRequest, file: CachedFile, { block, from, sending, claimant }: Asked): BlockSend {
   return {
     file,
     block,
     endBlock: block + 1,
     from,
     hasTails: false,
-    priority,
+    sending,
     isInLoad: claimant !== undefined,
     signal,
   };

@@ -6,6 +6,7 @@
 import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import { isAwaited } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { DiskFile } from "../../io/disk/disk.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
@@ -14,8 +15,7 @@ import type { FileSender } from "../../io/sendfile/file-sender.ts";
 import type { Body } from "../../io/sendfile/send.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
-import type { PeerBandwidth } from "../peers/bandwidth.ts";
-import type { Priority } from "../slots.ts";
+import type { PeerBandwidth, Sending } from "../peers/bandwidth.ts";
 
 export type BlockSenderDependencies = {
   readonly fetcher: Pick<Fetcher, "current" | "start">;
@@ -34,7 +34,7 @@ export type BlockSend = {
   readonly from: number;
   /** The checksum of each whole block follows its last byte. */
   readonly hasTails: boolean;
-  readonly priority: Priority;
+  readonly sending: Sending;
   /** The requester is in the same load, so rings wait for it. */
   readonly isInLoad: boolean;
   /** Aborted when the requester disconnects. */
@@ -88,7 +88,8 @@ export class BlockSender {
   /** Sends the next stretch, or waits until there is one. Returns the bytes sent, including checksums. */
   async #sendSome(response: HttpResponse, order: BlockSend): Promise<number> {
     const { fetcher } = this.#deps;
-    const { file, block, from, priority, signal } = order;
+    const { file, block, from, signal } = order;
+    const { priority } = order.sending;
     const onDisk = (): boolean => file.has(block) && file.isChecked(block);
     const run = order.isInLoad ? this.#runAhead(order) : undefined;
     if (run !== undefined) return this.#fromRing(response, order, run.ring, run.at);
@@ -140,6 +141,9 @@ export class BlockSender {
     const { file, block, from: offset, hasTails, isInLoad } = order;
     const endBlock = Math.min(ring.blockCount, at + order.endBlock - block);
     const position = (block - at) * file.descriptor.blockSizeBytes;
+    // A start does not wait for a follower that only prefetches.
+    const writer = this.#deps.fetcher.current(file, (block - at + endBlock - 1) as BlockIndex);
+    const holdsUpStart = writer !== undefined && isAwaited(writer.priority) && !isAwaited(order.sending.priority);
     const follow = (source?: Pick<DiskFile, "read" | "descriptor">): Promise<number> =>
       this.#send(response, order, {
         kind: "ring",
@@ -148,21 +152,14 @@ export class BlockSender {
         offset,
         endBlock,
         hasTails,
-        isAwaited: isInLoad,
+        isAwaited: isInLoad && !holdsUpStart,
         source: source === undefined ? undefined : { file: source, position },
       });
     return at < ring.keptFrom ? file.withSource(follow) : follow();
   }
 
-  #send(response: HttpResponse, { signal, priority }: BlockSend, body: Body): Promise<number> {
+  #send(response: HttpResponse, { signal, sending }: BlockSend, body: Body): Promise<number> {
     const { sender, bandwidth, onSent } = this.#deps;
-    return response.send(sender, body, {
-      signal,
-      stepBytes: bandwidth.sending.stepBytes,
-      onSent: (bytes) => {
-        onSent(bytes);
-        return bandwidth.sending.take(bytes, () => priority, signal);
-      },
-    });
+    return bandwidth.send(sending, { signal, onSent }, (options) => response.send(sender, body, options));
   }
 }

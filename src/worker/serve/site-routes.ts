@@ -11,6 +11,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import { type BlockIndex, type FileVersionId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
 import { Slots } from "../../base/slots.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import { readerPriority } from "../../base/urgency.ts";
 import { baseFilesMax } from "../../base/worker-messages.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
@@ -32,7 +33,7 @@ import type { StoredFrames } from "../encoding/frame-store.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import type { OwnerEncodings } from "../fetch/owner-encodings.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
-import { readerPriority } from "../slots.ts";
+import type { Sending } from "../peers/bandwidth.ts";
 import { type Admission, type Redact, withoutPaths } from "./admission.ts";
 import { type BlockRequest, parseBlockRequest } from "./block-request.ts";
 import { answerReadError, requireCluster } from "./file-routes.ts";
@@ -254,7 +255,12 @@ export class SiteRoutes {
     const failure = this.#failures.get(`${file.id} ${wanted.block} ${file.path}`);
     this.#failures.delete(`${file.id} ${wanted.block} ${file.path}`);
     if (failure !== undefined) throw failure as Error;
-    const out = new FrameResponse(sending, response, { blockCount: parts.length, priority, signal, onSent });
+    const out = new FrameResponse(sending, response, {
+      blockCount: parts.length,
+      sending: sendingOf(wanted),
+      signal,
+      onSent,
+    });
     const prepared: Promise<StoredFrames>[] = [];
     const prepare = (first: number, count: number): void => {
       for (const part of parts.slice(first + prepared.length, first + count)) {
@@ -321,7 +327,7 @@ export class SiteRoutes {
           endBlock: block + 1,
           from,
           hasTails,
-          priority,
+          sending: sendingOf(wanted),
           isInLoad: false,
           signal,
         });
@@ -334,6 +340,10 @@ export class SiteRoutes {
   async #requestBbr(response: HttpResponse): Promise<void> {
     if ((await response.requestBbr()) === "refused") this.#deps.onWithoutBbr();
   }
+}
+
+function sendingOf({ file, block, parts, priority, isRelayed = false }: Wanted): Sending {
+  return { file, block, endBlock: block + parts.length, priority, keepsPace: isRelayed };
 }
 
 function wantedOf(call: BlockCall, file: FileDescriptor): Wanted {

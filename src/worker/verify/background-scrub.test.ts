@@ -3,6 +3,7 @@ import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId, InodeId, MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
+import { loadPriority } from "../../base/urgency.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { NodeClock } from "../../io/node-clock.ts";
@@ -11,7 +12,6 @@ import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { polling } from "../../testing/until.ts";
 import { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
-import { loadPriority } from "../slots.ts";
 import { BackgroundScrub, scrubPriority } from "./background-scrub.ts";
 import { DamageLog } from "./damage-log.ts";
 

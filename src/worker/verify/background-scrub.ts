@@ -6,13 +6,13 @@
 
 import { type HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
+import { loadPriority, type Priority } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import type { FillBuffers } from "../fill/buffers.ts";
-import { loadPriority, type Priority } from "../slots.ts";
 import { isRight } from "./scrub.ts";
 
 export type ScrubLimits = {

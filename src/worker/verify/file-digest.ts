@@ -12,6 +12,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import { type BlockIndex, type FileVersionId, parseFileVersionId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import { aheadOfReaderPriority } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { CrcAlgorithm } from "../../io/hash/crc-combine.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
@@ -23,7 +24,6 @@ import type { CachedFile } from "../cache/cached-file.ts";
 import type { DamageRecords } from "../cache/damage-records.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import type { ManifestEntries } from "../fetch/manifest-entries.ts";
-import { loadPriority } from "../slots.ts";
 import { type BlockCrc, LocalDigest } from "./local-digest.ts";
 import { checksumText, PassThroughDigest } from "./pass-through-digest.ts";
 import type { PeerDigests } from "./peer-digests.ts";
@@ -394,7 +394,7 @@ export class FileDigests {
 
   /** Resolves when the block has arrived or anything else has changed. */
   #awaitBlock(task: Task, block: BlockIndex): Promise<void> {
-    if (task.demanded) return this.#deps.fetcher.start(task.file, block, { priority: loadPriority(9) }).stored;
+    if (task.demanded) return this.#deps.fetcher.start(task.file, block, { priority: aheadOfReaderPriority }).stored;
     return new Promise<void>((resolve) => (task.wake = resolve));
   }
 }

@@ -8,13 +8,13 @@ import { present } from "../../base/assert.ts";
 import { equalBytes } from "../../base/bytes.ts";
 import type { ContentDigest } from "../../base/file.ts";
 import type { BlockIndex } from "../../base/ids.ts";
+import { loadPriority } from "../../base/urgency.ts";
 import { CombinedCrc } from "../../io/hash/crc-combine.ts";
 import { endSha256 } from "../../io/hash/scan-blocks.ts";
 import { type StreamingDigest, streamingDigest } from "../../io/hash/streaming-digest.ts";
 import { IoThreads } from "../../io/io-threads.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
-import { loadPriority } from "../slots.ts";
 import { checkRange, rangeBlocksMax } from "./check-range.ts";
 
 /** The CRC of the bytes that have this xxh64. */

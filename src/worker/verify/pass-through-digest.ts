@@ -7,10 +7,10 @@ import { present } from "../../base/assert.ts";
 import type { ContentDigest } from "../../base/file.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import { readerPriority } from "../../base/urgency.ts";
 import { type StreamingDigest, streamingDigest } from "../../io/hash/streaming-digest.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
-import { readerPriority } from "../slots.ts";
 
 /** Blocks that `finish` fetches at once. They must stay in memory until they are hashed. */
 const blocksAtOnce = 4;

@@ -19,6 +19,7 @@ import { getOrCreate } from "../../base/maps.ts";
 import { originFailuresOf } from "../../base/origin-failures.ts";
 import { isDigestMismatch, isHandleReader } from "../../base/reader-id.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import { aheadOfReaderPriority } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
@@ -26,7 +27,6 @@ import type { IoThreads } from "../../io/io-threads.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
-import { loadPriority } from "../slots.ts";
 import { checkRange, rangeBlocksMax } from "./check-range.ts";
 import { digestMismatch, type FileDigests } from "./file-digest.ts";
 import { type MismatchNotice, readMismatchNotice } from "./mismatch-notices.ts";
@@ -380,7 +380,7 @@ export class ReadGuard {
   /** A fill verifies a present block, and fetches a missing or damaged one. */
   #fill(file: CachedFile, block: BlockIndex, signal: AbortSignal | undefined): Promise<void> {
     signal?.throwIfAborted();
-    return untilAborted(this.#deps.fetcher.start(file, block, { priority: loadPriority(9) }).stored, signal);
+    return untilAborted(this.#deps.fetcher.start(file, block, { priority: aheadOfReaderPriority }).stored, signal);
   }
 }
 

@@ -2,10 +2,10 @@
 
 import { isHeadpondError } from "../../base/errors.ts";
 import type { BlockIndex } from "../../base/ids.ts";
+import { loadPriority } from "../../base/urgency.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import type { FillBuffers } from "../fill/buffers.ts";
-import { loadPriority } from "../slots.ts";
 
 export type ScrubResult = { readonly blocks: number; readonly bytes: number; readonly damaged: number };
 

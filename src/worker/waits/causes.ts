@@ -165,6 +165,7 @@ export class ReadCauses {
     if (failure !== undefined) return failure;
     // Rate limits are leased from the leader.
     if (share?.limits.requests === 0 && !hasLeader()) return { cause: "no-leader" };
+    if (fill.isOvertaken) return { cause: "queued" };
     const saturated = limit();
     if (saturated !== undefined && saturated !== "origin") return { cause: limitCauses[saturated] };
     // A fill without a ring has no read slot yet. Blocks keep their slots until they are written.

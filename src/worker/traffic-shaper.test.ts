@@ -1,0 +1,142 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { MountId } from "../base/ids.ts";
+import { Random } from "../base/random.ts";
+import { loadPriority, readerPriority, type Work } from "../base/urgency.ts";
+import { fairShares } from "../master/origin/fair-division.ts";
+import { ManualClock } from "../testing/memory/manual-clock.ts";
+import { testSeed } from "../testing/seed.ts";
+import { type ShapedTransfer, TrafficShaper } from "./traffic-shaper.ts";
+
+const tickMs = 10;
+const prefetch: Work = { priority: loadPriority(9), team: "a" };
+const startOf = (team: string, priority = 5): Work => ({ priority: loadPriority(priority, true), team });
+
+type Load = { work: Work; readonly transfers: ShapedTransfer[]; readonly rateMax: number; bytes: number };
+
+/** A link that divides its rate equally among connections, as TCP does. Rates are bytes per millisecond. */
+class Link {
+  readonly clock = new ManualClock();
+  elsewhere: number | undefined;
+  readonly #shaper = new TrafficShaper({ clock: this.clock, awaitedElsewhere: () => this.elsewhere });
+  readonly #loads = new Set<Load>();
+  readonly #rate: number;
+
+  constructor(rate: number) {
+    this.#rate = rate;
+  }
+
+  begin(work: Work, connections: number, rateMax = Number.POSITIVE_INFINITY): Load {
+    const load: Load = { work, transfers: [], rateMax, bytes: 0 };
+    const transfer = { work: () => load.work, mountId: 1 as MountId, isFromOutside: true };
+    for (let i = 0; i < connections; i++) load.transfers.push(this.#shaper.begin(transfer));
+    this.#loads.add(load);
+    return load;
+  }
+
+  end(load: Load): void {
+    for (const transfer of load.transfers) transfer.end();
+    this.#loads.delete(load);
+  }
+
+  /** Returns the part of the link that each of the loads has had. */
+  run(durationMs: number, ...measured: readonly Load[]): number[] {
+    for (const load of measured) load.bytes = 0;
+    for (let ms = 0; ms < durationMs; ms += tickMs) {
+      const all = [...this.#loads].flatMap((load) => load.transfers.map(({ valve }) => ({ load, valve })));
+      const wants = all.map(({ load, valve }) =>
+        Math.min((load.rateMax * tickMs) / load.transfers.length, valve.isLimited ? valve.allowedBytes : 1e9),
+      );
+      const shares = fairShares(this.#rate * tickMs, wants);
+      for (const [i, { load, valve }] of all.entries()) {
+        const bytes = Math.floor(Math.min(shares[i] as number, wants[i] as number));
+        valve.count(bytes);
+        load.bytes += bytes;
+      }
+      this.clock.advanceSync(tickMs);
+    }
+    return measured.map(({ bytes }) => bytes / (this.#rate * durationMs));
+  }
+}
+
+function assertWithin(value: number | undefined, least: number, most: number, what: string): void {
+  assert.ok(value !== undefined && value >= least && value <= most, `${what} has ${value} of the link`);
+}
+
+/** Runs `check` on links from 10 MB/s to 1 GB/s, with 1 to 64 connections for each load. */
+function onRandomLinks(check: (link: Link, rate: number, connections: () => number, random: Random) => void): void {
+  const random = new Random(testSeed());
+  for (let round = 0; round < 8; round++) {
+    const rate = 10 ** (4 + 2 * random.float());
+    check(new Link(rate), rate, () => Math.ceil(64 ** random.float()), random);
+  }
+}
+
+test("a start has almost the whole link, the prefetch keeps moving, and it has the link again afterwards", () =>
+  onRandomLinks((link, _rate, connections, random) => {
+    const other = link.begin(prefetch, connections());
+    link.run(500 + 2000 * random.float());
+    const start = link.begin(random.float() < 0.5 ? startOf("b", 0) : { priority: readerPriority }, connections());
+    const [ofStart, ofOther] = link.run(3000, start, other);
+    assertWithin(ofStart, 0.93, 1, "the start");
+    assertWithin(ofOther, 0.015, 0.07, "the prefetch");
+    link.end(start);
+    assertWithin(link.run(3000, other)[0], 0.9, 1, "the prefetch");
+    link.end(other);
+    link.run(1000);
+    assert.equal(link.clock.pendingCount, 0);
+  }));
+
+test("a long start keeps the link, also from a prefetch that begins later", () =>
+  onRandomLinks((link, _rate, connections) => {
+    const start = link.begin(startOf("b"), connections());
+    link.run(1000);
+    link.begin(prefetch, connections());
+    assertWithin(link.run(45_000, start)[0], 0.88, 1, "the start");
+  }));
+
+test("teams that start share the link equally, whatever their connections and priorities", () =>
+  onRandomLinks((link, _rate, connections) => {
+    const first = link.begin(startOf("a", 9), connections());
+    link.run(2000);
+    const second = link.begin(startOf("b", 0), connections());
+    assertWithin(link.run(4000, second)[0], 0.46, 0.7, "the later start");
+    for (const share of link.run(6000, first, second)) assertWithin(share, 0.44, 0.56, "a start");
+  }));
+
+test("a start that is slow for another reason keeps its rate, and leaves most of the rest to others", () =>
+  onRandomLinks((link, rate, connections, random) => {
+    const other = link.begin(random.float() < 0.5 ? prefetch : startOf("a"), connections());
+    link.run(1000);
+    const share = 0.3 * random.float();
+    const start = link.begin(startOf("b"), connections(), share * rate);
+    link.run(1500);
+    const [ofStart, ofOther] = link.run(5000, start, other);
+    assertWithin(ofStart, 0.9 * share - 0.01, share, "the start");
+    assertWithin(ofOther, 0.72 - share, 1, "the other load");
+  }));
+
+test("a start from a hanging store slows nothing, and nothing slows a reader or a promoted prefetch", () => {
+  const link = new Link(1e5);
+  const other = link.begin(prefetch, 8);
+  link.run(1000);
+  const hanging = link.begin(startOf("b"), 8, 0);
+  link.run(1000);
+  assertWithin(link.run(2000, other)[0], 0.99, 1, "the prefetch");
+  link.end(hanging);
+  link.begin(startOf("b"), 8);
+  link.run(2000);
+  other.work = { priority: readerPriority };
+  assertWithin(link.run(2000, other)[0], 0.48, 0.5, "the promoted prefetch");
+});
+
+test("a prefetch from a store gives way while other workers read that store for a start", () => {
+  const link = new Link(1e5);
+  const other = link.begin(prefetch, 8);
+  link.run(1000);
+  link.elsewhere = 1e8;
+  link.run(500);
+  assertWithin(link.run(3000, other)[0], 0.02, 0.05, "the prefetch");
+  link.elsewhere = undefined;
+  assertWithin(link.run(3000, other)[0], 0.97, 1, "the prefetch");
+});
