@@ -29,6 +29,8 @@ const headStartMs = 2000;
 const secret = digestHex("sha256", crypto.randomUUID());
 const small = ["b/alone", "b/beside-prefetch", "b/beside-start"] as const;
 const large = "a/large";
+/** The first start of new processes is slower, which would flatter the ratios. */
+const warmUp = "b/warm-up";
 
 const stack = new AsyncDisposableStack();
 const network = ShapedNetwork.create({ hosts: ["bucket", "holder", "n1", "n2"].map((name) => ({ name })) });
@@ -67,6 +69,8 @@ async function measureHeadpond(): Promise<void> {
     emit("together_over_link_time", seconds / (bytes / bytesPerSecond), "1");
     return emit("together_origin_amplification", Number(await (await fetch(`${endpoint}/sent`)).text()) / bytes, "1");
   }
+  await start(b, warmUp);
+  await sleep(headStartMs);
   const alone = await start(b, small[0]);
   emit(`${part}_alone`, alone, "s");
   await prefetch();
@@ -99,7 +103,7 @@ async function measureS5cmd(): Promise<void> {
 
 async function startBucket(): Promise<string> {
   const host = network.address("bucket");
-  const models = [...small.map((name) => `${name}:2:${mib / 2}`), `${large}:10:${(largeFactor * mib) / 10}`];
+  const models = [...[...small, warmUp].map((name) => `${name}:2:${mib / 2}`), `${large}:10:${(largeFactor * mib) / 10}`];
   const script = join(import.meta.dirname, "generated-bucket.ts");
   const [command = "", ...args] = [...network.prefix("bucket"), process.execPath, script, host, ...models];
   const server = new ServerProcess("bucket", command, args, process.env);

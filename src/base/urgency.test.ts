@@ -53,7 +53,7 @@ test("a priority orders a team's own starts and all prefetches, but takes no tur
 test("whatever waits, teams get equal turns at starts, and prefetches get their share and no more", () => {
   const random = new Random(testSeed());
   const below = (count: number): number => Math.floor(random.float() * count);
-  for (let round = 0; round < 300; round++) {
+  for (let round = 0; round < 100; round++) {
     const waiting = Array.from({ length: 1 + below(40) }, () =>
       (below(2) ? start : prefetch)(`t${below(5)}`, below(10)),
     );

@@ -92,7 +92,7 @@ test("a long start keeps the link, also from a prefetch that begins later", () =
     const start = link.begin(startOf("b"), connections());
     link.run(1000);
     link.begin(prefetch, connections());
-    assertWithin(link.run(45_000, start)[0], 0.88, 1, "the start");
+    assertWithin(link.run(25_000, start)[0], 0.88, 1, "the start");
   }));
 
 test("teams that start share the link equally, whatever their connections and priorities", () =>

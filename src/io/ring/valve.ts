@@ -16,6 +16,8 @@ export type ValveRef = SharedArrayBuffer;
 /** Bytes since `takeMoved`, 1 while there is a limit, the bytes left under it, and a count of changes. */
 const [movedAt, isLimitedAt, leftAt, changesAt] = [0, 1, 2, 3];
 const leftBytesMax = 2 ** 30;
+/** A source that delivers whole chunks exceeds its limit. Up to this much is taken from the following ones. */
+const owedBytesMax = 64 * KiB;
 /** A transfer looks at its valve after each piece. Pieces grow and shrink so that one takes about this long. */
 const pieceMs = 50;
 const pieceBytes = { least: 64 * KiB, first: 256 * KiB, most: 64 * MiB };
@@ -37,7 +39,8 @@ export class Valve {
 
   /** For the main thread: the transfer waits after this many more bytes. Infinite: it has no limit. */
   allow(bytes: number): void {
-    Atomics.store(this.#state, leftAt, Math.min(leftBytesMax, bytes));
+    const owed = this.isLimited ? Math.max(0, Math.min(owedBytesMax, -Atomics.load(this.#state, leftAt))) : 0;
+    Atomics.store(this.#state, leftAt, Math.min(leftBytesMax, bytes - owed));
     Atomics.store(this.#state, isLimitedAt, Number.isFinite(bytes) ? 1 : 0);
     this.#wake();
   }
@@ -67,10 +70,11 @@ export class Valve {
     if (!this.isLimited) return undefined;
     // The bytes that gather in the socket meanwhile say nothing about the link.
     this.#pieceBytes = pieceBytes.least;
-    return this.#isShut ? this.#untilOpen(signal) : undefined;
+    return this.isShut ? this.#untilOpen(signal) : undefined;
   }
 
-  get #isShut(): boolean {
+  /** The transfer has used up its limit. */
+  get isShut(): boolean {
     return this.isLimited && Atomics.load(this.#state, leftAt) <= 0;
   }
 
@@ -78,7 +82,7 @@ export class Valve {
     signal.addEventListener("abort", this.#wake, { once: true });
     for (;;) {
       const seen = Atomics.load(this.#state, changesAt);
-      if (!this.#isShut || signal.aborted) break;
+      if (!this.isShut || signal.aborted) break;
       await Atomics.waitAsync(this.#state, changesAt, seen).value;
     }
     signal.removeEventListener("abort", this.#wake);

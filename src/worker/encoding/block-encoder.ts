@@ -1,5 +1,6 @@
 /** Encodes and hashes whole blocks on I/O threads (docs/formats/encoded-blocks.md), once for all receivers. */
 
+import { Slots } from "../../base/slots.ts";
 import { blockRange } from "../../base/blocks.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -50,6 +51,8 @@ export class BlockEncoder {
   readonly #matcher: BaseMatcher;
   readonly #layout: BufferLayout;
   readonly #buffers: BufferPool;
+  /** One for each buffer, so that blocks get them in the order of their priorities. */
+  readonly #slots: Slots;
   readonly #encoded: BoundedMap<string, Promise<Encoded>>;
   readonly #digests: BoundedMap<string, Promise<string>>;
 
@@ -63,6 +66,7 @@ export class BlockEncoder {
       countMax: limits.blocksMax,
       isShared: threads.countMax > 0,
     });
+    this.#slots = new Slots({ name: "blocks being encoded", limit: limits.blocksMax });
     const options = { entriesMax: resultsMax, expiry: { afterMs: limits.keptMs, nowMs: () => clock.monotonicMs() } };
     this.#encoded = new BoundedMap(options);
     this.#digests = new BoundedMap(options);
@@ -183,6 +187,8 @@ export class BlockEncoder {
     keep: (result: Result, buffer: Uint8Array) => Promise<T>,
   ): Promise<T> {
     const { position, length } = blockRange(block, file.sizeBytes, file.blockSizeBytes);
+    using slot = new DisposableStack();
+    slot.defer(await this.#slots.take({ priority: () => work.priority, signal: work.signal }));
     const buffer = await this.#buffers.take(work.signal);
     try {
       const offset = this.#layout.blockOffset;

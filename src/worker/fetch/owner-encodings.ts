@@ -5,6 +5,7 @@
  * A relay passes on frames as they arrived. In a load any worker may receive them, so it notifies the block's owner.
  */
 
+import { urgencyOf } from "../../base/urgency.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { encodingName } from "../../base/codec/frames.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -154,7 +155,7 @@ export class OwnerEncodings {
         url: `http://${address}/v1/${route}/${file.id}/${block}?${query}`,
         signal,
         isBulk: route === ownerFramesRoute,
-        pool: `${file.mountId} ${method} ${route}`,
+        pool: `${file.mountId} ${method} ${route} ${urgencyOf(priority)}`,
         connectTimeoutMs: quietMs,
         idleTimeoutMs: quietMs,
         keepWaiting: () => peers.isAlive(address),

@@ -91,9 +91,9 @@ export class Fill {
     return this.#checksum === undefined ? (this.#ring?.receivedOf(this.#ringBlock) ?? 0) : this.length;
   }
 
-  /** The source is ready, and this worker is not: it waits for a slot, a buffer, a rate limit, the disk or a follower. */
+  /** The source is ready, and this worker is not: it waits for a slot, a buffer, a limit, the disk or a follower. */
   get awaitsResources(): boolean {
-    return this.#awaitsResources || (this.#ring?.get("waiting") ?? 0) > 0;
+    return this.#awaitsResources || (this.#ring?.get("waiting") ?? 0) > 0 || this.valve?.isShut === true;
   }
 
   set awaitsResources(awaits: boolean) {

@@ -1,5 +1,6 @@
 /** Starts go before prefetches on real workers. Each test counts the bytes that other work gets while a start runs. */
 
+import { KiB } from "../../base/units.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
@@ -36,35 +37,32 @@ function limitLink(cluster: TestCluster): void {
       ...options,
       onChunk: async (chunk) => {
         await link.run(() => cluster.clock.sleep((1000 * chunk.length) / bytesPerSecond));
-        await options.onChunk(chunk);
+        for (let at = 0; at < chunk.length; at += KiB) await options.onChunk(chunk.subarray(at, at + KiB));
       },
     });
 }
 
-function heldBytes(workers: readonly Worker[], files: readonly FileDescriptor[]): number {
-  const ofWorker = ({ cache, fetcher }: Worker): number =>
-    files.reduce((sum, { id }) => sum + (cache.get(id)?.heldBytes ?? 0) + (fetcher.arrivingBytes().get(id) ?? 0), 0);
-  return Math.max(...workers.map(ofWorker));
+function heldBytes({ cache, fetcher }: Worker, files: readonly FileDescriptor[]): number {
+  const arriving = fetcher.arrivingBytes();
+  return files.reduce((sum, { id }) => sum + (cache.get(id)?.heldBytes ?? 0) + (arriving.get(id) ?? 0), 0);
 }
 
-/** The bytes of `others` that arrive during `start`, for each byte of a start. */
+/** The bytes of `others` that arrive between the first and the last byte of `file`, for each of those. */
 async function overtaken(
   cluster: TestCluster,
-  on: readonly Worker[],
-  others: readonly FileDescriptor[],
-  start: () => Promise<unknown>,
+  others: { readonly worker: Worker; readonly files: readonly FileDescriptor[] },
+  { worker, file, isRead = false }: { readonly worker: Worker; readonly file: FileDescriptor; readonly isRead?: boolean },
 ): Promise<number> {
-  await cluster.until("the other load has the link", () => heldBytes(on, others) > startBytes / 2);
-  const before = heldBytes(on, others);
-  await start();
-  return (heldBytes(on, others) - before) / startBytes;
-}
-
-function starting(cluster: TestCluster, worker: Worker, file: FileDescriptor): () => Promise<void> {
-  return () => {
-    load(cluster, [worker], [file], { isStart: true, team: "b", priority: 0 });
-    return cluster.until("the start is complete", () => worker.cache.get(file.id)?.isFull === true);
-  };
+  const otherBytes = (): number => heldBytes(others.worker, others.files);
+  await cluster.until("the other load has the link", () => otherBytes() > startBytes / 2);
+  if (!isRead) load(cluster, [worker], [file], { isStart: true, team: "b", priority: 0 });
+  const reading = isRead ? cluster.getBytes(worker, file.id) : undefined;
+  await cluster.until("the start has begun", () => heldBytes(worker, [file]) > 0);
+  const before = otherBytes();
+  await cluster.until("the start is complete", () => heldBytes(worker, [file]) === startBytes);
+  const ratio = (otherBytes() - before) / startBytes;
+  await reading;
+  return ratio;
 }
 
 for (const kind of ["start", "reader"]) {
@@ -74,8 +72,7 @@ for (const kind of ["start", "reader"]) {
       limitLink(cluster);
       const [file = assert.fail(), ...others] = addFiles(cluster, 3);
       load(cluster, [worker], others, { team: "a", priority: 9 });
-      const start = kind === "start" ? starting(cluster, worker, file) : () => cluster.getBytes(worker, file.id);
-      const ratio = await overtaken(cluster, [worker], others, start);
+      const ratio = await overtaken(cluster, { worker, files: others }, { worker, file, isRead: kind === "reader" });
       assert.ok(ratio > 0 && ratio < 0.4, `${ratio}`);
       await cluster.until("the prefetch is complete", () => others.every(({ id }) => worker.cache.get(id)?.isFull));
       assert.equal(cluster.origin.originBytes(), 3 * startBytes);
@@ -88,21 +85,21 @@ test("a start takes turns with another team's start of more files than a worker 
     limitLink(cluster);
     const [file = assert.fail(), ...others] = addFiles(cluster, 6);
     load(cluster, [worker], others, { isStart: true, team: "a", priority: 9 });
-    const ratio = await overtaken(cluster, [worker], others, starting(cluster, worker, file));
+    const ratio = await overtaken(cluster, { worker, files: others }, { worker, file });
     assert.ok(ratio > 0.5 && ratio < 1.5, `${ratio}`);
   }));
 
 test("a peer sends a start's blocks before those of another worker's prefetch", () =>
   withCluster(async (cluster) => {
     const holder = await cluster.addWorker("holder", { worker: { peerRate: bytesPerSecond } });
+    const [, first = assert.fail(), second = assert.fail()] = await cluster.addWorkers(2);
     const all = addFiles(cluster, 4);
     load(cluster, [holder], all);
     const isKnown = ({ id }: FileDescriptor) => cluster.master.holdings.get(holder.id)?.get(id)?.complete;
     await cluster.until("the holder has all", () => all.every(isKnown));
-    const [, first = assert.fail(), second = assert.fail()] = await cluster.addWorkers(2);
     const [file = assert.fail(), ...others] = all;
     load(cluster, [second], others, { team: "a", priority: 9 });
-    const ratio = await overtaken(cluster, [second], others, starting(cluster, first, file));
+    const ratio = await overtaken(cluster, { worker: second, files: others }, { worker: first, file });
     assert.ok(ratio < 0.4, `${ratio}`);
   }));
 
