@@ -4,7 +4,7 @@
  *
  * - `bucket`: the bucket's link is the limit. `s5cmd` downloads the same files under the same contention.
  * - `peer`: a third worker has the models, and its link is the limit.
- * - `site`: the two nodes are a site, and the link of home's worker is the limit.
+ * - `site`: the two nodes are a site, and its link to home is the limit.
  * - `together`: both loads run to their end, from the bucket.
  */
 

@@ -33,7 +33,13 @@ const large = "a/large";
 const warmUp = "b/warm-up";
 
 const stack = new AsyncDisposableStack();
-const network = ShapedNetwork.create({ hosts: ["bucket", "holder", "n1", "n2"].map((name) => ({ name })) });
+const network = ShapedNetwork.create({
+  hosts: [
+    ...["bucket", "holder", "home"].map((name) => ({ name })),
+    ...["master", "n1", "n2"].map((name) => ({ name, region: part === "site" ? 1 : 0 })),
+  ],
+  regionLinkBytesPerSecond: bytesPerSecond,
+});
 const endpoint = await startBucket();
 const bucketOptions = { endpoint, region: "us-east-1", ...headpondKeys };
 try {
@@ -44,15 +50,15 @@ try {
 process.exit(0);
 
 async function measureHeadpond(): Promise<void> {
-  const { admin, as } = await startCluster("master", 7070, part === "peer" ? ["holder", "n1", "n2"] : ["n1", "n2"]);
+  const { admin, as } = await startCluster("master", part === "peer" ? ["holder", "n1", "n2"] : ["n1", "n2"]);
   if (part === "site") {
-    const home = await startCluster("home", 7170, ["holder"]);
+    const home = await startCluster("home", ["holder"]);
     await home.admin.mount("/models", "s3://models", { options: bucketOptions });
     const options = { token: `hp_admin_${secret}` };
     await admin.mount("/models", `headpond://${network.address("holder")}:7080/models`, { options });
   } else await admin.mount("/models", "s3://models", { options: bucketOptions });
   if (part === "peer") await succeed(admin.load("/models", { to: "worker=holder" }));
-  network.shape(part === "peer" || part === "site" ? "holder" : "bucket", bytesPerSecond, 100 * bytesPerSecond);
+  if (part !== "site") network.shape(part === "peer" ? "holder" : "bucket", bytesPerSecond, 100 * bytesPerSecond);
 
   const [a, b] = [as("a"), as("b")];
   const start = (client: HeadpondClient, model: string): Promise<number> =>
@@ -112,17 +118,17 @@ async function startBucket(): Promise<string> {
 }
 
 /** With access control, because teams come from credentials. */
-async function startCluster(name: string, port: number, workers: readonly string[]) {
-  const masters = [`${network.ownAddress}:${port}`];
+async function startCluster(name: string, workers: readonly string[]) {
+  const masters = [`${network.address(name)}:7070`];
   const [initialTokenFile, tokenFile] = [join(directory, `${name}.token`), join(directory, `${name}.node-token`)];
   await writeFile(initialTokenFile, `hp_admin_${secret}`, { mode: 0o600 });
   await writeFile(tokenFile, secret, { mode: 0o600 });
-  const startRole = async (id: string, role: "master" | "worker", config: object, prefix: readonly string[] = []) => {
+  const startRole = async (id: string, role: "master" | "worker", config: object, prefix: readonly string[]) => {
     const started = await startConfiguredRole(id, role, directory, { ...config, log: { level: "warn" } }, { prefix });
     stack.defer(() => started.process.stop("SIGKILL"));
   };
-  const master = { dir: join(directory, name), rpc: masters[0], http: `${network.ownAddress}:${port + 1}` };
-  await startRole(name, "master", { master, access: { initialTokenFile, tokenFile } });
+  const master = { dir: join(directory, name), rpc: masters[0], http: `${network.address(name)}:7071` };
+  await startRole(name, "master", { master, access: { initialTokenFile, tokenFile } }, network.prefix(name));
   const startWorker = (id: string): Promise<void> => {
     const advertise = network.address(id);
     const dirs = [{ path: join(directory, id), capacity: "10GiB" }];

@@ -17,8 +17,11 @@ export const throttleLimits = {
   gapMs: 2000,
   /** After this much time under a limit, the flow runs free to measure its rate again. */
   remeasureMs: 20_000,
-  /** The part of its free rate that a flow and the work ahead may use together. */
+  /** The flow may use this part of its free rate, less this multiple of what the work ahead needs. */
   usedShare: 0.8,
+  needFactor: 1.5,
+  /** That need is its highest recent rate, because a flow that filled each dip would keep it from recovering. */
+  needHalvesMs: 3000,
   /** Work ahead that moves less than this part of the free rate limits nothing. */
   negligibleShare: 0.01,
   /** Time constant of smoothed rates, and for how long unused bytes are saved. */
@@ -44,6 +47,7 @@ export class Throttle {
   /** The measurement in progress. The first one after a limit only empties the sockets. */
   #sample = { bytes: 0, ms: 0, isDraining: false };
   #aheadRate = 0;
+  #neededRate = 0;
   /** For how long there has been work ahead, and none. */
   #behindMs = 0;
   #aloneMs = 0;
@@ -54,10 +58,11 @@ export class Throttle {
 
   /** Takes the bytes that the flow moved in the last step. Returns those that it may move in the next; may be infinite. */
   step(bytes: number, elapsedMs: number, ahead: Ahead | undefined): number {
-    const { graceMs, gapMs, remeasureMs, usedShare, negligibleShare, smoothingMs } = throttleLimits;
+    const { graceMs, gapMs, remeasureMs, usedShare, needFactor, needHalvesMs, negligibleShare, smoothingMs } = throttleLimits;
     if (this.#credit === undefined) this.#measure(bytes, elapsedMs);
     else this.#limitedMs += elapsedMs;
     this.#aheadRate = smoothed(this.#aheadRate, ahead?.bytes ?? 0, elapsedMs);
+    this.#neededRate = Math.max(this.#aheadRate, this.#neededRate * 2 ** (-elapsedMs / needHalvesMs));
     if (ahead === undefined) {
       this.#aloneMs += elapsedMs;
       if (this.#aloneMs >= gapMs) this.#behindMs = 0;
@@ -68,8 +73,8 @@ export class Throttle {
     const freeRate = this.#freeRate;
     if (freeRate === undefined || this.#limitedMs >= remeasureMs) return this.#release();
     const isProven = this.#behindMs >= graceMs;
-    if (isProven && this.#aheadRate <= negligibleShare * freeRate) return this.#release();
-    const spareRate = isProven ? usedShare * freeRate - this.#aheadRate : 0;
+    if (isProven && this.#neededRate <= negligibleShare * freeRate) return this.#release();
+    const spareRate = isProven ? usedShare * freeRate - needFactor * this.#neededRate : 0;
     const earned = Math.max(ahead.share * ahead.bytes, spareRate * elapsedMs);
     const savedMax = Math.max(earned, smoothingMs * Math.max(ahead.share * this.#aheadRate, spareRate));
     this.#credit = this.#credit === undefined ? 0 : Math.min(savedMax, this.#credit + earned - bytes);

@@ -113,7 +113,7 @@ test("a start that is slow for another reason keeps its rate, and leaves most of
     link.run(1500);
     const [ofStart, ofOther] = link.run(5000, start, other);
     assertWithin(ofStart, 0.9 * share - 0.01, share, "the start");
-    assertWithin(ofOther, 0.72 - share, 1, "the other load");
+    assertWithin(ofOther, Math.max(0.02, 0.72 - 1.5 * share), 1, "the other load");
   }));
 
 test("a start from a hanging store slows nothing, and nothing slows a reader or a promoted prefetch", () => {

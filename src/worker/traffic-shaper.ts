@@ -49,7 +49,7 @@ type Flow = {
 };
 
 /** A flow counts as active for this long after a transfer, which bridges the gap to its next request. */
-const lingerMs = 120;
+const lingerMs = 200;
 /** How long the free rate of an idle flow is remembered. */
 const rememberMs = 60_000;
 /** Each transfer moves at least this much per step. */

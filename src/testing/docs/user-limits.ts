@@ -79,7 +79,7 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
     [
       "master/jobs/jobs.ts#runningMax",
       "Models that load at once",
-      "Further loads queue, except those of a higher priority and the first few of each store",
+      "Further loads queue, except more urgent ones and the first few of each team and store",
     ],
     ["master/jobs/jobs.ts#activeMax", "Running and queued load jobs", "`overloaded`"],
     [

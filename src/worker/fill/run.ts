@@ -166,7 +166,7 @@ export class Run {
       this.#collect();
       return paced;
     };
-    const receiving = this.#shaped(async (valve) => {
+    const receiving = this.shaped(async (valve) => {
       const target = await this.#openTarget();
       const order = (isPosted: boolean): ReceiveOrder => {
         return {
@@ -196,10 +196,11 @@ export class Run {
    * call `receive`.
    */
   readFrom(isOneRead: boolean, read: ReadPart): Promise<"complete" | "short"> {
-    return this.#shaped((valve) => this.#readFrom(isOneRead, read, valve));
+    return this.shaped((valve) => this.#readFrom(isOneRead, read, valve));
   }
 
-  async #shaped<T>(move: (valve: Valve) => Promise<T>): Promise<T> {
+  /** Counts the run as a transfer during `move`, which may include the wait for a response. */
+  async shaped<T>(move: (valve: Valve) => Promise<T>): Promise<T> {
     if (this.#transfer !== undefined) return move(this.#transfer.valve);
     const transfer = this.#last.capacity.shaper.begin({
       work: () => this,

@@ -75,7 +75,7 @@ export async function receiveBlocks(run: Run, store: UnderStore, transfer: Trans
     receive: (response, body) => (receiving = receive(response, body).finally(prepareRetry)),
   });
   try {
-    if (reading !== undefined) await untilAborted(reading, signal);
+    if (reading !== undefined) await run.shaped(() => untilAborted(reading, signal));
   } finally {
     await receiving?.catch(() => {});
   }
