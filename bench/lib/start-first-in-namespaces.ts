@@ -109,7 +109,10 @@ async function measureS5cmd(): Promise<void> {
 
 async function startBucket(): Promise<string> {
   const host = network.address("bucket");
-  const models = [...[...small, warmUp].map((name) => `${name}:2:${mib / 2}`), `${large}:10:${(largeFactor * mib) / 10}`];
+  const models = [
+    ...[...small, warmUp].map((name) => `${name}:2:${mib / 2}`),
+    `${large}:10:${(largeFactor * mib) / 10}`,
+  ];
   const script = join(import.meta.dirname, "generated-bucket.ts");
   const [command = "", ...args] = [...network.prefix("bucket"), process.execPath, script, host, ...models];
   const server = new ServerProcess("bucket", command, args, process.env);

@@ -58,7 +58,8 @@ export class Throttle {
 
   /** Takes the bytes that the flow moved in the last step. Returns those that it may move in the next; may be infinite. */
   step(bytes: number, elapsedMs: number, ahead: Ahead | undefined): number {
-    const { graceMs, gapMs, remeasureMs, usedShare, needFactor, needHalvesMs, negligibleShare, smoothingMs } = throttleLimits;
+    const { graceMs, gapMs, remeasureMs, usedShare, needFactor, needHalvesMs, negligibleShare, smoothingMs } =
+      throttleLimits;
     if (this.#credit === undefined) this.#measure(bytes, elapsedMs);
     else this.#limitedMs += elapsedMs;
     this.#aheadRate = smoothed(this.#aheadRate, ahead?.bytes ?? 0, elapsedMs);

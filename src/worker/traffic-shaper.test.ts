@@ -9,10 +9,18 @@ import { testSeed } from "../testing/seed.ts";
 import { type ShapedTransfer, TrafficShaper } from "./traffic-shaper.ts";
 
 const tickMs = 10;
+const bufferMs = 100;
 const prefetch: Work = { priority: loadPriority(9), team: "a" };
 const startOf = (team: string, priority = 5): Work => ({ priority: loadPriority(priority, true), team });
 
-type Load = { work: Work; readonly transfers: ShapedTransfer[]; readonly rateMax: number; bytes: number };
+type Load = {
+  work: Work;
+  readonly transfers: ShapedTransfer[];
+  /** The rate of its source, and the bytes that have gathered there: at most those of `bufferMs`. */
+  readonly rateMax: number;
+  readyBytes: number;
+  bytes: number;
+};
 
 /** A link that divides its rate equally among connections, as TCP does. Rates are bytes per millisecond. */
 class Link {
@@ -26,8 +34,8 @@ class Link {
     this.#rate = rate;
   }
 
-  begin(work: Work, connections: number, rateMax = Number.POSITIVE_INFINITY): Load {
-    const load: Load = { work, transfers: [], rateMax, bytes: 0 };
+  begin(work: Work, connections: number, rateMax = this.#rate): Load {
+    const load: Load = { work, transfers: [], rateMax, readyBytes: 0, bytes: 0 };
     const transfer = { work: () => load.work, mountId: 1 as MountId, isFromOutside: true };
     for (let i = 0; i < connections; i++) load.transfers.push(this.#shaper.begin(transfer));
     this.#loads.add(load);
@@ -43,15 +51,18 @@ class Link {
   run(durationMs: number, ...measured: readonly Load[]): number[] {
     for (const load of measured) load.bytes = 0;
     for (let ms = 0; ms < durationMs; ms += tickMs) {
+      for (const load of this.#loads)
+        load.readyBytes = Math.min(load.rateMax * bufferMs, load.readyBytes + load.rateMax * tickMs);
       const all = [...this.#loads].flatMap((load) => load.transfers.map(({ valve }) => ({ load, valve })));
       const wants = all.map(({ load, valve }) =>
-        Math.min((load.rateMax * tickMs) / load.transfers.length, valve.isLimited ? valve.allowedBytes : 1e9),
+        Math.min(load.readyBytes / load.transfers.length, valve.isLimited ? valve.allowedBytes : 1e9),
       );
       const shares = fairShares(this.#rate * tickMs, wants);
       for (const [i, { load, valve }] of all.entries()) {
         const bytes = Math.floor(Math.min(shares[i] as number, wants[i] as number));
         valve.count(bytes);
         load.bytes += bytes;
+        load.readyBytes -= bytes;
       }
       this.clock.advanceSync(tickMs);
     }
@@ -112,7 +123,7 @@ test("a start that is slow for another reason keeps its rate, and leaves most of
     const start = link.begin(startOf("b"), connections(), share * rate);
     link.run(1500);
     const [ofStart, ofOther] = link.run(5000, start, other);
-    assertWithin(ofStart, 0.9 * share - 0.01, share, "the start");
+    assertWithin(ofStart, 0.9 * share - 0.01, 1.05 * share, "the start");
     assertWithin(ofOther, Math.max(0.02, 0.72 - 1.5 * share), 1, "the other load");
   }));
 

@@ -55,7 +55,7 @@ const rememberMs = 60_000;
 /** Each transfer moves at least this much per step. */
 const stepBytesMin = 256;
 /** Another start sets the pace when it is this much slower than the present one, which has had time to speed up. */
-const slowerShare = 0.75;
+const slowerShare = 0.85;
 const paceMsMin = 1000;
 
 export class TrafficShaper {

@@ -58,18 +58,16 @@ export class OrderSender {
         const together = domains.length > 1 ? { domains: [...domains] } : {};
         const turn = defined({ isStart: isStart(run.document) || undefined, team: workOf(run.document).team });
         const trace = this.#spans.orderField(run.id);
-        registry
-          .get(worker)
-          ?.sink?.push({
-            kind: "load",
-            jobId: run.id,
-            priority,
-            files: [...files],
-            ...together,
-            ...trace,
-            ...bases,
-            ...turn,
-          });
+        registry.get(worker)?.sink?.push({
+          kind: "load",
+          jobId: run.id,
+          priority,
+          files: [...files],
+          ...together,
+          ...trace,
+          ...bases,
+          ...turn,
+        });
       }
     }
   }

@@ -1,11 +1,11 @@
 /** Encodes and hashes whole blocks on I/O threads (docs/formats/encoded-blocks.md), once for all receivers. */
 
-import { Slots } from "../../base/slots.ts";
 import { blockRange } from "../../base/blocks.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
+import { Slots } from "../../base/slots.ts";
 import type { Priority } from "../../base/urgency.ts";
 import { type IoThreads, runInline } from "../../io/io-threads.ts";
 import {

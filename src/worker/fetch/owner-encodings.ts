@@ -5,13 +5,13 @@
  * A relay passes on frames as they arrived. In a load any worker may receive them, so it notifies the block's owner.
  */
 
-import { urgencyOf } from "../../base/urgency.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { encodingName } from "../../base/codec/frames.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import { KiB } from "../../base/units.ts";
+import { urgencyOf } from "../../base/urgency.ts";
 import type { HttpClient } from "../../io/http/client.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import { receiveBody } from "../../io/http/receive-body.ts";

@@ -1,11 +1,11 @@
 /** Starts go before prefetches on real workers. Each test counts the bytes that other work gets while a start runs. */
 
-import { KiB } from "../../base/units.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { JobId } from "../../base/ids.ts";
 import { Mutex } from "../../base/mutex.ts";
+import { KiB } from "../../base/units.ts";
 import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
 import type { Worker } from "../worker.ts";
 
@@ -51,7 +51,11 @@ function heldBytes({ cache, fetcher }: Worker, files: readonly FileDescriptor[])
 async function overtaken(
   cluster: TestCluster,
   others: { readonly worker: Worker; readonly files: readonly FileDescriptor[] },
-  { worker, file, isRead = false }: { readonly worker: Worker; readonly file: FileDescriptor; readonly isRead?: boolean },
+  {
+    worker,
+    file,
+    isRead = false,
+  }: { readonly worker: Worker; readonly file: FileDescriptor; readonly isRead?: boolean },
 ): Promise<number> {
   const otherBytes = (): number => heldBytes(others.worker, others.files);
   await cluster.until("the other load has the link", () => otherBytes() > startBytes / 2);
