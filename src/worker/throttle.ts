@@ -55,6 +55,12 @@ export class Throttle {
   #limitedMs = 0;
   /** Bytes that it may still move; undefined without a limit. */
   #credit: number | undefined;
+  #isBinding = false;
+
+  /** The flow uses what it may, so it would be faster without the limit. */
+  get isBinding(): boolean {
+    return this.#credit !== undefined && this.#isBinding;
+  }
 
   /** Takes the bytes that the flow moved in the last step. Returns those that it may move in the next; may be infinite. */
   step(bytes: number, elapsedMs: number, ahead: Ahead | undefined): number {
@@ -76,9 +82,10 @@ export class Throttle {
     const isProven = this.#behindMs >= graceMs;
     if (isProven && this.#neededRate <= negligibleShare * freeRate) return this.#release();
     const spareRate = isProven ? usedShare * freeRate - needFactor * this.#neededRate : 0;
-    const earned = Math.max(ahead.share * ahead.bytes, spareRate * elapsedMs);
-    const savedMax = Math.max(earned, smoothingMs * Math.max(ahead.share * this.#aheadRate, spareRate));
-    this.#credit = this.#credit === undefined ? 0 : Math.min(savedMax, this.#credit + earned - bytes);
+    const rate = Math.max(ahead.share * this.#aheadRate, spareRate);
+    const savedMax = rate * smoothingMs;
+    this.#credit = this.#credit === undefined ? 0 : Math.min(savedMax, this.#credit + rate * elapsedMs - bytes);
+    this.#isBinding = this.#credit < savedMax;
     this.#sample = { bytes: 0, ms: 0, isDraining: true };
     return Math.max(0, this.#credit);
   }

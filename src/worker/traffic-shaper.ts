@@ -169,13 +169,13 @@ export class TrafficShaper {
 
   #choosePace(active: readonly Flow[], nowMs: number): void {
     const starts = active.filter(({ kind }) => kind === "start");
-    const [slowest] = starts.sort((a, b) => a.rate - b.rate);
     const pace = this.#pace;
-    if (slowest === undefined) return;
-    if (pace !== undefined && starts.includes(pace.flow)) {
-      if (nowMs - pace.sinceMs < paceMsMin || slowest.rate >= slowerShare * pace.flow.rate) return;
-    }
-    this.#pace = { flow: slowest, sinceMs: nowMs };
+    const isSlower = ({ rate, throttle }: Flow): boolean =>
+      pace === undefined ||
+      !starts.includes(pace.flow) ||
+      (nowMs - pace.sinceMs >= paceMsMin && !throttle.isBinding && rate < slowerShare * pace.flow.rate);
+    const [slowest] = starts.filter(isSlower).sort((a, b) => a.rate - b.rate);
+    if (slowest !== undefined) this.#pace = { flow: slowest, sinceMs: nowMs };
   }
 
   #aheadOf(flow: Flow, active: readonly Flow[], elapsedMs: number): Ahead | undefined {
