@@ -4,22 +4,15 @@
  * jobs once the workers have reported their caches.
  *
  * Only the leader runs jobs. run.ts has the logic of one job, running-loads.ts queues it, order-sender.ts sends its
- * orders, and job-history.ts retains ended jobs.
+ * orders, load-queries.ts describes it to other services, and job-history.ts retains ended jobs.
  */
 
 import type { EgressCount } from "../../base/egress/egress.ts";
 import { locationOfPlace } from "../../base/egress/prices.ts";
-import { HeadpondError, messageOf } from "../../base/errors.ts";
+import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import {
-  type FileVersionId,
-  fileVersionId,
-  type InodeId,
-  type JobId,
-  parseFileVersionId,
-  type WorkerId,
-} from "../../base/ids.ts";
-import type { JobFailure, JobStatus, LoadPlan } from "../../base/jobs.ts";
+import { type FileVersionId, type InodeId, type JobId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
+import type { JobStatus, LoadPlan } from "../../base/jobs.ts";
 import type { LoadEstimate } from "../../base/models/estimate.ts";
 import { normalizeSelection } from "../../base/models/selection.ts";
 import { type Path, parsePath } from "../../base/path.ts";
@@ -41,11 +34,9 @@ import {
   readJobMark,
   readJobSeed,
   type StoredJob,
-  unpackVersions,
   unplanned,
   writeJobDocument,
 } from "../state/job-document.ts";
-import type { Claim } from "../state/team-space.ts";
 import type { Term, Terms } from "../state/term.ts";
 import { isServing, type RegisteredWorker } from "../workers/worker-registry.ts";
 import {
@@ -60,13 +51,15 @@ import {
   seedOf,
 } from "./documents.ts";
 import { JobHistory, type JobHistoryLimits } from "./job-history.ts";
+import { LoadQueries } from "./load-queries.ts";
 import { LoadSpans } from "./load-spans.ts";
 import type { OutsideSource } from "./measured-rates.ts";
 import { OrderSender, type OrderSenderDependencies } from "./order-sender.ts";
-import { distinctBytes, JobPlanner, type JobPlannerDependencies } from "./planner.ts";
+import { JobPlanner, type JobPlannerDependencies } from "./planner.ts";
+import { Replanner } from "./replanner.ts";
 import { type FileVerdict, JobRun, type JobRunLimits, resumedFiles, workerView } from "./run.ts";
 import { type QueueLimits, type RunningJob, RunningLoads } from "./running-loads.ts";
-import { endedStatus, endedText, loadingWorkers } from "./status.ts";
+import { endedStatus, endedText, loadingWorkers, stalledAmong } from "./status.ts";
 import { isTrafficOf } from "./wire-traffic.ts";
 
 export type JobLimits = JobHistoryLimits &
@@ -130,7 +123,7 @@ class TermState {
   loop: ReturnType<Term["loop"]> | undefined;
 }
 
-export class Jobs {
+export class Jobs extends LoadQueries {
   readonly spans: LoadSpans;
   readonly #deps: JobsDependencies;
   readonly #limits: JobLimits;
@@ -139,15 +132,19 @@ export class Jobs {
   readonly #orders: OrderSender;
   #onEnded: (job: JobDocument) => void = () => {};
   readonly #planner: JobPlanner;
+  readonly #replanner: Replanner;
   readonly #state: () => TermState;
 
   constructor(dependencies: JobsDependencies) {
+    const limits = { ...jobLimits, ...dependencies.limits };
+    const running = dependencies.terms.local(() => new RunningLoads(limits));
+    super(running);
     this.#state = dependencies.terms.local(() => new TermState());
     this.#deps = dependencies;
     this.spans = new LoadSpans(dependencies.tracer);
-    this.#limits = { ...jobLimits, ...dependencies.limits };
+    this.#limits = limits;
     const { registry, proposer } = dependencies;
-    this.#running = dependencies.terms.local(() => new RunningLoads(this.#limits));
+    this.#running = running;
     this.#history = dependencies.terms.local(
       () =>
         new JobHistory({
@@ -159,53 +156,31 @@ export class Jobs {
     );
     this.#orders = new OrderSender(dependencies, this.spans);
     this.#planner = new JobPlanner(
-      { ...dependencies, promisedFiles: (worker) => this.#promisedFiles(worker) },
+      { ...dependencies, promisedFiles: (worker) => this.promisedFiles(worker) },
       this.#limits.filesMax,
     );
+    this.#replanner = new Replanner({
+      ...dependencies,
+      planner: this.#planner,
+      writes: () => this.#state().writes,
+      restart: ({ run }, document, files) => {
+        this.#orders.release(run);
+        this.#begin(run.id, document, files, false);
+        return running().get(run.id);
+      },
+      fail: (job, reason) => this.#end(job, "failed", reason),
+    });
     dependencies.blockMap.onChange((change) => {
       if (this.#running().size === 0 || !isServing(registry.get(change.worker)?.state)) return;
       const nowMs = dependencies.clock.monotonicMs();
-      const running = this.#running();
       // A worker also reads from the origin for the jobs of others.
-      const runs = change.originBytes > 0 ? Array.from(running.values(), ({ run }) => run) : running.on(change.worker);
+      const runs =
+        change.originBytes > 0 ? Array.from(running().values(), ({ run }) => run) : running().on(change.worker);
       for (const run of runs) {
         run.covered(change.worker, change.version.id, change.before, change.after, change.originBytes, nowMs);
         if (run.isOver) this.#state().loop?.wake();
       }
     });
-  }
-
-  get runningCount(): number {
-    return this.#running().size - this.queuedCount;
-  }
-
-  get queuedCount(): number {
-    return [...this.#running().values()].filter(({ isQueued }) => isQueued).length;
-  }
-
-  isQueued(id: JobId): boolean {
-    return this.#running().get(id)?.isQueued === true;
-  }
-
-  /** Space that running jobs reserve in the worker's cache. */
-  promisedBytes(worker: WorkerId): number {
-    return distinctBytes(this.#promisedFiles(worker));
-  }
-
-  #promisedFiles(worker: WorkerId): FileDescriptor[] {
-    const running = this.#running();
-    // The new plan of a job takes over the space of its old one.
-    const runs = [...running.on(worker)].filter(({ id }) => running.get(id)?.isReplanning !== true);
-    return runs.flatMap((run) => run.promisedFiles(worker));
-  }
-
-  /** The space that running jobs reserve for teams. */
-  *claims(): Generator<Claim> {
-    for (const { run, isReplanning } of this.#running().values()) {
-      const { team, path } = run.document;
-      if (team !== undefined && isReplanning !== true)
-        yield { team, kind: "load", path, filesOn: (id) => (run.has(id) ? run.files : []) };
-    }
   }
 
   /** Whether all of the job's files have been replaced or removed. */
@@ -222,14 +197,10 @@ export class Jobs {
     this.#onEnded = listener;
   }
 
-  /** Running jobs that have received nothing in the last seconds, except prefetches that a start has overtaken. */
+  /** Running jobs that have received nothing in the last seconds. */
   get stalledCount(): number {
-    const running = [...this.#running().keys()].flatMap((id) => (this.isQueued(id) ? [] : (this.find(id) ?? [])));
-    const waiting = ({ workers }: JobStatus) => workers.flatMap(({ worker, ready }) => (ready ? [] : worker));
-    const starting = new Set(running.filter(({ isStart, rate }) => isStart === true && rate > 0).flatMap(waiting));
-    const isOvertaken = (job: JobStatus): boolean =>
-      job.isStart !== true && waiting(job).some((id) => starting.has(id));
-    return running.filter((job) => job.rate === 0 && !isOvertaken(job)).length;
+    const running = [...this.#running().keys()].filter((id) => !this.isQueued(id));
+    return stalledAmong(running.flatMap((id) => this.find(id) ?? [])).length;
   }
 
   /** The jobs that are running or being planned. */
@@ -239,24 +210,8 @@ export class Jobs {
     );
   }
 
-  /** The errors after which a running job tries a file again. */
-  retries(id: JobId): readonly JobFailure[] {
-    return this.#running().get(id)?.run.retries ?? [];
-  }
-
   ended(): Iterable<JobStatus> {
     return this.#history().statuses.values();
-  }
-
-  /** The workers of the running jobs that load any of these files. */
-  workersLoading(files: readonly FileDescriptor[]): ReadonlySet<WorkerId> {
-    const runs = [...this.#running().values()].filter(({ run }) => files.some(({ id }) => run.hasFile(id)));
-    return new Set(runs.flatMap(({ run }) => run.document.plan.workers));
-  }
-
-  /** Whether a running job loads the file onto the worker. If so, it cannot be freed there. */
-  isSendingTo(worker: WorkerId, version: FileVersionId): boolean {
-    return [...this.#running().on(worker)].some((run) => run.hasFile(version));
   }
 
   /** Active loads that a policy or alias started. */
@@ -266,18 +221,6 @@ export class Jobs {
       ...Array.from(this.#running().values(), ({ run }) => ({ id: run.id, demand: run.document.wish })),
     ];
     return all.flatMap(({ id, demand }) => (demand === undefined ? [] : [{ id, demand }]));
-  }
-
-  /** The bytes of partly received blocks in the loads for these demands. */
-  arrivingBytes(demands: readonly string[]): number {
-    let bytes = 0;
-    for (const { run } of this.#running().values())
-      if (demands.includes(run.document.wish ?? "")) bytes += run.arrivingBytes;
-    return bytes;
-  }
-
-  *runningVersions(): Generator<FileVersionId> {
-    for (const { run } of this.#running().values()) for (const { id } of run.files) yield id;
   }
 
   /** Resumes the stored jobs of earlier leaders. When the term ends, workers continue with their orders. */
@@ -601,7 +544,7 @@ export class Jobs {
     for (const job of [...this.#running().values()]) {
       const { run, markedAtMs, markedChanges } = job;
       run.tick(nowMs);
-      if (job.ending || this.#followSeparation(job, signal)) continue;
+      if (job.ending || this.#replanner.follow(job, signal)) continue;
       if (run.settledForMs(nowMs) !== undefined) {
         await this.#orders.failChangedFiles(run, signal);
         over.push(job);
@@ -631,58 +574,6 @@ export class Jobs {
     writes.add(writing);
     const [failure] = failures.splice(0);
     if (failure !== undefined) throw failure.reason;
-  }
-
-  /** Plans a job again if its files have got other ids, which it would not cache. Returns whether that is under way. */
-  #followSeparation(job: RunningJob, signal: AbortSignal): boolean {
-    const { separated, registry, clock, logger } = this.#deps;
-    if (job.isReplanning === true) return true;
-    const { id: jobId, document } = job.run;
-    if (!separated.isIdle && job.separatedCount !== separated.addedCount) {
-      job.separatedCount = separated.addedCount;
-      const ids = unpackVersions(document.versions).map((key) => fileVersionId(key.inodeId, key.contentVersion));
-      job.isSeparated ||= separated.hasLeft(document.path, new Set(ids));
-    }
-    if (job.isSeparated !== true) return false;
-    // A plan leaves out the workers that are restarting.
-    const isAway = (id: WorkerId): boolean => !isServing(registry.get(id)?.state);
-    if (document.plan.workers.some(isAway) && job.run.settledForMs(clock.monotonicMs()) === undefined) return false;
-    job.isReplanning = true;
-    const { writes } = this.#state();
-    const planning = this.#replan(job, AbortSignal.any([signal, job.ended.signal]))
-      .catch(async (error: unknown) => {
-        if (!signal.aborted) await this.#end(job, "failed", messageOf(error));
-      })
-      .catch((error: unknown) => logger.warn("could not end a load", { jobId, error }))
-      .finally(() => {
-        job.isReplanning = false;
-        writes.delete(planning);
-      });
-    writes.add(planning);
-    return true;
-  }
-
-  #replan(job: RunningJob, signal: AbortSignal): Promise<void> {
-    const { proposer } = this.#deps;
-    const { id, document: old } = job.run;
-    const { path, commit } = old.plan;
-    // Its tag may have moved since, and a start waits for the first plan's commit.
-    const version = old.version ?? (commit === undefined ? undefined : { path, commit });
-    return this.#planner.plan({ ...old, version }, signal, async (planned, files) => {
-      if (job.ending) return;
-      const document = { ...old, ...planned };
-      await proposer.propose({
-        kind: "put-job",
-        jobId: id,
-        document: writeJobDocument(document),
-        timeMs: proposer.nowMs(),
-      });
-      if (job.ending || signal.aborted) return;
-      this.#orders.release(job.run);
-      this.#begin(id, document, files, false);
-      const next = this.#running().get(id);
-      if (next !== undefined && job.separatedCount !== undefined) next.separatedCount = job.separatedCount;
-    });
   }
 
   /** Of one job, or of all. */

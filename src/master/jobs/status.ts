@@ -117,3 +117,11 @@ export function endedOn(worker: WorkerId, ended: Iterable<JobStatus>, sinceMs: n
     .filter(({ workers, entryWorker }) => entryWorker === worker || workers.some((part) => part.worker === worker))
     .map(({ id }) => id);
 }
+
+/** The running jobs that receive nothing, except prefetches that a start has overtaken on one of their workers. */
+export function stalledAmong(running: readonly JobStatus[]): JobStatus[] {
+  const waiting = ({ workers }: JobStatus) => workers.flatMap(({ worker, ready }) => (ready ? [] : worker));
+  const starting = new Set(running.filter((job) => job.isStart === true && job.rate > 0).flatMap(waiting));
+  const isOvertaken = (job: JobStatus): boolean => job.isStart !== true && waiting(job).some((id) => starting.has(id));
+  return running.filter((job) => job.rate === 0 && !isOvertaken(job));
+}
