@@ -14,7 +14,7 @@ export const recordLimits = {
   namesMax: 64,
   /** Engines of one workload whose crashes are timed separately. */
   crashesMax: 32,
-  /** Groups of one workload whose back-off is remembered. */
+  /** Engines of one workload whose back-off is remembered. */
   backOffsMax: 256,
 } as const;
 
@@ -32,7 +32,7 @@ const EngineCrashes = Type.Object({
 });
 export type EngineCrashes = Static<typeof EngineCrashes>;
 
-/** A rank has given up waiting for another. Until the kubelet restarts it, by the nodes' clocks, the others may do the same. */
+/** A container could not start, or gave up waiting for another rank. No crash counts until the kubelet has restarted it. */
 const BackOff = Type.Object({ engine: Type.String(), untilMs: TimeMs });
 export type BackOff = Static<typeof BackOff>;
 

@@ -148,8 +148,8 @@ function noteBackOffs({ pods, nowMs }: EngineFacts, recorded: readonly BackOff[]
   const all = new Map(recent.map(({ engine, untilMs }) => [engine, untilMs]));
   for (const [engine, ranks] of podsByGroup(pods))
     for (const pod of ranks) {
-      const crash = ranks.length > 1 ? lastCrashOf(pod, nowMs) : undefined;
-      if (crash !== undefined && lacksRank(pod, ranks, crash.endedMs))
+      const crash = lastCrashOf(pod, nowMs);
+      if (crash !== undefined && (isBlocked(pod) || lacksRank(pod, ranks, crash.endedMs)))
         all.set(engine, Math.max(all.get(engine) ?? 0, crash.endedMs + crash.backOffMs));
     }
   return all;
@@ -174,17 +174,13 @@ function noteCrashes(
       crashing.add(engine);
       const { startedMs, endedMs, isLooping } = crash;
       const known = all.get(engine);
-      if (known === undefined)
-        all.set(engine, {
-          engine,
-          count: isLooping && backOffUntilMs === undefined ? 2 : 1,
-          firstMs: nowMs,
-          lastMs: nowMs,
-          endedMs,
-        });
+      // The kubelet also counts the crashes between two passes, but says neither when nor why they happened.
+      const isYoung = ranks.length === 1 && nowMs - timeOf(pod.metadata?.creationTimestamp) < crashMemoryMs;
+      const least = backOffUntilMs !== undefined ? 1 : isYoung ? crash.count : isLooping ? 2 : 1;
       // Ranks that ran together have crashed once.
-      else if (endedMs > known.endedMs && startedMs >= known.endedMs)
-        all.set(engine, { engine, count: known.count + 1, firstMs: known.firstMs, lastMs: nowMs, endedMs });
+      const isNew = known === undefined || (endedMs > known.endedMs && startedMs >= known.endedMs);
+      const count = Math.max((known?.count ?? 0) + 1, least);
+      if (isNew) all.set(engine, { engine, count, firstMs: known?.firstMs ?? nowMs, lastMs: nowMs, endedMs });
     }
   }
   for (const { engine, lastMs } of recorded)

@@ -76,14 +76,16 @@ function isCutOff(pod: V1Pod): boolean {
   return !isReadyNow(pod) && pod.status?.containerStatuses?.every(({ ready }) => ready) === true;
 }
 
-/** The run that has made a pod `crashing`. The next one starts within `backOffMs` of its end. */
+/** The run that has made a pod `crashing`. The next one starts within `backOffMs` of its end. `count` runs have ended. */
 export function lastCrashOf(pod: V1Pod, nowMs: number) {
   const container = crashedContainer(pod, nowMs);
   if (container === undefined) return undefined;
   const { startedAt, finishedAt } = endingOf(pod, container) ?? {};
   const isLooping = container.restartCount > 0 && container.state?.waiting?.reason === "CrashLoopBackOff";
   const backOffMs = Math.min(backOffMsMin * 2 ** container.restartCount, backOffMsMax + backOffMsMin);
-  return { startedMs: timeOf(startedAt ?? finishedAt), endedMs: timeOf(finishedAt), isLooping, backOffMs };
+  const isDown = container.state?.running === undefined && pod.metadata?.deletionTimestamp === undefined;
+  const count = container.restartCount + Number(isDown);
+  return { startedMs: timeOf(startedAt ?? finishedAt), endedMs: timeOf(finishedAt), isLooping, backOffMs, count };
 }
 
 /** A deletion ends the present run, which is no crash. */

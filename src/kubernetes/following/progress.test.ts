@@ -45,8 +45,8 @@ function passes(first: Manifest) {
 test("a crashing pod is named at once, fails the workload at its deadline, and a rollback starts afresh", () => {
   const { at } = passes(workloadOf("Deployment", v2, { progressDeadlineSeconds: 60 }));
   const old = podOf("chat-a", v1);
-  const pods = [old, podOf("chat-b", v2, 0, crashLoop)];
-  const message = "CrashLoopBackOff: container engine exited with code 7 (Error), restart count 3";
+  const pods = [old, podOf("chat-b", v2, 0, { ...crashLoop, restartCount: 1 })];
+  const message = "CrashLoopBackOff: container engine exited with code 7 (Error), restart count 1";
   assert.partialDeepStrictEqual(at(100, pods), {
     ...{ workload: "Deployment/team/chat", model: "/models/acme/chat", alias: "prod", commit: "2" },
     ...{ wantedPods: 1, readyPods: 0, otherPods: 1, state: "progressing", problem: { pod: "team/chat-b", message } },
