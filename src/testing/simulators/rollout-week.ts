@@ -85,7 +85,7 @@ export class OrdinaryWeek {
     this.#fleets = clusters.map((cluster) => {
       const production = new Deployment("production", random.pick([1, 1, 2, 3, 8]), core, this.#behaviours);
       production.isRecreated = random.chance(0.3);
-      if (random.chance(0.4)) production.adapter = new Adapter();
+      if (random.chance(0.6)) production.adapter = new Adapter();
       const bystander = random.chance(0.4)
         ? new Deployment("bystander", random.pick([1, 3]), core, this.#behaviours)
         : undefined;
