@@ -76,13 +76,20 @@ test("an engine fails by its third crash, and not by its second", () => {
 });
 
 test("crashes between two passes count, but not restarts long ago or those that the node's runtime has caused", () => {
-  const createdAt = (seconds: number, pod: V1Pod): Placed => ["2", { ...pod, metadata: { ...pod.metadata, creationTimestamp: date(seconds) } }];
+  const createdAt = (seconds: number, pod: V1Pod): Placed => [
+    "2",
+    { ...pod, metadata: { ...pod.metadata, creationTimestamp: date(seconds) } },
+  ];
   assert.deepEqual(after("1").pass(9000, "2", createdAt(8900, exited(8990, 2))), [1]);
   assert.deepEqual(after("1").pass(9000, "2", createdAt(8900, exited(8990, 1))), [0]);
   assert.deepEqual(after("1").pass(9000, "2", createdAt(1000, exited(8990, 2))), [0]);
   const workload = after("1");
   const terminated = { exitCode: 128, reason: "StartError", finishedAt: date(8910) };
-  workload.pass(8910, "2", createdAt(8900, podOf("b", {}, 0, { ready: false, restartCount: 1, state: { terminated } })));
+  workload.pass(
+    8910,
+    "2",
+    createdAt(8900, podOf("b", {}, 0, { ready: false, restartCount: 1, state: { terminated } })),
+  );
   assert.deepEqual(workload.pass(9000, "2", createdAt(8900, exited(8990, 2))), [0]);
 });
 
