@@ -267,10 +267,14 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     prepareBench: read(() => ({})),
 
     aliases: read((request) => services.aliases.list(request)),
-    setAlias: change((request, context) => services.aliases.set(request, context)),
+    setAlias: change((request, context) =>
+      quotas.alias(request.path, context, () => services.aliases.set(request, context)),
+    ),
     rollouts: settled((request, context) => services.rollouts.list(request, context.signal)),
     changeRollout: change((request, context) => services.rollouts.change(request, context)),
-    removeAlias: change((request, { signal }) => services.aliases.remove(request, signal)),
+    removeAlias: change((request, { signal }) =>
+      quotas.alias(request.path, undefined, () => services.aliases.remove(request, signal)),
+    ),
     versions: settled((request, context) => services.policies.versions(request, context)),
     planPrune: settled((request, context) => services.pruning.plan(request, context)),
     pruneVersions: settled((request, context) => services.pruning.delete(request, context)),

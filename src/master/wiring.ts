@@ -112,6 +112,9 @@ export function makeMaster(context: MasterContext) {
   const quotas: Quotas = new Quotas({
     ...core,
     ...models,
+    protection,
+    reconciler: pins,
+    aliases: () => aliases,
     configured: context.quotas ?? {},
     loads: () => jobs.claims(),
     rollouts: () => rollouts,
@@ -120,7 +123,7 @@ export function makeMaster(context: MasterContext) {
   const mirror = new HomeMirror({ ...core, homeAddress: (): string | undefined => sites.membership.address });
   const isRemoved = (path: Path): boolean =>
     namespace.find(path) === undefined || namespace.intentAbove(path)?.kind === "remove";
-  const aliases = new AliasStore({ ...state, isRemoved }, mirror);
+  const aliases: AliasStore = new AliasStore({ ...state, isRemoved }, mirror);
   const engines = new EngineTable({ ...core, aliases, onChange: (): void => rollouts.controller.onWorkloadsChanged() });
   const rollouts = makeRollouts({
     ...core,
@@ -290,6 +293,7 @@ export function makeMaster(context: MasterContext) {
     originLimits,
     leader.intents,
     pins,
+    quotas,
     models.separator,
     models.separated,
     jobs,

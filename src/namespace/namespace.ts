@@ -262,6 +262,15 @@ export class Namespace {
     return status;
   }
 
+  /** The paths at and above this one that are pinned themselves. */
+  pinsOver(path: Path): Path[] {
+    const pins: Path[] = [];
+    for (let at: Path | undefined = path; at !== undefined; at = parentPath(at))
+      if (this.#tree.peek(at)?.pinned === true) pins.push(at);
+    this.#state.inodes.trim();
+    return pins;
+  }
+
   /** Whether the path is a directory that was created explicitly or has settings. */
   isExplicit(path: Path): boolean {
     const inode = this.#tree.peek(path);

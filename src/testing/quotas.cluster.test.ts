@@ -174,6 +174,120 @@ test("a pin counts before its files are cached, also for a restarted leader, and
   await eventually("only the selected file counts", async () => (await protectedBy("user:alice")) === 1 || undefined);
 });
 
+/** Whether `free` leaves the weights on the worker. */
+async function isProtected(root: HeadpondClient, path: string): Promise<boolean> {
+  return (await root.free(`${path}/model.bin`)).skippedPinned > 0;
+}
+
+async function evictableBytes(root: HeadpondClient, team: string): Promise<number> {
+  return (await root.quotas.list()).find((quota) => quota.team === team)?.evictableBytes ?? 0;
+}
+
+/** Alice pins a model with one version, which then gets two more. */
+async function startOutgrown(t: TestContext) {
+  const world = await start(t);
+  const { cluster, root, alice, preload } = world;
+  const versions = ["v1", "v2", "v3"].map((name) => `/models/acme/chat/${name}`) as [string, string, string];
+  for (const [at, path] of versions.entries()) {
+    cluster.put(`${path}/model.bin`, Buffer.alloc(MiB, path));
+    if (at === 0) await alice.pin("/models/acme/chat");
+    await preload(path);
+  }
+  await cluster.until("two are beyond the quota", async () => (await evictableBytes(root, "user:alice")) === 2 * MiB);
+  return { ...world, versions };
+}
+
+test("what a pin gains beyond the quota gives way to another team, unless an engine uses it", async (t) => {
+  const { cluster, root, alice, search, protectedBy, versions } = await startOutgrown(t);
+  assert.equal(await protectedBy("user:alice"), MiB);
+  const finding = checkCluster(await alice.facts(await alice.cluster())).find(({ code }) => code === "quota");
+  assert.match(finding?.message ?? "", /outgrown its quota: the newest 2 MiB/);
+  await acquire(root, versions[2]);
+  await cluster.until("it fits", async () => (await search.planLoad(b, { to: "all" })).problems.length === 0);
+  await acquire(search, b);
+  const ready = (await root.models({ path: "/models/acme/chat" })).filter(({ places }) => places[0]?.state === "READY");
+  assert.deepEqual(
+    ready.map(({ path }) => path),
+    [versions[0], versions[2]],
+  );
+});
+
+test("files beyond a quota are protected again by a larger quota, and by the pins of others", async (t) => {
+  const { cluster, root, chat, versions } = await startOutgrown(t);
+  const [{ worker: node }] = cluster.workers as [(typeof cluster.workers)[0]];
+  const files = await Promise.all(versions.map(async (path) => (await root.location(`${path}/model.bin`)).file.id));
+  const pinned = (expected: boolean[]) =>
+    cluster.until(`${expected}`, () => files.every((id, at) => node.cache.get(id)?.isPinned === expected[at]));
+  await pinned([true, false, false]);
+  await chat.pin(versions[2]);
+  await pinned([true, false, true]);
+  await chat.pin(versions[2], false);
+  await root.pin(versions[1]);
+  await pinned([true, true, false]);
+  await root.quotas.set("user:alice", "100%");
+  await pinned([true, true, true]);
+  await root.pin(versions[1], false);
+  await root.quotas.set("user:alice", "0");
+  await pinned([true, false, false]);
+  await cluster.master.restart({ samePort: true });
+  await cluster.until("the next leader agrees", async () => (await evictableBytes(root, "user:alice")) === 2 * MiB);
+  await pinned([true, false, false]);
+});
+
+test("aliases that a team sets by hand count, protect only within its quota, and refuse nothing", async (t) => {
+  const { cluster, root, alice, protectedBy, preload } = await start(t);
+  for (const path of [a, b, c]) await preload(path);
+  await alice.aliases.set(`${a}@prod`, a);
+  await alice.aliases.set(`${b}@prod`, b);
+  await root.aliases.set(`${c}@prod`, c);
+  await cluster.until("the second is evictable", async () => (await evictableBytes(root, "user:alice")) >= MiB);
+  assert.equal(await protectedBy("user:alice"), modelBytes + 1);
+  assert.partialDeepStrictEqual((await alice.quotas.list()).at(-1)?.protections[0], { reason: "alias" });
+  assert.deepEqual([await isProtected(root, a), await isProtected(root, c)], [true, true]);
+  await (await acquire(alice, c)).release();
+  assert.equal(await isProtected(root, b), false);
+  await alice.aliases.remove(`${a}@prod`);
+  await preload(b);
+  await cluster.until("it has the space of the first", async () => (await protectedBy("user:alice")) === modelBytes);
+  assert.equal(await isProtected(root, b), true);
+});
+
+test("the replicas of workers:// files count for the teams that may write them", async (t) => {
+  const { root, alice, protectedBy } = await start(t);
+  await root.mount("/models/scratch", "workers://", { options: { copies: "1" } });
+  for (const name of ["one", "two"]) await alice.write(`/models/scratch/${name}`, Buffer.alloc(MiB, name));
+  await eventually("they count", async () => (await protectedBy("user:alice")) === 2 * MiB || undefined);
+  await acquire(alice, a);
+});
+
+test("a team removes only its own pin, however often it tries, and the last holder ends it", async (t) => {
+  const { root, chat, search, alice, preload } = await start(t);
+  const isPinned = async (path: string) => (await root.stat(path)).pinned;
+  for (const holders of [
+    [chat, search],
+    [root, chat],
+    [chat, root],
+  ]) {
+    for (const holder of holders) await holder.pin(a);
+    for (const _ of [1, 2]) assert.equal((await chat.pin(a, false)).isPinnedByOthers, true);
+    assert.ok(await isPinned(a));
+    await (holders.find((holder) => holder !== chat) as HeadpondClient).pin(a, false);
+    assert.ok(!(await isPinned(a)));
+  }
+  for (const holder of [chat, search]) await holder.pin(a);
+  await Promise.all([chat.pin(a, false), search.pin(a, false)]);
+  assert.ok(!(await isPinned(a)));
+  await chat.pin(a);
+  await alice.pin(a, false);
+  assert.ok(!(await isPinned(a)));
+
+  await preload(b);
+  await chat.load(b, { to: "all", pin: true, selection: { include: ["*.json", "*.bin"] } });
+  await search.load(b, { to: "all", pin: true, selection: { include: ["*.json"] } });
+  await chat.pin(b, false);
+  assert.deepEqual([await isPinned(`${b}/config.json`), await isPinned(`${b}/model.bin`)], [true, false]);
+});
+
 test("a team's policies are loaded as far as its quota goes, and the others wait with the reason", async (t) => {
   const { cluster, root, chat, search, protectedBy, preload } = await start(t, 2);
   const stateOf = async (path: string) => (await root.policies.versions({ path })).at(-1);

@@ -7,7 +7,7 @@ import type { Static } from "typebox";
 import { HeadpondError } from "../errors.ts";
 import { rootPath } from "../path.ts";
 import { Count, FileVersionIdSchema, oneOf, PathSchema, Type, WorkerIdSchema } from "../schema.ts";
-import { parseSizeSetting } from "../units.ts";
+import { formatBytes, parseSizeSetting } from "../units.ts";
 import { type Caller, type Grant, isPrintableName, mayDo } from "./access.ts";
 
 /** The name under which the quota of all teams without their own is set. */
@@ -30,6 +30,8 @@ export const Protection = Type.Object({
   kind: oneOf("lease", "pin", "policy", "load"),
   path: PathSchema,
   bytes: Count,
+  /** Narrows `kind`: `alias` for a `policy`, and `replica` for a `pin` of `workers://` files. Since 0.12.0. */
+  reason: Type.Optional(Type.String()),
 });
 export type Protection = Static<typeof Protection>;
 
@@ -48,6 +50,8 @@ export const QuotaStatus = Type.Object({
   protections: Type.Array(Protection),
   /** Smaller protections are left out. They count in `protectedBytes`. Since 0.9.0. */
   isTruncated: Type.Optional(Type.Boolean()),
+  /** Cached files of its pins and aliases that are beyond the quota, and so not protected. Since 0.12.0. */
+  evictableBytes: Type.Optional(Count),
 });
 export type QuotaStatus = Static<typeof QuotaStatus>;
 
@@ -55,6 +59,18 @@ export type QuotaStatus = Static<typeof QuotaStatus>;
 export function teamOf(caller: Caller, grants: readonly Grant[]): string | undefined {
   const [, namespace] = /^pod:system:serviceaccount:([a-z0-9-]+):/.exec(caller.name) ?? [];
   return namespace ?? (mayDo(caller, "admin", rootPath, grants) ? undefined : userPrefix + caller.name);
+}
+
+/** The team that a grant to this user or group stands for. Other groups have no single one. */
+export function teamOfGrantee(to: string, grants: readonly Grant[]): string | undefined {
+  if (to === "everyone" || to.startsWith("group:"))
+    return /^group:pod:system:serviceaccounts:([a-z0-9-]+)$/.exec(to)?.[1];
+  return teamOf({ name: to, groups: [], isPart: false }, grants);
+}
+
+/** Follows the name of a team. */
+export function describeOverflow(evictableBytes: number): string {
+  return `has outgrown its quota: the newest ${formatBytes(evictableBytes)} of its pins and aliases can be evicted`;
 }
 
 export function isNamespace(team: string): boolean {

@@ -4,7 +4,7 @@
  * the facts. `doctor` adds what can be seen only from the machine that it runs on.
  */
 
-import type { QuotaStatus } from "../auth/quotas.ts";
+import { describeOverflow, type QuotaStatus } from "../auth/quotas.ts";
 import type { ClusterStatus, MasterStatus } from "../cluster.ts";
 import { type BudgetStatus, formatAmount } from "../egress/budget.ts";
 import { describeUnpricedMount } from "../egress/unpriced.ts";
@@ -272,9 +272,11 @@ function checkMount({ path, lookups, reads, stalledMs }: MountHealth): Finding[]
   return [{ code: "mount", check: `mount ${path}`, state: "warning", message, remedy }];
 }
 
-function checkQuota({ team, worker, protectedBytes, limitBytes }: QuotaStatus): Finding[] {
-  if (limitBytes === undefined || protectedBytes < quotaFullRatio * limitBytes) return [];
-  const message = `protects ${formatBytes(protectedBytes)} on worker ${worker}, and its quota there is ${formatBytes(limitBytes)}`;
+function checkQuota({ team, worker, protectedBytes, limitBytes, evictableBytes }: QuotaStatus): Finding[] {
+  if (limitBytes === undefined || (protectedBytes < quotaFullRatio * limitBytes && evictableBytes === undefined))
+    return [];
+  const used = `protects ${formatBytes(protectedBytes)} on worker ${worker}, and its quota there is ${formatBytes(limitBytes)}`;
+  const message = evictableBytes === undefined ? used : `${used}. It ${describeOverflow(evictableBytes)}`;
   return [
     { code: "quota", check: `team ${team}`, state: "warning", message, remedy: knownProblems["over-quota"].remedy },
   ];

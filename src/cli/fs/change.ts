@@ -143,6 +143,8 @@ function addCacheSettings({ fs, signal }: Commands): void {
       .run(signal, async (context, _flags, word: string) => {
         const path = await wholeModelPath(context, word, { command: "a pin", use: pinned ? "load" : "cached" });
         const ref = await context.client().pin(path, pinned, { signal });
+        if (ref.isPinnedByOthers === true)
+          context.output.note(`your team's pin is removed, but others still pin ${word}`);
         return done(context, ref, `${verb}ned ${word}`);
       });
   }

@@ -1,6 +1,6 @@
 /** `quota ls|set|rm`: limits on the cache space that each team protects. */
 
-import { everyTeam, type QuotaStatus } from "../../base/auth/quotas.ts";
+import { describeOverflow, everyTeam, type QuotaStatus } from "../../base/auth/quotas.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { versionLabel } from "../../base/models/model-label.ts";
 import { formatBytes } from "../../base/units.ts";
@@ -26,7 +26,7 @@ export function addQuota({ program, signal }: Commands): void {
     });
   leaf(quota, "set", "Set a team's quota on each worker", "headpond quota set chat 40%", {
     details:
-      "Leases, pins, policies and running loads count. A team above its new quota keeps what it has, and can protect nothing more.",
+      "Leases, pins, policies, aliases, workers:// files and running loads count. What pins and aliases gain beyond the quota stays cached, but is evictable.",
   })
     .argument("<team>", teamHelp)
     .argument("<limit>", "A size, a percentage of each worker's cache, or unlimited")
@@ -50,7 +50,8 @@ function show({ output }: Context, quotas: readonly QuotaStatus[]): void {
       protection,
     })),
   );
-  for (const { team, protections, isTruncated } of quotas) {
+  for (const { team, protections, isTruncated, evictableBytes } of quotas) {
+    if (evictableBytes !== undefined) output.note(`warning: ${team} ${describeOverflow(evictableBytes)}`);
     if (isTruncated === true) output.note(`only the ${protections.length} largest protections of ${team} are listed`);
   }
   output.result(quotas, () =>
@@ -63,7 +64,7 @@ function show({ output }: Context, quotas: readonly QuotaStatus[]): void {
       {
         title: "BY",
         value: ({ protection: by }) =>
-          by === undefined ? "" : `${by.kind} of ${versionLabel(by.path)} (${formatBytes(by.bytes)})`,
+          by === undefined ? "" : `${by.reason ?? by.kind} of ${versionLabel(by.path)} (${formatBytes(by.bytes)})`,
       },
     ]),
   );

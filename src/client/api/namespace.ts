@@ -326,12 +326,13 @@ export abstract class NamespaceApi {
   }
 
   /**
-   * Protects a file, or all files below a directory, from eviction. Pass `false` to unpin.
+   * Protects a file, or all files below a directory, from eviction. Pass `false` to unpin. A team that has a pin
+   * removes only its own, and `isPinnedByOthers` then says if the path stays pinned.
    *
    * @example
    * await client.pin("/models/acme/tiny");
    */
-  pin(path: string, pinned = true, options: ChangeOptions = {}): Promise<InodeRef> {
+  pin(path: string, pinned = true, options: ChangeOptions = {}): Promise<InodeRef & { isPinnedByOthers?: boolean }> {
     return this.#core.session.change(methods.pin, { path, pinned, ...requested(options) }, options);
   }
 

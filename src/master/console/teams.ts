@@ -23,7 +23,8 @@ export const teams: View = async (visit) => {
       title: "By",
       cell: ({ protections, isTruncated }: QuotaStatus) => [
         protections.map(
-          ({ kind, path, bytes }) => html`<p>${kind} of ${modelLink(path)} ${quiet(formatBytes(bytes))}</p>`,
+          ({ kind, reason = kind, path, bytes }) =>
+            html`<p>${reason} of ${modelLink(path)} ${quiet(formatBytes(bytes))}</p>`,
         ),
         isTruncated === true && quiet("and smaller ones"),
       ],
@@ -41,8 +42,9 @@ export const teams: View = async (visit) => {
   };
 };
 
-function usedOf({ protectedBytes, limitBytes }: QuotaStatus): Content {
+function usedOf({ protectedBytes, limitBytes, evictableBytes }: QuotaStatus): Content {
   if (limitBytes === undefined) return formatBytes(protectedBytes);
   const used = `${formatBytes(protectedBytes)} of ${formatBytes(limitBytes)} `;
+  if (evictableBytes !== undefined) return [used, badge(`${formatBytes(evictableBytes)} more are evictable`, "warn")];
   return [used, protectedBytes > limitBytes ? badge("over quota", "warn") : ""];
 }

@@ -202,7 +202,7 @@ export class JobPlanner {
         signal,
         accept,
       );
-      if (pin && team !== undefined) await quotas?.recordPin(team, path, selection);
+      if (pin) await quotas?.recordPin(team, path, selection);
       const planned = { plan, versions: packVersions(files), ...baseFilesOf(survey) };
       if (selection !== undefined) await selections.add(path, selection, pin ? selected.map((file) => file.path) : []);
       else if (pin) await proposer.propose({ kind: "pin", path, pinned: true, timeMs: proposer.nowMs() });

@@ -5,7 +5,7 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import type { WorkerId } from "../../base/ids.ts";
+import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import { copiesOf, isWorkerStorage } from "../../base/worker-storage.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -42,6 +42,8 @@ export const setsPin = {
 } as const;
 
 export type Reason = keyof typeof setsPin;
+/** The copies for which a reason does not count, because they are beyond the quota of every team that gives it. */
+export type OverQuota = Readonly<Record<"pin" | "policy", ReadonlyMap<FileVersionId, ReadonlySet<WorkerId>>>>;
 type ReasonOn = (worker: WorkerId) => Reason | undefined;
 
 /** An order to unpin a replica counts as lost after this time. */
@@ -64,6 +66,7 @@ export type ProtectionDependencies = {
 export class Protection {
   readonly laterPins: () => LaterPins;
   readonly #deps: ProtectionDependencies;
+  readonly #quotas: () => { over: OverQuota };
   /** Copies that are reported as pinned, while an order to unpin them is on its way. */
   readonly #released: BoundedMap<string, true>;
   readonly #relayed = new BoundedMap<string, true>({ entriesMax: copiesRememberedMax });
@@ -72,6 +75,7 @@ export class Protection {
     const { blockMap, clock } = dependencies;
     this.#deps = dependencies;
     this.laterPins = dependencies.terms.local(() => new LaterPins(dependencies.namespace));
+    this.#quotas = dependencies.terms.local(() => ({ over: { pin: new Map(), policy: new Map() } }));
     const expiry = { afterMs: releaseTimeoutMs, nowMs: () => clock.monotonicMs() };
     this.#released = new BoundedMap({ entriesMax: copiesRememberedMax, expiry });
     blockMap.onChange(({ worker, version: { id, inodeId, contentVersion }, wasPinned }) => {
@@ -95,10 +99,13 @@ export class Protection {
     const isPinned = file !== undefined && (file.pinned || this.laterPins().has(version.id));
     let searched: ReturnType<LaterPins["search"]> | undefined;
     let otherwise: ReasonOn | undefined;
+    const { over } = this.#quotas();
     return (worker) => {
-      if (isPinned && !this.#relayed.has(`${worker} ${version.id}`)) return "pin";
-      if (isRetainedOn(worker)) return "policy";
+      const isPinOver = over.pin.get(version.id)?.has(worker) === true;
+      if (isPinned && !isPinOver && !this.#relayed.has(`${worker} ${version.id}`)) return "pin";
+      if (isRetainedOn(worker) && over.policy.get(version.id)?.has(worker) !== true) return "policy";
       otherwise ??= this.#storageReason(version, file);
+      if (isPinOver) return otherwise(worker) === "revision" ? undefined : otherwise(worker);
       const reason = otherwise(worker) ?? (isPinned ? "relayed" : undefined);
       if (reason !== undefined || file === undefined) return reason;
       // Only a copy that would lose its pin is worth the search. Its bit may not be reported yet.
@@ -106,6 +113,18 @@ export class Protection {
       searched ??= this.laterPins().search(version.id);
       return searched === "none" ? undefined : searched;
     };
+  }
+
+  /** Returns the versions whose reasons may have changed. */
+  setOverQuota(over: OverQuota): FileVersionId[] {
+    const before = this.#quotas().over;
+    this.#quotas().over = over;
+    return (["pin", "policy"] as const).flatMap((reason) =>
+      [...new Set([...before[reason].keys(), ...over[reason].keys()])].filter((id) => {
+        const [was, is] = [before[reason].get(id), over[reason].get(id)];
+        return was?.size !== is?.size || [...(is ?? [])].some((worker) => was?.has(worker) !== true);
+      }),
+    );
   }
 
   /** Called with each order to load. `isRelayed`: the worker is the load's entry worker, and not one of its targets. */

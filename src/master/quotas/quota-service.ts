@@ -1,13 +1,16 @@
 /** The RPC handlers and metrics of quotas. */
 
 import { everyTeam, type QuotaStatus } from "../../base/auth/quotas.ts";
-import { parsePath } from "../../base/path.ts";
+import { KeyedMutex } from "../../base/mutex.ts";
+import { type Path, parsePath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Metrics } from "../../io/metrics.ts";
+import type { InodeRef } from "../../rpc/master/namespace-changes.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import type { Access } from "../auth/access.ts";
+import type { Leadership } from "../leader/leadership.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { Quotas } from "./quotas.ts";
 
@@ -22,6 +25,9 @@ const measuredForMs = 1000;
 type Dependencies = {
   readonly quotas: Quotas;
   readonly access: Pick<Access, "teamOf">;
+  readonly leadership: Pick<Leadership, "namespace" | "beforeChange">;
+  /** Starts a pass over the policies, which finds the files of aliases. */
+  readonly onAliasCharged: () => void;
   readonly files: Pick<TreeFiles, "collect">;
   /** Resolves when the workers have reported to this leader. */
   readonly settled: () => Promise<void>;
@@ -29,6 +35,8 @@ type Dependencies = {
 
 export class QuotaService {
   readonly #deps: Dependencies;
+  /** Two teams that unpin at once must not each leave the pin to the other. */
+  readonly #pinning = new KeyedMutex<Path>();
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
@@ -56,26 +64,46 @@ export class QuotaService {
     return limitBytes === undefined ? {} : { limitBytes };
   }
 
+  /** Runs `change`, which sets or removes an alias, and charges or discharges the caller's team. */
+  async alias<T>(path: string, context: RequestContext | undefined, change: () => Promise<T>): Promise<T> {
+    const { quotas } = this.#deps;
+    const result = await change();
+    await quotas.aliases.record(parsePath(path), context && this.teamOf(context));
+    this.#deps.onAliasCharged();
+    return result;
+  }
+
   /** Runs `change`, which pins or unpins, and charges or discharges the teams. */
-  async pin<T>(request: Request<"pin">, context: RequestContext, change: () => Promise<T>): Promise<T> {
-    const { quotas, files, settled } = this.#deps;
-    const team = this.teamOf(context);
-    if (!request.pinned || team === undefined) {
-      const result = await change();
-      if (!request.pinned) await quotas.afterUnpin();
-      return result;
-    }
+  pin(request: Request<"pin">, context: RequestContext, change: () => Promise<InodeRef>): Promise<Reply<"pin">> {
     const path = parsePath(request.path);
-    if (!quotas.store.isLimited(team)) {
+    const team = this.teamOf(context);
+    return this.#pinning.run(path, () =>
+      request.pinned ? this.#pin(team, path, context.signal, change) : this.#unpin(team, path, change),
+    );
+  }
+
+  async #unpin(team: string | undefined, path: Path, change: () => Promise<InodeRef>): Promise<Reply<"pin">> {
+    const { quotas, leadership } = this.#deps;
+    const isShared = team !== undefined && (await quotas.pins.releaseOwn(team, path));
+    const { inodeId, version, contentVersion } = isShared ? leadership.namespace.stat(path) : await change();
+    await quotas.afterUnpin();
+    return { inodeId, version, contentVersion, ...(isShared && { isPinnedByOthers: true }) };
+  }
+
+  async #pin(team: string | undefined, path: Path, signal: AbortSignal, change: () => Promise<InodeRef>) {
+    const { quotas, files, settled, leadership } = this.#deps;
+    if (team === undefined || !quotas.store.isLimited(team)) {
       // Such a pin needs no listing of the under store. It counts once the team has a quota.
-      const result = await change();
+      await leadership.beforeChange(path);
+      using _reserved = team === undefined ? undefined : quotas.reserve({ team, kind: "pin", path, filesOn: () => [] });
       await quotas.recordPin(team, path);
+      const result = await change();
       await quotas.pins.refresh({ isChanged: true });
       return result;
     }
     await settled();
-    const pinned = await files.collect(path, pinnedFilesMax, context.signal);
-    await quotas.prepare(team, context.signal);
+    const pinned = await files.collect(path, pinnedFilesMax, signal);
+    await quotas.prepare(team, signal);
     using _reserved = quotas.reservePin(team, path, pinned);
     await quotas.recordPin(team, path);
     return await change();
@@ -109,6 +137,12 @@ export function addQuotaMetrics(
     "Cache space that a team protects on the worker where it is nearest to its quota (leader only)",
     ["team"],
     samples(({ protectedBytes }) => protectedBytes),
+  );
+  metrics.gaugeVector(
+    "headpond_master_team_over_quota_bytes",
+    "Cached files of a team's pins and aliases that are evictable on that worker, because they exceed its quota",
+    ["team"],
+    samples(({ evictableBytes = 0 }) => evictableBytes),
   );
   metrics.gaugeVector(
     "headpond_master_team_quota_used_ratio",

@@ -30,6 +30,10 @@ export class QuotaStore {
     ];
   }
 
+  get hasLimits(): boolean {
+    return this.teams().length > 0;
+  }
+
   of(team: string): Quota {
     return this.#own(team) ?? { limit: this.#own(everyTeam)?.limit ?? "unlimited", source: "default" };
   }

@@ -1,16 +1,17 @@
 /**
- * Records which teams have pinned a path. A pin protects its files wherever they are read, so it counts in full on every
- * worker. A record names an inode, and so follows a rename.
+ * Records who has pinned a path, so that a pin counts against its team and ends only with its last holder. A pin protects
+ * its files wherever they are read, so it counts in full on every worker. A record names an inode, and so follows a rename.
  */
 
+import { distinctBytes, type SizedFile } from "../../base/auth/quotas.ts";
 import { defined } from "../../base/defined.ts";
-import { isHeadpondError } from "../../base/errors.ts";
+import { ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import type { InodeId } from "../../base/ids.ts";
+import { fileVersionId, type InodeId } from "../../base/ids.ts";
 import { describeSelection } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { Mutex } from "../../base/mutex.ts";
-import type { Path } from "../../base/path.ts";
+import { isWithin, type Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Models } from "../models/models.ts";
@@ -23,31 +24,88 @@ const pinsMax = 10_000;
 /** The longest that files which were added below a pinned directory go uncounted. */
 const listedMs = 5000;
 
-type TeamPin = { readonly team: string; readonly inodeId: InodeId; readonly selection?: FileSelection };
+type Pin = { readonly inodeId: InodeId; readonly selection?: FileSelection };
+/** `bytes`: its size when it was made, which stays protected if the quota is lowered. */
+type TeamPin = Pin & { readonly team: string; readonly bytes?: number };
+/** Beside a team's pin: that of a caller without a team, or the note that the team `leftBy` has removed its own. */
+type PinNote = Pin & { readonly leftBy?: string };
+type Pinned = { readonly path: Path; readonly files: FileDescriptor[]; readonly overwritten: SizedFile[] };
+
+export type PinClaim = Claim & Pick<TeamPin, "bytes"> & Pinned;
 
 export type TeamPinsDependencies = StoredDocumentsParts & {
-  readonly namespace: Pick<Namespace, "get" | "stat">;
-  readonly files: Pick<TreeFiles, "known">;
+  readonly namespace: Pick<Namespace, "get" | "stat" | "pinsOver" | "revisions">;
+  readonly files: Pick<TreeFiles, "forEach" | "describe">;
   readonly models: Pick<Models, "rootsOf">;
   readonly clock: Clock;
 };
 
 export class TeamPins {
-  /** As of the last `refresh`. */
-  claims: readonly Claim[] = [];
+  /** As of the last `refresh`, like the following. */
+  claims: readonly PinClaim[] = [];
+  /** The teams that have pinned each path itself. Undefined stands for a caller without a team. */
+  #holders: ReadonlyMap<Path, readonly (string | undefined)[]> = new Map();
   readonly #deps: TeamPinsDependencies;
   readonly #stored: StoredDocuments<TeamPin>;
+  readonly #notes: StoredDocuments<PinNote>;
   readonly #listing = new Mutex();
   #listedAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(dependencies: TeamPinsDependencies) {
     this.#deps = dependencies;
     this.#stored = new StoredDocuments(dependencies, "team-pin/", pinsMax);
+    this.#notes = new StoredDocuments(dependencies, "shared-pin/", pinsMax);
   }
 
-  async record(team: string, path: Path, selection: FileSelection | undefined): Promise<void> {
-    const pin = { team, inodeId: this.#deps.namespace.stat(path).inodeId, ...defined({ selection }) };
-    await this.#stored.change(nameOf(pin), (now) => now ?? pin);
+  get teams(): string[] {
+    return this.#stored.all().map(({ team }) => team);
+  }
+
+  /** Call before the path is pinned. A pin without a team needs a record only beside that of a team. */
+  async record(team: string | undefined, path: Path, selection: FileSelection | undefined): Promise<void> {
+    const pin = { inodeId: this.#deps.namespace.stat(path).inodeId, ...defined({ selection }) };
+    const isHeldByTeam = this.#stored.all(`${pin.inodeId} `).length > 0;
+    if (team === undefined ? isHeldByTeam : !isHeldByTeam && (await this.#pinned(pin)) !== undefined)
+      await this.#note(pin);
+    if (team === undefined) return;
+    const bytes = distinctBytes((await this.#filesOf(pin, path)).files);
+    await this.#stored.change(nameOf(pin, team), (now) => now ?? { ...pin, team, bytes });
+  }
+
+  /**
+   * Ends the team's own pins at and below the path, if others have some there too. Otherwise returns false, and the caller
+   * removes all: they are the team's, or it has never had one.
+   */
+  async releaseOwn(team: string, path: Path): Promise<boolean> {
+    const { namespace, proposer } = this.#deps;
+    const isMeant = ({ inodeId, selection }: Pin): boolean => {
+      const at = namespace.get(inodeId)?.path;
+      return at === path || (at !== undefined && selection !== undefined && isWithin(at, path));
+    };
+    const { own = [], other = [] } = Object.groupBy(this.#stored.all().filter(isMeant), (pin) =>
+      pin.team === team ? "own" : "other",
+    );
+    const notes = this.#notes.all().filter(isMeant);
+    if (own.length === 0 && !notes.some(({ leftBy }) => leftBy === team)) return false;
+    const staying = await this.#pathsOf([...other, ...notes.filter(({ leftBy }) => leftBy === undefined)]);
+    if (staying.size === 0) return false;
+    for (const each of await this.#pathsOf(own)) {
+      if (staying.has(each)) continue;
+      await proposer
+        .propose({ kind: "pin", path: each, pinned: false, timeMs: proposer.nowMs() })
+        .catch(ignoring("not-found"));
+    }
+    for (const { inodeId, selection } of own) {
+      const pin = { inodeId, ...defined({ selection }) };
+      await this.#note({ ...pin, leftBy: team });
+      await this.#stored.change(nameOf(pin, team), () => undefined);
+    }
+    return true;
+  }
+
+  /** The teams whose pins cover a file, as of the last `refresh`. Undefined stands for a caller without a team. */
+  holdersOf(file: Path): (string | undefined)[] {
+    return this.#deps.namespace.pinsOver(file).flatMap((path) => this.#holders.get(path) ?? [undefined]);
   }
 
   /** Lists the pinned files again if they may be outdated. `isChanged`: a pin was just added or removed. */
@@ -55,12 +113,19 @@ export class TeamPins {
     const { clock } = this.#deps;
     return this.#listing.run(async () => {
       if (!isChanged && clock.monotonicMs() - this.#listedAtMs < listedMs) return;
-      const claims: Claim[] = [];
-      for (const pin of this.#stored.all()) {
-        const { path, files } = (await this.#pinned(pin)) ?? {};
-        if (path && files) claims.push({ team: pin.team, kind: "pin", path, filesOn: () => files });
+      const claims: PinClaim[] = [];
+      const holders = new Map<Path, (string | undefined)[]>();
+      const shared = this.#notes.all().filter(({ leftBy }) => leftBy === undefined);
+      for (const pin of [...this.#stored.all(), ...shared] as (Pin & Partial<TeamPin>)[]) {
+        const { team, bytes } = pin;
+        const pinned = await this.#pinned(pin);
+        if (pinned === undefined) continue;
+        for (const path of pathsOf(pin, pinned)) holders.set(path, [...(holders.get(path) ?? []), team]);
+        if (team !== undefined)
+          claims.push({ ...pinned, ...defined({ bytes }), team, kind: "pin", filesOn: () => pinned.files });
       }
       this.claims = claims;
+      this.#holders = holders;
       this.#listedAtMs = clock.monotonicMs();
     });
   }
@@ -69,30 +134,76 @@ export class TeamPins {
   async prune(isBeingPinned: (team: string) => boolean): Promise<void> {
     for (const pin of this.#stored.all()) {
       if (isBeingPinned(pin.team) || (await this.#pinned(pin)) !== undefined) continue;
-      await this.#stored.change(nameOf(pin), (now) => (isBeingPinned(pin.team) ? now : undefined));
+      await this.#stored.change(nameOf(pin, pin.team), (now) => (isBeingPinned(pin.team) ? now : undefined));
     }
+    for (const note of this.#notes.all())
+      if ((await this.#pinned(note)) === undefined)
+        await this.#notes.change(nameOf(note, note.leftBy), () => undefined);
+  }
+
+  /** Without space for it, pins end as if they had one holder. */
+  async #note(note: PinNote): Promise<void> {
+    await this.#notes.change(nameOf(note, note.leftBy), (now) => now ?? note).catch(ignoring("overloaded"));
+  }
+
+  async #pathsOf(pins: readonly Pin[]): Promise<Set<Path>> {
+    const paths = new Set<Path>();
+    for (const pin of pins) {
+      const pinned = await this.#pinned(pin);
+      for (const path of pinned === undefined ? [] : pathsOf(pin, pinned)) paths.add(path);
+    }
+    return paths;
   }
 
   /** Undefined if the pin has ended. */
-  async #pinned({ inodeId, selection }: TeamPin): Promise<{ path: Path; files: FileDescriptor[] } | undefined> {
+  async #pinned(pin: Pin): Promise<Pinned | undefined> {
+    const { namespace } = this.#deps;
+    const isPinnedItself = (path: Path): boolean => namespace.pinsOver(path).includes(path);
+    const path = namespace.get(pin.inodeId)?.path;
+    if (path === undefined || (pin.selection === undefined && !isPinnedItself(path))) return undefined;
+    const all = await this.#filesOf(pin, path);
+    if (pin.selection === undefined) return all;
+    const files = all.files.filter((file) => isPinnedItself(file.path));
+    return files.length === 0 ? undefined : { path, files, overwritten: [] };
+  }
+
+  /** Oldest first. A pinned directory also protects the files of its stored revisions. */
+  async #filesOf({ selection }: Pin, path: Path): Promise<Pinned> {
     const { namespace, files, models } = this.#deps;
-    const { path, pinned } = namespace.get(inodeId) ?? {};
-    if (path === undefined || (selection === undefined && pinned !== true)) return undefined;
+    const all: FileDescriptor[] = [];
+    const stored: SizedFile[] = [];
+    const addRevisions = (directory: InodeId): void => {
+      for (const { inodeId, contentVersion, sizeBytes } of namespace.revisions(directory).flatMap((each) => each.files))
+        stored.push({ id: fileVersionId(inodeId as InodeId, contentVersion), sizeBytes });
+    };
     try {
-      const all = await files.known(path, Number.POSITIVE_INFINITY, undefined);
-      if (selection === undefined) return { path, files: all };
-      const selected = selectedInTree({ path, files: all }, models.rootsOf(all), selection).filter(
-        (file) => file.pinned,
+      addRevisions(namespace.stat(path).inodeId);
+      await files.forEach(
+        path,
+        (status) => {
+          const file = files.describe(status);
+          if (file !== undefined) all.push(file);
+          else if (status.kind === "directory") addRevisions(status.inodeId);
+        },
+        undefined,
       );
-      return selected.length === 0 ? undefined : { path, files: selected };
+      const selected = selection ? selectedInTree({ path, files: all }, models.rootsOf(all), selection) : all;
+      const current = new Set(all.map(({ id }) => id));
+      selected.sort((a, b) => a.modifiedMs - b.modifiedMs || a.inodeId - b.inodeId);
+      return { path, files: selected, overwritten: stored.filter(({ id }) => !current.has(id)) };
     } catch (error) {
       // The path was removed meanwhile, or the selection matches nothing any more.
-      if (isHeadpondError(error, "not-found", "invalid")) return undefined;
+      if (isHeadpondError(error, "not-found", "invalid")) return { path, files: [], overwritten: [] };
       throw error;
     }
   }
 }
 
-function nameOf({ team, inodeId, selection = {} }: TeamPin): string {
+/** A selection pins its files one by one. */
+function pathsOf({ selection }: Pin, { path, files }: Pinned): Path[] {
+  return selection === undefined ? [path] : files.map((file) => file.path);
+}
+
+function nameOf({ inodeId, selection = {} }: Pin, team = ""): string {
   return `${inodeId} ${team} ${describeSelection(selection)}`;
 }

@@ -8,6 +8,15 @@ import { formatBytes } from "../../base/units.ts";
 import type { Claim } from "../state/team-space.ts";
 
 const protectionsNamedMax = 3;
+/** Clients before 0.12.0 know four kinds. */
+const shownKinds: Record<Claim["kind"], Pick<Protection, "kind" | "reason">> = {
+  lease: { kind: "lease" },
+  pin: { kind: "pin" },
+  policy: { kind: "policy" },
+  load: { kind: "load" },
+  alias: { kind: "policy", reason: "alias" },
+  replica: { kind: "pin", reason: "replica" },
+};
 
 /** Distinct files and their total size. */
 type Tally = { readonly ids: Set<string>; bytes: number };
@@ -40,7 +49,7 @@ export class TeamUsage {
     const groups = Map.groupBy(this.#claimsOn(worker), ({ kind, path }) => `${kind} ${path}`);
     return Array.from(groups.values(), (claims) => {
       const { kind, path } = claims[0] as Claim;
-      return { kind, path, bytes: distinctBytes(...claims.map(({ filesOn }) => filesOn(worker))) };
+      return { ...shownKinds[kind], path, bytes: distinctBytes(...claims.map(({ filesOn }) => filesOn(worker))) };
     })
       .filter(({ bytes }) => bytes > 0)
       .sort((a, b) => b.bytes - a.bytes);

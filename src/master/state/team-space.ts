@@ -6,7 +6,9 @@ import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 
 /** Files that a team protects, or is about to. */
-export type Claim = Pick<Protection, "kind" | "path"> & {
+export type Claim = {
+  readonly kind: Protection["kind"] | "alias" | "replica";
+  readonly path: Path;
   readonly team: string;
   /** Set if it concerns only this worker. */
   readonly worker?: WorkerId;
@@ -22,8 +24,8 @@ export interface TeamSpace {
   reserve(claim: Claim): Disposable;
   /** Checks and reserves a pin, which counts on every worker. Throws `no-space`. */
   reservePin(team: string, path: Path, files: readonly SizedFile[]): Disposable;
-  /** Durably charges a pin to a team. Call it before pinning. */
-  recordPin(team: string, path: Path, selection?: FileSelection): Promise<void>;
+  /** Durably records who makes a pin. Call it before pinning. */
+  recordPin(team: string | undefined, path: Path, selection?: FileSelection): Promise<void>;
   /** Names the teams that protect a full worker's space, as far as `team` may know them. */
   owners(worker: WorkerId, team: string | undefined): string | undefined;
 }

@@ -243,7 +243,15 @@ export const namespaceChangeMethods = {
     }),
     InodeRef,
   ),
-  pin: unary("pin", Type.Object({ path: PathText, pinned: Type.Boolean(), ...mutation }), InodeRef),
+  pin: unary(
+    "pin",
+    Type.Object({ path: PathText, pinned: Type.Boolean(), ...mutation }),
+    Type.Object({
+      ...InodeRef.properties,
+      /** Only the caller's team has removed its pin. Since 0.12.0. */
+      isPinnedByOthers: Type.Optional(Type.Boolean()),
+    }),
+  ),
   ttl: unary(
     "ttl",
     Type.Object({
