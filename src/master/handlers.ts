@@ -2,7 +2,8 @@
 
 import { HeadpondError } from "../base/errors.ts";
 import { normalizeSelection } from "../base/models/selection.ts";
-import { parsePath, rootPath } from "../base/path.ts";
+import { type Path, parentPath, parsePath, rootPath } from "../base/path.ts";
+import type { RemainingCopy } from "../base/status/remaining-copies.ts";
 import type { MountHealth } from "../base/status/store-requests.ts";
 import type { AuditLog } from "../io/audit-log.ts";
 import type { Diagnostics } from "../rpc/diagnostics-schemas.ts";
@@ -23,6 +24,7 @@ import type { AliasService } from "./policies/alias-service.ts";
 import type { PolicyService } from "./policies/policy-service.ts";
 import type { QuotaService } from "./quotas/quota-service.ts";
 import type { ReplicationManager } from "./replication/replication-manager.ts";
+import type { AbsentWorkers } from "./services/absent-workers.ts";
 import type { Activity } from "./services/activity.ts";
 import type { BackupService } from "./services/backup.ts";
 import { renewCertificate } from "./services/certificates.ts";
@@ -56,6 +58,7 @@ import type { Sites } from "./sites/make-sites.ts";
 import type { EventLog } from "./state/events.ts";
 import type { ReadLeases } from "./state/read-leases.ts";
 import type { StoreLinks } from "./state/store-links.ts";
+import type { RemovalCheck } from "./sync/removal-check.ts";
 import type { MasterLists } from "./workers/master-lists.ts";
 import type { EngineTable } from "./workloads/engine-table.ts";
 import type { WorkloadTable } from "./workloads/workload-table.ts";
@@ -80,6 +83,9 @@ export type Services = {
   readonly models: Models;
   readonly leases: LeaseService;
   readonly quotas: QuotaService;
+  readonly removals: Pick<RemovalCheck, "believe">;
+  readonly absent: Pick<AbsentWorkers, "forget">;
+  readonly remaining: (path: Path, signal: AbortSignal) => Promise<RemainingCopy[]>;
   readonly aliases: AliasService;
   readonly rollouts: RolloutService;
   readonly pruning: Pruning;
@@ -113,6 +119,7 @@ export type Services = {
   readonly diagnostics: Diagnostics | undefined;
 };
 
+const remainingListedMax = 1000;
 const watchIntervalMsDefault = 500;
 
 export function masterHandlers(services: Services): Handlers<MasterMethods> {
@@ -173,7 +180,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     list: (request, context) => reads.list(request, context),
     mounts: (request) => reads.mounts(request),
     watch: (request, context) => events.watch(parsePath(request.path), request.fromIndex, context.signal),
-    sync: stream((request, context) => syncNamespace(leadership, request, context)),
+    sync: stream((request, context) => syncNamespace(services, request, context)),
 
     open: (request) => data.open(request),
     readLeaseRecalls: stream((request, context) => services.readLeases.attach(request.replaces, context.signal)),
@@ -190,6 +197,20 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     workers: (request) => data.workers(request),
     // The leader caches the store's responses for all workers.
     authorize: read((request, context) => mounts.authorize(request, context)),
+    unknownPaths: read(({ paths }, context) => {
+      const isUnknown = (path: Path): boolean => leadership.namespace.find(path) === undefined;
+      const topmost = (path: Path): Path => {
+        const parent = parentPath(path);
+        return parent !== undefined && isUnknown(parent) && access.mayRead(context, parent) ? topmost(parent) : path;
+      };
+      const readable = paths.map(parsePath).filter((path) => access.mayRead(context, path));
+      return { paths: [...new Set(readable.filter(isUnknown).map(topmost))] };
+    }),
+    remainingCopies: settled(async ({ path, limit = remainingListedMax }, context) => {
+      const all = await services.remaining(parsePath(path), context.signal);
+      const copies = all.filter((copy) => access.mayRead(context, copy.path));
+      return { copies: copies.slice(0, limit), count: copies.length };
+    }),
     sharingScopes: read(({ paths }) => services.scopes.answer(paths)),
     confirm: read((request, context) => mounts.confirm(request, context)),
     signpost: read((request, context) => mounts.signpost(request, context)),
@@ -224,7 +245,8 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     ),
     forgetWorker: change(async ({ worker }) => {
       const wasListed = await services.forgotten.add(worker);
-      return { wasKnown: (await services.uses.forgetWorker(worker)) || wasListed };
+      const wasAbsent = await services.absent.forget(worker);
+      return { wasKnown: (await services.uses.forgetWorker(worker)) || wasListed || wasAbsent };
     }),
     drains: settled(() => ({ drains: replication.statuses() })),
     models: settled(async ({ path = rootPath, after, selection, ...query }, context) => {

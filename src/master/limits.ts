@@ -9,6 +9,7 @@ import type { JobRunLimits } from "./jobs/run.ts";
 import type { IntentLimits } from "./leader/intents.ts";
 import type { StagedWriteLimits } from "./leader/staged-writes.ts";
 import type { DeadVersionLimits } from "./pins/dead-versions.ts";
+import type { DeletionLimits } from "./pins/deleted-copies.ts";
 import type { PublishingLimits } from "./policies/publishing.ts";
 import type { ReplicationLimits } from "./replication/replication-manager.ts";
 import type { HousekeepingLimits } from "./services/housekeeping.ts";
@@ -41,6 +42,7 @@ export type MasterLimits = {
   readonly publishing: Partial<PublishingLimits>;
   readonly housekeeping: Partial<HousekeepingLimits>;
   readonly deadVersions: Partial<DeadVersionLimits>;
+  readonly deletions: Partial<DeletionLimits>;
   readonly events: Partial<EventLimits>;
   readonly storeRefresh: Partial<StoreRefreshLimits>;
   readonly hubMonitor: Partial<HubMonitorLimits>;
@@ -64,6 +66,7 @@ export const masterLimits: MasterLimits = {
   publishing: {},
   housekeeping: {},
   deadVersions: {},
+  deletions: {},
   events: {},
   storeRefresh: {},
   hubMonitor: {},

@@ -19,6 +19,7 @@ import type { Access } from "./auth/access.ts";
 import { limitWithoutCertificate } from "./auth/certificate-middleware.ts";
 import { makeEgress } from "./egress/make-egress.ts";
 import { makeFollow } from "./follow/make-follow.ts";
+import { followRemovals } from "./follow/removed-at-home.ts";
 import { makeHooks } from "./hooks/make-hooks.ts";
 import { Admin } from "./http/admin.ts";
 import { Forwarding } from "./http/forwarding.ts";
@@ -31,6 +32,7 @@ import { addMasterMetrics } from "./metrics.ts";
 import { makeModels } from "./models/make-models.ts";
 import { type MasterContext } from "./options.ts";
 import { OriginRateLimits } from "./origin/rate-limits.ts";
+import { DeletedCopies, deletionLimits } from "./pins/deleted-copies.ts";
 import { makePins } from "./pins/make-pins.ts";
 import { AliasStore } from "./policies/alias-store.ts";
 import { HomeMirror } from "./policies/home-mirror.ts";
@@ -41,6 +43,7 @@ import { Quotas } from "./quotas/quotas.ts";
 import { makeReplication } from "./replication/make-replication.ts";
 import { replicationLimits } from "./replication/replication-manager.ts";
 import type { SiteReport } from "./rollout/facts.ts";
+import { AbsentWorkers } from "./services/absent-workers.ts";
 import { ForgottenWorkers } from "./services/forgotten-workers.ts";
 import { makeServices } from "./services/make-services.ts";
 import { RecordedUses } from "./services/recorded-uses.ts";
@@ -59,9 +62,12 @@ export function makeMaster(context: MasterContext) {
   const { id, clusterId, version, namespace, network, hubRoot, clock, logger, metrics, limits, lifecycle } = context;
   const state = makeState(context);
   const base = { ...context, ...state };
+  const deletions = { ...deletionLimits, ...limits.deletions };
   const leader = makeLeadership({
     ...base,
     servedNear: (path): Path[] => rollouts.servedNear(path),
+    isCached: ({ inodeId, contentVersion }): boolean => workers.blockMap.holders(inodeId, contentVersion).length > 0,
+    emptyStoreMs: deletions.emptyStoreMs,
   });
   const { leadership, sync } = leader;
   const leads = (): boolean => leadership.leads;
@@ -107,6 +113,7 @@ export function makeMaster(context: MasterContext) {
   const orders = new WorkerOrders({ ...core, egress: egress.budgets, listDelayMs: limits.listDelayMs });
   const isSteady = (): boolean => replication.manager.isSteady;
   const { protection, pins } = makePins({ ...core, ...models, orders, isSteady });
+  const deleted = new DeletedCopies({ ...core, ...models, changes: state.events.changes, pins, limits: deletions });
   const pauses = new Pauses({ ...core, workers: known, workersWaitMs: limits.settleMaxMs });
   const originLimits = new OriginRateLimits({ terms: state.terms, leadership, registry, clock });
   const quotas: Quotas = new Quotas({
@@ -159,7 +166,9 @@ export function makeMaster(context: MasterContext) {
     spreadOf: (path) => governing(path, rollouts.policies.rules())?.rule.spread,
   });
   const forgotten = new ForgottenWorkers(state, registry);
+  const absent = new AbsentWorkers({ ...core, forgotten, deleted, settled: () => orders.settled });
   registry.listen({
+    beforeLost: (worker) => absent.noteLoss(worker),
     onLive: (worker) => {
       orders.pushListSoon();
       // First, so that an earlier `free` does not undo a load.
@@ -218,6 +227,8 @@ export function makeMaster(context: MasterContext) {
   });
   const uses = new RecordedUses({ ...core, forgotten, sites: follow.tracker });
   const parts = {
+    deleted,
+    absent,
     uses,
     layers,
     workloads,
@@ -293,6 +304,9 @@ export function makeMaster(context: MasterContext) {
     originLimits,
     leader.intents,
     pins,
+    deleted,
+    absent,
+    { lead: (term) => followRemovals(term, { ...core, deleted, everyMs: deletions.askEveryMs }) },
     quotas,
     models.separator,
     models.separated,

@@ -24,6 +24,7 @@ export const relayedMethods: readonly MethodName[] = [
   "sharingScopes",
   "stat",
   "sync",
+  "unknownPaths",
 ];
 
 /** Relayed without a token, because the request carries its own proof. */

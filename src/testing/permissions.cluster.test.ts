@@ -23,9 +23,9 @@ const masterMethods = {
   member: `openSession keepSession closeSession mounts describe workers modelPaths modelSummaries activity mountHealth jobs
     drains leases revokeLease kubernetesStatus aliases rollouts versions policies removePolicy clusterStatus journalStatus
     members serverInfo access changeAccess egressBudgets prices quotas siteReports sites followHome reportSite announceSite
-    checkRelayPass`,
+    checkRelayPass unknownPaths`,
   read: `storedObject checkChain stat list watch open checkManifest location authorize confirm revision persist why job
-    watchJob models prepareLease reportEngine awaitAlias egress sharingScopes`,
+    watchJob models prepareLease reportEngine awaitAlias egress sharingScopes remainingCopies`,
   load: "pin replicas sync planLoad estimate load free cancelJob retryJob",
   write: `create complete abandon beginWrite renewWrite copyWrite commitWrite abortWrite mkdir symlink remove rename
     setAttributes ttl planPrune pruneVersions`,

@@ -362,6 +362,9 @@ export interface UnderStore {
   /** For a store with links: the entries of a directory that these paths of this machine lead to or through. */
   entriesPassed?(directoryKey: string, paths: readonly string[], options?: CallOptions): Promise<string[]>;
 
+  /** For another cluster: those of the keys that it does not know, or their topmost unknown directories. */
+  unknownKeys?(keys: readonly string[], signal: AbortSignal): Promise<string[]>;
+
   /** The features that the store has refused so far, and that this instance does without. */
   missingFeatures?(): StoreFeature[];
 

@@ -5,6 +5,7 @@ import { Contents } from "../models/aliases.ts";
 import { RolloutRow, rolloutLimits } from "../models/rollouts.ts";
 import { Count, oneOf, PathSchema, type Static, Type } from "../schema.ts";
 import { formatCount, formatDuration } from "../units.ts";
+import { RemainingCopy } from "./remaining-copies.ts";
 
 export const siteReportLimits = {
   /** A site whose last report is older than this counts as silent. */
@@ -74,6 +75,8 @@ export const SiteHealth = Type.Object({
   ),
   /** `names` lacks some whose workloads are not available. Since 0.10.0. */
   hasMoreWorkloads: Type.Optional(Type.Boolean()),
+  /** The first copies of deleted files that it still has. Since 0.12.0. */
+  deleted: Type.Optional(Type.Array(RemainingCopy, { maxItems: siteReportLimits.listedMax })),
 });
 export type SiteHealth = Static<typeof SiteHealth>;
 

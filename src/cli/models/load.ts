@@ -156,7 +156,7 @@ export function addLoad({ program, signal }: Commands): void {
         .free(path, { signal })
         .catch((error: unknown) => {
           if (!isHeadpondError(error, "not-found")) throw error;
-          const message = `${error.message}: nothing is cached there, and free does not look into the under store`;
+          const message = `${error.message}: free does not look into the under store. If it was deleted, \`headpond why ${word}\` lists the copies that remain`;
           throw new HeadpondError("not-found", message, { cause: error, details: { ...error.details } });
         });
       context.output.result(freed, () => {
@@ -171,6 +171,11 @@ export function addLoad({ program, signal }: Commands): void {
         noteSkipped(skippedInUse, "file is", "files are", more);
         noteSkipped(skippedLeased, "file is", "files are", "leased: freed when the leases end (headpond leases ls)");
         noteSkipped(freed.skippedShared ?? 0, "file is", "files are", "shared with another cached version and kept");
+        const { unreached = [] } = freed;
+        if (unreached.length > 0)
+          context.output.line(
+            `${formatCount(unreached.length, "worker was", "workers were")} not reached, and may keep a copy: ${unreached.join(", ")}`,
+          );
       });
     });
 }

@@ -6,6 +6,7 @@ import type { JobId } from "../../base/ids.ts";
 import { withModelNames } from "../../base/models/model-label.ts";
 import { blockingFindings, checkCluster, type Finding } from "../../base/status/checks.ts";
 import { describePod, isBlocked, type PendingPod } from "../../base/status/pods.ts";
+import { describeRemaining, type RemainingCopy } from "../../base/status/remaining-copies.ts";
 import { describeReader, type Wait, waitLimits } from "../../base/status/waits.ts";
 import { formatDuration } from "../../base/units.ts";
 import { type Commands, leaf } from "../core/command.ts";
@@ -26,6 +27,9 @@ type Answer = {
   readonly waits: readonly Wait[];
   /** Pods that wait for a model volume. They come before the waits. */
   readonly pods?: readonly PendingPod[];
+  /** Copies of deleted files at or below the path. `copyCount` includes those that are not listed. */
+  readonly copies?: readonly RemainingCopy[];
+  readonly copyCount?: number;
   /** Problems of the cluster that can stop a start or a save. */
   readonly problems?: readonly Finding[];
 };
@@ -33,7 +37,7 @@ type Answer = {
 export function addWhy({ program, signal }: Commands): void {
   leaf(program, "why", "Explain what a pod, model, worker or load is waiting for", "headpond why /models/acme/tiny", {
     details:
-      "Gives each waiting reader, load and rollout one cause, with its start, the time left and a remedy, most urgent first. Includes loads that failed in the last hour, and reads that failed in the last minute. Works without a leader.",
+      "Gives each waiting reader, load and rollout one cause, with its start, the time left and a remedy, most urgent first. Includes loads that failed in the last hour, and reads that failed in the last minute. For a deleted path, it lists the copies that workers and sites still have. Works without a leader.",
   })
     .argument(
       "[what]",
@@ -101,9 +105,18 @@ async function ask(context: Context, word: string): Promise<Answer> {
     return answerOf(await client.why({ ...(word.startsWith("/") && { path: word }), signal }), "");
   const path = await ifFound(allVersionsPath(context, word));
   const waits = path === undefined ? [] : await client.why({ path, signal });
-  if (waits.length > 0) return answerOf(waits, "");
+  const deleted = path && (await client.remainingCopies(path, { signal }).catch(ignoring("unsupported")));
+  const { copies = [], count: copyCount = 0 } = deleted || {};
+  const remaining = copyCount === 0 ? {} : { copies, copyCount };
+  if (waits.length > 0) return { ...answerOf(waits, ""), ...remaining };
+  const copy = copies.find(({ reason }) => reason !== "unknown");
+  if (copy !== undefined) {
+    const { message, remedy } = describeRemaining(copy);
+    return { cause: "deleted", message, ...defined({ remedy }), waits, ...remaining };
+  }
   if (path === undefined || (await ifFound(client.stat(path, { signal }))) === undefined) {
-    const remedy = `see headpond status, or run headpond load ${word}`;
+    const doubts = copies.slice(0, problemsShownMax).map((each) => `. But ${describeRemaining(each).message}`);
+    const remedy = `see headpond status, or run headpond load ${word}${doubts.join("")}`;
     throw new HeadpondError(
       "not-found",
       `${word} is not a worker, a waiting client or a model that was requested: ${remedy}`,
@@ -178,7 +191,8 @@ function some(names: readonly string[], count: number): string {
   return `${names.join(", ")}${count > names.length ? ` and ${count - names.length} more` : ""}`;
 }
 
-function show({ output }: Context, { cause, message, remedy, waits, pods = [], problems = [] }: Answer): void {
+function show({ output }: Context, answer: Answer): void {
+  const { cause, message, remedy, waits, pods = [], problems = [], copies = [], copyCount = 0 } = answer;
   for (const [i, pod] of pods.entries()) {
     const described = describePod(pod);
     const facts = { cause: pod.cause, detail: pod.detail, since: formatTime(pod.sinceMs), remedy: described.remedy };
@@ -186,7 +200,7 @@ function show({ output }: Context, { cause, message, remedy, waits, pods = [], p
     output.line(described.message);
     output.facts(Object.entries(facts).flatMap(([label, value]) => (value ? [[`  ${label}`, value] as const] : [])));
   }
-  if (waits.length + pods.length === 0 && cause !== "cluster-problem")
+  if (waits.length + pods.length === 0 && cause !== "cluster-problem" && cause !== "deleted")
     for (const line of [message, remedy]) if (line !== undefined) output.line(withModelNames(line));
   for (const [i, wait] of waits.entries()) {
     const { workers = [], workerCount = 0, readers = [], readerCount = 0, sinceMs, etaSeconds } = wait;
@@ -203,6 +217,13 @@ function show({ output }: Context, { cause, message, remedy, waits, pods = [], p
     output.line(withModelNames(wait.message));
     output.facts(facts.flatMap(([label, value]) => (value === undefined ? [] : [[`  ${label}`, value] as const])));
   }
+  for (const [i, copy] of copies.entries()) {
+    const described = describeRemaining(copy);
+    if (i + waits.length > 0) output.line();
+    output.line(described.message);
+    if (described.remedy !== undefined) output.facts([["  remedy", described.remedy]]);
+  }
+  if (copyCount > copies.length) output.note(`${copyCount - copies.length} more copies remain: name a longer path`);
   for (const [i, problem] of problems.slice(0, problemsShownMax).entries()) {
     if (i > 0 || cause !== "cluster-problem") output.line();
     output.line(`problem with ${problem.check}: ${problem.message}`);

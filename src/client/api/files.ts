@@ -246,7 +246,7 @@ export abstract class FilesApi extends NamespaceApi {
     using timeout = timeoutSignal(this.#core.parts.clock, locateTimeoutMs);
     const { signal } = timeout;
     try {
-      for await (const _ of this.sync(path, { timeoutMs: locateTimeoutMs, signal }));
+      for await (const _ of this.sync(path, { timeoutMs: locateTimeoutMs, signal, isAutomatic: true }));
     } catch (error) {
       this.#core.parts.logger.debug("failed to sync a changed file", { path, error });
     }

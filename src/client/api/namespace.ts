@@ -7,6 +7,7 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Attributes, FileKind, FileStatus, MountInfo, TtlAction } from "../../base/file.ts";
 import { parsePath } from "../../base/path.ts";
 import type { ArchiveStatus } from "../../base/status/archives.ts";
+import type { RemainingCopy } from "../../base/status/remaining-copies.ts";
 import { linkTargetProblem } from "../../base/symlinks.ts";
 import type { CreatedFile, InodeRef } from "../../rpc/master/namespace-changes.ts";
 import type { ChangeEvent, SyncProgress } from "../../rpc/master/namespace-reads.ts";
@@ -144,6 +145,28 @@ export abstract class NamespaceApi {
    */
   async confirm(path: string, etag: string, options: CallOptions = {}): Promise<boolean> {
     return (await this.#core.read(methods.confirm, { path, etag }, options)).isThere;
+  }
+
+  /**
+   * Says which of these paths the namespace lacks.
+   * @internal
+   */
+  async unknownPaths(paths: string[], options: CallOptions = {}): Promise<string[]> {
+    return (await this.#core.read(methods.unknownPaths, { paths }, options)).paths;
+  }
+
+  /**
+   * Lists the copies of deleted files at or below a path that workers and sites still have, each with its reason. `count`
+   * includes those beyond `limit`, by default 1,000.
+   *
+   * @example
+   * const { copies } = await client.remainingCopies("/models/acme");
+   */
+  remainingCopies(
+    path: string,
+    options: CallOptions & { readonly limit?: number } = {},
+  ): Promise<{ copies: RemainingCopy[]; count: number }> {
+    return this.#core.read(methods.remainingCopies, { path, ...defined({ limit: options.limit }) }, options);
   }
 
   /**
@@ -384,8 +407,16 @@ export abstract class NamespaceApi {
    * @example
    * for await (const { done, added, removed } of client.sync("/models")) if (done) console.log(added, removed);
    */
-  sync(path: string, options: CallOptions & { readonly recursive?: boolean } = {}): AsyncIterable<SyncProgress> {
-    return this.#core.masters.openStream(methods.sync, { path, ...defined({ recursive: options.recursive }) }, options);
+  sync(
+    path: string,
+    options: CallOptions & {
+      /** @internal */
+      readonly isAutomatic?: boolean;
+      readonly recursive?: boolean;
+    } = {},
+  ): AsyncIterable<SyncProgress> {
+    const { recursive, isAutomatic } = options;
+    return this.#core.masters.openStream(methods.sync, { path, ...defined({ recursive, isAutomatic }) }, options);
   }
 
   /**

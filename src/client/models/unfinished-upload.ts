@@ -12,7 +12,10 @@ import { type HubMountClient, statIfExists } from "./hub-mount.ts";
 export type UploadClient = Pick<HubMountClient, "stat"> & {
   checkManifest(path: Path, options: CallOptions): Promise<string | undefined>;
   list(path: Path, options: CallOptions & { readonly recursive?: boolean }): AsyncIterable<FileStatus>;
-  sync(path: Path, options: CallOptions & { readonly recursive?: boolean }): AsyncIterable<unknown>;
+  sync(
+    path: Path,
+    options: CallOptions & { readonly recursive?: boolean; readonly isAutomatic?: boolean },
+  ): AsyncIterable<unknown>;
 };
 
 const versionsCheckedMax = 16;
@@ -51,7 +54,12 @@ export async function checkUpload(
   const [hasMarker, hasManifest] = await Promise.all([knows(uploadMarker), knows(manifestName)]);
   if ((await obstacleOf(client, directory, { hasMarker, hasManifest }, call)) === undefined) return undefined;
   try {
-    for await (const _ of client.sync(directory, { timeoutMs: syncTimeoutMs, ...call, recursive: true }));
+    for await (const _ of client.sync(directory, {
+      timeoutMs: syncTimeoutMs,
+      ...call,
+      recursive: true,
+      isAutomatic: true,
+    }));
   } catch (error) {
     // If the store is down or the caller may only read, the mount's sync interval applies.
     if (!isHeadpondError(error)) throw error;

@@ -248,7 +248,11 @@ export class HubRepositories {
   async resync(repository: Repository): Promise<void> {
     const signal = AbortSignal.timeout(this.#limits.metadataTimeoutMs);
     try {
-      for await (const _ of this.#client.sync(this.directory(repository), { recursive: true, signal }));
+      for await (const _ of this.#client.sync(this.directory(repository), {
+        recursive: true,
+        isAutomatic: true,
+        signal,
+      }));
     } catch (error) {
       if (!signal.aborted && !isOutage(error) && !isAbsent(error)) throw error;
     }

@@ -2,7 +2,7 @@
 
 import { compareText } from "../../base/compare.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
-import { baseName, type Path, parentPath } from "../../base/path.ts";
+import { baseName, type Path, parentPath, rootPath } from "../../base/path.ts";
 import { checkCluster, worstFindings } from "../../base/status/checks.ts";
 import {
   type ReportedVersion,
@@ -126,6 +126,11 @@ export class SiteReporter {
     );
     const { total: egress } = await handlers.egress({ by: [] }, context);
     const { jobs } = await handlers.jobs({}, context);
+    const { copies } = await handlers.remainingCopies({ path: rootPath, limit: versionsMax }, context);
+    // One row for each directory and reason, since all workers may have it.
+    const distinct = new Map(
+      copies.filter(({ path }) => mirror.covers(path)).map((copy) => [`${copy.reason} ${copy.path}`, copy]),
+    );
     const measured = jobs.find(
       ({ state, path, originBytes }) => state === "succeeded" && originBytes >= measuredBytesMin && mirror.covers(path),
     );
@@ -150,6 +155,7 @@ export class SiteReporter {
           ...(etaSeconds !== undefined && { etaSeconds: Math.ceil(etaSeconds) }),
         })),
       egress,
+      ...(distinct.size > 0 && { deleted: [...distinct.values()].slice(0, listedMax) }),
       ...(measured !== undefined && seconds > 0 && { bytesPerSecond: Math.round(measured.originBytes / seconds) }),
     };
   }

@@ -94,7 +94,7 @@ export class SiteTracker {
     // Without its versions, a report would vouch for outdated ones.
     if (versions === undefined && versionsTag !== tracked.versionsTag) return tracked.versionsTag;
     const isShared = ({ path }: { readonly path: Path }): boolean => covers(site, path) && path === reportedPath(path);
-    const { egress, findings, waits, names, loading, ...counts } = health;
+    const { egress, findings, waits, names, loading, deleted, ...counts } = health;
     const isValid = egress !== undefined && Object.values(egress).every(Number.isFinite);
     tracked.atMs = this.#deps.clock.monotonicMs();
     tracked.health = {
@@ -107,6 +107,7 @@ export class SiteTracker {
         ),
       }),
       ...(loading && { loading: loading.filter(isShared).map(withCleanTexts) }),
+      ...(deleted && { deleted: deleted.filter(isShared).map(withCleanTexts) }),
       waits: waits.filter(isShared).map(withCleanTexts),
     };
     tracked.versionsTag = versionsTag;

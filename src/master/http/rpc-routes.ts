@@ -52,6 +52,8 @@ const summaries: Readonly<Record<keyof MasterMethods, string | typeof notOverHtt
   location: "Which worker caches which blocks of a file.",
   workers: "The addresses of the workers.",
   authorize: "Asks an under store whether a token may list or read a path.",
+  unknownPaths: "Says which paths the namespace lacks, for a cluster that mounts this one.",
+  remainingCopies: "The copies of deleted files that workers and sites still have, and why.",
   sharingScopes: "Says which files may share cached bytes, for a cluster that mounts this one.",
   confirm: "Checks that an under store serves a content with the digest that it advertises.",
   revision: "The files of a model or tree, now or at a commit.",

@@ -5,6 +5,7 @@ import type { Command, CommandResults } from "../../namespace/command.ts";
 import { type BaseParts } from "../state/make-state.ts";
 import { AbsentNames } from "../sync/absent-names.ts";
 import { proposeRows } from "../sync/listed-merges.ts";
+import { RemovalCheck, type RemovalCheckDependencies } from "../sync/removal-check.ts";
 import { type ServedVersions, sparingServed } from "../sync/served-versions.ts";
 import { NamespaceSyncView } from "../sync/view.ts";
 import { WorkerStorageSync } from "../sync/worker-storage-sync.ts";
@@ -13,8 +14,11 @@ import { Leadership } from "./leadership.ts";
 
 export type LeaderParts = ReturnType<typeof makeLeadership>;
 
-export function makeLeadership(parts: BaseParts & Pick<ServedVersions, "servedNear">) {
+export function makeLeadership(
+  parts: BaseParts & Pick<ServedVersions, "servedNear"> & Pick<RemovalCheckDependencies, "isCached" | "emptyStoreMs">,
+) {
   const { id, namespace, journal, alarm, terms, proposer, stores, slices, clock, logger, limits } = parts;
+  const removals = new RemovalCheck(parts);
   const sync = new WorkerStorageSync({
     terms,
     view: new NamespaceSyncView(namespace),
@@ -22,6 +26,10 @@ export function makeLeadership(parts: BaseParts & Pick<ServedVersions, "servedNe
     proposer: {
       propose: <C extends Command>(given: C) => {
         const command: Command = sparingServed(given, parts);
+        if (command.kind === "sync-end" && command.goneNames.length > 0)
+          return removals.checked(command).then((checked) => proposer.propose(checked)) as Promise<
+            CommandResults[C["kind"]]
+          >;
         const done = command.kind === "sync-rows" ? proposeRows(command, parts) : proposer.propose(command);
         return done as Promise<CommandResults[C["kind"]]>;
       },
@@ -48,5 +56,5 @@ export function makeLeadership(parts: BaseParts & Pick<ServedVersions, "servedNe
     terms,
     alarm: alarm ?? (() => undefined),
   });
-  return { sync, intents, leadership };
+  return { sync, intents, leadership, removals };
 }

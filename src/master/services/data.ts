@@ -34,6 +34,7 @@ import type { KnownWorkers } from "../workers/known-workers.ts";
 import type { LastHolders } from "../workers/last-holders.ts";
 import { namedHolders } from "../workers/named-holders.ts";
 import type { RegisteredWorker, WorkerRegistry } from "../workers/worker-registry.ts";
+import type { AbsentWorkers } from "./absent-workers.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
@@ -60,6 +61,7 @@ export type DataServiceDependencies = {
   readonly shared: SharedCopies;
   readonly lastHolders: Pick<LastHolders, "of">;
   readonly known: Pick<KnownWorkers, "missing">;
+  readonly absent: Pick<AbsentWorkers, "near">;
 };
 
 export class DataService {
@@ -285,7 +287,15 @@ export class DataService {
       counted.add(file.id);
     }
     pins.free(orders, { isRequested: true });
-    return skippedShared === 0 ? reply : { ...reply, skippedShared };
+    const unreached = this.#unreached(parsePath(request.path), orders.keys());
+    return { ...reply, ...(skippedShared > 0 && { skippedShared }), ...(unreached.length > 0 && { unreached }) };
+  }
+
+  #unreached(path: Path, told: Iterable<WorkerId>): WorkerId[] {
+    const { registry, absent } = this.#deps;
+    const unreported = [...registry.all()].filter(({ state }) => state === "registering").map(({ id }) => id);
+    const disconnected = [...told].filter((id) => registry.get(id)?.sink === undefined);
+    return [...new Set([...absent.near(path).map(({ worker }) => worker), ...unreported, ...disconnected])].sort();
   }
 
   /** A load takes back an earlier `free` of its path. */

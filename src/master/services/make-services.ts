@@ -37,6 +37,7 @@ import type { ModelParts } from "../models/make-models.ts";
 import type { MasterContext } from "../options.ts";
 import { OriginRateLimits } from "../origin/rate-limits.ts";
 import { DeadVersions } from "../pins/dead-versions.ts";
+import type { DeletedCopies } from "../pins/deleted-copies.ts";
 import type { PinReconciler } from "../pins/reconciler.ts";
 import { SharedCopies } from "../pins/shared-copies.ts";
 import { AliasService } from "../policies/alias-service.ts";
@@ -55,6 +56,7 @@ import type { StateParts } from "../state/make-state.ts";
 import type { WorkerParts } from "../workers/make-workers.ts";
 import type { EngineTable } from "../workloads/engine-table.ts";
 import type { WorkloadTable } from "../workloads/workload-table.ts";
+import type { AbsentWorkers } from "./absent-workers.ts";
 import { Activity } from "./activity.ts";
 import { AdapterBases } from "./adapter-bases.ts";
 import { aliased } from "./alias-middleware.ts";
@@ -83,6 +85,7 @@ import { PriceService } from "./prices.ts";
 import { addPruningMetrics, Pruning } from "./pruning.ts";
 import { withReadLeases } from "./read-lease-middleware.ts";
 import type { RecordedUses } from "./recorded-uses.ts";
+import { remainingCopies } from "./remaining-copies.ts";
 import { isRestoringLoad } from "./restoring-loads.ts";
 import { addRolloutStateMetrics, RolloutService } from "./rollouts.ts";
 import { SecretService } from "./secrets.ts";
@@ -120,6 +123,8 @@ export type Components = {
   readonly engines: EngineTable;
   readonly forgotten: ForgottenWorkers;
   readonly quotas: Quotas;
+  readonly deleted: DeletedCopies;
+  readonly absent: AbsentWorkers;
   readonly rollouts: Rollouts;
   readonly hooks: Hooks;
   readonly follow: Follow;
@@ -152,6 +157,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     pins,
     lastHolders,
     known,
+    absent: parts.absent,
   });
   const writes = new StagedWriteService({
     terms,
@@ -424,6 +430,10 @@ export function makeServices(context: MasterContext, parts: Components) {
     sessions: new SessionService({ leadership, timeoutMs }),
     jobs,
     replication,
+    removals: parts.leader.removals,
+    absent: parts.absent,
+    remaining: (path, signal) =>
+      remainingCopies({ ...parts, namespace, blockMap, registry, sites: parts.follow.tracker }, path, signal),
     uses: parts.uses,
     forgotten: parts.forgotten,
     quotas: new QuotaService({

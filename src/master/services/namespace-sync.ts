@@ -6,12 +6,13 @@ import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ItemOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import type { Leadership } from "../leader/leadership.ts";
+import type { RemovalCheck } from "../sync/removal-check.ts";
 
 type SyncProgress = ItemOf<MasterMethods["sync"]>;
 type SyncTotals = Record<"directories" | "files" | "added" | "changed" | "removed" | "skipped", number>;
 
 export async function* syncNamespace(
-  leadership: Leadership,
+  { leadership, removals }: { readonly leadership: Leadership; readonly removals: Pick<RemovalCheck, "believe"> },
   request: RequestOf<MasterMethods["sync"]>,
   context: RequestContext,
 ): AsyncIterable<SyncProgress> {
@@ -25,6 +26,9 @@ export async function* syncNamespace(
     yield { directories: 0, files: 0, added: 0, changed: 0, removed: 0, skipped: 0, done: true };
     return;
   }
+  using believed = new DisposableStack();
+  for (const each of request.isAutomatic === true ? [] : leadership.mountsWithin(path))
+    believed.use(removals.believe(each.mount.id));
   if (mount !== undefined && !recursive) {
     yield* leadership.sync.sync(path, mount, false, context.signal);
     return;

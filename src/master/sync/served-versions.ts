@@ -20,8 +20,10 @@ export function sparingServed<Given extends Command>(given: Given, { namespace, 
   if (directory === undefined || served.length === 0) return given;
   const isServed = (path: Path): boolean =>
     served.some((version) => isWithin(path, version) || isWithin(version, path));
+  // A model that is deleted as a whole has no next version to wait for.
+  const isInServed = (path: Path): boolean => served.some((version) => isWithin(path, version));
   if (command.kind === "sync-end")
-    return { ...given, goneNames: command.goneNames.filter((name) => !isServed(joinPath(directory, name))) };
+    return { ...given, goneNames: command.goneNames.filter((name) => !isInServed(joinPath(directory, name))) };
   const rows = command.rows.filter(({ name, kind, etag }) => {
     const path = joinPath(directory, name);
     const known = isServed(path) ? namespace.find(path) : undefined;

@@ -186,6 +186,8 @@ export type RegistryEvents = {
    * flight on the old stream are lost.
    */
   readonly onLive: (worker: RegisteredWorker) => void;
+  /** Called while the block map still has its files. */
+  readonly beforeLost?: (worker: RegisteredWorker) => void;
   readonly onLost: (worker: RegisteredWorker) => void;
   /** A price change has split a region into zones, or joined them. The list has changed. */
   readonly onRezoned?: () => void;
@@ -518,6 +520,7 @@ export class WorkerRegistry {
       worker.sink?.end(new HeadpondError("timeout", `worker ${worker.id} was silent for ${Math.round(silentMs)} ms`));
       worker.sink = undefined;
       worker.nextSequence = undefined;
+      this.#events.beforeLost?.(worker);
       this.#blockMap.removeWorker(worker.id);
       this.#setState(worker, "lost");
       if (hasLeft) this.#workers.delete(worker.id);

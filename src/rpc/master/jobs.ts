@@ -52,6 +52,8 @@ export const FreedBytes = Type.Object({
   skippedLeased: Type.Optional(Count),
   /** Files whose bytes a cached version outside the path uses too. Absent if there are none. Since 0.12.0. */
   skippedShared: Type.Optional(Count),
+  /** Workers that may have some of the files, and are not connected. Absent if there are none. Since 0.12.0. */
+  unreached: Type.Optional(Type.Array(WorkerIdSchema)),
 });
 export type FreedBytes = Static<typeof FreedBytes>;
 

@@ -6,6 +6,7 @@ import { Attributes, FileDescriptor } from "../../base/file.ts";
 import { Revision } from "../../base/models/model-status.ts";
 import { manifestAnswersMax } from "../../base/models/published-files.ts";
 import { Count, FileVersionIdSchema, oneOf, Type, WorkerIdSchema, withHeldPosition } from "../../base/schema.ts";
+import { RemainingCopy } from "../../base/status/remaining-copies.ts";
 import { WorkerList } from "../../base/worker-messages.ts";
 import { bytes, stream, unary } from "../method.ts";
 import { Empty, immutable, PathText, read, readInfo, selection, ticket } from "./fields.ts";
@@ -183,6 +184,21 @@ export const locationMethods = {
     "sharingScopes",
     Type.Object({ paths: Type.Array(PathText, { maxItems: scopedPathsMax }) }),
     Type.Object({ scopes: Type.Array(Type.String()), tag: Type.String() }),
+  ),
+  /**
+   * For a cluster that mounts this one: those of the paths that the namespace lacks, or their topmost missing ancestors.
+   * It asks no under store. Since 0.12.0.
+   */
+  unknownPaths: unary(
+    "unknownPaths",
+    Type.Object({ paths: Type.Array(PathText, { maxItems: scopedPathsMax }) }),
+    Type.Object({ paths: Type.Array(PathText) }),
+  ),
+  /** The copies of deleted files at or below a path. `count` includes those beyond the limit. Since 0.12.0. */
+  remainingCopies: unary(
+    "remainingCopies",
+    Type.Object({ path: PathText, limit: Type.Optional(Count) }),
+    Type.Object({ copies: Type.Array(RemainingCopy), count: Count }),
   ),
   /** The files of a tree now (`main`, `HEAD`) or at a retained commit. Throws `not-found` otherwise. */
   revision: unary(

@@ -71,6 +71,8 @@ export const namespaceReadMethods = {
       recursive: Type.Optional(Type.Boolean()),
       /** Looks up this one name and lists nothing, which needs only `read`. Masters before 0.8.0 ignore it. */
       isLookup: Type.Optional(Type.Boolean()),
+      /** No user has asked for it, so a store that lists nothing at all is doubted. Since 0.12.0. */
+      isAutomatic: Type.Optional(Type.Boolean()),
     }),
     SyncProgress,
   ),

@@ -18,6 +18,7 @@ const limits = {
   replication: { intervalMs: 10, healAfterMs: 20, retryAfterMs: 200 },
   publishing: { quietMs: 10, retryMs: 20 },
   follow: { tickMs: 20, pollMs: 500, reportMs: 200, retryMs: 50 },
+  deletions: { everyMs: 20, graceMs: 100, askEveryMs: 50 },
   settleMaxMs: 500,
 };
 

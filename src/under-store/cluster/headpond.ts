@@ -357,6 +357,19 @@ export class HeadpondUnderStore implements UnderStore {
     });
   }
 
+  async unknownKeys(keys: readonly string[], signal: AbortSignal): Promise<string[]> {
+    const root = this.#pathOf("") as Path;
+    const paths = keys.map((key) => this.#pathOf(key) as Path);
+    const unknown = (await this.#client.unknownPaths(paths, { signal })) as Path[];
+    // The root of a mount always exists, so its children stand for it.
+    const topmostOf = (path: Path): string[] => {
+      const top = unknown.find((each) => isWithin(path, each));
+      if (top === undefined || path === root) return [];
+      return isWithin(root, top) ? relativePath(path, root).split("/", 1) : [relativePath(top, root)];
+    };
+    return [...new Set(paths.flatMap(topmostOf))];
+  }
+
   sharingScopes(keys: readonly string[], signal: AbortSignal): Promise<SharingScopes | undefined> {
     const paths = keys.map((key) => this.#pathOf(key));
     return this.#client.sharingScopes(paths, { signal }).catch(ignoring("unsupported"));

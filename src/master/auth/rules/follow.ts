@@ -24,6 +24,7 @@ export const followRules: RulesOf<typeof followMethods> = {
               egress: _egress,
               names: _names,
               loading: _loading,
+              deleted: _deleted,
               ...counts
             } = health ?? { workers: 0, pendingModels: 0 };
             return {

@@ -61,5 +61,14 @@ export const locationRules: RulesOf<typeof locationMethods> = {
     workerCertificate: "deny",
     aliases: "ignore",
   },
+  // The handlers of these two leave out what the caller may not read.
+  unknownPaths: { ...member, audit: "quiet", workerCertificate: "deny", aliases: "ignore" },
+  remainingCopies: {
+    allows: (requester, { path }) => requester.sees(path),
+    names: ({ path }) => `read ${path}`,
+    audit: "quiet",
+    workerCertificate: "deny",
+    aliases: "ignore",
+  },
   revision: { ...to("read"), audit: "read", workerCertificate: "allow", aliases: "custom" },
 };

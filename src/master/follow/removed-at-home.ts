@@ -1,0 +1,59 @@
+/**
+ * Learns which cached directories another cluster has deleted, such as a site's home. Nothing else would look them up
+ * again, so their files would stay until they are evicted.
+ */
+
+import { ignoring } from "../../base/errors.ts";
+import { isWithin, joinPath, type Path, relativePath } from "../../base/path.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Logger } from "../../io/logger.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
+import type { MountRow } from "../../namespace/registry.ts";
+import { scopedPathsMax } from "../../rpc/master/locations.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import type { DeletedCopies } from "../pins/deleted-copies.ts";
+import { restAfter } from "../state/loop.ts";
+import type { Term } from "../state/term.ts";
+import type { UnderStores } from "../state/under-stores.ts";
+
+const timeoutMs = 10_000;
+
+type Dependencies = {
+  readonly leadership: Pick<Leadership, "mounts" | "mountOf" | "namespace" | "sync">;
+  readonly stores: Pick<UnderStores, "of" | "silence">;
+  readonly deleted: Pick<DeletedCopies, "directories">;
+  readonly everyMs: number;
+  readonly clock: Clock;
+  readonly logger: Logger;
+};
+
+export function followRemovals(term: Term, deps: Dependencies): void {
+  const { leadership, stores, deleted, clock, logger } = deps;
+  const clusters = (): MountRow[] => leadership.mounts().filter(({ uri }) => uri.startsWith("headpond://"));
+  let costMs = 0;
+  const everyMs = (): number => Math.max(deps.everyMs, restAfter(costMs));
+  term.loop("removals", { everyMs, isDue: () => clusters().length > 0 }, async (signal) => {
+    const beganMs = clock.monotonicMs();
+    const cached = [...deleted.directories()].filter((path) => leadership.namespace.find(path) !== undefined);
+    costMs = clock.monotonicMs() - beganMs;
+    for (const mount of clusters().filter(({ id }) => !stores.silence.isSilent(id))) {
+      const own = cached.filter((path) => isWithin(path, mount.path) && leadership.mountOf(path)?.id === mount.id);
+      await check(deps, mount, own, signal).catch((error: unknown) => {
+        signal.throwIfAborted();
+        logger.debug("could not ask a cluster for deleted directories", { mount: mount.path, error });
+      });
+    }
+  });
+}
+
+async function check(deps: Dependencies, mount: MountRow, paths: readonly Path[], signal: AbortSignal): Promise<void> {
+  const { leadership, stores, clock } = deps;
+  for (let at = 0; at < paths.length; at += scopedPathsMax) {
+    using deadline = timeoutSignal(clock, timeoutMs, { signal });
+    const keys = paths.slice(at, at + scopedPathsMax).map((path) => relativePath(path, mount.path));
+    const store = await stores.of(mount);
+    const unknown = await store.unknownKeys?.(keys, deadline.signal).catch(ignoring("unsupported"));
+    // The other cluster may only have no record of it, so a lookup decides.
+    for (const key of unknown ?? []) await leadership.sync.refreshPath(joinPath(mount.path, key), mount);
+  }
+}
