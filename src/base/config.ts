@@ -272,7 +272,7 @@ export const settings = {
     "Grants that the leader keeps in place: `[{ to: group:research, right: read, path: /models }]`. Removing one from the list revokes it. Must be the same on all masters.",
   ),
   "access.quotas": quotas(
-    'The cache space that each team may protect on a worker: `{ "*": 50%, chat: 2TiB, "user:alice": unlimited }` (docs/operations/quotas.md). Must be the same on all masters.',
+    'The cache space that each team may protect on a worker: `{ "*": 50%, chat: 2TiB, "user:alice": unlimited }` (docs/operations/teams.md). Must be the same on all masters.',
   ),
   "access.serviceAccounts": choice(
     "off",

@@ -43,7 +43,12 @@ const modelAccessLimits = {
 };
 
 /** `cached` is set if this node has the model. */
-type Admission = { readonly model: AdmittedModel; readonly cached: CachedModel | undefined };
+type Admission = {
+  readonly model: AdmittedModel;
+  readonly cached: CachedModel | undefined;
+  /** Its store is silent, so it may be outdated. */
+  readonly warning: string | undefined;
+};
 
 type Dependencies = {
   /** Authenticates as this node. */
@@ -105,7 +110,11 @@ export class ModelAccess {
         ))
       )
         throw rejectedCommit(spec);
-      await pod.authorize(path, { to: "bytes", signal, token: hubToken });
+      let warning: string | undefined;
+      const onWarning = (text: string): void => {
+        if (spec.commit === undefined) warning = text;
+      };
+      await pod.authorize(path, { to: "bytes", signal, token: hubToken, onWarning });
       const model = await this.#directories(signal).model(path, spec.selection);
       const { hubRoot } = this.#deps;
       const name = repositoryName(model.path, hubRoot)?.name ?? localName(model.path, hubRoot);
@@ -127,7 +136,7 @@ export class ModelAccess {
       // The worker's id is unknown before its first start, when it has nothing.
       const worker = await this.#deps.worker().catch(ignoring("unavailable"));
       const found = cachedVersion(wantedOf(spec, admitted), model, worker);
-      return { model: admitted, cached: mountable(spec, found) };
+      return { model: admitted, cached: mountable(spec, found), warning };
     }).catch((error: unknown) => {
       throw credentials.hubToken === undefined ? withSecretHint(error) : error;
     });

@@ -333,7 +333,9 @@ export class Volume {
   async #admit(signal: AbortSignal): Promise<void> {
     const { access, known, followName, isRejectedOnNode, logger } = this.#deps;
     try {
-      await this.#update(await access.admit(this.#record.spec, this.#credentials, signal));
+      const { warning, ...admitted } = await access.admit(this.#record.spec, this.#credentials, signal);
+      if (warning !== undefined) this.#event("Warning", "ModelMayBeOutdated", `${this.#record.spec.model}: ${warning}`);
+      await this.#update(admitted);
     } catch (error) {
       const earlier = isOutage(error) ? known(this.#record.accessHash) : undefined;
       const present = earlier && this.#record.spec.commit === undefined ? await followName(earlier) : earlier;
