@@ -155,7 +155,10 @@ export class DeletedCopies {
     const { namespace, held } = this.#deps;
     const version = parseFileVersionId(id);
     const current = namespace.current(id);
-    if (current !== undefined) return void this.#paths.set(id, { path: current.path, sizeBytes: current.sizeBytes });
+    if (current !== undefined) {
+      this.#paths.set(id, { path: current.path, sizeBytes: current.sizeBytes });
+      return undefined;
+    }
     const life = lifeOf(version, namespace);
     const { path, sizeBytes = 0 } = this.#paths.get(id) ?? namespace.places(id, 1)[0] ?? {};
     const isOverwritten = (path === undefined ? namespace.get(version.inodeId) : namespace.find(path)) !== undefined;
