@@ -143,7 +143,9 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
     assert.match((await download("team", { scheme: "http" })).error ?? "", /use https/);
   });
 
-  test("huggingface_hub downloads from the mirror with the manual's variables", async (context) => {
+  test("huggingface_hub downloads from the mirror with the manual's variables", {
+    skip: releaseOnly,
+  }, async (context) => {
     const client = await pythonClient("hf-2.4.0", ["huggingface_hub==2.4.0"]);
     if ("missing" in client) return context.skip(client.missing);
     // On a node, because the image has no Python.
@@ -284,7 +286,7 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
     await release.headpond("status");
   });
 
-  test("the API server accepts the chart with many combinations of values", async () => {
+  test("the API server accepts the chart with many combinations of values", { skip: releaseOnly }, async () => {
     const marked = { podLabels: { a: "b" }, podAnnotations: { c: "d" }, podSecurityContext: { fsGroup: 7 } };
     const choices = [
       { openShift: true, quotas: { "*": "40%" }, sites: { address: "home.example:7080", service: { enabled: true } } },
@@ -333,7 +335,9 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
     await cluster.exec("headpond", "headpond-master-1", "headpond", "fs", "stat", "/before-the-loss");
   });
 
-  test("the renewal job replaces a damaged certificate, and keeps the other credentials", async () => {
+  test("the renewal job replaces a damaged certificate, and keeps the other credentials", {
+    skip: releaseOnly,
+  }, async () => {
     const { "headpond-worker-tls": old, ...others } = await secrets();
     await cluster.kubectl("patch", "secret/headpond-worker-tls", "-n", "headpond", "-p", '{"data":{"tls.crt":""}}');
     await cluster.kubectl("create", "job", "renew", "--from=cronjob/headpond-renewal", "-n", "headpond");
@@ -345,7 +349,7 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
     await eventually("the worker serves", async () => (await download("team")).digest === weightsDigest);
   });
 
-  test("the backup job succeeds", async () => {
+  test("the backup job succeeds", { skip: releaseOnly }, async () => {
     chmodSync(cluster.pathOnNode(systemNode, backupDisk), 0o777);
     assert.equal((await download("team")).digest, weightsDigest);
     await cluster.kubectl("create", "job", "backup", "--from=cronjob/headpond-backup", "-n", "headpond");

@@ -26,7 +26,7 @@ const inRelease = ["--namespace", releaseName];
 const masterPods = ["pods", ...inRelease, "--selector=app.kubernetes.io/component=master"];
 const noZooKeeper = !(await hasZooKeeper()) && "needs Debian's package zookeeper";
 
-describe("a first installation", { skip: whyNoCluster() ?? false }, () => {
+describe("a first installation", { skip: whyNoCluster() ?? releaseOnly }, () => {
   let cluster: TestCluster;
   before(async () => {
     cluster = await openCluster();

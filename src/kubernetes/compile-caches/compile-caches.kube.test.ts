@@ -12,7 +12,7 @@ import { releaseOnly } from "../../testing/release-check.ts";
 const engine = `cd /cache; [ -e vllm/kernel ] || { mkdir vllm; echo "$HOSTNAME" > vllm/kernel; mkfifo pipe; ln -s /model out; }
   touch vllm/kernel vllm/more /tmp/ready; exec sleep infinity`;
 
-describe("compile cache volumes", { skip: whyNoCluster() }, () => {
+describe("compile cache volumes", { skip: whyNoCluster() ?? releaseOnly }, () => {
   let cluster: TestCluster;
   let origin: ClusterHub;
   let release: Release;

@@ -133,7 +133,9 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
     }
   });
 
-  test("a pod that does not wait starts its first container during the load, and reports progress", async () => {
+  test("a pod that does not wait starts its first container during the load, and reports progress", {
+    skip: releaseOnly,
+  }, async () => {
     addModel("acme/slow", 8 * MiB);
     origin.bytesPerSecond = 64 * 1024;
     const { spec, ...pod } = podWithModel(cluster, "early", 4, {
@@ -159,7 +161,9 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
     await cluster.kubectl("delete", "pod/early", "-n", "team");
   });
 
-  test("the manual's claim serves a pod as KServe mounts it, and a gated model needs the pod's Secret", async () => {
+  test("the manual's claim serves a pod as KServe mounts it, and a gated model needs the pod's Secret", {
+    skip: releaseOnly,
+  }, async () => {
     origin.hub.addCommit("Qwen/Qwen3-32B", {
       "config.json": "{}",
       "model.safetensors": "weights",
