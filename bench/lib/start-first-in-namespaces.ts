@@ -94,7 +94,13 @@ async function measureS5cmd(): Promise<void> {
   const environment = clientEnvironment(endpoint);
   // With its default parts of 50 MiB, the small model would get only two connections.
   const parts = ["-c", "16", "-p", "4"];
-  const words = (model: string): string[] => [s5cmd, "cp", ...parts, `s3://models/${model}/*`, `${join(directory, model)}/`];
+  const words = (model: string): string[] => [
+    s5cmd,
+    "cp",
+    ...parts,
+    `s3://models/${model}/*`,
+    `${join(directory, model)}/`,
+  ];
   const download = (model: string): Promise<number> =>
     timeScript(`'${words(model).join("' '")}'`, environment, network.prefix("n1"));
   const alone = await download(small[0]);
