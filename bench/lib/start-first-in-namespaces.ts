@@ -109,10 +109,8 @@ async function measureS5cmd(): Promise<void> {
   stack.defer(() => other.stop("SIGKILL"));
   await sleep(headStartMs);
   const slowdown = (await download(small[1])) / alone;
-  for (const source of ["bucket", "peer", "site"]) {
-    emit(`${source}_alone`, alone, "s", "s5cmd");
-    for (const other of ["prefetch", "start"]) emit(`${source}_beside_${other}`, slowdown, "1", "s5cmd");
-  }
+  emit("bucket_alone", alone, "s", "s5cmd");
+  for (const kind of ["prefetch", "start"]) emit(`bucket_beside_${kind}`, slowdown, "1", "s5cmd");
 }
 
 async function startBucket(): Promise<string> {
