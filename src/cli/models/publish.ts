@@ -27,7 +27,7 @@ export function addPublish({ program, signal }: Commands): void {
   })
     .argument("<directory>", "Local directory with the model's files")
     .argument("<model>", "org/name or a path, optionally with @version, e.g. acme/chat@v7")
-    .option("--wait", "Wait until the model's policy has loaded the version and moved its alias")
+    .option("--wait", "Wait until the version is loaded, its alias has moved, and following pods and engines serve it")
     .option("--include <pattern>", "Publish only matching files, e.g. '*.json' (repeatable)", collectPatterns)
     .option("--exclude <pattern>", "Skip matching files, e.g. 'checkpoint-*' (repeatable)", collectPatterns)
     .option("--dry-run", "Show the version and its files, check the permissions, and upload nothing")

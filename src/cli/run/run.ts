@@ -46,7 +46,7 @@ export function addRun(commands: Commands): void {
     "Start an inference engine on a cached model",
     "headpond run org/name -- vllm serve org/name",
     {
-      details: `Loads the model onto this machine's worker, keeps it there until the engine exits, and shares compile caches. The engine finds the model under its Hub name, or at ${directoryPlaceholder} in its arguments. What it downloads later, such as adapters, comes through the cluster and is kept too. It replaces this process, so signals and the exit code are its own. With --reload it stays, and gives vLLM each version that the alias moves to.`,
+      details: `Loads the model onto this machine's worker, keeps it there until the engine exits, and shares compile caches. The engine finds the model under its Hub name, or at ${directoryPlaceholder} in its arguments. What it downloads later, such as adapters, comes through the cluster and is kept too. The engine replaces run, so signals and the exit code are the engine's. With --reload, run stays, supervises vLLM and gives it each version that the alias moves to.`,
     },
   )
     .argument("<model>", modelHelp)

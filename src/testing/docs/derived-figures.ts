@@ -15,6 +15,7 @@ const highlights = [
     "curl on each",
   ],
   ["Origin traffic for 8 nodes, over file size", "distribute", "origin_amplification_8", "bittorrent", "BitTorrent"],
+  ["2 GiB onto one cold node, by HTTPS", "start", "files_https", "s5cmd", "s5cmd"],
   ["A second pod on a node, 2 GiB", "start", "files_https_second_pod", "cat", "Files already on the host"],
   ["From `publish` until vLLM answers with new weights", "reload", "first_new_answer", "restart", "With a restart"],
   ["Bytes on a paid link, BF16 weights", "encoding", "paid_entry_worker", "model size", "Model size"],
