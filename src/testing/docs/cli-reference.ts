@@ -13,6 +13,9 @@ const modelLink = "Path or [model name](hub-api.md#model-names)";
 /** An option that this many commands describe in the same words is described once. */
 const sharedUsesMin = 3;
 
+/** Only the Helm chart runs these, with options that it derives from its values. */
+const chartCommands = /^headpond kubernetes (?:csi|keeper|credentials|controller|prepare)$/;
+
 export async function cliReference(): Promise<string> {
   const program = await buildProgram(new AbortController().signal);
   const groups = new Map(
@@ -25,7 +28,8 @@ export async function cliReference(): Promise<string> {
     group,
     commands.map((command) => `[${code(command.name())}](#headpond-${command.name()})`).join(", "),
   ]);
-  const commands = [...groups.values()].flat().flatMap(withDescendants);
+  const all = [...groups.values()].flat().flatMap(withDescendants);
+  const commands = all.filter((command) => !chartCommands.test(fullName(command)));
   const common = commands.flatMap(visibleOptions).filter(isCommon);
   const shared = sharedRows(commands);
   return [
@@ -63,9 +67,9 @@ function describe(command: Command, shared: ReadonlyMap<string, Row>): string[] 
   ].filter((part) => part !== "");
 }
 
-/** Whether an example shows more than the list of parameters does. It does not if it only fills in the arguments. */
-function showsMore(example: string): boolean {
-  return /\s-(?!-(json|config)\b)|[\n<>$]/.test(example);
+/** Whether the text after the options has more than one example, such as a list of URIs. */
+function showsMore(text: string): boolean {
+  return text.includes("\n");
 }
 
 function list(rows: readonly Row[]): string {
