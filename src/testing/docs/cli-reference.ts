@@ -9,6 +9,8 @@ type Option = Command["options"][number];
 type Row = readonly [parameter: string, description: string];
 
 const modelLink = "Path or [model name](hub-api.md#model-names)";
+/** The list that `mount --help` prints after the options is a table of the manual. */
+const uriLink = ["under store (see below)", "[under store](mount-options.md)"] as const;
 
 /** An option that this many commands describe in the same words is described once. */
 const sharedUsesMin = 3;
@@ -57,19 +59,12 @@ function describe(command: Command, shared: ReadonlyMap<string, Row>): string[] 
   const options = optionRows(command);
   const rows = [...argumentRows(command), ...options.filter((row) => !shared.has(String(row)))];
   const linked = options.filter((row) => shared.has(String(row))).map(([flags]) => flags.replace(/ [<[].*/, "`"));
-  const examples = textAfterHelp(command).replace(/^Example:\n +/, "");
   return [
     `${isTopLevel ? "##" : "###"} ${fullName(command)}`,
     prose(command.description()),
     rows.length === 0 ? "" : list(rows),
     linked.length === 0 ? "" : `[Shared options](#shared-options): ${linked.join(", ")}.`,
-    showsMore(examples) ? `\`\`\`\n${examples}\n\`\`\`` : "",
   ].filter((part) => part !== "");
-}
-
-/** Whether the text after the options has more than one example, such as a list of URIs. */
-function showsMore(text: string): boolean {
-  return text.includes("\n");
 }
 
 function list(rows: readonly Row[]): string {
@@ -79,7 +74,7 @@ function list(rows: readonly Row[]): string {
 function argumentRows(command: Command): Row[] {
   return command.registeredArguments.map((argument) => {
     const name = `${argument.name()}${argument.variadic ? "..." : ""}`;
-    const description = argument.description === modelHelp ? modelLink : argument.description;
+    const description = argument.description === modelHelp ? modelLink : argument.description.replace(...uriLink);
     return [code(argument.required ? `<${name}>` : `[${name}]`), description];
   });
 }
@@ -89,14 +84,6 @@ function optionRows(command: Command): Row[] {
   return visibleOptions(command)
     .filter((option) => !isCommon(option))
     .map((option) => [code(option.flags), help.optionDescription(option)]);
-}
-
-/** Commander exposes the text of `addHelpText` only by printing it. */
-function textAfterHelp(command: Command): string {
-  let printed = "";
-  command.configureOutput({ writeOut: (text) => void (printed += text), getOutHasColors: () => false });
-  command.outputHelp();
-  return printed.replace(command.helpInformation(), "").trim();
 }
 
 function subcommands(command: Command): Command[] {
