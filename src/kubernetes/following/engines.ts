@@ -8,6 +8,7 @@ import { crashesMax, type Tally } from "../../base/models/standings.ts";
 import { type BackOff, type EngineCrashes, recordLimits } from "../../base/models/workload-record.ts";
 import type { Owner } from "./objects.ts";
 import {
+  crashesByContainer,
   failedRestartsOf,
   hasRestarted,
   hasWaitedSince,
@@ -77,7 +78,7 @@ export function observeEngines(facts: EngineFacts, recorded: Recorded = {}) {
       isUnreliable: state === "failed" || (own !== undefined && own.lastMs - own.firstMs >= facts.deadlineMs),
       startMs: Math.max(0, Math.max(...pods.map(readinessChangedMs)) - Math.max(...pods.map(startedMsOf))),
     };
-    if (state === "troubled" && (timed?.count ?? 0) >= crashesMax) exhausted.add(engine);
+    if (state === "troubled" && (timed?.count ?? 0) >= crashesMax && !areHelpersAtFault(pods)) exhausted.add(engine);
     return engine;
   });
   // One on a broken GPU can crash three times while the others still pull their image.
@@ -89,6 +90,15 @@ export function observeEngines(facts: EngineFacts, recorded: Recorded = {}) {
     crashes,
     backOffs: Array.from(backOffs, ([engine, untilMs]) => ({ engine, untilMs })).slice(-recordLimits.backOffsMax),
   };
+}
+
+/** A sidecar may exit until the engine listens, and an init container until a database answers. They get the deadline. */
+function areHelpersAtFault(pods: readonly V1Pod[]): boolean {
+  const all = pods.flatMap(crashesByContainer);
+  return (
+    all.some(({ isHelper, count }) => isHelper && count > 0) &&
+    all.every(({ isHelper, count }) => isHelper || count < crashesMax)
+  );
 }
 
 /** An engine for which the record has no room shares the timer of the `last` one in it, and its pods count its crashes. */

@@ -1,6 +1,7 @@
 /** Reduces pods and their owners to what the controller reads, so that those of a large cluster fit into its memory. */
 
 import type {
+  V1Container,
   V1ContainerStatus,
   V1DeploymentSpec,
   V1DeploymentStatus,
@@ -63,9 +64,18 @@ export function reducedPod({ metadata = {}, spec, status = {} }: V1Pod, groupLab
     imageID: "",
     ...pick(container, ["name", "ready", "restartCount", "state", "lastState"]),
   });
+  const withMounts = (container: V1Container): V1Container => ({
+    ...pick(container, ["name", "restartPolicy"]),
+    volumeMounts: (container.volumeMounts ?? []).filter(({ name }) => volumes.some((volume) => volume.name === name)),
+  });
   return {
     metadata: reducedMetadata(metadata, ["controller-revision-hash", ...groupLabels]),
-    spec: { containers: [], volumes, ...pick(spec, ["nodeName", "serviceAccountName"]) },
+    spec: {
+      containers: (spec.containers ?? []).map(withMounts),
+      ...defined({ initContainers: spec.initContainers?.map(withMounts) }),
+      volumes,
+      ...pick(spec, ["nodeName", "serviceAccountName"]),
+    },
     status: defined({
       phase: status.phase,
       conditions: status.conditions?.filter(({ type }) =>

@@ -1,7 +1,8 @@
 /** Reads a workload's pods: whether each one serves, and why not. No I/O. */
 
-import type { V1ContainerStatus, V1Pod } from "@kubernetes/client-node";
+import type { V1Container, V1ContainerStatus, V1Pod, V1Volume } from "@kubernetes/client-node";
 import type { PendingPod } from "../../base/status/pods.ts";
+import { modelVolume } from "./markers.ts";
 import { isBuiltIn, isUnobserved, type Owner } from "./objects.ts";
 
 export const workloadPodLimits = {
@@ -56,11 +57,32 @@ export function isBlocked(pod: V1Pod): boolean {
   });
 }
 
-/** It existed before `timeMs`, and has yet to run any container. */
+/** It existed before `timeMs`, and has yet to run any container. Init containers that run during a load or a pull do not count. */
 export function hasWaitedSince(pod: V1Pod, timeMs: number): boolean {
-  const hasRun = containersOf(pod).some(({ state, restartCount }) => state?.running ?? restartCount > 0);
+  const isEarly = ({ csi }: V1Volume): boolean => /false/i.test(modelVolume(csi)?.values["wait"] ?? "");
+  const idle = pod.spec?.initContainers?.filter(
+    (each) => each.restartPolicy === "Always" || mounts(pod, each, isEarly),
+  );
+  const hasRun = containersOf(pod).some(
+    ({ name, state, restartCount }) =>
+      restartCount > 0 || (state?.running !== undefined && idle?.some((each) => each.name === name) !== true),
+  );
   const hasEnded = pod.status?.containerStatuses?.some(({ state }) => state?.terminated) === true;
   return !hasRun && !hasEnded && timeOf(pod.metadata?.creationTimestamp) < timeMs;
+}
+
+/** How often each container has crashed. `isHelper`: it lacks the model's volume, which one of the main containers has. */
+export function crashesByContainer(pod: V1Pod): { readonly isHelper: boolean; readonly count: number }[] {
+  const { containers = [], initContainers = [] } = pod.spec ?? {};
+  const readers = [...containers, ...initContainers].filter((each) =>
+    mounts(pod, each, ({ csi, persistentVolumeClaim }) => (modelVolume(csi) ?? persistentVolumeClaim) !== undefined),
+  );
+  const isKnown = readers.some((each) => containers.includes(each));
+  return containersOf(pod).map(({ name, state, lastState, restartCount }) => {
+    const { exitCode } = state?.terminated ?? (state?.waiting && lastState?.terminated) ?? {};
+    const isDown = exitCode !== undefined && (exitCode !== 0 || containers.some((each) => each.name === name));
+    return { isHelper: isKnown && readers.every((each) => each.name !== name), count: restartCount + Number(isDown) };
+  });
 }
 
 /** The most restarts of a container after whose last one the pod has not been ready. */
@@ -161,7 +183,7 @@ export function blockingPods(
 }
 
 /**
- * The outdated pods of a Deployment whose version is gone, while a new pod finds no node. They hold their GPUs, and
+ * The outdated pods of a Deployment that cannot mount their version, while a new pod finds no node. They hold their GPUs, and
  * Kubernetes removes none of them until a new pod is ready.
  */
 export function strandedPods(
@@ -190,6 +212,10 @@ function crashedContainer(pod: V1Pod, nowMs: number): V1ContainerStatus | undefi
     const neededMs = Math.min(Math.max(2 * lastRunMs, restartedMsMin), restartedMsMax);
     return restartCount > 0 && nowMs - timeOf(state.running.startedAt) < neededMs;
   });
+}
+
+function mounts({ spec }: V1Pod, { volumeMounts = [] }: V1Container, isMeant: (volume: V1Volume) => boolean): boolean {
+  return spec?.volumes?.some((each) => isMeant(each) && volumeMounts.some(({ name }) => name === each.name)) === true;
 }
 
 function containersOf({ status }: V1Pod): V1ContainerStatus[] {

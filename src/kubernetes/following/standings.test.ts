@@ -2,12 +2,12 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { V1Pod } from "@kubernetes/client-node";
+import type { V1Container, V1ContainerStatus, V1Pod } from "@kubernetes/client-node";
 import type { WorkloadProgress } from "../../base/models/workload-record.ts";
 import type { Path } from "../../base/path.ts";
-import { podOf, workloadOf } from "../../testing/kubernetes/workload-objects.ts";
+import { podOf, podSpecOf, workloadOf } from "../../testing/kubernetes/workload-objects.ts";
 import { storedProgress } from "./earlier-records.ts";
-import { ownerOf } from "./objects.ts";
+import { ownerOf, reducedPod } from "./objects.ts";
 import { observeWorkload } from "./progress.ts";
 
 const aliases = ["/chat@prod", "/adapter@prod"] as Path[];
@@ -24,6 +24,18 @@ const creating = (name: string): V1Pod => podOf(name, {}, 0, { ready: false, sta
 function exited(seconds: number, restartCount: number, name = "b"): V1Pod {
   const terminated = { exitCode: 1, startedAt: date(seconds - 1), finishedAt: date(seconds) };
   return podOf(name, {}, 0, { ready: false, restartCount, state: { terminated } });
+}
+
+const volumeMounts = [{ name: "m", mountPath: "/model" }];
+
+/** Gives the engine a model volume and a further container, and reduces the pod as the controller does. */
+function beside(pod: V1Pod, list: "containers" | "initContainers", other: V1Container, like: V1Pod): V1Pod {
+  const spec = { ...podSpecOf({ m: { model: "chat@prod", wait: "false" } }), initContainers: [] as V1Container[] };
+  spec.containers.push({ name: "engine", volumeMounts });
+  spec[list].push(other);
+  const key = list === "containers" ? "containerStatuses" : "initContainerStatuses";
+  const added = { ...like.status?.containerStatuses?.[0], name: other.name } as V1ContainerStatus;
+  return reducedPod({ ...pod, spec, status: { ...pod.status, [key]: [...(pod.status?.[key] ?? []), added] } }, []);
 }
 
 /** Pods whose names are equal up to a dot are one engine. */
@@ -91,6 +103,37 @@ test("crashes between two passes count, but not restarts long ago or those that 
     createdAt(8900, podOf("b", {}, 0, { ready: false, restartCount: 1, state: { terminated } })),
   );
   assert.deepEqual(workload.pass(9000, "2", createdAt(8900, exited(8990, 2))), [0]);
+});
+
+test("a container without the model gets the whole deadline, and does not excuse the engine's own crashes", () => {
+  const failed = (times: readonly number[], podAt: (seconds: number, count: number) => V1Pod): number[] => {
+    const workload = after("1");
+    return times.flatMap((seconds, count) => workload.pass(seconds, "2", ["2", podAt(seconds, count)]));
+  };
+  const times = [1000, 1010, 1020, 1700];
+  for (const list of ["containers", "initContainers"] as const) {
+    const engine = list === "containers" ? hanging(1000) : creating("b");
+    const crashing = (other: V1Container) => failed(times, (...at) => beside(engine, list, other, exited(...at)));
+    assert.deepEqual(crashing({ name: "exporter" }), [0, 0, 0, 1]);
+    assert.deepEqual(crashing({ name: "checker", volumeMounts }), [0, 0, 1, 1]);
+  }
+  const both = failed(times, (...at) => beside(exited(...at), "containers", { name: "exporter" }, exited(...at)));
+  assert.deepEqual(both, [0, 0, 1, 1]);
+});
+
+test("a rank that waits for its model in an init container is pending, but not one that waits for its leader", () => {
+  for (const [init, failed] of [
+    [{ name: "wait-for-model", volumeMounts }, 0],
+    [{ name: "proxy", restartPolicy: "Always" }, 0],
+    [{ name: "wait-for-leader" }, 1],
+  ] satisfies [V1Container, number][]) {
+    const workload = after("1");
+    const rank: Placed = ["2", beside(creating("g.1"), "initContainers", init, hanging(900))];
+    const passes = [0, 1, 2].map((count) =>
+      workload.pass(1000 + 60 * count, "2", ["2", exited(1000 + 60 * count, count, "g.0")], rank),
+    );
+    assert.deepEqual(passes.at(-1), [failed], init.name);
+  }
 });
 
 test("three crashes wait for engines that are being created, but not for those that find no node", () => {
