@@ -86,9 +86,11 @@ test("a record says that a workload needs the controller only while its ranks ge
   }
 });
 
-test("a Deployment's pod whose version is gone makes room for a new one, but not one that is still loading", async () => {
+test("a Deployment's pod that cannot mount its version makes room for a new one, but not one that is still loading", async () => {
   for (const [cause, isUnschedulable, remaining] of [
     ["not-found", true, 1],
+    ["invalid", true, 1],
+    ["no-space", true, 1],
     ["not-found", false, 2],
     ["loading", true, 2],
   ] as const) {

@@ -2,7 +2,7 @@
 
 import type { V1Pod } from "@kubernetes/client-node";
 import { ignoring } from "../../base/errors.ts";
-import type { PendingPod } from "../../base/status/pods.ts";
+import { isBlocked, type PendingPod } from "../../base/status/pods.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -53,8 +53,10 @@ async function obstaclesOf(owner: Owner, { alias, commit, pods }: Followed, cont
   const outdated = [...commits.keys()];
   if (blockingPods(owner, outdated, () => true, clock.wallMs()).length === 0) {
     const current = pods.flatMap(({ pod }) => (commits.has(pod) ? [] : pod));
-    const lacksVersion = ({ metadata }: V1Pod): boolean =>
-      waiting.get(`${metadata?.namespace}/${metadata?.name}`)?.cause === "not-found";
+    const lacksVersion = ({ metadata }: V1Pod): boolean => {
+      const wait = waiting.get(`${metadata?.namespace}/${metadata?.name}`);
+      return wait !== undefined && isBlocked(wait);
+    };
     return strandedPods(owner, { outdated, current }, lacksVersion);
   }
   const call = { path: alias, signal, timeoutMs: rejectionsMs };
