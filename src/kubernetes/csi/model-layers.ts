@@ -7,6 +7,7 @@
  */
 
 import { HeadpondError, messageOf } from "../../base/errors.ts";
+import { SingleFlight } from "../../base/single-flight.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import type { Links, NamedFile } from "../../io/disk/links.ts";
 
@@ -24,21 +25,30 @@ type LayerFile = {
   readonly isHidden: boolean;
 };
 
-type Entries = ReadonlyMap<string, NamedFile>;
+/** `target` is the entry's own path unless it is a link. */
+type Entry = NamedFile & { readonly target: string | undefined };
+export type Entries = ReadonlyMap<string, Entry>;
 type Reader = { readonly disk: Pick<Disk, "list">; readonly links: Pick<Links, "lstat" | "target"> };
 
-/** Waits for each drive of the model. Throws `unavailable` if one has failed, or a file is missing. */
-export async function findLayers(directory: string, reader: Reader): Promise<ModelLayers> {
+/**
+ * Waits for each drive of the model. Throws `unavailable` if one has failed, or a file is missing. Callers that share
+ * `listings` block one thread on a hung drive, and wait for it only while the model has files there.
+ */
+export async function findLayers(
+  directory: string,
+  reader: Reader,
+  listings = new SingleFlight<string, Entries>(),
+): Promise<ModelLayers> {
+  const list = (layer: string) => listings.runAfterCurrent(layer, () => listEntries(layer, reader));
   try {
-    const own = await listEntries(directory, reader);
+    const own = await list(directory);
     const others = new Map<string, Entries>();
     const homes = new Map<string, string>();
-    for (const [name, { kind }] of own) {
-      const target = kind === "link" ? await reader.links.target(`${directory}/${name}`) : `${directory}/${name}`;
+    for (const [name, { target }] of own) {
       if (target?.endsWith(`/${name}`) !== true) throw new Error(`${name} is a link to ${target}`);
       const layer = target.slice(0, -name.length - 1);
       homes.set(name, layer);
-      if (layer !== directory && !others.has(layer)) others.set(layer, await listEntries(layer, reader));
+      if (layer !== directory && !others.has(layer)) others.set(layer, await list(layer));
     }
     const layers = new Map([...others, [directory, own]]);
     const files = new Map<string, LayerFile>();
@@ -56,13 +66,15 @@ export async function findLayers(directory: string, reader: Reader): Promise<Mod
 
 /** Everything but directories, by relative name. */
 async function listEntries(root: string, { disk, links }: Reader): Promise<Entries> {
-  const entries = new Map<string, NamedFile>();
+  const entries = new Map<string, Entry>();
   const folders = [""];
   for (const folder of folders) {
     for (const name of await disk.list(root + folder)) {
-      const entry = await links.lstat(`${root}${folder}/${name}`);
+      const path = `${root}${folder}/${name}`;
+      const entry = await links.lstat(path);
+      const target = entry?.kind === "link" ? await links.target(path) : path;
       if (entry?.kind === "directory") folders.push(`${folder}/${name}`);
-      else if (entry !== undefined) entries.set(`${folder}/${name}`.slice(1), entry);
+      else if (entry !== undefined) entries.set(`${folder}/${name}`.slice(1), { ...entry, target });
     }
   }
   return entries;

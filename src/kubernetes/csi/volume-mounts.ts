@@ -17,7 +17,7 @@ import type { Links } from "../../io/disk/links.ts";
 import { fileSystemType } from "../../io/fuse/mounting.ts";
 import type { BindMounts } from "../../io/system/bind-mounts.ts";
 import type { LazyMounts } from "./lazy-mounts.ts";
-import { findLayers, type ModelLayers } from "./model-layers.ts";
+import { type Entries, findLayers, type ModelLayers } from "./model-layers.ts";
 import type { AdmittedModel, PinnedCommit, VolumeRecord, VolumeStore } from "./volume-store.ts";
 
 type Volume = Pick<VolumeRecord, "id" | "target" | "spec" | "pod">;
@@ -38,8 +38,9 @@ type Dependencies = {
 
 export class VolumeMounts {
   readonly #deps: Dependencies;
-  /** By directory, so that a hung drive blocks one thread for each model, and not for each pod. */
-  readonly #finding = new SingleFlight<string, ModelLayers>();
+  /** By layer, so that a hung drive blocks one thread for each model, and not for each pod. */
+  readonly #listings = new SingleFlight<string, Entries>();
+  readonly #checks = new SingleFlight<string, void>();
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
@@ -115,13 +116,12 @@ export class VolumeMounts {
   }
 
   /** Waits for each drive of an exported model. Throws `unavailable` if one has failed. */
-  layersOf(directory: string): Promise<ModelLayers> {
-    return this.#finding.runAfterCurrent(directory, async () => {
-      await this.#requireExported(directory);
-      const found = await findLayers(directory, this.#deps);
-      for (const layer of found.layers.slice(0, -1)) await this.#requireExported(layer);
-      return found;
-    });
+  async layersOf(directory: string): Promise<ModelLayers> {
+    const check = (layer: string) => this.#checks.runAfterCurrent(layer, () => this.#requireExported(layer));
+    await check(directory);
+    const found = await findLayers(directory, this.#deps, this.#listings);
+    for (const layer of found.layers.slice(0, -1)) await check(layer);
+    return found;
   }
 
   async mountModel(
