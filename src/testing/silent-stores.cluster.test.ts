@@ -105,3 +105,26 @@ test("a Hub model's bare name works while the bucket is silent, unless the bucke
   answer();
   await cluster.until("the bucket's model wins", async () => (await start("org/known")).config === "own");
 });
+
+test("a silent Hub stays silent while its cache answers, and a gated model does not wait for it", async (context) => {
+  const hub = await startFakeHub();
+  context.after(() => hub.close());
+  for (const name of ["org/open", "org/gated"])
+    hub.addCommit(name, { "config.json": name, "model.gguf": randomBytes(1000) });
+  hub.setTraits("org/gated", { gated: "manual" });
+  const { client, start } = await startCluster(context, { hub: { ...hubSettingsDefault, endpoint: hub.endpoint } });
+  await start("hf://org/open");
+  const { commit } = await client.resolveModel("hf://org/gated", { hubToken: hub.tokens.good });
+  const answer = hub.hold();
+  await assert.rejects(client.resolveModel("hf://org/unknown", { timeoutMs: 4000 }));
+  for (const _ of [1, 2]) assert.match((await start("hf://org/open")).said, outdated);
+  // The Hub has given no verdict on this token, as after one has expired.
+  const gated = await client.resolveModel("hf://org/gated", { hubToken: hub.tokens.other });
+  assert.equal(gated.commit, commit);
+  assert.match(gated.warning ?? "", outdated);
+  const access = { to: "bytes", token: hub.tokens.other, orMount: true } as const;
+  await assert.rejects(client.authorize(gated.path, { ...access, timeoutMs: 2000 }), /is gated, and the Hub/);
+  answer();
+  await assert.rejects(client.resolveModel("hf://org/unknown"), { code: "not-found" });
+  assert.equal((await start("hf://org/open")).said, "");
+});

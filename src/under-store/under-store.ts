@@ -329,6 +329,9 @@ export interface UnderStore {
   /** Whether this instance reads `key` with a caller's token, which other nodes lack (`ReadOptions.relay`). */
   usesCallerToken?(key: string): boolean;
 
+  /** How often the server has responded, apart from its own failures. Absent: no call is answered from memory. */
+  responseCount?(): number;
+
   /** The branches and tags of the repository that contains `key`. Undefined if the store cannot list them. */
   refs?(key: string, signal?: AbortSignal): Promise<readonly StoreRef[] | undefined>;
 

@@ -341,6 +341,8 @@ async function requireAccess(path: Path, { client, token, call, onWarning }: Loo
     });
   } catch (error) {
     if (isHubRefusal(error) || call.signal?.aborted === true) throw error;
+    if (isHeadpondError(error, "under-store"))
+      onWarning("its store does not respond, so this is the last known version, which may be outdated");
   }
 }
 

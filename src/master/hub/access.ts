@@ -46,6 +46,24 @@ export class HubAccess {
   async authorize(mount: MountRow, path: Path, access: AccessRequest, signal: AbortSignal): Promise<AccessNotes> {
     const repository = repositoryAt(mount, path);
     if (repository === undefined) return {};
+    const { records, leadership } = this.#deps;
+    const deciding = this.#decide(mount, repository, path, access, signal);
+    const record = records.get(repository);
+    const isPublic = record !== undefined && record.notes["gated"] === undefined;
+    // A start asks only to report a refusal early, and goes on without a verdict.
+    const isStart = access.orMount === true && access.to === "bytes" && leadership.namespace.find(path) !== undefined;
+    if (isStart && !isPublic && !(await leadership.sync.silence.wait(mount.id, path, deciding)))
+      throw silentHubError(path);
+    return deciding;
+  }
+
+  async #decide(
+    mount: MountRow,
+    repository: MountedRepository,
+    path: Path,
+    access: AccessRequest,
+    signal: AbortSignal,
+  ): Promise<AccessNotes> {
     const visible = await untilAborted(this.check(mount, repository), signal);
     if (visible !== undefined && (visible["gated"] === undefined || access.to === "names")) return visible;
     // The record answered because the Hub is silent. Without a token, a longer wait could end only in a refusal.

@@ -136,3 +136,18 @@ test("an unmounted store is no longer probed", async () => {
   await clock.advance(0);
   assert.deepEqual([silence.count, clock.pendingCount], [0, 0]);
 });
+
+test("what a store's client answers from memory ends no silence, also as a probe", async () => {
+  const { clock, silence, store, start } = setUp();
+  let responses = 0;
+  silence.countResponses(id, () => responses);
+  store.error = new HeadpondError("under-store", "connection refused");
+  await start();
+  store.error = undefined;
+  await start();
+  await clock.advance(60_000);
+  assert.ok(silence.isSilent(id));
+  responses++;
+  await clock.advance(2 * silenceLimits.probeEveryMs);
+  assert.ok(!silence.isSilent(id));
+});

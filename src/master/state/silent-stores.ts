@@ -52,6 +52,13 @@ class Store {
   /** Set while it is silent. Aborting it ends the probes. */
   silence: AbortController | undefined;
   recoveredMs = Number.NEGATIVE_INFINITY;
+  responseCount: (() => number) | undefined;
+
+  /** Returns a test of whether the server itself has responded since this call. */
+  markResponses(): () => boolean {
+    const before = this.responseCount?.();
+    return () => before === undefined || before !== this.responseCount?.();
+  }
 }
 
 type Dependencies = { readonly clock: Clock; readonly logger: Logger };
@@ -89,6 +96,11 @@ export class SilentStores {
     const ageMs = Math.round(this.#oldestAgeMs(id));
     const unservedMs = Math.min(ageMs, this.#nowMs - (this.#stores.get(id)?.servedMs ?? 0));
     return unservedMs >= waitLimits.stuckMs || ageMs >= silenceLimits.stalledAloneMs ? ageMs : undefined;
+  }
+
+  /** For a store whose client answers some requests from memory, which says nothing about the store. */
+  countResponses(id: MountId, responseCount: (() => number) | undefined): void {
+    this.#storeOf(id).responseCount = responseCount;
   }
 
   /** Makes a request, and notes whether the store answers. */
@@ -162,16 +174,19 @@ export class SilentStores {
   async #watch<T>(id: MountId, request: () => Promise<T>, probe: Running["probe"]): Promise<T> {
     const store = this.#storeOf(id);
     const own = { startMs: this.#nowMs, probe };
+    const hasResponded = store.markResponses();
     store.running.add(own);
     this.#checkLater(id, store);
     try {
       const result = await request();
+      if (!hasResponded()) return result;
       store.servedMs = this.#nowMs;
       this.#answered(id, store, own.startMs);
       return result;
     } catch (error) {
       if (isNoAnswer(error)) this.#fallSilent(id, store, probe);
-      else if (!isHeadpondError(error, "cancelled", "not-leader")) this.#answered(id, store, own.startMs);
+      else if (hasResponded() && !isHeadpondError(error, "cancelled", "not-leader"))
+        this.#answered(id, store, own.startMs);
       throw error;
     } finally {
       store.running.delete(own);
@@ -216,6 +231,7 @@ export class SilentStores {
   /** Ends with the silence. Never rejects. */
   async #probe(id: MountId, store: Store, request: StoreRequest<unknown>, signal: AbortSignal): Promise<void> {
     const { clock } = this.#deps;
+    const hasResponded = store.markResponses();
     for (;;) {
       await clock.sleep(silenceLimits.probeEveryMs, signal).catch(() => {});
       if (signal.aborted) return;
@@ -225,7 +241,7 @@ export class SilentStores {
         () => true,
         (error: unknown) => !deadline.signal.aborted && !isNoAnswer(error),
       );
-      if (isAnswered && !signal.aborted) this.#answered(id, store, startMs);
+      if (isAnswered && hasResponded() && !signal.aborted) this.#answered(id, store, startMs);
     }
   }
 

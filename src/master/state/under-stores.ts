@@ -88,6 +88,8 @@ export class UnderStores {
     store.then(
       (ready) => {
         opened.ready = ready;
+        if (this.#opened.get(mount.id) === opened)
+          this.silence.countResponses(mount.id, ready.responseCount?.bind(ready));
         ready.restrictLinks?.((link) => this.#deps.allowsLink(mount.id, link));
         if (this.#indexesOf !== undefined) ready.useIndexes?.(this.#indexesOf(mount.id));
       },

@@ -73,6 +73,8 @@ const redirectStatuses: readonly number[] = [301, 302, 303, 307, 308];
 export class HubClient {
   readonly endpoint: string;
   readonly callerTokens: CallerTokens;
+  /** See `UnderStore.responseCount`. */
+  responseCount = 0;
   readonly #deps: HubClientDependencies;
   readonly #origin: URL;
   #token: string | undefined;
@@ -219,14 +221,14 @@ export class HubClient {
     return this.#sendWith(this.#token, method, url, headers, call);
   }
 
-  #sendWith(
+  async #sendWith(
     token: string | undefined,
     method: string,
     url: URL,
     headers: HttpHeaders,
     { signal }: HubCall,
   ): Promise<HttpClientResponse> {
-    return requested(() =>
+    const response = await requested(() =>
       this.#deps.http.request({
         method,
         url,
@@ -240,6 +242,8 @@ export class HubClient {
         signal,
       }),
     );
+    if (response.status < 500) this.responseCount++;
+    return response;
   }
 
   async #hasOtherToken(refused: string): Promise<boolean> {

@@ -184,6 +184,10 @@ export class HubUnderStore extends ReadOnlyStore implements UnderStore {
     throw this.#absent(key);
   }
 
+  responseCount(): number {
+    return this.#client.responseCount;
+  }
+
   usesCallerToken(key: string): boolean {
     const place = this.#parseKey(key);
     return "repository" in place && this.#client.callerTokens.get(place.repository) !== undefined;

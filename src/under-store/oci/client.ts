@@ -58,6 +58,8 @@ const tagsMax = 1_000_000;
 const signedUrlsMax = 10_000;
 
 export class RegistryClient {
+  /** See `UnderStore.responseCount`. */
+  responseCount = 0;
   readonly #deps: RegistryClientDependencies;
   readonly #login: RegistryLogin;
   /** By blob digest. */
@@ -201,6 +203,7 @@ export class RegistryClient {
     for (let logins = 0; ; logins++) {
       const authorization = await this.#login.authorization(signal);
       const response = await send({ method, url, headers: { ...headers, ...defined({ authorization }) }, signal });
+      if (response.status < 500) this.responseCount++;
       if (!isRefusal(response.status) || logins === loginsMax) return response;
       // Frees the connection, which the login may need.
       response.destroy();

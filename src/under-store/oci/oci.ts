@@ -65,6 +65,10 @@ export abstract class OciUnderStore extends ReadOnlyStore implements UnderStore 
     return this.artifacts.files(digest, signal);
   }
 
+  responseCount(): number {
+    return this.deps.client.responseCount;
+  }
+
   useIndexes(indexes: ArchiveIndexes): void {
     this.artifacts.indexes = indexes;
   }
