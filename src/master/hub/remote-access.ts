@@ -4,6 +4,7 @@
  * home does not read from the Hub. Pods of cached models therefore start while the link is down.
  */
 
+import { HeadpondError } from "../../base/errors.ts";
 import { isHubRefusal } from "../../base/models/hub-errors.ts";
 import { repositoryOfDirectory } from "../../base/models/hub-layout.ts";
 import { baseName, isWithin, type Path, parentPath } from "../../base/path.ts";
@@ -19,6 +20,9 @@ import { HubRecords, type MountedRepository } from "./records.ts";
 const knownAfterMs = 2500;
 
 type Parts = Pick<Leadership, "namespace" | "proposer" | "terms" | "sync">;
+
+/** `isStart`: it asks only to report a refusal early, and goes on without a verdict. */
+type Caller = { readonly signal: AbortSignal; readonly hasToken: boolean; readonly isStart: boolean };
 
 export class RemoteAccess {
   readonly #parts: Parts;
@@ -42,7 +46,7 @@ export class RemoteAccess {
     mount: MountRow,
     path: Path,
     request: StoreRequest<AccessNotes>,
-    { signal, hasToken }: { readonly signal: AbortSignal; readonly hasToken: boolean },
+    { signal, hasToken, isStart }: Caller,
   ): Promise<AccessNotes> {
     const { silence } = this.#parts.sync;
     // A probe must not keep a caller's token.
@@ -51,7 +55,12 @@ export class RemoteAccess {
     const repository = this.#repositoryOf(mount, path);
     const asked = repository === undefined ? ask() : this.#recorded(repository, ask());
     const known = repository ? this.#records.get(repository)?.notes : this.#mirror.isFromHome(path) ? {} : undefined;
-    if (known === undefined) return asked;
+    if (known === undefined) {
+      if (!isStart || this.#parts.namespace.find(path) === undefined) return asked;
+      if (await silence.wait(mount.id, path, asked)) return asked;
+      const message = `the cluster that grants access to ${path} does not respond: retry later`;
+      throw new HeadpondError("under-store", message, { retryable: true });
+    }
     try {
       return (await silence.wait(mount.id, path, asked, knownAfterMs)) ? await asked : known;
     } catch (error) {

@@ -236,7 +236,7 @@ export class MountService {
       const ask = async (own: AbortSignal | undefined) =>
         (await (await this.#stores.of(mount)).authorize?.(keyOf(mount, path), access, { signal: own })) ?? {};
       if (!mount.uri.startsWith("headpond://")) return { notes: { ...(await ask(signal)) } };
-      const caller = { signal, hasToken: token !== undefined };
+      const caller = { signal, hasToken: token !== undefined, isStart: orMount && to === "bytes" };
       return { notes: { ...(await this.#remoteAccess.authorize(mount, path, ask, caller)) } };
     }
     const notes = { ...(await this.#hubAccess.authorize(mount, path, { ...access, orMount }, signal)) };

@@ -173,5 +173,8 @@ describe("Hub models at a site", () => {
       assert.rejects(site.client.stat("/models/acme/unseen", { timeoutMs: 4000 }), ({ code }) => code !== "not-found"),
       assert.rejects(site.client.authorize("/hub/models--acme--gated", { to: "bytes", timeoutMs: 4000 })),
     ]);
+    // A start goes on without that verdict, so it does not wait for it.
+    const asStart = site.client.authorize("/hub/models--acme--gated", { to: "bytes", orMount: true, timeoutMs: 4000 });
+    await assert.rejects(asStart, /the cluster that grants access/);
   });
 });
