@@ -22,7 +22,7 @@ async function startCluster(context: TestContext, options: MemoryClusterOptions)
   const exporting = { disk: new NodeDisk(), links: new NodeLinks(), showsModels: true, directories: [directory.path] };
   const cluster = await MemoryCluster.start({ workers: [exporting], mounts: [], ...options });
   const client = connect({ masters: cluster.masters });
-  const impatient = connect({ masters: cluster.masters, timeoutMs: 5000 });
+  const impatient = connect({ masters: cluster.masters, timeoutMs: 8000 });
   context.after(async () => {
     await Promise.all([client.close(), impatient.close()]);
     await cluster.close();

@@ -51,13 +51,39 @@ test("only the first start waits for a silent store, however long the outage las
   assert.equal(silence.count, 1);
 });
 
-test("a start with a short timeout falls back before it, but a tiny one makes no store silent", async () => {
+test("a short timeout ends the waits for its own path, and only a longer one makes the store silent", async () => {
   const { silence, store, start } = setUp();
   store.latencyMs = 900;
   assert.deepEqual(await start({ patienceMs: 100 }), { isFresh: true, afterMs: 900 });
   store.latencyMs = hourMs;
   assert.deepEqual(await start({ patienceMs: 2000 }), { isFresh: false, afterMs: 2000 });
+  assert.deepEqual([silence.isSilent(id, chat), silence.isSilent(id, other)], [true, false]);
+  assert.deepEqual(await start({ path: other, patienceMs: 4000 }), { isFresh: false, afterMs: 4000 });
   assert.ok(silence.isSilent(id));
+});
+
+test("neither another caller's timeout nor another path's failure takes a slow store's answer from a start", async () => {
+  for (const disturbance of ["timeout", "failure"]) {
+    const { clock, silence, store, start } = setUp();
+    store.latencyMs = 8000;
+    const fail = () => Promise.reject(new HeadpondError("under-store", "500"));
+    clock.timer(2000, () => {
+      if (disturbance === "timeout") silence.noteDeadline(id, other, 2000);
+      else silence.ask(id, fail).catch(() => {});
+    });
+    assert.deepEqual(await start(), { isFresh: true, afterMs: 8000 }, disturbance);
+  }
+});
+
+test("the mounts of one server are silent together", async () => {
+  const { silence, store, start } = setUp();
+  const [second, unrelated] = [2, 3] as [MountId, MountId];
+  for (const each of [id, second, unrelated]) silence.shareWith(each, each === unrelated ? "other" : "home");
+  store.latencyMs = hourMs;
+  await start();
+  assert.deepEqual([silence.isSilent(second), silence.isSilent(unrelated)], [true, false]);
+  silence.forget(id);
+  assert.ok(!silence.isSilent(second));
 });
 
 test("a slow store is waited for, and once it is known as slow, another caller's timeout changes nothing", async () => {

@@ -2,9 +2,10 @@
  * The one record of which under stores are silent. A request that can do without an answer waits here, so that cached
  * models start during an outage, while a store that is merely slow still gives its newest files.
  *
- *     answering ──► silent    a request has failed without an answer, or none has come for `silentAfterMs`,
- *                             or for most of the timeout of a caller that waits for one
+ *     answering ──► silent    no answer has come for `silentAfterMs`, or during a request that then failed
  *     silent ──► answering    any answer, also to the probe that repeats an unanswered request
+ *
+ * A caller whose time is nearly up gives up earlier, for its own path.
  */
 
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -19,8 +20,10 @@ import { timeoutSignal } from "../../io/timeout-signal.ts";
 
 export const silenceLimits = {
   silentAfterMs: 10_000,
-  /** No caller's timeout makes a store silent sooner than this, or than twice its last latency. */
-  silentAfterMsMin: 1000,
+  /** A caller that gives up after this long, and twice the store's last latency, makes it silent for all. */
+  silentAfterMsMin: 5000,
+  /** No caller's timeout ends the waits for a path sooner than this, or than twice that latency. */
+  overdueMsMin: 1000,
   /** Callers give a silent store twice its last latency to show that it is back, within these bounds. */
   graceMsMin: 100,
   graceMsMax: 400,
@@ -53,6 +56,7 @@ class Store {
   silence: AbortController | undefined;
   recoveredMs = Number.NEGATIVE_INFINITY;
   responseCount: (() => number) | undefined;
+  server: string | undefined;
 
   /** Returns a test of whether the server itself has responded since this call. */
   markResponses(): () => boolean {
@@ -96,6 +100,13 @@ export class SilentStores {
     const ageMs = Math.round(this.#oldestAgeMs(id));
     const unservedMs = Math.min(ageMs, this.#nowMs - (this.#stores.get(id)?.servedMs ?? 0));
     return unservedMs >= waitLimits.stuckMs || ageMs >= silenceLimits.stalledAloneMs ? ageMs : undefined;
+  }
+
+  /** Call when a mount's store is opened. Mounts of one `server`, such as a site's home, are silent together. */
+  shareWith(id: MountId, server: string): void {
+    const known = [...this.#stores.values()].find((store) => store.server === server);
+    if (known === undefined) this.#storeOf(id).server = server;
+    else this.#stores.set(id, known);
   }
 
   /** For a store whose client answers some requests from memory, which says nothing about the store. */
@@ -147,11 +158,12 @@ export class SilentStores {
   noteDeadline(id: MountId, path: Path, waitedMs: number): void {
     const store = this.#stores.get(id);
     if (store === undefined) return;
-    const { silentAfterMsMin, silentAfterMs } = silenceLimits;
-    const neededMs = Math.min(silentAfterMs, Math.max(silentAfterMsMin, 2 * store.latencyMs, waitedMs / 2));
-    if (this.unansweredMs(id) >= neededMs) return this.#fallSilent(id, store);
-    if (this.#oldestAgeMs(id) < Math.max(neededMs, 0.9 * waitedMs)) return;
-    // One connection or one directory hangs, while the store answers other requests.
+    const { silentAfterMsMin, overdueMsMin } = silenceLimits;
+    const slowMs = 2 * store.latencyMs;
+    if (this.unansweredMs(id) >= Math.max(silentAfterMsMin, slowMs)) this.#fallSilent(id, store);
+    // Also if one connection or one directory hangs, while the store answers other requests.
+    const isHanging = this.#oldestAgeMs(id) >= Math.max(overdueMsMin, slowMs, 0.9 * waitedMs);
+    if (!isHanging && store.silence === undefined) return;
     for (const waiter of store.waiters) {
       if (!isWithin(waiter.path, path) && !isWithin(path, waiter.path)) continue;
       waiter.isOverdue = true;
@@ -162,9 +174,12 @@ export class SilentStores {
   /** The mount has gone, or has another store now. */
   forget(id: MountId): void {
     const store = this.#stores.get(id);
-    store?.silence?.abort();
-    store?.check?.clear();
+    if (store === undefined) return;
     this.#stores.delete(id);
+    // Other mounts of its server start afresh, because the probe may be this mount's.
+    store.silence?.abort();
+    store.check?.clear();
+    store.silence = store.check = undefined;
   }
 
   close(): void {
@@ -176,7 +191,7 @@ export class SilentStores {
     const own = { startMs: this.#nowMs, probe };
     const hasResponded = store.markResponses();
     store.running.add(own);
-    this.#checkLater(id, store);
+    if (store.silence === undefined) this.#checkLater(id, store);
     try {
       const result = await request();
       if (!hasResponded()) return result;
@@ -184,8 +199,10 @@ export class SilentStores {
       this.#answered(id, store, own.startMs);
       return result;
     } catch (error) {
-      if (isNoAnswer(error)) this.#fallSilent(id, store, probe);
-      else if (hasResponded() && !isHeadpondError(error, "cancelled", "not-leader"))
+      if (isNoAnswer(error)) {
+        // Other waiters keep waiting for their own requests, because the fault may be that of one path.
+        if (store.answeredMs <= own.startMs) this.#fallSilent(id, store, probe);
+      } else if (hasResponded() && !isHeadpondError(error, "cancelled", "not-leader"))
         this.#answered(id, store, own.startMs);
       throw error;
     } finally {
@@ -199,8 +216,12 @@ export class SilentStores {
 
   #checkLater(id: MountId, store: Store): void {
     const leftMs = silenceLimits.silentAfterMs - this.unansweredMs(id);
-    if (store.check !== undefined || store.silence !== undefined || this.#stores.get(id) !== store) return;
-    if (leftMs <= 0) return this.#fallSilent(id, store);
+    if (store.check !== undefined || this.#stores.get(id) !== store) return;
+    if (leftMs <= 0) {
+      this.#fallSilent(id, store);
+      if (store.silence !== undefined) for (const waiter of store.waiters) waiter.giveUp();
+      return;
+    }
     store.check = this.#deps.clock.timer(leftMs, () => {
       store.check = undefined;
       this.#checkLater(id, store);
@@ -224,7 +245,6 @@ export class SilentStores {
     if (store.silence !== undefined || probe === undefined || this.#stores.get(id) !== store) return;
     store.silence = new AbortController();
     this.#deps.logger.warn("an under store does not respond; cached models start without it", { mountId: id });
-    for (const waiter of store.waiters) waiter.giveUp();
     void this.#probe(id, store, probe, store.silence.signal);
   }
 

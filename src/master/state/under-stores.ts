@@ -85,6 +85,8 @@ export class UnderStores {
     const store = this.#deps.open(mount.uri, storeOptions(options));
     const opened: Opened = { fingerprint, store };
     this.#opened.set(mount.id, opened);
+    const [cluster] = /^headpond:\/\/[^/]*/.exec(mount.uri) ?? [];
+    if (cluster !== undefined) this.silence.shareWith(mount.id, cluster);
     store.then(
       (ready) => {
         opened.ready = ready;
