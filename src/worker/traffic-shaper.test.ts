@@ -17,7 +17,7 @@ type Load = {
   work: Work;
   readonly transfers: ShapedTransfer[];
   /** The rate of its source, and the bytes that have gathered there: at most those of `bufferMs`. */
-  readonly rateMax: number;
+  rateMax: number;
   readyBytes: number;
   bytes: number;
 };
@@ -126,6 +126,18 @@ test("a start that is slow for another reason keeps its rate, and leaves most of
     assertWithin(ofStart, 0.9 * share - 0.01, 1.05 * share, "the start");
     assertWithin(ofOther, Math.max(0.02, 0.72 - 1.5 * share), 1, "the other load");
   }));
+
+test("a start that is slow at first is not held to the rate of another team's slow start", () => {
+  for (const slowMs of [1200, 1650, 2300]) {
+    const link = new Link(1e6);
+    link.begin(startOf("a"), 8, 2e4);
+    link.run(3000);
+    const start = link.begin(startOf("b"), 8, 1e3);
+    link.run(slowMs);
+    start.rateMax = 1e6;
+    assertWithin(link.run(10_000, start)[0], 0.7, 1, "the fast start");
+  }
+});
 
 test("a start from a hanging store slows nothing, and nothing slows a reader or a promoted prefetch", () => {
   const link = new Link(1e5);

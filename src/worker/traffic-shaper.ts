@@ -54,7 +54,10 @@ const lingerMs = 200;
 const rememberMs = 60_000;
 /** Each transfer moves at least this much per step. */
 const stepBytesMin = 256;
-/** Another start sets the pace when it is this much slower than the present one, which has had time to speed up. */
+/**
+ * Another start sets the pace when it has been this much slower than the present one for this long. The present one has
+ * then measured its free rate.
+ */
 const slowerShare = 0.85;
 const paceMsMin = 1000;
 
@@ -170,12 +173,14 @@ export class TrafficShaper {
   #choosePace(active: readonly Flow[], nowMs: number): void {
     const starts = active.filter(({ kind }) => kind === "start");
     const pace = this.#pace;
+    const isSet = pace !== undefined && starts.includes(pace.flow);
     const isSlower = ({ rate, throttle }: Flow): boolean =>
-      pace === undefined ||
-      !starts.includes(pace.flow) ||
-      (nowMs - pace.sinceMs >= paceMsMin && !throttle.isBinding && rate < slowerShare * pace.flow.rate);
+      !isSet || (!throttle.isBinding && rate < slowerShare * pace.flow.rate);
     const [slowest] = starts.filter(isSlower).sort((a, b) => a.rate - b.rate);
-    if (slowest !== undefined) this.#pace = { flow: slowest, sinceMs: nowMs };
+    if (slowest !== undefined && (!isSet || nowMs - pace.sinceMs >= paceMsMin))
+      this.#pace = { flow: slowest, sinceMs: nowMs };
+    else if (isSet && starts.every(({ rate }) => rate >= slowerShare * pace.flow.rate))
+      this.#pace = { flow: pace.flow, sinceMs: nowMs };
   }
 
   #aheadOf(flow: Flow, active: readonly Flow[], elapsedMs: number): Ahead | undefined {
