@@ -288,6 +288,28 @@ test("a team removes only its own pin, however often it tries, and the last hold
   assert.deepEqual([await isPinned(`${b}/config.json`), await isPinned(`${b}/model.bin`)], [true, false]);
 });
 
+test("a team that unpins some files of a model leaves the pins that overlap with them", async (t) => {
+  const { root, chat, search, preload } = await start(t);
+  const selection = { include: ["*.json"] };
+  for (const path of [a, b, c]) await preload(path);
+  await root.pin(a);
+  await chat.load(a, { to: "all", pin: true, selection });
+  for (const path of [b, c]) {
+    await chat.load(path, { to: "all", pin: true, selection });
+    await search.pin(`${path}/config.json`);
+  }
+  for (const _ of [1, 2]) {
+    for (const path of [a, b]) await chat.pin(path, false);
+    await search.pin(`${c}/config.json`, false);
+  }
+  const isPinned = async (path: string) => (await root.stat(`${path}/config.json`)).pinned;
+  assert.deepEqual(await Promise.all([a, b, c].map(isPinned)), [true, true, true]);
+  await root.pin(a, false);
+  await search.pin(`${b}/config.json`, false);
+  await chat.pin(c, false);
+  assert.deepEqual(await Promise.all([a, b, c].map(isPinned)), [false, false, false]);
+});
+
 test("a team's policies are loaded as far as its quota goes, and the others wait with the reason", async (t) => {
   const { cluster, root, chat, search, protectedBy, preload } = await start(t, 2);
   const stateOf = async (path: string) => (await root.policies.versions({ path })).at(-1);

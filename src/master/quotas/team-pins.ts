@@ -64,10 +64,11 @@ export class TeamPins {
   /** Call before the path is pinned. A pin without a team needs a record only beside that of a team. */
   async record(team: string | undefined, path: Path, selection: FileSelection | undefined): Promise<void> {
     const pin = { inodeId: this.#deps.namespace.stat(path).inodeId, ...defined({ selection }) };
-    const isHeldByTeam = this.#stored.all(`${pin.inodeId} `).length > 0;
-    if (team === undefined ? isHeldByTeam : !isHeldByTeam && (await this.#pinned(pin)) !== undefined)
-      await this.#note(pin);
-    if (team === undefined) return;
+    const near = this.#stored.all().filter((other) => this.#mayOverlap(other, pin));
+    if (team === undefined) return near.length > 0 ? this.#note(pin) : undefined;
+    const ofTeams = await this.#pathsOf(near);
+    for (const each of selection === undefined ? [pin] : [pin, { inodeId: pin.inodeId }])
+      if ([...(await this.#pathsOf([each]))].some((at) => !ofTeams.has(at))) await this.#note(each);
     const bytes = distinctBytes((await this.#filesOf(pin, path)).files);
     await this.#stored.change(nameOf(pin, team), (now) => now ?? { ...pin, team, bytes });
   }
@@ -82,12 +83,17 @@ export class TeamPins {
       const at = namespace.get(inodeId)?.path;
       return at === path || (at !== undefined && selection !== undefined && isWithin(at, path));
     };
-    const { own = [], other = [] } = Object.groupBy(this.#stored.all().filter(isMeant), (pin) =>
-      pin.team === team ? "own" : "other",
-    );
+    const own = this.#stored.all().filter((pin) => pin.team === team && isMeant(pin));
     const notes = this.#notes.all().filter(isMeant);
-    if (own.length === 0 && !notes.some(({ leftBy }) => leftBy === team)) return false;
-    const staying = await this.#pathsOf([...other, ...notes.filter(({ leftBy }) => leftBy === undefined)]);
+    const asked = [...own, ...notes.filter(({ leftBy }) => leftBy === team)];
+    if (asked.length === 0) return false;
+    const foreign = [
+      ...this.#stored.all().filter((pin) => pin.team !== team),
+      ...this.#notes.all().filter(({ leftBy }) => leftBy === undefined),
+    ];
+    const overlapping = foreign.filter((other) => asked.some((pin) => this.#mayOverlap(other, pin)));
+    const [staying, ofAsked] = [await this.#pathsOf(foreign.filter(isMeant)), await this.#pathsOf(asked)];
+    for (const each of await this.#pathsOf(overlapping)) if (ofAsked.has(each)) staying.add(each);
     if (staying.size === 0) return false;
     for (const each of await this.#pathsOf(own)) {
       if (staying.has(each)) continue;
@@ -136,9 +142,22 @@ export class TeamPins {
       if (isBeingPinned(pin.team) || (await this.#pinned(pin)) !== undefined) continue;
       await this.#stored.change(nameOf(pin, pin.team), (now) => (isBeingPinned(pin.team) ? now : undefined));
     }
-    for (const note of this.#notes.all())
-      if ((await this.#pinned(note)) === undefined)
-        await this.#notes.change(nameOf(note, note.leftBy), () => undefined);
+    for (const note of this.#notes.all()) {
+      // A team that has left must not remove the remaining pins with a repeated request.
+      const { inodeId, leftBy } = note;
+      const pins = leftBy === undefined ? [note] : [note, { inodeId }, ...this.#stored.all(`${inodeId} `)];
+      if ((await this.#pathsOf(pins)).size === 0) await this.#notes.change(nameOf(note, leftBy), () => undefined);
+    }
+  }
+
+  /** Whether both may have pinned one path: a selection pins files below its own. */
+  #mayOverlap(a: Pin, b: Pin): boolean {
+    const { namespace } = this.#deps;
+    const covers = (outer: Pin, inner: Pin): boolean => {
+      const [top, path] = outer.selection ? [outer, inner].map(({ inodeId }) => namespace.get(inodeId)?.path) : [];
+      return top !== undefined && path !== undefined && isWithin(path, top);
+    };
+    return a.inodeId === b.inodeId || covers(a, b) || covers(b, a);
   }
 
   /** Without space for it, pins end as if they had one holder. */
