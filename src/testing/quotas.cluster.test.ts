@@ -310,6 +310,26 @@ test("a team that unpins some files of a model leaves the pins that overlap with
   assert.deepEqual(await Promise.all([a, b, c].map(isPinned)), [false, false, false]);
 });
 
+test("a pin beyond its quota does not give up an earlier commit of workers:// files, which has no other copy", async (t) => {
+  const { cluster, root, alice } = await start(t);
+  const [{ worker: node }] = cluster.workers as [(typeof cluster.workers)[0]];
+  const path = "/models/scratch/m";
+  await root.mount("/models/scratch", "workers://", { options: { copies: "1" } });
+  await alice.write(`${path}/config.json`, Buffer.alloc(MiB / 4));
+  await alice.pin(path);
+  await alice.write(`${path}/model.bin`, Buffer.alloc(MiB, "first"));
+  const { id } = (await root.location(`${path}/model.bin`)).file;
+  await root.revision(path, "main");
+  await alice.write(`${path}/model.bin`, Buffer.alloc(MiB, "second"));
+  await cluster.until("it is beyond the quota", async () => (await evictableBytes(root, "user:alice")) > 0);
+  // The order for this pin follows any order for the earlier commit.
+  await (await root.load(`${a}/config.json`, { to: "all" })).done();
+  await root.pin(`${a}/config.json`);
+  const later = (await root.location(`${a}/config.json`)).file.id;
+  await cluster.until("it is pinned", () => node.cache.get(later)?.isPinned === true);
+  assert.equal(node.cache.get(id)?.isPinned, true);
+});
+
 test("a team's policies are loaded as far as its quota goes, and the others wait with the reason", async (t) => {
   const { cluster, root, chat, search, protectedBy, preload } = await start(t, 2);
   const stateOf = async (path: string) => (await root.policies.versions({ path })).at(-1);

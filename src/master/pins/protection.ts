@@ -104,8 +104,8 @@ export class Protection {
       const isPinOver = over.pin.get(version.id)?.has(worker) === true;
       if (isPinned && !isPinOver && !this.#relayed.has(`${worker} ${version.id}`)) return "pin";
       if (isRetainedOn(worker) && over.policy.get(version.id)?.has(worker) !== true) return "policy";
-      otherwise ??= this.#storageReason(version, file);
-      if (isPinOver) return otherwise(worker) === "revision" ? undefined : otherwise(worker);
+      otherwise ??= this.#storageReason(version, file, over.pin.get(version.id));
+      if (isPinOver) return otherwise(worker);
       const reason = otherwise(worker) ?? (isPinned ? "relayed" : undefined);
       if (reason !== undefined || file === undefined) return reason;
       // Only a copy that would lose its pin is worth the search. Its bit may not be reported yet.
@@ -135,17 +135,18 @@ export class Protection {
     }
   }
 
-  /** `file` is undefined if the version is overwritten. */
-  #storageReason(version: VersionKey, file: FileDescriptor | undefined): ReasonOn {
+  /** `file` is undefined if the version is overwritten. `overQuota`: the workers on which its pins do not count. */
+  #storageReason(version: VersionKey, file: FileDescriptor | undefined, overQuota?: ReadonlySet<WorkerId>): ReasonOn {
     const { namespace, leadership, held } = this.#deps;
     if (file === undefined && namespace.archives.copyOf(version.id) !== undefined) return () => "archive";
     const place = file ?? namespace.places(version.id, 1)[0];
     const isStored = place !== undefined && isWorkerStorage(leadership.mountById(place.mountId));
     const asReplica = file !== undefined && isStored ? this.#asReplica(file) : undefined;
-    const asRevision = file === undefined && (isStored || place?.pinned === true) ? "revision" : undefined;
-    const ifPinned = held.isKnown ? asRevision : "unknown";
-    return (worker) =>
-      asReplica?.(worker) ?? (ifPinned && this.pinBit(worker, version) !== false ? ifPinned : undefined);
+    return (worker) => {
+      const isRevision = file === undefined && (isStored || (place?.pinned === true && !overQuota?.has(worker)));
+      const ifPinned = held.isKnown ? (isRevision ? "revision" : undefined) : "unknown";
+      return asReplica?.(worker) ?? (ifPinned && this.pinBit(worker, version) !== false ? ifPinned : undefined);
+    };
   }
 
   /** Undefined if it is not known: only complete files report it, and workers of the first release never do. */
