@@ -8,19 +8,22 @@ import { tmpdir } from "node:os";
 import { type TestContext, test } from "node:test";
 import { HeadpondError } from "../base/errors.ts";
 import type { WorkerId } from "../base/ids.ts";
+import type { Path } from "../base/path.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { modelCatalogue } from "../client/models/catalogue.ts";
 import { NodeLinks } from "../io/disk/links.ts";
 import { NodeDisk } from "../io/disk/node-disk.ts";
+import { SiteTracker } from "../master/follow/site-tracker.ts";
 import type { MasterLimits } from "../master/limits.ts";
 import { MemoryCluster } from "./memory/cluster.ts";
 import { FollowingFleet } from "./sites/following-fleet.ts";
 
 const [chat, other] = ["/models/acme/chat", "/models/base/other"];
 const weights = randomBytes(10_000);
+const views = Reflect.get(SiteTracker.prototype, "views");
 const quick = { everyMs: 20, graceMs: 100 };
 
-async function start(context: TestContext, limits: Partial<MasterLimits> = {}, models = [chat, other]) {
+async function start(context: TestContext, limits: Partial<MasterLimits> = {}, models = [chat, other], sync = "1ms") {
   const directory = await mkdtempDisposable(`${tmpdir()}/headpond-deletions-`);
   const exporting = { disk: new NodeDisk(), links: new NodeLinks(), showsModels: true, directories: [directory.path] };
   const cluster = await MemoryCluster.start({
@@ -37,7 +40,7 @@ async function start(context: TestContext, limits: Partial<MasterLimits> = {}, m
   });
   const { worker } = cluster.workers[0] ?? assert.fail();
   worker.showModels(modelCatalogue(client, worker.id));
-  await client.mount("/models", "memory://models", { options: { sync: "1ms" } });
+  await client.mount("/models", "memory://models", { options: { sync } });
   for (const path of models) {
     cluster.put(`${path}/model.onnx`, path === chat ? weights : "other");
     cluster.put(`${path}/config.json`, JSON.stringify({ path }));
@@ -102,6 +105,16 @@ test("copies are listed from the moment of a deletion, and a renamed or overwrit
   await client.remove(chat, { recursive: true });
   assert.deepEqual(await remaining(client), [`w1 ${chat} freeing`, `w2 ${chat} freeing`]);
   assert.deepEqual(await remaining(client, "/models/moved"), []);
+});
+
+test("a model whose new commit lacks a file is not listed as deleted, but that file is", async (context) => {
+  const { cluster, client } = await start(context, { deletions: { ...quick, graceMs: 3_600_000 } });
+  await client.revision(chat, "main");
+  cluster.put(`${chat}/next.onnx`, "next");
+  await cluster.memory(chat).remove("acme/chat/model.onnx");
+  await drain(client.sync(chat));
+  assert.deepEqual(await remaining(client, chat), []);
+  assert.equal((await remaining(client, `${chat}/model.onnx`)).length, 2);
 });
 
 test("a lost worker is named by free, and its copy is listed until it is forgotten", async (context) => {
@@ -183,6 +196,12 @@ test("a site frees what home has deleted, with or without a policy, and home lis
   cut.add("eu");
   await home.remove("/models/acme", { recursive: true });
   assert.equal((await remaining(home)).filter((row) => row.startsWith("eu ")).length, 2);
+  const asSilent = context.mock.method(SiteTracker.prototype, "views", function (this: SiteTracker, path?: Path) {
+    return views.call(this, path).map((view) => ({ ...view, state: "silent" as const }));
+  });
+  // `why` exits with 3, "none is left", if all reasons are `unknown`.
+  assert.ok((await remaining(home)).includes("eu /models/acme/plain silent"));
+  asSilent.mock.restore();
   cut.clear();
   const cached = () => ids.map((id) => site.workers[0]?.worker.cache.get(id) !== undefined);
   await site.until("only the other model is left", () => `${cached()}` === "false,false,true");

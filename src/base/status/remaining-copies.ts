@@ -24,6 +24,7 @@ const remainingReasons = {
     "the worker is away, and frees it when it returns",
     "Start the worker, or erase its drives and run `headpond cluster forget`.",
   ],
+  silent: ["the site is silent, and frees it when it reaches home again", "See `headpond doctor`."],
   unknown: ["it is not known what is cached there", "Start it, or see `headpond doctor`."],
   freeing: ["it is being freed", undefined],
 } as const;

@@ -36,6 +36,8 @@ function onWorkers({ deleted, blockMap, registry, namespace }: Dependencies, ask
   for (const [id, { path: file, keptBy, sizeBytes }] of deleted.all) {
     if (file === undefined || !isWithin(file, asked)) continue;
     const path = file === asked ? file : (parentPath(file) ?? file);
+    // The earlier commits of a model that still exists are no deletion.
+    if (keptBy === "commit" && (namespace.find(path)?.childCount ?? 0) > 0) continue;
     const { inodeId, contentVersion } = parseFileVersionId(id);
     for (const worker of blockMap.holders(inodeId, contentVersion)) {
       const copy = getOrCreate(on(worker), path, (): Copy => ({ path, worker, reason: "freeing", bytes: 0 }));
@@ -77,7 +79,7 @@ function atSites({ sites, namespace }: Dependencies, asked: Path): RemainingCopy
       .filter(({ path, readyWorkers }) => readyWorkers > 0 && namespace.find(path) === undefined)
       .filter(({ path }) => !reported.some((copy) => copy.path === path))
       .map(
-        ({ path, aliases }): Copy => ({ path, reason: isAway ? "unknown" : aliases.length > 0 ? "alias" : "freeing" }),
+        ({ path, aliases }): Copy => ({ path, reason: isAway ? "silent" : aliases.length > 0 ? "alias" : "freeing" }),
       );
     const copies = [...reported, ...unaware];
     if (copies.length === 0 && isAway && namespace.find(asked) === undefined)
