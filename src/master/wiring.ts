@@ -67,6 +67,7 @@ export function makeMaster(context: MasterContext) {
     ...base,
     servedNear: (path): Path[] => rollouts.servedNear(path),
     isCached: ({ inodeId, contentVersion }): boolean => workers.blockMap.holders(inodeId, contentVersion).length > 0,
+    cachedAtSites: (): Path[] => follow.tracker.cachedPaths(),
     emptyStoreMs: deletions.emptyStoreMs,
   });
   const { leadership, sync } = leader;

@@ -176,6 +176,32 @@ for (const end of ["a sync", "time"]) {
   });
 }
 
+test("an empty store is also believed if it is listed less often than it is doubted for", async (context) => {
+  const deletions = { ...quick, emptyStoreMs: 1 };
+  const { cluster, client, holders, deleteInStore } = await start(context, { deletions }, [chat], "300ms");
+  await deleteInStore();
+  await cluster.until("it is freed", async () => {
+    await drain(client.list("/models"));
+    return holders().length === 0;
+  });
+});
+
+test("a wrong listing at home removes no model that only a site has cached", async (context) => {
+  const fleet = await FollowingFleet.start([{ name: "eu", paths: ["/models" as never] }]);
+  const site = await fleet.startSite("eu", "/models");
+  const [home, atSite] = [connect({ masters: fleet.home.masters }), connect({ masters: site.masters })];
+  context.after(() => Promise.all([home.close(), atSite.close()]).then(() => fleet.close()));
+  for (const name of ["model.onnx", "config.json"]) fleet.home.put(`${chat}/${name}`, "{}");
+  await (await atSite.load(chat, { to: "all" })).done();
+  await site.until("only the site has it", async () => {
+    const { sites } = await home.policies.sites({ path: "/models" });
+    return sites[0]?.versions[0]?.readyWorkers === 1 && (await home.free(chat)).files === 0;
+  });
+  context.mock.method(fleet.home.memory(chat), "list", async () => ({ entries: [], skipped: 0 }));
+  for (const path of [chat, "/models/acme"]) await drain(home.sync(path));
+  assert.deepEqual(await home.unknownPaths([`${chat}/model.onnx`]), []);
+});
+
 test("a site frees what home has deleted, with or without a policy, and home lists its copies", async (context) => {
   const cut = new Set<string>();
   const fleet = await FollowingFleet.start([{ name: "eu", paths: ["/models" as never] }], cut);

@@ -132,6 +132,14 @@ export class SiteTracker {
     return this.#deps.clock.monotonicMs() < this.#of(name).clonedUntilMs;
   }
 
+  /** The version directories that are READY at some site, as last reported. */
+  cachedPaths(): Path[] {
+    return this.#deps
+      .sites()
+      .flatMap(({ name }) => [...this.#of(name).versions])
+      .flatMap(([path, rows]) => (rows.some(({ readyWorkers }) => readyWorkers > 0) ? path : []));
+  }
+
   /** With the versions at or below `path`, if one is given. */
   views(path?: Path): SiteView[] {
     return this.#deps.sites().map(({ name, paths }) => {

@@ -15,7 +15,9 @@ import { Leadership } from "./leadership.ts";
 export type LeaderParts = ReturnType<typeof makeLeadership>;
 
 export function makeLeadership(
-  parts: BaseParts & Pick<ServedVersions, "servedNear"> & Pick<RemovalCheckDependencies, "isCached" | "emptyStoreMs">,
+  parts: BaseParts &
+    Pick<ServedVersions, "servedNear"> &
+    Pick<RemovalCheckDependencies, "isCached" | "cachedAtSites" | "emptyStoreMs">,
 ) {
   const { id, namespace, journal, alarm, terms, proposer, stores, slices, clock, logger, limits } = parts;
   const removals = new RemovalCheck(parts);

@@ -7,7 +7,7 @@
 import { ignoring } from "../../base/errors.ts";
 import { contentKeyOf, type FileStatus } from "../../base/file.ts";
 import type { InodeId, MountId } from "../../base/ids.ts";
-import { joinPath, type Path } from "../../base/path.ts";
+import { isWithin, joinPath, type Path, parentPath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { CommandOf } from "../../namespace/command.ts";
@@ -25,6 +25,8 @@ export type RemovalCheckDependencies = {
   readonly namespace: Pick<Namespace, "get" | "find" | "walk" | "mountOf" | "mountWithSecrets">;
   readonly stores: Pick<UnderStores, "of" | "silence">;
   readonly isCached: (content: ReturnType<typeof contentKeyOf>) => boolean;
+  /** The version directories that sites have reported. Home may have no copy of them. */
+  readonly cachedAtSites: () => readonly Path[];
   readonly emptyStoreMs: number;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -54,8 +56,7 @@ export class RemovalCheck {
     const id = directory && namespace.mountOf(directory)?.id;
     const mount = id === undefined ? undefined : namespace.mountWithSecrets(id);
     if (directory === undefined || mount === undefined || !listedStores.test(mount.uri)) return command;
-    const file =
-      mount.root === undefined && this.#cachedFile(command.goneNames.map((name) => joinPath(directory, name)));
+    const file = mount.root === undefined && this.#cachedFile(directory, command.goneNames);
     const doubt = file && (await this.#doubtOf(mount, file));
     if (!doubt) return command;
     logger.warn(`an under store ${doubt}; its cached files stay`, { mount: mount.path, directory });
@@ -70,26 +71,31 @@ export class RemovalCheck {
       .ask(mount.id, (signal) => store.head(key, { signal }))
       .catch(ignoring("denied", "not-a-directory"));
     if (entry?.kind === "file") return "has left existing files out of a listing";
-    if (syncPolicy(mount.options).kind === "always" || this.#requested.includes(mount.id)) return undefined;
+    const policy = syncPolicy(mount.options);
+    if (policy.kind === "always" || this.#requested.includes(mount.id)) return undefined;
     const page = await stores.silence.ask(mount.id, (signal) => store.list("", { limit: 1, signal }));
     if (page.entries.length + page.skipped > 0 || page.next !== undefined) return void this.#empty.delete(mount.id);
     const nowMs = clock.monotonicMs();
     const last = this.#empty.get(mount.id);
     // An earlier doubt may have ended unnoticed.
-    const sinceMs = last !== undefined && nowMs - last.lastMs < emptyStoreMs ? last.sinceMs : nowMs;
+    const gapMsMax = emptyStoreMs + (policy.kind === "interval" ? 2 * policy.intervalMs : 0);
+    const sinceMs = last !== undefined && nowMs - last.lastMs < gapMsMax ? last.sinceMs : nowMs;
     this.#empty.set(mount.id, { sinceMs, lastMs: nowMs });
     return nowMs - sinceMs < emptyStoreMs ? "lists nothing at all" : undefined;
   }
 
-  #cachedFile(paths: readonly Path[]): FileStatus | undefined {
-    const { namespace, isCached } = this.#deps;
+  #cachedFile(directory: Path, names: readonly string[]): FileStatus | undefined {
+    const { namespace, isCached, cachedAtSites } = this.#deps;
+    const near = new Set(cachedAtSites().filter((each) => isWithin(each, directory) || isWithin(directory, each)));
+    const isAtSite = (path: Path | undefined): boolean =>
+      near.size > 0 && path !== undefined && (near.has(path) || isAtSite(parentPath(path)));
     let rows = 0;
-    for (const path of paths) {
+    for (const path of names.map((name) => joinPath(directory, name))) {
       const top = namespace.find(path);
       for (const page of top?.kind === "directory" ? namespace.walk(path, rowsMax) : [top ? [top] : []]) {
         for (const status of page) {
           const isStored = status.kind === "file" && status.complete && status.mount === top?.mount;
-          if (isStored && (++rows > rowsMax || isCached(contentKeyOf(status)))) return status;
+          if (isStored && (++rows > rowsMax || isCached(contentKeyOf(status)) || isAtSite(status.path))) return status;
         }
       }
     }
