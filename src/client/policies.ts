@@ -50,7 +50,7 @@ export class Policies {
     options: CallOptions & { readonly ifVersion?: number } = {},
   ): Promise<StoredPolicy> {
     const { ifVersion, ...call } = options;
-    const request = { name, ...policy, ...defined({ ifVersion }) };
+    const request = { name, ...withTeams(policy), ...defined({ ifVersion }) };
     // An older master would drop the waves, and switch every site at once.
     if (policy.waves !== undefined)
       await this.#masters.call(methods.rollouts, { isUnsettled: true }, { ...call, readOnly: true });
@@ -68,7 +68,8 @@ export class Policies {
     change: { readonly policy?: Policy & { readonly name: string }; readonly without?: string } = {},
     options: CallOptions = {},
   ): Promise<PolicyPlan> {
-    return this.#masters.call(methods.planPolicies, change, { ...options, readOnly: true });
+    const request = { ...change, ...defined({ policy: change.policy && withTeams(change.policy) }) };
+    return this.#masters.call(methods.planPolicies, request, { ...options, readOnly: true });
   }
 
   /** The last report of each site, with its versions at or below `path` if one is given. Needs masters of 0.8.0. */
@@ -136,4 +137,9 @@ export class Policies {
       }
     }
   }
+}
+
+/** Without the field, the masters would take the request for that of an older client, and might keep the stored teams. */
+function withTeams<P extends Policy>(policy: P): P {
+  return { ...policy, verdictTeams: policy.verdictTeams ?? [] };
 }

@@ -277,7 +277,9 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
 
     leases: settled((request) => services.leases.list(request)),
     prepareLease: read((request, context) => services.leases.prepare(request, context)),
-    reportEngine: read((report, context) => services.engines.receive(report, services.leases.ownerOf(context))),
+    reportEngine: read((report, context) =>
+      services.engines.receive(report, services.leases.ownerOf(context), services.leases.teamOf(context)),
+    ),
     awaitAlias: read((request, context) => services.engines.awaitAlias(request, context.signal)),
     revokeLease: settled((request, context) => services.leases.revoke(request, context)),
 

@@ -5,6 +5,7 @@ import { type TestContext, test } from "node:test";
 import { ignoring } from "../base/errors.ts";
 import { noEngines } from "../base/models/engine-counts.ts";
 import type { Policy } from "../base/models/policies.ts";
+import { describeLaggards } from "../base/models/rollouts.ts";
 import { mainAttribute } from "../base/models/version-names.ts";
 import { type WorkloadReportRow, workloadLimits } from "../base/models/workload-report.ts";
 import { baseName, type Path } from "../base/path.ts";
@@ -45,7 +46,7 @@ async function start(t: TestContext, policy: Partial<Policy> = {}) {
   let count = 0;
   const publish = (): void =>
     void master.memory.put(`chat/v${++count}/model.safetensors`, new Uint8Array(100).fill(count));
-  const report = async (fields: Partial<WorkloadReportRow> = {}): Promise<void> => {
+  const report = async (fields: Partial<WorkloadReportRow> = {}, other?: Partial<WorkloadReportRow>): Promise<void> => {
     const { commit } = await call(methods.revision, { path: model, revision: "prod" });
     const row = {
       workload: "Deployment/ml/chat",
@@ -56,7 +57,9 @@ async function start(t: TestContext, policy: Partial<Policy> = {}) {
       readyPods: 2,
       otherPods: 0,
     };
-    await call(methods.reportWorkloads, { rows: [{ ...row, state: "available", ...fields }] });
+    const own = { ...row, state: "available" } as const;
+    const others = other === undefined ? [] : [{ ...own, workload: "Deployment/other/chat", ...other }];
+    await call(methods.reportWorkloads, { rows: [{ ...own, ...fields }, ...others] });
   };
   /** Lets some time pass, in which the worker stays connected. */
   const pass = async (): Promise<void> => {
@@ -317,3 +320,30 @@ for (const seed of [1, 2, 3]) {
     }
   });
 }
+
+test("an abort waits for another team's pending pods, but not beyond their deadline", async (t) => {
+  const { publish, report, settled } = await start(t, { autoAbort: true });
+  const pending = { state: "progressing", readyPods: 0, engines: { ...noEngines, pending: 2 } } as const;
+  publish();
+  await settled();
+  await report(pending, crashed);
+  assert.equal(await settled(), "v2 progressing workloads");
+  await report({ ...pending, state: "failed" }, crashed);
+  assert.equal(await settled(), "v1 progressing workloads");
+});
+
+test("only the named teams count, until the policy says otherwise in so many words", async (t) => {
+  const { call, publish, report, settled, status } = await start(t, { autoAbort: true, verdictTeams: ["ml"] });
+  const policy = { name: "chat", match: [model], to: "all", alias: "prod", autoAbort: true };
+  publish();
+  await settled();
+  await report({}, { ...crashed, engines: { ...noEngines, failed: 5 } });
+  assert.equal(await settled(), "v2 complete -");
+  assert.match(describeLaggards(await status()).join(), /other.chat is failed.*does not count: team other/);
+  await assert.rejects(call(methods.setPolicy, { ...policy, verdictTeams: ["*"] }), /is not a team/);
+  // As the `--patch` of an older client.
+  assert.deepEqual((await call(methods.setPolicy, { ...policy, keep: 2, ifVersion: 1 })).verdictTeams, ["ml"]);
+  assert.equal(await settled(), "v2 complete -");
+  await call(methods.setPolicy, { ...policy, verdictTeams: [], ifVersion: 2 });
+  assert.equal(await settled(), "v1 progressing workloads");
+});

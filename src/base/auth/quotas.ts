@@ -77,10 +77,13 @@ export function isNamespace(team: string): boolean {
   return namespacePattern.test(team);
 }
 
+export function isTeam(team: string): boolean {
+  return isNamespace(team) || (team.startsWith(userPrefix) && isPrintableName(team.slice(userPrefix.length)));
+}
+
 /** Throws `invalid`. */
 export function checkTeam(team: string): string {
-  const isUser = team.startsWith(userPrefix) && isPrintableName(team.slice(userPrefix.length));
-  if (team === everyTeam || isUser || isNamespace(team)) return team;
+  if (team === everyTeam || isTeam(team)) return team;
   const remedy = `write a Kubernetes namespace, ${userPrefix}NAME, or '${everyTeam}' for the default`;
   throw new HeadpondError("invalid", `${JSON.stringify(team.slice(0, 128))} is not a team: ${remedy}`);
 }

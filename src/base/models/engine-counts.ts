@@ -22,7 +22,12 @@ export type EngineCounts = Static<typeof EngineCounts>;
 export const noEngines: EngineCounts = { ready: 0, starting: 0, failed: 0, excused: 0, pending: 0, unobserved: 0 };
 
 export const verdicts = ["good", "bad", "unknown"] as const;
-export const Judgement = Type.Object({ verdict: oneOf(...verdicts), engines: EngineCounts });
+export const Judgement = Type.Object({
+  verdict: oneOf(...verdicts),
+  engines: EngineCounts,
+  /** The verdict would be bad, but another team's engines have yet to try the version. Since 0.12.0. */
+  isDeferred: Type.Optional(Type.Boolean()),
+});
 export type Judgement = Static<typeof Judgement>;
 
 const labels: Readonly<Record<keyof EngineCounts, string>> = {
@@ -39,6 +44,12 @@ export function sumEngines(all: readonly EngineCounts[]): EngineCounts {
   const sum = { ...noEngines };
   for (const counts of all) for (const kind of kinds) sum[kind] += counts[kind];
   return sum;
+}
+
+export function withoutEngines(all: EngineCounts, some: EngineCounts): EngineCounts {
+  const rest = { ...all };
+  for (const kind of kinds) rest[kind] = Math.max(0, all[kind] - some[kind]);
+  return rest;
 }
 
 /** The engines that have tried the version, and count for or against it. */

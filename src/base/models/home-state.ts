@@ -6,7 +6,7 @@
 import { Count, PathSchema, type Static, Type } from "../schema.ts";
 import { Alias, Contents, ModelVersion } from "./aliases.ts";
 import { StoredPolicy } from "./policies.ts";
-import { Rejection } from "./rollouts.ts";
+import { Rejection, VerdictTeams } from "./rollouts.ts";
 
 export const homeStateLimits = {
   buckets: 256,
@@ -18,7 +18,7 @@ export const homeStateLimits = {
 } as const;
 
 /** The entries that a site asks for. Their tags differ between formats, so an upgraded site gets them again. */
-export const homeStateFormat = 6;
+export const homeStateFormat = 7;
 
 const Commit = Type.String({ maxLength: 64 });
 const Tag = Type.String({ maxLength: 40 });
@@ -61,6 +61,8 @@ const HomeModel = Type.Object({
   hasTags: Type.Optional(Type.Boolean()),
   /** The versions that an automatic abort would return to. Since format 6. */
   good: Type.Optional(Type.Array(ModelVersion)),
+  /** For each policy that names teams: the name that it drives, and those teams. Since format 7. */
+  verdictTeams: Type.Optional(Type.Array(Type.Object({ alias: Type.String(), teams: VerdictTeams }))),
 });
 export type HomeModel = Static<typeof HomeModel>;
 

@@ -6,7 +6,7 @@
 
 import type { Static } from "typebox";
 import { Count, oneOf, PathSchema, TimeMs, Type, WorkerIdSchema } from "../schema.ts";
-import { rolloutLimits, Wave } from "./rollouts.ts";
+import { rolloutLimits, VerdictTeams, Wave } from "./rollouts.ts";
 import { FileSelection } from "./selection-schema.ts";
 
 export const policyNamePattern = "^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$";
@@ -61,6 +61,11 @@ export const laterPolicyFields = {
   autoAbort: Type.Optional(Type.Boolean()),
   /** For how long engines must run a version until `autoAbort` is disarmed. Since 0.11.0. */
   abortWindowMs: Type.Optional(Count),
+  /**
+   * The teams whose pods and engines count for verdicts and gates. Absent or empty: all. A request that has `ifVersion`
+   * and lacks the field keeps the stored teams, because its client may not know them. Since 0.12.0.
+   */
+  verdictTeams: Type.Optional(VerdictTeams),
 };
 
 /** The owner of the policies that a site has from its home. */

@@ -10,6 +10,12 @@ import { snapshotOf } from "./hub-layout.ts";
 import { modelLabel, versionLabel } from "./model-label.ts";
 
 export const rolloutLimits = {
+  /** Teams that a policy can name for its verdicts. */
+  verdictTeamsMax: 100,
+  /** Teams that a site reports for one name. Those that have yet to try the version come first. */
+  siteTeamsMax: 16,
+  /** For how long after a switch, or the start of a wave, a bad verdict waits for the engines of other teams. */
+  otherTeamsMs: 3_600_000,
   wavesMax: 20,
   /** Rejected versions that each name remembers. Its hold still keeps policies from older ones. */
   rejectedMax: 100,
@@ -58,6 +64,16 @@ export const OutdatedUse = Type.Object({
 });
 export type OutdatedUse = Static<typeof OutdatedUse>;
 
+const Team = Type.String({ maxLength: 1024 });
+export const VerdictTeams = Type.Array(Team, { maxItems: rolloutLimits.verdictTeamsMax });
+
+/** Stands for engines of several teams that have not reported to a new leader. */
+export const severalTeams = "*";
+
+/** The engines of one team, which is empty for those without one. `isAwaited`: some have yet to try the version. */
+export const TeamEngines = Type.Object({ team: Team, engines: EngineCounts, isAwaited: Type.Boolean() });
+export type TeamEngines = Static<typeof TeamEngines>;
+
 /** A Kubernetes workload that follows a name, judged against the version that its cluster serves. */
 export const RolloutWorkload = Type.Object({
   /** `Deployment/namespace/name`. Empty unless the caller administers the model, and `reason` is then absent. */
@@ -80,8 +96,12 @@ export const RolloutWorkload = Type.Object({
   isBroken: Type.Optional(Type.Boolean()),
   /** Only for an engine under `run --reload`, which counts as one pod: e.g. `serves v12`. */
   activity: Type.Optional(Type.String({ maxLength: 300 })),
-  /** It is progressing, and an engine has recently crashed on the served version. Since 0.12.0. */
+  /** It is progressing, and an engine has recently crashed on the served version. Since 0.12.0, like the following. */
   hasCrashed: Type.Optional(Type.Boolean()),
+  /** Only for an engine under `run --reload` whose caller has one. Absent unless the caller administers the model. */
+  team: Type.Optional(Team),
+  /** The policy's `verdictTeams` leave its team out, so it counts for no verdict or gate. */
+  isIgnored: Type.Optional(Type.Boolean()),
 });
 export type RolloutWorkload = Static<typeof RolloutWorkload>;
 
@@ -116,8 +136,10 @@ export const RolloutRow = Type.Object({
   approvedMs: Type.Optional(TimeMs),
   /** The site has been told to switch, and has not confirmed that it holds still. */
   maySwitch: Type.Optional(Type.Boolean()),
-  /** Of all its workloads, on `serving`. Since 0.11.0. */
+  /** Of all its workloads that count, on `serving`. Since 0.11.0. */
   engines: Type.Optional(EngineCounts),
+  /** The same by team, if a site had no room for all workloads. Only for callers that administer the model. Since 0.12.0. */
+  teams: Type.Optional(Type.Array(TeamEngines, { maxItems: rolloutLimits.siteTeamsMax })),
 });
 export type RolloutRow = Static<typeof RolloutRow>;
 
@@ -202,14 +224,23 @@ export function describeUse(alias: Path, { version, isRejected, leases, holders 
   return `${which} is still in use by ${formatCount(leases, "lease")}${named}`;
 }
 
-export function describeWorkload({
-  workload,
-  state,
-  readyPods,
-  wantedPods,
-  reason,
-  activity,
-}: RolloutWorkload): string {
+/** An engine chooses its own name, so only the name from the controller gives a namespace. */
+export function teamOfWorkload({ workload, activity, team }: RolloutWorkload): string | undefined {
+  return activity === undefined ? workload.split("/")[1] : team;
+}
+
+export function isCounted({ isIgnored }: RolloutWorkload): boolean {
+  return isIgnored !== true;
+}
+
+export function describeWorkload(workload: RolloutWorkload): string {
+  const text = describeProgress(workload);
+  if (isCounted(workload)) return text;
+  const team = teamOfWorkload(workload);
+  return `${text} (does not count: ${team === undefined ? "its team" : `team ${team}`} is not in --verdict-teams)`;
+}
+
+function describeProgress({ workload, state, readyPods, wantedPods, reason, activity }: RolloutWorkload): string {
   const why = reason === undefined ? "" : `: ${reason}`;
   if (activity !== undefined) return `${workload || "an engine"} ${activity}${why}`;
   const pods =
@@ -233,8 +264,9 @@ export function retryAdvice(alias: Path): string {
 
 export function describeJudgement({ path, judgement, lastGood, armedMs }: RolloutStatus): string | undefined {
   if (judgement === undefined) return undefined;
-  const { version, verdict, engines } = judgement;
-  const text = `the verdict on ${versionText(path, version)} is ${verdict} (${describeEngines(engines)})`;
+  const { version, verdict, engines, isDeferred } = judgement;
+  const until = isDeferred === true ? " until another team has tried it" : "";
+  const text = `the verdict on ${versionText(path, version)} is ${verdict}${until} (${describeEngines(engines)})`;
   if (armedMs === undefined) return text;
   if (lastGood === undefined) return `${text}; no earlier version is known to be good, so it cannot abort itself`;
   const rest = armedMs === 0 ? "" : ` for another ${formatDuration(armedMs)} of running engines`;
@@ -286,8 +318,12 @@ export function describeRollbackWait({ rows, next }: Pick<RolloutStatus, "rows" 
   const at = ({ site }: RolloutRow): string => (site === undefined ? "" : `site ${site}: `);
   if (row !== undefined) return `${at(row)}${row.reason ?? "it is being loaded"}`;
   return rows.flatMap((each) =>
-    (each.workloads ?? []).flatMap((workload) =>
-      workload.state === "progressing" && workload.isBroken !== true ? `${at(each)}${describeWorkload(workload)}` : [],
-    ),
+    (each.workloads ?? [])
+      .filter(isCounted)
+      .flatMap((workload) =>
+        workload.state === "progressing" && workload.isBroken !== true
+          ? `${at(each)}${describeWorkload(workload)}`
+          : [],
+      ),
   )[0];
 }

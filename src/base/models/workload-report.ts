@@ -97,6 +97,7 @@ export type WorkloadRow = WorkloadReportRow & {
    * workload only from the journal. The row is then `progressing`, without a commit or pods.
    */
   readonly ageMs?: number;
-  /** See `RolloutWorkload`. */
+  /** See `RolloutWorkload`, also for the following. */
   readonly activity?: string;
+  readonly team?: string;
 };

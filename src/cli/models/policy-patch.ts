@@ -52,6 +52,7 @@ function flagsOf(policy: Policy): Record<string, unknown> {
     waves: { wave: policy.waves?.map(({ sites, pauseMs }) => `${sites.join()}:${duration(pauseMs) ?? "approve"}`) },
     autoAbort: { autoAbort: policy.autoAbort },
     abortWindowMs: { abortWindow: duration(policy.abortWindowMs) },
+    verdictTeams: { verdictTeams: policy.verdictTeams },
   };
   return Object.fromEntries(Object.values(byField).flatMap((flags) => Object.entries(flags)));
 }

@@ -79,6 +79,10 @@ export function addPolicy({ program, signal }: Commands): void {
       "--abort-window <duration>",
       "Keep --auto-abort armed until engines have run a version this long (default: 30m)",
     )
+    .option(
+      "--verdict-teams <teams>",
+      "Teams whose pods and engines count for verdicts and gates, e.g. chat,user:alice (default: all)",
+    )
     .option("--plan", "Print the plan without setting the policy")
     .option("--yes", "Confirm a policy that matches every model or frees data now")
     .run(signal, async (context, flags, name: string) => {
@@ -126,6 +130,9 @@ export function addPolicy({ program, signal }: Commands): void {
       }
       if (policy.abortWindowMs !== undefined && stored.abortWindowMs === undefined) {
         context.output.note("--abort-window was ignored: it needs release 0.11.0 on the masters");
+      }
+      if (policy.verdictTeams !== undefined && stored.verdictTeams === undefined) {
+        context.output.note("--verdict-teams was ignored, so all teams count: it needs release 0.12.0 on the masters");
       }
       context.output.result(stored, () => {
         showPlan(context, plan);
@@ -217,8 +224,17 @@ async function policyOf(
     ...siteFieldsOf(flags),
     ...(flags["autoAbort"] === true ? { autoAbort: true } : {}),
     ...(flags["abortWindow"] === undefined ? {} : { abortWindowMs: parseDurationMs(String(flags["abortWindow"])) }),
+    ...(flags["verdictTeams"] === undefined ? {} : { verdictTeams: teamsOf(flags["verdictTeams"]) }),
   };
   return { policy, isEverything: patterns.some((pattern) => pattern.isEverything) };
+}
+
+/** A stored list stays as it is, because the name of a user may contain a comma. */
+function teamsOf(flag: unknown): string[] {
+  if (Array.isArray(flag)) return flag as string[];
+  return String(flag)
+    .split(",")
+    .map((team) => team.trim());
 }
 
 function siteFieldsOf({ sites = "all", siteTo, waitForSites: wait, wave }: Flags): Partial<Policy> {
@@ -289,6 +305,7 @@ function alsoOf({
   waves,
   autoAbort,
   abortWindowMs,
+  verdictTeams,
 }: Policy): string {
   const also = [
     ...(owner === undefined ? [] : [owner === homeOwner ? "from home" : `owned by ${owner}`]),
@@ -298,6 +315,7 @@ function alsoOf({
     ...(waves === undefined ? [] : [`waves ${waves.map(describeWave).join(" then ")}`]),
     ...(autoAbort === true ? ["aborts by itself"] : []),
     ...(abortWindowMs === undefined ? [] : [`abort window ${formatDuration(abortWindowMs)}`]),
+    ...(verdictTeams === undefined ? [] : [`verdicts by ${verdictTeams.join(" ")}`]),
     ...(freeAfterMs === undefined ? [] : [`frees after ${formatDuration(freeAfterMs)}`]),
     ...(makeRoom === true ? ["makes room"] : []),
     ...(ttlMs === undefined ? [] : [`for ${formatDuration(ttlMs)}`]),

@@ -37,6 +37,7 @@ export type CachedModelSpec = {
   readonly waves?: readonly { readonly sites: readonly string[]; readonly pauseSeconds?: number }[];
   readonly autoAbort?: boolean;
   readonly abortWindowSeconds?: number;
+  readonly verdictTeams?: readonly string[];
   /** If absent, `headpond rollout pause` decides. */
   readonly paused?: boolean;
 };
@@ -138,6 +139,7 @@ export function policyOf(resource: CachedModel, path: Path): Policy & { readonly
     ...(waves.length > 0 && { waves }),
     ...(resource.spec.autoAbort === true && { autoAbort: true }),
     ...(resource.spec.abortWindowSeconds !== undefined && { abortWindowMs: resource.spec.abortWindowSeconds * 1000 }),
+    ...(resource.spec.verdictTeams?.[0] !== undefined && { verdictTeams: [...resource.spec.verdictTeams] }),
     ...(waitForSitesSeconds === undefined ? {} : { waitForSitesMs: waitForSitesSeconds * 1000 }),
   };
 }

@@ -100,6 +100,7 @@ function textOf(policy: Policy): string {
     "waves",
     "autoAbort",
     "abortWindowMs",
+    "verdictTeams",
   ] as const;
   return JSON.stringify([...fields.map((field) => policy[field]), describeSelection(policy.selection ?? {})]);
 }

@@ -138,8 +138,9 @@ export function shownRollout(
   const rows = rollout.rows.map((row) => {
     const outdated = row.outdated.filter(({ version }) => isShown(version));
     if (isAdmin) return { ...row, outdated };
-    const workloads = row.workloads?.map(({ reason: _pod, ...workload }) => ({ ...workload, workload: "" }));
-    return { ...row, outdated: outdated.map((use) => ({ ...use, holders: [] })), ...defined({ workloads }) };
+    const { teams: _teams, ...rest } = row;
+    const workloads = row.workloads?.map(({ reason: _pod, team: _team, ...each }) => ({ ...each, workload: "" }));
+    return { ...rest, outdated: outdated.map((use) => ({ ...use, holders: [] })), ...defined({ workloads }) };
   });
   const shownRejection = ({ reason, ...rejection }: Rejection): Rejection => ({
     ...rejection,

@@ -12,7 +12,7 @@ type Entry = Omit<HomeEntry, "tag">;
 export function inFormat(entry: Entry, format: number): Entry {
   const { team: _team, ...withoutTeam } = entry;
   if (entry.model === undefined) return format >= 2 ? entry : withoutTeam;
-  const { epoch, paused, keepsCommits, hasTags, good, ...rest } = entry.model;
+  const { epoch, paused, keepsCommits, hasTags, good, verdictTeams, ...rest } = entry.model;
   const model = {
     ...rest,
     ...(format >= 2 && defined({ epoch })),
@@ -21,6 +21,7 @@ export function inFormat(entry: Entry, format: number): Entry {
     ...(format >= 6
       ? defined({ good })
       : { versions: rest.versions.flatMap(({ contents: _, isOverwritten, ...each }) => (isOverwritten ? [] : each)) }),
+    ...(format >= 7 && defined({ verdictTeams })),
   };
   return { ...entry, model };
 }

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
+import { noEngines } from "../../base/models/engine-counts.ts";
 import type { Path } from "../../base/path.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
@@ -221,4 +222,36 @@ test("home does not prune a version that a silent site's own alias needs, even i
     versions.map(({ neededBy }) => neededBy?.kind),
     ["site", undefined],
   );
+});
+
+test("a wave passes on the named team's pods, beside more failing ones than a site can list, and not without them", async (t) => {
+  const home = await TestMaster.start({ clusterId: "home", limits, siteLinks: homeOf(["eu"]) });
+  const siteLinks = siteOf(t, "eu", () => home.master.rpcAddress.port);
+  const site = await TestMaster.start({ clusterId: "eu", limits, siteLinks, openUnderStore: openHome });
+  put(home.memory, "v1");
+  await mount(home, home.memory.uri, "100ms");
+  await mount(site, `headpond://${home.master.addresses.rpc}/models`, "1h");
+  const workers = await Promise.all([home, site].map((each) => FakeWorker.attach(each, { id: "w1" })));
+  t.after(async () => {
+    await Promise.all(workers.map((worker) => worker.close()));
+    await site.close();
+    await home.close();
+  });
+  const gates = { waves: [{ sites: ["eu"], pauseMs: 0 }], autoAbort: true, verdictTeams: ["ml"] };
+  await home.client.call(methods.setPolicy, { name: "chat", match: [chat], to: "all", alias: "prod", ...gates });
+  await reaches("v1", [home, site]);
+  put(home.memory, "v2");
+  await reaches("v2", [site]);
+  const { commit } = await site.client.call(methods.revision, { path: chat, revision: "prod" });
+  const row = { model: chat as Path, alias: "prod", commit, wantedPods: 1, otherPods: 0 };
+  const failed = { ...row, state: "failed", readyPods: 0, engines: { ...noEngines, failed: 1 } } as const;
+  const others = Array.from({ length: 8 }, (_, i) => ({ ...failed, workload: `Deployment/other/chat-${i}` }));
+  await site.client.call(methods.reportWorkloads, { rows: others });
+  await eventually("the wave waits for a workload that counts", async () => {
+    const [rollout] = (await home.client.call(methods.rollouts, { path: `${chat}@prod` })).rollouts;
+    return rollout?.rows[1]?.workloads?.[0]?.isIgnored === true && /no team in --verdict-teams/.test(rollout.reason ?? "");
+  });
+  const own = { ...row, workload: "Deployment/ml/chat", state: "available", readyPods: 1 } as const;
+  await site.client.call(methods.reportWorkloads, { rows: [...others, own] });
+  await reaches("v2", [home]);
 });

@@ -101,6 +101,9 @@ export function modelForSite(model: ModelAtHome, audience: Audience): HomeModel 
       : []),
   ];
   const good = names.flatMap((state) => retainedForAbort(state) ?? []).filter(isShared);
+  const verdictTeams = rollouts.flatMap(({ policy: { alias, verdictTeams: teams } }) =>
+    alias === undefined || teams === undefined ? [] : { alias, teams },
+  );
   return {
     path,
     versions: [...model.versions.values()].filter(isShared),
@@ -111,6 +114,7 @@ export function modelForSite(model: ModelAtHome, audience: Audience): HomeModel 
     ...(rejected.length > 0 && { rejected }),
     ...(paused.length > 0 && { paused }),
     ...(good.length > 0 && { good }),
+    ...(verdictTeams.length > 0 && { verdictTeams }),
     ...(epoch !== undefined && { held: heldNames(model, audience) }),
   };
 }

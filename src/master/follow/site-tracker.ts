@@ -341,7 +341,7 @@ function modelOf(version: Path): Path {
 }
 
 function cleanRow(
-  { state, bytesDone, bytesTotal, isRejected, reason, serving, next, outdated, workloads, engines }: RolloutRow,
+  { state, bytesDone, bytesTotal, isRejected, reason, serving, next, outdated, workloads, engines, teams }: RolloutRow,
   isShared: (version: ModelVersion) => boolean,
 ): RolloutRow {
   const clean = (version: ModelVersion | undefined) =>
@@ -354,6 +354,7 @@ function cleanRow(
     ...defined({ reason: reason && reportedText(reason), serving: clean(serving), next: clean(next) }),
     ...defined({
       engines,
+      teams: teams?.map(withCleanTexts),
       workloads: workloads?.slice(0, rolloutLimits.siteWorkloadsMax).map(withCleanTexts).map(fromSite),
     }),
     outdated: outdated.flatMap((use) =>

@@ -10,10 +10,12 @@ const rolloutsNamedMax = 10;
 /** `names`: those that the policy drives now. */
 export function describeChanges(before: Policy, after: Policy, names: readonly NameState[]): string[] {
   const isDropped = (field: keyof Policy): boolean => before[field] !== undefined && after[field] === undefined;
+  const teams = before.verdictTeams && `--verdict-teams ${before.verdictTeams.join()}`;
   const kept = new Set((after.waves ?? []).map(describeWave));
   const removed = [
     ...before.match.filter((pattern) => !after.match.includes(pattern)).map((pattern) => `--match ${pattern}`),
     ...Object.entries(optionsOf(before)).flatMap(([field, option]) => (isDropped(field as keyof Policy) ? option : [])),
+    ...(teams !== undefined && after.verdictTeams?.length === 0 ? [teams] : []),
     ...(before.waves ?? []).map(describeWave).flatMap((wave) => (kept.has(wave) ? [] : `the wave ${wave}`)),
   ];
   const wavesText = (waves: Policy["waves"] = []): string => waves.map(describeWave).join(" then ") || "none";
@@ -31,12 +33,15 @@ export function describeChanges(before: Policy, after: Policy, names: readonly N
   });
   return [
     ...(removed.length === 0 ? [] : [`this removes from the policy: ${removed.join(", ")}`]),
+    ...(teams !== undefined && after.verdictTeams === undefined
+      ? [`the policy has ${teams}, which this client does not send: --patch keeps it, and a replacement removes it`]
+      : []),
     ...unchanged.slice(0, rolloutsNamedMax),
     ...(unchanged.length > rolloutsNamedMax ? [`so do ${unchanged.length - rolloutsNamedMax} more rollouts`] : []),
   ];
 }
 
-function optionsOf(policy: Policy): Record<Exclude<keyof Policy, "match" | "waves">, string> {
+function optionsOf(policy: Policy): Record<Exclude<keyof Policy, "match" | "waves" | "verdictTeams">, string> {
   return {
     to: `--to ${policy.to}`,
     keep: `--keep ${policy.keep}`,

@@ -1,5 +1,6 @@
 /** Stores policies, and selects those that apply to a model. */
 
+import { isTeam } from "../../base/auth/quotas.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
@@ -60,6 +61,7 @@ export class PolicyStore {
       );
     }
     checkWaves(name, policy);
+    checkVerdictTeams(name, policy);
     if (policy.autoAbort === true && policy.alias === undefined) {
       const remedy = "add --alias prod, or --alias main";
       throw new HeadpondError("invalid", `policy ${name} has --auto-abort, but moves no name: ${remedy}`);
@@ -84,8 +86,11 @@ export class PolicyStore {
   }
 
   /** Idempotent. Durable when it resolves. */
-  set(name: string, policy: Policy, by: string, ifVersion?: number): Promise<StoredPolicy> {
+  set(name: string, given: Policy, by: string, ifVersion?: number): Promise<StoredPolicy> {
     return this.#stored.change(name, (now) => {
+      // The `--patch` of an older client sends back only the fields that it knows.
+      const kept = ifVersion === undefined || given.alias === undefined ? undefined : now?.verdictTeams;
+      const policy = { ...given, verdictTeams: given.verdictTeams ?? kept ?? [] };
       if (now !== undefined && isSame(now, normalized(policy))) return now;
       const version = now?.version ?? 0;
       if (ifVersion !== undefined && ifVersion !== version) {
@@ -143,8 +148,18 @@ function checkWaves(name: string, policy: Policy): void {
   }
 }
 
+function checkVerdictTeams(name: string, { verdictTeams = [], alias }: Policy): void {
+  const refuse = (why: string): HeadpondError =>
+    new HeadpondError("invalid", `policy ${name} has --verdict-teams, but ${why}`);
+  if (verdictTeams.length > 0 && alias === undefined) throw refuse("moves no name: add --alias prod, or --alias main");
+  const wrong = verdictTeams.find((team) => !isTeam(team));
+  if (wrong !== undefined)
+    throw refuse(`${JSON.stringify(wrong.slice(0, 128))} is not a team: write a Kubernetes namespace or user:NAME`);
+}
+
 /** Throws `invalid` for a malformed selection. */
-function normalized({ selection: given, ...policy }: Policy): Policy {
+function normalized({ selection: given, verdictTeams = [], ...rest }: Policy): Policy {
+  const policy = verdictTeams.length === 0 ? rest : { ...rest, verdictTeams };
   const selection = normalizePolicySelection(given);
   return selection === undefined ? policy : { ...policy, selection };
 }

@@ -75,7 +75,7 @@ function finish(state: NameState, facts: Facts): Served {
   const { serving, finishing, watch } = state;
   if (serving === undefined || plan === undefined || isRestored(state, epoch))
     return { state: withoutWatch(withoutFinishing(state)) };
-  const seen = observe(state, serving, plan, facts.workloadsOn(serving));
+  const seen = observe(state, serving, plan, facts.workloadsOn(serving), nowMs);
   const ending = finishing && finishingWait(finishing, seen);
   if (watch !== undefined && seen.wait !== undefined && mustAbort(state, isArmed(state, plan), seen.wait)) {
     const to = lastGoodOf(state, facts);
@@ -243,7 +243,11 @@ function run(before: NameState, running: PolicyNext | ManualNext, ending: Wait |
   const isForward = state.serving === undefined || !isNewer(state.serving, to, state.series);
   const step =
     isForward && next.isCleared !== true
-      ? passWaves(state, next, { nowMs, sites: plan.atSites(to, next.gates) })
+      ? passWaves(state, next, {
+          nowMs,
+          sites: plan.atSites(to, next.gates),
+          namesTeams: plan.verdictTeams !== undefined,
+        })
       : { state };
   if (step.wait !== undefined)
     return mustAbort(state, next.gates?.autoAbort === true, step.wait)

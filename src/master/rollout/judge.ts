@@ -1,6 +1,7 @@
 /** The verdict on a version, from the counts of its engines in all clusters. It knows neither Kubernetes nor time. */
 
-import { type EngineCounts, type Judgement, triedBy } from "../../base/models/engine-counts.ts";
+import { type EngineCounts, type Judgement, sumEngines, triedBy } from "../../base/models/engine-counts.ts";
+import type { TeamEngines } from "../../base/models/rollouts.ts";
 
 /** If all running engines fail, this many outweigh those that ran the version and have been stopped since. */
 const conclusiveFailures = 3;
@@ -18,6 +19,19 @@ export function judge({ engines, isPartial }: Evidence, peak = 0): Judgement {
   const haveAllFailed = !isPartial && failed === tried && failed >= conclusiveFailures;
   if (2 * failed > Math.max(tried, peak) || haveAllFailed) return { verdict: "bad", engines };
   return { verdict: ready > failed + starting ? "good" : "unknown", engines };
+}
+
+/**
+ * Defers a bad verdict while a team has yet to try the version, unless its own engines give the same one. So it changes
+ * nothing for a single team. `teams` may list a team once for each cluster.
+ */
+export function deferred(judgement: Judgement, teams: readonly TeamEngines[]): Judgement {
+  if (judgement.verdict !== "bad") return judgement;
+  const isOpen = (own: readonly TeamEngines[]): boolean =>
+    own.some(({ isAwaited }) => isAwaited) &&
+    judge({ engines: sumEngines(own.map(({ engines }) => engines)), isPartial: false }).verdict !== "bad";
+  const isDeferred = [...Map.groupBy(teams, ({ team }) => team).values()].some(isOpen);
+  return isDeferred ? { ...judgement, verdict: "unknown", isDeferred } : judgement;
 }
 
 /**

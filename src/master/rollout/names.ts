@@ -15,6 +15,7 @@ import { loadWaitAtSite, stepAtSite } from "./site-names.ts";
 import { emptyName, isUnnamed, type NameState, type Next, rejectedBy, withoutVersion } from "./state.ts";
 import { withContents, withNotice } from "./store-changes.ts";
 import type { Placement } from "./targets.ts";
+import { verdictTeamsOf } from "./verdict-teams.ts";
 import { modifiedMsOf } from "./version-order.ts";
 import { isInStore, published, stageOf, type Version } from "./versions.ts";
 import type { LoadWait, Step } from "./waits.ts";
@@ -49,13 +50,14 @@ export function isUsable(
 }
 
 /** The workloads of this cluster that follow a name, judged against the present files of a version. */
-export function workloadsOn({ series, name }: NameState, version: ModelVersion, loads: NameLoads): RolloutWorkload[] {
+export function workloadsOn(state: NameState, version: ModelVersion, loads: NameLoads): RolloutWorkload[] {
+  const { series, name } = state;
   const rows = loads.facts.workloadsOf(series).filter(({ alias }) => alias === name);
   if (rows.length === 0) return [];
   const present = loads.views(version, series)[0]?.version;
   const commit = present?.commit ?? version.commit;
   const equivalents = rows.some((row) => row.commit !== commit) ? loads.facts.equivalentsOf?.(present ?? version) : [];
-  return workloadsFrom(rows, commit, equivalents);
+  return workloadsFrom(rows, commit, equivalents, verdictTeamsOf(state, loads));
 }
 
 export function placementOf(load: NameLoad, { facts }: NameLoads): Placement {

@@ -2,7 +2,7 @@
 
 import { type ModelVersion } from "../../base/models/aliases.ts";
 import { drivesSite, type StoredPolicy, waitForSitesMsDefault } from "../../base/models/policies.ts";
-import type { RolloutRow, RolloutWorkload } from "../../base/models/rollouts.ts";
+import { isCounted, type RolloutRow, type RolloutWorkload } from "../../base/models/rollouts.ts";
 import { isSameVersion } from "../../base/models/version-identity.ts";
 import { isSameContent } from "./decide-model.ts";
 import type { Decision } from "./decisions.ts";
@@ -10,6 +10,7 @@ import { gatesOf } from "./gates.ts";
 import type { NameLoads, View } from "./name-loads.ts";
 import type { SiteProgress } from "./site-progress.ts";
 import { type Gates, isUnnamed, type NameState } from "./state.ts";
+import { markedRow, type VerdictTeams, verdictTeamsOf } from "./verdict-teams.ts";
 import { compareVersions } from "./version-order.ts";
 import { isInStore, isSound, published, type Version } from "./versions.ts";
 
@@ -26,6 +27,7 @@ export type Plan = {
   readonly placement: string;
   /** For a rollout that starts now. */
   readonly gates: Gates;
+  readonly verdictTeams?: VerdictTeams;
   /** Whether the version fits here only once the served one is freed. */
   readonly needsRoom: (version: ModelVersion) => boolean;
   /** The joined sites that the policies drive, and those that they leave out. */
@@ -58,6 +60,7 @@ export function planOf(state: NameState, loads: NameLoads): Plan | undefined {
   const driving = loads.driving(state);
   if (driving.length === 0) return undefined;
   const policies = policiesOf(driving);
+  const verdictTeams = verdictTeamsOf(state, loads);
   const latest = latestOf(driving);
   const isHeld =
     heldAt !== undefined &&
@@ -77,6 +80,7 @@ export function planOf(state: NameState, loads: NameLoads): Plan | undefined {
     isLoadable: (version) => loads.views(version, series).some((view) => isInStore(view.version)),
     placement: policies.map(({ to }) => to).join(" "),
     gates: gatesOf(policies),
+    verdictTeams,
     needsRoom: (wanted) =>
       viewsOf(wanted).some(
         ({ decision, version }) => decision.governing?.rule.policy.makeRoom === true && facts.lacksSpace(version),
@@ -84,7 +88,9 @@ export function planOf(state: NameState, loads: NameLoads): Plan | undefined {
     sites: joined.filter(isDriven),
     leftOut: joined.filter((site) => !isDriven(site)),
     atSites: (wanted, gates) =>
-      joined.length === 0 ? [] : viewsOf(wanted).flatMap((view) => progressAtSites(state, view, gates, loads)),
+      joined.length === 0
+        ? []
+        : viewsOf(wanted).flatMap((view) => progressAtSites(state, view, gates, verdictTeams, loads)),
   };
 }
 
@@ -100,24 +106,29 @@ function progressAtSites(
   state: NameState,
   { decision, version }: View,
   gates: Gates | undefined,
+  verdictTeams: VerdictTeams,
   { facts }: NameLoads,
 ): SiteProgress[] {
   return policiesOf([decision]).flatMap((policy) => {
     const waitForSitesMs = gates?.waitForSitesMs ?? waitForSitesMsDefault;
     return facts.sites.rolloutsOf(version, { ...policy, waitForSitesMs }).map((progress) => {
-      const { workers, row, isIncomplete } = facts.sites.reportOf(progress.site, state);
+      const { workers, row: reported, isIncomplete } = facts.sites.reportOf(progress.site, state);
+      const row = markedRow(reported, verdictTeams);
+      const workloads = row?.workloads?.filter(isCounted);
       // The site's row is newer than its list of versions.
       const isOnIt = row === undefined || isSameVersion(row.serving, version, state.series);
       const isServing = workers > 0 && isOnIt && progress.aliases.includes(state.name);
       const isOnDemand = progress.state === "blocked" && progress.wantedWorkers === 0 && workers > 0;
       // Such a site has no load to wait for, but its pods can try the version only once it has switched.
-      const mustSwitch = isOnDemand && !isServing && row?.workloads !== undefined && row.state !== "skipped";
+      const mustSwitch =
+        isOnDemand && !isServing && row !== undefined && workloads?.[0] !== undefined && row.state !== "skipped";
       return {
         ...progress,
         ...(mustSwitch && { isAwaited: true, state: stateOnDemand[row.state] ?? "ready" }),
         isServing,
         engines: row?.engines,
-        workloads: row?.workloads ?? (isIncomplete ? [unreported] : []),
+        teams: row?.teams,
+        workloads: workloads ?? (isIncomplete ? [unreported] : []),
       };
     });
   });

@@ -3,7 +3,7 @@
 import { defined } from "../../base/defined.ts";
 import { type ModelVersion } from "../../base/models/aliases.ts";
 import type { SiteRollout } from "../../base/models/policies.ts";
-import { type OutdatedUse, type RolloutRow, rolloutLimits } from "../../base/models/rollouts.ts";
+import { isCounted, type OutdatedUse, type RolloutRow, rolloutLimits } from "../../base/models/rollouts.ts";
 import { isRejectedIn, isSameVersion } from "../../base/models/version-identity.ts";
 import type { Path } from "../../base/path.ts";
 import { reportedText } from "../../base/status/site-reports.ts";
@@ -34,7 +34,10 @@ export function ownRow({ state, wait }: Step, names: readonly NameState[], loads
     isRejected: serving !== undefined && isRejected(serving),
     outdated: outdatedUses(state, names, isRejected, loads),
     ...defined({ serving, next: next?.to ?? wait?.to, reason: wait && reportedText(wait.reason) }),
-    ...(workloads.length > 0 && { workloads, engines: evidenceOf([{ workloads }]).engines }),
+    ...(workloads.length > 0 && {
+      workloads,
+      engines: evidenceOf([{ workloads: workloads.filter(isCounted) }]).engines,
+    }),
   };
 }
 

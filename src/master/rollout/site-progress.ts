@@ -1,11 +1,12 @@
 /** A version's progress at the sites, as a rollout sees it, and the site that it waits for. */
 
-import { type EngineCounts } from "../../base/models/engine-counts.ts";
+import { type EngineCounts, type Judgement, noEngines } from "../../base/models/engine-counts.ts";
 import type { SiteRollout } from "../../base/models/policies.ts";
-import type { RolloutWorkload } from "../../base/models/rollouts.ts";
+import { type RolloutWorkload, rolloutLimits, type TeamEngines } from "../../base/models/rollouts.ts";
 import { formatDuration } from "../../base/units.ts";
+import { deferred, judge } from "./judge.ts";
 import type { Cause } from "./waits.ts";
-import { type ClusterWorkloads } from "./workloads.ts";
+import { type ClusterWorkloads, evidenceOf, teamsOf } from "./workloads.ts";
 
 /** The cause with which a site reports a version that fits once the served one is freed. */
 export const makingRoom = "making-room";
@@ -13,9 +14,10 @@ export const makingRoom = "making-room";
 export type SiteProgress = SiteRollout & {
   /** The name leads to the version there, and the site has a running worker. */
   readonly isServing: boolean;
-  /** Those that follow the name. They are judged against the version only if `isServing`. */
+  /** Those that follow the name and count. They are judged against the version only if `isServing`. */
   readonly workloads: readonly RolloutWorkload[];
   readonly engines?: EngineCounts | undefined;
+  readonly teams?: readonly TeamEngines[] | undefined;
 };
 
 /** A site whose workers do not match the policy reads the version on demand, and is never READY. */
@@ -34,6 +36,28 @@ export function witnesses(sites: readonly SiteProgress[]): ClusterWorkloads[] {
     if (site.isServing) return [site];
     return site.state === "silent" ? [{ state: site.state, workloads: [] }] : [];
   });
+}
+
+/** Where a version is being tried: the workloads here, and the sites that were told to serve it `ageMs` ago. */
+export type Trying = {
+  readonly workloads: readonly RolloutWorkload[];
+  readonly sites: readonly SiteProgress[];
+  readonly ageMs: number;
+};
+
+/** `peak`: see `peakOf`. `all`: every site that may serve the version. */
+export function judgeClusters({ workloads, sites, ageMs }: Trying, peak: number | undefined, all = sites): Judgement {
+  const judgement = judge(evidenceOf([{ workloads }, ...witnesses(all)]), peak);
+  if (judgement.verdict !== "bad" || ageMs >= rolloutLimits.otherTeamsMs) return judgement;
+  const atSites = all.flatMap((site) => {
+    const { state, isServing, teams = teamsOf(site.workloads) } = site;
+    if (state === "silent") return [];
+    if (isServing) return teams;
+    // Its engines are on another version, and get their turn when it switches.
+    const isComing = sites.includes(site) && (state === "loading" || state === "ready");
+    return isComing ? teams.map(({ team }) => ({ team, engines: noEngines, isAwaited: true })) : [];
+  });
+  return deferred(judgement, [...teamsOf(workloads), ...atSites]);
 }
 
 /** `open`: the sites that `subject` waits for. Undefined if there is none. */

@@ -2,7 +2,7 @@
 
 import { defined } from "../../base/defined.ts";
 import { homeOwner } from "../../base/models/policies.ts";
-import { type RolloutRow, rolloutLimits } from "../../base/models/rollouts.ts";
+import { isCounted, type RolloutRow, rolloutLimits } from "../../base/models/rollouts.ts";
 import { isSameVersion } from "../../base/models/version-identity.ts";
 import {
   type ReportedVersion,
@@ -17,8 +17,9 @@ import { mirroredName } from "./orders.ts";
 import { ownRow } from "./rows.ts";
 import { makingRoom } from "./site-progress.ts";
 import { pathOf } from "./state.ts";
+import { teamsOf } from "./workloads.ts";
 
-const { reportedMax, siteWorkloadsMax } = rolloutLimits;
+const { reportedMax, siteWorkloadsMax, siteTeamsMax } = rolloutLimits;
 
 /** The versions that a policy of home loads or retains here. */
 export function reportedVersions(
@@ -93,17 +94,21 @@ export function reportedRollouts(
       return { path: view.version.path, commit: view.version.commit, bytesDone, bytesTotal };
     });
   return {
-    names: names.slice(0, reportedMax).map(({ path, row }) => ({
-      path,
-      row: row.workloads === undefined ? row : { ...row, workloads: row.workloads.slice(0, siteWorkloadsMax) },
-    })),
+    names: names.slice(0, reportedMax).map(({ path, row }) => ({ path, row: shortened(row) })),
     loading,
     ...(names.slice(reportedMax).some(({ row }) => hasOpenWorkloads(row)) && { hasMoreWorkloads: true }),
   };
 }
 
+function shortened(row: RolloutRow): RolloutRow {
+  const { workloads = [] } = row;
+  if (workloads.length <= siteWorkloadsMax) return row;
+  const teams = teamsOf(workloads.filter(isCounted)).slice(0, siteTeamsMax);
+  return { ...row, workloads: workloads.slice(0, siteWorkloadsMax), teams };
+}
+
 function hasOpenWorkloads({ workloads = [] }: RolloutRow): boolean {
-  return workloads.some(({ state }) => state !== "available");
+  return workloads.some((each) => isCounted(each) && each.state !== "available");
 }
 
 function rankOf(row: RolloutRow): number {

@@ -4,22 +4,22 @@ import { defined } from "../../base/defined.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { type ModelVersion } from "../../base/models/aliases.ts";
 import { type Judgement } from "../../base/models/engine-counts.ts";
-import type { Rejection, RolloutRow, RolloutStatus } from "../../base/models/rollouts.ts";
+import { isCounted, type Rejection, type RolloutRow, type RolloutStatus } from "../../base/models/rollouts.ts";
 import { isRejectedIn } from "../../base/models/version-identity.ts";
 import { lastGoodOf } from "./commands.ts";
 import { timeLeftMs, wavesOf } from "./gates.ts";
-import { judge } from "./judge.ts";
 import type { NameLoads } from "./name-loads.ts";
 import { isUsable } from "./names.ts";
 import { type Plan, planOf } from "./plan.ts";
 import { locate, rollbackTarget } from "./returns.ts";
 import { ownRow, siteRow } from "./rows.ts";
-import { witnesses } from "./site-progress.ts";
 import { type NameState, ofPolicy, pathOf, rejectedBy } from "./state.ts";
 import { storeFindings } from "./store-changes.ts";
+import { markedRow } from "./verdict-teams.ts";
 import { type Cause, meanings, type Step } from "./waits.ts";
 import { isArmed, observe } from "./watch.ts";
-import { evidenceOf, workloadWait } from "./workloads.ts";
+import { judgeReleased } from "./waves.ts";
+import { workloadWait } from "./workloads.ts";
 
 type Summary = Pick<RolloutStatus, "state" | "reason" | "cause" | "detail">;
 
@@ -36,7 +36,8 @@ export function statusOf(step: Step, names: readonly NameState[], loads: NameLoa
   const plan = planOf(state, loads);
   const progress = new Map<ModelVersion, ReturnType<Plan["atSites"]>>();
   const atSites = facts.sites.sharing(series).map((site) => {
-    const report = facts.sites.reportOf(site, state);
+    const reported = facts.sites.reportOf(site, state);
+    const report = { ...reported, row: markedRow(reported.row, plan?.verdictTeams) };
     const progressOf = (version: ModelVersion) =>
       getOrCreate(progress, version, () => plan?.atSites(version) ?? []).find((each) => each.site === site);
     // A site's `main` keeps pace with its policy, and need not be home's.
@@ -54,9 +55,9 @@ export function statusOf(step: Step, names: readonly NameState[], loads: NameLoa
   const isFollowed = rows.some(({ workloads }) => workloads !== undefined);
   const served =
     isFollowed && serving
-      ? { version: serving, ...observe(state, serving, plan, own.workloads ?? []).judgement }
+      ? { version: serving, ...observe(state, serving, plan, own.workloads ?? [], facts.nowMs).judgement }
       : undefined;
-  const inWaves = isFollowed ? judgementInWaves(state, plan) : undefined;
+  const inWaves = isFollowed ? judgementInWaves(state, plan, facts.nowMs) : undefined;
   return {
     path,
     // A rollout that advances may be the remedy, and its callers wait for it.
@@ -85,13 +86,13 @@ export function statusOf(step: Step, names: readonly NameState[], loads: NameLoa
   };
 }
 
-function judgementInWaves({ next }: NameState, plan: Plan | undefined): RolloutStatus["judgement"] {
+function judgementInWaves({ next }: NameState, plan: Plan | undefined, nowMs: number): RolloutStatus["judgement"] {
   if (next?.kind !== "policy" || next.opened === undefined || plan === undefined) return undefined;
   const released = wavesOf(next)
     .slice(0, next.opened)
     .flatMap(({ sites }) => sites);
   const sites = plan.atSites(next.to, next.gates).filter(({ site }) => released.includes(site));
-  return { version: next.to, ...judge(evidenceOf(witnesses(sites)), next.peak) };
+  return { version: next.to, ...judgeReleased(next, sites, nowMs) };
 }
 
 function armedMsOf(state: NameState, plan: Plan | undefined, nowMs: number): number | undefined {
@@ -125,7 +126,7 @@ function summaryOf({ state, wait, ending }: Step, rows: readonly RolloutRow[], s
     served &&
     workloadWait(
       "the rollout",
-      settled.map(({ site, workloads = [] }) => ({ site, workloads })),
+      settled.map(({ site, workloads = [] }) => ({ site, workloads: workloads.filter(isCounted) })),
       served,
     );
   if (atWorkloads?.cause === "workload-failed") return summaryOfWait(atWorkloads);

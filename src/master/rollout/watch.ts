@@ -3,12 +3,12 @@
 import { type ModelVersion } from "../../base/models/aliases.ts";
 import type { Judgement } from "../../base/models/engine-counts.ts";
 import { abortWindowMsDefault } from "../../base/models/policies.ts";
-import { type RolloutWorkload, rolloutLimits } from "../../base/models/rollouts.ts";
+import { isCounted, type RolloutWorkload, rolloutLimits } from "../../base/models/rollouts.ts";
 import { isSameVersion } from "../../base/models/version-identity.ts";
 import { continued, interrupted } from "./gates.ts";
-import { type Evidence, judge, peakOf } from "./judge.ts";
+import { type Evidence, peakOf } from "./judge.ts";
 import type { Plan } from "./plan.ts";
-import { hasTried, type SiteProgress, witnesses } from "./site-progress.ts";
+import { hasTried, judgeClusters, type SiteProgress, witnesses } from "./site-progress.ts";
 import { type Finishing, isAmong, type NameState, targetAt, type Watch } from "./state.ts";
 import type { Cause } from "./waits.ts";
 import { evidenceOf, workloadWait } from "./workloads.ts";
@@ -25,17 +25,20 @@ export type Observation = {
   readonly isFollowed: boolean;
 };
 
-/** `workloads`: those of this cluster. */
+/** `here`: the workloads of this cluster. */
 export function observe(
   state: NameState,
   to: ModelVersion,
   plan: Plan | undefined,
-  workloads: readonly RolloutWorkload[],
+  here: readonly RolloutWorkload[],
+  nowMs: number,
 ): Observation {
+  const workloads = here.filter(isCounted);
   const all = plan?.atSites(to, state.finishing?.gates) ?? [];
   const sites = all.filter(({ site }) => isSameVersion(targetAt(state, site), to, state.series));
   const evidence = evidenceOf([{ workloads }, ...witnesses(all)]);
-  const judgement = judge(evidence, state.watch?.peak);
+  const ageMs = nowMs - (state.history.at(-1)?.timeMs ?? 0);
+  const judgement = judgeClusters({ workloads, sites, ageMs }, state.watch?.peak, all);
   const wait = workloadWait("the rollout", [{ workloads }, ...sites.filter(hasTried)], judgement);
   const isFollowed = [{ workloads }, ...all].some((each) => each.workloads.length > 0);
   return { to, sites, evidence, judgement, wait, isFollowed };
@@ -57,7 +60,11 @@ export function watched(state: NameState, seen: Observation, ending: Cause | und
   const trial = engines.ready > 0 ? continued(watch.trial, watch.windowMs, nowMs, nowMs) : interrupted(watch.trial);
   const hasWorked = verdict === "good" || (watch.hasWorked === true && engines.failed <= engines.ready) || undefined;
   // Engines that began to fail within the window still get their verdict.
-  const isOpen = verdict === "bad" || ending?.cause === "workloads" || engines.starting >= engines.ready;
+  const isOpen =
+    verdict === "bad" ||
+    judgement.isDeferred === true ||
+    ending?.cause === "workloads" ||
+    engines.starting >= engines.ready;
   if (!isOpen && (trial?.countedMs ?? 0) >= watch.windowMs)
     return { ...state, watch: undefined, good: hasWorked ? [to] : good };
   const peak = peakOf(evidence, watch.peak);

@@ -5,7 +5,15 @@ import type { Wave } from "../../base/models/rollouts.ts";
 import { formatDuration } from "../../base/units.ts";
 import { continued, interrupted, isApproved, isFullyPromoted, wavesOf } from "./gates.ts";
 import { judge, peakOf } from "./judge.ts";
-import { hasSwitched, hasTried, makingRoom, type SiteProgress, siteWait, witnesses } from "./site-progress.ts";
+import {
+  hasSwitched,
+  hasTried,
+  judgeClusters,
+  makingRoom,
+  type SiteProgress,
+  siteWait,
+  witnesses,
+} from "./site-progress.ts";
 import { labelOf, type NameState, type PolicyNext } from "./state.ts";
 import { type Cause, isStuck, type Step } from "./waits.ts";
 import { evidenceOf, isUndecided, workloadWait } from "./workloads.ts";
@@ -14,6 +22,8 @@ export type WaveFacts = {
   readonly nowMs: number;
   /** The version at each site that the policies drive. */
   readonly sites: readonly SiteProgress[];
+  /** Only the teams that the policies name count, so a wave without their engines proves nothing. */
+  readonly namesTeams?: boolean;
 };
 
 /** Without a wait in the result, the name may switch. */
@@ -36,7 +46,7 @@ export function passWaves(before: NameState, started: PolicyNext, facts: WaveFac
       const names = new Set(waves.slice(0, opened).flatMap((each) => each.sites));
       const released = sites.filter(({ site }) => names.has(site));
       state = withSites(state, next, released);
-      const { changes, wait } = judgeWave(state, next, wave, released, facts.nowMs);
+      const { changes, wait } = judgeWave(state, next, wave, released, facts);
       update({ ...changes, peak: peakOf(evidenceOf(witnesses(released)), next.peak) });
       if (wait !== undefined) return waiting(wait);
     }
@@ -59,20 +69,26 @@ export function passWaves(before: NameState, started: PolicyNext, facts: WaveFac
   return wait === undefined ? { state } : waiting(wait);
 }
 
+/** `released`: the sites of the opened waves. */
+export function judgeReleased(next: PolicyNext, released: readonly SiteProgress[], nowMs: number): Judgement {
+  const ageMs = nowMs - (next.openedMs?.at(-1) ?? 0);
+  return judgeClusters({ workloads: [], sites: released, ageMs }, next.peak);
+}
+
 /** `released`: the sites of this wave and of those before. Without a wait, the wave has succeeded. */
 function judgeWave(
   state: NameState,
   next: PolicyNext,
   wave: Wave,
   released: readonly SiteProgress[],
-  nowMs: number,
+  { nowMs, namesTeams = false }: WaveFacts,
 ): { readonly changes: Partial<PolicyNext>; readonly wait?: Cause } {
   const subject = `wave ${next.opened}`;
   const awaited = released.filter(({ isAwaited }) => isAwaited);
   const open = awaited.filter((each) => !hasSwitched(each));
   // A site that reads on demand is no longer awaited once it has switched, but its pods are.
   const own = released.filter(({ site }) => wave.sites.includes(site));
-  const judgement = judge(evidenceOf(witnesses(released)), next.peak);
+  const judgement = judgeReleased(next, released, nowMs);
   const found = workloadWait(subject, holding(released, own, judgement), judgement);
   // Like one without replicas, a paused workload will not try the version, so an operator may vouch for it.
   const isOnlyPaused =
@@ -91,7 +107,7 @@ function judgeWave(
   }
   const about = `${subject} (${wave.sites.join(", ")})`;
   const remedy = `continue with \`headpond rollout promote ${labelOf(state)}\``;
-  const untried = whyUntried(about, own);
+  const untried = whyUntried(about, own, namesTeams);
   if (untried !== undefined) {
     const changes = { trial: interrupted(next.trial) };
     return isApproved(next, wave)
@@ -124,11 +140,12 @@ function holding(
 }
 
 /** Time proves nothing about a wave in which nothing runs the version. */
-function whyUntried(about: string, own: readonly SiteProgress[]): string | undefined {
+function whyUntried(about: string, own: readonly SiteProgress[], namesTeams: boolean): string | undefined {
   if (own.length === 0) return `no site of ${about} has joined and is driven by the policy`;
   const serving = own.filter(hasSwitched);
   if (serving.length === 0) return `no site of ${about} serves it`;
   const workloads = serving.flatMap((each) => each.workloads);
+  if (namesTeams && workloads.length === 0) return `no team in --verdict-teams has a workload in ${about}`;
   const isScaledToZero = workloads.length > 0 && workloads.every(({ wantedPods }) => wantedPods === 0);
   if (isScaledToZero) return `the workloads of ${about} have no pods`;
   const isUnproven = workloads.length > 0 && evidenceOf(serving).engines.ready === 0;

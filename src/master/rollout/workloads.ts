@@ -9,20 +9,28 @@ import {
   noEngines,
   sumEngines,
 } from "../../base/models/engine-counts.ts";
-import { describeWorkload, type RolloutWorkload } from "../../base/models/rollouts.ts";
+import {
+  describeWorkload,
+  isCounted,
+  type RolloutWorkload,
+  type TeamEngines,
+  teamOfWorkload,
+} from "../../base/models/rollouts.ts";
 import { isCommitOf } from "../../base/models/version-identity.ts";
 import { type WorkloadRow, workloadLimits } from "../../base/models/workload-report.ts";
 import { reportedText } from "../../base/status/site-reports.ts";
 import { formatDuration } from "../../base/units.ts";
 import { type Evidence, judge } from "./judge.ts";
+import { marked, type VerdictTeams } from "./verdict-teams.ts";
 import type { Cause } from "./waits.ts";
 
-/** The workloads of one cluster. `site` is absent for this one. */
+/** The workloads of one cluster that count. `site` is absent for this one. */
 export type ClusterWorkloads = {
   readonly site?: string | undefined;
   readonly workloads: readonly RolloutWorkload[];
   /** Also those of the workloads that a site's report had no room for. */
   readonly engines?: EngineCounts | undefined;
+  readonly teams?: readonly TeamEngines[] | undefined;
   /** `silent`: the report is old or missing. */
   readonly state?: string;
 };
@@ -37,12 +45,17 @@ export function workloadsFrom(
   rows: readonly Row[],
   commit: string | undefined,
   equivalents: readonly string[] = [],
+  teams?: VerdictTeams,
 ): RolloutWorkload[] {
-  const workloads = rows.map((row) => workloadFrom(row, isCommitOf({ equivalents }, row.commit) ? row.commit : commit));
+  const workloads = rows.map((row) =>
+    marked(workloadFrom(row, isCommitOf({ equivalents }, row.commit) ? row.commit : commit), teams),
+  );
   // A home of 0.10.0 aborts as soon as it sees the flag.
-  const isBad = judge(evidenceOf([{ workloads }])).verdict === "bad";
+  const isBad = judge(evidenceOf([{ workloads: workloads.filter(isCounted) }])).verdict === "bad";
   return workloads
-    .map((each) => (isBad && enginesOf(each).failed > 0 ? { ...each, hasMissedDeadline: true } : each))
+    .map((each) =>
+      isBad && isCounted(each) && enginesOf(each).failed > 0 ? { ...each, hasMissedDeadline: true } : each,
+    )
     .sort((a, b) => rankOf(a, isBad) - rankOf(b, isBad) || b.wantedPods - a.wantedPods);
 }
 
@@ -58,11 +71,25 @@ export function evidenceOf(clusters: readonly ClusterWorkloads[]): Evidence {
   };
 }
 
+/** The awaited teams come first. */
+export function teamsOf(workloads: readonly RolloutWorkload[]): TeamEngines[] {
+  return Array.from(
+    Map.groupBy(workloads, (each) => teamOfWorkload(each) ?? ""),
+    ([team, own]) => ({ team, engines: sumEngines(own.map(enginesOf)), isAwaited: own.some(isTakingItsTurn) }),
+  ).sort((a, b) => Number(b.isAwaited) - Number(a.isAwaited));
+}
+
+/** Paused, preempted, broken and unobserved workloads are not, nor are those that have passed their deadline. */
+function isTakingItsTurn(workload: RolloutWorkload): boolean {
+  const standing = standingOf(workload);
+  return standing === "awaited" || standing === "crashing";
+}
+
 /** Undefined if all are available, apart from broken ones beside a good version. `subject` is e.g. `wave 1`. */
 export function workloadWait(
   subject: string,
   clusters: readonly ClusterWorkloads[],
-  { verdict, engines }: Judgement,
+  { verdict, engines, isDeferred }: Judgement,
 ): Cause | undefined {
   const isBad = verdict === "bad";
   const [worst] = clusters
@@ -71,6 +98,10 @@ export function workloadWait(
     )
     .filter(({ workload }) => verdict !== "good" || standingOf(workload) !== "broken")
     .sort((a, b) => rankOf(a.workload, isBad) - rankOf(b.workload, isBad));
+  if (isDeferred === true) {
+    const reason = `${subject} waits for another team to try the version, which fails so far (${describeEngines(engines)})`;
+    return { cause: "workloads", reason, ...defined({ detail: worst && describeWorkload(worst.workload) }) };
+  }
   if (worst === undefined) return undefined;
   const { site, workload } = worst;
   const which = site === undefined ? "a workload" : `a workload at site ${site}`;
@@ -118,7 +149,7 @@ function workloadFrom(row: Row, commit = row.commit): RolloutWorkload {
     workload,
     wantedPods,
     readyPods: isOnIt ? row.readyPods : 0,
-    ...defined({ commit: row.commit, engines, activity: row.activity }),
+    ...defined({ commit: row.commit, engines, activity: row.activity, team: row.team }),
   };
   const reason =
     problem && reportedText(problem.pod === undefined ? problem.message : `pod ${problem.pod}: ${problem.message}`);
@@ -146,5 +177,6 @@ function standingOf({ state, isAwaited = true, isBroken, hasCrashed }: RolloutWo
 }
 
 function rankOf(workload: RolloutWorkload, isBad: boolean): number {
+  if (!isCounted(workload)) return standings.length;
   return isBad && enginesOf(workload).failed > 0 ? -1 : standings.indexOf(standingOf(workload));
 }

@@ -74,6 +74,10 @@ export class LeaseService {
     return caller?.isPart === false ? caller.name : undefined;
   }
 
+  teamOf(context: RequestContext): string | undefined {
+    return this.#deps.access.teamOf(context);
+  }
+
   async revoke({ id }: Request<"revokeLease">, context: RequestContext): Promise<LeaseStatus> {
     const { registry, access, clock } = this.#deps;
     const requester = access.policy.isOn ? access.requesterOf(context) : undefined;

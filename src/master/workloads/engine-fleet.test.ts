@@ -136,3 +136,14 @@ test("a rollout does not pass over a slow reload, after which the engine answers
   const [{ isAwaited, isBroken } = {}] = fleet.rows();
   assert.deepEqual([isAwaited, isBroken], [false, undefined]);
 });
+
+test("each team has its own turns, and a broken engine holds up only its own team", () => {
+  const fleet = new EngineFleet(0, 0);
+  const ask = (team: string, engine: string) => fleet.report(engine, { ...queued, engine, team }, 0).mayRestart;
+  fleet.report("a1", { ...terms, engine: "a1", team: "a", state: "failed", isExcused: true, turn: "held" }, 0);
+  for (let i = 0; i < 8; i++) fleet.report(`c${i}`, { ...terms, team: "c", state: "ready", turn: "none" }, 0);
+  assert.deepEqual([ask("a", "a2"), ask("b", "b1"), ask("b", "b2")], [false, true, false]);
+  const stateOf = (name: string) => fleet.rows().find(({ workload }) => workload === `Engine/${name}`)?.state;
+  assert.deepEqual([stateOf("a2"), stateOf("b2")], ["failed", "progressing"]);
+  assert.equal(new EngineFleet(fleet.size, 0, undefined, fleet.team).rows()[0]?.team, "*");
+});

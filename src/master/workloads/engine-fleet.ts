@@ -1,12 +1,15 @@
-/** The engines that follow one alias under `run --reload`: their rows for rollouts, and their turns to restart. No I/O. */
+/** The engines that follow one alias under `run --reload`: their rows for rollouts, and their turns to restart, which each team has for itself. No I/O. */
 
 import { defined } from "../../base/defined.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import { asUnobserved, noEngines } from "../../base/models/engine-counts.ts";
 import { type EngineReport, type EngineStanding, engineLimits } from "../../base/models/engine-report.ts";
+import { severalTeams } from "../../base/models/rollouts.ts";
 import type { WorkloadRow } from "../../base/models/workload-report.ts";
 import { reportedText } from "../../base/status/site-reports.ts";
 
-export type Engine = Pick<EngineReport, "engine" | "worker" | "lease" | "version" | "commit"> & EngineStanding;
+export type Engine = Pick<EngineReport, "engine" | "worker" | "lease" | "version" | "commit"> &
+  EngineStanding & { readonly team?: string };
 type Entry = {
   readonly engine: Engine;
   readonly reportedMs: number;
@@ -18,6 +21,15 @@ type Entry = {
   /** The alias's `tag` when it reported. */
   readonly tag: string;
   isSilent?: true;
+};
+/** The engines of one team, or those without one. */
+type Team = {
+  size: number;
+  turns: number;
+  /** The engines that have passed the test of a reload. */
+  readonly tested: Set<string>;
+  /** The commit that an engine has last become ready on. */
+  readyCommit?: string;
 };
 type Row = Omit<WorkloadRow, "model" | "alias">;
 
@@ -42,15 +54,13 @@ export class EngineFleet {
   readonly #sinceMs: number;
   /** The engines that the previous leader knew, until they have reported or have had the time to. */
   #expected: number;
-  #turns = 0;
-  /** The engines that have passed the test of a reload. */
-  readonly #tested = new Set<string>();
-  /** The commit that an engine has last become ready on. */
-  #readyCommit: string | undefined;
+  readonly #expectedTeam: string | undefined;
+  readonly #teams = new Map<string | undefined, Team>();
   readonly #tag: () => string;
 
-  /** `tag` changes when the alias moves. */
-  constructor(expected: number, nowMs: number, tag = (): string => "") {
+  /** `tag` changes when the alias moves. `expectedTeam` is the previous leader's `team`. */
+  constructor(expected: number, nowMs: number, tag = (): string => "", expectedTeam?: string) {
+    this.#expectedTeam = expectedTeam;
     this.#tag = tag;
     this.#expected = expected;
     this.#sinceMs = nowMs;
@@ -60,26 +70,36 @@ export class EngineFleet {
     return Math.max(this.#entries.size, this.#expected);
   }
 
+  /** That of all its engines, or `severalTeams`. */
+  get team(): string | undefined {
+    if (this.#expected > 0) return this.#expectedTeam;
+    return this.#teams.size > 1 ? severalTeams : this.#teams.keys().next().value;
+  }
+
   has(key: string): boolean {
     return this.#entries.has(key);
   }
 
   report(key: string, engine: Engine, nowMs: number): Record<"hasChanged" | "mayRestart" | "mayTest", boolean> {
+    // A new grant can take its caller out of a team.
+    if (this.#entries.get(key)?.engine.team !== engine.team) this.remove(key);
     const before = this.#entries.get(key);
-    if (engine.reload === "tested") this.#tested.add(key);
-    else this.#tested.delete(key);
-    if (engine.state === "ready") this.#readyCommit = engine.commit;
-    const mayTest = engine.reload === "untested" && this.#tested.size > 0;
+    const team = getOrCreate(this.#teams, engine.team, (): Team => ({ size: 0, turns: 0, tested: new Set() }));
+    if (engine.reload === "tested") team.tested.add(key);
+    else team.tested.delete(key);
+    if (engine.state === "ready") team.readyCommit = engine.commit;
+    const mayTest = engine.reload === "untested" && team.tested.size > 0;
     // If the first engine got there by a restart, the others will too, and take turns as for any restart.
-    const goesFirst = engine.reload === "untested" && this.#readyCommit !== engine.commit;
-    const turnsMax = goesFirst ? 1 : Math.max(1, Math.floor(this.size * restartingShareMax));
+    const goesFirst = engine.reload === "untested" && team.readyCommit !== engine.commit;
+    const turnsMax = goesFirst ? 1 : Math.max(1, Math.floor(team.size * restartingShareMax));
     // An engine that has not reported yet may hold a turn.
-    const isFree = this.#expected === 0 && this.#turns < turnsMax && !mayTest;
+    const isFree = this.#expected === 0 && team.turns < turnsMax && !mayTest;
     const hadTurn = before?.hasTurn === true;
     // A service manager may have restarted `run` together with its engine.
     const isDown = engine.state === "starting" || engine.state === "failed";
     const hasTurn = engine.turn === "held" || (engine.turn === "wanted" ? hadTurn || isFree : hadTurn && isDown);
-    this.#turns += Number(hasTurn) - Number(hadTurn);
+    team.size += Number(before === undefined);
+    team.turns += Number(hasTurn) - Number(hadTurn);
     const isBroken =
       engine.state === "failed"
         ? engine.isExcused
@@ -99,9 +119,13 @@ export class EngineFleet {
   }
 
   remove(key: string): void {
-    if (this.#entries.get(key)?.hasTurn === true) this.#turns--;
+    const entry = this.#entries.get(key);
+    const team = this.#teams.get(entry?.engine.team);
+    if (entry === undefined || team === undefined) return;
     this.#entries.delete(key);
-    this.#tested.delete(key);
+    team.tested.delete(key);
+    team.turns -= Number(entry.hasTurn);
+    if (--team.size === 0) this.#teams.delete(entry.engine.team);
   }
 
   /**
@@ -126,22 +150,28 @@ export class EngineFleet {
     const tag = this.#tag();
     const entries = [...this.#entries.values()].filter((entry) => !entry.isSilent || entry.tag === tag);
     const isAnyReady = entries.some(({ engine }) => engine.state === "ready");
-    const holders = entries.filter(({ hasTurn }) => hasTurn);
-    const isStuck =
-      holders.length > 0 && holders.every(({ engine, isSilent }) => isSilent ?? engine.state === "failed");
-    const broken = isStuck ? holders.find(({ isBroken }) => isBroken)?.engine : undefined;
-    const rows = entries
-      .map((entry) => ({
-        ...rowOf(entry, isStuck),
-        ...blockedBy(broken, entry.engine),
-        ...(isAnyReady && leftBehind(entry)),
-      }))
+    const rows = [...Map.groupBy(entries, ({ engine }) => engine.team).values()]
+      .flatMap((own) => rowsOfTeam(own, isAnyReady))
       .sort((a, b) => (a.workload < b.workload ? -1 : 1));
     if (this.#expected === 0) return rows;
     const activity = "has not reported to this leader yet";
     const pods = { wantedPods: this.#expected - entries.length, readyPods: 0, otherPods: 0 };
-    return [...rows, { workload: "Engine/*", state: "progressing", activity, ageMs: 0, ...pods }];
+    return [
+      ...rows,
+      { workload: "Engine/*", state: "progressing", activity, ageMs: 0, ...pods, ...defined({ team: this.team }) },
+    ];
   }
+}
+
+function rowsOfTeam(entries: readonly Entry[], isAnyReady: boolean): Row[] {
+  const holders = entries.filter(({ hasTurn }) => hasTurn);
+  const isStuck = holders.length > 0 && holders.every(({ engine, isSilent }) => isSilent ?? engine.state === "failed");
+  const broken = isStuck ? holders.find(({ isBroken }) => isBroken)?.engine : undefined;
+  return entries.map((entry) => ({
+    ...rowOf(entry, isStuck),
+    ...blockedBy(broken, entry.engine),
+    ...(isAnyReady && leftBehind(entry)),
+  }));
 }
 
 /** Whether the next version waits for it. `isStuck`: no turn will become free. */
@@ -196,7 +226,7 @@ function rowOf({ engine, isSilent, isBroken }: Entry, isStuck: boolean): Row {
     engines: isSilent ? asUnobserved(engines) : engines,
     activity: `${activity} ${engine.version}`,
     ageMs: 0,
-    ...defined({ isOutdated: isSilent }),
+    ...defined({ isOutdated: isSilent, team: engine.team }),
     ...(message !== undefined && { problem: { message } }),
     ...(engine.state === "starting" && engine.problem !== undefined && { hasCrashed: true }),
     ...(isBroken && { isBroken }),

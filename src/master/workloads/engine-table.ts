@@ -3,6 +3,7 @@
  * reports in memory, and journals only how many follow each alias, so that the next leader waits for them.
  */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
@@ -35,7 +36,7 @@ const phaseSeconds = [0.01, 0.03, 0.1, 0.3, 1, 3, 10, 30, 100, 300, 1000];
 
 export class EngineTable {
   readonly #deps: Dependencies;
-  readonly #stored: StoredDocuments<{ readonly alias: Path; readonly engines: number }>;
+  readonly #stored: StoredDocuments<{ readonly alias: Path; readonly engines: number; readonly team?: string }>;
   /** By the path of their alias, like the waiters. */
   readonly #fleets: () => Map<Path, EngineFleet>;
   readonly #waiters = new Map<Path, Set<() => void>>();
@@ -52,7 +53,7 @@ export class EngineTable {
             .all()
             .map((each) => [
               each.alias,
-              new EngineFleet(each.engines, clock.monotonicMs(), () => this.#tagOf(each.alias)),
+              new EngineFleet(each.engines, clock.monotonicMs(), () => this.#tagOf(each.alias), each.team),
             ]),
         ),
     );
@@ -88,8 +89,8 @@ export class EngineTable {
     });
   }
 
-  /** `owner` is the caller, as its leases name it. */
-  async receive(report: EngineReport, owner: string | undefined): Promise<EngineReply> {
+  /** `owner` is the caller, as its leases name it, and `team` is that of the caller. */
+  async receive(report: EngineReport, owner: string | undefined, team: string | undefined): Promise<EngineReply> {
     const { engine, worker, lease, version, commit, timings } = report;
     const standing = this.#standingOf(report);
     const alias = pathOf(report);
@@ -102,7 +103,9 @@ export class EngineTable {
     for (const { phase, durationMs, hasFailed } of timings)
       this.#observe(durationMs / 1000, { phase, outcome: hasFailed ? "failed" : "ok" });
     if (standing === undefined) fleet.remove(key);
-    const result = standing && fleet.report(key, { engine, worker, lease, version, commit, ...standing }, nowMs);
+    const result =
+      standing &&
+      fleet.report(key, { engine, worker, lease, version, commit, ...standing, ...defined({ team }) }, nowMs);
     if (result?.hasChanged !== false) this.#deps.onChange();
     if (!isKnown) await this.#journal(alias, fleet);
     return {
@@ -138,8 +141,12 @@ export class EngineTable {
   }
 
   /** The engine itself waits a minute for its worker before it reports a problem. */
-  #standingOf({ standing, worker }: EngineReport): EngineReport["standing"] {
-    const isCutOff = standing?.state === "fetching" && this.#deps.registry.get(worker)?.state === "lost";
+  #standingOf({ standing: given, worker }: EngineReport): EngineReport["standing"] {
+    if (given === undefined) return undefined;
+    // The JSON API passes unknown fields on, and one named `team` must not count.
+    const { state, isExcused, turn, problem, reload } = given;
+    const standing = { state, isExcused, turn, ...defined({ problem, reload }) };
+    const isCutOff = state === "fetching" && this.#deps.registry.get(worker)?.state === "lost";
     return isCutOff ? { ...standing, problem: `worker ${worker} is lost` } : standing;
   }
 
@@ -166,7 +173,8 @@ export class EngineTable {
   async #journal(alias: Path, fleet: EngineFleet): Promise<void> {
     await this.#stored.change(alias, (stored) => {
       if (fleet.size === 0) return undefined;
-      return stored?.engines === fleet.size ? stored : { alias, engines: fleet.size };
+      const { size: engines, team } = fleet;
+      return stored?.engines === engines && stored.team === team ? stored : { alias, engines, ...defined({ team }) };
     });
   }
 }

@@ -9,7 +9,7 @@ import { timeoutSignal } from "../../io/timeout-signal.ts";
 import { type History, historyOf, type Step } from "./history.ts";
 import { Stage } from "./stage.ts";
 import { TeamA } from "./team-a.ts";
-import { TeamB } from "./team-b.ts";
+import { type Outcome, TeamB } from "./team-b.ts";
 
 export type Verdict = {
   readonly violation: string | undefined;
@@ -18,7 +18,7 @@ export type Verdict = {
   readonly counts: Readonly<Record<string, number>>;
 };
 
-type Outcomes = ReadonlyMap<Step, string>;
+type Outcomes = ReadonlyMap<Step, Outcome>;
 type Failure = { readonly step: Step; readonly message: string };
 type Run = { readonly outcomes: Outcomes; readonly counts: Verdict["counts"]; readonly failure?: Failure };
 
@@ -31,6 +31,8 @@ const variants = [
 const stepTimeoutMs = 60_000;
 const hangs = "the step does not end";
 const shrinkRunsMax = 30;
+/** Beside team A, a start may also wait for the requests that are already running, and for the share of prefetches. */
+const waitMultipleMax = 4;
 
 export async function checkTeams(seed: number, { shrinks = true } = {}): Promise<Verdict> {
   const history = historyOf(seed);
@@ -63,13 +65,12 @@ async function run(history: History, isSharing: boolean, expected: Outcomes | un
   await using stage = await Stage.start(history, isSharing);
   const b = await TeamB.join(stage);
   const a = new TeamA(stage, b);
-  const outcomes = new Map<Step, string>();
+  const outcomes = new Map<Step, Outcome>();
   const take = async (step: Step): Promise<void> => {
     if (step.actor === "A") await a.take(step);
     else if (step.actor === "B") outcomes.set(step, await b.take(step));
     else await stage.operate(step);
-    if (expected !== undefined && outcomes.get(step) !== expected.get(step))
-      throw new Error(`team B gets ${outcomes.get(step)}, but alone it got ${expected.get(step)}`);
+    compare(outcomes.get(step), expected?.get(step));
     stage.checkByteCounts();
     await b.checkAfter(step);
   };
@@ -82,6 +83,13 @@ async function run(history: History, isSharing: boolean, expected: Outcomes | un
     }
   }
   return { outcomes, counts: a.counts };
+}
+
+function compare(outcome: Outcome | undefined, alone: Outcome | undefined): void {
+  if (outcome === undefined || alone === undefined) return;
+  if (outcome.text !== alone.text) throw new Error(`team B gets ${outcome.text}, but alone it got ${alone.text}`);
+  if (outcome.wait > waitMultipleMax * alone.wait)
+    throw new Error(`team B waits for ${outcome.wait} requests to the store, but alone for ${alone.wait}`);
 }
 
 /** Drops steps of team A, in ever smaller groups. The last step stays. */

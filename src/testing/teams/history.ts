@@ -9,6 +9,10 @@ import { type Shards, secret, type Weights, weightsOfA, weightsOfB } from "./poo
 
 export const workerIds = ["w1", "w2"] as const;
 export const publicModel = { path: "/public/base/llm", shards: ["public", "common"] } as const;
+/** Team B administers it, and team A may read it. */
+export const followedModel = "/public/shared/chat";
+/** The third worker joins for the last steps. It has a real disk, because engines need leases. */
+export const lateWorker = "w3";
 
 /** The teams' directories. A trusted mount promises true digests, so team A states no others there. */
 export const layouts = [
@@ -30,6 +34,8 @@ export type StepOfB = Readonly<
   | { kind: "pin" | "unpin" | "free"; path: string }
   | { kind: "damage"; path: string; damage: Damage }
   | { kind: "change"; by: "session" | "request id" }
+  | { kind: "pin shared" | "check shared pin" | "start cold" | "publish followed" | "take turns" }
+  | { kind: "follow"; namesTeams: boolean }
 >;
 export type StepOfA = Readonly<
   | ({ kind: "publish" } & Version)
@@ -38,9 +44,12 @@ export type StepOfA = Readonly<
   | { kind: "damage"; path: string; damage: Damage }
   | { kind: "state digest"; path: string; of: Weights; by: (typeof statements)[number]; worker: string }
   | { kind: "call"; field: string; seed: number }
+  | { kind: "pin shared" | "leave shared" }
+  | { kind: "prefetch"; priority: number }
+  | { kind: "follow and crash"; engines: number }
 >;
 export type StepOfOperator = Readonly<
-  { kind: "evict"; workers: readonly string[] } | { kind: "restart" } | { kind: "grant" | "revoke"; path: string }
+  { kind: "evict"; workers: readonly string[] } | { kind: "restart" | "add worker" } | { kind: "grant" | "revoke"; path: string }
 >;
 export type Step =
   | ({ readonly actor: "A" } & StepOfA)
@@ -54,6 +63,7 @@ export function historyOf(seed: number): History {
   const seeds = new Random(seed);
   const [ofB, ofA] = [new Random(seeds.uint32()), new Random(seeds.uint32())];
   const steps = withStepsOfA(ofA, layout, stepsWithoutA(ofB, layout));
+  steps.push(...stepsOnSharedModels(new Random(seeds.uint32())));
   return { layout, tensorBytes: seed % 10 === 0 ? 4 * MiB : 20 * KiB, steps };
 }
 
@@ -137,6 +147,30 @@ function stepsWithoutA(random: Random, layout: Layout): Step[] {
   const late = random.shuffle(moves).splice(random.between(moves.length >> 1, moves.length - 2));
   for (const move of [publish, publish, ...moves, ...random.shuffle([...late, ...protections]), start]) move();
   return steps;
+}
+
+/** They come last and have a stream of their own, so the seeds of `mutations.ts` keep their earlier steps. */
+function stepsOnSharedModels(random: Random): Step[] {
+  const a = (step: StepOfA): Step => ({ actor: "A", ...step });
+  const b = (step: StepOfB): Step => ({ actor: "B", ...step });
+  const namesTeams = random.chance(0.5);
+  const moves = [
+    [
+      ...(random.chance(0.5) ? [a({ kind: "pin shared" })] : []),
+      b({ kind: "pin shared" }),
+      a({ kind: "leave shared" }),
+      b({ kind: "check shared pin" }),
+    ],
+    [
+      b({ kind: "follow", namesTeams }),
+      b({ kind: "publish followed" }),
+      // If all teams count, a majority may reject a version. Team B has two engines.
+      a({ kind: "follow and crash", engines: namesTeams ? 3 : 1 }),
+      b({ kind: "take turns" }),
+    ],
+    [a({ kind: "prefetch", priority: random.between(0, 9) }), b({ kind: "start cold" })],
+  ];
+  return [{ actor: "operator", kind: "add worker" }, ...random.shuffle(moves).flat()];
 }
 
 /** Team A acts mostly just before or after a start, on its worker and with its digests. */

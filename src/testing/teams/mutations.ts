@@ -83,4 +83,22 @@ export const teamMutations: readonly TeamMutation[] = [
     symptom: /at "change" of B: team B gets/,
     firstSeed: 1,
   },
+  {
+    name: "a team's unpin ends another's pin",
+    edits: [edit("master/quotas/team-pins", "if (staying.size === 0) return false;", "return false;")],
+    symptom: /with team A, at "check shared pin" of B: team B gets/,
+    firstSeed: 1,
+  },
+  {
+    name: "a reader's engine rejects a version before the owner's have tried it",
+    edits: [edit("master/rollout/judge", "return isDeferred ?", "return false ?")],
+    symptom: /with team A, at "take turns" of B: team B gets .*"rejected":\["/,
+    firstSeed: 1,
+  },
+  {
+    name: "a start waits for another team's prefetch",
+    edits: [edit("base/urgency", "return (10 - Math.min(9, Math.max(0, requested))) / (isStart ? 16 : 1);", "return 10 - requested;"), edit("base/urgency", "const byTurn = a.team === b.team ? 0 : turnOf(a) - turnOf(b);", "const byTurn = 0;")],
+    symptom: /with team A, at "start cold" of B: team B waits for/,
+    firstSeed: 1,
+  },
 ];

@@ -6,12 +6,18 @@ import { basename, dirname, join } from "node:path";
 import { present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { contentKeyOf } from "../../base/file.ts";
-import { type FileVersionId, fileVersionId } from "../../base/ids.ts";
+import { type FileVersionId, fileVersionId, type JobId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { manifestName } from "../../base/models/model-files.ts";
 import type { Path } from "../../base/path.ts";
+import { MiB } from "../../base/units.ts";
 import type { HeadpondClient } from "../../client/client.ts";
 import { connect } from "../../client/connect.ts";
+import { modelCatalogue } from "../../client/models/catalogue.ts";
+import { NodeDisk } from "../../io/disk/node-disk.ts";
+import { NodeLinks } from "../../io/disk/links.ts";
+import { nodeToken } from "../fixtures/master.ts";
+import { StoreLink } from "./store-link.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { TcpNetwork } from "../../io/tcp-network.ts";
@@ -24,7 +30,9 @@ import { MemoryCluster } from "../memory/cluster.ts";
 import { PausingClock } from "../memory/pausing-clock.ts";
 import {
   type Damage,
+  followedModel,
   type History,
+  lateWorker,
   type Layout,
   publicModel,
   type StepOfOperator,
@@ -53,6 +61,9 @@ export class Stage implements AsyncDisposable {
   readonly cluster: MemoryCluster;
   readonly layout: Layout;
   readonly pool: Pool;
+  readonly link: StoreLink;
+  /** The jobs that wait at the link. */
+  readonly prefetches: JobId[] = [];
   readonly #directory = mkdtempSync(join(tmpdir(), "headpond-teams-"));
   readonly #clients = new Map<string, HeadpondClient>();
   readonly #connections = new Map<string, RpcClient>();
@@ -63,6 +74,7 @@ export class Stage implements AsyncDisposable {
   private constructor(cluster: MemoryCluster, { layout, tensorBytes }: History) {
     this.cluster = cluster;
     this.layout = layout;
+    this.link = new StoreLink(cluster);
     this.pool = new Pool(tensorBytes);
   }
 
@@ -185,7 +197,9 @@ export class Stage implements AsyncDisposable {
         const { workers } = await this.rpc("root").call(methods.clusterStatus, {});
         return workers.filter(({ state }) => state === "live").length === workerIds.length;
       });
-    } else {
+    } else if (step.kind === "add worker") {
+      await this.#addWorker();
+    } else if ("path" in step) {
       await this.rpc("root").call(methods.changeAccess, {
         [step.kind]: [{ to: "auditor", right: "read", path: step.path }],
       });
@@ -199,6 +213,14 @@ export class Stage implements AsyncDisposable {
     this.cluster.put(path, path);
     const job = await this.load("root", path, "all");
     if (job.state !== "succeeded") throw new Error(`the operator's load has failed: ${JSON.stringify(job)}`);
+  }
+
+  /** The requests that the link answers until the cold model has arrived. Then all loads from it may end. */
+  async serveCold(): Promise<number> {
+    const count = await this.link.serveCold(this.clock, this.#closing.signal);
+    for (const job of this.prefetches.splice(0)) await this.client("root").cancelJob(job);
+    this.link.open();
+    return count;
   }
 
   checkByteCounts(): void {
@@ -215,9 +237,22 @@ export class Stage implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort();
-    rmSync(this.#directory, { recursive: true });
+    this.link.open();
     await Promise.all([this.#disconnect(), ...Array.from(this.#clients.values(), (client) => client.close())]);
     await this.cluster.close();
+    rmSync(this.#directory, { recursive: true });
+  }
+
+  async #addWorker(): Promise<void> {
+    const { cluster, clock } = this;
+    const { worker } = await cluster.addWorker({
+      ...{ id: lateWorker, limits: quickWorker, directories: [join(this.#directory, lateWorker)] },
+      ...{ disk: new NodeDisk(), links: new NodeLinks(), showsModels: true, capacityBytes: 256 * MiB },
+    });
+    const node = connect({ masters: cluster.masters, token: nodeToken, clock });
+    this.#clients.set("node", node);
+    worker.showModels(modelCatalogue(node, worker.id));
+    await this.rpc("root").call(methods.changeAccess, { grant: [{ to: "b", right: "admin", path: followedModel }] });
   }
 
   async #disconnect(): Promise<void> {

@@ -11,6 +11,8 @@ import { BlockChecksums } from "../../io/hash/block-checksums.ts";
 import { encodeManifest, manifestBlockBytes } from "../../io/hash/version-manifest.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { firstReply } from "../fixtures/sample-requests.ts";
+import { startEngines } from "./engines.ts";
+import { bulkModel } from "./store-link.ts";
 import { publicModel, type StepOfA, workerIds } from "./history.ts";
 import { secret, shardNames, weightsOfB } from "./pool.ts";
 import { randomCall, type Vocabulary } from "./random-calls.ts";
@@ -50,9 +52,31 @@ export class TeamA {
         return this.#use(step.path, "model.safetensors", step.worker);
       case "call":
         return this.#call(new Random(step.seed), step.field);
+      case "pin shared":
+        return this.#pinShared(true);
+      case "leave shared":
+        // One step, because a team that has never had a pin may remove all.
+        for (const pinned of [true, false, false]) await this.#pinShared(pinned);
+        await this.#inspect(stage.client("a").free(publicModel.path));
+        return stage.settle();
+      case "follow and crash": {
+        const { names, report } = await startEngines(stage, "a", step.engines);
+        for (const name of names) await this.#inspect(report(name, "v2", "failed", "held"));
+        return stage.settle();
+      }
+      case "prefetch": {
+        stage.link.fill(bulkModel);
+        const job = await stage.client("a").load(bulkModel.path, { to: `worker=${workerIds[0]}`, priority: step.priority });
+        stage.prefetches.push(job.id);
+        return stage.until(() => stage.link.isBusy);
+      }
       default:
         return step satisfies never;
     }
+  }
+
+  #pinShared(pinned: boolean): Promise<unknown> {
+    return this.#inspect(this.#stage.rpc("a").call(methods.pin, { path: publicModel.path, pinned }));
   }
 
   async #use(path: string, name: string, worker: string): Promise<void> {

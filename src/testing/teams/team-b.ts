@@ -1,6 +1,6 @@
 /**
  * The team that does ordinary work. A step throws if its result is wrong in any run, and returns what must be equal in
- * all runs. That leaves out ids, times, bytes moved, quotas, verdicts, and the pins of the public model.
+ * all runs. That leaves out ids, times, bytes moved and quotas.
  */
 
 import { basename, dirname } from "node:path";
@@ -9,11 +9,18 @@ import type { SessionId } from "../../base/ids.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import { ModelDirectories } from "../../client/models/directory.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { type Copy, publicModel, type Step, type StepOfB } from "./history.ts";
+import { type Engines, startEngines } from "./engines.ts";
+import { coldModel } from "./store-link.ts";
+import { present } from "../../base/assert.ts";
+import { type Copy, followedModel, publicModel, type Step, type StepOfB, workerIds } from "./history.ts";
 import { shardNames } from "./pool.ts";
 import type { Stage } from "./stage.ts";
 
 const { methods } = masterService;
+const followedAlias = `${followedModel}@prod`;
+
+/** `wait`: the requests that the store has answered during a cold start. */
+export type Outcome = { readonly text: string; readonly wait: number };
 
 export class TeamB {
   readonly sessionId: SessionId;
@@ -25,6 +32,8 @@ export class TeamB {
   readonly #stage: Stage;
   /** Started, and no later step had a reason to take them from their worker. */
   #cached: Copy[] = [];
+  #engines: Engines | undefined;
+  #wait = 0;
 
   private constructor(stage: Stage, sessionId: SessionId) {
     this.#stage = stage;
@@ -35,11 +44,12 @@ export class TeamB {
     return new TeamB(stage, (await stage.rpc("b").call(methods.openSession, { client: "trainer" })).sessionId);
   }
 
-  async take(step: StepOfB): Promise<string> {
+  async take(step: StepOfB): Promise<Outcome> {
     const stage = this.#stage;
+    this.#wait = 0;
     const result = await this.#resultOf(step);
     const pins = this.versions.filter((path) => stage.cluster.master.namespace.find(path as Path)?.pinned === true);
-    return JSON.stringify({ result, aliases: await this.#aliases(), pins });
+    return { text: JSON.stringify({ result, aliases: await this.#aliases(), pins }), wait: this.#wait };
   }
 
   /** Call after the step of any actor. */
@@ -106,9 +116,69 @@ export class TeamB {
         return stage.damage(step.path, step.damage);
       case "change":
         return this.#change(step.by);
+      case "pin shared":
+        await stage.rpc("b").call(methods.pin, { path: publicModel.path, pinned: true });
+        return this.#start({ ...publicModel, worker: workerIds[0] });
+      case "check shared pin": {
+        const ids = shardNames.map((name) => stage.idOf(`${publicModel.path}/${name}`));
+        return {
+          isPinned: stage.cluster.master.namespace.find(publicModel.path as Path)?.pinned,
+          isCached: ids.every((id) => id !== undefined && stage.worker(workerIds[0]).cache.get(id)?.isFull === true),
+        };
+      }
+      case "follow": {
+        const policy = { match: [followedModel], to: "all", keep: 2, alias: "prod", autoAbort: true };
+        await client.policies.set("followed", { ...policy, verdictTeams: step.namesTeams ? ["user:b"] : [] });
+        await this.#publishFollowed("v1");
+        this.#engines = await startEngines(stage, "b", 2);
+        await stage.settle();
+        return this.#verdict();
+      }
+      case "publish followed":
+        await this.#publishFollowed("v2");
+        return this.#verdict();
+      case "take turns":
+        return this.#takeTurns();
+      case "start cold":
+        return this.#startCold();
       default:
         return step satisfies never;
     }
+  }
+
+  async #publishFollowed(version: string): Promise<void> {
+    const path = `${followedModel}/${version}`;
+    await this.#stage.publish("b", { path, shards: ["common", "public"] });
+    await this.#stage.until(async () => (await this.#verdict()).serving === path);
+  }
+
+  /** Its engines restart one after the other, and work. */
+  async #takeTurns(): Promise<unknown> {
+    const { names, report } = present(this.#engines, "the engines");
+    const results: unknown[] = [await this.#verdict()];
+    for (const name of names) {
+      results.push((await report(name, "v2", "queued", "wanted")).mayRestart);
+      await report(name, "v2", "ready", "none");
+    }
+    return [...results, await this.#verdict()];
+  }
+
+  async #verdict() {
+    const { rollouts } = await this.#stage.rpc("b").call(methods.rollouts, { path: followedModel });
+    const { serving, judgement, rejected = [] } = rollouts.find(({ path }) => path === followedAlias) ?? {};
+    return { serving: serving?.path, verdict: judgement?.verdict, rejected: rejected.map(({ path }) => path) };
+  }
+
+  /** The link answers nothing until the worker has the order, so the wait does not depend on how soon that is. */
+  async #startCold(): Promise<string> {
+    const stage = this.#stage;
+    const client = stage.client("b");
+    stage.link.fill(coldModel);
+    const job = await client.load(coldModel.path, { to: `worker=${workerIds[0]}`, isStart: true });
+    await stage.settle();
+    this.#wait = await stage.serveCold();
+    console.error("WAIT", this.#wait);
+    return (await job.done()).state;
   }
 
   /** All that a start does, but the export of the files. */

@@ -130,6 +130,11 @@ spec:
                   type: integer
                   minimum: 0
                   description: Keeps autoAbort armed until engines have run a version for this long. By default, 1800.
+                verdictTeams:
+                  type: array
+                  maxItems: 100
+                  items: { type: string, minLength: 1, maxLength: 1024 }
+                  description: The namespaces, or user:NAME, whose pods and engines count for verdicts and gates. By default, all.
                 paused:
                   type: boolean
                   description: True keeps the alias where it is, and false resumes its rollout.
