@@ -45,9 +45,11 @@ test("policy set", { timeout: 120_000 }, async (context) => {
     const { marker: _, ...kept } = await set(
       "p --match /models/a/b --to zone=a,2 --keep 3 --no-pin --free --make-room --ttl 90d --priority 0 --alias prod " +
         "--marker DONE --weights onnx --sites eu,us --site-to 1 --wait-for-sites --wave eu:approve us:90s " +
-        "--auto-abort --abort-window 1h",
+        "--auto-abort --abort-window 1h --verdict-teams chat,user:alice",
     );
     assert.deepEqual(await set("p --patch --replicas 4 --unset marker"), { ...kept, to: "zone=a,4" });
+    assert.deepEqual(kept.verdictTeams, ["chat", "user:alice"]);
+    assert.equal((await set("p --patch --unset verdict-teams")).verdictTeams, undefined);
     assert.equal((await set("p --match /models/a/b")).autoAbort, undefined);
   });
 

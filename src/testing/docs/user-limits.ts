@@ -129,6 +129,7 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
       "Rollouts ignore further ones",
     ],
     ["base/models/policies.ts#keepMax", "A policy's `keep`", "`invalid`"],
+    ["base/models/rollouts.ts#verdictTeamsMax", "Teams in `--verdict-teams`", "`invalid`"],
     ["master/policies/version-store.ts#versionsMax", "Published versions of a model", "The oldest is forgotten"],
     ["master/rollout/state.ts#historyMax", "Steps in an alias's history", "The oldest is forgotten"],
     ["master/egress/budgets.ts#budgetsMax", "Egress budgets", "`invalid`"],
