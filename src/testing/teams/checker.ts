@@ -31,8 +31,8 @@ const variants = [
 const stepTimeoutMs = 60_000;
 const hangs = "the step does not end";
 const shrinkRunsMax = 30;
-/** Beside team A, a start may also wait for the requests that are already running, and for the share of prefetches. */
-const waitMultipleMax = 4;
+/** Beside team A, a start also waits for the requests that are already running, of which small files allow about 180. */
+const waitMultipleMax = 8;
 
 export async function checkTeams(seed: number, { shrinks = true } = {}): Promise<Verdict> {
   const history = historyOf(seed);

@@ -3,8 +3,8 @@
 import type { Clock } from "../../io/clock.ts";
 import type { MemoryCluster } from "../memory/cluster.ts";
 
-export const coldModel = { path: "/public/cold", files: 24 };
-export const bulkModel = { path: "/public/bulk", files: 20 * coldModel.files };
+export const coldModel = { path: "/public/cold", files: 48 };
+export const bulkModel = { path: "/public/bulk", files: 15 * coldModel.files };
 
 export class StoreLink {
   readonly #cluster: MemoryCluster;
