@@ -31,7 +31,7 @@ const variants = [
 const stepTimeoutMs = 60_000;
 const hangs = "the step does not end";
 const shrinkRunsMax = 30;
-/** Beside team A, a start also waits for the requests that are already running, of which small files allow about 180. */
+/** Beside team A, a start shares the link, and misses turns between its requests. Behind the prefetch it would need 16. */
 const waitMultipleMax = 8;
 
 export async function checkTeams(seed: number, { shrinks = true } = {}): Promise<Verdict> {

@@ -1,10 +1,12 @@
-/** A link to the public store that answers one request at a time, in order. It measures waits in requests, not in time. */
+/** A link to the public store on which two loads compete. It measures waits in requests, not in time. */
 
 import type { Clock } from "../../io/clock.ts";
 import type { MemoryCluster } from "../memory/cluster.ts";
 
-export const coldModel = { path: "/public/cold", files: 48 };
+export const coldModel = { path: "/public/cold", files: 32 };
 export const bulkModel = { path: "/public/bulk", files: 15 * coldModel.files };
+/** The pause after a turn that the cold model has missed. */
+const idleMs = 20;
 
 export class StoreLink {
   readonly #cluster: MemoryCluster;
@@ -31,16 +33,18 @@ export class StoreLink {
     for (let number = 0; number < files; number++) this.#cluster.put(`${path}/${number}`, `${path} ${number}`);
   }
 
-  /** Returns the number of requests that were answered until the cold model had all its files. */
+  /**
+   * Answers the two models in turn, so the cold one waits only while the workers hold its requests back. Returns the number
+   * of requests that were answered until it had all its files.
+   */
   async serveCold(clock: Clock, signal: AbortSignal): Promise<number> {
     const served = new Set<string>();
     let count = 0;
     while (served.size < coldModel.files) {
-      const request = this.#waiting.shift();
-      request?.answer();
-      count += Number(request !== undefined);
-      if (request?.key.startsWith("cold/") === true) served.add(request.key);
-      await clock.sleep(1, signal);
+      const [cold, bulk] = [this.#answer("cold/"), this.#answer("bulk/")];
+      count += Number(cold !== undefined) + Number(bulk !== undefined);
+      if (cold === undefined) await clock.sleep(idleMs, signal);
+      else served.add(cold);
     }
     return count;
   }
@@ -48,5 +52,12 @@ export class StoreLink {
   open(): void {
     this.#isLimited = false;
     for (const { answer } of this.#waiting.splice(0)) answer();
+  }
+
+  #answer(prefix: string): string | undefined {
+    const at = this.#waiting.findIndex(({ key }) => key.startsWith(prefix));
+    const [request] = at < 0 ? [] : this.#waiting.splice(at, 1);
+    request?.answer();
+    return request?.key;
   }
 }

@@ -177,7 +177,6 @@ export class TeamB {
     const job = await client.load(coldModel.path, { to: `worker=${workerIds[0]}`, isStart: true });
     await stage.settle();
     this.#wait = await stage.serveCold();
-    console.error("WAIT", this.#wait);
     return (await job.done()).state;
   }
 
