@@ -249,7 +249,9 @@ test("a wave passes on the named team's pods, beside more failing ones than a si
   await site.client.call(methods.reportWorkloads, { rows: others });
   await eventually("the wave waits for a workload that counts", async () => {
     const [rollout] = (await home.client.call(methods.rollouts, { path: `${chat}@prod` })).rollouts;
-    return rollout?.rows[1]?.workloads?.[0]?.isIgnored === true && /no team in --verdict-teams/.test(rollout.reason ?? "");
+    return (
+      rollout?.rows[1]?.workloads?.[0]?.isIgnored === true && /no team in --verdict-teams/.test(rollout.reason ?? "")
+    );
   });
   const own = { ...row, workload: "Deployment/ml/chat", state: "available", readyPods: 1 } as const;
   await site.client.call(methods.reportWorkloads, { rows: [...others, own] });

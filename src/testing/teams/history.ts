@@ -49,7 +49,9 @@ export type StepOfA = Readonly<
   | { kind: "follow and crash"; engines: number }
 >;
 export type StepOfOperator = Readonly<
-  { kind: "evict"; workers: readonly string[] } | { kind: "restart" | "add worker" } | { kind: "grant" | "revoke"; path: string }
+  | { kind: "evict"; workers: readonly string[] }
+  | { kind: "restart" | "add worker" }
+  | { kind: "grant" | "revoke"; path: string }
 >;
 export type Step =
   | ({ readonly actor: "A" } & StepOfA)

@@ -14,10 +14,8 @@ import { MiB } from "../../base/units.ts";
 import type { HeadpondClient } from "../../client/client.ts";
 import { connect } from "../../client/connect.ts";
 import { modelCatalogue } from "../../client/models/catalogue.ts";
-import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { NodeLinks } from "../../io/disk/links.ts";
-import { nodeToken } from "../fixtures/master.ts";
-import { StoreLink } from "./store-link.ts";
+import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { TcpNetwork } from "../../io/tcp-network.ts";
@@ -26,20 +24,22 @@ import { masterService } from "../../rpc/master-service.ts";
 import { workerService } from "../../rpc/worker-service.ts";
 import { workerLimits } from "../../worker/limits.ts";
 import type { Worker } from "../../worker/worker.ts";
+import { nodeToken } from "../fixtures/master.ts";
 import { MemoryCluster } from "../memory/cluster.ts";
 import { PausingClock } from "../memory/pausing-clock.ts";
 import {
   type Damage,
   followedModel,
   type History,
-  lateWorker,
   type Layout,
+  lateWorker,
   publicModel,
   type StepOfOperator,
   type Version,
   workerIds,
 } from "./history.ts";
 import { Pool, shardNames } from "./pool.ts";
+import { StoreLink } from "./store-link.ts";
 
 type User = "a" | "b" | "root";
 

@@ -12,11 +12,11 @@ import { encodeManifest, manifestBlockBytes } from "../../io/hash/version-manife
 import { masterService } from "../../rpc/master-service.ts";
 import { firstReply } from "../fixtures/sample-requests.ts";
 import { startEngines } from "./engines.ts";
-import { bulkModel } from "./store-link.ts";
 import { publicModel, type StepOfA, workerIds } from "./history.ts";
 import { secret, shardNames, weightsOfB } from "./pool.ts";
 import { randomCall, type Vocabulary } from "./random-calls.ts";
 import type { Stage } from "./stage.ts";
+import { bulkModel } from "./store-link.ts";
 import type { TeamB } from "./team-b.ts";
 
 const { methods } = masterService;
@@ -66,7 +66,9 @@ export class TeamA {
       }
       case "prefetch": {
         stage.link.fill(bulkModel);
-        const job = await stage.client("a").load(bulkModel.path, { to: `worker=${workerIds[0]}`, priority: step.priority });
+        const job = await stage
+          .client("a")
+          .load(bulkModel.path, { to: `worker=${workerIds[0]}`, priority: step.priority });
         stage.prefetches.push(job.id);
         return stage.until(() => stage.link.isBusy);
       }

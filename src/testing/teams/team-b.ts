@@ -4,17 +4,17 @@
  */
 
 import { basename, dirname } from "node:path";
+import { present } from "../../base/assert.ts";
 import { toHeadpondError } from "../../base/errors.ts";
 import type { SessionId } from "../../base/ids.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import { ModelDirectories } from "../../client/models/directory.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { type Engines, startEngines } from "./engines.ts";
-import { coldModel } from "./store-link.ts";
-import { present } from "../../base/assert.ts";
 import { type Copy, followedModel, publicModel, type Step, type StepOfB, workerIds } from "./history.ts";
 import { shardNames } from "./pool.ts";
 import type { Stage } from "./stage.ts";
+import { coldModel } from "./store-link.ts";
 
 const { methods } = masterService;
 const followedAlias = `${followedModel}@prod`;
