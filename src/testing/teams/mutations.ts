@@ -98,12 +98,8 @@ export const teamMutations: readonly TeamMutation[] = [
   {
     name: "a start waits for another team's prefetch",
     edits: [
-      edit(
-        "base/urgency",
-        "return (10 - Math.min(9, Math.max(0, requested))) / (isStart ? 16 : 1);",
-        "return 10 - requested;",
-      ),
-      edit("base/urgency", "const byTurn = a.team === b.team ? 0 : turnOf(a) - turnOf(b);", "const byTurn = 0;"),
+      edit("base/urgency", " / (isStart ? 16 : 1);", ";"),
+      edit("worker/loads/load-runner", "lineOf(work)", '""'),
     ],
     symptom: /with team A, at "start cold" of B: team B waits for/,
     firstSeed: 1,

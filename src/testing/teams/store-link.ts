@@ -1,10 +1,13 @@
 /** A link to the public store on which two loads compete. It measures waits in requests, not in time. */
 
 import type { Clock } from "../../io/clock.ts";
+import { smallBytes } from "../../worker/cache/index-file.ts";
 import type { MemoryCluster } from "../memory/cluster.ts";
 
 export const coldModel = { path: "/public/cold", files: 32 };
 export const bulkModel = { path: "/public/bulk", files: 15 * coldModel.files };
+/** Smaller files hardly queue. */
+const fileBytes = smallBytes + 1;
 /** The pause after a turn that the cold model has missed. */
 const idleMs = 20;
 
@@ -30,7 +33,8 @@ export class StoreLink {
   }
 
   fill({ path, files }: typeof coldModel): void {
-    for (let number = 0; number < files; number++) this.#cluster.put(`${path}/${number}`, `${path} ${number}`);
+    for (let number = 0; number < files; number++)
+      this.#cluster.put(`${path}/${number}`, Buffer.alloc(fileBytes, `${path} ${number}`));
   }
 
   /**
