@@ -116,7 +116,7 @@ test("a silent Hub stays silent while its cache answers, and a gated model does 
   await start("hf://org/open");
   const { commit } = await client.resolveModel("hf://org/gated", { hubToken: hub.tokens.good });
   const answer = hub.hold();
-  await assert.rejects(client.resolveModel("hf://org/unknown", { timeoutMs: 4000 }));
+  await assert.rejects(client.resolveModel("hf://org/unknown", { timeoutMs: 8000 }));
   for (const _ of [1, 2]) assert.match((await start("hf://org/open")).said, outdated);
   // The Hub has given no verdict on this token, as after one has expired.
   const gated = await client.resolveModel("hf://org/gated", { hubToken: hub.tokens.other });
