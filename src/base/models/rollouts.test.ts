@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Path } from "../path.ts";
 import { Random } from "../random.ts";
-import { describeRollbackWait, parseWave, type RolloutRow } from "./rollouts.ts";
+import { describeRollbackWait, lacksRollback, parseWave, type RolloutRow } from "./rollouts.ts";
 
 test("a wave means the same with any spaces, and a malformed one is refused", () => {
   const random = new Random(1);
@@ -33,4 +33,11 @@ test("a rollback waits for the sites that may still leave the rejected version, 
   assert.ok(
     !waits({ state: "loading", serving }, { state: "silent", serving }, { state: "blocked", isRejected: true }),
   );
+});
+
+test("a rollback does not fail for a team that it does not wait for", () => {
+  const workload = { workload: "Deployment/other/x", state: "progressing", wantedPods: 1, readyPods: 0 } as const;
+  assert.ok(lacksRollback({ isRejected: false, workloads: [workload] }));
+  assert.ok(!lacksRollback({ isRejected: false, workloads: [{ ...workload, isIgnored: true }] }));
+  assert.ok(lacksRollback({ isRejected: true }));
 });

@@ -327,3 +327,9 @@ export function describeRollbackWait({ rows, next }: Pick<RolloutStatus, "rows" 
       ),
   )[0];
 }
+
+/** Whether the cluster, or a workload there that counts, is not back yet. */
+export function lacksRollback({ isRejected, workloads = [] }: Pick<RolloutRow, "isRejected" | "workloads">): boolean {
+  const counted = workloads.filter(isCounted);
+  return isRejected || counted.some(({ state, isBroken }) => state !== "available" && state !== "paused" && !isBroken);
+}

@@ -8,6 +8,7 @@ import {
   describeLaggards,
   describeRejectedUses,
   describeRollbackWait,
+  lacksRollback,
   type RolloutStatus,
   versionText,
 } from "../../base/models/rollouts.ts";
@@ -120,11 +121,7 @@ async function rollBack(context: Context, flags: Readonly<Record<string, unknown
   const briefMs = status?.rows.some(({ site }) => site !== undefined) === true ? sitesWaitMs : 0;
   const [rollout] =
     status === undefined ? [] : await watchRollouts(context, path, describeRollbackWait, waits ? undefined : briefMs);
-  const isServed = rollout?.rows.some(
-    ({ isRejected, workloads = [] }) =>
-      isRejected ||
-      workloads.some(({ state, isBroken }) => state !== "available" && state !== "paused" && isBroken !== true),
-  );
+  const isServed = rollout?.rows.some(lacksRollback);
   output.result({ ...alias, ...defined({ rollout }) }, () => {
     for (const line of rollout === undefined ? [] : leftOver(rollout)) output.line(line);
     if (waits && isServed === false) output.line(`rolled back ${versionLabel(path)}`);
