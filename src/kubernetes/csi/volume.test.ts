@@ -4,11 +4,12 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { AcquireLeaseOptions } from "../../client/leases.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { NodeClock } from "../../io/node-clock.ts";
+import type { PodEvent } from "../pod-events.ts";
 import { Volume, type VolumeDependencies } from "./volume.ts";
 
 function makeVolume(
   acquire: (request: AcquireLeaseOptions) => Promise<unknown>,
-  layersOf?: () => Promise<unknown>,
+  { layersOf, warning, events }: { layersOf?: () => Promise<unknown>; warning?: string; events?: PodEvent[] } = {},
 ): Volume {
   const nothing = async (): Promise<void> => {};
   const dependencies = {
@@ -16,6 +17,7 @@ function makeVolume(
       admit: async () => ({
         model: { path: "/models/acme/a", name: "acme/a" },
         cached: { worker: "w1", path: "/models/acme/a", version: "c" },
+        warning,
       }),
     },
     leases: { acquireVersion: acquire },
@@ -27,15 +29,14 @@ function makeVolume(
       mountModel: nothing,
       markPlaceholder: nothing,
     },
+    events: { record: (_: unknown, event: PodEvent) => events?.push(event) },
     onMounted: nothing,
     clock: new NodeClock(),
     logger: silentLogger,
   } as unknown as VolumeDependencies;
   const spec = { model: "acme/a", layout: "flat", waits: true } as const;
-  return new Volume(
-    { format: 1, id: "v", leaseKey: "k", accessHash: "h", target: "/t", pod: undefined, spec },
-    dependencies,
-  );
+  const pod = { namespace: "team", name: "chat", uid: "u" };
+  return new Volume({ format: 1, id: "v", leaseKey: "k", accessHash: "h", target: "/t", pod, spec }, dependencies);
 }
 
 test("a volume that waits for a hung drive says so, and can be removed", async () => {
@@ -44,7 +45,7 @@ test("a volume that waits for a hung drive says so, and can be removed", async (
     call.abort();
     return new Promise(() => {});
   };
-  const volume = makeVolume(async () => ({ commit: "c", bytes: 1 }), hang);
+  const volume = makeVolume(async () => ({ commit: "c", bytes: 1 }), { layersOf: hang });
   await assert.rejects(volume.publish({}, call.signal), { code: "timeout", message: /waiting for the drives/ });
   await volume.retire();
   assert.equal(volume.isPreparing, false);
@@ -62,4 +63,15 @@ test("a volume's lease ends with the boot, also if it is acquired through a mast
     requests.map(({ address, kind, endsWithBoot }) => ({ address, kind, endsWithBoot })),
     ["worker:7080", undefined].map((address) => ({ address, kind: "permanent", endsWithBoot: true })),
   );
+});
+
+test("a pod gets a warning if its model may be outdated, and otherwise none", async () => {
+  const warningsOf = async (warning?: string) => {
+    const events: PodEvent[] = [];
+    const volume = makeVolume(async () => ({ commit: "c", bytes: 1 }), { events, ...(warning && { warning }) });
+    await volume.publish({}, new AbortController().signal);
+    return events.filter(({ type }) => type === "Warning").map(({ reason, message }) => `${reason} ${message}`);
+  };
+  assert.deepEqual(await warningsOf("the store is silent"), ["ModelMayBeOutdated acme/a: the store is silent"]);
+  assert.deepEqual(await warningsOf(), []);
 });

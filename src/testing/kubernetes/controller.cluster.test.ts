@@ -258,6 +258,19 @@ test("workers of deleted and terminated Nodes are forgotten, and other lost work
   await until("two are forgotten", async () => (await lost()) === "crashed,outside");
 });
 
+test("the teams whose engines count follow each edit of a resource", async (context) => {
+  const { objects, client, grant, pass } = await start(context);
+  await grant("admin");
+  const teamsAfter = async (verdictTeams: string[]) => {
+    objects.cachedModels = [resourceOf("chat", { alias: "prod", verdictTeams })];
+    await pass();
+    return (await client.policies.list()).map((policy) => policy.verdictTeams);
+  };
+  assert.deepEqual(await teamsAfter(["team"]), [["team"]]);
+  assert.deepEqual(await teamsAfter(["team", "user:ann"]), [["team", "user:ann"]]);
+  assert.deepEqual(await teamsAfter([]), [undefined]);
+});
+
 test("selectors and copies become a placement, and long names stay valid and distinct", () => {
   const to = (spec: Partial<CachedModelSpec>) => policyOf(resourceOf("a", spec), "/m" as Path).to;
   const nodeMatchExpressions = [
