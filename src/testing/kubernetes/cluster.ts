@@ -128,6 +128,11 @@ export class TestCluster {
     return this.#updateImage(builds, Promise.resolve());
   }
 
+  /** Gives all nodes a further image, of another tree of sources, and returns its tag. */
+  addImage(sources: string): Promise<string> {
+    return this.#import((archive) => assembleImage(archive, sources));
+  }
+
   /** Adds a node, or boots a stopped one. All but the system node are GPU nodes, in the zones `a` and `b` by turns. */
   async startNode(node: number): Promise<void> {
     const labels = [

@@ -6,14 +6,14 @@ import type { V1PodTemplateSpec } from "@kubernetes/client-node";
 import { safetensors } from "../fixtures/weight-files.ts";
 import { writeModel } from "../processes/cluster.ts";
 import { eventually, type TestCluster } from "./cluster.ts";
-import { createNamespace, describePods, podWithModel, Release, type Values } from "./release.ts";
+import { createNamespace, describePods, type EarlierRelease, podWithModel, Release, type Values } from "./release.ts";
 
 const model = "acme/chat@prod";
 /** Has all pods, and the only worker. */
 const node = 2;
 
 /** Returns once the alias leads to `v1`. The namespace `team` may load the model. */
-export async function installFollowing(cluster: TestCluster, controller: Values = {}) {
+export async function installFollowing(cluster: TestCluster, controller: Values = {}, earlier?: EarlierRelease) {
   const store = join(cluster.directory, "following-store");
   const write = (version: string) =>
     writeModel(join(store, "acme/chat", version), {
@@ -22,7 +22,7 @@ export async function installFollowing(cluster: TestCluster, controller: Values 
     });
   await rm(store, { recursive: true, force: true });
   await mkdir(store);
-  const release = await Release.install(cluster, {
+  const values = {
     masters: { replicas: 1 },
     workers: { nodeSelector: { "kubernetes.io/hostname": `node-${node}` } },
     controller: { followAliases: true, ...controller },
@@ -30,7 +30,8 @@ export async function installFollowing(cluster: TestCluster, controller: Values 
     volumes: [{ name: "store", hostPath: { path: store } }],
     volumeMounts: [{ name: "store", mountPath: "/store" }],
     mounts: [{ path: "/models", uri: "file:///store", options: { sync: "1s" } }],
-  });
+  };
+  const release = await (earlier ? Release.installEarlier(cluster, values, earlier) : Release.install(cluster, values));
   await Promise.all([createNamespace(cluster, "team"), release.untilWorkersLive(1)]);
   /** Adds a version, and leads the alias to it. */
   const publish = async (version: string): Promise<void> => {

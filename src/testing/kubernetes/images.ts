@@ -48,10 +48,10 @@ export async function buildImage(archive: string, directory: string): Promise<st
 }
 
 /** Adds the bundled program to the base, which the nodes must have. Returns a tag that depends only on the content. */
-export function assembleImage(archive: string): Promise<string> {
+export function assembleImage(archive: string, sources = checkout): Promise<string> {
   return withDirectory(archive, async (root) => {
     const files = join(root, "files");
-    await run(process.execPath, [join(checkout, "scripts/build.mjs"), "--standalone", join(files, "opt/headpond")]);
+    await run(process.execPath, [join(sources, "scripts/build.mjs"), "--standalone", join(files, "opt/headpond")]);
     await mkdir(join(files, "usr/local/bin"), { recursive: true });
     await symlink("/opt/headpond/bin/headpond", join(files, "usr/local/bin/headpond"));
     const layer = await layerOf(files);

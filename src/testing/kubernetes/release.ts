@@ -19,6 +19,9 @@ export const cacheDisk = "/mnt/nvme0";
 
 export type Values = Readonly<Record<string, unknown>>;
 
+/** The chart's directory and the image's tag of an earlier release. */
+export type EarlierRelease = { readonly chart: string; readonly tag: string };
+
 /** Marks the namespaces that `reset` removes. */
 const testLabel = { "headpond.dev/test": "true" };
 export const testSelector = "headpond.dev/test";
@@ -39,6 +42,14 @@ export class Release {
     await prepare?.();
     const release = new Release(cluster, values);
     await release.#deploy("install", {});
+    return release;
+  }
+
+  /** Like `install`, for an earlier release. `upgrade` then leads to the current chart and image. */
+  static async installEarlier(cluster: TestCluster, values: Values, { chart, tag }: EarlierRelease): Promise<Release> {
+    await reset(cluster);
+    const release = new Release(cluster, values);
+    await release.#deploy("install", { image: { tag } }, chart);
     return release;
   }
 
@@ -119,8 +130,8 @@ export class Release {
     return this.#cluster.kubectl("get", "pods", "--namespace", releaseName, ...selectors, output);
   }
 
-  #deploy(verb: "install" | "upgrade", changes: Values): Promise<void> {
-    return this.#helm([verb, releaseName, chartDirectory, "--values", "-"], this.#valuesWith(changes));
+  #deploy(verb: "install" | "upgrade", changes: Values, chart = chartDirectory): Promise<void> {
+    return this.#helm([verb, releaseName, chart, "--values", "-"], this.#valuesWith(changes));
   }
 
   #valuesWith(changes: Values): string {

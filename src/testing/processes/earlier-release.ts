@@ -32,6 +32,15 @@ export function whyNoRelease(commit: string): string | false {
   return !isKnown && `the history of this checkout lacks ${commit}`;
 }
 
+/** Replaces `directory` with the release's sources and chart. They use this checkout's packages. */
+export async function unpackRelease(commit: string, directory: string): Promise<void> {
+  await rm(directory, { recursive: true, force: true });
+  await mkdir(directory, { recursive: true });
+  const unpack = 'git archive "$0" | tar -x -C "$1"';
+  await run("bash", ["-c", unpack, commit, directory], { cwd: root });
+  await symlink(join(root, "node_modules"), join(directory, "node_modules"));
+}
+
 /** Builds the release once, with its own build script, and returns the options with which `startRole` runs it. */
 export async function buildRelease(commit: string, givenNode?: string): Promise<StartOptions> {
   const node = givenNode ?? (await installNode(earlierNode));
@@ -42,11 +51,7 @@ export async function buildRelease(commit: string, givenNode?: string): Promise<
     `release-${commit}`,
     () => (existsSync(marker) ? program : undefined),
     async () => {
-      await rm(directory, { recursive: true, force: true });
-      await mkdir(directory, { recursive: true });
-      const unpack = 'git archive "$0" bin scripts src package.json LICENSE | tar -x -C "$1"';
-      await run("bash", ["-c", unpack, commit, directory], { cwd: root });
-      await symlink(join(root, "node_modules"), join(directory, "node_modules"));
+      await unpackRelease(commit, directory);
       // The first argument is not the script's path, with which it would take itself for the main module.
       const build = "await (await import(process.argv[2])).buildProgram(process.argv[1])";
       const args = [join(directory, "built"), join(directory, "scripts", "build.mjs")];
