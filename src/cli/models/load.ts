@@ -156,7 +156,7 @@ export function addLoad({ program, signal }: Commands): void {
         .free(path, { signal })
         .catch((error: unknown) => {
           if (!isHeadpondError(error, "not-found")) throw error;
-          const message = `${error.message}: free does not look into the under store. If it was deleted, \`headpond why ${word}\` lists the copies that remain`;
+          const message = `${error.message}: free does not look into the under store. Unless it was deleted, nothing is cached there; \`headpond why ${word}\` lists what remains of deleted files`;
           throw new HeadpondError("not-found", message, { cause: error, details: { ...error.details } });
         });
       context.output.result(freed, () => {
