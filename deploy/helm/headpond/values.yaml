@@ -248,7 +248,11 @@ controller:
     - rayservices.ray.io
     - rollouts.argoproj.io
   # Pods with the same value of one of these labels are the ranks of one engine, and get the same version.
-  groupLabels: [leaderworkerset.sigs.k8s.io/group-key, ray.io/cluster, training.kubeflow.org/job-name, volcano.sh/job-name]
+  groupLabels:
+    - leaderworkerset.sigs.k8s.io/group-key
+    - ray.io/cluster
+    - training.kubeflow.org/job-name
+    - volcano.sh/job-name
   podLabels: {}
   podAnnotations: {}
   podSecurityContext: {}
