@@ -264,6 +264,8 @@ export class Worker {
         loads.cancel(order.jobId);
         return;
       case "free": {
+        // Otherwise the encoded blocks of a deleted file would stay on disk until they expire.
+        if (order.isRequested) for (const store of this.#parts.fetching.frameStores) store.free(order.versions);
         const bytes = await this.cache.free(order.versions, order.isRequested);
         this.#logger.info("freed files on a master's request", { versions: order.versions.length, bytes });
         return;

@@ -251,6 +251,17 @@ test("a relay passes on the frames that it received, whichever of its workers ha
   assert.equal(await relay.metric("encoder_input_bytes_total"), before);
 });
 
+test("the encoded blocks of a freed or deleted file leave with it", async () => {
+  await home.client.sites.set("relay", { relay: "off" });
+  await load("shared/freed", [relay]);
+  const { id } = (await home.client.location("/m/shared/freed/model.safetensors")).file;
+  await home.client.free("/m/shared/freed");
+  await until("home has freed it", () => home.workers.every(({ cache }) => cache.get(id) === undefined));
+  const before = await home.metric("encoder_input_bytes_total");
+  await load("shared/freed", [leaf]);
+  assert.equal(await home.metric("encoder_input_bytes_total"), before + weights.length);
+});
+
 test("a policy's plan prices the link over which each site would get a version", async () => {
   store.put("shared/planned/config.json", Buffer.from("{}"));
   store.put("shared/planned/model.safetensors", weights);

@@ -92,7 +92,9 @@ export class BlockEncoder {
   ): Promise<void> {
     const { store, clock, limits } = this.#deps;
     const key = framesKey(this.#keyOf(file, block, checksum), { from: 0, bases: usesBases ? bases : [] });
-    const storing = store.put(bytes).then((frames) => ({ frames, crc, untilMs: clock.monotonicMs() + limits.keptMs }));
+    const storing = store
+      .put(bytes, [file.id])
+      .then((frames) => ({ frames, crc, untilMs: clock.monotonicMs() + limits.keptMs }));
     (await remember(this.#encoded, key, storing)).frames.release();
     // Frees the memory without waiting for a garbage collection.
     bytes.buffer.transfer(0);
@@ -164,7 +166,7 @@ export class BlockEncoder {
     return this.#inBuffer(order, work, baseRanges, encode, async ({ lengthBytes, crc }, buffer) => {
       // The base may be available for the next receiver.
       const untilMs = clock.monotonicMs() + (lacksBase ? limits.rememberMs : limits.keptMs);
-      return { frames: await store.put(buffer.subarray(0, lengthBytes)), crc, untilMs };
+      return { frames: await store.put(buffer.subarray(0, lengthBytes), [file.id]), crc, untilMs };
     });
   }
 

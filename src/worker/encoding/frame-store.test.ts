@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import type { FileVersionId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
@@ -27,13 +28,16 @@ test("the oldest frames leave at the limit, but not while they are sent, and a f
   });
   t.after(() => store.close());
   const frames = Buffer.alloc(16 * MiB);
-  const [first, second, third] = [await store.put(frames), await store.put(frames), await store.put(frames)];
+  const put = (id: string) => store.put(frames, [id as FileVersionId]);
+  const [first, second, third] = [await put("1.1"), await put("2.1"), await put("3.1")];
   second.release();
   assert.deepEqual(await disk.list("/cache"), []);
   t.mock.method(disk, "open", () => Promise.reject(new Error("ENOSPC")));
-  const unstored = await store.put(Uint8Array.of(7));
+  const unstored = await store.put(Uint8Array.of(7), []);
   assert.deepEqual(unstored.body, { kind: "bytes", bytes: Uint8Array.of(7) });
   assert.deepEqual([first.retain(), third.retain(), unstored.retain(), heldBytes], [false, true, false, 48 * MiB]);
   first.release();
   assert.equal(heldBytes, 32 * MiB);
+  store.free(["2.1" as FileVersionId]);
+  assert.deepEqual([second.retain(), third.retain(), heldBytes], [false, true, 16 * MiB]);
 });

@@ -3,6 +3,7 @@
  * files and drops the oldest segment first. The files are unlinked when they are created, so no restart finds any.
  */
 
+import type { FileVersionId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { DiskFile } from "../../io/disk/disk.ts";
@@ -36,6 +37,8 @@ export type FrameStoreOptions = {
 type Segment = {
   readonly directory: Directory;
   readonly file: Promise<DiskFile>;
+  /** The files whose bytes are in its frames. */
+  readonly sources: Set<FileVersionId>;
   bytes: number;
   writtenMs: number;
   /** The store itself counts as one until it drops the segment. */
@@ -66,7 +69,7 @@ export class FrameStore {
   }
 
   /** Never rejects. If no disk takes the frames, they are copied to memory for this one use. */
-  async put(frames: Uint8Array): Promise<StoredFrames> {
+  async put(frames: Uint8Array, sources: readonly FileVersionId[]): Promise<StoredFrames> {
     const lengthBytes = frames.length;
     const segment = this.#segmentWithSpace();
     if (segment === undefined) return inMemory(frames);
@@ -74,6 +77,7 @@ export class FrameStore {
     segment.bytes += lengthBytes;
     segment.writtenMs = this.#options.clock.monotonicMs();
     segment.users++;
+    for (const id of sources) segment.sources.add(id);
     segment.directory.hold(lengthBytes);
     try {
       const file = await segment.file;
@@ -91,6 +95,12 @@ export class FrameStore {
     }
   }
 
+  /** Drops every segment that has frames of these files. */
+  free(ids: readonly FileVersionId[]): void {
+    const freed = new Set(ids);
+    for (const segment of this.#segments) if (!segment.sources.isDisjointFrom(freed)) this.#drop(segment);
+  }
+
   close(): void {
     this.#isClosed = true;
     this.#timer?.clear();
@@ -106,7 +116,7 @@ export class FrameStore {
     const directory = healthy[++this.#createdCount % healthy.length];
     if (directory === undefined || this.#isClosed) return undefined;
     const file = createUnlinked(directory, `${directory.path}/${name}-${this.#createdCount}.tmp`);
-    this.#current = { directory, file, bytes: 0, writtenMs: clock.monotonicMs(), users: 1 };
+    this.#current = { directory, file, sources: new Set(), bytes: 0, writtenMs: clock.monotonicMs(), users: 1 };
     this.#segments.add(this.#current);
     this.#trim();
     return this.#current;

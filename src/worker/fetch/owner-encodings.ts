@@ -190,7 +190,7 @@ export class OwnerEncodings {
       } as const;
       const outcome = await receiveBody(response, () => order, {});
       if (outcome !== "complete") throw new HeadpondError("corrupt", "the frames of a block are incomplete");
-      return await this.#deps.store.put(buffer.subarray(0, lengthBytes));
+      return await this.#deps.store.put(buffer.subarray(0, lengthBytes), []);
     } finally {
       this.#buffers.give(buffer);
     }
