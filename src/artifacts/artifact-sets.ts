@@ -104,7 +104,7 @@ export class ArtifactSets {
     if (found.length === 0) return [];
     // Other clusters save to the same store, and the mount may not have synced recently.
     for (const { path } of found) {
-      for await (const _ of this.#client.sync(path, { recursive: true, signal: this.#signal }));
+      for await (const _ of this.#client.sync(path, { recursive: true, isAutomatic: true, signal: this.#signal }));
     }
     return scan();
   }

@@ -168,6 +168,8 @@ for (const end of ["a sync", "time"]) {
     await world.deleteInStore();
     await drain(client.list("/models"));
     assert.ok(cluster.master.namespace.find(`${chat}/model.onnx` as never));
+    await drain(client.sync("/models", { recursive: true, isAutomatic: true }));
+    assert.ok(end === "time" || cluster.master.namespace.find(`${chat}/model.onnx` as never));
     if (end === "a sync") await drain(client.sync("/models"));
     await cluster.until("it is freed", async () => {
       await drain(client.list("/models"));

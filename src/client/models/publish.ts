@@ -384,7 +384,7 @@ async function markerOf({ client, call }: Publisher, path: Path): Promise<FileSt
 }
 
 async function syncPath({ client, call }: Publisher, path: Path): Promise<void> {
-  for await (const _ of client.sync(path, { ...call, recursive: true }));
+  for await (const _ of client.sync(path, { ...call, recursive: true, isAutomatic: true }));
 }
 
 function isBeingClaimed(publisher: Publisher, marker: FileStatus): boolean {

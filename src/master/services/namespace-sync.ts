@@ -26,9 +26,7 @@ export async function* syncNamespace(
     yield { directories: 0, files: 0, added: 0, changed: 0, removed: 0, skipped: 0, done: true };
     return;
   }
-  using believed = new DisposableStack();
-  for (const each of request.isAutomatic === true ? [] : leadership.mountsWithin(path))
-    believed.use(removals.believe(each.mount.id));
+  using _believed = request.isAutomatic === true ? undefined : removals.believe(path);
   if (mount !== undefined && !recursive) {
     yield* leadership.sync.sync(path, mount, false, context.signal);
     return;

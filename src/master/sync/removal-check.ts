@@ -36,17 +36,17 @@ export class RemovalCheck {
   readonly #deps: RemovalCheckDependencies;
   /** Monotonic times: when each store was first and last found empty. */
   readonly #empty = new Map<MountId, { readonly sinceMs: number; readonly lastMs: number }>();
-  /** The mounts of the syncs that a user is running. */
-  readonly #requested: MountId[] = [];
+  /** The paths of the syncs that a user is running. */
+  readonly #requested: Path[] = [];
 
   constructor(dependencies: RemovalCheckDependencies) {
     this.#deps = dependencies;
   }
 
-  /** Until it is disposed of, an empty store is believed. */
-  believe(id: MountId): Disposable {
-    this.#requested.push(id);
-    return { [Symbol.dispose]: () => void this.#requested.splice(this.#requested.indexOf(id), 1) };
+  /** Until it is disposed of, an empty store is believed at and below `path`. */
+  believe(path: Path): Disposable {
+    this.#requested.push(path);
+    return { [Symbol.dispose]: () => void this.#requested.splice(this.#requested.indexOf(path), 1) };
   }
 
   /** The command, without its removals if they are in doubt. Throws if the store fails. */
@@ -72,7 +72,7 @@ export class RemovalCheck {
       .catch(ignoring("denied", "not-a-directory"));
     if (entry?.kind === "file") return "has left existing files out of a listing";
     const policy = syncPolicy(mount.options);
-    if (policy.kind === "always" || this.#requested.includes(mount.id)) return undefined;
+    if (policy.kind === "always" || this.#requested.some((path) => isWithin(file.path, path))) return undefined;
     const page = await stores.silence.ask(mount.id, (signal) => store.list("", { limit: 1, signal }));
     if (page.entries.length + page.skipped > 0 || page.next !== undefined) return void this.#empty.delete(mount.id);
     const nowMs = clock.monotonicMs();

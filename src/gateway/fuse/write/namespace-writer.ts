@@ -211,7 +211,7 @@ export class NamespaceWriter {
     const path = below(root, relative);
     try {
       if (/^(workers|file):/.test((await this.#storeOf(path, signal))?.uri ?? "")) return;
-      for await (const _ of access.client.sync(path, { recursive: true, signal }));
+      for await (const _ of access.client.sync(path, { recursive: true, isAutomatic: true, signal }));
       if (entry === undefined || entry.kind === "directory") return;
       await this.#adjust(path, await this.#stat(path), { modifiedMs: entry.modifiedMs });
     } catch {
