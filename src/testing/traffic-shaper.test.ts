@@ -4,9 +4,9 @@ import type { MountId } from "../base/ids.ts";
 import { Random } from "../base/random.ts";
 import { loadPriority, readerPriority, type Work } from "../base/urgency.ts";
 import { fairShares } from "../master/origin/fair-division.ts";
-import { ManualClock } from "../testing/memory/manual-clock.ts";
-import { testSeed } from "../testing/seed.ts";
-import { type ShapedTransfer, TrafficShaper } from "./traffic-shaper.ts";
+import { type ShapedTransfer, TrafficShaper } from "../worker/traffic-shaper.ts";
+import { ManualClock } from "./memory/manual-clock.ts";
+import { testSeed } from "./seed.ts";
 
 const tickMs = 10;
 const bufferMs = 100;
