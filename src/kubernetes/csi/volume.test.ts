@@ -35,7 +35,7 @@ function makeVolume(
     logger: silentLogger,
   } as unknown as VolumeDependencies;
   const spec = { model: "acme/a", layout: "flat", waits: true } as const;
-  const pod = { namespace: "team", name: "chat", uid: "u" };
+  const pod = { namespace: "team", name: "chat", uid: "u", serviceAccount: "default" };
   return new Volume({ format: 1, id: "v", leaseKey: "k", accessHash: "h", target: "/t", pod, spec }, dependencies);
 }
 

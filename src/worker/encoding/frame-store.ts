@@ -98,7 +98,7 @@ export class FrameStore {
   /** Drops every segment that has frames of these files. */
   free(ids: readonly FileVersionId[]): void {
     const freed = new Set(ids);
-    for (const segment of this.#segments) if (!segment.sources.isDisjointFrom(freed)) this.#drop(segment);
+    for (const segment of this.#segments) if ([...segment.sources].some((id) => freed.has(id))) this.#drop(segment);
   }
 
   close(): void {
