@@ -59,19 +59,28 @@ async function run(context: BenchmarkContext): Promise<void> {
   if (isWhole || only === "model_error") await modelError(context);
 }
 
-/** A worker's published CPU seconds per GB: on its main thread, and on all threads with TLS. */
-function publishedCost(): { main: number; all: number } {
+/** A worker's published CPU time: per GB on all threads with TLS, and per GB and per second on its main thread. */
+function publishedCost(): { all: number; main: number; mainMsPerSecond: number } {
   const page = readFileSync(benchmarksPage, "utf8");
+  const figure = (benchmark: string, metric: string): number => numberOf(measuredRow(page, benchmark, metric).value);
   return {
-    main: numberOf(measuredRow(page, "fast-links", "ring_main_s_per_gb").value),
-    all: numberOf(measuredRow(page, "load-unshaped", "cpu_s_per_gb_tls").value),
+    all: figure("load-unshaped", "cpu_s_per_gb_tls"),
+    // At the rates of a small machine, the cost per byte can be lost in the noise. It is at least that without payload.
+    main: Math.max(figure("load-rates", "main_s_per_gb"), figure("fast-links", "ring_main_s_per_gb")),
+    mainMsPerSecond: figure("load-rates", "main_ms_per_s"),
   };
 }
 
 function cpuModel(): NonNullable<FleetCase["cpu"]> {
-  const { main, all } = publishedCost();
-  const bytesPerSecond = (cores / all) * gigabytesPerSecond;
-  return { runMs: (1000 * main * runBytes) / 1e9, reportMs, fileBytesPerSecond, bytesPerSecond };
+  const { all, main, mainMsPerSecond } = publishedCost();
+  // Runs and reports get the part of each second that the other work leaves, so they take longer.
+  const freeShare = 1 - mainMsPerSecond / 1000;
+  return {
+    runMs: (1000 * main * runBytes) / 1e9 / freeShare,
+    reportMs: reportMs / freeShare,
+    fileBytesPerSecond,
+    bytesPerSecond: (cores / all) * gigabytesPerSecond,
+  };
 }
 
 function fleetOf({ size, only }: BenchmarkContext): FleetCase {
@@ -95,7 +104,7 @@ async function fleet(context: BenchmarkContext): Promise<void> {
   const cost = publishedCost();
   const { workers, files = 1 } = given;
   const { originBytes, reports, reportBytes, slowestMs, fileDoneMs } = await simulate(context, given);
-  const conditions = `simulated: ${workers} workers of 100 Gbit/s and ${cores} cores, origin 100 Gbit/s, ${files} shards of 5 GB, ${cost.all} CPU s/GB with TLS, of which ${cost.main} on the main thread, ${fileBytesPerSecond / 1e9} GB/s per file, ${given.stepMs} ms a hop, seed ${given.seed}`;
+  const conditions = `simulated: ${workers} workers of 100 Gbit/s and ${cores} cores, origin 100 Gbit/s, ${files} shards of 5 GB, ${cost.all} CPU s/GB with TLS, ${cost.main} s/GB and ${cost.mainMsPerSecond} ms/s on the main thread, ${fileBytesPerSecond / 1e9} GB/s per file, ${given.stepMs} ms a hop, seed ${given.seed}`;
   const seconds = slowestMs / 1000;
   const bytes = files * given.fileBytes;
   const figures = [

@@ -5,7 +5,7 @@
 
 import { join } from "node:path";
 import { type Benchmark, type BenchmarkContext, bySize, round, summary } from "./lib/benchmark.ts";
-import { startEtcd, tunedTimings } from "./lib/etcd.ts";
+import { defaultTimings, type EtcdTimings, raftTimings, startEtcd, tunedTimings } from "./lib/etcd.ts";
 import { type Fault, HeadpondMasters } from "./lib/headpond-masters.ts";
 import type { Peer } from "./lib/peer.ts";
 import { isAlluxio, withEachPeer } from "./lib/peers.ts";
@@ -27,7 +27,8 @@ const metrics = {
   creates_per_s: { unit: "1/s", fullRuns: 3 },
   create_latency_us: { unit: "us", fullRuns: 3 },
   kill_ms: { unit: "ms", fullRuns: 5 },
-  freeze_ms: { unit: "ms", fullRuns: 3 },
+  // More runs, because both systems add a random part of up to one election timeout.
+  freeze_ms: { unit: "ms", fullRuns: 9 },
 } as const;
 
 async function run(context: BenchmarkContext, directory: string): Promise<void> {
@@ -50,17 +51,20 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
       }
     });
   }
-  await measureEtcdFailovers(context, directory);
+  // A frozen leader is noticed by a timeout, so etcd also runs with those of Raft and of the ZooKeeper session.
+  for (const timings of [tunedTimings, raftTimings, defaultTimings]) {
+    await measureEtcdFailovers(context, join(directory, "failovers"), timings);
+  }
   await withEachPeer(context, directory, ["etcd", "alluxio-raft"], (peer, name) =>
     measureCreates(context, peer, isAlluxio(name) ? alluxioWarmSeconds : warmSeconds),
   );
 }
 
-async function measureEtcdFailovers(context: BenchmarkContext, directory: string): Promise<void> {
-  const etcd = await startEtcd(directory, 3, tunedTimings);
-  if (etcd === undefined) return context.note("etcd-tuned skipped: it is not installed");
+async function measureEtcdFailovers(context: BenchmarkContext, directory: string, timings: EtcdTimings): Promise<void> {
+  const etcd = await startEtcd(directory, 3, timings);
+  if (etcd === undefined) return context.note(`${timings.name} skipped: it is not installed`);
   try {
-    await measure(context, etcd, "kill_ms", async () => (await etcd.failover()).ms);
+    if (timings === tunedTimings) await measure(context, etcd, "kill_ms", async () => (await etcd.failover()).ms);
     await measure(context, etcd, "freeze_ms", async () => (await etcd.failover("SIGSTOP")).ms);
   } finally {
     await etcd.close();

@@ -23,13 +23,12 @@
 import { execFile } from "node:child_process";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
-import type { ContentDigest } from "../src/base/file.ts";
 import { KiB, MiB } from "../src/base/units.ts";
-import type { TlsOptions } from "../src/io/tls/options.ts";
 import { type Benchmark, type BenchmarkContext, bySize, median, round } from "./lib/benchmark.ts";
 import { makeCertificate } from "./lib/certificates.ts";
 import { emitTurns, inTurn } from "./lib/in-turns.ts";
 import { type Usage, usageOf } from "./lib/process-usage.ts";
+import { describeModel, type Model, mountOrigin, startOrigin } from "./lib/shard-model.ts";
 import { touchMemory } from "./lib/touch-memory.ts";
 import { type Cluster, type ClusterOptions, type Rig, withRig } from "./lib/unshaped-rig.ts";
 
@@ -46,11 +45,6 @@ export const loadUnshaped: Benchmark = {
   run,
 };
 
-type Model = {
-  readonly shards: number;
-  readonly shardBytes: number;
-  readonly digest: ContentDigest["algorithm"] | undefined;
-};
 /** One load. Values are per GB of the model, and the mean of the nodes. */
 type Sample = {
   readonly cpu: number;
@@ -134,7 +128,7 @@ function besideRelays(context: BenchmarkContext, variant: string): Promise<numbe
       }
     }
 
-    const conditions = `${workers} workers with ${threads} threads, ${describe(model)}, caches on disk${tls === undefined ? "" : ", TLS"}; loopback`;
+    const conditions = `${workers} workers with ${threads} threads, ${describeModel(model)}, caches on disk${tls === undefined ? "" : ", TLS"}; loopback`;
     const measured = (system: string, pick: (sample: Sample) => number): number[] =>
       samples.get(system)?.slice(warmUps).map(pick) ?? [];
     for (const [name, { unit, pick }] of Object.entries(costs)) {
@@ -183,7 +177,7 @@ function sparseRead({ size, emit }: BenchmarkContext, metric: string): Promise<v
       [before, fetched] = [fetched, await cluster.total(counters)];
     }
     const value = round(fetched / ranks / (model.shards * model.shardBytes));
-    const conditions = `${ranks} of ${nodes} workers have a reader, ${describe(model)}, tensors of ${tensorBytes / MiB} MiB`;
+    const conditions = `${ranks} of ${nodes} workers have a reader, ${describeModel(model)}, tensors of ${tensorBytes / MiB} MiB`;
     emit({ system: "headpond", metric, value, unit: "1", runs: 1, conditions });
   });
 }
@@ -211,7 +205,7 @@ function serialShare(context: BenchmarkContext, metric: string, cpuPerGb: number
       return main;
     });
     const main = median(mains);
-    const conditions = `main thread ${round(main)} s/GB at 1:${scale} (${describe(model)}, blocks of ${blockBytes / KiB} KiB), over ${round(cpuPerGb)} s/GB of all threads at full size`;
+    const conditions = `main thread ${round(main)} s/GB at 1:${scale} (${describeModel(model)}, blocks of ${blockBytes / KiB} KiB), over ${round(cpuPerGb)} s/GB of all threads at full size`;
     emit({ system: "headpond", metric, value: round(main / cpuPerGb), unit: "1", runs: mains.length, conditions });
   });
 }
@@ -244,7 +238,7 @@ function threadImbalance(context: BenchmarkContext): Promise<void> {
       },
       rounds,
     );
-    const conditions = `median of ${workers} workers with ${many} threads, ${describe(model)}`;
+    const conditions = `median of ${workers} workers with ${many} threads, ${describeModel(model)}`;
     const value = round(median(values));
     emit({ system: "headpond", metric: "thread_imbalance", value, unit: "1", runs: values.length, conditions });
   });
@@ -290,29 +284,6 @@ async function startModel(rig: Rig, model: Model, options: ClusterOptions): Prom
   return { cluster };
 }
 
-/** Returns its port. */
-async function startOrigin(rig: Rig, { shards, shardBytes, digest }: Model, tls?: TlsOptions): Promise<number> {
-  const identity = tls === undefined ? [] : [tls.certificate, tls.key];
-  return (await rig.server("shard-origin.ts", [shards, shardBytes, digest ?? "none", ...identity])).port;
-}
-
-async function mountOrigin(
-  { client }: Cluster,
-  path: string,
-  model: Model,
-  port: number,
-  tls?: TlsOptions,
-): Promise<void> {
-  const { shardBytes, digest } = model;
-  const store = { endpoint: `${tls ? "https" : "http"}://127.0.0.1:${port}`, region: "us-east-1", anonymous: "true" };
-  await client.mount(path, "s3://bucket", { readOnly: true, options: store });
-  const known = (await client.open(`${path}/model/shard-00`)).descriptor;
-  // Headpond does not ask the store for the digest of a file of one block.
-  if (known.digest?.algorithm !== digest && shardBytes > known.blockSizeBytes) {
-    throw new Error(`the shards have the digest ${known.digest?.algorithm}, not ${digest}`);
-  }
-}
-
 /** Runs warm-up rounds and then measured ones, and returns the results of the latter. */
 async function repeat<T>(
   { size, runs: asked }: BenchmarkContext,
@@ -350,10 +321,6 @@ async function measure(processes: Cluster["workers"], bytes: number, work: () =>
 
 function sum(values: readonly number[]): number {
   return values.reduce((total, value) => total + value, 0);
-}
-
-function describe({ shards, shardBytes, digest }: Model): string {
-  return `${shards} x ${shardBytes / MiB} MiB with ${digest ?? "no digest"}`;
 }
 
 function shown({ cpu, main, readBack, bytesPerSecond }: Sample): string {

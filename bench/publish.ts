@@ -1,18 +1,19 @@
 /**
  * `npm run bench -- --publish` runs the commands that the tables of docs/benchmarks.md name, each in a process of its
  * own, and writes their results into that page and those that depend on it. A command whose results are saved for this
- * commit runs again only if its benchmark is named. `--commit COMMIT` continues with the results of an earlier commit.
+ * commit runs again only if its benchmark is named. With names, the other rows remain, and so do their commit and
+ * machine. `--commit COMMIT` continues with the results of an earlier commit.
  */
 
-import { execFileSync, spawn } from "node:child_process";
-import { once } from "node:events";
+import { execFileSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
 import { open } from "node:fs/promises";
 import { join } from "node:path";
 import { messageOf } from "../src/base/errors.ts";
+import { withOrigin } from "../src/testing/docs/benchmark-origins.ts";
 import { benchmarkOf, benchmarksPage, commandsOf, fillRows } from "../src/testing/docs/benchmark-tables.ts";
-import { withGeneratedBlock } from "../src/testing/docs/markdown.ts";
 import { root } from "../src/testing/docs/sources.ts";
+import { runInOwnProcess } from "./lib/own-process.ts";
 import { missingPrerequisites } from "./lib/prerequisites.ts";
 import { SavedResults, thisMachine } from "./lib/saved-results.ts";
 
@@ -26,8 +27,7 @@ type Options = {
 const commandTimeoutMs = 15 * 60_000;
 const productPaths = ["src", "bin", "package-lock.json", "scripts/build.mjs", ":!src/testing", ":!*.test.ts"];
 /** `fleet-sim` uses their results, so it is repeated with them. */
-const simulatorInputs = ["load-unshaped", "fast-links"];
-const stopSignals = ["SIGINT", "SIGTERM", "SIGHUP"] as const;
+const simulatorInputs = ["load-unshaped", "load-rates", "fast-links"];
 
 /** Returns the exit code. */
 export async function publish(options: Options): Promise<number> {
@@ -40,9 +40,10 @@ export async function publish(options: Options): Promise<number> {
   if (obstacles.length > 0) return fail(obstacles);
 
   const failures: string[] = [];
+  const rewritten = names.length === 0 ? commands.map(benchmarkOf) : names;
   for (const [index, command] of due.entries()) {
     // Also before each command, because `fleet-sim` reads its costs from the page.
-    writePage(saved);
+    writePage(saved, rewritten);
     const step = `[${index + 1}/${due.length}] ${command}`;
     const beganSeconds = process.uptime();
     say(step);
@@ -56,8 +57,8 @@ export async function publish(options: Options): Promise<number> {
     const seconds = process.uptime();
     say(`${step}: ${outcome} after ${Math.round(seconds - beganSeconds)} s, ${(seconds / 60).toFixed(1)} min in all`);
   }
-  failures.push(...writePage(saved).map((problem) => `empty row: ${problem}`));
-  const remedy = `to resume: npm run bench -- --publish --commit ${saved.commit} (add a name to repeat a finished benchmark)`;
+  failures.push(...writePage(saved, rewritten).map((problem) => `empty row: ${problem}`));
+  const remedy = `to resume: ${["npm run bench -- --publish", ...options.names].join(" ")} --commit ${saved.commit}`;
   if (failures.length > 0) return fail([...failures, remedy]);
   execFileSync(process.execPath, [join(root, "src/testing/docs/generate.ts")], { stdio: "inherit" });
   say("wrote docs/benchmarks.md and the pages that depend on it");
@@ -79,43 +80,17 @@ async function obstaclesTo(due: readonly string[], saved: SavedResults, { known,
 }
 
 /** Returns the reasons for its empty rows. */
-function writePage(saved: SavedResults): string[] {
-  const { text, problems } = fillRows(readFileSync(benchmarksPage, "utf8"), (command) => saved.of(command));
-  const origin = `All figures are of commit \`${saved.commit}\`, on ${saved.machine}.`;
-  writeFileSync(benchmarksPage, withGeneratedBlock(text, "npm run bench -- --publish", origin));
+function writePage(saved: SavedResults, benchmarks: readonly string[]): string[] {
+  const { text, problems } = fillRows(readFileSync(benchmarksPage, "utf8"), (command) =>
+    benchmarks.includes(benchmarkOf(command)) ? saved.of(command) : undefined,
+  );
+  writeFileSync(benchmarksPage, withOrigin(text, benchmarks, saved.commit, saved.machine));
   return problems;
 }
 
-/** The command gets a process group, so that the servers of a failed one cannot disturb the next. */
 async function measure(command: string, outputPath: string): Promise<void> {
   await using output = await open(outputPath, "w");
-  const args = [...process.execArgv, join(import.meta.dirname, "run.ts"), ...command.split(" ")];
-  const child = spawn(process.execPath, args, {
-    stdio: ["ignore", output.fd, "inherit"],
-    detached: true,
-    timeout: commandTimeoutMs,
-    killSignal: "SIGKILL",
-  });
-  const killGroup = (): void => {
-    try {
-      if (child.pid !== undefined) process.kill(-child.pid, "SIGKILL");
-    } catch {
-      // All its processes have ended.
-    }
-  };
-  const interrupt = (): void => {
-    killGroup();
-    process.exit(130);
-  };
-  for (const signal of stopSignals) process.on(signal, interrupt);
-  try {
-    const [code, signal] = await once(child, "exit");
-    if (child.killed) throw new Error(`it took more than ${commandTimeoutMs / 60_000} minutes`);
-    if (code !== 0) throw new Error(`it ended with ${code ?? signal}`);
-  } finally {
-    for (const signal of stopSignals) process.off(signal, interrupt);
-    killGroup();
-  }
+  await runInOwnProcess(command.split(" "), output.fd, commandTimeoutMs);
 }
 
 function git(...args: readonly string[]): string {

@@ -28,6 +28,7 @@ import { journalPeers } from "./journal-peers.ts";
 import { journals } from "./journals.ts";
 import type { Benchmark, BenchmarkContext, BenchmarkSize, Result } from "./lib/benchmark.ts";
 import { repeated } from "./lib/repeated.ts";
+import { loadRates } from "./load-rates.ts";
 import { loadSmall } from "./load-small.ts";
 import { loadUnshaped } from "./load-unshaped.ts";
 import { manyVersions } from "./many-versions.ts";
@@ -51,6 +52,7 @@ import { permissionsCost } from "./secure.ts";
 import { siteFleet } from "./site-fleet.ts";
 import { siteLink } from "./site-link.ts";
 import { slowMaster } from "./slow-master.ts";
+import { smokeRuns } from "./smoke.ts";
 import { snapshot } from "./snapshot.ts";
 import { start } from "./start.ts";
 import { startFirst } from "./start-first.ts";
@@ -102,6 +104,7 @@ const benchmarks: readonly Benchmark[] = [
   versionChurn,
   fullCache,
   loadUnshaped,
+  loadRates,
   fastLinks,
   distribute,
   fleetMasters,
@@ -139,10 +142,9 @@ async function main(): Promise<number> {
     process.stdout.write("npm run bench -- --publish [NAME...] [--commit COMMIT]    writes docs/benchmarks.md\n");
     return 0;
   }
-  const chosen = benchmarks.filter((benchmark) =>
-    name === undefined ? benchmark.isAlwaysSlow !== true : benchmark.name === name,
-  );
-  if (chosen.length === 0) {
+  if (name === undefined) return smokeRuns(benchmarks.filter((each) => !each.isAlwaysSlow).map((each) => each.name));
+  const chosen = benchmarks.find((benchmark) => benchmark.name === name);
+  if (chosen === undefined) {
     process.stderr.write(
       `no benchmark ${name}: there are ${benchmarks.map((benchmark) => benchmark.name).join(", ")}\n`,
     );
@@ -152,23 +154,8 @@ async function main(): Promise<number> {
     process.stderr.write(`--runs needs a positive whole number, not "${values.runs}"\n`);
     return 2;
   }
-  const runEach = async (some: readonly Benchmark[]): Promise<Benchmark[]> => {
-    const failed: Benchmark[] = [];
-    for (const benchmark of some) {
-      if (!(await succeeds(benchmark, { size, only: values.only }))) failed.push(benchmark);
-    }
-    return failed;
-  };
   const runs = values.runs === undefined ? undefined : Number(values.runs);
-  let failed = await runEach(chosen.map((benchmark) => repeated(benchmark, runs)));
-  if (size === "smoke") {
-    // Tests run beside it, so third-party servers may not have started in time.
-    const flaky = failed;
-    failed = await runEach(failed);
-    for (const { name } of flaky.filter((each) => !failed.includes(each))) process.stdout.write(`flaky: ${name}\n`);
-    process.stdout.write(`${chosen.length - failed.length} passed, ${failed.length} failed\n`);
-  }
-  return failed.length === 0 ? 0 : 1;
+  return (await succeeds(repeated(chosen, runs), { size, only: values.only })) ? 0 : 1;
 }
 
 async function succeeds(benchmark: Benchmark, options: Omit<BenchmarkContext, "emit" | "note">): Promise<boolean> {

@@ -189,7 +189,6 @@ async function startBenches() {
   const program = { command: node, args: ["bench/run.ts", "--smoke"], cwd: root, env: environment };
   if (!wanted.includes("bench") || !existsSync(join(root, "bench", "run.ts"))) return undefined;
   await prepare();
-  if (!kindsAtOnce.some((kind) => wanted.includes(kind))) return () => runProgram(program);
   const path = join(builtDirectory, "bench.log");
   const running = timed("smoke runs", () => runProgram({ ...program, output: openSync(path, "w") }));
   return async () => {
@@ -198,7 +197,13 @@ async function startBenches() {
     const output = readFileSync(path, "utf8").replaceAll(/^\{"bench".*\n/gm, "");
     process.stdout.write(output);
     const flaky = [...output.matchAll(/^flaky: (.*)$/gm)].map(([, name]) => ({ name, file: "smoke run" }));
-    return { ...result, flaky };
+    const failures = [...output.matchAll(/^failed: (.*?): (.*)$/gm)].map(([, name, message]) => ({
+      name,
+      file: "smoke run",
+      message,
+      repeat: `npm run bench -- ${name} --smoke`,
+    }));
+    return { ...result, flaky, ...(failures.length > 0 && { failures, failed: failures.length }) };
   };
 }
 

@@ -1,10 +1,12 @@
 /**
  * etcd (Debian's etcd-server) as a baseline: one or three nodes on loopback, fsync on, driven over gRPC. Election
- * timing is the default (heartbeat 100 ms, election 1000 ms), or tuned as etcd recommends for a local network.
+ * timing is the default (heartbeat 100 ms, election 1000 ms), tuned as etcd recommends for a local network,
+ * or that of Headpond's Raft journal.
  */
 
 import { type ClientHttp2Session, connect } from "node:http2";
 import { join } from "node:path";
+import { defaultRaftConfig } from "../../src/raft/types.ts";
 import { ServerProcess } from "../../src/testing/processes/role-process.ts";
 import {
   type FailoverResult,
@@ -19,6 +21,11 @@ import { freePort, untilListening } from "./processes.ts";
 export type EtcdTimings = { readonly name: string; readonly heartbeatMs: number; readonly electionMs: number };
 export const defaultTimings: EtcdTimings = { name: "etcd", heartbeatMs: 100, electionMs: 1000 };
 export const tunedTimings: EtcdTimings = { name: "etcd-tuned", heartbeatMs: 20, electionMs: 200 };
+export const raftTimings: EtcdTimings = {
+  name: `etcd-${defaultRaftConfig.electionTimeoutMs}ms`,
+  heartbeatMs: defaultRaftConfig.heartbeatMs,
+  electionMs: defaultRaftConfig.electionTimeoutMs,
+};
 
 const valueBytes = 200;
 const requestTimeoutMs = 5000;

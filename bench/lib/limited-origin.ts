@@ -11,9 +11,10 @@ import { readFileSync } from "node:fs";
 import { createServer, type RequestListener } from "node:http";
 import { createServer as createSecureServer } from "node:https";
 import { Random } from "../../src/base/random.ts";
+import { pace } from "./pace.ts";
 
 const largeBytes = Number(process.argv[2]);
-const bytesPerSecond = Number(process.argv[3]);
+const pay = pace(Number(process.argv[3]));
 const [certificate, key] = process.argv.slice(4);
 const chunkBytes = 256 * 1024;
 const pattern = Buffer.from(new Random(11).bytes(4 * 1024 * 1024 + 7));
@@ -28,14 +29,6 @@ const smallBytes = 128 * 1024;
 let sentBytes = 0;
 let requests = 0;
 let lateRequests = 0;
-let paidUntilMs = performance.now();
-
-/** Waits until the shared budget allows `bytes` more. */
-async function pay(bytes: number): Promise<void> {
-  const nowMs = performance.now();
-  paidUntilMs = Math.max(paidUntilMs, nowMs - 5) + (bytes / bytesPerSecond) * 1000;
-  if (paidUntilMs - nowMs > 1) await new Promise((done) => setTimeout(done, paidUntilMs - nowMs));
-}
 
 /** Byte `i` of the file is byte `i % pattern.length` of the pattern. */
 function slice(position: number, length: number): Buffer {

@@ -11,6 +11,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { MiB } from "../../src/base/units.ts";
 import { HttpClientResponse } from "../../src/io/http/client-response.ts";
 import { HttpResponseParser } from "../../src/io/http/response-parser.ts";
+import { Valve } from "../../src/io/ring/valve.ts";
 import { InPlaceHash } from "../../src/io/system/in-place-hash.ts";
 import { systemCalls } from "../../src/io/system/system-calls.ts";
 import { PageCacheBudget } from "../../src/worker/cache/page-cache-budget.ts";
@@ -35,6 +36,8 @@ function replace<T extends object, Args extends unknown[]>(
   });
 }
 
+// A stand-in replaces a whole block, so an I/O thread must not divide the block into pieces.
+Object.defineProperty(Valve.prototype, "allowedBytes", { value: Number.POSITIVE_INFINITY });
 replace(HttpResponseParser.prototype, "expectBody", (expectBody, framing: { left?: number }) =>
   expectBody(framing.left === undefined ? framing : { ...framing, left: wireBytesOf(framing.left) }),
 );

@@ -2,7 +2,7 @@
  * An S3 bucket in memory that holds one model: `s3://bucket/model/shard-N`, each with different pseudo-random bytes and
  * a whole-object checksum. `/plain` is one object of the model's size, for the plain relays. Prints its port.
  *
- * Usage: `node shard-origin.ts SHARDS SHARD_BYTES DIGEST|none [CERTIFICATE KEY]`.
+ * Usage: `node shard-origin.ts SHARDS SHARD_BYTES DIGEST|none BYTES_PER_SECOND [CERTIFICATE KEY]`.
  */
 
 import { once } from "node:events";
@@ -14,13 +14,15 @@ import type { ContentDigest } from "../../src/base/file.ts";
 import { Random } from "../../src/base/random.ts";
 import { KiB, MiB } from "../../src/base/units.ts";
 import { streamingDigest } from "../../src/io/hash/streaming-digest.ts";
+import { pace } from "./pace.ts";
 
 type StoredObject = { readonly sizeBytes: number; readonly shift: number; readonly checksum: Record<string, string> };
 
 const shardCount = Number(process.argv[2]);
 const shardBytes = Number(process.argv[3]);
 const algorithm = process.argv[4] as ContentDigest["algorithm"] | "none";
-const [certificate, privateKey] = process.argv.slice(5).map((path) => readFileSync(path));
+const pay = pace(Number(process.argv[5]));
+const [certificate, privateKey] = process.argv.slice(6).map((path) => readFileSync(path));
 const pattern = Buffer.from(new Random(11).bytes(4 * MiB + 7));
 const modified = new Date(1_700_000_000_000);
 
@@ -79,6 +81,7 @@ async function serve(request: IncomingMessage, response: ServerResponse): Promis
   });
   if (request.method !== "HEAD") {
     for (const chunk of chunks(shift, begin, end)) {
+      await pay(chunk.length);
       if (!response.write(chunk)) await once(response, "drain");
     }
   }

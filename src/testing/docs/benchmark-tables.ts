@@ -57,18 +57,23 @@ export function measuredRow(page: string, benchmark: string, metric: string, ref
   return row;
 }
 
-/** Rewrites all rows from the results of their commands. Others become empty, so that no old figure passes for a new one. */
+/**
+ * Rewrites rows from the results of their commands. A row that lacks its result becomes empty, so that no old figure
+ * passes for a new one. `resultsOf` returns undefined for a command that was not measured again, whose rows remain.
+ */
 export function fillRows(
   page: string,
-  resultsOf: (command: string) => readonly ShownResult[],
+  resultsOf: (command: string) => readonly ShownResult[] | undefined,
 ): { text: string; problems: string[] } {
   const problems: string[] = [];
   const rows = rowsOf(page);
-  const text = page.replaceAll(rowPattern, () => {
+  const text = page.replaceAll(rowPattern, (line) => {
     const row = rows.shift() as Row;
+    const results = resultsOf(row.command);
+    if (results === undefined) return line;
     let cells = ["", row.reference, ""];
     try {
-      cells = measuredCells(row, resultsOf(row.command));
+      cells = measuredCells(row, results);
     } catch (error) {
       problems.push(`${row.command}: ${row.metric} ${(error as Error).message}`);
     }
