@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import fs from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -236,6 +236,18 @@ test("a process killed at any moment leaves a whole batch behind, which can be c
     await store.close();
   }
   assert.ok(last > 100, `only ${last} entries ever reached the store`);
+});
+
+test("the state's file has no leftovers of the process's memory, which may hold secrets", async (t) => {
+  const directory = await temporaryDirectory(t);
+  const program = `
+    import { NodeDisk } from "${import.meta.resolve("../../io/disk/node-disk.ts")}";
+    import { LmdbStore } from "${import.meta.resolve("./lmdb-store.ts")}";
+    await (await LmdbStore.open({ directory: process.argv[1], disk: new NodeDisk(), bootId: "boot" })).close();`;
+  // With this, glibc fills the memory that it hands out with the letter Z.
+  const env = { ...process.env, MALLOC_PERTURB_: String(0xff - "Z".charCodeAt(0)) };
+  execFileSync(process.execPath, ["--input-type=module", "-e", program, directory], { env });
+  assert.equal((await fs.readFile(join(directory, "state.mdb"))).indexOf("Z".repeat(16)), -1);
 });
 
 test("the cache evicts clean inodes, and reloads them from the store", async () => {

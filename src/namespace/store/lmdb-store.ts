@@ -379,7 +379,8 @@ async function openEnvironment(path: string, disk: StoreDisk, readOnly: boolean)
       noSubdir: true,
       maxDbs: tableNames.length,
       noSync: true,
-      noMemInit: true,
+      // Otherwise the unused parts of pages keep freed memory of this process, which may hold secrets.
+      noMemInit: false,
       readOnly,
       encoding: "binary",
       // With batching, a failed commit rejects an internal promise of lmdb, and the unhandled rejection ends the
