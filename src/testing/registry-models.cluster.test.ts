@@ -116,6 +116,16 @@ for (const [what, inject] of Object.entries(faults)) {
       for await (const _ of client.sync(path, { recursive: true }));
     });
   });
+
+  test(`with sync=always, a cached file cannot be read after ${what}`, async (context) => {
+    const { registry, client, mount } = await start(context);
+    registry.push(name, { "model.bin": "weights" });
+    await mount({ sync: "always" });
+    await load(client, path);
+    assert.equal(String(await read(client, `${path}/model.bin`)), "weights");
+    inject(registry);
+    await assert.rejects(read(client, `${path}/model.bin`));
+  });
 }
 
 test("a deleted tag does not give the model's name to a repository of the Hub", async (context) => {

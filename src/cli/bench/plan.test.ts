@@ -3,9 +3,9 @@ import { test } from "node:test";
 import fc from "fast-check";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { Place } from "../../base/place.ts";
-import { GiB } from "../../base/units.ts";
+import { GiB, MiB } from "../../base/units.ts";
 import { testSeed } from "../../testing/seed.ts";
-import { rangeBytes, ringLinks, shareRanges, sum } from "./plan.ts";
+import { loadProblems, rangeBytes, ringLinks, shareRanges, sum } from "./plan.ts";
 
 test("links form a ring in each region, and only those between priced zones are capped and charged", () => {
   const places = ["aws/r1/a/1", "aws/r1/a/2", "aws/r1/b/3", "aws/r2/a/4"];
@@ -39,4 +39,21 @@ test("origin ranges stay within their files and the byte limit, and never overla
     }),
     { seed: testSeed(34) },
   );
+});
+
+test("one worker reads the origin for every 512 MiB, while there are workers", () => {
+  const files = [{ id: "1-1" as FileVersionId, sizeBytes: 8 * GiB }];
+  const readers = (mebibytes: number): number => shareRanges(files, ["a", "b", "c"], mebibytes * MiB).length;
+  assert.deepEqual([1, 512, 1024, 1536, 4096].map(readers), [1, 1, 2, 3, 3]);
+});
+
+test("a load is refused if it does not fit into the unused space of a single worker", async () => {
+  const client = { planLoad: async () => ({ cachedBytes: 0 }) };
+  const load = { path: "/m/a", bytes: 100, workers: ["w1", "w2", "w3"], problems: [] };
+  const problems = async (...free: number[]): Promise<string> => {
+    const workers = free.map((freeBytes, i) => ({ id: `w${i + 1}` as WorkerId, freeBytes }));
+    return (await loadProblems(client as never, load as never, workers, new AbortController().signal)).join();
+  };
+  assert.equal(await problems(100, 100, 100), "");
+  assert.match(await problems(100, 99, 100), /^worker w2 has 99 B unused/);
 });

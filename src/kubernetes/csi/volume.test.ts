@@ -7,9 +7,17 @@ import { NodeClock } from "../../io/node-clock.ts";
 import type { PodEvent } from "../pod-events.ts";
 import { Volume, type VolumeDependencies } from "./volume.ts";
 
+type Options = {
+  readonly layersOf?: () => Promise<unknown>;
+  readonly warning?: string;
+  readonly events?: PodEvent[];
+  readonly access?: object;
+  readonly waits?: boolean;
+};
+
 function makeVolume(
   acquire: (request: AcquireLeaseOptions) => Promise<unknown>,
-  { layersOf, warning, events }: { layersOf?: () => Promise<unknown>; warning?: string; events?: PodEvent[] } = {},
+  { layersOf, warning, events, access, waits = true }: Options = {},
 ): Volume {
   const nothing = async (): Promise<void> => {};
   const dependencies = {
@@ -19,6 +27,7 @@ function makeVolume(
         cached: { worker: "w1", path: "/models/acme/a", version: "c" },
         warning,
       }),
+      ...access,
     },
     leases: { acquireVersion: acquire },
     workerAddress: "worker:7080",
@@ -27,6 +36,7 @@ function makeVolume(
       hasModel: async () => false,
       layersOf: layersOf ?? nothing,
       mountModel: nothing,
+      mountPlaceholder: nothing,
       markPlaceholder: nothing,
     },
     events: { record: (_: unknown, event: PodEvent) => events?.push(event) },
@@ -34,7 +44,7 @@ function makeVolume(
     clock: new NodeClock(),
     logger: silentLogger,
   } as unknown as VolumeDependencies;
-  const spec = { model: "acme/a", layout: "flat", waits: true } as const;
+  const spec = { model: "acme/a", layout: "flat", waits } as const;
   const pod = { namespace: "team", name: "chat", uid: "u", serviceAccount: "default" };
   return new Volume({ format: 1, id: "v", leaseKey: "k", accessHash: "h", target: "/t", pod, spec }, dependencies);
 }
@@ -74,4 +84,24 @@ test("a pod gets a warning if its model may be outdated, and otherwise none", as
   };
   assert.deepEqual(await warningsOf("the store is silent"), ["ModelMayBeOutdated acme/a: the store is silent"]);
   assert.deepEqual(await warningsOf(), []);
+});
+
+test("a pod that does not wait for its load starts only with the permission and the space", async () => {
+  const publish = async (steps: object): Promise<void> => {
+    const access = {
+      admit: async () => ({ model: { path: "/models/acme/a", name: "acme/a" } }),
+      startLoad: async () => 1,
+      finishLoad: () => Promise.reject(new HeadpondError("unavailable", "the load has not ended")),
+      ...steps,
+    };
+    const volume = makeVolume(() => assert.fail("leased"), { access, waits: false });
+    try {
+      await volume.publish({}, new AbortController().signal);
+    } finally {
+      await volume.retire();
+    }
+  };
+  await publish({});
+  for (const [step, code] of Object.entries({ admit: "denied", startLoad: "no-space" } as const))
+    await assert.rejects(publish({ [step]: () => Promise.reject(new HeadpondError(code, "refused")) }), { code });
 });

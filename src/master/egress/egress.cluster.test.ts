@@ -230,6 +230,29 @@ test("a hard budget is reserved before it is spent, and reports its waiters when
     await worker.close();
   }));
 
+test("soft and hard budgets warn once at 80 % and once at 100 %", () =>
+  withMaster(async (master) => {
+    const worker = await FakeWorker.attach(master, { id: "a" });
+    await master.client.call(methods.setEgressBudget, hard);
+    await master.client.call(methods.setEgressBudget, { ...hard, name: "soft", hard: false });
+    const steps = [
+      [799_999, []],
+      [1, ["eu near", "soft near"]],
+      [199_999, []],
+      [1, ["eu over", "soft over"]],
+      [1, []],
+    ] as const;
+    const { notices } = master.master;
+    for (const [i, [microDollars, expected]] of steps.entries()) {
+      const before = notices.newest.length;
+      await reportEgress(master, worker, "m", i + 1, [count({ microDollars })]);
+      const added = notices.newest.slice(before);
+      const warnings = added.flatMap((each) => (each.kind === "budget" ? `${each.budget} ${each.state}` : []));
+      assert.deepEqual(warnings, expected, `report ${i + 1}`);
+    }
+    await worker.close();
+  }));
+
 test("an invalid budget is refused with a remedy", () =>
   withMaster(async (master) => {
     master.memory.put("acme/tiny/model.safetensors", new Uint8Array(10));

@@ -414,6 +414,8 @@ describe("load jobs", () => {
     assert.ok(worker.orders.some((order) => order.kind === "pin" && order.pinned));
     const { status } = await test.client.call(methods.stat, { path: "/m/model/b" });
     assert.equal(status.cachedBytes, 0);
+    for (const name of ["a", "b", "c.safetensors"])
+      assert.deepEqual(test.memory.peek(`model/${name}`), bytes(100), `the store still has ${name}`);
   });
 
   it("free reports that it skips files on the workers that a running job loads them onto", async () => {

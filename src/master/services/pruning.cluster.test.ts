@@ -5,7 +5,9 @@ import fs from "node:fs";
 import { type TestContext, test } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
-import { baseName } from "../../base/path.ts";
+import type { ShownModel } from "../../base/models/model-status.ts";
+import { mainAttribute } from "../../base/models/version-names.ts";
+import { baseName, type Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { silentLogger } from "../../io/logger.ts";
@@ -19,6 +21,17 @@ import { workerRegistryLimits } from "../workers/worker-registry.ts";
 const { methods } = masterService;
 const path = "/m/rl";
 const dayMs = 86_400_000;
+
+async function heartbeat(
+  master: TestMaster,
+  { id: workerId, incarnation }: FakeWorker,
+  uses: { leases?: LeaseStatus[]; shown?: ShownModel[] },
+): Promise<void> {
+  const counts = { usedBytes: 0, capacityBytes: 2 ** 40, originBytes: 0, originRate: 0, peerRate: 0 };
+  const client = master.connect(nodeToken);
+  await client.call(methods.heartbeat, { workerId, incarnation, ...counts, problems: [], ...uses });
+  await client.close();
+}
 
 async function start(t: TestContext, versions = ["v1", "v2", "v3"]) {
   const master = await TestMaster.start({ virtual: true, limits: { settleMaxMs: 100 } });
@@ -51,11 +64,7 @@ async function start(t: TestContext, versions = ["v1", "v2", "v3"]) {
       const leases = names.map(
         (name) => ({ ...common, id: "0".repeat(16), kind: "permanent", path: `${path}/${name}` }) as LeaseStatus,
       );
-      const counts = { usedBytes: 0, capacityBytes: 2 ** 40, originBytes: 0, originRate: 0, peerRate: 0 };
-      const { id: workerId, incarnation } = worker;
-      const client = master.connect(nodeToken);
-      await client.call(methods.heartbeat, { workerId, incarnation, ...counts, problems: [], leases });
-      await client.close();
+      await heartbeat(master, worker, { leases });
     },
   };
 }
@@ -106,6 +115,42 @@ test("a version whose shards are still arriving stays, and an abandoned one does
   master.memory.put(`rl/v1/${shard}`, safetensors([100]), { modifiedMs: master.clock.wallMs() - 2 * dayMs });
   master.memory.put(`rl/v2/${shard}`, safetensors([100]));
   assert.deepEqual(await planned(), ["v1"]);
+});
+
+test("a version stays that main means, that a program has open, or that is being loaded", async (t) => {
+  const { master, worker, planned, pruneAll } = await start(t, ["v1", "v2", "v3", "v4", "v5"]);
+  assert.deepEqual(await planned(), ["v1", "v2", "v3", "v4"]);
+  await master.client.call(methods.setAttributes, { path, set: { [mainAttribute]: "v1" } });
+  const slow = await FakeWorker.attach(master, { id: "slow", onLoad: () => new Promise(() => {}) });
+  await master.client.call(methods.load, { path: `${path}/v3`, to: "worker=slow" });
+  const shown = (name: string) => ({ path: `${path}/${name}` as Path, commit: "c", directory: "/d" });
+  await heartbeat(master, worker, { shown: [{ ...shown("v2"), inUse: "open" }, shown("v4")] });
+  assert.deepEqual(await pruneAll(), ["v1", "v2", "v3", "v5"]);
+  await slow.close();
+});
+
+test("the version stays at which an alias is held", async (t) => {
+  const { master, planned } = await start(t);
+  await master.client.call(methods.setPolicy, { name: "rl", match: [path], to: "all", alias: "prod", keep: 1 });
+  await master.until("v3 is served", async () => (await master.client.call(methods.aliases, {})).aliases[0]);
+  for (const name of ["v2", "v1"])
+    await master.client.call(methods.setAlias, { path: `${path}@prod`, target: `${path}/${name}` });
+  await master.client.call(methods.removePolicy, { name: "rl" });
+  for (const name of ["v4", "v5"]) master.memory.put(`rl/${name}/config.json`, Buffer.from("{}"));
+  for (const name of ["v4", "v5"]) master.memory.put(`rl/${name}/model.safetensors`, safetensors([100]));
+  for await (const _ of master.client.openStream(methods.sync, { path, recursive: true }));
+  assert.deepEqual(await planned(), ["v4"]);
+});
+
+test("the versions stay that a policy keeps", async (t) => {
+  const { master, pruneAll } = await start(t, ["v1", "v2", "v3", "v4"]);
+  await master.client.call(methods.setPolicy, { name: "rl", match: [path], to: "all", keep: 3 });
+  await master.until("v4 is ready", async () => {
+    const { versions } = await master.client.call(methods.versions, { path });
+    return versions.slice(-3).every(({ state, readyOn }) => state !== "loading" && readyOn.length === 1);
+  });
+  await master.clock.sleep(1000);
+  assert.deepEqual(await pruneAll(), ["v2", "v3", "v4"]);
 });
 
 test("a lease counts while its worker is lost, and after a restart until the worker reports again", async (t) => {

@@ -40,6 +40,15 @@ const granted: Event = { kind: "granted" };
 const exited: Event = { kind: "exited", reason: "a crash" };
 const summary = ({ phase, current }: State): string => [phase, ...current.map(({ commit }) => commit)].join(" ");
 
+test("the first start is not interrupted, even when it is overdue and its alias has moved", () => {
+  assert.equal(summary(after(["a1"], { kind: "overdue" }, ...move("a2"))), "starting a1");
+  assert.equal(summary(after(["a1"], done, exited, done, { kind: "overdue" }, ...move("a2"))), "stopping a2");
+});
+
+test("an engine that exits is restarted only if it has been ready", () => {
+  assert.deepEqual([after(["a1"], exited).phase, after(["a1"], done, exited).phase], ["ended", "down"]);
+});
+
 test("only the first reload is tested, and after a failed test every version restarts the engine", () => {
   const testing = [done, ...move("a2"), granted, done];
   assert.equal(summary(after(["a1"], ...testing)), "testing a1");

@@ -1,17 +1,18 @@
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { test } from "node:test";
 import type { EngineReport } from "../../../base/models/engine-report.ts";
 import { ManualClock } from "../../../testing/memory/manual-clock.ts";
 import { Supervisor } from "./supervisor.ts";
 
 /** An engine that serves. Its first `failures` fetches fail at once, and the others take an hour. */
-async function start(failures: number) {
+async function start(failures: number, engine = {}) {
   const clock = new ManualClock();
-  const seen = { notes: [] as string[], state: "" };
+  const seen = { notes: [] as string[], state: "", exitCode: undefined as number | undefined };
   let onMove = (): void => {};
   let fetches = 0;
   const structure = { files: new Map(), tensors: new Map() };
-  const held = { model: { name: "acme/chat" }, restore: async () => {} };
+  const held = { model: { name: "acme/chat" }, restore: async () => {}, release: async () => {} };
   const alias = {
     commit: "1",
     terms: { word: "acme/chat@prod" },
@@ -32,10 +33,13 @@ async function start(failures: number) {
       launch: () => new Promise(() => {}),
       untilReady: () => ({}),
       untilHung: () => new Promise(() => {}),
+      ...engine,
     },
     launchOf: () => ({ models: [held.model] }),
   };
-  void new Supervisor(parts as never, [{ alias, held, structure, commit: "1" } as never]).run();
+  void new Supervisor(parts as never, [{ alias, held, structure, commit: "1" } as never])
+    .run()
+    .then((code) => (seen.exitCode = code));
   await clock.advance(0);
   const move = (commit: number): Promise<void> => {
     alias.commit = String(commit);
@@ -60,4 +64,12 @@ test("an alias that keeps moving before a fetch ends causes one warning", async 
   assert.equal(warnings(), 0);
   for (const commit of [7, 8, 9, 10]) await move(commit);
   assert.equal(warnings(), 1);
+});
+
+test("an engine that exits before it has been ready ends the run with its code", async () => {
+  const { seen } = await start(0, {
+    launch: async () => ({ code: 7, reason: "it exited with code 7" }),
+    untilReady: (_commit: string, _isScored: boolean, signal: AbortSignal) => once(signal, "abort"),
+  });
+  assert.equal(seen.exitCode, 7);
 });
