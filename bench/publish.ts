@@ -25,6 +25,8 @@ type Options = {
 };
 
 const commandTimeoutMs = 15 * 60_000;
+/** For `fleet-sim` with 1,000 workers. */
+const simulationTimeoutMs = 120 * 60_000;
 const productPaths = ["src", "bin", "package-lock.json", "scripts/build.mjs", ":!src/testing", ":!*.test.ts"];
 /** `fleet-sim` uses their results, so it is repeated with them. */
 const simulatorInputs = ["load-unshaped", "load-rates", "fast-links"];
@@ -90,7 +92,7 @@ function writePage(saved: SavedResults, benchmarks: readonly string[]): string[]
 
 async function measure(command: string, outputPath: string): Promise<void> {
   await using output = await open(outputPath, "w");
-  await runInOwnProcess(command.split(" "), output.fd, commandTimeoutMs);
+  await runInOwnProcess(command.split(" "), output.fd, benchmarkOf(command) === "fleet-sim" ? simulationTimeoutMs : commandTimeoutMs);
 }
 
 function git(...args: readonly string[]): string {

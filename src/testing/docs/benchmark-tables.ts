@@ -21,7 +21,8 @@ export type Row = Record<"figure" | "value" | "reference" | "ratio" | "source" |
   Record<"referenceValue" | "system", string | undefined>;
 
 export const benchmarksPage = new URL("../../../docs/benchmarks.md", import.meta.url);
-const runsMin = 3;
+/** Unless the command, which readers see, asks for another number. */
+const usualRunsMin = 3;
 const bytePrefixes = ["", "k", "M", "G", "T"];
 const rowPattern =
   /^\| (?<figure>[^|]+) \| ?(?<value>[^|]*) \| ?(?<reference>[^|]*?)(?:: (?<referenceValue>[^|]*))? \| ?(?<ratio>[^|]*) \| (?<source>(?:`(?<command>[^`]+)`: )?`(?<metric>[^`]+)`(?: of `(?<system>[^`]+)`)?) \|$/gm;
@@ -82,7 +83,9 @@ export function fillRows(
   return { text, problems };
 }
 
-function measuredCells({ metric, reference, system = "headpond" }: Row, results: readonly ShownResult[]): string[] {
+function measuredCells(row: Row, results: readonly ShownResult[]): string[] {
+  const { command, metric, reference, system = "headpond" } = row;
+  const runsMin = Number(/--runs (\d+)/.exec(command)?.[1] ?? usualRunsMin);
   const cellOf = (name: string): string => {
     const result = results.find((each) => each.metric === metric && each.system === name);
     if (result === undefined || !Number.isFinite(result.value)) throw new Error(`has no result for ${name}`);
