@@ -92,7 +92,11 @@ function writePage(saved: SavedResults, benchmarks: readonly string[]): string[]
 
 async function measure(command: string, outputPath: string): Promise<void> {
   await using output = await open(outputPath, "w");
-  await runInOwnProcess(command.split(" "), output.fd, benchmarkOf(command) === "fleet-sim" ? simulationTimeoutMs : commandTimeoutMs);
+  await runInOwnProcess(
+    command.split(" "),
+    output.fd,
+    benchmarkOf(command) === "fleet-sim" ? simulationTimeoutMs : commandTimeoutMs,
+  );
 }
 
 function git(...args: readonly string[]): string {

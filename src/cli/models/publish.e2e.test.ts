@@ -138,6 +138,7 @@ test("publish", { timeout: 300_000 }, async (context) => {
       await publish(shard, "acme/chat", "--wait", "--force"),
       await publish("out2", "acme/chat@v1.5", "--wait"),
       await publish("out2", "acme/other", "--wait"),
+      await publish(local("bare", { "config.json": "{}" }), "acme/bare", "--wait"),
     ];
     assert.deepEqual(
       results.map(({ code, json }): unknown[] => [code, json.version, json.isMain, json.rollout.cause]),
@@ -145,9 +146,11 @@ test("publish", { timeout: 300_000 }, async (context) => {
         [5, "v3", true, "incomplete"],
         [5, "v1.5", false, "older"],
         [5, "v1", true, "no-policy"],
+        [5, "v1", true, "incomplete"],
       ],
     );
     assert.match(results[0]?.stderr ?? "", /1 of the 2 files/);
+    assert.match(results[3]?.stderr ?? "", /it has no weights/);
   });
 
   await context.test("without a policy, versions are listed with main, and the SDK loads them by name", async () => {

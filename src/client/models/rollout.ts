@@ -1,5 +1,6 @@
 /** Waits until the policies of a model have rolled out one of its versions, or finds the reason why they will not. */
 
+import { isModelWeights } from "../../base/models/model-files.ts";
 import type { SiteRollout, VersionStatus } from "../../base/models/policies.ts";
 import { baseName, type Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -17,6 +18,13 @@ export type Rollout =
   /** `mayPass`: the masters keep trying, and may succeed without an operator. */
   | { readonly state: "blocked"; readonly cause: string; readonly reason: string; readonly mayPass: boolean };
 
+type Version = {
+  readonly model: Path;
+  readonly path: Path;
+  /** Its files, if the caller knows them. */
+  readonly manifest?: readonly { readonly name: string }[];
+};
+
 export type RolloutOptions = {
   readonly clock: Clock;
   readonly signal: AbortSignal;
@@ -32,7 +40,7 @@ const lastingCauses: ReadonlySet<string> = new Set(["incomplete", "name", "held"
 
 export async function waitForRollout(
   client: Pick<HeadpondClient, "policies">,
-  version: { readonly model: Path; readonly path: Path },
+  version: Version,
   { clock, signal, onWaiting }: RolloutOptions,
 ): Promise<Exclude<Rollout, { state: "running" }>> {
   let blockedMs: number | undefined;
@@ -52,14 +60,13 @@ export async function waitForRollout(
 }
 
 /** Of several policies, those with an alias count. A version has one row in `versions` for each policy. */
-export function rolloutOf(
-  { model, path }: { readonly model: Path; readonly path: Path },
-  versions: readonly VersionStatus[],
-): Rollout {
+export function rolloutOf({ model, path, manifest }: Version, versions: readonly VersionStatus[]): Rollout {
   const governed = versions.filter(({ policy }) => policy !== undefined);
   const rows = governed.filter((row) => row.path === path);
   if (rows.length === 0) {
-    if (governed.length > 0) return blocked("incomplete", "policies do not see a version in it: it has no weights");
+    // A model whose only version has no weights has no rows, with or without a policy.
+    const lacksWeights = governed.length > 0 || manifest?.some(({ name }) => isModelWeights(name)) === false;
+    if (lacksWeights) return blocked("incomplete", "policies do not see a version in it: it has no weights");
     const remedy = `headpond policy set NAME --match ${model} --to all --alias prod`;
     return blocked("no-policy", `no policy covers ${model}, so nothing loads it or moves an alias. Set one: ${remedy}`);
   }
