@@ -138,7 +138,7 @@ test("publish", { timeout: 300_000 }, async (context) => {
       await publish(shard, "acme/chat", "--wait", "--force"),
       await publish("out2", "acme/chat@v1.5", "--wait"),
       await publish("out2", "acme/other", "--wait"),
-      await publish(local("bare", { "config.json": "{}" }), "acme/bare", "--wait"),
+      await publish(local("settings", { "config.json": "{}" }), "acme/settings", "--wait"),
     ];
     assert.deepEqual(
       results.map(({ code, json }): unknown[] => [code, json.version, json.isMain, json.rollout.cause]),
