@@ -234,7 +234,7 @@ controller:
   # them. This lets the controller patch the kinds below, and annotate and delete pods, in every namespace.
   followAliases: false
   # The resources that can follow, and those between them and their pods, as PLURAL.GROUP. Their CRDs need not exist.
-  # Deployments and StatefulSets are always included.
+  # Deployments and StatefulSets are always included. Helm replaces a list, so repeat the other defaults that you need.
   workloadKinds:
     - deployments.apps
     - statefulsets.apps
@@ -248,6 +248,7 @@ controller:
     - rayservices.ray.io
     - rollouts.argoproj.io
   # Pods with the same value of one of these labels are the ranks of one engine, and get the same version.
+  # Helm replaces a list, so if you set this one, repeat the defaults that you need.
   groupLabels:
     - leaderworkerset.sigs.k8s.io/group-key
     - ray.io/cluster
