@@ -44,7 +44,13 @@ export async function runReleasedTests({ root, directory, paths, ...runner }) {
   const others = files.filter((file) => !isAlone(file));
   const jobs = [...files.filter(isAlone), ...planJobs(others)];
   const result = await runTests({ ...runner, jobs, cwd: directory });
-  return applyExceptions(result, {
+  // The usual command would run the present version of the file.
+  const withRepeat = (each) => ({
+    ...each,
+    repeat: each.repeat?.replace("npm run test:file --", "npm run test:release -- --only compatibility"),
+  });
+  const repeatable = { ...result, failures: result.failures.map(withRepeat), flaky: result.flaky.map(withRepeat) };
+  return applyExceptions(repeatable, {
     changed: changed.filter(({ file }) => isChosen(file)),
     cannotRun: cannotRun.filter(({ file }) => isChosen(file)),
     news: read("CHANGELOG.md").split(`\n## ${release} `)[0],

@@ -61,7 +61,7 @@ const load: Action = {
     const path = pathOf(visit);
     const to = parameter(query, "to");
     const weights = parameter(query, "weights");
-    const request = { path, to, ...(weights === "all" ? {} : { selection: { weights } }) };
+    const request = { path, to, isStart: false, ...(weights === "all" ? {} : { selection: { weights } }) };
     const plan = await api.planLoad(request, context);
     return {
       effect: `Loads ${formatBytes(plan.bytes)} of ${path} onto ${formatCount(plan.workers.length, "worker")}.`,

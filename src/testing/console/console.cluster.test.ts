@@ -119,6 +119,13 @@ test("an action needs this origin, the session's form token and the command's pe
   });
 });
 
+test("a load onto one worker is a prefetch, like the command that its page shows", async () => {
+  const { form } = await described({ name: "load", path: "/models/acme/chat/v1", to: "worker=w2" });
+  const location = (await post("action", form, { cookie: admin })).headers.get("location") ?? "";
+  const job = (await show.client.jobs()).find(({ id }) => location.endsWith(`=${id}`));
+  assert.deepEqual([job?.to, job?.isStart], ["worker=w2", undefined]);
+});
+
 test("a form that is sent twice starts one load, and rolls back one step", async () => {
   const { command, form } = await described({ name: "load", path: "/models/acme/cold", to: "worker=w1|w2" });
   assert.equal(command, "headpond load /models/acme/cold --to 'worker=w1|w2'");

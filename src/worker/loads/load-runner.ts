@@ -1,6 +1,6 @@
 /**
  * Executes load orders. Reserves space for all files first, then passes them to the scheduler in order. Each
- * file is reported once it is complete, durable and digest-verified (if it has a digest), or with the reason for its
+ * file is reported once it is complete and digest-verified (if it has a digest), or with the reason for its
  * failure. Orders are idempotent: cached files are reported again, and running ones continue.
  */
 
