@@ -4,7 +4,7 @@
  * takes one step. Also simulates eight machines with real block sizes and an object store with 90 MB/s per connection,
  * and compares the simulator with real processes.
  *
- * A simulated second of 1,000 machines takes one to four minutes of CPU time, and several GB of memory. `--quick` has 40
+ * A simulated second of 1,000 machines takes about three minutes of CPU time, and several GB of memory. `--quick` has 40
  * machines, and a metric names any other number: `--only first_shard_s_200`.
  */
 

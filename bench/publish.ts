@@ -26,7 +26,7 @@ type Options = {
 
 const commandTimeoutMs = 15 * 60_000;
 /** For `fleet-sim` with 1,000 workers. */
-const simulationTimeoutMs = 120 * 60_000;
+const simulationTimeoutMs = 60 * 60_000;
 const productPaths = ["src", "bin", "package-lock.json", "scripts/build.mjs", ":!src/testing", ":!*.test.ts"];
 /** `fleet-sim` uses their results, so it is repeated with them. */
 const simulatorInputs = ["load-unshaped", "load-rates", "fast-links"];
@@ -60,7 +60,9 @@ export async function publish(options: Options): Promise<number> {
     say(`${step}: ${outcome} after ${Math.round(seconds - beganSeconds)} s, ${(seconds / 60).toFixed(1)} min in all`);
   }
   failures.push(...writePage(saved, rewritten).map((problem) => `empty row: ${problem}`));
-  const remedy = `to resume: ${["npm run bench -- --publish", ...options.names].join(" ")} --commit ${saved.commit}`;
+  const missing = names.filter((name) => commands.some((each) => benchmarkOf(each) === name && !saved.has(each)));
+  const again = names.length > 0 && missing.length === 0 ? options.names : missing;
+  const remedy = `to resume: ${["npm run bench -- --publish", ...again].join(" ")} --commit ${saved.commit}`;
   if (failures.length > 0) return fail([...failures, remedy]);
   execFileSync(process.execPath, [join(root, "src/testing/docs/generate.ts")], { stdio: "inherit" });
   say("wrote docs/benchmarks.md and the pages that depend on it");

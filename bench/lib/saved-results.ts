@@ -1,6 +1,6 @@
 /** The raw results of one commit, in `.cache/figures/COMMIT`: the output of each finished command, and the machine. */
 
-import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { availableParallelism, cpus, totalmem } from "node:os";
 import { join } from "node:path";
 import { GiB } from "../../src/base/units.ts";
@@ -35,11 +35,12 @@ export class SavedResults {
     return lines.filter((line) => line.startsWith("{")).map((line) => JSON.parse(line) as Result);
   }
 
-  /** The output counts only if `write` succeeds. */
+  /** Discards the earlier output. The new one counts only if `write` succeeds. */
   async save(command: string, write: (path: string) => Promise<void>): Promise<void> {
     const path = this.#pathOf(command);
     mkdirSync(this.directory, { recursive: true });
     writeFileSync(this.#machinePath, `${this.machine}\n`);
+    rmSync(path, { force: true });
     await write(`${path}.part`);
     renameSync(`${path}.part`, path);
   }
