@@ -4,7 +4,7 @@ import { messageOf } from "../src/base/errors.ts";
 import { runInOwnProcess } from "./lib/own-process.ts";
 
 /** Long enough to install a peer on a busy machine. */
-const timeoutMs = 8 * 60_000;
+const timeoutMs = 15 * 60_000;
 
 /** Prints the lines that `scripts/test.mjs` reads, and returns the exit code. */
 export async function smokeRuns(names: readonly string[]): Promise<number> {

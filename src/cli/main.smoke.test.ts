@@ -214,7 +214,8 @@ test("the command line does the main job, end to end, on a cluster of processes"
     await t.test("an interrupted load says that its job continues, and how to stop it", async () => {
       const origin = await FaultOrigin.start();
       try {
-        origin.bytesPerSecond = 1_000_000;
+        // Minutes for the file, so that the job cannot end by itself on a busy machine.
+        origin.bytesPerSecond = 20_000;
         origin.put("slow.safetensors", weights);
         assert.equal((await cluster.run("mount", "/slow", origin.uri)).code, 0);
         const args = [headpondBin, "load", "/slow/slow.safetensors", "--masters", cluster.masterAddress];

@@ -2,7 +2,7 @@
 
 import { execFile, spawnSync } from "node:child_process";
 import { existsSync, readFileSync } from "node:fs";
-import { mkdir, rm, symlink, writeFile } from "node:fs/promises";
+import { mkdir, realpath, rm, symlink, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
@@ -38,7 +38,7 @@ export async function unpackRelease(commit: string, directory: string): Promise<
   await mkdir(directory, { recursive: true });
   const unpack = 'git archive "$0" | tar -x -C "$1"';
   await run("bash", ["-c", unpack, commit, directory], { cwd: root });
-  await symlink(join(root, "node_modules"), join(directory, "node_modules"));
+  await symlink(await realpath(join(root, "node_modules")), join(directory, "node_modules"));
 }
 
 /** Builds the release once, with its own build script, and returns the options with which `startRole` runs it. */

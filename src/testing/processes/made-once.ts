@@ -8,7 +8,9 @@ import path from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { takeFileLock } from "../../io/disk/file-lock.ts";
 
-export const cacheDirectory = path.resolve(import.meta.dirname, "../../../.cache");
+const namedDirectory = path.resolve(import.meta.dirname, "../../../.cache");
+/** Installed programs remember their path, so it must not lead through the link in a temporary copy of the checkout. */
+export const cacheDirectory = fs.existsSync(namedDirectory) ? fs.realpathSync(namedDirectory) : namedDirectory;
 const pollMs = 200;
 
 /** `find` answers undefined until the thing of this name is whole. */
