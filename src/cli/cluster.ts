@@ -304,7 +304,7 @@ function roleOf({ reachable, notReady, role, voter }: MasterStatus): string {
 function addDrain(cluster: Command, signal: AbortSignal): void {
   leaf(cluster, "drain", "Drain a worker before you remove it", "headpond cluster drain gpu-17", {
     details:
-      "Copies files that are cached only on this worker to other workers, and stops assigning it new data. The worker continues to serve reads.",
+      "Copies files that are cached only on this worker to other workers, except overwritten versions, and stops assigning it new data. The worker continues to serve reads.",
   })
     .argument("<worker>", "The worker's id, host or address")
     .option("--cancel", "Return the worker to service")
