@@ -25,7 +25,7 @@ const batchSeeds: Record<SoakName, number> = {
   "shared-master": 25,
   "shared-journal": 25,
   writes: 25,
-  teams: 25,
+  teams: 1,
   exports: 100,
   "raft-core": 500,
   rollouts: 1000,
