@@ -32,7 +32,11 @@ function interfacesOf({ cluster, client, namespace }: MountStage, node: CsiNode,
       if (!response.ok) throw new Error(`${response.status} ${await response.text()}`);
       return response.bytes();
     };
-    return sha256Of(await Promise.all(engineFiles.map(get)));
+    const aliased = async () => (await client.aliases.list())[0]?.target.path;
+    const before = await aliased();
+    const files = await Promise.all(engineFiles.map(get));
+    // Each request resolves the alias, so files from both sides of a switch to another version are no fault.
+    return (await aliased()) === before ? sha256Of(files) : download(worker, gateway, directory);
   };
   const cat = async (directory: string): Promise<string> =>
     (

@@ -93,7 +93,7 @@ export const teamMutations: readonly TeamMutation[] = [
     name: "a reader's engine rejects a version before the owner's have tried it",
     edits: [edit("master/rollout/judge", "return isDeferred ?", "return false ?")],
     symptom: /with team A, at "take turns" of B: team B gets .*"rejected":\["/,
-    firstSeed: 2,
+    firstSeed: 8,
   },
   {
     name: "a start waits for another team's prefetch",
