@@ -11,7 +11,8 @@ import { driveMutations } from "./drive-mutations.ts";
 import { whyNoRealDrives } from "./real-drive.ts";
 
 const seed = String(testSeed());
-const timeout = 600_000;
+/** Only ends a run that hangs. A round takes about five minutes on two slow cores, and longer beside other tests. */
+const timeout = 1_200_000;
 
 /** Returns its output. */
 function soak(signal: AbortSignal, ...args: readonly string[]): Promise<string> {
