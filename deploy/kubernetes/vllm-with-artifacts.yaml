@@ -7,7 +7,7 @@ metadata:
 spec:
   initContainers:
     - name: restore
-      image: headpond:0.11.0
+      image: headpond:0.12.0
       # A failed restore must not stop the engine from starting.
       command: ["sh", "-c"]
       args: ["headpond artifacts restore hf://Qwen/Qwen3-32B /cache/engine $SET || true"]
@@ -18,7 +18,7 @@ spec:
       volumeMounts: &cache
         - { name: cache, mountPath: /cache }
     - name: save
-      image: headpond:0.11.0
+      image: headpond:0.12.0
       restartPolicy: Always
       command: ["sh", "-c"]
       args:
