@@ -103,12 +103,14 @@ async function eventsOf(job) {
   const name = Array.isArray(job) ? `the batch that begins with ${job[0]}` : file;
   const env = { ...process.env, HEADPOND_TEST_SEED: seeds.get(job) };
   const seed = env.SEED === undefined ? `HEADPOND_TEST_SEED=${env.HEADPOND_TEST_SEED}` : `SEED=${env.SEED}`;
+  // Without this variable, a test that only the release check runs would be skipped, and seem to pass.
+  const variables = env.HEADPOND_TEST_RELEASE === undefined ? seed : `HEADPOND_TEST_RELEASE=1 ${seed}`;
   const files = [job].flat();
   let testFile = files[0];
   for await (const event of run({ files: [file], argv, timeout: timeoutMs, signal, execArgv, env })) {
     // In a batch, each file is a suite. A test's own location may be in a shared helper.
     if (event.type === "test:start" && files.includes(event.data.name)) testFile = event.data.name;
-    recorded.push({ ...event, job: name, testFile, repeat: `${seed} npm run test:file -- ${testFile}` });
+    recorded.push({ ...event, job: name, testFile, repeat: `${variables} npm run test:file -- ${testFile}` });
     if (timer !== undefined) timer.refresh();
     else if (isFailure(event)) timer = setTimeout(() => stuck.abort(), silenceAfterFailureMs);
     // Printed now, but counted only after the rerun.

@@ -28,7 +28,7 @@ type GateResult = {
 function runGate(
   context: TestContext,
   contents: readonly string[],
-  { isBatch = false, names = [] as readonly string[] } = {},
+  { isBatch = false, names = [] as readonly string[], isRelease = false } = {},
 ): { result: GateResult; output: string } {
   const directory = mkdtempSync(join(tmpdir(), "headpond-gate-"));
   context.after(() => rmSync(directory, { recursive: true }));
@@ -51,7 +51,10 @@ function runGate(
     console.log("\\nRESULT " + JSON.stringify(result));`;
   // The runner refuses to run inside another one, and knows it by this variable.
   const { NODE_TEST_CONTEXT: _, SEED: _seed, HEADPOND_TEST_SEED: _jobSeed, ...env } = process.env;
-  const { stdout } = spawnSync(process.execPath, ["--input-type=module", "-e", code], { encoding: "utf8", env });
+  const { stdout } = spawnSync(process.execPath, ["--input-type=module", "-e", code], {
+    encoding: "utf8",
+    env: { ...env, HEADPOND_TEST_RELEASE: isRelease ? "1" : undefined },
+  });
   const line = stdout.split("\n").find((text) => text.startsWith("RESULT "));
   return { result: JSON.parse((line ?? "").slice(7)) as GateResult, output: stdout };
 }
@@ -103,6 +106,11 @@ test("a rerun has the seed that failed, fixed seeds stay, and the failure says h
   const { message = "", repeat = "" } = result.failures[0] ?? {};
   const seed = /^Error: (\d+) and 7\n/.exec(message)?.[1];
   assert.match(repeat, new RegExp(`^HEADPOND_TEST_SEED=${seed} npm run test:file -- .*/0.test.mjs$`));
+});
+
+test("the command that repeats a failure of the release check does not skip the test", (context) => {
+  const { result } = runGate(context, [`test("a", () => { throw new Error("a"); });`], { isRelease: true });
+  assert.match(result.failures[0]?.repeat ?? "", /^HEADPOND_TEST_RELEASE=1 HEADPOND_TEST_SEED=\d+ npm run test:file/);
 });
 
 test("a failed simulation is not rerun, but its failed neighbour in a batch is", (context) => {
