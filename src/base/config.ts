@@ -140,7 +140,7 @@ export const settings = {
   ),
   "worker.dirs": directories(
     [{ path: "/var/lib/headpond/cache" }],
-    "Cache directories, each with a path and a capacity. A load prefers one of them, so stripe several drives as RAID 0. Without a capacity, a directory takes a share of the free space.",
+    "Cache directories, each with a path and a capacity. With worker.files: ready, a load prefers one of them, so stripe several drives as RAID 0. Without a capacity, a directory takes a share of the free space.",
   ),
   "worker.reserve": optionalSpace(
     "Space that the cache leaves free on each file system, as a size or a percentage: `20%`. On Kubernetes it must exceed the kubelet's eviction thresholds. Default: 10 %, at most 4 GiB.",

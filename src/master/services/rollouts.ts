@@ -276,7 +276,7 @@ export function addRolloutStateMetrics(metrics: Metrics, service: Pick<RolloutSe
   );
   metrics.gauge(
     "headpond_master_rollouts_auto_aborted",
-    "Names whose last rollout a policy has aborted, because most engines failed on its version (leader only)",
+    "Names whose last rollout a policy has aborted, because most engines that tried its version failed (leader only)",
     () => service.unsettled.filter(({ aborted }) => aborted?.reason !== undefined).length,
   );
   metrics.gauge(

@@ -1,7 +1,7 @@
 /**
  * Runs a worker's cache and exports from a seed, through starts, new versions, uploads, alias moves, evictions, lost
  * files, hung and failed drives, kills and power cuts. It judges by what a program reads through each name, lease and
- * volume, after every change on the disk. When the faults have ended, every model must start, and nothing may be left behind.
+ * volume, after each step, rename and truncation. When the faults have ended, every model must start, and nothing may be left behind.
  */
 
 import assert from "node:assert/strict";
