@@ -17,6 +17,7 @@ import { LoopStatus } from "./status/loops.ts";
 import { MasterHealth } from "./status/master-health.ts";
 import { SharingStatus } from "./status/sharing.ts";
 import { TransferNotices } from "./transfer-notices.ts";
+import { formatCount } from "./units.ts";
 
 /** A worker's location and addresses. */
 export const WorkerAddress = Type.Object({
@@ -164,7 +165,7 @@ export type FeatureLevelChange = Static<typeof FeatureLevelChange>;
 /** Progress of draining a worker. */
 export const DrainStatus = Type.Object({
   worker: WorkerIdSchema,
-  /** `drained`: safe to remove. `away`: unreachable. `live`: not being drained. */
+  /** `drained`: safe to remove, unless it has `overwrittenFiles`. `away`: unreachable. `live`: not being drained. */
   state: oneOf("draining", "drained", "away", "live"),
   startedMs: Type.Optional(TimeMs),
   /** Files that are complete on it and on no remaining worker. */
@@ -174,5 +175,14 @@ export const DrainStatus = Type.Object({
   jobs: Type.Array(JobIdSchema),
   /** Reasons why the drain is not progressing. */
   problems: Type.Array(Type.String()),
+  /** Overwritten files that an alias or a policy keeps, and that only draining workers have. They cannot be copied. */
+  overwrittenFiles: Type.Optional(Count),
 });
 export type DrainStatus = Static<typeof DrainStatus>;
+
+/** What stopping the worker would lose although the drain has ended, or undefined. */
+export function drainWarning({ overwrittenFiles }: DrainStatus): string | undefined {
+  if (overwrittenFiles === undefined) return undefined;
+  const files = formatCount(overwrittenFiles, "overwritten file");
+  return `stopping it loses ${files} that an alias or a policy still keeps: move the alias to a stored version first (see headpond alias ls)`;
+}

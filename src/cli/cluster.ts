@@ -2,7 +2,13 @@
 
 import type { Command } from "commander";
 import { formatAddress, parseAddressSetting } from "../base/address.ts";
-import type { ClusterStatus, DrainStatus, MasterStatus, WorkerStatus } from "../base/cluster.ts";
+import {
+  type ClusterStatus,
+  type DrainStatus,
+  drainWarning,
+  type MasterStatus,
+  type WorkerStatus,
+} from "../base/cluster.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import { describeFeatureLevel } from "../base/feature-level-status.ts";
 import { parseMasterId } from "../base/ids.ts";
@@ -360,9 +366,12 @@ async function untilDrained(context: Context, begun: DrainStatus): Promise<Drain
   return status;
 }
 
-function showDrain(context: Context, { worker, state, files, bytes }: DrainStatus): void {
+function showDrain(context: Context, status: DrainStatus): void {
   const { output } = context;
-  if (state === "drained") output.line(`${worker} is drained: nothing is lost when it is stopped`);
+  const { worker, state, files, bytes } = status;
+  const warning = drainWarning(status);
+  if (state === "drained" && warning !== undefined) output.line(`${worker} is drained, but ${warning}`);
+  else if (state === "drained") output.line(`${worker} is drained: nothing is lost when it is stopped`);
   else if (state === "live") output.line(`${worker} is not drained: it is in service`);
   else output.line(`${worker} is ${state}: ${files} files (${formatBytes(bytes)}) are cached only on this worker`);
 }

@@ -1,6 +1,6 @@
 /** The list of workers by region, and the page of one worker. */
 
-import type { WorkerLimit, WorkerState, WorkerStatus } from "../../base/cluster.ts";
+import { drainWarning, type WorkerLimit, type WorkerState, type WorkerStatus } from "../../base/cluster.ts";
 import { compareText } from "../../base/compare.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { egressDomain } from "../../base/place.ts";
@@ -102,6 +102,7 @@ export const worker: View = async (visit) => {
   ]);
   const evictions = events.filter(({ evictedOn }) => evictedOn?.includes(id)).slice(0, evictionsShownMax);
   const drain = drains?.drains.find((each) => each.worker === id);
+  const warning = drain && drainWarning(drain);
   return {
     title: id,
     section: "workers",
@@ -113,7 +114,7 @@ export const worker: View = async (visit) => {
         ? actionLink("undrain", { worker: id }, "Return to service")
         : actionLink("drain", { worker: id }, "Drain")),
     body: [
-      [...status.problems, ...(drain?.problems ?? [])].map(
+      [...status.problems, ...(drain?.problems ?? []), ...(warning === undefined ? [] : [warning])].map(
         (problem) => html`<p class="banner">${sentence(problem)}</p>`,
       ),
       waitCard(visit, waits),

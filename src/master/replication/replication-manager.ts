@@ -98,7 +98,7 @@ export type ReplicationManagerDependencies = {
   readonly demands: PolicyDemands;
   /** Files under `workers://` mounts. */
   readonly kept: Pick<WorkerStorageReplicas, "scan" | "isWaiting">;
-  readonly held: Pick<RetainedVersions, "has">;
+  readonly held: Pick<RetainedVersions, "has" | "isKnown">;
   readonly clock: Clock;
   readonly logger: Logger;
   /** The directory of Hub repositories, if not the default. */
@@ -112,6 +112,8 @@ type DrainProgress = {
   bytes: number;
   /** Loads that started before the drain are still running on the worker. */
   readonly isFilled: boolean;
+  /** Contents that no remaining worker has, and that no load can copy, because they have no path. */
+  readonly overwritten: FileVersionId[];
 };
 /** A running load, with the retry keys of its task and the name of its demand. */
 type StartedLoad = { readonly keys: readonly string[]; readonly name: string | undefined; readonly release: Release };
@@ -238,7 +240,7 @@ export class ReplicationManager {
   }
 
   status(worker: WorkerId): DrainStatus {
-    const { drains, registry } = this.#deps;
+    const { drains, registry, held } = this.#deps;
     const startedMs = drains.startedMs(worker);
     const none = { files: 0, bytes: 0, jobs: [], problems: [] };
     if (startedMs === undefined) return { worker, state: "live", ...none };
@@ -263,7 +265,18 @@ export class ReplicationManager {
     }
     const isBusy = seen?.isFilled === true || hasUploads || unarchived > 0;
     const state = seen?.incarnation === incarnation && files === 0 && !isBusy ? "drained" : "draining";
-    return { worker, state, startedMs, files, bytes, jobs: [...this.#state().jobs.keys()], problems };
+    const jobs = [...this.#state().jobs.keys()];
+    const overwrittenFiles = seen?.overwritten.filter((id) => !held.isKnown || held.has(id)).length ?? 0;
+    return {
+      worker,
+      state,
+      startedMs,
+      files,
+      bytes,
+      jobs,
+      problems,
+      ...(overwrittenFiles > 0 && { overwrittenFiles }),
+    };
   }
 
   /** Overwritten versions in an archive's backlog have no path, so no load can copy them to another worker. */
@@ -372,7 +385,7 @@ export class ReplicationManager {
       const worker = registry.get(id);
       if (!isServing(worker?.state)) continue;
       const isFilled = jobs.promisedBytes(id) > 0;
-      seen.set(id, { incarnation: worker?.incarnation ?? "", files: 0, bytes: 0, isFilled });
+      seen.set(id, { incarnation: worker?.incarnation ?? "", files: 0, bytes: 0, isFilled, overwritten: [] });
     }
     const draining = new Set(seen.keys());
     const demands: Demand[] = [];
@@ -400,7 +413,10 @@ export class ReplicationManager {
         });
         if (stays || holders.length === 0) continue;
         const file = files.current(inodeId, contentVersion);
-        if (file === undefined) continue;
+        if (file === undefined) {
+          for (const id of holders) seen.get(id)?.overwritten.push(version);
+          continue;
+        }
         for (const id of holders) {
           const count = present(seen.get(id), "a drained holder is counted");
           count.files++;
