@@ -12,7 +12,7 @@ import { MiB } from "../../base/units.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import type { AcquiredModel } from "../../client/models/acquire.ts";
 import type { TestCluster } from "../processes/cluster.ts";
-import { ProgressRule, whyDoctorIsSilent } from "../progress-rule.ts";
+import { ProgressRule, stalledMsMax, whyDoctorIsSilent } from "../progress-rule.ts";
 import { MappingEngine } from "./mapping-engine.ts";
 import { RealDrive, run } from "./real-drive.ts";
 
@@ -21,6 +21,8 @@ export class Violation extends Error {}
 export type Engine = {
   readonly name: string;
   readonly holder: string;
+  /** The earliest time at which its lease may expire, by `performance.now()`. */
+  readonly leaseEndMs: number;
   readonly model: AcquiredModel;
   readonly process: MappingEngine;
 };
@@ -94,11 +96,13 @@ export class DriveNode {
     const holder = `engine ${randomUUID()}`;
     const durationMs = lease === "long" ? 3_600_000 : 60_000;
     const terms = { holder, durationMs, kind: lease === "renewed" ? "renewed" : "timed" } as const;
+    const leaseEndMs = lease === "renewed" ? Number.POSITIVE_INFINITY : performance.now() + durationMs;
     const what = `the start of ${name}`;
     const model = await this.#watched(what, () => this.parts.client.acquireModel(`/models/acme/${name}`, terms));
     if (lease === "long") this.#started.delete(model.directory);
     else this.#started.add(model.directory);
-    const engine = { name, holder, model, process: new MappingEngine(model.directory, this.#originalOf(name), shards) };
+    const process = new MappingEngine(model.directory, this.#originalOf(name), shards);
+    const engine = { name, holder, leaseEndMs, model, process };
     this.engines.push(engine);
     const answer = await engine.process.read("keep");
     if (answer !== "right") throw new Violation(`${what} gave its engine ${answer}`);
@@ -121,14 +125,18 @@ export class DriveNode {
     return this.parts.drives.find(({ path }) => model.directory.startsWith(`${path}/`)) ?? assert.fail();
   }
 
-  /** Every engine must read the right bytes. With `mayFail` it may instead fail, if `doctor` names it. */
+  /**
+   * Every engine must read the right bytes. With `mayFail` it may instead fail, if `doctor` names it. Only a lease says
+   * who an engine is, so for one whose lease expires, `doctor` must name its drive.
+   */
   async checkEngines(how: "keep" | "evict", { mayFail = false } = {}): Promise<void> {
     for (const engine of [...this.engines]) {
       const answer = await engine.process.read(how);
       this.parts.count(answer === "right" ? "engine reads" : "engines that failed");
       if (answer === "right") continue;
       if (answer !== "failed" || !mayFail) throw new Violation(`the running engine of ${engine.name} got: ${answer}`);
-      await this.requireDoctor(engine.holder);
+      const isLeased = performance.now() + stalledMsMax < engine.leaseEndMs;
+      await this.requireDoctor(isLeased ? engine.holder : `${this.driveOf(engine).path}/cache`);
       await this.stop(engine);
     }
   }
