@@ -158,6 +158,10 @@ for (const compression of ["gzip", "none"] as const) {
     const { cache } = cluster.workers[0]?.worker ?? assert.fail();
     await cluster.until("the second copy is gone", () => cache.usage().reservedBytes < 60 * MiB);
     await cache.free(Array.from(cache.list(), ({ id }) => id));
+    // A heartbeat during the read has reported the whole model as in use.
+    await cluster.until("the leader knows that the cache is empty", async () =>
+      (await client.cluster()).workers.every(({ usedBytes, keptBytes = 0 }) => usedBytes + keptBytes === 0),
+    );
     await assertLoads(client);
     assert.equal((registry.blobBytes / bytes).toFixed(2), "2.00");
   });
