@@ -184,5 +184,5 @@ export type DrainStatus = Static<typeof DrainStatus>;
 export function drainWarning({ overwrittenFiles }: DrainStatus): string | undefined {
   if (overwrittenFiles === undefined) return undefined;
   const files = formatCount(overwrittenFiles, "overwritten file");
-  return `stopping it loses ${files} that an alias or a policy still keeps: move the alias to a stored version first (see headpond alias ls)`;
+  return `stopping it loses ${files} that an alias serves, or a policy keeps for a rollback: check with headpond alias ls that no alias is on that version`;
 }

@@ -274,7 +274,7 @@ export abstract class ModelsApi extends FilesApi {
   }
 
   /**
-   * Lists the workers that are draining or drained.
+   * Lists the workers that are draining or drained. Stopping a drained one still loses its `overwrittenFiles`.
    *
    * @example
    * const busy = (await client.drains()).filter(({ state }) => state === "draining");
