@@ -33,6 +33,8 @@ for (const [name, seed] of [
   test(name, () => run(product, seed, 1, plainProfile));
 }
 
+test("a load evicts the model with which it shares a file", () => run(product, 1456544386, 1));
+
 const step = "worker/files/core/step";
 /** With the violation that each causes, and a seed from which it is found soon. */
 const bugs = [

@@ -7,6 +7,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, JobId } from "../../base/ids.ts";
+import type { Path } from "../../base/path.ts";
 import type { WorkerOrder } from "../../base/worker-messages.ts";
 import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
 import { scrubPriority } from "../verify/background-scrub.ts";
@@ -46,6 +47,27 @@ test("a load reserves space for all its files first: a later one fails with no-s
     cluster.master.loadReports.length = 0;
     cluster.master.push({ kind: "load", jobId: second, priority: 5, files: [theirs] });
     await cluster.until("the second has space", () => reportsOf(cluster, second).get(theirs.id) === "ok");
+  });
+});
+
+test("a load reserves its space by evicting a model with which it shares a file", async () => {
+  await withCluster(async (cluster) => {
+    const worker = await cluster.addWorker("w1", { capacityBytes: 100 * testBlockBytes });
+    const add = (blocks: number) => cluster.addFile(blocks * testBlockBytes).file;
+    const at = (folder: string, files: FileDescriptor[]): FileDescriptor[] =>
+      files.map((file, i) => ({ ...file, path: `${folder}/${i}.safetensors` as Path }));
+    const [shared, replaced] = [add(10), add(80)];
+    cluster.master.push({ kind: "load", jobId: first, priority: 5, files: at("/base", [shared, replaced]) });
+    await cluster.until("the first has ended", () => reportsOf(cluster, first).size === 2);
+    cluster.master.push({ kind: "cancel-load", jobId: first });
+    cluster.origin.inject({ operation: "read", fault: { kind: "hang" } });
+    // More files than are fetched at once.
+    const files = at("/tuned", [shared, ...Array.from({ length: 40 }, () => add(2))]);
+    cluster.master.push({ kind: "load", jobId: second, priority: 5, files });
+    await cluster.until("all files have their space", () =>
+      files.every(({ id }) => worker.cache.get(id) !== undefined),
+    );
+    assert.deepEqual([worker.cache.get(replaced.id), worker.cache.get(shared.id)?.isComplete], [undefined, true]);
   });
 });
 
