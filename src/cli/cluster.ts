@@ -373,5 +373,8 @@ function showDrain(context: Context, status: DrainStatus): void {
   if (state === "drained" && warning !== undefined) output.line(`${worker} is drained, but ${warning}`);
   else if (state === "drained") output.line(`${worker} is drained: nothing is lost when it is stopped`);
   else if (state === "live") output.line(`${worker} is not drained: it is in service`);
-  else output.line(`${worker} is ${state}: ${files} files (${formatBytes(bytes)}) are cached only on this worker`);
+  else {
+    const left = `${files} files (${formatBytes(bytes)}) are cached only on this worker`;
+    output.line(`${worker} is ${state}: ${left}${warning === undefined ? "" : `, and ${warning}`}`);
+  }
 }

@@ -99,6 +99,18 @@ export function describeFiles(tree: Tree, content: ContentKey): FileDescriptor[]
   return [...present, ...past];
 }
 
+/** A file whose path leads to this content now: not one in a past root, or one that is cached under another id. */
+export function describeAtPath(tree: Tree, content: ContentKey): FileDescriptor | undefined {
+  const id = fileVersionId(content.inodeId, content.contentVersion);
+  for (const inode of tree.contents.names(content)) {
+    const place = tree.placeOf(inode);
+    if (place === undefined || place.isPast) continue;
+    const file = descriptorOf(statusOf(tree, inode, place.path), place.mount);
+    if (file?.id === id) return file;
+  }
+  return undefined;
+}
+
 /** The descriptor of a content that a kept revision names. */
 export function describeKept(tree: Tree, { inodeId, contentVersion }: ContentKey): FileDescriptor | undefined {
   const [row] = tree.state.rows.list(rowKey(keptVersionPrefix, inodeId, contentVersion), 1);

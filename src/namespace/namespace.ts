@@ -24,7 +24,7 @@ import type { ArchiveBacklog } from "./archive-backlog.ts";
 import type { CommandResult } from "./command.ts";
 import { type ContentName, namedContents, namesOf } from "./content-names.ts";
 import { idOf, type KnownContent, type Repository } from "./contents.ts";
-import { describeFiles, describeKept, describeUnarchived, descriptorOf, statusOf } from "./describe.ts";
+import { describeAtPath, describeFiles, describeKept, describeUnarchived, descriptorOf, statusOf } from "./describe.ts";
 import { Documents, type Revision } from "./documents.ts";
 import { hasSettings, wasCreated } from "./explicit-directories.ts";
 import { featureLevelMax } from "./feature-level.ts";
@@ -413,6 +413,11 @@ export class Namespace {
     const [first, ...others] = describeFiles(this.#tree, parseFileVersionId(version));
     if (first !== undefined && others.some(({ pinned }) => pinned)) first.pinned = true;
     return first;
+  }
+
+  /** Like `current`, but only a file whose path a load would fetch this content for. */
+  loadable(version: FileVersionId): FileDescriptor | undefined {
+    return describeAtPath(this.#tree, parseFileVersionId(version));
   }
 
   /** The file at `path`, if it has this content. Unlike `places`, it finds any of a content's names. */

@@ -94,7 +94,7 @@ export type ReplicationManagerDependencies = {
   readonly slices: TimeSlices;
   readonly orders: Pick<WorkerOrders, "settled" | "pushListSoon">;
   readonly pins: Pick<PinReconciler, "free">;
-  readonly namespace: Pick<Namespace, "version" | "replicaRoots" | "archives">;
+  readonly namespace: Pick<Namespace, "version" | "replicaRoots" | "archives" | "loadable">;
   readonly demands: PolicyDemands;
   /** Files under `workers://` mounts. */
   readonly kept: Pick<WorkerStorageReplicas, "scan" | "isWaiting">;
@@ -378,7 +378,7 @@ export class ReplicationManager {
    * worker that is merely leaving, only the latter are copied: the rest can be fetched again.
    */
   async #drainDemands(kept: readonly UnderReplicated[], signal: AbortSignal): Promise<Demand[]> {
-    const { drains, registry, blockMap, files, slices, jobs } = this.#deps;
+    const { drains, registry, blockMap, files, namespace, slices, jobs } = this.#deps;
     // Skip workers that have not reported their caches or are offline.
     const seen = new Map<WorkerId, DrainProgress>();
     for (const id of drains.workers) {
@@ -412,9 +412,11 @@ export class ReplicationManager {
           else if (registry.get(id)?.state !== "draining") stays = true;
         });
         if (stays || holders.length === 0) continue;
-        const file = files.current(inodeId, contentVersion);
+        const file = namespace.loadable(version);
         if (file === undefined) {
-          for (const id of holders) seen.get(id)?.overwritten.push(version);
+          // A store that has commits also has the earlier ones.
+          const isStored = files.current(inodeId, contentVersion) !== undefined;
+          if (!isStored) for (const id of holders) seen.get(id)?.overwritten.push(version);
           continue;
         }
         for (const id of holders) {
