@@ -116,7 +116,7 @@ export class ExportsNode {
     files.start(this.#catalogue(), { reported: async () => {}, onShown: () => {} });
   }
 
-  async load(version: Version, homes = this.cache.prepareLoad([...version.files.values()])): Promise<void> {
+  async load(version: Version, homes = this.cache.homesOf([...version.files.values()])): Promise<void> {
     const kept: CachedFile[] = [];
     try {
       for (const descriptor of version.files.values()) {

@@ -34,6 +34,7 @@ for (const [name, seed] of [
 }
 
 test("a load evicts the model with which it shares a file", () => run(product, 1456544386, 1));
+test("a load evicts the earlier versions with which it shares a file", () => run(product, 621148018, 1));
 
 const step = "worker/files/core/step";
 /** With the violation that each causes, and a seed from which it is found soon. */

@@ -303,12 +303,8 @@ export class BlockCache {
     return this.#admissions.reserve(descriptor, { evicts: "models", home });
   }
 
-  /**
-   * Call for files that are about to be opened together. Those that are cached for another model now count for this one,
-   * or protecting them would keep all of the other from eviction. See `CacheSpace.homesOf` for the result.
-   */
-  prepareLoad(descriptors: readonly FileDescriptor[]): ReadonlyMap<FileVersionId, CacheDirectory> {
-    for (const { id, path } of descriptors) this.get(id)?.noteUseAt(path);
+  /** For files that are about to be opened together. See `CacheSpace.homesOf`. */
+  homesOf(descriptors: readonly FileDescriptor[]): ReadonlyMap<FileVersionId, CacheDirectory> {
     const cached = descriptors.flatMap(({ id }) => this.get(id) ?? []);
     // A model's own files do not count as evictable.
     for (const file of cached) file.protect();

@@ -50,26 +50,31 @@ test("a load reserves space for all its files first: a later one fails with no-s
   });
 });
 
-test("a load reserves its space by evicting a model with which it shares a file", async () => {
-  await withCluster(async (cluster) => {
-    const worker = await cluster.addWorker("w1", { capacityBytes: 100 * testBlockBytes });
-    const add = (blocks: number) => cluster.addFile(blocks * testBlockBytes).file;
-    const at = (folder: string, files: FileDescriptor[]): FileDescriptor[] =>
-      files.map((file, i) => ({ ...file, path: `${folder}/${i}.safetensors` as Path }));
-    const [shared, replaced] = [add(10), add(80)];
-    cluster.master.push({ kind: "load", jobId: first, priority: 5, files: at("/base", [shared, replaced]) });
-    await cluster.until("the first has ended", () => reportsOf(cluster, first).size === 2);
-    cluster.master.push({ kind: "cancel-load", jobId: first });
-    cluster.origin.inject({ operation: "read", fault: { kind: "hang" } });
-    // More files than are fetched at once.
-    const files = at("/tuned", [shared, ...Array.from({ length: 40 }, () => add(2))]);
-    cluster.master.push({ kind: "load", jobId: second, priority: 5, files });
-    await cluster.until("all files have their space", () =>
-      files.every(({ id }) => worker.cache.get(id) !== undefined),
-    );
-    assert.deepEqual([worker.cache.get(replaced.id), worker.cache.get(shared.id)?.isComplete], [undefined, true]);
+for (const [what, path] of [
+  ["a model", "/tuned"],
+  ["an earlier version", "/base"],
+] as const) {
+  test(`a load reserves its space by evicting ${what} with which it shares a file`, async () => {
+    await withCluster(async (cluster) => {
+      const worker = await cluster.addWorker("w1", { capacityBytes: 100 * testBlockBytes });
+      const add = (blocks: number) => cluster.addFile(blocks * testBlockBytes).file;
+      const at = (folder: string, files: FileDescriptor[]): FileDescriptor[] =>
+        files.map((file, i) => ({ ...file, path: `${folder}/${i}.safetensors` as Path }));
+      const [shared, replaced] = [add(10), add(89)];
+      cluster.master.push({ kind: "load", jobId: first, priority: 5, files: at("/base", [shared, replaced]) });
+      await cluster.until("the first has ended", () => reportsOf(cluster, first).size === 2);
+      cluster.master.push({ kind: "cancel-load", jobId: first });
+      cluster.origin.inject({ operation: "read", fault: { kind: "hang" } });
+      // More files than are fetched at once.
+      const files = at(path, [shared, ...Array.from({ length: 40 }, () => add(2))]);
+      cluster.master.push({ kind: "load", jobId: second, priority: 5, files });
+      await cluster.until("all files have their space", () =>
+        files.every(({ id }) => worker.cache.get(id) !== undefined),
+      );
+      assert.deepEqual([worker.cache.get(replaced.id), worker.cache.get(shared.id)?.isComplete], [undefined, true]);
+    });
   });
-});
+}
 
 test("a cancelled load releases the space of the blocks that have not arrived", async () => {
   await withCluster(async (cluster) => {

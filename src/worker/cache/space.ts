@@ -417,6 +417,9 @@ export class CacheSpace {
     const reservation = this.#reservations.get(file);
     if (reservation === undefined) return undefined;
     const { id, descriptor, directory, lastAccessMs, isComplete } = file;
+    // A load protects each file that it needs, and may need the space of the model or version that shares this one.
+    const isOnlyProtected = file.isProtected && isComplete && !file.isOpen;
+    const isKeptAlone = file.isPinned || isOnlyProtected || this.#deps.exports()?.isHeld(id) === true;
     return {
       id,
       path: file.usedAt ?? descriptor.path,
@@ -426,7 +429,7 @@ export class CacheSpace {
       isComplete,
       isInUse: this.#isInUse(file),
       // A pin or an export does not protect other files at the same path, which for a shared file may be an old version's.
-      isAlone: file.isPinned || file.isSpare || isLeftover(descriptor) || this.#deps.exports()?.isHeld(id) === true,
+      isAlone: isKeptAlone || file.isSpare || isLeftover(descriptor),
       isFragment: reservation.isIncidental && !file.isFull,
     };
   }

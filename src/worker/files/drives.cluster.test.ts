@@ -184,7 +184,7 @@ test("a load that is resumed keeps what has arrived, although another drive has 
     await first.fetcher.start(header, 0 as BlockIndex, { priority: 0 }).stored;
     await first.close();
     const second = await cluster.addWorker("w1", { ...quick, directories });
-    const homes = second.cache.prepareLoad([file, other]);
+    const homes = second.cache.homesOf([file, other]);
     const resumed = await Promise.all([file, other].map((each) => second.cache.open(each, homes.get(each.id))));
     assert.deepEqual(
       resumed.map(({ heldBytes, descriptor }) => heldBytes / descriptor.blockSizeBytes),

@@ -442,7 +442,7 @@ export class LoadRunner {
   /** Reserves space for all files of an order before any transfer, so that a later order cannot take it. */
   async #reserve(tasks: readonly Task[]): Promise<void> {
     const { cache, limits } = this.#deps;
-    const homes = cache.prepareLoad(tasks.map(({ descriptor }) => descriptor));
+    const homes = cache.homesOf(tasks.map(({ descriptor }) => descriptor));
     for (const task of tasks) {
       const { jobId, descriptor, end } = task;
       if (this.#closed) return;
