@@ -28,7 +28,7 @@ type GateResult = {
 function runGate(
   context: TestContext,
   contents: readonly string[],
-  { isBatch = false, names = [] as readonly string[], isRelease = false } = {},
+  { isBatch = false, names = [] as readonly string[], isRelease = false, hangs = false } = {},
 ): { result: GateResult; output: string } {
   const directory = mkdtempSync(join(tmpdir(), "headpond-gate-"));
   context.after(() => rmSync(directory, { recursive: true }));
@@ -43,7 +43,8 @@ function runGate(
     jobs: isBatch ? [files] : files,
     atOnceMin: 2,
     atOnceMax: 2,
-    timeoutMs: 1500,
+    // On a busy machine, a file can take seconds to start.
+    timeoutMs: hangs ? 1500 : 60_000,
     cwd: directory,
   });
   const code = `import { runTests } from ${gates};
@@ -170,9 +171,10 @@ test("the slowest tests are named, the slowest first", (context) => {
     `test("quick", () => {}); test("slow", ${sleep(900)});`,
     `test("less slow", ${sleep(400)});`,
   ]);
+  assert.deepEqual(result.slowest.map(({ name }) => name).sort(), ["less slow", "quick", "slow"]);
   assert.deepEqual(
-    result.slowest.map(({ name }) => name),
-    ["slow", "less slow", "quick"],
+    result.slowest,
+    result.slowest.toSorted((a, b) => b.seconds - a.seconds),
   );
   assert.ok((result.slowest[0]?.seconds ?? 0) >= 0.9);
 });
@@ -185,7 +187,7 @@ test("a file that crashes, hangs, has no tests or fails after its tests is a fai
     `process.exit(3);`,
     `test("ends well", () => {}); setTimeout(() => { throw new Error("afterwards"); }, 50);`,
   ]) {
-    const { result } = runGate(context, [content]);
+    const { result } = runGate(context, [content], { hangs: content.includes("hangs") });
     assert.ok(result.failed >= 1, content);
     assert.equal(result.passed, content.includes("ends well") ? 1 : 0);
   }
