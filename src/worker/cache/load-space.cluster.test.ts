@@ -76,6 +76,23 @@ for (const [what, path] of [
   });
 }
 
+test("a load does not evict its own cached files along with the earlier version", async () => {
+  await withCluster(async (cluster) => {
+    const worker = await cluster.addWorker("w1", { capacityBytes: 100 * testBlockBytes });
+    const add = (name: string, blocks: number) =>
+      cluster.addFile(blocks * testBlockBytes, { path: `/base/${name}.safetensors` }).file;
+    const [before, replaced, after] = [add("a", 10), add("b", 70), add("c", 10)];
+    cluster.master.push({ kind: "load", jobId: first, priority: 5, files: [before, replaced, after] });
+    await cluster.until("the first has ended", () => reportsOf(cluster, first).size === 3);
+    cluster.master.push({ kind: "cancel-load", jobId: first });
+    const cached = worker.cache.get(after.id) ?? assert.fail();
+    cluster.master.push({ kind: "load", jobId: second, priority: 5, files: [before, add("b", 70), after] });
+    await cluster.until("the second has ended", () => reportsOf(cluster, second).size === 3);
+    assert.deepEqual([...new Set(reportsOf(cluster, second).values())], ["ok"]);
+    assert.deepEqual([worker.cache.get(replaced.id), cached.isGone], [undefined, false]);
+  });
+});
+
 test("a cancelled load releases the space of the blocks that have not arrived", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1", { capacityBytes: 200 * testBlockBytes });

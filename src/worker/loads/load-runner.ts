@@ -442,6 +442,11 @@ export class LoadRunner {
   /** Reserves space for all files of an order before any transfer, so that a later order cannot take it. */
   async #reserve(tasks: readonly Task[]): Promise<void> {
     const { cache, limits } = this.#deps;
+    // Before any eviction, or they would leave with the model or version that they were cached for.
+    for (const { jobId, descriptor, end } of tasks) {
+      const file = cache.get(descriptor.id);
+      if (file?.isComplete === true && !end.hasArrived && !this.#closed) this.#keep(jobId, file);
+    }
     const homes = cache.homesOf(tasks.map(({ descriptor }) => descriptor));
     for (const task of tasks) {
       const { jobId, descriptor, end } = task;
