@@ -1,10 +1,11 @@
-/** The mount checker in the simulator, with fixed seeds. `npm run soak -- mounts` runs others. */
+/** The mount checker in the simulator, with fixed and random seeds. `npm run soak -- mounts` runs more. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { kernelNames } from "../fuse/kernels.ts";
 import type { MountProduct } from "../fuse/sim-mount.ts";
 import { releaseOnly } from "../release-check.ts";
+import { testSeed } from "../seed.ts";
 import { findPlantedBug } from "../simulators/find-planted-bug.ts";
 import { plantCopy } from "../simulators/planted-copy.ts";
 import { mountMutations } from "./mutations.ts";
@@ -15,7 +16,7 @@ const plantedSeedsMax = 30;
 
 for (const [index, kernel] of kernelNames.entries()) {
   test(`kernel ${kernel}: random programs on two mounts keep the rules, with and without faults`, async () => {
-    for (const seed of [1, 2, 3].map((each) => 10 * index + each)) {
+    for (const seed of [...[1, 2, 3].map((each) => 10 * index + each), testSeed() + index]) {
       const { violation } = await simulateMounts({ seed, kernel, hasFaults: seed % 10 !== 1 });
       assert.ok(violation === undefined, `seed ${seed}: ${violation}`);
     }

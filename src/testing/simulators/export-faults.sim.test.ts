@@ -289,3 +289,41 @@ test("a drive that is full at the worker's start keeps its exports, and takes ne
   await simulator.finish("a later start", simulator.start(other));
   await simulator.settle();
 });
+
+test("a worker that is killed while it links a file on another drive leaves no link that keeps the model", async () => {
+  const { simulator, disk, version, load } = await opened();
+  await load(version, "2.bin");
+  const { directory } = await simulator.finish("a start", simulator.start(version, { maps: false }));
+  const link = disk.link.bind(disk);
+  const linked = Promise.withResolvers<void>();
+  disk.link = async (from, to) => {
+    await link(from, to);
+    if (!to.startsWith("/b/")) return;
+    linked.resolve();
+    await new Promise(() => {});
+  };
+  // Without its record the tree is linked again.
+  const records = `${fileSystemOf(directory)}/files/.trees`;
+  await disk.rename(records, `${records}.away`);
+  await simulator.finish("the link", linked.promise);
+  await disk.rename(`${records}.away`, records);
+  disk.link = link;
+  await simulator.restart("kill");
+  await simulator.settle();
+});
+
+for (const isLoadedAgain of [false, true]) {
+  const claim = isLoadedAgain ? "stays if it is loaded again" : "does not return with its drive";
+  test(`a displaced copy of a freed model ${claim}`, async () => {
+    const { simulator, cache, version, load, hang } = await opened();
+    const ids = Array.from(version.files.values(), ({ id }) => id);
+    await load(version);
+    hang("/a", 120_000);
+    await simulator.stop((await simulator.finish("a start", simulator.start(version))).key);
+    assert.notDeepEqual(cache.hungDrives.displaced, []);
+    await simulator.finish("free", cache.free(ids, true));
+    if (isLoadedAgain) await simulator.finish("a load", simulator.node.load(version));
+    await simulator.pass(240_000);
+    assert.deepEqual(Array.from(cache.list(), ({ id }) => id).sort(), isLoadedAgain ? ids : []);
+  });
+}

@@ -20,8 +20,10 @@ async function run(tested: Product, first: number, count: number, profile?: Prof
   }
 }
 
-test("programs read the right bytes through every name, lease and volume, and nothing is left behind", () =>
-  run(product, testSeed(releaseOnly ? 1 : undefined), releaseOnly ? 10 : 200));
+test("programs read the right bytes through every name, lease and volume, and nothing is left behind", async () => {
+  await run(product, testSeed(1), 10);
+  await run(product, testSeed(), releaseOnly ? 3 : 200);
+});
 
 for (const [name, seed] of [
   ["a failed drive returns while the other one hangs", 585260641],
@@ -35,6 +37,9 @@ for (const [name, seed] of [
 
 test("a load evicts the model with which it shares a file", () => run(product, 1456544386, 1));
 test("a load evicts the earlier versions with which it shares a file", () => run(product, 621148018, 1));
+test("a power cut leaves no temporary link that keeps a model", () => run(product, 1069185797, 1));
+test("a displaced copy does not replace a freed file", () => run(product, 1069186303, 1));
+test("a displaced copy does not replace a freed packed file", () => run(product, 1069186582, 1));
 
 const step = "worker/files/core/step";
 /** With the violation that each causes, and a seed from which it is found soon. */

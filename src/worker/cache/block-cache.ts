@@ -128,12 +128,16 @@ export class BlockCache {
       space: this.#space,
       leftovers: this.#leftovers,
       onForgotten: (file) => {
-        this.#frees.revoke(file);
+        this.#frees.forget(file);
         this.reads.forget(file.id);
       },
       freeIfDue: (file) => this.#frees.freeIfDue(file),
     });
-    this.#frees = new FreeRequests(this.#table, () => this.#exports);
+    this.#frees = new FreeRequests(
+      this.#table,
+      () => this.#exports,
+      () => this.hungDrives.displaced,
+    );
     this.hungDrives = new HungDrives({
       ...options,
       directories: this.#directories,

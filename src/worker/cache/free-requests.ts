@@ -1,4 +1,4 @@
-/** Frees cached files on request, and remembers those that must wait for a reader or an export. */
+/** Frees cached files on request, and remembers those that must wait for a reader, an export or a hung drive. */
 
 import type { FileVersionId } from "../../base/ids.ts";
 import type { CachedFile } from "./cached-file.ts";
@@ -8,10 +8,12 @@ import type { CacheExports } from "./space.ts";
 export class FreeRequests {
   readonly #table: FileTable;
   readonly #exports: () => CacheExports | undefined;
+  readonly #displaced: () => readonly CachedFile[];
   /** To be freed when the last reader leaves, each with whether that is urgent. */
   readonly #freedWhenIdle = new Map<CachedFile, boolean>();
 
-  constructor(table: FileTable, exports: () => CacheExports | undefined) {
+  constructor(table: FileTable, exports: () => CacheExports | undefined, displaced: () => readonly CachedFile[]) {
+    this.#displaced = displaced;
     this.#table = table;
     this.#exports = exports;
   }
@@ -25,6 +27,11 @@ export class FreeRequests {
     const wanted = [...new Set(ids)]
       .flatMap((id) => this.#table.files.get(id) ?? [])
       .filter((file) => !file.isPinned && !file.isProtected);
+    // A displaced copy would take the place of the freed one (hung-drives.ts), so it is freed when it returns.
+    for (const copy of this.#displaced().filter(({ id }) => ids.includes(id))) {
+      const { isPinned, isProtected } = this.#table.files.get(copy.id) ?? copy;
+      if (!isPinned && !isProtected) this.#defer(copy, isUrgent);
+    }
     const unread = wanted.filter((file) => !file.isOpen);
     const kept = exports && (await exports.release(unread, isUrgent ? "evict" : "free"));
     const evicted: CachedFile[] = [];
@@ -32,7 +39,7 @@ export class FreeRequests {
     for (const file of wanted) {
       if (file.isPinned || file.isProtected || this.#table.files.get(file.id) !== file) continue;
       if (file.isOpen || kept?.has(file.id) || exports?.isLinked(file)) {
-        this.#freedWhenIdle.set(file, isUrgent || this.#freedWhenIdle.get(file) === true);
+        this.#defer(file, isUrgent);
         continue;
       }
       bytes += file.heldBytes;
@@ -44,7 +51,10 @@ export class FreeRequests {
 
   /** Retries the deferred frees of files that are no longer in use. */
   retry(): void {
-    const idle = [...this.#freedWhenIdle].filter(([file]) => !file.isOpen && !this.#exports()?.isHeld(file.id));
+    for (const file of this.#freedWhenIdle.keys()) if (file.isGone) this.forget(file);
+    const idle = [...this.#freedWhenIdle].filter(
+      ([file]) => this.#table.files.get(file.id) === file && !file.isOpen && !this.#exports()?.isHeld(file.id),
+    );
     for (const [isUrgent, files] of Map.groupBy(idle, (entry) => entry[1])) {
       const ids = files.map(([{ id }]) => id);
       // A failing disk takes its directory out of service by itself.
@@ -52,8 +62,13 @@ export class FreeRequests {
     }
   }
 
-  /** Cancels a deferred free. */
+  /** Cancels a deferred free, also of the file's displaced copies. */
   revoke(file: CachedFile): void {
+    for (const copy of [file, ...this.#displaced()]) if (copy.id === file.id) this.forget(copy);
+  }
+
+  /** This copy has left the cache. */
+  forget(file: CachedFile): void {
     this.#freedWhenIdle.delete(file);
   }
 
@@ -65,5 +80,9 @@ export class FreeRequests {
     // `remove` takes the directory out of service itself when its disk fails.
     this.#table.remove([file]).catch(() => {});
     return true;
+  }
+
+  #defer(file: CachedFile, isUrgent: boolean): void {
+    this.#freedWhenIdle.set(file, isUrgent || this.#freedWhenIdle.get(file) === true);
   }
 }

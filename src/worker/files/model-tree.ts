@@ -342,7 +342,9 @@ export class ModelTrees {
         if (errnoOf(error) === "EXDEV" && file.directory.path !== this.cacheDirectory) {
           // A hang must count against the drive that has the file.
           const { disk } = file.directory;
-          const spare = `${part}.${file.id}`;
+          // Recovery empties this folder. Elsewhere, a link left by a crash would look like another program's.
+          const spare = `${file.directory.path}/files/.new/${digestHex("sha1", part)}.${file.id}`;
+          await disk.makeDirectory(parentOf(spare));
           await disk.makeDirectory(parentOf(part));
           await disk.unlink(spare).catch(ignoreAbsent);
           await disk.link(file.dataPath, spare);
