@@ -133,6 +133,13 @@ export function isSameObject(one: FileDescriptor, other: FileDescriptor): boolea
   return isComparable ? one.digest?.value === other.digest?.value : one.modifiedMs === other.modifiedMs;
 }
 
+/** Whether a reader of one may continue with the other, which has another id in the same cluster. */
+export function isRenumbered(one: FileDescriptor, other: FileDescriptor): boolean {
+  // A store that returns equal bytes for an etag may have received them twice.
+  const isInSameStore = one.mountId === other.mountId && one.etag !== "";
+  return isSameObject(one, isInSameStore ? { ...other, modifiedMs: one.modifiedMs } : other);
+}
+
 /** An under store mounted at `path`. */
 export const MountInfo = withHeldPosition(
   Type.Object({

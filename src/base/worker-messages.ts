@@ -162,7 +162,7 @@ export const WorkerOrder = Type.Union([
   }),
   /** End this lease. Sent only to a worker that has reported it. */
   Type.Object({ kind: Type.Literal("revoke-lease"), id: LeaseIdSchema }),
-  /** Files have new ids. When `tag` changes, so may the ids of any exported version. From feature level 17. */
+  /** Files have new ids. Only workers of 0.12.0 read `tag`, which names the last separation. From feature level 17. */
   Type.Object({ kind: Type.Literal("separated"), tag: Type.String(), files: Type.Array(SeparatedFile) }),
 ]);
 export type WorkerOrder = Static<typeof WorkerOrder>;

@@ -435,7 +435,7 @@ function isExpiredTicket({ code, details }: HeadpondError): boolean {
 }
 
 function isGone(error: HeadpondError): boolean {
-  return error.code === "not-found" || error.code === "compacted";
+  return error.code === "not-found" || error.code === "compacted" || error.code === "no-mount";
 }
 
 /** Concatenates `chunks`. */

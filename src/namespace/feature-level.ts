@@ -85,6 +85,9 @@ const changesLevel = 16;
 /** From this level on, files of different teams that share a content are separated, and a mount may have the option `sharing`. */
 export const teamsLevel = 17;
 
+/** From this level on, a merge also changes the ids in retained revisions. Workers that support it know which versions hold a file. */
+export const heldVersionsLevel = 18;
+
 /** The level that introduced each kind after the first release. New fields of old kinds are checked per command. */
 const levelsOfKinds: Partial<Record<CommandKind, number>> = {
   "share-contents": contentsLevel,

@@ -11,7 +11,7 @@ import { type ModelAnswer, NamespaceModel } from "../testing/namespace-model.ts"
 import { testSeed } from "../testing/seed.ts";
 import { verifyStore } from "../testing/verify-store.ts";
 import type { CommandResult } from "./command.ts";
-import { contentsLevel, egressLevel, skippedIdsLevel, teamsLevel } from "./feature-level.ts";
+import { contentsLevel, egressLevel, heldVersionsLevel, skippedIdsLevel, teamsLevel } from "./feature-level.ts";
 
 const names = ["a", "b", "c", "dd", "\u{1F600}", "\uffff"];
 /** So small that everything is evicted, flushed in tiny slices and read back all the time. Half of the new files find no space as rows. */
@@ -157,6 +157,7 @@ test("files with the same bytes have one id, whatever happens to them, across cr
     // Files that existed before are counted later.
     if (i === 200) ok(harness.run("set-feature-level", { level: contentsLevel }));
     if (i === 900) ok(harness.run("set-feature-level", { level: teamsLevel }));
+    if (i === 1500) ok(harness.run("set-feature-level", { level: heldVersionsLevel }));
     changeBelowMounts(random, harness);
     await settle(random, harness);
     if (random.chance(0.01)) {
@@ -224,6 +225,7 @@ test("one log gives one digest and the same results however it is batched, flush
     if (random.chance(0.5)) changeBelowMounts(random, first);
     if (i === 600) ok(first.run("set-feature-level", { level: egressLevel }));
     if (i === 1200) ok(first.run("set-feature-level", { level: teamsLevel }));
+    if (i === 1400) ok(first.run("set-feature-level", { level: heldVersionsLevel }));
     // Days pass between two reports, so that rows are folded.
     if (i > 600 && random.chance(0.2)) recordEgress(random, first, i);
   }

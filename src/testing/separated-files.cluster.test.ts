@@ -3,18 +3,14 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type Path, rootPath } from "../base/path.ts";
-import { CommitIds } from "../gateway/fuse/commit-ids.ts";
 import type { Commit } from "../gateway/fuse/commit-tree.ts";
-import { Contents, type ContentsParts } from "../gateway/fuse/contents.ts";
-import { FixedCommitTree } from "../gateway/fuse/fixed-commit-tree.ts";
-import { ReadWindow } from "../gateway/fuse/read-window.ts";
-import type { CallContext } from "../gateway/fuse/session.ts";
 import type { Opened } from "../gateway/fuse/tree.ts";
 import { VersionedTree } from "../gateway/fuse/versioned-tree.ts";
 import { digestHex } from "../io/hash/hash.ts";
 import { NodeClock } from "../io/node-clock.ts";
 import { encodeCommand } from "../namespace/command-codec.ts";
 import { masterService } from "../rpc/master-service.ts";
+import { mountLazily, mountParts } from "./fixtures/lazy-mount.ts";
 import { nodeToken } from "./fixtures/master.ts";
 import { startMemoryGateways } from "./memory/gateways.ts";
 
@@ -38,34 +34,15 @@ test("after an upgrade, a wrongly merged file has its own bytes", async (suite) 
   suite.mock.method(clock, "monotonicMs", () => skippedMs);
   // A busy machine must not look like an outage of the masters.
   suite.mock.method(clock, "timer", () => ({ clear: () => {} }));
-  const caller = { client, require: () => {}, requireBytes: async () => {} };
   const rows = new Map<Path, Commit>();
-  const access = { client, caller: async () => caller };
-  const partsOf = (rows: Map<Path, Commit>) => {
-    const set = (key: Path, row: Commit) => void rows.set(key, row);
-    const commits = { rows, set, delete: (key: Path) => void rows.delete(key) };
-    return { commits, ids: new CommitIds({ commits, access, clock }), access, clock };
-  };
   const treeOf = (rows: Map<Path, Commit>) =>
     new VersionedTree({
-      ...{ root: rootPath, hubRoot: "/models" as Path, cacheMs: 0, ...partsOf(rows) },
+      ...{ root: rootPath, hubRoot: "/models" as Path, cacheMs: 0, ...mountParts(client, clock, rows) },
       isInUse: () => true,
       exported: async () => undefined,
     });
-  /** The mount of a lazy volume, and a handle of its file that reads through the SDK. */
-  const mountLazily = async (key: Path) => {
-    const { commits, ids } = partsOf(new Map([[key, await client.revision(key)]]));
-    const tree = new FixedCommitTree({ key, commits: commits.rows, ids, access, holds: undefined });
-    const contents = new Contents({
-      ...{ client, clock, window: new ReadWindow(() => 0), commitAt: () => undefined, onRead: () => {} },
-      findSeparated: (file, _, isRefused) => ids.current(key, file, isRefused),
-    } satisfies Partial<ContentsParts> as Partial<ContentsParts> as ContentsParts);
-    const open = () => tree.open("/model.onnx" as Path);
-    const handle = contents.open(await open(), "/model.onnx" as Path, 2);
-    const call = { signal: suite.signal, retrying: (step) => step() } as CallContext;
-    return { open, read: async () => String(Buffer.from((await handle.read(0, 5, call)).reply.subarray(-5))) };
-  };
-  const [lazy, running] = [await mountLazily("/models/b/m" as Path), await mountLazily("/models/b/m" as Path)];
+  const mount = () => mountLazily(client, clock, "/models/b/m" as Path, suite.signal);
+  const [lazy, running] = [await mount(), await mount()];
   const [tree, fixed] = [treeOf(rows), treeOf(new Map())];
   const textIn = async (listed: Pick<Commit, "files"> | undefined) => {
     await using file = client.openVersion(listed?.files[0]?.file ?? assert.fail());

@@ -274,8 +274,9 @@ export class Worker {
         for (const id of order.versions) this.cache.get(id)?.setPinned(order.pinned);
         return;
       case "separated":
-        descriptors.noteSeparation(order.tag);
-        this.files?.noteSeparation(order.tag);
+        // A remembered descriptor may name a path that no longer has its id.
+        descriptors.forgetAll();
+        this.files?.noteNewIds();
         this.#parts.separated.add(order.files);
         return;
       case "revoke-lease":

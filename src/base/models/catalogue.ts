@@ -11,6 +11,7 @@ export type ReadyModel = {
   readonly path: Path;
   readonly version: string;
   readonly naming?: ModelStatus["naming"];
+  readonly idsDigest?: string;
   /** Only `selections` are complete here. */
   readonly isPartial?: boolean;
   readonly selections?: readonly Pick<SelectionStatus, "selection" | "subset">[];

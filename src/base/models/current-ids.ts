@@ -1,6 +1,5 @@
-/** A commit never changes, but the ids of its files do when they are merged with others or separated from them. */
+/** A commit never changes, but the ids of its files do (io/hash/ids-digest.ts). */
 
-import { isSameObject } from "../file.ts";
 import type { Revision } from "./model-status.ts";
 
 type Files = Readonly<Revision["files"]>;
@@ -11,7 +10,7 @@ export function withCurrentIds(kept: Files, listed: Files): Revision["files"] | 
   const byPath = new Map(listed.map(({ path, file }) => [path, file]));
   const files = kept.map(({ path, file }) => {
     const now = byPath.get(path) ?? file;
-    return { path, file: now.id !== file.id && isSameObject(file, now) ? now : file };
+    return { path, file: now.id !== file.id && now.path === file.path ? now : file };
   });
   return files.some(({ file }, at) => file !== kept[at]?.file) ? files : undefined;
 }

@@ -73,6 +73,8 @@ export const ModelStatus = Type.Object({
    * whether other `trusted` ones may have the same directory. Since 0.12.0.
    */
   naming: Type.Optional(oneOf("trusted", "own", "none")),
+  /** For workers: changes when the files get other ids. Since 0.13.0. */
+  idsDigest: Type.Optional(Type.String()),
 });
 export type ModelStatus = Static<typeof ModelStatus>;
 

@@ -3,7 +3,7 @@
 import type { WorkerAddress } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { isHeadpondError, isOutage } from "../../base/errors.ts";
-import { type FileDescriptor, isSameObject } from "../../base/file.ts";
+import { type FileDescriptor, isRenumbered } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { WorkerList } from "../../base/worker-messages.ts";
 import { timeoutSignal } from "../../io/timeout-signal.ts";
@@ -262,13 +262,12 @@ export abstract class FilesApi extends NamespaceApi {
       ]);
       return { holders, workers, ticket };
     } catch (error) {
-      // After a separation, the id of a shared file is another team's or nobody's.
-      const mayBeShared = file.digest !== undefined || file.sameAs !== undefined;
-      if (!mayBeShared || !isHeadpondError(error, "not-found", "denied")) throw error;
+      // The file may have the same bytes under another id. Its former one may be another team's now.
+      if (!isHeadpondError(error, "not-found", "denied")) throw error;
       const { value: now } = await this.#open(path, options, undefined).catch((failure: unknown) => {
         throw isOutage(failure) ? failure : error;
       });
-      if (!isSameObject(file, now.file)) throw error;
+      if (!isRenumbered(file, now.file)) throw error;
       return { file: now.file, holders: now.holders, workers: now.workers.workers, ticket: now.ticket };
     }
   }

@@ -37,14 +37,14 @@ export function modelCatalogue(client: ModelsApi, worker: WorkerId): ModelCatalo
         ...(repository && { path: repository }),
       });
       if (repository === undefined) here = new Set(models.map(({ path }) => path));
-      return models.map(({ path, version, bytes, naming, places: [place] }) => {
+      return models.map(({ path, version, bytes, naming, idsDigest, places: [place] }) => {
         const selections = place?.selections ?? [];
         return {
           path,
           version,
           selections,
           isPartial: selections.length > 0 && place?.bytes !== bytes,
-          ...defined({ naming }),
+          ...defined({ naming, idsDigest }),
         };
       });
     },

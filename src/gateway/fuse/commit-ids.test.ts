@@ -29,7 +29,7 @@ async function readRefused(listed: FileDescriptor): Promise<string> {
     clock,
     window: new ReadWindow(() => 0),
     commitAt: () => undefined,
-    findSeparated: (file, _, isRefused) => ids.current(key, file, isRefused),
+    findCurrent: (file, _, isRefused) => ids.current(key, file, isRefused),
     client: {
       openVersion: ({ id }) => ({
         sendTo: async (sink) => {

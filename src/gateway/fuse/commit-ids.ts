@@ -1,10 +1,10 @@
 /**
- * Keeps the ids of a mount's commits current. A commit never changes, but its files get other ids when they may no longer
- * share a cached copy with another team's. A commit is also served without a master, and after the masters have dropped it.
+ * Keeps the ids of a mount's commits current. A commit never changes, but its files may get other ids
+ * (io/hash/ids-digest.ts). A commit is also served without a master, and after the masters have dropped it.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import { type FileDescriptor, isSameObject } from "../../base/file.ts";
+import { type FileDescriptor, isRenumbered } from "../../base/file.ts";
 import { getOrRequest } from "../../base/maps.ts";
 import { withCurrentIds } from "../../base/models/current-ids.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
@@ -63,7 +63,7 @@ export class CommitIds {
   async current(key: Path, file: FileDescriptor, isRefused: boolean): Promise<FileDescriptor> {
     if (!this.#parts.commits.rows.has(key)) return file;
     await (isRefused ? this.#ask(key) : this.check(key));
-    const found = this.#parts.commits.rows.get(key)?.files.find((each) => isSameObject(each.file, file));
+    const found = this.#parts.commits.rows.get(key)?.files.find((each) => isRenumbered(each.file, file));
     return found?.file ?? file;
   }
 

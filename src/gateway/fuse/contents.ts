@@ -30,7 +30,7 @@ export type ContentsParts = UnverifiedPagesParts & {
   readonly client: VersionSource;
   readonly findRenumbered: (file: FileDescriptor, path: Path, signal: AbortSignal) => Promise<FileDescriptor>;
   /** See `CommitIds.current`. Returns the same id outside a commit. */
-  readonly findSeparated: (file: FileDescriptor, path: Path, isRefused: boolean) => Promise<FileDescriptor>;
+  readonly findCurrent: (file: FileDescriptor, path: Path, isRefused: boolean) => Promise<FileDescriptor>;
   readonly window: ReadWindow;
   /** Absent outside a worker. */
   readonly holds: Holds | undefined;
@@ -219,11 +219,11 @@ class FileContent implements Content {
     }
   }
 
-  /** The former id of a separated file is another team's or nobody's, and its blocks would take the space twice. */
+  /** A file's former id is another team's or nobody's, and its blocks would take the space twice. */
   async #readUnderCurrentId(target: Uint8Array, position: number, signal: AbortSignal): Promise<void> {
     const follow = async (isRefused: boolean): Promise<FileDescriptor> => {
       const former = this.#file;
-      const file = await untilAborted(this.#shared.findSeparated(former, this.#path, isRefused), signal);
+      const file = await untilAborted(this.#shared.findCurrent(former, this.#path, isRefused), signal);
       if (file.id !== former.id && file.id !== this.#formerId) this.#takeId(former, file);
       return this.#file;
     };

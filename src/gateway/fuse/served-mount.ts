@@ -140,7 +140,7 @@ export class ServedMount {
       invalidate: (node) => void this.#keeper?.call("invalidate", node).catch(() => {}),
       client: withHubToken(access.client, () => this.credentials.hubToken),
       findRenumbered: (file, path, signal) => findRenumbered(access.client, file, commitAt(path), signal),
-      findSeparated: (file, path, isRefused) => ids.current(keyOf(path), file, isRefused),
+      findCurrent: (file, path, isRefused) => ids.current(keyOf(path), file, isRefused),
       window: this.#parts.window,
       holds,
       prefetcher,

@@ -70,7 +70,6 @@ export function makeModels(
     manifests: unchanged,
     reader: fileReader,
     timeoutMs: digestTimeoutMs,
-    onSeparated: (): void => void revisions.replacedCount++,
   });
   const { contents } = shared;
   const files = new TreeFiles({ leadership, blockMap, slices, contents, held });

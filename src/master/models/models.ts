@@ -16,6 +16,7 @@ import { type IsSeries, modelRoots } from "../../base/models/model-roots.ts";
 import { isExportOf, type ModelStatus, type SelectionStatus } from "../../base/models/model-status.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { isWithin, type Path, rootPath } from "../../base/path.ts";
+import { idsDigest } from "../../io/hash/ids-digest.ts";
 import type { SeparatedCopies } from "../sharing/separated-copies.ts";
 import type { SharingRule } from "../state/sharing-rule.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
@@ -80,6 +81,7 @@ export type ModelsDependencies = {
 
 export class Models {
   readonly #deps: ModelsDependencies;
+  readonly #idsDigests = new WeakMap<Model["files"], string>();
   readonly #selected = new WeakMap<ScannedModel, { readonly key: string; readonly model: Model }>();
 
   constructor(dependencies: ModelsDependencies) {
@@ -212,7 +214,8 @@ export class Models {
       path: model.path,
       mountId: model.files[0]?.mountId ?? (0 as MountId),
     });
-    return { ...statusAt(model, [place]), ...defined({ naming }) };
+    const digest = getOrCreate(this.#idsDigests, model.files, () => idsDigest(model.files.map(({ id }) => id)));
+    return { idsDigest: digest, ...statusAt(model, [place]), ...defined({ naming }) };
   }
 
   #statusOf(model: Model): ModelStatus {

@@ -66,15 +66,14 @@ type RevisionsDependencies = {
   readonly earlier: EarlierCommits;
   readonly scopes: Pick<ClusterScopes, "mayShare">;
   readonly unchanged: Pick<UnchangedWeights, "reuseRewritten">;
-  readonly changes: Pick<ChangedPaths, "isUnchanged">;
+  readonly changes: Pick<ChangedPaths, "isUnchanged" | "contentsIndex">;
   readonly finder: Pick<ModelFinder, "isLongSeries">;
   readonly held: Pick<RetainedVersions, "has">;
   readonly closing: AbortSignal;
 };
 
 export class Revisions {
-  /** Changes when a known commit is stored again, which may give its files other content ids. */
-  replacedCount = 0;
+  #replacedCount = 0;
   readonly #deps: RevisionsDependencies;
   /** An entry is valid until something changes below its path. */
   readonly #cache = new BoundedMap<Path, Snapshot>({ entriesMax: cachedMax });
@@ -83,6 +82,11 @@ export class Revisions {
 
   constructor(dependencies: RevisionsDependencies) {
     this.#deps = dependencies;
+  }
+
+  /** Changes when the files of any retained commit may have got other content ids. */
+  get idsTag(): string {
+    return `${this.#replacedCount} ${this.#deps.changes.contentsIndex}`;
   }
 
   /**
@@ -182,12 +186,7 @@ export class Revisions {
     const files = collected.map((file) => ({ path: relativePath(file.path, path), file }));
     const { commit, isProvisional } = commitOf(path, files, leadership);
     if (isProvisional === true) return undefined;
-    const ids = new Set(collected.map(({ id }) => id));
-    // Its contents get other ids when they are shared with another mount's.
-    const isRetained = (): boolean => {
-      const retained = committedFiles(leadership.namespace, path, commit);
-      return retained.length > 0 && retained.every(({ id }) => ids.has(id));
-    };
+    const isRetained = (): boolean => hasIdsOf(collected, committedFiles(leadership.namespace, path, commit));
     if (files.length > 0 && !isRetained())
       await this.#retaining.run(`${commit} ${path}`, () => this.#store(path, directory.inodeId, commit, files));
     return isRetained() ? commit : undefined;
@@ -328,7 +327,10 @@ export class Revisions {
     const relative = files.map((file) => ({ path: relativePath(file.path, path), file }));
     const { commit, isProvisional } = commitOf(path, relative, leadership);
     const provisionalUntilMs = isProvisional === true ? clock.monotonicMs() + homeCommitWaitMs : 0;
-    const isRecorded = last?.isRecorded === true && last.commit === commit;
+    const isRecorded =
+      last?.isRecorded === true &&
+      last.commit === commit &&
+      files.every(({ id }, at) => id === last.files[at]?.file.id);
     const costMs = Math.max(last?.costMs ?? 0, clock.monotonicMs() - beganMs);
     const equivalents = this.#equivalentsOf({ path, files }, commit);
     const snapshot = { index, commit, equivalents, files: relative, costMs, provisionalUntilMs, listedMs, isRecorded };
@@ -338,12 +340,20 @@ export class Revisions {
 
   /** A commit with too many files to retain is readable only while it is current. */
   async #record(path: Path, directoryInodeId: InodeId, snapshot: Snapshot): Promise<void> {
-    const { leadership } = this.#deps;
+    const { leadership, changes } = this.#deps;
     const { commit, files } = snapshot;
     const { namespace } = leadership;
     if (snapshot.isRecorded || !leadership.leads || files.length === 0 || files.length > revisionFilesMax) return;
-    if (namespace.revisions(directoryInodeId).at(-1)?.commit !== commit)
-      await this.#store(path, directoryInodeId, commit, files);
+    const latest = namespace.revisions(directoryInodeId).at(-1);
+    // The same bytes may have been uploaded again. After a later change, the record may be newer than the snapshot.
+    const isOutdated = (recorded: readonly RevisionFile[]): boolean =>
+      changes.isUnchanged(path, snapshot.index) &&
+      !hasIdsOf(
+        files.map(({ file }) => file),
+        recorded.map((file) => committedFile(path, file)),
+      );
+    if (latest?.commit !== commit || isOutdated(latest.files))
+      await this.#retaining.run(`latest ${commit} ${path}`, () => this.#store(path, directoryInodeId, commit, files));
     snapshot.isRecorded = true;
   }
 
@@ -384,10 +394,15 @@ export class Revisions {
         metadata,
         timeMs: proposer.nowMs(),
       });
-      if (isKnown) this.replacedCount++;
+      if (isKnown) this.#replacedCount++;
     } catch (error) {
       if (!isHeadpondError(error, "invalid")) throw error;
       logger.warn("a revision is too large to be kept", { commit, files: files.length });
     }
   }
+}
+
+function hasIdsOf(current: readonly FileDescriptor[], retained: readonly FileDescriptor[]): boolean {
+  const ids = new Set(current.map(({ id }) => id));
+  return retained.length > 0 && retained.every(({ id }) => ids.has(id));
 }

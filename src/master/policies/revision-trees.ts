@@ -27,13 +27,13 @@ type Tree = {
 export class RevisionTrees {
   readonly #namespace: Pick<Namespace, "find" | "stat" | "revisions" | "mountWithSecrets">;
   readonly #blockMap: Pick<BlockMap, "cachedBytes">;
-  readonly #revisions: Pick<Revisions, "replacedCount">;
+  readonly #revisions: Pick<Revisions, "idsTag">;
   readonly #trees = new BoundedMap<string, Tree>({ entriesMax: treesMax });
 
   constructor(dependencies: {
     readonly namespace: Pick<Namespace, "find" | "stat" | "revisions" | "mountWithSecrets">;
     readonly blockMap: Pick<BlockMap, "cachedBytes">;
-    readonly revisions: Pick<Revisions, "replacedCount">;
+    readonly revisions: Pick<Revisions, "idsTag">;
   }) {
     this.#revisions = dependencies.revisions;
     this.#namespace = dependencies.namespace;
@@ -91,7 +91,7 @@ export class RevisionTrees {
 
   #tree(root: Path, commit: string): Tree {
     const { inodeId } = this.#namespace.stat(root);
-    const key = `${inodeId} ${commit} ${this.#revisions.replacedCount}`;
+    const key = `${inodeId} ${commit} ${this.#revisions.idsTag}`;
     const known = this.#trees.get(key);
     if (known !== undefined) return known;
     const stored = this.#namespace.revisions(inodeId).findLast((revision) => revision.commit === commit);

@@ -1,16 +1,15 @@
 /** Resolves paths to contents and their holders for readers, gateways and workers, and frees and pins cached files. */
 
-import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { type FileVersionId, type MasterId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
-import { appendTo } from "../../base/maps.ts";
+import { appendTo, getOrCreate } from "../../base/maps.ts";
 import { protectsFiles } from "../../base/models/leases.ts";
 import { normalizeSelection } from "../../base/models/selection.ts";
 import { isWithin, type Path, parsePath } from "../../base/path.ts";
 import { notFollowed } from "../../base/symlinks.ts";
 import type { Clock } from "../../io/clock.ts";
-import { separationKeys } from "../../namespace/command.ts";
+import { idsDigest } from "../../io/hash/ids-digest.ts";
 import type { PeerInfo } from "../../rpc/hello.ts";
 import { placesMax } from "../../rpc/master/locations.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -67,6 +66,7 @@ export type DataServiceDependencies = {
 export class DataService {
   readonly #deps: DataServiceDependencies;
   readonly #startedMs: number;
+  readonly #listTags = new WeakMap<object, string>();
   #answers = 0;
 
   constructor(dependencies: DataServiceDependencies) {
@@ -215,13 +215,14 @@ export class DataService {
   }
 
   async revision(request: Request<"revision">, context: RequestContext): Promise<Reply<"revision">> {
-    const { revisions, leadership } = this.#deps;
-    const lastSeparation = () => leadership.namespace.documents.setting(separationKeys.last);
-    const found = {
-      ...defined({ separation: lastSeparation() }),
-      ...(await revisions.find(parsePath(request.path), request.revision, context.signal, { isReader: true })),
-    };
-    const isKnown = found.commit === request.known && request.separation === lastSeparation();
+    const path = parsePath(request.path);
+    const listed = await this.#deps.revisions.find(path, request.revision, context.signal, { isReader: true });
+    // Equal versions share their ids, but not their paths.
+    const tag = getOrCreate(this.#listTags, listed.files, () =>
+      idsDigest(listed.files.map(({ file }) => `${file.id} ${file.mountId} ${file.path}`)),
+    );
+    const found = { ...listed, separation: tag };
+    const isKnown = found.commit === request.known && request.separation === tag;
     // An earlier commit may have lost files that no engine needs.
     if (isKnown && found.current) return { ...found, files: [], unchanged: true };
     const selection = normalizeSelection(request.selection);

@@ -58,7 +58,7 @@ export function pinnedReads(
   const requireCurrent = async (request: PinnedRequest, context: RequestContext, why: string): Promise<void> => {
     const at = request[pinned];
     if (at === undefined) return;
-    const now = await handlers.revision({ path: at.root, revision: "main", known: at.commit }, context);
+    const now = await handlers.revision({ path: at.root, revision: "main" }, context);
     if (now.commit === at.commit) return;
     throw new HeadpondError("unsupported", `${at.root} was overwritten since ${at.commit}: ${why}`);
   };

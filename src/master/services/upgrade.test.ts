@@ -44,7 +44,7 @@ test("a confirmation names every node that is too old or unreachable, and change
     [
       { id: "w1", state: "live", version: "0.1.0", keeps: true },
       { id: "w2", state: "lost", version: "0.2.0" },
-      { id: "w3", state: "live", version: "0.12.0" },
+      { id: "w3", state: "live", version: "0.13.0" },
     ],
     ["w4"],
   );

@@ -57,6 +57,7 @@ export const featureLevels: readonly { readonly level: number; readonly release:
       release: "0.12.0",
       enables: "separating the cached files of different teams, the mount option sharing",
     },
+    { level: 18, release: "0.13.0", enables: "earlier commits that keep their cached files when those are shared" },
   ];
 
 /** Maximum nodes named in one message. */

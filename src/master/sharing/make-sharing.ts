@@ -20,7 +20,6 @@ type Parts = BaseParts &
     readonly scopes: ClusterScopes;
     readonly held: { has(id: FileVersionId): boolean };
     readonly settled: () => Promise<unknown>;
-    readonly onSeparated: () => void;
   };
 
 export function makeSharing(parts: Parts) {

@@ -37,8 +37,6 @@ type Dependencies = {
   readonly slices: TimeSlices;
   /** Resolves when a new leader knows what the workers have cached. */
   readonly settled: () => Promise<unknown>;
-  /** Retained revisions may have other content ids now. */
-  readonly onSeparated: () => void;
   readonly logger: Logger;
 };
 
@@ -219,7 +217,7 @@ export class Separator {
   }
 
   async #separate(id: FileVersionId): Promise<void> {
-    const { leadership, copies, settled, onSeparated, logger } = this.#deps;
+    const { leadership, copies, settled, logger } = this.#deps;
     const { proposer } = leadership;
     await settled();
     const { groups = [], isSuspect = false } = (await this.#divide(id, true)) ?? {};
@@ -248,7 +246,6 @@ export class Separator {
         timeMs,
       });
       this.separatedCount += ids.length;
-      onSeparated();
       copies.add(ids);
       const paths = groups.slice(0, recordedPathsMax).map(([first]) => first?.path ?? rootPath);
       logger.info("separated files that may no longer share a cached copy", { id, ids, paths, outcomes });

@@ -3,10 +3,10 @@
 import { type FileVersionId, fileVersionId, parseFileVersionId } from "../../base/ids.ts";
 import { type CommandOf, type NameReference, type ResultOf, separationKeys } from "../command.ts";
 import type { ContentKey } from "../contents.ts";
-import type { Revision } from "../documents.ts";
 import { teamsLevel } from "../feature-level.ts";
-import { keptVersionPrefix, revisionPrefix, rowKey, settingPrefix, textKey } from "../keys.ts";
+import { settingPrefix, textKey } from "../keys.ts";
 import type { Tree } from "../tree.ts";
+import { isSameKey, renumberInRevision } from "./revision-ids.ts";
 
 export function applySeparateContents(
   tree: Tree,
@@ -39,23 +39,10 @@ export function noteEarlierMerges(tree: Tree, levelBefore: number): void {
 }
 
 function moveInRevision(tree: Tree, name: Exclude<NameReference, number>, from: ContentKey, to: ContentKey): boolean {
-  const { rows } = tree.state;
-  const key = rowKey(revisionPrefix, name.revisionsId, name.number);
-  const revision = JSON.parse(rows.get(key)?.toString() ?? '{"files":[]}') as Revision;
-  const at = revision.files.findIndex((file) => file.path === name.path && isSame(file, from));
-  if (at === -1) return false;
-  const files = revision.files.map((file, position) => (position === at ? { ...file, ...to } : file));
-  rows.set(key, Buffer.from(JSON.stringify({ ...revision, files })));
-  for (const id of [from, to]) {
-    const file = files.findLast((each) => isSame(each, id));
-    const kept = rowKey(keptVersionPrefix, id.inodeId, id.contentVersion, name.revisionsId, name.number);
-    rows.set(kept, file && Buffer.from(JSON.stringify(file)));
-  }
-  return true;
-}
-
-function isSame(one: ContentKey, other: ContentKey): boolean {
-  return one.inodeId === other.inodeId && one.contentVersion === other.contentVersion;
+  const moved = renumberInRevision(tree, name, (file) =>
+    file.path === name.path && isSameKey(file, from) ? { ...file, ...to } : undefined,
+  );
+  return moved.length > 0;
 }
 
 function setSetting(tree: Tree, key: string, value: string): void {

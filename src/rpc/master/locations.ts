@@ -215,7 +215,7 @@ export const locationMethods = {
     }),
     Type.Object({
       ...Revision.properties,
-      /** The commit equals `known`, and `files` is empty. */
+      /** The commit equals `known`, its files have the same ids, and `files` is empty. */
       unchanged: Type.Optional(Type.Boolean()),
       ...immutable,
       /** See `Revision`. Since 0.10.0. */
@@ -224,7 +224,7 @@ export const locationMethods = {
       equivalents: Type.Optional(Type.Array(Type.String())),
       defect: Type.Optional(Type.String()),
       warning: Type.Optional(Type.String()),
-      /** Names the cluster's last separation, which gives files other ids without a new commit. Since 0.12.0. */
+      /** Changes when the files get other ids, which needs no new commit. In 0.12.0, only at a separation. */
       separation: Type.Optional(Type.String()),
     }),
   ),

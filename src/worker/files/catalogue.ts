@@ -14,7 +14,7 @@ import type { Logger } from "../../io/logger.ts";
 import { timeoutSignal } from "../../io/timeout-signal.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { Tree } from "./core/state.ts";
-import type { FileLists } from "./file-lists.ts";
+import type { Asked, FileLists } from "./file-lists.ts";
 import { isIntact } from "./findings.ts";
 import { keyOf, type TreeName, type TreeRecord } from "./model-tree.ts";
 import type { Reconciler } from "./reconciler.ts";
@@ -44,6 +44,8 @@ type Dependencies = {
   /** Called after each pass, and so at least every `checkMs`. */
   readonly onPass: () => void;
 };
+
+type Listed = ReadyModel & Asked;
 
 /** Repositories that are asked for one by one. For more, one comparison of all is cheaper. */
 const changedMax = 32;
@@ -100,9 +102,9 @@ export class Catalogue {
   async confirm(tree: Tree, path: Path, version = tree.record.commit): Promise<void> {
     const { clock, lists } = this.#deps;
     if (lists.isConfirmed(tree)) return;
-    const [{ tag }, { record }] = [lists, tree];
+    const [{ generation }, { record }] = [lists, tree];
     using timeout = timeoutSignal(clock, confirmWaitMs);
-    const comparing = this.#filesOf(path, version).then((files) => lists.compare(record, files, tag));
+    const comparing = this.#filesOf(path, version).then((files) => lists.compare(record, files, { generation }));
     await untilAborted(comparing, timeout.signal).catch(() => {});
   }
 
@@ -150,7 +152,7 @@ export class Catalogue {
   }
 
   async #pass(): Promise<void> {
-    const { clock, limits, masters, reconciler, reported } = this.#deps;
+    const { clock, limits, reconciler, reported } = this.#deps;
     const changed = this.#change?.repositories;
     if (changed === undefined && clock.monotonicMs() < this.#followDueMs) return;
     this.#change = undefined;
@@ -160,7 +162,7 @@ export class Catalogue {
     if (this.#isClosed) return;
     const isFew = (changed?.size ?? 0) <= changedMax;
     for (const repository of (isFew && changed) || []) {
-      for (const model of this.#names.note(await masters.ready(repository))) await this.#exportPresent(model);
+      for (const model of await this.#list(repository)) await this.#exportPresent(model);
     }
     // A comparison of all of this worker's models waits 1 ms per tree.
     const dueMs = this.#followedMs + reconciler.state.trees.size;
@@ -176,7 +178,7 @@ export class Catalogue {
     const { masters, reconciler, hubRoot } = this.#deps;
     const ready = new Set<Tree>();
     const byPath = new Map<Path, Tree>();
-    for (const model of this.#names.note(await masters.ready())) {
+    for (const model of await this.#list()) {
       const trees = await this.#exportPresent(model);
       for (const tree of trees) ready.add(tree);
       if (trees[0] !== undefined) byPath.set(model.path, trees[0]);
@@ -234,10 +236,10 @@ export class Catalogue {
 
   /** The trees of a commit that its directory may no longer have: the whole one first, then its selections. */
   async #exportAliased(alias: Path, root: Path, commit: string): Promise<Tree[]> {
-    const { cache, reconciler } = this.#deps;
+    const { cache, lists, reconciler } = this.#deps;
     const whole = await this.#export(
       { name: this.#names.of(root).name, commit },
-      { path: root, version: commit },
+      { path: root, version: commit, generation: lists.generation },
       false,
     );
     const isSelection = (tree: Tree): boolean =>
@@ -253,7 +255,7 @@ export class Catalogue {
     return model === undefined ? [] : this.#exportAll(model, isForStart);
   }
 
-  async #exportPresent(model: ReadyModel, isForStart = false): Promise<Tree[]> {
+  async #exportPresent(model: Listed, isForStart = false): Promise<Tree[]> {
     if (!isForStart && !this.#isExported(model.path)) return [];
     const { name, commit, isLocal } = this.#names.of(model.path);
     const trees = await this.#exportAll(model, isForStart);
@@ -265,7 +267,7 @@ export class Catalogue {
   }
 
   /** Names lead to the first tree: the whole model, if that is complete. */
-  async #exportAll(model: ReadyModel, isForStart: boolean): Promise<Tree[]> {
+  async #exportAll(model: Listed, isForStart: boolean): Promise<Tree[]> {
     const { path: root, isPartial = false, selections = [] } = model;
     const { name, commit = model.version } = this.#names.of(root);
     const trees: Tree[] = [];
@@ -280,7 +282,7 @@ export class Catalogue {
   }
 
   /** Under a local name if another team has the directory. A trusted model takes that over, unless it is in use. */
-  async #export(name: TreeName, model: ReadyModel, isForStart: boolean, selection?: FileSelection) {
+  async #export(name: TreeName, model: Listed, isForStart: boolean, selection?: FileSelection) {
     const { reconciler } = this.#deps;
     const { path } = model;
     const isTaken = (tree: Tree): boolean => !this.#names.mayUse(tree, path);
@@ -293,18 +295,20 @@ export class Catalogue {
     return this.#exportAs({ ...name, name: this.#names.localOf(path) }, model, isForStart, selection);
   }
 
-  async #exportAs(name: TreeName, { path, version }: ReadyModel, isForStart: boolean, selection?: FileSelection) {
+  async #exportAs(name: TreeName, model: Listed, isForStart: boolean, selection?: FileSelection) {
+    const { path, version } = model;
     const { cache, lists, reconciler } = this.#deps;
     const current = reconciler.state.current.get(keyOf(name));
     const known = current !== undefined && isIntact(cache, current) ? current : undefined;
-    if (known !== undefined && lists.isConfirmed(known)) return known;
-    const { tag } = lists;
+    // Two mounts may have one commit under different ids, which would replace each other in every pass.
+    const isOfOtherPath = !isForStart && known?.record.root !== path;
+    if (known !== undefined && (isOfOtherPath || lists.isConfirmed(known, model))) return known;
     const files = await this.#filesOf(path, version, selection);
     const record = { format: 1, ...name, root: path, files } as const;
-    lists.compare(record, files, tag);
+    lists.compare(record, files, model);
     const plan = () => reconciler.plan(record, isForStart, (tree) => this.#names.mayUse(tree, path));
     if (known === undefined) return plan();
-    lists.compare(known.record, files, tag);
+    lists.compare(known.record, files, model);
     // Its names stay until the new files can take them over.
     const isReplaceable = files.every(([, id]) => cache.get(id)?.isComplete === true);
     return lists.isOutdated(known) && isReplaceable ? plan() : known;
@@ -318,8 +322,13 @@ export class Catalogue {
     });
   }
 
-  async #ready(path: Path): Promise<readonly ReadyModel[]> {
-    return this.#names.note((await this.#deps.masters.ready(path).catch(ignoring("not-found"))) ?? []);
+  async #ready(path: Path): Promise<readonly Listed[]> {
+    return (await this.#list(path).catch(ignoring("not-found"))) ?? [];
+  }
+
+  async #list(path?: Path): Promise<readonly Listed[]> {
+    const { generation } = this.#deps.lists;
+    return this.#names.note(await this.#deps.masters.ready(path)).map((model) => ({ generation, ...model }));
   }
 
   /** A model without a name is exported only once a start has asked for it: most are checkpoints that no engine reads. */

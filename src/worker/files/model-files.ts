@@ -188,9 +188,10 @@ export class ModelFiles implements CacheExports {
     this.#catalogue?.noteChange();
   }
 
-  noteSeparation(tag: string): void {
-    if (tag !== this.#lists.tag) this.#catalogue?.noteChange();
-    this.#lists.tag = tag;
+  /** The cache has gained a file, or the masters have announced other ids. */
+  noteNewIds(): void {
+    this.#lists.generation++;
+    this.#catalogue?.noteChange();
   }
 
   /** A changed tag means that an alias or a Hub ref may have moved. */

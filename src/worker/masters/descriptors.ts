@@ -27,7 +27,6 @@ export class Descriptors {
     entriesMax: goneMax,
     onEvict: (_, id) => this.#known.delete(id),
   });
-  #separationTag: string | undefined;
   /** By id and path, for the contents that are known here under another path. */
   readonly #atPaths = new BoundedMap<string, FileDescriptor>({ entriesMax: knownMax });
   readonly #asking = new SingleFlight<string, FileDescriptor>();
@@ -51,13 +50,7 @@ export class Descriptors {
     this.#gone.set(id, true);
   }
 
-  /** After a separation, a remembered descriptor may name a path that no longer has its id. */
-  noteSeparation(tag: string): void {
-    if (tag !== this.#separationTag) this.forgetAll();
-    this.#separationTag = tag;
-  }
-
-  /** Call when the cluster changes, because version ids are per cluster. */
+  /** Call when ids may have changed their meaning, as in another cluster. */
   forgetAll(): void {
     this.#known.clear();
     this.#atPaths.clear();
