@@ -35,6 +35,7 @@ import { pollStores } from "../sync/store-polling.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import { isServing, type WorkerRegistry } from "../workers/worker-registry.ts";
 import { mergeByModel, planCopies, splitBySubsets, surplusCopies } from "./copies.ts";
+import { CorruptLoads } from "./corrupt-loads.ts";
 import {
   type CopyTask,
   type Demand,
@@ -115,8 +116,8 @@ type DrainProgress = {
   /** Contents that no remaining worker has, and that no load can copy, because they have no path. */
   readonly overwritten: FileVersionId[];
 };
-/** A running load, with the retry keys of its task and the name of its demand. */
-type StartedLoad = { readonly keys: readonly string[]; readonly name: string | undefined; readonly release: Release };
+/** A running load, with the retry keys of its task. */
+type StartedLoad = { readonly keys: readonly string[]; readonly demand: Demand; readonly release: Release };
 /** `planning`: the mounts for which a load is being planned. */
 type Starts = { readonly slots: Slots; readonly planning: Set<string> };
 type Target = { readonly file: FileDescriptor; readonly min: number; readonly max: number };
@@ -145,10 +146,12 @@ export class ReplicationManager {
   readonly #limits: ReplicationLimits;
   readonly #starts: () => Starts;
   readonly #pacing: () => { readonly copies: PassPacing; readonly policies: PassPacing };
+  readonly #corrupt: () => CorruptLoads;
   readonly #state: () => TermState;
 
   constructor(dependencies: ReplicationManagerDependencies) {
     this.#state = dependencies.terms.local(() => new TermState());
+    this.#corrupt = dependencies.terms.local(() => new CorruptLoads(dependencies));
     this.#deps = dependencies;
     this.#limits = { ...replicationLimits, ...dependencies.limits };
     this.#starts = dependencies.terms.local(() => newStarts(this.#limits));
@@ -509,9 +512,9 @@ export class ReplicationManager {
     const { slots, planning } = this.#starts();
     for (const task of tasks) {
       const beganMs = clock.monotonicMs();
-      const workers = task.workers.filter(
-        (id) => (this.#state().retries.get(`${id} ${task.key}`)?.atMs ?? 0) <= beganMs,
-      );
+      const workers = this.#corrupt()
+        .eligible(task)
+        .filter((id) => (this.#state().retries.get(`${id} ${task.key}`)?.atMs ?? 0) <= beganMs);
       if (workers.length === 0) continue;
       const store = files.mountsOf(task.path);
       const release = planning.has(store) ? undefined : slots.tryTake({ store });
@@ -551,7 +554,7 @@ export class ReplicationManager {
         ...defined({ selection }),
         ...baseFields(base),
       });
-      this.#state().jobs.set(job.id, { keys, name, release });
+      this.#state().jobs.set(job.id, { keys, demand, release });
       logger.info("started a replication load", { path, workers, bytes, jobId: job.id });
     } catch (error) {
       release();
@@ -561,9 +564,10 @@ export class ReplicationManager {
   }
 
   /** Each loop reaps its own. */
-  async #reapLoads(isOwn: (load: StartedLoad) => boolean): Promise<void> {
+  async #reapLoads(isOwn: (demand: Demand) => boolean): Promise<void> {
     const { clock, jobs, logger, demands: policies } = this.#deps;
-    for (const [id, { keys, name, release }] of [...this.#state().jobs].filter(([, load]) => isOwn(load))) {
+    for (const [id, { keys, demand, release }] of [...this.#state().jobs].filter(([, load]) => isOwn(load.demand))) {
+      const { name } = demand;
       if (jobs.isOutdated(id)) {
         logger.info("cancelling a load whose files were replaced or removed", { jobId: id });
         await jobs.cancel(id);
@@ -578,6 +582,7 @@ export class ReplicationManager {
       if (state === "running" || state === "planning") continue;
       this.#state().jobs.delete(id);
       release();
+      if (job !== undefined) this.#corrupt().noteEnded(demand, job);
       if (name !== undefined && job !== undefined) policies.onLoadEnded(name, job);
       if (state === "succeeded") for (const key of keys) this.#state().retries.delete(key);
     }

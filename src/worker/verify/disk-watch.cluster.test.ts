@@ -103,6 +103,23 @@ for (const [fault, cause] of Object.entries(faults)) {
   });
 }
 
+test("a repair whose source stays wrong ends and is reported, until a read gets the file", async () => {
+  await withCluster(async (cluster) => {
+    const repairs = { ...limits.repairs, wrongMsMax: 50 };
+    const worker = await cluster.addWorker("w1", { limits: { ...limits, repairs } });
+    const { file, bytes, path } = await cached(cluster, worker, 3 * testBlockBytes);
+    const problems = (): string => worker.status().problems.join();
+    const error = new HeadpondError("corrupt", "its layer fails its digest", { retryable: false });
+    const heal = cluster.origin.inject({ operation: "read", fault: { kind: "error", error } });
+    fs.rmSync(path);
+    await cluster.until("it is named", () => problems().includes(`${file.path}: its store keeps sending`));
+    assert.doesNotMatch(problems(), /not yet repaired/);
+    heal();
+    assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes));
+    await cluster.until("it is no longer named", () => !problems().includes("keeps sending"));
+  });
+});
+
 test("the repair of an unused file neither exceeds the capacity nor evicts a newer model", async () => {
   await withCluster(async (cluster) => {
     const capacityBytes = 10 * testBlockBytes;

@@ -3,9 +3,12 @@
  * is verified, and its bad blocks are fetched again. A lost one is fetched again if it is wanted, but evicts a model only
  * if it is in use. A repair that fails is retried until the file leaves the cache or its under store no longer has the
  * content. An exported file that stays damaged is discarded, so that its readers fail, and then counts as lost.
+ *
+ * A file whose sources keep sending wrong bytes is left to the next load or read, and is reported meanwhile.
  */
 
 import { exponentialMs } from "../../base/backoff.ts";
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, MountId } from "../../base/ids.ts";
@@ -14,7 +17,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
-import type { DamageRecords } from "../cache/damage-records.ts";
+import { type DamageRecords, damageLimits } from "../cache/damage-records.ts";
 import { ProgressWatchdog } from "../progress-watchdog.ts";
 import type { ReadGuard } from "./read-guard.ts";
 
@@ -28,6 +31,10 @@ export type FileRepairLimits = {
   readonly wantedForMs: number;
   /** How long programs may go on reading an exported file whose repair fails or waits. */
   readonly damagedMsMax: number;
+  /** How long after its first wrong transfer a further one ends a repair. A peer may get a good copy meanwhile. */
+  readonly wrongMsMax: number;
+  /** How long a file without a good source is reported after the last attempt. It may have been deleted since. */
+  readonly reportedMs: number;
 };
 
 export const fileRepairLimits: FileRepairLimits = {
@@ -36,6 +43,8 @@ export const fileRepairLimits: FileRepairLimits = {
   retryMaxMs: 30_000,
   wantedForMs: 24 * 3_600_000,
   damagedMsMax: 20_000,
+  wrongMsMax: 300_000,
+  reportedMs: 3_600_000,
 };
 
 export type FileRepairDependencies = {
@@ -60,6 +69,7 @@ type Repair = {
   /** It was in use when it was lost. */
   mayEvictModels: boolean;
   failures: number;
+  wrongSinceMs?: number;
   error: string | undefined;
   /** Discards the file if its repair makes no progress. */
   watchdog: ProgressWatchdog | undefined;
@@ -72,14 +82,29 @@ export class FileRepairs {
   readonly #repairs = new Map<FileVersionId, Repair>();
   readonly #queues = new Map<MountId, Queue>();
   readonly #running = new Set<Promise<void>>();
+  /** The files without a good source, by path, because a corrected upload has another id. */
+  readonly #unsourced: BoundedMap<FileDescriptor["path"], true>;
   readonly #closing = new AbortController();
 
   constructor(dependencies: FileRepairDependencies) {
     this.#deps = dependencies;
+    const expiry = { afterMs: dependencies.limits.reportedMs, nowMs: () => dependencies.clock.monotonicMs() };
+    this.#unsourced = new BoundedMap({ entriesMax: damageLimits.filesMax, expiry });
+  }
+
+  /** The file has failed its digest. */
+  noteMismatch({ id, descriptor }: CachedFile): void {
+    if (this.#isRefused(id)) this.#unsourced.set(descriptor.path, true);
+  }
+
+  /** The file has matched its digest or manifest. */
+  noteVerified({ descriptor }: CachedFile): void {
+    this.#unsourced.delete(descriptor.path);
   }
 
   /** The file was changed or damaged. One that was never complete is left to its readers and loads until it is. */
   noteSuspect(file: CachedFile): void {
+    if (file.isComplete && !file.isSuspect && file.descriptor.digest === undefined) this.noteVerified(file);
     if (!file.wasComplete || !file.isSuspect || this.#closing.signal.aborted) return;
     const repair = this.#add(file);
     if (!file.wasExported) return;
@@ -100,7 +125,7 @@ export class FileRepairs {
     const { clock, limits, isExported, isHeld } = this.#deps;
     const isInUse = file.isPinned || file.isOpen || file.isProtected || isHeld(file.id);
     const isWanted = isInUse || isExported(file.id) || clock.monotonicMs() - file.lastAccessMs < limits.wantedForMs;
-    if (!file.wasComplete || !isWanted) return;
+    if (!file.wasComplete || !isWanted || this.#isRefused(file.id)) return;
     const repair = this.#add(file);
     repair.watchdog?.stop();
     repair.watchdog = undefined;
@@ -108,19 +133,25 @@ export class FileRepairs {
     repair.mayEvictModels ||= isInUse;
   }
 
-  /** One line for all repairs that have failed so far. */
+  /** One line for all repairs that have failed so far, and one for all files without a good source. */
   problems(): readonly string[] {
     const failed = [...this.#repairs.values()].filter(({ error }) => error !== undefined);
-    const [first] = failed;
-    if (first === undefined) return [];
-    const others = failed.length === 1 ? "" : ` (and ${failed.length - 1} more files)`;
-    return [`${first.descriptor.path}${others}: damaged or lost on disk, and not yet repaired: ${first.error}`];
+    const failedPaths = failed.map(({ descriptor }) => descriptor.path);
+    const unsourced = Array.from(this.#unsourced, ([path]) => path);
+    return [
+      ...describe(failedPaths, `damaged or lost on disk, and not yet repaired: ${failed[0]?.error}`),
+      ...describe(unsourced, "its store keeps sending bytes that fail its checksum: upload it again, then load it"),
+    ];
   }
 
   async close(): Promise<void> {
     this.#closing.abort(new Error("the worker is stopping"));
     for (const { watchdog } of this.#repairs.values()) watchdog?.stop();
     await Promise.all(this.#running);
+  }
+
+  #isRefused(id: FileVersionId): boolean {
+    return this.#deps.damage.nextSource(id).kind === "none";
   }
 
   #add({ id, descriptor }: CachedFile): Repair {
@@ -166,7 +197,9 @@ export class FileRepairs {
   async #attempt(repair: Repair): Promise<void> {
     const { cache, guard, logger } = this.#deps;
     const { descriptor, lost } = repair;
-    if (repair.clusterId !== cache.clusterId) return this.#end(repair, "abandoned");
+    // Only a lost file: one that is still cached may have readers, which `#failed` must stop.
+    if (repair.clusterId !== cache.clusterId || (lost !== undefined && this.#isRefused(descriptor.id)))
+      return this.#end(repair, "abandoned");
     if (lost === undefined && cache.get(descriptor.id) === undefined) return this.#end(repair, "abandoned");
     // A failed attempt has given back the space of the missing blocks.
     if (!repair.mayEvictModels && !(await cache.reads.reserveAhead(descriptor))) {
@@ -194,8 +227,15 @@ export class FileRepairs {
     const { message } = toHeadpondError(error);
     const next = damage.nextSource(id);
     const file = cache.get(id);
+    const nowMs = clock.monotonicMs();
+    const isWrong = isHeadpondError(error, "corrupt");
+    const staysWrong = isWrong && nowMs - (repair.wrongSinceMs ??= nowMs) >= limits.wrongMsMax;
+    // Fetching it again as a new file has not helped either.
+    const isWrongAgain = next.kind === "peers" && next.isRepeated && file?.wasComplete === false;
+    const hasNoSource = next.kind === "none" || staysWrong || isWrongAgain;
+    if (hasNoSource) this.#unsourced.set(path, true);
     // Further attempts would only evict other files, or pay for the same wrong bytes again.
-    const isFutile = (repair.lost !== undefined && isHeadpondError(error, "no-space")) || next.kind === "none";
+    const isFutile = (repair.lost !== undefined && isHeadpondError(error, "no-space")) || hasNoSource;
     // A cluster of an earlier release finds its wrong block only when the whole file is read.
     if (next.kind === "peers" && next.isRepeated) file?.discard(error);
     if (isFutile || isHeadpondError(error, "version-mismatch", "not-found")) {
@@ -218,4 +258,9 @@ export class FileRepairs {
     this.#repairs.delete(descriptor.id);
     this.#deps.onEnded(result);
   }
+}
+
+function describe([first, ...others]: readonly string[], problem: string): string[] {
+  if (first === undefined) return [];
+  return [`${first}${others.length === 0 ? "" : ` (and ${others.length} more files)`}: ${problem}`];
 }

@@ -56,6 +56,7 @@ export function makeVerification(context: WorkerContext, parts: Needed) {
     onVerified: (file, method) => {
       metrics.digestChecked(method);
       guard.noteVerified(file);
+      repairs.noteVerified(file);
     },
     // A direct read would wait for buffered writes. A worker without peers would read the whole model twice.
     readsThroughCache: (file) =>
@@ -65,6 +66,7 @@ export function makeVerification(context: WorkerContext, parts: Needed) {
     onMismatch: (file) => {
       metrics.damaged("file");
       guard.noteMismatch(file);
+      repairs.noteMismatch(file);
     },
     hasNoUnderStore: (file) => stores.hasNoUnderStore(file),
   });
@@ -79,6 +81,7 @@ export function makeVerification(context: WorkerContext, parts: Needed) {
     notifyPeers: (id, notice) => void sendMismatchNotice({ members, http: bulk }, id, notice),
     onRefused: () => metrics.readRefused(),
   });
+  const { repairs, diskWatch } = makeDiskChecks(context, guard);
   const readAhead: ReadAhead = new ReadAhead({
     logger,
     threads,
@@ -90,7 +93,7 @@ export function makeVerification(context: WorkerContext, parts: Needed) {
   const notifyPeers = (report: WrongBlock): Promise<void> => sendWrongBlock({ members, http: bulk }, report);
   const wrongBlocks = new WrongBlocks({ cache, clock, logger, digests, fetcher, notifyPeers });
   const hashes = new ContentHashes({ cache, threads, fetcher, onReadBack: (bytes) => metrics.digestReadBack(bytes) });
-  return { hashes, digests, guard, readAhead, scrub, wrongBlocks, ...makeDiskChecks(context, guard) };
+  return { hashes, digests, guard, readAhead, scrub, wrongBlocks, repairs, diskWatch };
 }
 
 /** Notices and repairs what other programs or a failing disk do to cached files. */
