@@ -14,6 +14,8 @@ const exceptionsPath = "scripts/compatibility-exceptions.json";
 const testFolders = ["src/cli", "src/client"];
 /** These helpers pass options and settings as a user does, so they are the release's too. The others use internals. */
 const helperFolder = "src/testing/processes";
+/** Stand-ins and data are what those tests were written against. Other TypeScript helpers use internals. */
+const isFixture = (file) => !file.endsWith(".ts") || /stand[-_]in/.test(file);
 /** Too slow to run twice: a file of these kinds that has not changed is left to its own gate. */
 const slowKinds = ["system", "soak"];
 
@@ -36,7 +38,11 @@ export async function runReleasedTests({ root, directory, paths, ...runner }) {
   if (files.length === 0) return undefined;
 
   copyCheckout(root, directory, git("ls-files", "--cached", "--others", "--exclude-standard"));
-  const archive = execFileSync("git", ["archive", commit, helperFolder, ...files], { cwd: root, maxBuffer: Infinity });
+  const fixtures = git("ls-tree", "-r", "--name-only", commit, "src/testing").filter(isFixture);
+  const archive = execFileSync("git", ["archive", commit, helperFolder, ...fixtures, ...files], {
+    cwd: root,
+    maxBuffer: Infinity,
+  });
   execFileSync("tar", ["-x", "-C", directory], { input: archive });
 
   // The plan reads the present files. And only outside a batch is a failure to load reported under the file's name.

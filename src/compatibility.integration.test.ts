@@ -33,6 +33,11 @@ test("a released test may fail only as an exception and the changelog say, and s
     "src/cli/edited.system.test.ts": testsOf(["slow and edited"], "old"),
     "src/cli/same.system.test.ts": testsOf(["slow and unchanged"], "old"),
     "src/client/internal.test.ts": 'import { internal } from "../cli/answer.ts";',
+    "src/testing/engines/replaced-stand-in.ts": "old",
+    "src/testing/engines/edited.py": "old",
+    "src/client/fixtures.test.ts": `${imports} import { readFileSync } from "node:fs";
+      for (const name of ["replaced-stand-in.ts", "edited.py"])
+        test(name, () => assert.equal(readFileSync("src/testing/engines/" + name, "utf8"), "old"));`,
     "src/client/loads.test.ts": `${imports} test("loads", () => {});`,
   });
   git("init", "--quiet");
@@ -44,6 +49,7 @@ test("a released test may fail only as an exception and the changelog say, and s
     "src/cli/answer.ts": 'export const answer = (name) => (name === "repaired" ? "old" : "new");',
     [file]: testsOf(changedTests, "new"),
     "src/cli/edited.system.test.ts": testsOf(["slow and edited"], "new"),
+    "src/testing/engines/edited.py": "new",
     "CHANGELOG.md": "## Unreleased\n- New answers\n\n## 1.0.0 (then)\n- Old answers\n",
     "scripts/compatibility-exceptions.json": JSON.stringify({
       changed: [
@@ -55,6 +61,7 @@ test("a released test may fail only as an exception and the changelog say, and s
       cannotRun: ["internal", "loads"].map((name) => ({ file: `src/client/${name}.test.ts`, reason: "internals" })),
     }),
   });
+  rmSync(join(root, "src/testing/engines/replaced-stand-in.ts"));
   rmSync(join(root, "src/client"), { recursive: true });
 
   const runner = { node: process.execPath, atOnceMin: 2, atOnceMax: 2, timeoutMs: 60_000 };
