@@ -36,6 +36,7 @@ import { ownHubCache, sharedHubCache } from "./hub-cache.ts";
 import { installedKernels } from "./installed-kernels.ts";
 import { detachSnapshot, readLaunch } from "./reload/engine-child.ts";
 import { withGate } from "./reload/gate.ts";
+import { withoutAdapters } from "./reload/vllm-command.ts";
 import { RunDirectory } from "./run-directory.ts";
 
 export function addRun(commands: Commands): void {
@@ -115,7 +116,8 @@ export function addRun(commands: Commands): void {
     const caches = flags["artifacts"] === false ? {} : await compileCaches(context, flags, executable, argv, models);
     const given = { ...caches, ...process.env, HEADPOND_MODEL_DIR: directory, [runVariable]: "1" };
     const environment = engineEnvironment({ ...hub, endpoint }, given);
-    const command = withGate(withModels(argv, [{ ...main, directory }, ...others]), environment, launch?.gate);
+    const words = withoutAdapters(argv, launch?.laterAdapters ?? []);
+    const command = withGate(withModels(words, [{ ...main, directory }, ...others]), environment, launch?.gate);
     return execEngine(context, executable, command.argv, command.environment);
   });
   explainForeignOptions(run);

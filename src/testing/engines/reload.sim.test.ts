@@ -27,6 +27,8 @@ class SimulatedEngine {
     weights: "a.0",
   };
   isInPlannedRestart = false;
+  /** Another program has taken it out of service, so its restart costs no capacity. */
+  wasPaused = false;
 
   get commit(): string {
     return this.state.current[0]?.commit ?? "";
@@ -39,12 +41,14 @@ class SimulatedEngine {
     if (current !== before.current && current[0] !== before.previous?.[0])
       assert.equal(this.commit, wanted[0], "it takes only the newest version");
     if (phase === "serving") assert.equal(this.process?.weights, this.commit, "it serves what it has leased");
+    if (before.phase === "resuming" || before.phase === "starting") this.wasPaused = false;
+    if (event.kind === "paused") this.wasPaused = true;
     if (phase === before.phase) return;
     assert.ok(!before.isEnding || phase === "ended", "nothing starts after a signal");
     if (phase === "starting" || phase === "ended") assert.equal(this.process, undefined, "no process is left behind");
     if (phase === "starting") this.process = { startedOn: this.commit, weights: this.commit };
     if (phase === "serving" || phase === "draining") this.isInPlannedRestart = false;
-    if (phase === "stopping" && event.kind === "done") this.isInPlannedRestart = true;
+    if (phase === "stopping" && event.kind === "done") this.isInPlannedRestart = !this.wasPaused;
     if (this.process === undefined) return;
     if (phase === "reloading" || phase === "testing") {
       assert.ok(this.process.isDrained, "no request spans a reload");

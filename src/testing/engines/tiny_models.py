@@ -21,6 +21,8 @@ linear = dict(linear_num_key_heads=2, linear_num_value_heads=2, linear_key_head_
 wide = dict(num_attention_heads=4, num_key_value_heads=4, head_dim=128, mamba_ssm_dtype="float32")
 kinds = {
     "dense": lambda: t.LlamaForCausalLM(t.LlamaConfig(**common)),
+    "qwen3": lambda: t.Qwen3ForCausalLM(t.Qwen3Config(**common)),
+    "gpt-oss": lambda: t.GptOssForCausalLM(t.GptOssConfig(**common, num_local_experts=4, num_experts_per_tok=2)),
     "experts": lambda: t.Qwen3MoeForCausalLM(
         t.Qwen3MoeConfig(**common, num_experts=4, num_experts_per_tok=2, moe_intermediate_size=128)
     ),

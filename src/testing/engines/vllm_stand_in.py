@@ -6,7 +6,8 @@ during a pause. After a failed reload it looks healthy until a request kills it.
 
 An answer is `KIND/VALUES`: the configuration's `kind`, and the first byte of each tensor that took part. The value 66
 fails a load, 67 hangs it, and 68 is NaN, which outlasts a reload.
-The kind `packed` reloads wrongly, and `crashing` does not start.
+The kind `packed` reloads wrongly, and `crashing` does not start. A reload of `vision` skips all tensors but the first,
+and so does its score.
 """
 
 import asyncio
@@ -81,7 +82,8 @@ class Engine:
         if self.has_nan:
             return 400, "Out of range float values are not JSON compliant: nan"
         text = "cut" if left > 0 else f"{self.kind()}/{'+'.join(map(str, used))}"
-        return 200, {"choices": [{"text": text, "logprobs": {"token_logprobs": [-sum(used)]}}]}
+        score = next(iter(used)) if self.kind() == "vision" else sum(used)
+        return 200, {"choices": [{"text": text, "logprobs": {"token_logprobs": [-score]}}]}
 
     async def answer(self, path, query, body):
         if path == "/v1/completions":
@@ -91,9 +93,16 @@ class Engine:
             return self.load_adapter(body["lora_name"], body["lora_path"])
         if path == "/v1/unload_lora_adapter":
             return 200 if self.adapters.pop(body["lora_name"], None) else 404, {}
+        if path == "/weight_checker":
+            if body["action"] == "reset":
+                self.weights = dict.fromkeys(self.weights, 0)
+            # A packed copy is no parameter.
+            return 200, {"checksums": {name: str(abs(value)) for name, value in self.weights.items()}}
         if path == "/collective_rpc":
             for name, value in tensors_of(body["kwargs"]["weights_path"]).items():
                 self.weights[name] = -value if self.kind() == "packed" else value
+                if self.kind() == "vision":
+                    break
             await asyncio.sleep(3600 if 67 in self.weights.values() else 0.02)
             self.is_broken |= 66 in self.weights.values()
             return (500, "out of memory") if self.is_broken else (200, {})

@@ -22,6 +22,8 @@ export type Launch = {
   readonly worker: WorkerId;
   readonly models: readonly [EngineModel, ...EngineModel[]];
   readonly gate?: GateSettings;
+  /** The names in `--lora-modules` to leave out, because they are loaded behind the gate. */
+  readonly laterAdapters?: readonly string[];
 };
 
 export type EngineChild = {

@@ -15,6 +15,8 @@ import { obstacleOfRelease, type VllmCommand } from "./vllm-command.ts";
 
 export type Timeouts = { readonly drainMs: number; readonly loadMs: number | undefined };
 
+type Launched = { readonly suspected: string | undefined; readonly lacksAdapters: boolean };
+
 const loadMsDefault = 10 * 60_000;
 const probeMs = 250;
 const watchMs = 5000;
@@ -55,6 +57,11 @@ export class EngineControl {
     return this.#timeouts.loadMs ?? Math.max(loadMsDefault, 1.5 * this.#longestStartMs);
   }
 
+  /** Whether it can start without its adapters, as far as its command shows. */
+  get loadsAdapters(): boolean {
+    return typeof this.#gate !== "string" && this.#command.adapterObstacle === undefined;
+  }
+
   /** Another server at the address would be taken for the engine. vLLM also leaves its socket's file behind. */
   async untilAddressIsFree(signal: AbortSignal): Promise<void> {
     const { address } = this.#command;
@@ -77,17 +84,28 @@ export class EngineControl {
     });
   }
 
-  /** Waits for as long as it takes. */
-  async untilReady(commit: string, isScored: boolean, signal: AbortSignal): Promise<Started> {
+  /**
+   * Waits for as long as it takes. It then opens the gate, unless the weights are defective or adapters are still to be
+   * loaded. `suspected`: the defect that samples of the weights have shown, which counts if there is no score.
+   */
+  async untilReady(commit: string, { suspected, lacksAdapters }: Launched, signal: AbortSignal): Promise<Started> {
     const { clock } = this.#context;
+    const isClosed = typeof this.#gate !== "string" && this.#gate.startsClosed === true;
     for (const beganMs = clock.monotonicMs(); ; await clock.sleep(probeMs, signal)) {
       using probe = timeoutSignal(clock, probeTimeoutMs, { signal });
       const [health] = await Promise.allSettled([this.#api.checkHealth(probe.signal)]);
       if (health.status === "rejected") continue;
       this.#longestStartMs = Math.max(this.#longestStartMs, clock.monotonicMs() - beganMs);
       const obstacles = await this.#obstacles(commit, probe.signal);
-      const score = isScored ? await this.#api.score("finiteness", undefined, probe.signal).catch(() => "") : "";
-      return typeof score === "string" || isFiniteScore(score) ? obstacles : { ...obstacles, defect: notFinite };
+      // The first request may compile kernels. But without a closed gate, it may wait behind others, or for a pause.
+      using scoring = timeoutSignal(clock, Math.max(probeTimeoutMs, isClosed ? this.deadlineMs : 0), { signal });
+      const score = await this.#api.score("finiteness", undefined, scoring.signal).catch(() => undefined);
+      // It is probably exiting, and must not count as ready.
+      if (score === undefined && isClosed) continue;
+      const defect = typeof score !== "object" ? suspected : isFiniteScore(score) ? undefined : notFinite;
+      if (isClosed && (defect !== undefined || !lacksAdapters))
+        await this.#api.gate(defect === undefined ? "open" : "refuse", signal);
+      return { ...obstacles, defect, lacksAdapters };
     }
   }
 
@@ -104,8 +122,7 @@ export class EngineControl {
       const answered = Promise.allSettled([this.#api.isPaused(signal)]);
       let [waitedMs, silentMs, isSilent] = [0, 0, false];
       while ((await within(answered)) === undefined) {
-        using timeout = timeoutSignal(clock, gateTimeoutMs, { signal });
-        const { calls = 0 } = (await this.#api.gate("status", timeout.signal).catch(() => undefined)) ?? {};
+        const { calls = 0 } = (await this.#askGate("status")) ?? {};
         if (calls === 0) silentMs += watchMs;
         waitedMs += watchMs;
         // Another program's call explains a silence, but may itself be waiting for a hung core.
@@ -122,17 +139,37 @@ export class EngineControl {
     const { clock } = this.#context;
     const child = this.#child;
     if (child === undefined) return false;
-    using timeout = timeoutSignal(clock, gateTimeoutMs);
     // The server would wait for the requests that the gate holds.
-    if (mayKill) await this.#api.gate("stop", timeout.signal).catch(() => {});
+    let gate = mayKill ? await this.#askGate("stop") : undefined;
+    // A drain does not wait for slow clients, whose answers would end with the process.
+    const untilMs = clock.monotonicMs() + this.#timeouts.drainMs;
+    while ((gate?.readers ?? 0) > 0 && !this.#context.signal.aborted && clock.monotonicMs() < untilMs) {
+      await clock.sleep(probeMs);
+      gate = await this.#askGate("status");
+    }
     child.kill("SIGTERM");
     const timer = mayKill ? clock.timer(stopMs, () => child.kill("SIGKILL")) : undefined;
     void child.exited.then(() => timer?.clear());
     return true;
   }
 
+  async #askGate(command: "status" | "stop"): ReturnType<VllmApi["gate"]> {
+    using timeout = timeoutSignal(this.#context.clock, gateTimeoutMs);
+    return await this.#api.gate(command, timeout.signal).catch(() => undefined);
+  }
+
+  /** A user's middleware may have credentials of its own. */
+  async #adapterObstacle(signal: AbortSignal): Promise<string | undefined> {
+    const { adapters, adapterObstacle } = this.#command;
+    if (adapterObstacle !== undefined || adapters.length === 0) return adapterObstacle;
+    return this.#api.unloadAdapter("headpond-probe", signal).then(
+      () => undefined,
+      (error: unknown) => `the engine refuses its routes for adapters: ${toHeadpondError(error).message}`,
+    );
+  }
+
   async #obstacles(commit: string, signal: AbortSignal): Promise<Started> {
-    const { obstacle, adapterObstacle } = this.#command;
+    const { obstacle } = this.#command;
     const forAll = (reason: string): Started => ({ obstacle: reason, adapterObstacle: reason });
     try {
       const api = this.#api;
@@ -143,7 +180,7 @@ export class EngineControl {
       ]);
       if (gate === undefined)
         return forAll(typeof this.#gate === "string" ? this.#gate : "the engine has not loaded Headpond's middleware");
-      return { obstacle: obstacle ?? obstacleOfRelease(release), adapterObstacle };
+      return { obstacle: obstacle ?? obstacleOfRelease(release), adapterObstacle: await this.#adapterObstacle(signal) };
     } catch (error) {
       return forAll(`the engine refuses its development routes: ${toHeadpondError(error).message}`);
     }

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
+import { HeadpondError } from "../../../base/errors.ts";
 import type { EngineReport } from "../../../base/models/engine-report.ts";
 import { ManualClock } from "../../../testing/memory/manual-clock.ts";
 import { EngineControl } from "./engine-control.ts";
@@ -12,7 +13,9 @@ import { readVllmCommand } from "./vllm-command.ts";
 /** The first letter of a commit is its configuration. The commit `nan` has diverged. */
 async function start(t: TestContext, first = "a1", options: string[] = []) {
   const clock = new ManualClock();
-  const vllm = { weights: "", isOpen: true, isPaused: false, hasNan: false, requestMs: 0 };
+  const vllm = { weights: "", isOpen: true, isPaused: false, hasNan: false, requestMs: 0, starts: 0, mayRestart: true };
+  /** The weights that requests could reach. */
+  const served = new Set<string>();
   const api = {
     checkHealth: () => {},
     setVersion: () => {},
@@ -23,16 +26,19 @@ async function start(t: TestContext, first = "a1", options: string[] = []) {
       return mode === "wait" && clock.sleep(vllm.requestMs);
     },
     resume: () => (vllm.isPaused = false),
-    score: () => [vllm.hasNan ? Number.NaN : 1],
+    score: () => [vllm.hasNan ? Number.NaN : vllm.weights.length],
+    checksums: () => ({}),
+    eraseWeights: () => (vllm.weights = "erased"),
     reloadWeights: (directory: string) => (vllm.weights = directory),
     gate: async (command: string) => {
       if (command !== "status") vllm.isOpen = command === "open";
+      if (command === "open") served.add(vllm.weights);
       if (command === "close") await clock.sleep(vllm.requestMs);
       return { calls: 0 };
     },
   };
-  for (const [name, call] of Object.entries(api))
-    t.mock.method(VllmApi.prototype, name as keyof typeof api, async (word: string) => call(word));
+  for (const name of Object.keys(api) as (keyof typeof api)[])
+    t.mock.method(VllmApi.prototype, name, async (word: string) => api[name](word));
   const context = { clock, output: { note: () => {} }, signal: new AbortController().signal };
   const command = readVllmCommand(["vllm", "serve", "m", ...options], {}, { VLLM_SERVER_DEV_MODE: "1" });
   const engine = new EngineControl(context as never, command, { drainMs: 600_000, loadMs: undefined }, "");
@@ -40,6 +46,7 @@ async function start(t: TestContext, first = "a1", options: string[] = []) {
   engine.stop = async () => false;
   engine.launch = ({ models: [{ commit }] }) => {
     Object.assign(vllm, { weights: commit, isOpen: true, isPaused: false, hasNan: commit === "nan" });
+    vllm.starts++;
     return new Promise(() => {});
   };
   let onMove = (): void => {};
@@ -58,7 +65,7 @@ async function start(t: TestContext, first = "a1", options: string[] = []) {
     fetch: async (): Promise<object> => versionOf(alias.commit),
     report: async (_: unknown, { standing }: EngineReport) => {
       reported = `${standing?.state}, turn ${standing?.turn}`;
-      return { isCounted: true, mayRestart: true };
+      return { isCounted: true, mayRestart: vllm.mayRestart };
     },
   };
   const launchOf = (models: unknown) => ({ models });
@@ -71,7 +78,7 @@ async function start(t: TestContext, first = "a1", options: string[] = []) {
     return `${vllm.weights} ${reported}`;
   };
   await settle();
-  return { vllm, settle };
+  return { vllm, api, served, settle };
 }
 
 test("a rollback during a long drain opens the gate", async (t) => {
@@ -81,22 +88,53 @@ test("a rollback during a long drain opens the gate", async (t) => {
   assert.deepEqual([await settle("a1"), vllm.isOpen], ["a1 ready, turn none", true]);
 });
 
-test("another program's pause during a drain opens the gate, and lasts until that program resumes", async (t) => {
-  const { vllm, settle } = await start(t);
+test("another program's pause during a drain lasts until it resumes, and the gate opens only on the new version", async (t) => {
+  const { vllm, served, settle } = await start(t);
   vllm.requestMs = 500_000;
   await settle("a2");
   vllm.isPaused = true;
-  assert.deepEqual([await settle(), vllm.isOpen, vllm.isPaused], ["a1 paused, turn none", true, true]);
+  assert.deepEqual([await settle(), vllm.isOpen, vllm.isPaused], ["a1 paused, turn none", false, true]);
   Object.assign(vllm, { isPaused: false, requestMs: 0 });
-  assert.deepEqual([await settle(), vllm.isOpen, vllm.isPaused], ["a2 ready, turn none", true, false]);
+  assert.deepEqual([await settle(), [...served], vllm.isPaused], ["a2 ready, turn none", ["a2"], false]);
 });
 
-test("a sleeping engine leaves the turn to restart to the others", async (t) => {
+test("a rollback during another program's pause opens the gate, and leaves the pause", async (t) => {
   const { vllm, settle } = await start(t);
   vllm.isPaused = true;
+  await settle("a2");
+  assert.deepEqual([await settle("a1"), vllm.isOpen, vllm.isPaused], ["a1 ready, turn none", true, true]);
+});
+
+test("a sleeping engine leaves the turn to restart to the others, and needs none when it wakes", async (t) => {
+  const { vllm, served, settle } = await start(t);
+  vllm.isPaused = true;
   assert.equal(await settle("b2"), "a1 paused, turn none");
-  vllm.isPaused = false;
-  assert.equal(await settle(), "b2 ready, turn none");
+  Object.assign(vllm, { isPaused: false, mayRestart: false });
+  assert.deepEqual([await settle(), served.has("a1")], ["b2 ready, turn none", false]);
+  assert.equal(await settle("c3"), "b2 queued, turn wanted");
+});
+
+const refuse = (): never => {
+  throw new HeadpondError("unavailable", "500");
+};
+for (const [fault, calls] of Object.entries({
+  "cannot erase its weights": { eraseWeights: refuse },
+  "fails to reload them": { reloadWeights: refuse },
+  "skips them in a reload": { reloadWeights: () => {} },
+})) {
+  test(`an engine that ${fault} is restarted for each version, and serves no erased weights`, async (t) => {
+    const { vllm, api, served, settle } = await start(t);
+    Object.assign(api, calls);
+    assert.deepEqual([await settle("a2"), await settle("a3")], ["a2 ready, turn none", "a3 ready, turn none"]);
+    assert.deepEqual([vllm.starts, served.has("erased")], [3, false]);
+  });
+}
+
+test("a few outlying scores after the test's reload restart nothing", async (t) => {
+  const { vllm, api, settle } = await start(t);
+  const scores = [1, 1, 1, 1, 1, 1.01, 1.01, 1.01];
+  api.score = () => [scores.shift() ?? 1];
+  assert.deepEqual([await settle("a2"), vllm.starts], ["a2 ready, turn none", 1]);
 });
 
 test("with several API servers no gate is closed, because another might get the command to open", async (t) => {

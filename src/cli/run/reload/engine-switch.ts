@@ -5,8 +5,8 @@ import { formatDuration } from "../../../base/units.ts";
 import { timeoutSignal } from "../../../io/timeout-signal.ts";
 import type { Context } from "../../core/context.ts";
 import type { HeldVersion } from "./followed-alias.ts";
-import type { Event, Refusal } from "./machine.ts";
-import { isFiniteScore, isWithinNoise, type Score, type ScoreUse } from "./scores.ts";
+import type { Event, Load, Refusal } from "./machine.ts";
+import { isFiniteScore, isWithinNoise, type Score, type ScoreUse, testScores } from "./scores.ts";
 import type { VllmApi } from "./vllm-api.ts";
 
 type Parts = {
@@ -17,50 +17,40 @@ type Parts = {
   readonly deadlineMs: () => number;
 };
 
+/** `onPaused` follows each change of `isPausedByOthers`. */
 type Drain = { readonly isNeeded: () => boolean; readonly onPaused: () => void };
 
 const pollMs = 250;
 /** For aborted requests to send their last tokens. */
 const abortedMs = 2000;
-/** Their differences are the engine's noise. */
-const scoresBeforeTest = 3;
 export const notFinite = "its output for a test input is not finite, as after diverged training";
 
 export class EngineSwitch {
   /** Whether the drain waits for another program to resume the engine. */
   isPausedByOthers = false;
   readonly #parts: Parts;
-  /** Whether the last drain has paused the engine. Any other pause is not ours to end. */
+  /** Whether this switch has paused the engine. Any other pause is not ours to end. */
   #hasPaused = false;
 
   constructor(parts: Parts) {
     this.#parts = parts;
   }
 
-  /** Leaves the engine empty and paused. Returns false instead after a rollback or another program's pause. */
-  async drain({ isNeeded, onPaused }: Drain, signal: AbortSignal): Promise<boolean> {
-    const { context, api, drainMs, isSplit } = this.#parts;
+  /** Leaves the engine empty and paused. Returns false instead after a rollback. */
+  async drain(drain: Drain, signal: AbortSignal): Promise<boolean> {
+    const { context, api, drainMs } = this.#parts;
     const { clock, output } = context;
     const endsWithin = (work: Promise<unknown>, durationMs: number) =>
       Promise.race([work.then(() => true), clock.sleep(durationMs, signal)]);
-    // A trainer that has put the engine to sleep may be using its memory.
-    const isPaused = () => this.#inTime(signal, (call) => api.isPaused(call));
     this.#hasPaused = false;
     this.isPausedByOthers = false;
-    if (await isPaused()) {
-      output.note("headpond: another program has paused the engine: waiting until it resumes it");
-      this.isPausedByOthers = true;
-      onPaused();
-      while (await isPaused()) await clock.sleep(pollMs, signal);
-      return false;
-    }
     const untilMs = clock.monotonicMs() + drainMs;
-    // Of several gates, the one that was closed might never be opened.
-    const closed = isSplit ? Promise.resolve() : api.gate("close", signal);
+    const closed = this.#gate("close", signal);
     let isClosed = false;
     do {
       isClosed = (await endsWithin(closed, pollMs)) === true;
-      if ((await isPaused()) || !isNeeded()) return false;
+      if (await this.#isPaused(signal)) return (await this.#outlastPause(drain, signal)) && this.drain(drain, signal);
+      if (!drain.isNeeded()) return false;
     } while (!isClosed && clock.monotonicMs() < untilMs);
     this.#hasPaused = true;
     // The gate does not see a response that runs in the background.
@@ -71,49 +61,66 @@ export class EngineSwitch {
     await this.#inTime(signal, async (call) => {
       await api.pause("abort", call);
       if (isClosed) return;
-      // Such as a client that does not read, or a WebSocket.
+      // Such as a WebSocket that is in use.
       while (!(await endsWithin(closed, abortedMs))) await api.gate("cut", call);
       await api.pause("abort", call);
     });
     return true;
   }
 
-  /** Reloads the weights that the engine has. Returns why it must not reload any, if that changes its output. */
-  test({ held }: HeldVersion, signal: AbortSignal): Promise<string | undefined> {
+  /**
+   * Erases the weights and reloads them. Returns why the engine must not reload any, unless that restores it. Then, as
+   * after a rejection, its weights are unknown. Checksums cover the parameters that the score does not use, such as a
+   * vision encoder, and the score covers what vLLM derives from them.
+   */
+  async test({ held }: HeldVersion, signal: AbortSignal): Promise<string | undefined> {
     const { api } = this.#parts;
-    return this.#inTime(signal, async (call) => {
-      const before: Score[] = [];
-      while (before.length < scoresBeforeTest) {
-        const score = await this.#score("comparison", undefined, call);
-        if (typeof score === "string") return `a reload cannot be tested, because ${score}`;
-        if (!isFiniteScore(score)) throw new HeadpondError("corrupt", notFinite);
-        before.push(score);
+    const score = () => this.#inTime(signal, (call) => this.#score("comparison", undefined, call));
+    const before: Score[] = [];
+    while (before.length < testScores.before) {
+      const each = await score();
+      if (typeof each === "string") return `a reload cannot be tested, because ${each}`;
+      if (!isFiniteScore(each)) throw new HeadpondError("corrupt", notFinite);
+      before.push(each);
+    }
+    const erased = await this.#inTime(signal, async (call) => {
+      try {
+        const checksums = await api.checksums(call);
+        await api.eraseWeights(call);
+        return checksums;
+      } catch (error) {
+        return refusalIn(error, call);
       }
-      await api.reloadWeights(held.model.directory ?? "", call);
-      const after = await this.#score("comparison", undefined, call);
-      if (typeof after !== "string" && isWithinNoise(before, after)) return undefined;
-      return "in a test, reloading the same weights changed the engine's output";
     });
+    if (typeof erased === "string")
+      return `a reload cannot be tested, because the engine cannot erase its weights: ${erased}`;
+    await this.#inTime(signal, (call) => api.reloadWeights(held.model.directory ?? "", call));
+    const restored = await this.#inTime(signal, (call) => api.checksums(call));
+    const lost = Object.keys(erased).find((name) => erased[name] !== restored[name]);
+    for (let tries = 0; lost === undefined && tries < testScores.afterMax; tries++) {
+      const after = await score();
+      if (typeof after === "string" || !isFiniteScore(after)) break;
+      if (isWithinNoise(before, after)) return undefined;
+    }
+    return `in a test, erasing and reloading the same weights changed ${lost ?? "the engine's output"}`;
   }
 
-  /** Loads each changed version. An adapter that vLLM refuses is replaced with the previous one again. */
-  reload(
-    previous: readonly HeldVersion[],
-    next: readonly HeldVersion[],
-    signal: AbortSignal,
-  ): Promise<Event<HeldVersion>> {
+  /** An adapter that vLLM refuses is replaced with its fallback. `isStart`: a restart would not make it take that. */
+  load(loads: readonly Load<HeldVersion>[], isStart: boolean, signal: AbortSignal): Promise<Event<HeldVersion>> {
+    // Each score ends with a pause.
+    this.#hasPaused = true;
     return this.#inTime(signal, async (call) => {
       const refusals: Refusal<HeldVersion>[] = [];
-      for (const [index, part] of next.entries()) {
-        const before = previous[index] ?? part;
-        const reason = before.commit === part.commit ? undefined : await this.#load(part, call);
-        if (reason === undefined) continue;
-        refusals.push({ index, part, reason });
-        if (reason === notFinite)
-          return { kind: "failed", reason: "NaN from that test would stay in the engine", refusals };
-        const again = await this.#load(before, call);
-        if (again !== undefined)
-          return { kind: "failed", reason: `it could not return to ${before.label}: ${again}`, refusals };
+      for (const { index, choices } of loads) {
+        for (const part of choices) {
+          const reason = part.defect ?? (await this.#load(part, call));
+          if (reason === undefined) break;
+          if (part !== choices[0] && !isStart)
+            return { kind: "failed", reason: `it could not return to ${part.label}: ${reason}`, refusals };
+          refusals.push({ index, part, reason });
+          if (reason === notFinite)
+            return { kind: "failed", reason: "NaN from that test would stay in the engine", refusals };
+        }
       }
       return { kind: "done", refusals };
     });
@@ -127,6 +134,33 @@ export class EngineSwitch {
     });
   }
 
+  /** Holds inference until the pause ends, since a trainer may be using the engine's memory. False after a rollback. */
+  async #outlastPause({ isNeeded, onPaused }: Drain, signal: AbortSignal): Promise<boolean> {
+    const { clock, output } = this.#parts.context;
+    do {
+      // Each time, because the command to close may arrive after this one.
+      await this.#inTime(signal, (call) => this.#gate("hold", call));
+      if (!this.isPausedByOthers) {
+        output.note("headpond: another program has paused the engine: waiting until it resumes it");
+        this.isPausedByOthers = true;
+        onPaused();
+      }
+      await clock.sleep(pollMs, signal);
+    } while (isNeeded() && (await this.#isPaused(signal)));
+    this.isPausedByOthers = false;
+    onPaused();
+    return isNeeded();
+  }
+
+  #isPaused(signal: AbortSignal): Promise<boolean | undefined> {
+    return this.#inTime(signal, (call) => this.#parts.api.isPaused(call));
+  }
+
+  /** Of several gates, the one that was closed might never be opened. */
+  async #gate(command: "hold" | "close", signal: AbortSignal): Promise<void> {
+    if (!this.#parts.isSplit) await this.#parts.api.gate(command, signal);
+  }
+
   /** Returns what is wrong with the version. */
   async #load({ alias, held }: HeldVersion, signal: AbortSignal): Promise<string | undefined> {
     const { api } = this.#parts;
@@ -135,8 +169,10 @@ export class EngineSwitch {
     try {
       for (const adapter of adapters) await api.replaceAdapter(adapter, directory, signal);
     } catch (error) {
-      if (signal.aborted || !isHeadpondError(error)) throw error;
-      return `vLLM refuses the adapter: ${error.message}`;
+      const refusal = refusalIn(error, signal);
+      // An engine whose core has died refuses every adapter.
+      await api.checkHealth(signal);
+      return `vLLM refuses the adapter: ${refusal}`;
     }
     if (adapters.length === 0) {
       // It would outlast the reload, and be blamed on this version.
@@ -169,4 +205,10 @@ export class EngineSwitch {
     using timeout = timeoutSignal(this.#parts.context.clock, deadlineMs, { signal, message });
     return await work(timeout.signal);
   }
+}
+
+/** The message of an error response. Throws any other error again. */
+function refusalIn(error: unknown, signal: AbortSignal): string {
+  if (signal.aborted || !isHeadpondError(error)) throw error;
+  return error.message;
 }

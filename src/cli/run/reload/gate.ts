@@ -4,7 +4,11 @@ import { open } from "node:fs/promises";
 import { basename } from "node:path";
 import type { Environment } from "../../artifacts/engine-process.ts";
 
-export type GateSettings = { readonly secret: string; readonly apiKeys: readonly string[] };
+export type GateSettings = {
+  readonly secret: string;
+  readonly apiKeys: readonly string[];
+  readonly startsClosed?: boolean;
+};
 
 const shebangBytesMax = 512;
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type Event, initial, missing, type Part, type State, step } from "./machine.ts";
+import { type Event, initial, loadsOf, missing, type Part, type State, step } from "./machine.ts";
 import { standingOf } from "./standing.ts";
 
 /** The first letter of a commit is its configuration. That of an adapter is `L`. */
@@ -80,11 +80,51 @@ test("a refused adapter fails only its alias, until that moves", () => {
   assert.deepEqual(missing(step(refused, { kind: "moved", wanted: ["a1", "L3"] })), ["a1", "L3"]);
 });
 
-test("an engine starts with an untried adapter only if it does not start without it", () => {
-  const restart = [done, ...move("b2", "L2"), granted, done, exited];
-  assert.equal(summary(after(["a1", "L1"], ...restart)), "starting b2 L1");
-  assert.equal(summary(after(["a1", "L1"], ...restart, done, done)), "reloading b2 L2");
-  assert.equal(summary(after(["a1", "L1"], ...restart, exited, exited)), "starting b2 L2");
+const bare: Event = { kind: "done", started: { lacksAdapters: true } };
+const loads = (state: State): string[] =>
+  loadsOf(state).map(({ choices }) => choices.map(({ commit }) => commit).join(" or "));
+const refuses = (commit: string): Event => ({
+  kind: "done",
+  refusals: [{ index: 1, part: partOf(commit), reason: "its rank" }],
+});
+
+test("a joining engine serves without a refused adapter, does not blame it, and never returns to it", () => {
+  const first = ["a1", "L1", "L7"];
+  assert.deepEqual(loads(after(first, bare)), ["L1", "L7"]);
+  const joined = [bare, refuses("L1"), done];
+  const standings = (...events: Event[]) => first.map((_, i) => standingOf(after(first, ...joined, ...events), i));
+  assert.deepEqual(
+    [standings().map(({ state }) => state), standings()[1]?.isExcused],
+    [["ready", "failed", "ready"], true],
+  );
+  assert.deepEqual(loads(after(first, ...joined, exited, done, bare)), ["L7"]);
+  const second = [...move("a1", "L2", "L7"), done];
+  assert.deepEqual(loads(after(first, ...joined, ...second)), ["L2"]);
+  assert.equal(standings(...second, done, done)[1]?.state, "ready");
+  assert.equal(standings(...second, refuses("L2"), done, ...move(...first))[1]?.state, "failed");
+});
+
+test("an engine that turns out to load no adapters is started again with them", () => {
+  const guarded: Event = { kind: "done", started: { lacksAdapters: true, adapterObstacle: "401" } };
+  const state = after(["a1", "L1"], guarded, exited);
+  assert.deepEqual([summary(state), state.started.adapterObstacle], ["starting a1 L1", "401"]);
+});
+
+test("a defective model keeps the blame when an adapter moves, and is replaced without a turn", () => {
+  const defective: Event = { kind: "done", started: { lacksAdapters: true, defect: "NaN" } };
+  const state = after(["a1", "L1"], done, ...move("b2", "L2"), granted, done, exited, defective);
+  assert.deepEqual(
+    [state.phase, standingOf(state, 0).state, standingOf(state, 0).isExcused, standingOf(state, 1).isExcused],
+    ["serving", "failed", false, true],
+  );
+  assert.equal(summary(after(["a1"], defective, ...move("a2"), done)), "stopping a2");
+});
+
+test("a restarted engine tries the new adapter before it serves, and keeps the old one if that fails", () => {
+  const restart = [done, ...move("b2", "L2"), granted, done, exited, bare];
+  assert.deepEqual(loads(after(["a1", "L1"], ...restart)), ["L2 or L1"]);
+  assert.equal(summary(after(["a1", "L1"], ...restart, done, done)), "serving b2 L2");
+  assert.equal(summary(after(["a1", "L1"], ...restart, refuses("L2"), done)), "serving b2 L1");
   const crashed = after(["a1", "L1"], done, ...move("a1", "L2"), done, exited, done, done);
   assert.deepEqual([summary(crashed), standingOf(crashed, 1).state], ["serving a1 L1", "failed"]);
 });
@@ -102,8 +142,8 @@ test("an adapter that the old model has refused is tried again with a model of a
     { kind: "fetched", parts: [model, "L1"].map(partOf) },
     ...[granted, done],
   ];
-  const restarted = after(["a1", "L1"], ...switchTo("b2"), exited, ...move("b2", "L2"), exited, exited);
-  assert.equal(summary(restarted), "starting b2 L2");
+  const restarted = after(["a1", "L1"], ...switchTo("b2"), exited, ...move("b2", "L2"), bare);
+  assert.equal(summary(restarted), "attaching b2 L2");
   const reloaded = after(["a1", "L1"], ...switchTo("a2"), done, done, done);
   assert.deepEqual([summary(reloaded), missing(reloaded)], ["serving a2 L1", undefined]);
 });
@@ -121,12 +161,11 @@ test("a test of one structure does not let other engines skip their turns for an
   assert.equal(reloadAfter({ kind: "moved", wanted: ["b3"] }), undefined);
 });
 
-test("after the rollback of a model that did not start, the engine starts with the adapters that it has served", () => {
+test("after the rollback of a model that did not start, the engine can return to the adapters that it has served", () => {
   const failing = [done, ...move("b2", "L2"), granted, done, exited, exited, exited, exited];
   const back = [...failing, ...move("a1", "L2"), exited];
   assert.equal(summary(after(["a1", "L1"], ...back)), "starting a1 L1");
-  const up = after(["a1", "L1"], ...back, done, done);
-  assert.deepEqual([summary(up), up.servedAdapters], ["reloading a1 L2", undefined]);
+  assert.deepEqual(loads(after(["a1", "L1"], ...back, bare)), ["L2 or L1"]);
 });
 
 test("aliases that move together share the blame for a crash, and one that has stayed has none", () => {
@@ -134,10 +173,10 @@ test("aliases that move together share the blame for a crash, and one that has s
   const restart = [granted, done, exited];
   assert.deepEqual(excuses(after(["a1", "a1"], done, ...move("b2", "b2"), ...restart)), [false, false]);
   assert.deepEqual(excuses(after(["a1", "a1"], done, ...move("b2", "a1"), ...restart)), [false, true]);
-  const crashes = [exited, exited, exited, done, exited, done, exited];
+  const crashes = [exited, done, exited, done, exited];
   const withAdapter = after(["a1", "L1"], done, ...move("b2", "L2"), ...restart, ...crashes);
   assert.deepEqual(
     [summary(withAdapter), standingOf(withAdapter, 0).state, excuses(withAdapter)],
-    ["down b2 L2", "failed", [false, false]],
+    ["down b2 L1", "failed", [false, true]],
   );
 });

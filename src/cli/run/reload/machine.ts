@@ -8,6 +8,8 @@
  *         ├─────────────── stopping
  *         └─────────────── down (after a crash)
  *
+ * A start with adapters reaches `serving` through `attaching`, which loads them as `reloading` does, and `resuming`.
+ *
  * The shell does the work of `phase`, fetches `missing`, and keeps `previous`, `current` and `next` leased. It abandons
  * the work of a phase that has ended, so no event belongs to an earlier one. standing.ts reports a state.
  */
@@ -24,20 +26,25 @@ export type Part = {
 };
 /** One for each followed alias. */
 export type Commits = readonly string[];
-/** A version that has failed, instead of which the engine keeps the previous one. */
+/** A version that has failed, instead of which the engine keeps the previous one. If it is in `current`, the engine has none. */
 export type Refusal<P extends Part = Part> = { readonly index: number; readonly part: P; readonly reason: string };
+/** The engine takes the first of `choices` that works. */
+export type Load<P extends Part> = { readonly index: number; readonly choices: readonly P[] };
 
 /** What a start has found. */
 export type Started = {
   /** Why the engine cannot reload its model, and why it cannot replace an adapter. */
   readonly obstacle?: string | undefined;
   readonly adapterObstacle?: string | undefined;
-  /** Why its answers are useless. */
+  /** Why its answers are useless. It then refuses all requests. */
   readonly defect?: string | undefined;
+  /** It was started without the followed adapters, because one that vLLM refuses would end a start. */
+  readonly lacksAdapters?: boolean;
 };
 
 export type Phase =
   | "starting"
+  | "attaching"
   | "serving"
   | "draining"
   | "drained"
@@ -54,22 +61,21 @@ export type State<P extends Part = Part> = {
   /** What the engine has, is loading, or will start on. */
   readonly current: readonly P[];
   readonly next?: readonly P[] | undefined;
-  /** Only while it is reloading: what it can return to. */
+  /** Only while it is reloading or attaching: what it can return to. */
   readonly previous?: readonly P[] | undefined;
-  /** Only until a restart succeeds: the adapters to return to, by alias. They stay leased too. */
-  readonly servedAdapters?: readonly (P | undefined)[] | undefined;
-  /** Each lasts until its alias moves, or the model's structure changes. */
+  /** Each lasts until both its alias and the engine have left it, or the model's structure changes. */
   readonly refusals: readonly Refusal<P>[];
   /** What it served before `current`, if that worked. */
   readonly baseline?: Commits | undefined;
   readonly started: Started;
   /** The result of `testing`: a model that it reloads correctly, or why it reloads none. */
   readonly tested?: Structure | string | undefined;
-  /** `turn`: it may go down. `test`: it needs no turn for its test, which another engine has passed. */
-  readonly grant?: "turn" | "test" | undefined;
+  /**
+   * `turn`: it may go down. `test`: it needs no turn for its test, which another engine has passed. `paused`: it needs
+   * none at all. Rollouts have stopped waiting for it, so it must not serve its old version while it waits for one.
+   */
+  readonly grant?: "turn" | "test" | "paused" | undefined;
   readonly hasServed: boolean;
-  /** It has crashed during a start of its current model, and has not served since. */
-  readonly failsToStart: boolean;
   /** In a row, on `current`. */
   readonly crashes: number;
   /** Its start has taken too long, or it has stopped answering. */
@@ -92,7 +98,7 @@ export type Event<P extends Part = Part> =
   | { readonly kind: "granted" | "proven" | "overdue" | "answered" | "interrupted" };
 
 export function initial<P extends Part>(current: readonly P[]): State<P> {
-  const flags = { hasServed: false, failsToStart: false, isOverdue: false, isEnding: false };
+  const flags = { hasServed: false, isOverdue: false, isEnding: false };
   return { phase: "starting", wanted: commitsOf(current), current, refusals: [], started: {}, crashes: 0, ...flags };
 }
 
@@ -105,6 +111,22 @@ export function missing(state: State): Commits | undefined {
   const { current, next, isEnding, phase } = state;
   const target = targetOf(state);
   return isEnding || phase === "ended" || has(current, target) || has(next, target) ? undefined : target;
+}
+
+/** The work of `reloading` and `attaching`. */
+export function loadsOf<P extends Part>(state: State<P>): Load<P>[] {
+  const { phase, current, previous = current } = state;
+  return current.flatMap((part, index) => {
+    const before = previous[index] ?? part;
+    const isAbsent = phase === "attaching" && part.structure === undefined;
+    const parts = before.commit !== part.commit ? [part, before] : isAbsent ? [part] : [];
+    const choices = parts.filter(({ commit }) => refusalOf(state, index, commit) === undefined);
+    return choices.length === 0 ? [] : { index, choices };
+  });
+}
+
+export function refusalOf<P extends Part>(state: State<P>, index: number, commit = state.wanted[index]) {
+  return state.refusals.find((each) => each.index === index && each.part.commit === commit);
 }
 
 /** Why `next` needs a restart, if it does. */
@@ -127,8 +149,21 @@ export function isTested({ tested, current: [model] }: State): boolean {
 export function awaitedGrant(state: State): "restart" | "test" | undefined {
   const { phase, grant, isOverdue } = state;
   if ((phase !== "serving" && phase !== "drained") || grant === "turn" || isOverdue) return undefined;
+  // Turns keep engines in service, and these are not.
+  if (grant === "paused" || state.started.defect !== undefined) return undefined;
   if (plannedRestart(state) !== undefined) return "restart";
   return needsTest(state) && grant === undefined ? "test" : undefined;
+}
+
+/** New adapters cannot repair a defective model, and would get the blame for it. */
+export function awaitsSoundModel(state: State): boolean {
+  const { phase, started, next } = state;
+  return (
+    (phase === "serving" || phase === "drained") &&
+    started.defect !== undefined &&
+    next !== undefined &&
+    !changesModel(state)
+  );
 }
 
 function apply<P extends Part>(state: State<P>, event: Event<P>): State<P> {
@@ -163,15 +198,22 @@ function apply<P extends Part>(state: State<P>, event: Event<P>): State<P> {
         reason: phase === "serving" ? "it has stopped answering" : "it is not ready at its deadline",
       };
     case "paused":
-      return { ...state, grant: undefined };
+      return { ...state, grant: "paused" };
     case "withdrawn":
       return { ...state, phase: "resuming" };
     case "answered":
       return { ...state, isOverdue: false };
     case "unfit":
       return { ...restarted(state), phase: "stopping", tested: event.reason, reason: event.reason };
-    case "failed":
-      return { ...abandoned(state, event.reason, event.refusals), phase: "stopping" };
+    case "failed": {
+      // Without a refusal, the next start may fail in the same way.
+      const isCrash = (phase === "starting" || phase === "attaching") && event.refusals === undefined;
+      return {
+        ...abandoned(state, event.reason, event.refusals),
+        phase: "stopping",
+        crashes: state.crashes + Number(isCrash),
+      };
+    }
     case "interrupted":
       return { ...state, isEnding: true, phase: phase === "down" ? "ended" : "stopping" };
     case "exited":
@@ -179,12 +221,7 @@ function apply<P extends Part>(state: State<P>, event: Event<P>): State<P> {
       if (phase === "stopping") return { ...state, phase: "starting" };
       // Probably its command is wrong. Later, even the exit code 0 is a crash: vLLM has it after its core has died.
       if (!state.hasServed) return { ...state, phase: "ended" };
-      return {
-        ...abandoned(state, event.reason),
-        phase: "down",
-        crashes: state.crashes + 1,
-        failsToStart: phase === "starting",
-      };
+      return { ...abandoned(state, event.reason), phase: "down", crashes: state.crashes + 1 };
   }
 }
 
@@ -195,10 +232,11 @@ function finished<P extends Part>(
   switch (state.phase) {
     case "starting":
     case "resuming": {
+      if (state.phase === "starting" && started.lacksAdapters === true && started.defect === undefined)
+        return attaching({ ...state, started });
       // A defective version goes no further than one that cannot start.
       const grant = started.defect !== undefined && state.grant === "turn" ? "turn" : undefined;
-      const flags = { hasServed: true, failsToStart: false, isOverdue: false };
-      return { ...state, phase: "serving", started, grant, servedAdapters: undefined, ...flags };
+      return { ...state, phase: "serving", started, grant, hasServed: true, isOverdue: false };
     }
     case "serving":
       return { ...state, crashes: 0 };
@@ -207,6 +245,7 @@ function finished<P extends Part>(
     case "testing":
       return { ...state, phase: "drained", tested: state.current[0]?.structure };
     case "drained":
+    case "attaching":
     case "reloading":
       return { ...reverted(state, refusals), refusals: [...state.refusals, ...refusals], phase: "resuming" };
     case "down":
@@ -217,16 +256,30 @@ function finished<P extends Part>(
   }
 }
 
+/** It tries the newest adapters, unless they come with another model. */
+function attaching<P extends Part>(state: State<P>): State<P> {
+  const { current, next, started } = state;
+  // The next start has them on its command line.
+  if (started.adapterObstacle !== undefined) return { ...state, phase: "stopping", reason: started.adapterObstacle };
+  return {
+    ...(next === undefined || changesModel(state) ? state : adopted(state, next)),
+    phase: "attaching",
+    previous: current,
+  };
+}
+
 /** Begins or continues the switch to `next`, if the phase allows it. */
 function advance<P extends Part>(given: State<P>): State<P> {
-  const refusals = given.refusals.filter(({ index, part }) => part.commit === given.wanted[index]);
+  const refusals = given.refusals.filter(({ index, part }) =>
+    [given.wanted[index], given.current[index]?.commit, given.previous?.[index]?.commit].includes(part.commit),
+  );
   const target = targetOf({ ...given, refusals });
   // A version that its alias has left may have been rolled back, so it is never loaded.
   const next = given.isEnding || !has(given.next, target) || has(given.current, target) ? undefined : given.next;
   const state = { ...given, refusals, next };
   const { phase, baseline = [] } = state;
   if (phase === "drained") return afterDrain(state);
-  if (next === undefined) return state;
+  if (next === undefined || awaitsSoundModel(state)) return state;
   if (phase === "serving") return awaitedGrant(state) || state.isOverdue ? state : { ...state, phase: "draining" };
   const starting = restarted(state);
   if (starting === state) return state;
@@ -243,7 +296,7 @@ function afterDrain<P extends Part>(state: State<P>): State<P> {
   const { current, next } = state;
   const awaited = awaitedGrant(state);
   if (awaited === "test" || missing(state) !== undefined) return state;
-  if (awaited === "restart" || next === undefined) return { ...state, phase: "resuming" };
+  if (awaited === "restart" || next === undefined || awaitsSoundModel(state)) return { ...state, phase: "resuming" };
   const reason = plannedRestart(state);
   if (reason !== undefined) return { ...restarted(state), phase: "stopping", reason };
   return needsTest(state)
@@ -251,14 +304,12 @@ function afterDrain<P extends Part>(state: State<P>): State<P> {
     : { ...adopted(state, next), phase: "reloading", previous: current };
 }
 
-/** An adapter that vLLM refuses would end a start, so new ones follow it, unless the engine does not start with the old ones. */
+/** The old adapters stay until `attaching`, which can return to them. */
 function restarted<P extends Part>(state: State<P>): State<P> {
   const { current, next = current, started } = state;
-  const { servedAdapters = current.map((part) => (part.structure === undefined ? part : undefined)) } = state;
-  const failsToStart = state.failsToStart && !changesModel(state);
-  const takesAdapters = failsToStart || started.adapterObstacle !== undefined;
-  const parts = takesAdapters ? next : next.map((part, i) => servedAdapters[i] ?? part);
-  return has(parts, commitsOf(current)) ? state : { ...adopted(state, parts), failsToStart, servedAdapters };
+  const takesAdapters = started.adapterObstacle !== undefined;
+  const parts = next.map((part, i) => (takesAdapters || part.structure !== undefined ? part : (current[i] ?? part)));
+  return has(parts, commitsOf(current)) ? state : adopted(state, parts);
 }
 
 function adopted<P extends Part>(state: State<P>, parts: readonly P[]): State<P> {
@@ -317,10 +368,8 @@ function changesModel(state: State): boolean {
 }
 
 /** What its aliases name, apart from what it has refused. */
-function targetOf({ wanted, current, refusals }: State): Commits {
-  return wanted.map((commit, i) =>
-    refusals.some(({ index }) => index === i) ? (current[i]?.commit ?? commit) : commit,
-  );
+function targetOf(state: State): Commits {
+  return state.wanted.map((commit, i) => (refusalOf(state, i) ? (state.current[i]?.commit ?? commit) : commit));
 }
 
 function commitsOf(parts: readonly Part[]): Commits {

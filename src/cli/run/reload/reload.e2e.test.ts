@@ -150,6 +150,19 @@ test("an engine under --reload follows its aliases", { timeout: 400_000 }, (t) =
       assert.match(engine.process.log, /v26 .*not finite[^]*restarting the engine on acme\/chat v23/);
     });
 
+    await t.test(
+      "after another program's pause, the first answer is from the version published meanwhile",
+      async () => {
+        const call = (route: string) =>
+          fetch(engine.url + route, { method: "POST", headers: { authorization: "Bearer secret" } });
+        await call("/pause");
+        await publishAdapter(103, ["q"]);
+        const early = engine.complete("sql");
+        await call("/resume");
+        assert.deepEqual(await Promise.all([early, engine.complete("sql")]), ["a/23+103", "a/23+103"]);
+      },
+    );
+
     await t.test("the development routes need the API key", async () => {
       const statusWith = async (key: string) =>
         (await fetch(`${engine.url}/is_paused`, { headers: { authorization: `Bearer ${key}` } })).status;
@@ -198,6 +211,38 @@ test("an engine under --reload follows its aliases", { timeout: 400_000 }, (t) =
         return answer === "packed/2";
       });
       assert.match(packed.process.log, /restarting .*reloading the same weights changed/);
+    });
+
+    await client.policies.set("all", { ...policy, autoAbort: false });
+    const publishVision = async (value: number): Promise<void> => {
+      await writeModel(at("vision"), {
+        "config.json": '{"kind":"vision"}',
+        "model.safetensors": safetensors([64, 64], value),
+      });
+      await rollOut("vision");
+    };
+    await Promise.all([publishVision(1), publishAdapter(66, ["k"])]);
+    const joined = await start(
+      "VLLM_SERVER_DEV_MODE=1 headpond run --reload --no-artifacts acme/vision@prod -- vllm serve acme/vision --api-key secret --lora-modules sql=acme/sql@prod",
+    );
+    await t.test("an engine joins without an adapter that it refuses, and takes the correction", async () => {
+      assert.equal(await joined.complete("acme/vision"), "vision/1");
+      await assert.rejects(joined.complete("sql"), /no such model/);
+      await publishAdapter(104, ["k"]);
+      assert.equal(await joined.complete("sql"), "vision/1+104");
+    });
+
+    await t.test("an engine whose reload skips a tensor is restarted, even if its score is right", async () => {
+      await publishVision(2);
+      assert.equal(await joined.complete("sql"), "vision/2+104");
+    });
+
+    await t.test("an engine that starts on NaN answers 503, also on /health, until a sound version", async () => {
+      await assert.rejects(publishVision(68));
+      assert.equal((await fetch(`${joined.url}/health`)).status, 503);
+      await assert.rejects(joined.complete("acme/vision"), /defective.*503/);
+      await publishVision(3);
+      assert.equal(await joined.complete("sql"), "vision/3+104");
     });
   }),
 );

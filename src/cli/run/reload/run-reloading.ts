@@ -48,6 +48,8 @@ export async function runReloading(
   const gate = (await whyNoGate(findProgram(argv[0] ?? ""), argv, process.env)) ?? {
     secret: randomUUID(),
     apiKeys: command.apiKeys,
+    // The command to open would reach only one of several gates.
+    startsClosed: !command.isSplit,
   };
   if (command.isExposed && (typeof gate === "string" || command.apiKeys.length === 0)) {
     const risk = "any client can pause it or replace its weights";

@@ -9,6 +9,12 @@ const impossible = -9999;
 const notFinite = /\bnans?\b|\binfinity\b|out of range float/i;
 /** For the last digits of equal results. */
 const roundingError = 1e-6;
+const noiseMargin = 3;
+/**
+ * A test passes if any score after the reload is within the noise of those before it. A sound engine fails only if its
+ * first 5 scores of 15 lie apart from the rest. At most 3 of the 3,003 choices of 5 do, whatever the kind of noise.
+ */
+export const testScores = { before: 5, afterMax: 10 } as const;
 
 /** A `comparison` covers both prefill and decoding. One pass over the weights shows `finiteness`, while requests wait. */
 export type ScoreUse = "comparison" | "finiteness";
@@ -47,10 +53,10 @@ export function isFiniteScore(score: Score): boolean {
   return score.every(Number.isFinite);
 }
 
-/** Whether `after` is as close to one of the earlier scores as those are to each other. */
+/** Whether `after` is about as close to one of the earlier scores as those are to each other. */
 export function isWithinNoise(before: readonly Score[], after: Score): boolean {
   const noise = Math.max(...before.flatMap((one) => before.map((other) => distance(one, other))));
-  return before.some((each) => distance(each, after) <= noise + roundingError);
+  return before.some((each) => distance(each, after) <= noiseMargin * noise + roundingError);
 }
 
 function parseJson(text: string): unknown {

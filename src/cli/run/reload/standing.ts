@@ -3,23 +3,24 @@
 import type { EngineStanding } from "../../../base/models/engine-report.ts";
 import { crashesMax, standingIn } from "../../../base/models/standings.ts";
 import { reportedText } from "../../../base/status/site-reports.ts";
-import { awaitedGrant, isTested, missing, plannedRestart, type State } from "./machine.ts";
+import { awaitedGrant, awaitsSoundModel, isTested, missing, plannedRestart, refusalOf, type State } from "./machine.ts";
 
 export function standingOf(state: State, index: number): EngineStanding {
-  const { phase, current, wanted, baseline, grant, refusals, crashes, isOverdue, started } = state;
+  const { phase, current, wanted, baseline, grant, crashes, isOverdue, started } = state;
   // The engines of the first alias share the turns.
   const awaited = index === 0 ? awaitedGrant(state) : undefined;
   // Its test says nothing about a version that may have another structure.
   const isProof = index === 0 && isTested(state) && !missing(state) && !plannedRestart(state);
   const reload: EngineStanding["reload"] = awaited === "test" ? "untested" : isProof ? "tested" : undefined;
   const turns = { turn: grant === "turn" ? "held" : awaited ? "wanted" : "none", ...(reload && { reload }) } as const;
-  const refusal = refusals.find((each) => each.index === index);
-  if (refusal !== undefined)
-    return { state: "failed", isExcused: false, ...turns, problem: reportedText(refusal.reason) };
+  const refusal = refusalOf(state, index);
   const isBehind = current[index]?.commit !== wanted[index];
+  // An engine that has started on the refused version cannot tell whether an earlier one would work.
+  if (refusal !== undefined)
+    return { state: "failed", isExcused: !isBehind, ...turns, problem: reportedText(refusal.reason) };
   // It may only be busy, and it has answered on this version.
   const isSilent = phase === "serving" && isOverdue;
-  const progress = isSilent ? "failed" : progressOf(state, isBehind);
+  const progress = isSilent || awaitsSoundModel(state) ? "failed" : progressOf(state, isBehind);
   const isTroubled = progress === "failed" || (progress === "starting" && crashes > 0);
   const problem = (phase === "serving" && !isSilent && started.defect) || state.reason;
   const standing = standingIn({
@@ -38,7 +39,7 @@ export function standingOf(state: State, index: number): EngineStanding {
 function progressOf(state: State, isBehind: boolean): EngineStanding["state"] {
   const { phase, next, crashes, isOverdue, started } = state;
   const isLoading = phase === "testing" || phase === "reloading" || phase === "resuming";
-  const waitsForStart = phase === "starting" && next !== undefined;
+  const waitsForStart = (phase === "starting" || phase === "attaching") && next !== undefined;
   if (isBehind && !waitsForStart) {
     if (isLoading) return "reloading";
     return phase === "draining" ? phase : awaitedGrant(state) ? "queued" : "fetching";

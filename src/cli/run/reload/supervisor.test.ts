@@ -69,7 +69,7 @@ test("an alias that keeps moving before a fetch ends causes one warning", async 
 test("an engine that exits before it has been ready ends the run with its code", async () => {
   const { seen } = await start(0, {
     launch: async () => ({ code: 7, reason: "it exited with code 7" }),
-    untilReady: (_commit: string, _isScored: boolean, signal: AbortSignal) => once(signal, "abort"),
+    untilReady: (_commit: string, _launched: object, signal: AbortSignal) => once(signal, "abort"),
   });
   assert.equal(seen.exitCode, 7);
 });

@@ -14,8 +14,10 @@ import {
   type Commits,
   type Event,
   initial,
+  loadsOf,
   missing,
   plannedRestart,
+  refusalOf,
   type Started,
   type State,
   step,
@@ -47,6 +49,7 @@ const lastReportMs = 2000;
 const timedPhases: Partial<Record<State["phase"], TimedPhase>> = {
   testing: "test",
   starting: "start",
+  attaching: "reload",
   draining: "drain",
   reloading: "reload",
   resuming: "resume",
@@ -110,14 +113,17 @@ export class Supervisor {
     if (state.next !== before.next && awaitedGrant(state) === "restart")
       this.#note(`waiting for a turn to restart on ${describe(state.next ?? [])}: ${plannedRestart(state)}`);
     const refusals = state.refusals.filter((each) => !before.refusals.includes(each));
-    for (const { part, reason } of refusals)
-      this.#note(`${describe([part])} has failed, so the engine keeps its version: ${reason}`);
+    for (const { index, part, reason } of refusals) {
+      const outcome = refusalOf(state, index, state.current[index]?.commit) ? "serves without it" : "keeps its version";
+      this.#note(`${describe([part])} has failed, so the engine ${outcome}: ${reason}`);
+    }
     if (state.phase !== before.phase) {
       const hasCrashed = event.kind === "exited" && before.phase !== "stopping";
       const hasFailed = event.kind === "failed" || event.kind === "unfit" || hasCrashed || refusals.length > 0;
       const phase = timedPhases[before.phase];
       if (phase !== undefined) this.#record(phase, this.#phaseBeganMs, hasFailed);
-      if (event.kind === "done" && (phase === "start" || phase === "resume")) this.#noteServing();
+      const isOpen = phase === "resume" || (phase === "start" && state.started.lacksAdapters !== true);
+      if (event.kind === "done" && isOpen && state.started.defect === undefined) this.#noteServing();
       this.#enter(before);
     }
     const wanted = missing(state);
@@ -153,7 +159,7 @@ export class Supervisor {
 
   async #work(before: State<HeldVersion>, signal: AbortSignal): Promise<Event<HeldVersion> | undefined> {
     const { engine, context } = this.#parts;
-    const { phase, current, previous = current, reason, crashes, isEnding } = this.#state;
+    const { phase, current, grant, reason, crashes, isEnding } = this.#state;
     switch (phase) {
       case "starting":
         return { kind: "done", started: await this.#start(signal) };
@@ -166,18 +172,20 @@ export class Supervisor {
       case "draining": {
         this.#dispatchAfter(quickDrainMs, { kind: "overdue" });
         const isNeeded = (): boolean => (this.#state.next ?? missing(this.#state)) !== undefined;
-        const onPaused = (): void => this.#dispatch({ kind: "paused" });
+        const onPaused = (): void => void (signal.aborted || this.#dispatch({ kind: "paused" }));
         return (await engine.switch.drain({ isNeeded, onPaused }, signal)) ? { kind: "done" } : { kind: "withdrawn" };
       }
       case "drained":
-        if (this.#fetchProblem === undefined) await context.clock.sleep(drainedMsMax, signal);
+        if (this.#fetchProblem === undefined)
+          await context.clock.sleep(Math.max(drainedMsMax, grant === "paused" ? engine.deadlineMs : 0), signal);
         break;
       case "testing": {
         const unfit = await engine.switch.test(present(current[0], "the model"), signal);
         return unfit === undefined ? { kind: "done" } : { kind: "unfit", reason: unfit };
       }
+      case "attaching":
       case "reloading":
-        return engine.switch.reload(previous, current, signal);
+        return engine.switch.load(loadsOf(this.#state), phase === "attaching", signal);
       case "resuming":
         await engine.switch.resume(signal);
         break;
@@ -204,13 +212,17 @@ export class Supervisor {
     await Promise.allSettled(current.map(({ held }) => held.restore(signal)));
     await engine.untilAddressIsFree(signal);
     signal.throwIfAborted();
-    const launch = launchOf(current);
+    const loadsAdapters = engine.loadsAdapters && this.#state.started.adapterObstacle === undefined;
+    const laterAdapters = loadsAdapters
+      ? this.#aliases.flatMap(({ terms }) => terms.adapters.map(({ name }) => name))
+      : [];
+    const launch = { ...launchOf(current), laterAdapters };
     void engine.launch(launch).then(({ code, reason }) => {
       this.#exitCode = code;
       this.#dispatch({ kind: "exited", reason });
     });
-    const isScored = hasServed || current[0]?.defect !== undefined;
-    const started = await engine.untilReady(launch.models[0].commit, isScored, signal);
+    const launched = { suspected: current[0]?.structure && current[0].defect, lacksAdapters: laterAdapters.length > 0 };
+    const started = await engine.untilReady(launch.models[0].commit, launched, signal);
     if (started.defect !== undefined) this.#note(`${describe(current)} has failed: ${started.defect}`);
     for (const { alias, structure } of hasServed ? [] : current) {
       const obstacle = structure === undefined ? started.adapterObstacle : (started.obstacle ?? structure.obstacle);
@@ -267,8 +279,8 @@ export class Supervisor {
   }
 
   #releaseUnused(): void {
-    const { current, next = [], previous = [], servedAdapters = [] } = this.#state;
-    const used = [...current, ...next, ...previous, ...servedAdapters];
+    const { current, next = [], previous = [] } = this.#state;
+    const used = [...current, ...next, ...previous];
     const wanted = missing(this.#state) ?? [];
     for (const version of this.#held) {
       if (used.includes(version) || version.commit === wanted[this.#aliases.indexOf(version.alias)]) continue;
@@ -281,9 +293,9 @@ export class Supervisor {
   async #keepReporting(index: number, signal: AbortSignal): Promise<void> {
     const { context, name } = this.#parts;
     const version = (): HeldVersion => {
-      const { phase, current, next, refusals } = this.#state;
+      const { phase, current, next } = this.#state;
       const own = present(current[index], "a version of each alias");
-      const tried = phase === "testing" ? next?.[index] : refusals.find((each) => each.index === index)?.part;
+      const tried = phase === "testing" ? next?.[index] : refusalOf(this.#state, index)?.part;
       return { ...own, label: (tried ?? own).label };
     };
     const news = () => ({ engine: name, commit: this.#state.wanted[index] ?? "", timings: this.#timings.splice(0) });
@@ -336,7 +348,8 @@ export class Supervisor {
 
   #noteServing(): void {
     const phases = Array.from(this.#durationsMs, ([phase, durationMs]) => `${phase} ${formatDuration(durationMs)}`);
-    this.#note(`serving ${describe(this.#state.current)} (${phases.join(", ")})`);
+    const served = this.#state.current.filter(({ commit }, i) => refusalOf(this.#state, i, commit) === undefined);
+    this.#note(`serving ${describe(served) || "the base model"} (${phases.join(", ")})`);
     this.#durationsMs.clear();
   }
 

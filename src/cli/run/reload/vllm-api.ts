@@ -40,9 +40,9 @@ export class VllmApi {
   }
 
   /** A command of headpond_gate.py. Undefined if the engine has no gate. */
-  async gate(command: "status" | "close" | "cut" | "open" | "stop", signal: AbortSignal) {
+  async gate(command: "status" | "hold" | "close" | "cut" | "open" | "refuse" | "stop", signal: AbortSignal) {
     const body = await this.#call(`/headpond/${command}${quietly}`, {}, signal).catch(ignoring("not-found"));
-    return body === undefined ? undefined : (JSON.parse(body) as { readonly calls: number });
+    return body === undefined ? undefined : (JSON.parse(body) as Readonly<Record<"calls" | "readers", number>>);
   }
 
   /** Of the model or an adapter. A string says why there is none. */
@@ -77,6 +77,17 @@ export class VllmApi {
     await this.#call("/collective_rpc", { method: "reload_weights", kwargs: { weights_path: directory } }, signal);
   }
 
+  /** Sets every parameter of the model to zero. */
+  async eraseWeights(signal: AbortSignal): Promise<void> {
+    await this.#call("/weight_checker", { action: "reset" }, signal);
+  }
+
+  /** By rank and parameter. Empty if the engine computes none. */
+  async checksums(signal: AbortSignal): Promise<Readonly<Record<string, string>>> {
+    const body = await this.#call("/weight_checker", { action: "checksum" }, signal).catch(ignoring("not-found"));
+    return (JSON.parse(body ?? "{}") as { checksums?: Record<string, string> }).checksums ?? {};
+  }
+
   /** For `/weight_info`, if the engine has it. */
   async setVersion(commit: string, signal: AbortSignal): Promise<void> {
     await this.#call("/update_weight_version", { new_version: commit }, signal).catch(ignoring("not-found"));
@@ -84,8 +95,12 @@ export class VllmApi {
 
   /** With `load_inplace`, vLLM would read the adapter again for every step. */
   async replaceAdapter({ name, is_3d_lora_weight }: LoraModule, directory: string, signal: AbortSignal): Promise<void> {
-    await this.#call("/v1/unload_lora_adapter", { lora_name: name }, signal).catch(ignoring("not-found"));
+    await this.unloadAdapter(name, signal);
     await this.#call("/v1/load_lora_adapter", { lora_name: name, lora_path: directory, is_3d_lora_weight }, signal);
+  }
+
+  async unloadAdapter(name: string, signal: AbortSignal): Promise<void> {
+    await this.#call(`/v1/unload_lora_adapter${quietly}`, { lora_name: name }, signal).catch(ignoring("not-found"));
   }
 
   async #call(path: string, body: object | undefined, signal: AbortSignal): Promise<string> {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { obstacleOfRelease, readVllmCommand } from "./vllm-command.ts";
+import { obstacleOfRelease, readVllmCommand, withoutAdapters } from "./vllm-command.ts";
 
 const development = { VLLM_SERVER_DEV_MODE: "1" };
 const read = (options: string, config = {}) =>
@@ -56,4 +56,11 @@ test("a KV cache that would outlive a version is refused", () => {
   assert.throws(() => read("", { kv_transfer_config: { kv_connector: "FlexKVConnectorV1" } }), /FlexKV/);
   for (const options of ["--kv-offloading-size 8", '--kv-transfer-config {"kv_connector":"OffloadingConnector"}'])
     assert.equal(read(options).obstacle, undefined);
+});
+
+test("followed adapters are left out of the command, and fixed ones stay", () => {
+  const without = (line: string): string => withoutAdapters(line.split(" "), ["a"]).join(" ");
+  assert.equal(without('serve m --lora-modules {"name":"a"} b=y --port 1'), "serve m --port 1 --lora-modules b=y");
+  assert.equal(without("serve --lora_modules=a=x m"), "serve m");
+  assert.equal(without("serve m --lora-modules overridden=y --lora-modules a=x"), "serve m");
 });

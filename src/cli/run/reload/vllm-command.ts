@@ -86,12 +86,28 @@ export function readVllmCommand(argv: readonly string[], config: object, environ
     apiKeys: (keys.length > 0 ? keys : [environment["VLLM_API_KEY"] ?? ""]).filter(Boolean),
     models: first.startsWith("-") ? [value("--model") ?? argv].flat() : [first],
     hasRevision: value("--revision") !== undefined,
-    adapters: loraModules(argv),
+    adapters: optionValues(argv, "--lora-modules").flatMap(loraModule),
     mayLoadAdapters,
     trustsCode: words.some((word) => nameOf(word).startsWith("--trust-rem")),
     obstacle: obstacleOf(words) ?? split,
     adapterObstacle: split ?? (mayLoadAdapters ? undefined : "VLLM_ALLOW_RUNTIME_LORA_UPDATING is not set"),
   };
+}
+
+/** Removes these entries of `--lora-modules`, and the option if none remains. Only its last use counts. */
+export function withoutAdapters(argv: readonly string[], names: readonly string[]): readonly string[] {
+  if (names.length === 0) return argv;
+  const option = "--lora-modules";
+  const kept = optionValues(argv, option).filter(
+    (entry) => !loraModule(entry).some(({ name }) => names.includes(name)),
+  );
+  let isEntry = false;
+  const others = argv.filter((word) => {
+    if (!word.startsWith("-")) return !isEntry;
+    isEntry = nameOf(word) === option && !word.includes("=");
+    return nameOf(word) !== option;
+  });
+  return kept.length === 0 ? others : [...others, option, ...kept];
 }
 
 function asOption([key, value]: [string, unknown]): string[] {
@@ -146,14 +162,12 @@ function optionValues(words: readonly string[], name: string): string[] {
   return joined === undefined ? words.slice(at + 1, end < 0 ? undefined : end) : [joined];
 }
 
-function loraModules(argv: readonly string[]): LoraModule[] {
-  return optionValues(argv, "--lora-modules").flatMap((entry) => {
-    const [, name, path = ""] = /^([^{=]+)=(.*)$/s.exec(entry) ?? [];
-    try {
-      return name === undefined ? { ...(JSON.parse(entry) as LoraModule) } : { name, path };
-    } catch {
-      // vLLM explains what is wrong with it.
-      return [];
-    }
-  });
+function loraModule(entry: string): LoraModule[] {
+  const [, name, path = ""] = /^([^{=]+)=(.*)$/s.exec(entry) ?? [];
+  try {
+    return [name === undefined ? { ...(JSON.parse(entry) as LoraModule) } : { name, path }];
+  } catch {
+    // vLLM explains what is wrong with it.
+    return [];
+  }
 }
