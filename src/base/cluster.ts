@@ -17,7 +17,7 @@ import { LoopStatus } from "./status/loops.ts";
 import { MasterHealth } from "./status/master-health.ts";
 import { SharingStatus } from "./status/sharing.ts";
 import { TransferNotices } from "./transfer-notices.ts";
-import { formatCount } from "./units.ts";
+import { formatBytes, formatCount } from "./units.ts";
 
 /** A worker's location and addresses. */
 export const WorkerAddress = Type.Object({
@@ -163,26 +163,50 @@ export const FeatureLevelChange = Type.Object({
 export type FeatureLevelChange = Static<typeof FeatureLevelChange>;
 
 /** Progress of draining a worker. */
+const DrainedVersions = Type.Object({
+  count: Count,
+  bytes: Count,
+  /** The first 1,000, as paths or `PATH@COMMIT`. Only administrators see them. */
+  names: Type.Array(Type.String()),
+});
+export type DrainedVersions = Static<typeof DrainedVersions>;
+
 export const DrainStatus = Type.Object({
   worker: WorkerIdSchema,
-  /** `drained`: safe to remove, unless it has `overwrittenFiles`. `away`: unreachable. `live`: not being drained. */
+  /** `drained`: safe to remove, unless it has `lastCopies`. `away`: unreachable. `live`: not being drained. */
   state: oneOf("draining", "drained", "away", "live"),
   startedMs: Type.Optional(TimeMs),
-  /** Files that are complete on it and on no remaining worker. */
+  /** Files that are still to be copied. */
   files: Count,
   bytes: Count,
   /** Loads that make the copies. */
   jobs: Type.Array(JobIdSchema),
   /** Reasons why the drain is not progressing. */
   problems: Type.Array(Type.String()),
-  /** Overwritten files that an alias or a policy keeps, and that only draining workers have. They cannot be copied. */
+  /** The files of `lastCopies` that were overwritten in their store. They cannot be copied. */
   overwrittenFiles: Type.Optional(Count),
+  /** Earlier versions that an alias, a policy, a pin or `workers://` keeps, and that only draining workers have. */
+  lastCopies: Type.Optional(DrainedVersions),
+  /** Other versions and files that were not copied. Their next use fetches them from their store. */
+  leftToStore: Type.Optional(DrainedVersions),
 });
 export type DrainStatus = Static<typeof DrainStatus>;
 
 /** What stopping the worker would lose although the drain has ended, or undefined. */
-export function drainWarning({ overwrittenFiles }: DrainStatus): string | undefined {
-  if (overwrittenFiles === undefined) return undefined;
+export function drainWarning({ overwrittenFiles, lastCopies }: DrainStatus): string | undefined {
+  if (overwrittenFiles === undefined && lastCopies === undefined) return undefined;
+  if (overwrittenFiles === undefined)
+    return "stopping it loses the last cached copy of commits that their store may have dropped";
   const files = formatCount(overwrittenFiles, "overwritten file");
-  return `stopping it loses ${files} that an alias serves, or a policy keeps for a rollback: check with headpond alias ls that no alias is on that version`;
+  return `stopping it loses ${files} that an alias, a policy, a pin or worker storage keeps`;
+}
+
+/** The versions that the drain has not copied, as titled lists. */
+export function uncopiedVersions({ lastCopies, leftToStore }: DrainStatus): { title: string; names: string[] }[] {
+  return Object.entries({ "Last copies": lastCopies, "Left to their stores": leftToStore }).flatMap(([title, list]) => {
+    if (list === undefined) return [];
+    const { count, bytes, names } = list;
+    const others = count > names.length ? [`${count - names.length} not shown`] : [];
+    return { title: `${title} (${formatBytes(bytes)})`, names: [...names, ...others] };
+  });
 }

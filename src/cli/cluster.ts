@@ -7,6 +7,7 @@ import {
   type DrainStatus,
   drainWarning,
   type MasterStatus,
+  uncopiedVersions,
   type WorkerStatus,
 } from "../base/cluster.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
@@ -310,7 +311,7 @@ function roleOf({ reachable, notReady, role, voter }: MasterStatus): string {
 function addDrain(cluster: Command, signal: AbortSignal): void {
   leaf(cluster, "drain", "Drain a worker before you remove it", "headpond cluster drain gpu-17", {
     details:
-      "Copies files that are cached only on this worker to other workers, except overwritten versions, and stops assigning it new data. The worker continues to serve reads.",
+      "Copies files that are cached only on this worker to other workers, and stops assigning it new data. Evictable models are copied only into free space, and the command names what it has not copied. The worker continues to serve reads.",
   })
     .argument("<worker>", "The worker's id, host or address")
     .option("--cancel", "Return the worker to service")
@@ -371,10 +372,16 @@ function showDrain(context: Context, status: DrainStatus): void {
   const { worker, state, files, bytes } = status;
   const warning = drainWarning(status);
   if (state === "drained" && warning !== undefined) output.line(`${worker} is drained, but ${warning}`);
+  else if (state === "drained" && status.leftToStore !== undefined)
+    output.line(`${worker} is drained: what it has not copied must be fetched again on its next use`);
   else if (state === "drained") output.line(`${worker} is drained: nothing is lost when it is stopped`);
   else if (state === "live") output.line(`${worker} is not drained: it is in service`);
   else {
     const left = `${files} files (${formatBytes(bytes)}) are cached only on this worker`;
     output.line(`${worker} is ${state}: ${left}${warning === undefined ? "" : `, and ${warning}`}`);
+  }
+  for (const { title, names } of uncopiedVersions(status)) {
+    output.line(`${title}:`);
+    for (const name of names) output.line(`  ${name}`);
   }
 }

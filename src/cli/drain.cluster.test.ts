@@ -26,7 +26,9 @@ test("a drain warns while an alias serves an overwritten version that no other w
   await client.revision(model);
   await client.drain("w1");
   await cluster.until("the old version is counted", async () => (await overwritten()) === 1);
-  assert.match(await drain("w1"), /^w1 is drained, but stopping it loses 1 overwritten file that an alias/);
+  const warning = await drain("w1");
+  assert.match(warning, /^w1 is drained, but stopping it loses 1 overwritten file that an alias/);
+  assert.match(warning, /\nLast copies \(13 B\):\n {2}\/models\/acme\/chat@[0-9a-f]{40}\n/);
 
   await client.aliases.set(`${model}@prod`, model, { check: false });
   await cluster.until("the old version is no longer kept", async () => (await overwritten()) === undefined);

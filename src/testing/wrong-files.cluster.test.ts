@@ -46,7 +46,7 @@ for (const [wrong, asker] of [
     if (wrong === "digest") await cluster.until("the file is named", isNamed);
 
     cluster.put(path, weights, { sha256: true });
-    await (asker === "a load" ? load() : client.sync(versionPath));
+    await (asker === "a load" ? load() : client.stat(path));
     await cluster.until("it is READY", async () =>
       (await client.models()).some(({ places }) => places[0]?.state === "READY"),
     );

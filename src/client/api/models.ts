@@ -274,7 +274,7 @@ export abstract class ModelsApi extends FilesApi {
   }
 
   /**
-   * Lists the workers that are draining or drained. Stopping a drained one still loses its `overwrittenFiles`.
+   * Lists the workers that are draining or drained. Stopping a drained one still loses its `lastCopies`.
    *
    * @example
    * const busy = (await client.drains()).filter(({ state }) => state === "draining");

@@ -129,7 +129,7 @@ function drain(isCancelled: boolean): Action {
       return {
         effect: isCancelled
           ? `Lets ${worker} receive new data again.`
-          : `Copies the files that only ${worker} has to other workers, and gives it no new data. It keeps serving reads.`,
+          : `Copies the files that only ${worker} has to other workers that have space, and gives it no new data. It keeps serving reads.`,
         command: ["cluster", "drain", worker, ...(isCancelled ? ["--cancel"] : [])],
         run: async () => address("worker", { id: (await api.drain({ worker, cancel: isCancelled }, context)).worker }),
       };

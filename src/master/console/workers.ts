@@ -1,6 +1,12 @@
 /** The list of workers by region, and the page of one worker. */
 
-import { drainWarning, type WorkerLimit, type WorkerState, type WorkerStatus } from "../../base/cluster.ts";
+import {
+  drainWarning,
+  uncopiedVersions,
+  type WorkerLimit,
+  type WorkerState,
+  type WorkerStatus,
+} from "../../base/cluster.ts";
 import { compareText } from "../../base/compare.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { egressDomain } from "../../base/place.ts";
@@ -117,6 +123,9 @@ export const worker: View = async (visit) => {
       [...status.problems, ...(drain?.problems ?? []), ...(warning === undefined ? [] : [warning])].map(
         (problem) => html`<p class="banner">${sentence(problem)}</p>`,
       ),
+      (drain === undefined ? [] : uncopiedVersions(drain)).map(({ title, names }) =>
+        card(title, html`<ul>${names.map((name) => html`<li>${name}</li>`)}</ul>`),
+      ),
       waitCard(visit, waits),
       tiles(
         ["Not evictable", formatBytes(keptBytes), "pinned, leased or being read"],
@@ -149,7 +158,7 @@ export const worker: View = async (visit) => {
         facts(
           ["Release", status.version],
           ["Last heartbeat", ago(visit, status.lastSeenMs)],
-          ["Drain", drain && `${drain.state}; ${formatBytes(drain.bytes)} are only here`],
+          ["Drain", drain && `${drain.state}; ${formatBytes(drain.bytes)} are still to be copied`],
           ["Read from origins", formatBytes(status.originBytes)],
           ...Object.entries({ data: status.data, http: status.http, ...status.gateways }).map(
             ([name, at]) => [name === "fuse" ? "FUSE socket" : `Port ${name}`, html`<code>${at}</code>`] as const,

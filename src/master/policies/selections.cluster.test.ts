@@ -20,7 +20,7 @@ async function withMaster(
 ): Promise<void> {
   const master = await TestMaster.start({ limits, ...options });
   await master.mount({ sync: "20ms" });
-  const worker = await FakeWorker.attach(master, { id: "w1" });
+  const worker = await FakeWorker.attach(master, { id: "w1", beatsBy: master.clock });
   try {
     await use(master, () => [...worker.held.values()].map(({ file }) => file.path).sort());
   } finally {

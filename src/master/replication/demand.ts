@@ -37,6 +37,10 @@ export function fileDemand(file: FileDescriptor, copies: number, priority: numbe
   return { path: file.path, files: [file], copies, priority, near };
 }
 
+export function isForDrain({ priority, name }: Demand): boolean {
+  return priority === drainPriority && name === undefined;
+}
+
 /** After the loss of a worker, a demand waits for it to return, unless one of these flags is set. */
 export type PolicyDemand = Demand &
   Required<Pick<Demand, "name" | "within">> & {

@@ -11,13 +11,20 @@ for (const isAliased of [true, false]) {
     registry.push(name, files(1));
     await mount();
     await load(client, path);
+    const earlier = await client.revision(path);
     if (isAliased) await client.aliases.set(`${path}@prod`, path);
     registry.push(name, files(2));
     await load(client, path);
-    await cluster.addWorker();
+    const { worker: receiver } = await cluster.addWorker();
     await client.drain("w1");
     await cluster.until("w1 is drained", async () => (await client.drains())[0]?.state === "drained");
     assert.equal((await client.drains())[0]?.overwrittenFiles, undefined);
+    const { lastCopies, leftToStore } = (await client.drains())[0] ?? assert.fail();
+    const isCopied = earlier.files.every(({ file }) => receiver.cache.get(file.id)?.isComplete);
+    assert.deepEqual(
+      [isCopied, lastCopies, leftToStore?.names],
+      [isAliased, undefined, isAliased ? undefined : [`${path}@${earlier.commit}`]],
+    );
     const [model] = await client.models();
     assert.ok(
       model?.places.some(({ worker, state }) => worker === "w2" && state === "READY"),

@@ -10,6 +10,7 @@ import { type BaseParts } from "../state/make-state.ts";
 import { type WorkerParts } from "../workers/make-workers.ts";
 import type { PolicyDemands } from "./demand.ts";
 import { Drains } from "./drain.ts";
+import { DrainRequests } from "./drain-requests.ts";
 import { ReplicationManager } from "./replication-manager.ts";
 import { WorkerStorageReplicas } from "./worker-storage-replicas.ts";
 import { WriteTargets } from "./write-targets.ts";
@@ -32,7 +33,8 @@ export function makeReplication(parts: Parts) {
   const { namespace, proposer, limits } = parts;
   const writeTargets = new WriteTargets(parts);
   const kept = new WorkerStorageReplicas(parts);
-  const drains = new Drains({ stored: () => storedJobs(namespace), proposer });
+  const requests = new DrainRequests({ stored: () => storedJobs(namespace), proposer });
+  const drains = new Drains({ ...parts, requests });
   const manager = new ReplicationManager({ ...parts, copiers: writeTargets, kept, drains, limits: limits.replication });
   return { writeTargets, kept, manager };
 }

@@ -33,7 +33,7 @@ describe("replication manager", () => {
     await test.mount({ sync });
   };
   const attach = async (options: FakeWorkerOptions): Promise<FakeWorker> => {
-    const worker = await FakeWorker.attach(test, options);
+    const worker = await FakeWorker.attach(test, { beatsBy: test.clock, ...options });
     workers.push(worker);
     return worker;
   };
@@ -119,6 +119,45 @@ describe("replication manager", () => {
     const plan = await test.client.call(methods.planLoad, { path: "/m/model", to: "all" });
     assert.deepEqual(plan.workers, ["w1", "w2"]);
   });
+
+  for (const how of ["has stopped", "is silent"]) {
+    it(`does not count the copy of a worker that ${how}, although it is not lost yet`, async () => {
+      await begin();
+      await attach({ id: "w1" });
+      const other = await attach({
+        id: "w2",
+        ...(how === "is silent" && { beatsBy: { sleep: () => new Promise(() => {}) } }),
+      });
+      await load("all");
+      if (how === "has stopped") await other.detach();
+      await drain("w1");
+      await test.clock.sleep(30);
+      const { state, problems } = await drain("w1");
+      assert.deepEqual([state, await states()], ["draining", ["w1 draining", "w2 live"]]);
+      assert.match(problems.join(), /heartbeat of w2/);
+      await other.reattach();
+      await drained();
+    });
+  }
+
+  for (const fate of ["evicted", "failed"]) {
+    it(`leaves a model to its store after one copy that is ${fate}`, async () => {
+      await begin();
+      await attach({ id: "w1" });
+      await load("all");
+      const receiver = await attach({
+        id: "w2",
+        onLoad: () => (fate === "failed" ? { ok: false, code: "no-space" } : { ok: true }),
+      });
+      await drain("w1");
+      await drained();
+      await test.until("its load has ended", async () => (await drained()).jobs.length === 0 || undefined);
+      await receiver.drop([...receiver.held.keys()]);
+      await test.clock.sleep(1000);
+      assert.deepEqual((await drained()).leftToStore, { count: 1, bytes: 200, names: ["/m/model"] });
+      assert.equal((await test.client.call(methods.jobs, {})).jobs.length, 2);
+    });
+  }
 
   it("never reports a worker as drained that left before it was, and refuses an unknown one", async () => {
     await begin();

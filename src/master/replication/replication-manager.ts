@@ -3,26 +3,21 @@
  * and has surplus copies freed. The other takes those of policies, so that no scan delays a rollout. Both plan copies
  * (copies.ts), start ordinary load jobs, and cancel obsolete ones.
  *
- * Only complete files count as copies. Copies that fit on no worker are retried, and reported in `DrainStatus.problems`
- * and the log.
+ * Only complete files count as copies. Copies that fit on no worker are retried, and reported in the log.
  */
 
-import { present } from "../../base/assert.ts";
 import type { DrainStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
-import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
-import { type FileVersionId, type JobId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
-import type { Path } from "../../base/path.ts";
-import type { Place } from "../../base/place.ts";
+import { type FileVersionId, type JobId, type WorkerId } from "../../base/ids.ts";
+import { isWithin, type Path } from "../../base/path.ts";
 import { type Release, Slots } from "../../base/slots.ts";
-import { formatBytes, formatCount } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Jobs } from "../jobs/jobs.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
-import type { Models } from "../models/models.ts";
 import type { RetainedVersions } from "../models/retained-versions.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { PinReconciler } from "../pins/reconciler.ts";
@@ -30,23 +25,22 @@ import { baseFields } from "../state/job-document.ts";
 import { never } from "../state/loop.ts";
 import { PassPacing } from "../state/pass-pacing.ts";
 import type { Term, Terms } from "../state/term.ts";
-import type { TimeSlices } from "../state/time-slices.ts";
 import { pollStores } from "../sync/store-polling.ts";
 import type { BlockMap } from "../workers/block-map.ts";
-import { isServing, type WorkerRegistry } from "../workers/worker-registry.ts";
-import { mergeByModel, planCopies, splitBySubsets, surplusCopies } from "./copies.ts";
+import { isServing, type RegisteredWorker, type WorkerRegistry } from "../workers/worker-registry.ts";
+import { mergeByModel, planCopies, surplusCopies } from "./copies.ts";
 import { CorruptLoads } from "./corrupt-loads.ts";
 import {
   type CopyTask,
   type Demand,
-  drainPriority,
   fileDemand,
   healPriority,
+  isForDrain,
   type PolicyDemands,
   type PolicyPass,
 } from "./demand.ts";
 import type { Drains } from "./drain.ts";
-import type { UnderReplicated, WorkerStorageReplicas } from "./worker-storage-replicas.ts";
+import type { WorkerStorageReplicas } from "./worker-storage-replicas.ts";
 import type { WriteTargets } from "./write-targets.ts";
 
 export type ReplicationLimits = {
@@ -76,7 +70,6 @@ export const replicationLimits: ReplicationLimits = {
   retryAfterMs: 60_000,
 };
 
-const sliceVersions = 2000;
 /** Pause between 1 ms steps of the search for replica targets, so a new leader can serve reconnecting clients. */
 const searchPauseMs = 5;
 const retriesRememberedMax = 100_000;
@@ -91,15 +84,13 @@ export type ReplicationManagerDependencies = {
   readonly registry: WorkerRegistry;
   readonly blockMap: BlockMap;
   readonly files: TreeFiles;
-  readonly models: Pick<Models, "cached">;
-  readonly slices: TimeSlices;
-  readonly orders: Pick<WorkerOrders, "settled" | "pushListSoon">;
+  readonly orders: Pick<WorkerOrders, "settled">;
   readonly pins: Pick<PinReconciler, "free">;
-  readonly namespace: Pick<Namespace, "version" | "replicaRoots" | "archives" | "loadable">;
+  readonly namespace: Pick<Namespace, "version" | "replicaRoots">;
   readonly demands: PolicyDemands;
   /** Files under `workers://` mounts. */
   readonly kept: Pick<WorkerStorageReplicas, "scan" | "isWaiting">;
-  readonly held: Pick<RetainedVersions, "has" | "isKnown">;
+  readonly held: Pick<RetainedVersions, "has">;
   readonly clock: Clock;
   readonly logger: Logger;
   /** The directory of Hub repositories, if not the default. */
@@ -107,15 +98,6 @@ export type ReplicationManagerDependencies = {
   readonly limits?: Partial<ReplicationLimits>;
 };
 
-type DrainProgress = {
-  readonly incarnation: string;
-  files: number;
-  bytes: number;
-  /** Loads that started before the drain are still running on the worker. */
-  readonly isFilled: boolean;
-  /** Contents that no remaining worker has, and that no load can copy, because they have no path. */
-  readonly overwritten: FileVersionId[];
-};
 /** A running load, with the retry keys of its task. */
 type StartedLoad = { readonly keys: readonly string[]; readonly demand: Demand; readonly release: Release };
 /** `planning`: the mounts for which a load is being planned. */
@@ -123,9 +105,6 @@ type Starts = { readonly slots: Slots; readonly planning: Set<string> };
 type Target = { readonly file: FileDescriptor; readonly min: number; readonly max: number };
 
 class TermState {
-  /** Per draining worker: the files that still need a copy elsewhere, as of the last pass. */
-  drainProgress = new Map<WorkerId, DrainProgress>();
-  lacking: readonly CopyTask[] = [];
   targets: readonly Target[] = [];
   targetsVersion = -1;
   /** Paths with their own replica target. */
@@ -163,12 +142,11 @@ export class ReplicationManager {
   }
 
   lead(term: Term): void {
-    const { drains, registry, orders, demands, clock } = this.#deps;
+    const { drains, orders, demands, clock } = this.#deps;
     const { intervalMs } = this.#limits;
     // Workers that were lost along with the masters get the usual time to return.
     this.#state().lostMs = clock.monotonicMs();
     drains.load();
-    registry.setDraining(drains.workers);
     const { copies, policies } = this.#pacing();
     const every = (pacing: PassPacing, hasWork: () => boolean) => ({
       everyMs: intervalMs,
@@ -186,6 +164,8 @@ export class ReplicationManager {
       () => policies.measure(() => this.#applyPolicies()),
     );
     demands.onPass(() => {
+      // It may have changed what aliases and policies keep.
+      if (drains.hasServingWorker) this.#noteChange();
       if (policies.restMs === 0) policyLoads.wake();
       else term.notify();
     });
@@ -214,83 +194,25 @@ export class ReplicationManager {
 
   /** Durable when it resolves; the copies are made in the background. Throws `not-found`. */
   async drain(worker: WorkerId): Promise<DrainStatus> {
-    const { drains, registry } = this.#deps;
-    if (registry.get(worker) === undefined && drains.startedMs(worker) === undefined) {
-      const known = [...registry.all()].map(({ id }) => id).sort();
-      throw new HeadpondError("not-found", `there is no worker ${worker}: there are ${known.join(", ") || "none"}`);
-    }
-    await drains.add(worker);
-    registry.setDraining(drains.workers);
-    this.#deps.orders.pushListSoon();
+    await this.#deps.drains.add(worker);
     await this.#reconcile(this.#deps.terms.current.signal);
     this.#noteChange();
-    return this.status(worker);
+    return this.#status(worker);
   }
 
   /** Returns the worker to service. */
   async undrain(worker: WorkerId): Promise<DrainStatus> {
-    const { drains, registry } = this.#deps;
-    await drains.remove(worker);
-    registry.setDraining(drains.workers);
-    this.#deps.orders.pushListSoon();
-    this.#state().drainProgress.delete(worker);
+    await this.#deps.drains.remove(worker);
     this.#noteChange();
-    return this.status(worker);
+    return this.#status(worker);
   }
 
   statuses(): DrainStatus[] {
-    return [...this.#deps.drains.workers].sort().map((worker) => this.status(worker));
+    return [...this.#deps.drains.workers].sort().map((worker) => this.#status(worker));
   }
 
-  status(worker: WorkerId): DrainStatus {
-    const { drains, registry, held } = this.#deps;
-    const startedMs = drains.startedMs(worker);
-    const none = { files: 0, bytes: 0, jobs: [], problems: [] };
-    if (startedMs === undefined) return { worker, state: "live", ...none };
-    if (!isServing(registry.get(worker)?.state)) return { worker, state: "away", startedMs, ...none };
-    const { incarnation, uploads = { count: 0, refusesNew: true } } = registry.get(worker) ?? {};
-    const seen = this.#state().drainProgress.get(worker);
-    const { files, bytes } = seen ?? none;
-    const problems = this.#state().lacking.map(
-      ({ path, bytes: size, lacking }) =>
-        `${path}: no worker has room for ${lacking === 1 ? "a copy" : `${lacking} copies`} of ${formatBytes(size)}`,
-    );
-    if (seen?.isFilled === true) problems.push("loads are still running on this worker: wait for them, or cancel them");
-    if (uploads.count > 0) {
-      const which = uploads.count === 1 ? "1 multipart upload has" : `${uploads.count} multipart uploads have`;
-      problems.push(`${which} yet to move to another worker with an S3 gateway and enough space`);
-    }
-    const hasUploads = uploads.count > 0 || !uploads.refusesNew;
-    const unarchived = this.#unarchivedOnlyOn(worker);
-    if (unarchived > 0) {
-      const versions = formatCount(unarchived, "overwritten file version");
-      problems.push(`an archive still needs ${versions} from this worker: wait with \`headpond fs persist\``);
-    }
-    const isBusy = seen?.isFilled === true || hasUploads || unarchived > 0;
-    const state = seen?.incarnation === incarnation && files === 0 && !isBusy ? "drained" : "draining";
-    const jobs = [...this.#state().jobs.keys()];
-    const overwrittenFiles = seen?.overwritten.filter((id) => !held.isKnown || held.has(id)).length ?? 0;
-    return {
-      worker,
-      state,
-      startedMs,
-      files,
-      bytes,
-      jobs,
-      problems,
-      ...(overwrittenFiles > 0 && { overwrittenFiles }),
-    };
-  }
-
-  /** Overwritten versions in an archive's backlog have no path, so no load can copy them to another worker. */
-  #unarchivedOnlyOn(worker: WorkerId): number {
-    const { namespace, blockMap, registry } = this.#deps;
-    return namespace.archives.superseded().filter(({ id }) => {
-      const { inodeId, contentVersion } = parseFileVersionId(id);
-      const has = (holder: WorkerId): boolean => blockMap.isComplete(holder, inodeId, contentVersion);
-      const stays = (holder: WorkerId): boolean => registry.get(holder)?.state === "live" && has(holder);
-      return has(worker) && !blockMap.holders(inodeId, contentVersion).some(stays);
-    }).length;
+  #status(worker: WorkerId): DrainStatus {
+    return this.#deps.drains.status(worker, [...this.#state().jobs.keys()]);
   }
 
   #noteChange(): void {
@@ -304,14 +226,14 @@ export class ReplicationManager {
   }
 
   #hasWork(): boolean {
-    const { copiers, kept, namespace } = this.#deps;
+    const { copiers, drains, kept, namespace } = this.#deps;
     const state = this.#state();
     return (
       state.hasChanged ||
       state.targetsVersion !== namespace.version ||
       this.#isHealing ||
-      state.jobs.size + state.lacking.length + state.retries.size > 0 ||
-      [...state.drainProgress.values()].some((worker) => worker.isFilled) ||
+      state.jobs.size + state.retries.size > 0 ||
+      drains.isWaiting ||
       copiers.isWaiting ||
       kept.isWaiting
     );
@@ -335,26 +257,35 @@ export class ReplicationManager {
   }
 
   async #reconcile(signal: AbortSignal): Promise<void> {
-    const { copiers, drains, registry, hubRoot } = this.#deps;
+    const { copiers, drains, files, registry, hubRoot } = this.#deps;
     copiers.forgetLate();
     await this.#reapLoads(({ name }) => name === undefined);
     const isHealTime = this.isSteady;
     const isDraining = drains.workers.size > 0 || registry.leaving().length > 0;
     const kept = await this.#deps.kept.scan(isHealTime, isDraining, signal);
-    const draining = await this.#drainDemands(kept, signal);
     await this.#refreshTargets(signal);
+    const { copies: pacing } = this.#pacing();
+    const planner = {
+      filesMax: this.#limits.filesMax,
+      isSteady: isHealTime,
+      isCopying: () => [...this.#state().jobs.values()].some(({ demand }) => isForDrain(demand)),
+      plan: this.plan.bind(this),
+    };
     // Each group is planned after the previous one's loads have started, so that it counts their copies and space.
-    const drainTasks = this.plan(await this.#asSelected(mergeByModel(draining, hubRoot)));
-    this.#state().lacking = drainTasks.filter(({ lacking }) => lacking > 0);
-    await this.#startLoads(drainTasks, this.#pacing().copies);
-    if (isHealTime) {
-      const targets = this.#state().targets.map(({ file, min }) => fileDemand(file, min, healPriority));
+    await this.#startLoads(await drains.pass(kept, planner, signal), pacing);
+    if (!isHealTime) return;
+    const { pinned = [], cached = [] } = Object.groupBy(this.#state().targets, ({ file }) =>
+      file.pinned || files.isInWorkerStorage(file) ? "pinned" : "cached",
+    );
+    const demandOf = ({ file, min }: Target): Demand => fileDemand(file, min, healPriority);
+    const replicas = mergeByModel([...pinned.map(demandOf), ...kept.map(({ demand }) => demand)], hubRoot);
+    await this.#startLoads(this.plan(replicas), pacing);
+    if (cached.length > 0)
       await this.#startLoads(
-        this.plan(mergeByModel([...targets, ...kept.map(({ demand }) => demand)], hubRoot)),
-        this.#pacing().copies,
+        this.plan(mergeByModel(cached.map(demandOf), hubRoot), this.#spaceForTargets(cached)),
+        pacing,
       );
-      this.#trim();
-    }
+    this.#trim();
   }
 
   async #applyPolicies(): Promise<void> {
@@ -377,82 +308,31 @@ export class ReplicationManager {
   }
 
   /**
-   * Files that are complete only on draining workers, and `workers://` files with too few replicas elsewhere. Of a
-   * worker that is merely leaving, only the latter are copied: the rest can be fetched again.
+   * The space for the copies of replica targets. It excludes those that a worker has: they are not pinned, so targets
+   * that do not fit together would evict each other for ever.
    */
-  async #drainDemands(kept: readonly UnderReplicated[], signal: AbortSignal): Promise<Demand[]> {
-    const { drains, registry, blockMap, files, namespace, slices, jobs } = this.#deps;
-    // Skip workers that have not reported their caches or are offline.
-    const seen = new Map<WorkerId, DrainProgress>();
-    for (const id of drains.workers) {
-      const worker = registry.get(id);
-      if (!isServing(worker?.state)) continue;
-      const isFilled = jobs.promisedBytes(id) > 0;
-      seen.set(id, { incarnation: worker?.incarnation ?? "", files: 0, bytes: 0, isFilled, overwritten: [] });
-    }
-    const draining = new Set(seen.keys());
-    const demands: Demand[] = [];
-    const isLacking = new Set<FileVersionId>();
-    for (const { file, demand, leaving } of kept) {
-      if (leaving.length === 0) continue;
-      for (const count of leaving.flatMap((id) => seen.get(id) ?? [])) {
-        count.files++;
-        count.bytes += file.sizeBytes;
+  #spaceForTargets(targets: readonly Target[]): (worker: RegisteredWorker) => number {
+    const { blockMap, registry } = this.#deps;
+    const inUse = new Map(
+      registry.live().map(({ id, leases = [], shown = [] }) => {
+        const used = [...leases, ...shown.filter((model) => model.inUse !== undefined)];
+        return [id, [...new Set(used.map(({ path }) => path))]];
+      }),
+    );
+    const heldBytes = new Map<WorkerId, number>();
+    for (const { file, min } of targets) {
+      const { inodeId, contentVersion, path, sizeBytes } = file;
+      const holders = blockMap
+        .holders(inodeId, contentVersion)
+        .filter((id) => inUse.has(id) && blockMap.isComplete(id, inodeId, contentVersion));
+      // The eviction of a surplus copy causes no load.
+      for (const id of holders.length > min ? [] : holders) {
+        const isKept =
+          blockMap.isPinned(id, inodeId, contentVersion) || inUse.get(id)?.some((root) => isWithin(path, root));
+        if (isKept !== true) heldBytes.set(id, (heldBytes.get(id) ?? 0) + sizeBytes);
       }
-      demands.push({ ...demand, priority: drainPriority });
-      isLacking.add(file.id);
     }
-    for (let cursor = 0, isFirst = true; draining.size > 0 && (isFirst || cursor > 0); isFirst = false) {
-      const { versions, next } = blockMap.slice(cursor, sliceVersions);
-      for (const { id: version, inodeId, contentVersion } of versions) {
-        if (isLacking.has(version)) continue;
-        let place: Place | undefined;
-        const holders: WorkerId[] = [];
-        let stays = false;
-        blockMap.forEachHolder(inodeId, contentVersion, (id, { complete }) => {
-          if (!complete) return;
-          if (draining.has(id)) holders.push(id);
-          else if (registry.get(id)?.state !== "draining") stays = true;
-        });
-        if (stays || holders.length === 0) continue;
-        const file = namespace.loadable(version);
-        if (file === undefined) {
-          // A store that has commits also has the earlier ones.
-          const isStored = files.current(inodeId, contentVersion) !== undefined;
-          if (!isStored) for (const id of holders) seen.get(id)?.overwritten.push(version);
-          continue;
-        }
-        for (const id of holders) {
-          const count = present(seen.get(id), "a drained holder is counted");
-          count.files++;
-          count.bytes += file.sizeBytes;
-          place ??= registry.get(id)?.address.place;
-        }
-        if (demands.length < this.#limits.filesMax) demands.push(fileDemand(file, 1, drainPriority, place));
-      }
-      cursor = next;
-      await slices.pause(signal);
-    }
-    this.#state().drainProgress = seen;
-    return demands;
-  }
-
-  /** Limits the demands of a drain to the selections that the draining workers have, unless one has the whole model. */
-  async #asSelected(demands: readonly Demand[]): Promise<readonly Demand[]> {
-    if (demands.length === 0) return demands;
-    const { models, drains, blockMap } = this.#deps;
-    const isDraining = ({ files }: Pick<Demand, "files">): boolean =>
-      [...drains.workers].some((id) =>
-        files.every((file) => blockMap.isComplete(id, file.inodeId, file.contentVersion)),
-      );
-    const byPath = new Map((await models.cached()).map((model) => [model.path, model]));
-    return demands.flatMap((demand) => {
-      const model = byPath.get(demand.path);
-      const subsets = model?.subsets.filter(isDraining) ?? [];
-      return model === undefined || subsets.length === 0 || isDraining(model)
-        ? demand
-        : splitBySubsets(demand, subsets);
-    });
+    return (worker) => spaceAfterEviction(worker) - (heldBytes.get(worker.id) ?? 0);
   }
 
   /** Collects the files with a replica target, their own or inherited. */
@@ -487,11 +367,12 @@ export class ReplicationManager {
   }
 
   /** The loads that these demands need now. Starts nothing. */
-  plan(demands: readonly Demand[]): CopyTask[] {
+  plan(demands: readonly Demand[], spaceOf = spaceAfterEviction): CopyTask[] {
     if (demands.length === 0) return [];
     const { registry, blockMap, jobs, copiers } = this.#deps;
-    const workers = registry.live().map(({ id, address, capacityBytes, keptBytes }) => {
-      return { id, place: address.place, availableBytes: capacityBytes - keptBytes - jobs.promisedBytes(id) };
+    const workers = registry.live().map((worker) => {
+      const { id, address } = worker;
+      return { id, place: address.place, availableBytes: spaceOf(worker) - jobs.promisedBytes(id) };
     });
     return planCopies(demands, {
       workers,
@@ -559,13 +440,14 @@ export class ReplicationManager {
     } catch (error) {
       release();
       if (isHeadpondError(error, "not-leader")) throw error;
+      if (!toHeadpondError(error).retryable) this.#deps.drains.noteFailed(demand);
       logger.warn("could not start a replication load", { path, workers, error: toHeadpondError(error).message });
     }
   }
 
   /** Each loop reaps its own. */
   async #reapLoads(isOwn: (demand: Demand) => boolean): Promise<void> {
-    const { clock, jobs, logger, demands: policies } = this.#deps;
+    const { clock, drains, jobs, logger, registry, demands: policies } = this.#deps;
     for (const [id, { keys, demand, release }] of [...this.#state().jobs].filter(([, load]) => isOwn(load.demand))) {
       const { name } = demand;
       if (jobs.isOutdated(id)) {
@@ -583,6 +465,8 @@ export class ReplicationManager {
       this.#state().jobs.delete(id);
       release();
       if (job !== undefined) this.#corrupt().noteEnded(demand, job);
+      if (job?.failed.some(({ worker }) => isServing(registry.get(worker as WorkerId)?.state)))
+        drains.noteFailed(demand);
       if (name !== undefined && job !== undefined) policies.onLoadEnded(name, job);
       if (state === "succeeded") for (const key of keys) this.#state().retries.delete(key);
     }
@@ -618,6 +502,10 @@ export class ReplicationManager {
     logger.info("freeing copies above the replica maximum", { files: counts });
     pins.free(surplus);
   }
+}
+
+function spaceAfterEviction({ capacityBytes, keptBytes }: RegisteredWorker): number {
+  return capacityBytes - keptBytes;
 }
 
 function newStarts({ loadsMax: limit, loadsPerMount: perStore }: ReplicationLimits): Starts {

@@ -27,7 +27,13 @@ describe("workers:// files", () => {
     await test.client.call(methods.mount, { path: "/runs", uri: workersUri, options });
   };
   const attach = async (id: string, options: Partial<FakeWorkerOptions> = {}): Promise<FakeWorker> => {
-    const worker = await FakeWorker.attach(test, { id, keeps: true, place: `c/r/z/${id}`, ...options });
+    const worker = await FakeWorker.attach(test, {
+      id,
+      beatsBy: test.clock,
+      keeps: true,
+      place: `c/r/z/${id}`,
+      ...options,
+    });
     workers.push(worker);
     return worker;
   };

@@ -63,7 +63,12 @@ export const jobRules: RulesOf<typeof jobMethods> = {
     aliases: "ignore",
     view: () => ({
       show: ({ drains }) => ({
-        drains: drains.map((drain) => ({ ...drain, problems: redactProblems(drain.problems) })),
+        drains: drains.map(({ lastCopies, leftToStore, ...drain }) => ({
+          ...drain,
+          problems: redactProblems(drain.problems),
+          ...(lastCopies && { lastCopies: { ...lastCopies, names: [] } }),
+          ...(leftToStore && { leftToStore: { ...leftToStore, names: [] } }),
+        })),
       }),
     }),
   },
