@@ -81,6 +81,10 @@ export type SeparatedFile = Static<typeof SeparatedFile>;
 /** Separated files in one heartbeat whose former content had other bytes. */
 export const wrongCopiesMax = 256;
 
+/** Files in one `drop-version` order, and the paths that its answer names for each. */
+export const droppedFilesMax = 500;
+export const holdingPathsMax = 32;
+
 /** An order from a master, delivered in sequence on the worker's `attachWorker` stream. */
 export const WorkerOrder = Type.Union([
   /** `term` is the master's current term. Workers ignore orders from a leader of an older term. */
@@ -164,5 +168,12 @@ export const WorkerOrder = Type.Union([
   Type.Object({ kind: Type.Literal("revoke-lease"), id: LeaseIdSchema }),
   /** Files have new ids. Only workers of 0.12.0 read `tag`, which names the last separation. From feature level 17. */
   Type.Object({ kind: Type.Literal("separated"), tag: Type.String(), files: Type.Array(SeparatedFile) }),
+  /** The versions at or below `path` no longer hold these files. Answered by `reportDrop`. Since 0.13.0. */
+  Type.Object({
+    kind: Type.Literal("drop-version"),
+    order: Count,
+    path: PathSchema,
+    versions: Type.Array(FileVersionIdSchema),
+  }),
 ]);
 export type WorkerOrder = Static<typeof WorkerOrder>;

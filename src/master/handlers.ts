@@ -394,6 +394,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     attachWorker: (request, context) => orders.attach(request, context),
     reportHoldings: (request) => workers.reportHoldings(request),
     heartbeat: (request, context) => workers.heartbeat(request, context),
+    reportDrop: (request) => workers.reportDrop(request),
     reportLoad: (request) => workers.reportLoad(request),
     leaseOrigins: read((request) => workers.leaseOrigins(request)),
     copiers: read((request) => workers.copiers(request)),

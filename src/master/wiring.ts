@@ -113,7 +113,7 @@ export function makeMaster(context: MasterContext) {
   });
   const orders = new WorkerOrders({ ...core, egress: egress.budgets, listDelayMs: limits.listDelayMs });
   const isSteady = (): boolean => replication.manager.isSteady;
-  const { protection, pins } = makePins({ ...core, ...models, orders, isSteady });
+  const { protection, pins, drops } = makePins({ ...core, ...models, orders, isSteady });
   const deleted = new DeletedCopies({ ...core, ...models, changes: state.events.changes, pins, limits: deletions });
   const pauses = new Pauses({ ...core, workers: known, workersWaitMs: limits.settleMaxMs });
   const originLimits = new OriginRateLimits({ terms: state.terms, leadership, registry, clock });
@@ -140,6 +140,7 @@ export function makeMaster(context: MasterContext) {
     selections,
     jobs,
     pins,
+    drops,
     hubRoot,
     budgetWait: (path) => egress.budgets.waitsFor(path),
     isSubscribed: (): boolean => hooks.isSubscribed("ready"),
@@ -244,6 +245,7 @@ export function makeMaster(context: MasterContext) {
     replication,
     orders,
     pins,
+    drops,
     pauses,
     originLimits,
     jobs,

@@ -10,6 +10,7 @@ import type { WorkerId } from "../base/ids.ts";
 import type { Labels } from "../base/labels.ts";
 import type { ModelCatalogue } from "../base/models/catalogue.ts";
 import { hubRootDefault } from "../base/models/model-roots.ts";
+import { holdingPathsMax } from "../base/worker-messages.ts";
 import type { Logger } from "../io/logger.ts";
 import type { ReadWaits } from "../io/read-waits.ts";
 import { BlockCache, type BlockCacheOptions } from "./cache/block-cache.ts";
@@ -268,6 +269,14 @@ export class Worker {
         if (order.isRequested) for (const store of this.#parts.fetching.frameStores) store.free(order.versions);
         const bytes = await this.cache.free(order.versions, order.isRequested);
         this.#logger.info("freed files on a master's request", { versions: order.versions.length, bytes });
+        return;
+      }
+      case "drop-version": {
+        const held = this.cache.dropVersion(order.path, order.versions);
+        for (const { paths } of held) paths.splice(holdingPathsMax);
+        from
+          .reportDrop?.({ workerId: this.id, incarnation: this.#options.incarnation, order: order.order, held })
+          .catch((error: unknown) => this.#logger.warn("could not report a dropped version", { error }));
         return;
       }
       case "pin":

@@ -154,6 +154,7 @@ const summaries: Readonly<Record<keyof MasterMethods, string | typeof notOverHtt
   attachWorker: notOverHttp,
   reportHoldings: notOverHttp,
   heartbeat: notOverHttp,
+  reportDrop: notOverHttp,
   reportLoad: notOverHttp,
   reportEgress: notOverHttp,
   leaseOrigins: notOverHttp,

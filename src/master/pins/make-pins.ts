@@ -3,16 +3,19 @@
 import type { Metrics } from "../../io/metrics.ts";
 import { Protection, type ProtectionDependencies } from "./protection.ts";
 import { PinReconciler, type PinReconcilerDependencies } from "./reconciler.ts";
+import { VersionDrops, type VersionDropsDependencies } from "./version-drops.ts";
 
-type Parts = ProtectionDependencies & Omit<PinReconcilerDependencies, "protection"> & { readonly metrics: Metrics };
+type Parts = ProtectionDependencies &
+  VersionDropsDependencies &
+  Omit<PinReconcilerDependencies, "protection"> & { readonly metrics: Metrics };
 
-export type PinParts = ReturnType<typeof makePins>;
+export type PinParts = Omit<ReturnType<typeof makePins>, "drops">;
 
 export function makePins(parts: Parts) {
   const protection = new Protection(parts);
   const pins = new PinReconciler({ ...parts, protection });
   addPinMetrics(parts.metrics, pins);
-  return { protection, pins };
+  return { protection, pins, drops: new VersionDrops(parts) };
 }
 
 export function addPinMetrics(metrics: Metrics, pins: Pick<PinReconciler, "orderCounts">): void {

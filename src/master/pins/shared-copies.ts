@@ -1,5 +1,6 @@
 /**
  * Finds the copies that `free` must leave, because a cached version outside its path has the same content.
+ * It stands in for workers that cannot say so themselves (version-drops.ts), such as those before 0.13.0.
  *
  * A version whose files are all shared stays complete after its `free`. The leader therefore remembers the freed files,
  * which keep no copy until their next load. After an election, such a version has to be freed again.
@@ -8,15 +9,12 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
-import { appendTo, getOrCreate } from "../../base/maps.ts";
+import { appendTo } from "../../base/maps.ts";
 import { isWithin, type Path } from "../../base/path.ts";
-import { namesMax } from "../../namespace/contents.ts";
-import type { Namespace } from "../../namespace/namespace.ts";
 import type { Models } from "../models/models.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 
 type Dependencies = {
-  readonly namespace: Pick<Namespace, "places">;
   readonly models: Pick<Models, "cached">;
   readonly blockMap: Pick<BlockMap, "holders" | "isComplete">;
 };
@@ -32,21 +30,15 @@ export class SharedCopies {
     this.#deps = dependencies;
   }
 
-  /** Notes that `files`, which are those at `path`, are being freed. Returns whether a worker's copy must stay. */
-  async release(path: Path, files: Files): Promise<(worker: WorkerId, id: FileVersionId) => boolean> {
-    const { namespace, models } = this.#deps;
-    const isShared = new Map<FileVersionId, boolean>();
-    const hasOtherPaths = (file: FileDescriptor): boolean => {
-      const places = this.#holders(file).length === 0 ? [] : namespace.places(file.id, namesMax);
-      return places.length === namesMax || places.some((place) => !isWithin(place.path, path));
-    };
-    const shared = files.filter((file) => getOrCreate(isShared, file.id, () => hasOtherPaths(file)));
+  /** Notes that these `shared` files at `path` are being freed. Returns whether a worker's copy must stay. */
+  async release(path: Path, shared: Files): Promise<(worker: WorkerId, id: FileVersionId) => boolean> {
+    const ids = new Set(shared.map(({ id }) => id));
     for (const file of shared) this.#freed.set(file.path, file.id);
     const keepers = new Map<FileVersionId, ReadonlySet<WorkerId>[]>();
-    for (const model of shared.length === 0 ? [] : await models.cached()) {
+    for (const model of await this.#deps.models.cached()) {
       if (isWithin(model.path, path) || isWithin(path, model.path)) continue;
       for (const { files: own } of [model, ...model.subsets]) {
-        const used = own.filter((file) => isShared.get(file.id) === true && this.#freed.get(file.path) !== file.id);
+        const used = own.filter((file) => ids.has(file.id) && this.#freed.get(file.path) !== file.id);
         const workers = new Set(used[0] && this.#holders(used[0]).filter((worker) => this.#hasAll(worker, own)));
         if (workers.size > 0) for (const { id } of used) appendTo(keepers, id, workers);
       }

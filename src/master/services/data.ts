@@ -26,6 +26,7 @@ import { selectedFiles } from "../models/subsets.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { PinReconciler } from "../pins/reconciler.ts";
 import type { SharedCopies } from "../pins/shared-copies.ts";
+import type { VersionDrops } from "../pins/version-drops.ts";
 import { readableBy } from "../state/change-times.ts";
 import type { SharingRule } from "../state/sharing-rule.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
@@ -57,6 +58,7 @@ export type DataServiceDependencies = {
   readonly jobs: Pick<Jobs, "isSendingTo">;
   readonly orders: Pick<WorkerOrders, "publishedVersion" | "settled">;
   readonly pins: Pick<PinReconciler, "mustKeep" | "free">;
+  readonly drops: VersionDrops;
   readonly shared: SharedCopies;
   readonly lastHolders: Pick<LastHolders, "of">;
   readonly known: Pick<KnownWorkers, "missing">;
@@ -238,7 +240,7 @@ export class DataService {
     const { files, blockMap, jobs, pins } = this.#deps;
     const all = await files.known(parsePath(request.path), filesMax, signal);
     await this.#untilReported(signal);
-    const isUsedOutside = await this.#deps.shared.release(parsePath(request.path), all);
+    const isUsedOutside = await this.#dropVersions(parsePath(request.path), all);
     const orders = new Map<WorkerId, FileVersionId[]>();
     const counted = new Set<FileVersionId>();
     let skippedShared = 0;
@@ -290,6 +292,28 @@ export class DataService {
     pins.free(orders, { isRequested: true });
     const unreached = this.#unreached(parsePath(request.path), orders.keys());
     return { ...reply, ...(skippedShared > 0 && { skippedShared }), ...(unreached.length > 0 && { unreached }) };
+  }
+
+  /** `files` are those at `path`. Returns whether a version outside it holds a worker's copy. */
+  async #dropVersions(
+    path: Path,
+    files: readonly FileDescriptor[],
+  ): Promise<(worker: WorkerId, id: FileVersionId) => boolean> {
+    const { blockMap, drops, shared } = this.#deps;
+    const copies = new Map<WorkerId, FileVersionId[]>();
+    const sharedIds = new Set<FileVersionId>();
+    for (const { id, inodeId, contentVersion } of new Map(files.map((file) => [file.id, file])).values()) {
+      const holders = blockMap.holders(inodeId, contentVersion);
+      for (const worker of holders) appendTo(copies, worker, id);
+      if (holders.length > 0 && drops.isShared(id, [path])) sharedIds.add(id);
+    }
+    const asked = [...copies].filter(([, ids]) => ids.some((id) => sharedIds.has(id)));
+    const held = new Map(
+      await Promise.all(asked.map(async ([id, ids]) => [id, await drops.drop(id, path, ids)] as const)),
+    );
+    const sharedFiles = files.filter(({ id }) => sharedIds.has(id));
+    const guess = [...held.values()].includes(undefined) ? await shared.release(path, sharedFiles) : undefined;
+    return (worker, id) => held.get(worker)?.has(id) ?? guess?.(worker, id) ?? sharedIds.has(id);
   }
 
   #unreached(path: Path, told: Iterable<WorkerId>): WorkerId[] {

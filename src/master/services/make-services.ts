@@ -40,6 +40,7 @@ import { DeadVersions } from "../pins/dead-versions.ts";
 import type { DeletedCopies } from "../pins/deleted-copies.ts";
 import type { PinReconciler } from "../pins/reconciler.ts";
 import { SharedCopies } from "../pins/shared-copies.ts";
+import type { VersionDrops } from "../pins/version-drops.ts";
 import { AliasService } from "../policies/alias-service.ts";
 import { AliasStore } from "../policies/alias-store.ts";
 import { DeclaredSection } from "../policies/declared-section.ts";
@@ -112,6 +113,7 @@ export type Components = {
   readonly replication: ReplicationParts;
   readonly orders: WorkerOrders;
   readonly pins: PinReconciler;
+  readonly drops: VersionDrops;
   readonly pauses: Pauses;
   readonly originLimits: OriginRateLimits;
   readonly jobs: Jobs;
@@ -142,7 +144,8 @@ export function makeServices(context: MasterContext, parts: Components) {
   const { prices, budgets, recorder } = parts.egress;
   const { manager: replication, writeTargets, kept } = parts.replication;
   const data = new DataService({
-    shared: new SharedCopies({ namespace: context.namespace, models, blockMap }),
+    shared: new SharedCopies({ models, blockMap }),
+    drops: parts.drops,
     sharing: parts.state.sharing,
     manifests: parts.models.manifests,
     id,
@@ -468,6 +471,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     events,
     orders,
     workers: new WorkerService({
+      drops: parts.drops,
       leadership,
       registry,
       jobs,

@@ -11,6 +11,7 @@ import type { EgressRecorder } from "../egress/recorder.ts";
 import type { Jobs } from "../jobs/jobs.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { OriginRateLimits } from "../origin/rate-limits.ts";
+import type { VersionDrops } from "../pins/version-drops.ts";
 import type { WriteTargets } from "../replication/write-targets.ts";
 import type { MachineClocks } from "../state/machine-clocks.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
@@ -22,6 +23,7 @@ export type WorkerServiceDependencies = {
   readonly leadership: Leadership;
   readonly registry: WorkerRegistry;
   readonly jobs: Jobs;
+  readonly drops: Pick<VersionDrops, "reported">;
   readonly writeTargets: WriteTargets;
   readonly budgets: OriginRateLimits;
   readonly clocks: Pick<MachineClocks, "record">;
@@ -70,6 +72,12 @@ export class WorkerService {
     const { leadership, registry, jobs } = this.#deps;
     registry.check(request.workerId, request.incarnation);
     if (leadership.leads) jobs.reported(request.workerId, request.jobId, request.files);
+    return {};
+  }
+
+  reportDrop(request: Request<"reportDrop">): Reply<"reportDrop"> {
+    this.#deps.registry.check(request.workerId, request.incarnation);
+    this.#deps.drops.reported(request);
     return {};
   }
 

@@ -25,7 +25,7 @@ import { MountRequests } from "../../base/status/store-requests.ts";
 import { Eviction } from "../../base/status/summaries.ts";
 import { WaitingReader } from "../../base/status/waits.ts";
 import { TransferNotices } from "../../base/transfer-notices.ts";
-import { Holding, WorkerOrder, wrongCopiesMax } from "../../base/worker-messages.ts";
+import { droppedFilesMax, Holding, holdingPathsMax, WorkerOrder, wrongCopiesMax } from "../../base/worker-messages.ts";
 import { AccessUpdates } from "../access-updates.ts";
 import { bytes, stream, unary } from "../method.ts";
 import { PriceTableSchema } from "../price-schemas.ts";
@@ -231,6 +231,20 @@ export const workerMethods = {
           problem: Type.Optional(Type.String()),
         }),
         { maxItems: 1000 },
+      ),
+    }),
+    Empty,
+  ),
+  /** Answers a `drop-version` order with the latest paths at which other versions hold its files. Since 0.13.0. */
+  reportDrop: unary(
+    "reportDrop",
+    Type.Object({
+      workerId: WorkerIdSchema,
+      incarnation: Type.String(),
+      order: Count,
+      held: Type.Array(
+        Type.Object({ id: FileVersionIdSchema, paths: Type.Array(Type.String(), { maxItems: holdingPathsMax }) }),
+        { maxItems: droppedFilesMax },
       ),
     }),
     Empty,

@@ -11,7 +11,9 @@ import { xxh64 } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
 import type { Boot } from "../../io/system/boot.ts";
 import type { BlockCache } from "../../worker/cache/block-cache.ts";
+import type { CacheDirectory } from "../../worker/cache/cache-directory.ts";
 import type { CachedFile } from "../../worker/cache/cached-file.ts";
+import { LoadSpace } from "../../worker/cache/load-space.ts";
 import { type ModelFiles, modelFilesLimits } from "../../worker/files/model-files.ts";
 import { describeFile } from "../fixtures/descriptors.ts";
 import { ManualClock } from "../memory/manual-clock.ts";
@@ -116,19 +118,31 @@ export class ExportsNode {
     files.start(this.#catalogue(), { reported: async () => {}, onShown: () => {} });
   }
 
-  async load(version: Version, homes = this.cache.homesOf([...version.files.values()])): Promise<void> {
+  /** `homes`: a drive for each file, in place of the load's own choice. */
+  async load({ files }: Version, homes?: ReadonlyMap<string, CacheDirectory>): Promise<void> {
+    const space = new LoadSpace(this.cache);
     const kept: CachedFile[] = [];
     try {
-      for (const descriptor of version.files.values()) {
-        const file = await this.cache.open(descriptor, homes.get(descriptor.id));
-        file.protect();
-        this.cache.revokeFree(file);
+      if (homes === undefined) await space.reserve([...files.values()]);
+      for (const descriptor of files.values()) {
+        const file = await this.cache.open(descriptor, homes?.get(descriptor.id));
+        space.keep(file, descriptor);
         kept.push(file);
       }
       for (const file of kept) if (!isReady(file)) await file.unlessDisplaced(complete(file));
     } finally {
-      for (const file of kept) file.unprotect();
+      space.release();
     }
+  }
+
+  /** As the leader frees a version. */
+  async drop({ path, files }: Version): Promise<void> {
+    const ids = Array.from(files.values(), ({ id }) => id);
+    const held = new Set(this.cache.dropVersion(path, ids).map(({ id }) => id));
+    await this.cache.free(
+      ids.filter((id) => !held.has(id)),
+      true,
+    );
   }
 
   /** Stages all weights at once, as `publish` through this worker does. */

@@ -43,6 +43,8 @@ const profiles = [plainProfile, { ...plainProfile, spreads: true }, { drives: ["
 
 const models = ["/models/org/x", "/models/org/y"] as Path[];
 const steps = 40;
+/** More versions than two drives hold. */
+const sharingSteps = 14;
 const weights = ["1.bin", "2.bin"];
 
 /** One history. By default the seed also selects the profile. */
@@ -101,6 +103,7 @@ export class ExportsSimulator {
       await this.pass(random.pick([0, 5, 100, 500, 500, 3000, 12_000]));
     }
     await this.settle();
+    if (this.#spreads) await this.#shareFiles();
   }
 
   async pass(durationMs: number): Promise<void> {
@@ -227,6 +230,48 @@ export class ExportsSimulator {
     await stopAll();
     await this.finish("free", cache.free(Array.from(cache.list(), ({ id }) => id)));
     await this.pass(90_000);
+    this.#requireEmpty();
+  }
+
+  /** Loads and drops versions with common files, without faults. Dropping one must leave every other whole. */
+  async #shareFiles(): Promise<void> {
+    const { random, versions } = this.machine;
+    const isWhole = ({ files }: Version) => [...files.values()].every(({ id }) => this.node.cache.get(id)?.isComplete);
+    const all: Version[] = [];
+    let cached: Version[] = [];
+    const drop = async (version: Version): Promise<void> => {
+      this.history.push(`drop ${version.path}`);
+      await this.finish("a drop", this.node.drop(version));
+      cached = cached.filter((each) => each !== version);
+      for (const each of cached) assert.ok(isWhole(each), `${each.path} has left with ${version.path}`);
+    };
+    for (let step = 0; step < sharingSteps; step++) {
+      const shared = [...(all.length === 0 ? [] : random.pick(all).files)].filter(
+        ([name]) => name === random.pick(weights),
+      );
+      const version = makeVersion(`/models/org/z/v${step}` as Path, versions.length, new Map(shared));
+      versions.push(version);
+      all.push(version);
+      const last = cached.at(-1);
+      this.history.push(`load ${version.path}: ${Array.from(version.files.values(), ({ id }) => id).join()}`);
+      await this.finish("a load", this.node.load(version));
+      assert.ok(last === undefined || isWhole(last), `${last?.path} was used last, and has been evicted`);
+      cached = [...cached.filter(isWhole), version];
+      if (random.chance(0.15)) await drop(random.pick(cached));
+      if (!random.chance(0.1)) continue;
+      this.history.push("restart");
+      await this.pass(12_000);
+      await this.restart("kill");
+      await this.pass(3000);
+    }
+    for (const version of all) await drop(version);
+    await this.pass(limits.checkMs);
+    this.#requireEmpty();
+  }
+
+  #requireEmpty(): void {
+    const { disk, drives } = this.machine;
+    const { cache, files } = this.node;
     const left = drives
       .flatMap((drive) => disk.walk(drive))
       .filter(([path]) => /\.(bin|data)$|leases\/.*json$/.test(path));

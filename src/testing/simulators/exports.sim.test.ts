@@ -80,6 +80,12 @@ const bugs = [
     /the engine .* nothing/,
     1,
   ],
+  [
+    "a dropped version takes the files of another",
+    edit("worker/cache/block-cache", "return others === undefined ?", "return true ?"),
+    /has left with/,
+    1,
+  ],
 ] as const;
 
 for (const [name, change, violation, seed] of bugs) {

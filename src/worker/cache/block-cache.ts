@@ -13,7 +13,7 @@ import { type FileDescriptor, isReusedContent } from "../../base/file.ts";
 import { isSameFile } from "../../base/file-system-etag.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { Mutex } from "../../base/mutex.ts";
-import type { Path } from "../../base/path.ts";
+import { isWithin, type Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -28,6 +28,7 @@ import { type CacheEvents, noListener } from "./events.ts";
 import { FileTable } from "./file-table.ts";
 import type { KnowsContent } from "./former-cluster.ts";
 import { FreeRequests } from "./free-requests.ts";
+import type { Holds } from "./holds.ts";
 import { HungDrives } from "./hung-drives.ts";
 import { isLeftover, Leftovers } from "./leftovers.ts";
 import { type BlockCacheLimits, blockCacheLimits } from "./limits.ts";
@@ -77,6 +78,7 @@ export class BlockCache {
   readonly reads: CacheReads;
   readonly pageCache: PageCacheBudget;
   readonly hungDrives: HungDrives;
+  readonly holds: Holds<CachedFile>;
   readonly #directories: readonly CacheDirectory[];
   readonly #table: FileTable;
   readonly #frees: FreeRequests;
@@ -106,7 +108,9 @@ export class BlockCache {
       // If the directory turns out to belong to another cluster, a new file there would be mistaken for one of its own.
       takesNewFiles: (directory) => !this.#owner.unclaimed.has(directory) || directory.identity.clusterId === undefined,
       evict: (victims, hasModel) => this.#table.evict(victims, hasModel),
+      onShared: (file) => this.#frees.revoke(file),
     });
+    this.holds = this.#space.holds;
     this.#leftovers = new Leftovers({
       hubRoot: options.hubRoot,
       hasAccessControl: options.hasAccessControl ?? (() => true),
@@ -309,12 +313,19 @@ export class BlockCache {
 
   /** For files that are about to be opened together. See `CacheSpace.homesOf`. */
   homesOf(descriptors: readonly FileDescriptor[]): ReadonlyMap<FileVersionId, CacheDirectory> {
-    const cached = descriptors.flatMap(({ id }) => this.get(id) ?? []);
-    // A model's own files do not count as evictable.
-    for (const file of cached) file.protect();
-    const homes = this.#space.homesOf(descriptors.filter(({ id }) => this.get(id) === undefined));
-    for (const file of cached) file.unprotect();
-    return homes;
+    return this.#space.homesOf(descriptors.filter(({ id }) => this.get(id) === undefined));
+  }
+
+  /** Drops the holds at or below a path, except those of a running load. Returns the other holds, the latest first. */
+  dropVersion(root: Path, ids: readonly FileVersionId[]): { id: FileVersionId; paths: Path[] }[] {
+    return ids
+      .flatMap((id) => this.get(id) ?? [])
+      .flatMap((file) => {
+        const all = this.holds.of(file).filter(({ isDropped }) => !isDropped);
+        const { own = [], others } = Object.groupBy(all, ({ path }) => (isWithin(path, root) ? "own" : "others"));
+        for (const hold of own.reverse()) if (hold.users === 0 || !file.isProtected) this.holds.drop(hold);
+        return others === undefined ? [] : { id: file.id, paths: others.map(({ path }) => path) };
+      });
   }
 
   /** See `FreeRequests.free`. */

@@ -7,6 +7,7 @@ import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { isSameFile } from "../../base/file-system-etag.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
+import { type Path, parsePath } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Admission, SpaceRequest } from "./admission.ts";
@@ -63,6 +64,16 @@ export class CacheReads {
   /** The pass-through file of this version, while it has readers or blocks in memory. */
   passThrough(id: FileVersionId): CachedFile | undefined {
     return this.#passThrough.get(id);
+  }
+
+  /** A client's read counts for the version at its path. A header alone does not make that version hold the file. */
+  noteReader(descriptor: FileDescriptor, read: ByteRange & { readonly path?: string | undefined }): void {
+    const { holds } = this.#deps.space;
+    const file = this.#deps.cached(descriptor.id);
+    if (file === undefined) return;
+    const path = read.path === undefined || read.path === descriptor.path ? descriptor.path : pathOrNothing(read.path);
+    const isOfBody = read.position + read.length > Math.min(descriptor.blockSizeBytes, descriptor.sizeBytes - 1);
+    if (path !== undefined) holds[isOfBody ? "use" : "touch"](file, path);
   }
 
   /** Whether a read of this range, as a bulk read, would evict a model. */
@@ -250,6 +261,14 @@ export function readOf(file: CachedFile, onEnd?: () => void): CacheRead {
       file.release();
     },
   };
+}
+
+function pathOrNothing(text: string): Path | undefined {
+  try {
+    return parsePath(text);
+  } catch {
+    return undefined;
+  }
 }
 
 function hasRange(file: CachedFile | undefined, range: ByteRange): boolean {

@@ -48,8 +48,6 @@ export class CachedFile {
   readonly directory: CacheDirectory;
   /** Monotonic time of the last read. */
   lastAccessMs: number;
-  /** The path of its last load, read or lease. A shared content is evicted with that model. */
-  usedAt: FileDescriptor["path"] | undefined;
   /** Its last reader needs the space for the rest of its model, so it may be evicted without that model. */
   isSpare = false;
   /** The data file has been linked into `files/`, so programs may read it without asking. Never reset. */
@@ -268,25 +266,19 @@ export class CachedFile {
     return blockRange(block, this.descriptor.sizeBytes, this.descriptor.blockSizeBytes).length;
   }
 
-  noteUseAt(path: FileDescriptor["path"]): void {
-    if (path === this.usedAt) return;
-    this.usedAt = path;
-    this.#deps.onUse(this);
-  }
-
-  /** Readers acquire a file to prevent its eviction. */
-  acquire(): void {
+  /** Readers acquire a file to prevent its eviction. The worker's own maintenance leaves the eviction order as it is. */
+  acquire(why: "read" | "maintenance" = "read"): void {
     this.#openCount++;
     this.isSpare = false;
     this.#deps.onUse(this);
-    this.lastAccessMs = this.#deps.clock.monotonicMs();
+    if (why === "read") this.lastAccessMs = this.#deps.clock.monotonicMs();
   }
 
-  release(): void {
+  release(why: "read" | "maintenance" = "read"): void {
     assert(this.#openCount > 0, `${this.id} was released more often than acquired`);
     this.#openCount--;
     this.#deps.onUse(this);
-    this.lastAccessMs = this.#deps.clock.monotonicMs();
+    if (why === "read") this.lastAccessMs = this.#deps.clock.monotonicMs();
     this.#noteIdle();
   }
 

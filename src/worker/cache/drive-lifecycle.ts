@@ -1,5 +1,6 @@
 /** Takes the cache directories into service and out of it, with their files and exports, and follows their free space. */
 
+import { isMissingFile } from "../../base/errors.ts";
 import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import type { Mutex } from "../../base/mutex.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
@@ -13,12 +14,15 @@ import { isLeftover } from "./leftovers.ts";
 import type { OwningCluster } from "./owning-cluster.ts";
 import { latestFirst, recoverFiles } from "./recover-files.ts";
 import type { Recovery } from "./recovery.ts";
+import { SavedHolds } from "./saved-holds.ts";
 import { saveVerifications } from "./saved-verifications.ts";
 import type { CacheExports, CacheSpace } from "./space.ts";
 import type { Staging } from "./staging.ts";
 
 /** Interval between checks of the file systems' free space. */
 const spaceCheckMs = 10_000;
+/** The holds are saved at those checks, but less often in a cache of very many files. */
+const savePauseMsPerFile = 1;
 
 type Dependencies = {
   readonly clock: Clock;
@@ -36,12 +40,17 @@ type Dependencies = {
 export class DriveLifecycle {
   readonly #deps: Dependencies;
   readonly #returns: DriveReturns;
+  readonly #holds: SavedHolds;
+  /** The space's `changeCount` when the holds were last saved, and when that may happen again. */
+  #saved = { changeCount: 0, dueMs: 0 };
+  readonly #saving = new Map<CacheDirectory, Promise<unknown>>();
   #spaceCheckTimer: Timer | undefined;
   #isClosed = false;
 
   constructor(dependencies: Dependencies) {
     const { directories, owner } = dependencies;
     this.#deps = dependencies;
+    this.#holds = new SavedHolds(dependencies);
     this.#returns = new DriveReturns({
       ...dependencies,
       clusterId: () => owner.boundId ?? owner.clusterId,
@@ -76,6 +85,8 @@ export class DriveLifecycle {
     hungDrives.close();
     this.#returns.close();
     await staging.close();
+    await Promise.all(this.#saving.values());
+    await this.#saveHolds();
     for (const [directory, files] of Map.groupBy(table.files.values(), (file) => file.directory)) {
       await directory.whileUsable(saveVerifications(directory, files, clock)).catch((error: unknown) => {
         logger.warn("the next start will verify all files again", { directory: directory.path, error });
@@ -92,12 +103,33 @@ export class DriveLifecycle {
     this.#spaceCheckTimer?.clear();
     if (this.#isClosed) return;
     this.#spaceCheckTimer = this.#deps.clock.timer(delayMs, () => {
+      if (this.#deps.clock.monotonicMs() >= this.#saved.dueMs && this.#saving.size === 0) void this.#saveHolds();
       const checked = Promise.all(this.#deps.directories.map((each) => each.whileUsable(each.refreshCapacity()))).then(
         () => this.#deps.admission.run(() => this.#deps.space.shrinkToFit()),
       );
       // A failing disk takes its directory out of service, so the error needs no other handling.
       checked.catch(() => {}).finally(() => this.#scheduleSpaceCheck(spaceCheckMs));
     });
+  }
+
+  /** Never rejects. */
+  async #saveHolds(): Promise<void> {
+    const { clock, directories, logger, space, table } = this.#deps;
+    if (space.changeCount === this.#saved.changeCount) return;
+    this.#saved = {
+      changeCount: space.changeCount,
+      dueMs: clock.monotonicMs() + table.files.size * savePauseMsPerFile,
+    };
+    for (const directory of directories.filter(({ isUsable }) => isUsable)) {
+      const saving = directory
+        .whileUsable(this.#holds.save(directory, table.filesIn(directory)))
+        .catch((error: unknown) =>
+          logger.debug("the eviction order was not saved", { directory: directory.path, error }),
+        )
+        .finally(() => this.#saving.delete(directory));
+      this.#saving.set(directory, saving);
+    }
+    await Promise.all(this.#saving.values());
   }
 
   /** Takes the files of a failed directory out of service and reports them as gone. */
@@ -142,6 +174,9 @@ export class DriveLifecycle {
       },
       returned,
     );
+    await this.#holds.restore(directory, table.files).catch((error: unknown) => {
+      if (!isMissingFile(error)) logger.warn("the eviction order is lost", { directory: directory.path, error });
+    });
     const files = table.filesIn(directory).filter(({ descriptor }) => !isLeftover(descriptor));
     for (const file of files) if (returned !== undefined && file.isComplete) file.distrust();
     if (directory.state !== "failed") await directory.joinSharedSpace();

@@ -24,7 +24,11 @@ class Files {
       id: path,
       path: path as Path,
       directory: disk,
+      content: path,
       bytes: 10,
+      holdCount: 1,
+      keepsVersion: more.isInUse === true,
+      isReplaced: false,
       lastAccessMs,
       ...unused,
       ...more,
@@ -39,7 +43,7 @@ class Files {
   }
 
   choose(bytes: number, scope: EvictionScope = { models: true }): readonly string[] | undefined {
-    return this.order.choose(disk, bytes, scope);
+    return this.order.choose(disk, bytes, scope)?.victims;
   }
 }
 

@@ -16,7 +16,8 @@ import type { Clock, Timer } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
 import type { CachedFile } from "./cached-file.ts";
-import { EvictionOrder, type EvictionState } from "./eviction.ts";
+import { type Eviction, EvictionOrder, type EvictionState } from "./eviction.ts";
+import { type Hold, Holds } from "./holds.ts";
 import { isLeftover } from "./leftovers.ts";
 import { wholePages } from "./pack-format.ts";
 import { Reservation } from "./reservation.ts";
@@ -56,6 +57,8 @@ export interface CacheExports {
   release(files: readonly CachedFile[], why: "evict" | "free"): Promise<ReadonlySet<FileVersionId>>;
 }
 
+type Chosen = Eviction<Hold<CachedFile>>;
+
 type Dependencies = {
   readonly clock: Clock;
   readonly logger: Logger;
@@ -63,6 +66,7 @@ type Dependencies = {
   readonly directories: readonly CacheDirectory[];
   readonly exports: () => CacheExports | undefined;
   readonly takesNewFiles: (directory: CacheDirectory) => boolean;
+  readonly onShared: (file: CachedFile) => void;
   /** Deletes scratch files until there is enough space. */
   readonly reclaim: (directory: CacheDirectory, isEnough: () => boolean) => Promise<void>;
   /** Removes the files from the cache and from disk. `hasModel`: a model may have been READY with them. */
@@ -70,11 +74,14 @@ type Dependencies = {
 };
 
 export class CacheSpace {
+  readonly holds: Holds<CachedFile>;
+  /** Grows with every change that may concern the eviction order. */
+  changeCount = 0;
   readonly #deps: Dependencies;
   /** The directory that received the last file of each repository or folder: hard links cannot cross file systems. */
   readonly #homes = new BoundedMap<Path, CacheDirectory>({ entriesMax: homesMax });
   readonly #reservations = new Map<CachedFile, Reservation>();
-  readonly #order: EvictionOrder<CachedFile>;
+  readonly #order: EvictionOrder<Hold<CachedFile>>;
   /** Files whose last user has left. Their unwritten blocks are given back in the next turn of the event loop. */
   readonly #released = new Set<CachedFile>();
   /** Of evicted or freed files that are still being deleted. The removal of their export sends a heartbeat just then. */
@@ -84,7 +91,15 @@ export class CacheSpace {
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
-    this.#order = new EvictionOrder((file) => this.#stateOf(file), dependencies.hubRoot);
+    this.#order = new EvictionOrder((hold) => this.#stateOf(hold), dependencies.hubRoot);
+    this.holds = new Holds({
+      nowMs: () => dependencies.clock.monotonicMs(),
+      onShared: dependencies.onShared,
+      onChange: (hold) => {
+        this.changeCount++;
+        this.#order.noteChange(hold);
+      },
+    });
   }
 
   /** Reserves the blocks that the file has, or all of a pinned one. */
@@ -92,7 +107,7 @@ export class CacheSpace {
     const reservation = new Reservation(file);
     if (file.isPinned) reservation.extend();
     this.#reservations.set(file, reservation);
-    this.#order.noteChange(file);
+    this.holds.add(file, file.descriptor.path);
     if (this.#deps.directories.length > 1) this.#homes.set(this.#folderOf(file.descriptor.path), file.directory);
   }
 
@@ -100,7 +115,7 @@ export class CacheSpace {
   remove(file: CachedFile): Reservation | undefined {
     const reservation = this.#reservations.get(file);
     this.#reservations.delete(file);
-    this.#order.noteChange(file);
+    this.holds.remove(file);
     return reservation;
   }
 
@@ -120,7 +135,7 @@ export class CacheSpace {
     else if (file.heldBytes === 0 && !reservation.hasSurplus) reservation.isIncidental = true;
     reservation.extend(request.blocks);
     this.#released.delete(file);
-    this.#order.noteChange(file);
+    this.holds.noteChange(file);
   }
 
   /** Call when a file's blocks, pin or users have changed. */
@@ -128,7 +143,7 @@ export class CacheSpace {
     const reservation = this.#reservations.get(file);
     if (reservation === undefined) return;
     if (written !== undefined) reservation.noteWritten(written);
-    this.#order.noteChange(file);
+    this.holds.noteChange(file);
   }
 
   /** Call when a file was acquired, protected or pinned, or the reverse. */
@@ -144,8 +159,14 @@ export class CacheSpace {
     const exports = this.#deps.exports();
     for (const file of files) {
       const isHeld = exports?.isHeld(file.id) === true;
-      if (isHeld || (this.#order.isInUse(file) && !isUsed(file))) this.noteChange(file);
+      const hold = this.holds.latest(file);
+      if (isHeld || (hold !== undefined && this.#order.isInUse(hold) && !isUsed(file))) this.noteChange(file);
     }
+  }
+
+  /** Whether a model may be READY with the file. */
+  isOfModel(file: CachedFile): boolean {
+    return this.holds.of(file).some((hold) => this.#order.isOfModel(hold));
   }
 
   close(): void {
@@ -161,7 +182,10 @@ export class CacheSpace {
     let bytes = 0;
     for (const each of directories)
       if (each.state !== "failed") bytes += this.unevictableBytesIn(each) - this.#leavingBytes(each);
-    for (const file of inUse) if (except(file)) bytes -= this.#reservations.get(file)?.bytes ?? 0;
+    for (const hold of inUse) {
+      const { file } = hold;
+      if (this.holds.latest(file) === hold && except(file)) bytes -= this.#reservations.get(file)?.bytes ?? 0;
+    }
     bytes = Math.max(0, bytes);
     const doneMs = clock.monotonicMs();
     this.#unevictable = { bytes, untilMs: doneMs + (doneMs - nowMs) * rememberedPerCost };
@@ -201,13 +225,13 @@ export class CacheSpace {
     const directories = directory === undefined ? this.#healthy() : [directory];
     if (directories.some((each) => each.shortageFor(bytes) === 0)) return false;
     return directories.some((each) =>
-      this.#victims(each, each.shortageFor(bytes), "models")?.some((file) => this.#order.isOfModel(file)),
+      this.#choose(each, each.shortageFor(bytes), "models")?.victims.some(({ file }) => this.isOfModel(file)),
     );
   }
 
   /** Whether an incomplete file may be dropped, to start again in another directory. */
   canMove(file: CachedFile): boolean {
-    return !this.#isInUse(file) && this.#healthy().some((directory) => directory !== file.directory);
+    return !this.#isKept(file) && this.#healthy().some((directory) => directory !== file.directory);
   }
 
   /**
@@ -254,8 +278,9 @@ export class CacheSpace {
     if (home !== undefined && healthy.length > 1 && healthy.includes(home)) {
       await this.#deps.clock.nextTurn();
       // A model larger than its directory spills into the next one: its files must not evict each other.
-      const isSameModel = ({ descriptor }: CachedFile): boolean => this.#folderOf(descriptor.path) === folder;
-      const isTooLarge = this.#victims(home, home.shortageFor(wholeBytes), "models")?.some(isSameModel) !== false;
+      const isSameModel = (hold: Hold<CachedFile>): boolean => this.#folderOf(hold.path) === folder;
+      const isTooLarge =
+        this.#choose(home, home.shortageFor(wholeBytes), "models")?.victims.some(isSameModel) !== false;
       if (!isTooLarge && (await this.evictFor(home, () => needed, evicts))) return home;
     }
     const emptiest = healthy.toSorted((a, b) => b.freeBytes - a.freeBytes)[0];
@@ -340,21 +365,25 @@ export class CacheSpace {
         await directory.removing(
           this.#deps.reclaim(directory, () => shortage() <= this.#order.evictableBytes(directory)),
         );
-      const needed = directory.isUsable ? this.#victims(directory, shortage(), evicts) : undefined;
+      const needed = directory.isUsable ? this.#choose(directory, shortage(), evicts) : undefined;
       if (needed === undefined) return false;
-      if (needed.length === 0) return true;
-      const victims = this.#batchOf(needed, directory, shortage()) ?? needed;
-      const hasModel = victims.some((file) => this.#order.isOfModel(file));
+      if (needed.victims.length === 0) return true;
+      const chosen = this.#batchOf(needed, directory, shortage()) ?? needed;
+      const victims = chosen.victims.map(({ file }) => file);
+      const hasModel = victims.some((file) => this.isOfModel(file));
       const exports = this.#deps.exports();
       const kept = exports && (await exports.release(victims, "evict"));
       // A reader may have opened one meanwhile.
       const evicted = victims.filter(
         (file) => !this.#isInUse(file) && kept?.has(file.id) !== true && exports?.isLinked(file) !== true,
       );
+      // A version that has turned out to be in use keeps its holds.
+      for (const hold of evicted.length === victims.length ? chosen.dropped : [])
+        if (hold.users === 0) this.holds.drop(hold);
       using _ = this.deleting(evicted);
       await this.#deps.evict(evicted, hasModel);
       if (evicted.length === victims.length) return directory.isUsable;
-      for (const file of victims) this.#order.noteChange(file);
+      for (const file of victims) this.holds.noteChange(file);
       this.noteExports();
       // The next round would choose the same files.
       if (evicted.length === 0 && !victims.some((file) => this.#isInUse(file)) && ++futileRounds > 2) return false;
@@ -362,16 +391,16 @@ export class CacheSpace {
   }
 
   /** More victims than `needed`, if all of them are packed files of no model. */
-  #batchOf(needed: readonly CachedFile[], directory: CacheDirectory, bytes: number): readonly CachedFile[] | undefined {
+  #batchOf(needed: Chosen, directory: CacheDirectory, bytes: number): Chosen | undefined {
     const extraBytes = Math.min(directory.capacityBytes * packedBatch.share, packedBatch.bytesMax);
-    const isLoose = (file: CachedFile): boolean => !file.hasDataFile && !this.#order.isOfModel(file);
-    if (extraBytes < packedBatch.bytesMin || !needed.every(isLoose)) return undefined;
-    const batch = this.#victims(directory, bytes + extraBytes, "files");
-    return batch?.every(isLoose) === true ? batch : undefined;
+    const isLoose = ({ file }: Hold<CachedFile>): boolean => !file.hasDataFile && !this.isOfModel(file);
+    if (extraBytes < packedBatch.bytesMin || !needed.victims.every(isLoose)) return undefined;
+    const batch = this.#choose(directory, bytes + extraBytes, "files");
+    return batch?.victims.every(isLoose) === true ? batch : undefined;
   }
 
-  #victims(directory: CacheDirectory, bytes: number, evicts: Evicts): readonly CachedFile[] | undefined {
-    if (evicts === "nothing") return bytes > 0 ? undefined : [];
+  #choose(directory: CacheDirectory, bytes: number, evicts: Evicts): Chosen | undefined {
+    if (evicts === "nothing") return bytes > 0 ? undefined : { victims: [], dropped: [] };
     const recentFromMs = this.#deps.clock.monotonicMs() - recentMs;
     return this.#order.choose(
       directory,
@@ -404,33 +433,45 @@ export class CacheSpace {
     for (const file of this.#released) {
       if (isUsed(file)) continue;
       this.#reservations.get(file)?.releaseSurplus();
-      this.#order.noteChange(file);
+      this.holds.noteChange(file);
     }
     this.#released.clear();
   }
 
-  #isInUse(file: CachedFile): boolean {
+  #isKept(file: CachedFile): boolean {
     return isUsed(file) || this.#deps.exports()?.isHeld(file.id) === true;
   }
 
-  #stateOf(file: CachedFile): EvictionState | undefined {
+  #isInUse(file: CachedFile): boolean {
+    return this.holds.isInUse(file) || this.#isKept(file);
+  }
+
+  #stateOf(hold: Hold<CachedFile>): EvictionState | undefined {
+    const { holds } = this;
+    const { file, path } = hold;
     const reservation = this.#reservations.get(file);
-    if (reservation === undefined) return undefined;
-    const { id, descriptor, directory, lastAccessMs, isComplete } = file;
-    // A load protects each file that it needs, and may need the space of the model or version that shares this one.
-    const isOnlyProtected = file.isProtected && isComplete && !file.isOpen;
-    const isKeptAlone = file.isPinned || isOnlyProtected || this.#deps.exports()?.isHeld(id) === true;
+    if (reservation === undefined || !holds.has(hold)) return undefined;
+    const { id, descriptor, directory } = file;
+    // Only the latest hold follows the file's state, so that a read costs the same however many versions share it.
+    const isLatest = holds.latest(file) === hold;
+    const isInUse = isLatest ? this.#isInUse(file) : hold.users > 0 || file.isPinned;
+    // A pin, a load and an export name their files, so they keep no others in the same directory.
+    const isRead = isLatest && file.isOpen && !file.isPinned && this.#deps.exports()?.isHeld(id) !== true;
     return {
       id,
-      path: file.usedAt ?? descriptor.path,
+      path,
       directory,
-      bytes: reservation.bytes,
-      lastAccessMs,
-      isComplete,
-      isInUse: this.#isInUse(file),
-      // A pin or an export does not protect other files at the same path, which for a shared file may be an old version's.
-      isAlone: isKeptAlone || file.isSpare || isLeftover(descriptor),
-      isFragment: reservation.isIncidental && !file.isFull,
+      content: file,
+      bytes: isLatest ? reservation.bytes : 0,
+      holdCount: isLatest ? holds.count(file) : 0,
+      lastAccessMs: isInUse && !isRead ? -Infinity : holds.usedMs(hold),
+      isComplete: !isLatest || file.isComplete,
+      isInUse,
+      // The reader of a shared file may be that of any version.
+      keepsVersion: isRead && holds.count(file) === 1,
+      isReplaced: holds.isReplaced(hold),
+      isAlone: isLatest && (file.isSpare || isLeftover(descriptor)),
+      isFragment: isLatest && reservation.isIncidental && !file.isFull,
     };
   }
 }

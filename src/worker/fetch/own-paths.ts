@@ -55,7 +55,6 @@ export class OwnPaths {
   /** The caller needs the file as `descriptor` names it, until the release. */
   want(file: CachedFile, descriptor: FileDescriptor): Release {
     const { path } = descriptor;
-    file.noteUseAt(path);
     if (file.isFull && path === file.descriptor.path && !this.#choices.has(file)) return () => {};
     const choice = this.#choiceOf(file);
     const want = getOrCreate(choice.wants, path, () => ({ descriptor, count: 0 }));

@@ -15,7 +15,7 @@ import { timeoutSignal } from "../../io/timeout-signal.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { Tree } from "./core/state.ts";
 import type { Asked, FileLists } from "./file-lists.ts";
-import { isIntact } from "./findings.ts";
+import { isIntact, namedFiles } from "./findings.ts";
 import { keyOf, type TreeName, type TreeRecord } from "./model-tree.ts";
 import type { Reconciler } from "./reconciler.ts";
 import { TreeNames } from "./tree-names.ts";
@@ -268,6 +268,7 @@ export class Catalogue {
 
   /** Names lead to the first tree: the whole model, if that is complete. */
   async #exportAll(model: Listed, isForStart: boolean): Promise<Tree[]> {
+    const { cache, reconciler } = this.#deps;
     const { path: root, isPartial = false, selections = [] } = model;
     const { name, commit = model.version } = this.#names.of(root);
     const trees: Tree[] = [];
@@ -275,7 +276,9 @@ export class Catalogue {
       const wanted = { name, commit, ...(part && { subset: part.subset }) };
       const tree = await this.#export(wanted, model, isForStart, part?.selection);
       if (tree === undefined) continue;
-      this.#deps.reconciler.note({ kind: "ready", tree, root, isFirst: trees.length === 0 });
+      // A version can become READY without asking for its shared files, as when it is published through this worker.
+      cache.holds.complete(namedFiles(cache, root, tree.record));
+      reconciler.note({ kind: "ready", tree, root, isFirst: trees.length === 0 });
       trees.push(tree);
     }
     return trees;

@@ -1,8 +1,10 @@
 /** Compares a tree with the cache and with its directory. Changes no tree. */
 
 import type { FileVersionId } from "../../base/ids.ts";
+import { joinPath, type Path } from "../../base/path.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
+import type { Named } from "../cache/holds.ts";
 import type { Tree } from "./core/state.ts";
 import type { Findings } from "./core/step.ts";
 import type { Files, ModelTrees, TreeRecord } from "./model-tree.ts";
@@ -66,6 +68,14 @@ export function cachedFiles(cache: BlockCache, { files }: TreeRecord): Files | u
     found.set(id, file);
   }
   return found;
+}
+
+/** Those that the cache has, each with its path below `root`. */
+export function namedFiles(cache: BlockCache, root: Path, { files }: TreeRecord): Named<CachedFile>[] {
+  return files.flatMap(([name, id]) => {
+    const file = cache.get(id);
+    return file === undefined ? [] : [[file, joinPath(root, name)] as const];
+  });
 }
 
 /** Whether linking these files would give the tree a symbolic link that a container with its directory cannot follow. */

@@ -13,7 +13,7 @@ import { getOrCreate } from "../../base/maps.ts";
 import type { ModelCatalogue } from "../../base/models/catalogue.ts";
 import type { ExportProblem } from "../../base/models/export-problems.ts";
 import type { ShownModel } from "../../base/models/model-status.ts";
-import { isWithin, joinPath, type Path } from "../../base/path.ts";
+import { isWithin, type Path } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Links } from "../../io/disk/links.ts";
@@ -28,7 +28,7 @@ import { isLeftover } from "../cache/leftovers.ts";
 import type { CacheExports } from "../cache/space.ts";
 import { Catalogue, type CatalogueLimits } from "./catalogue.ts";
 import { FileLists } from "./file-lists.ts";
-import { cachedFiles, hasDisplacedFiles } from "./findings.ts";
+import { cachedFiles, hasDisplacedFiles, namedFiles } from "./findings.ts";
 import type { LeaseQuotas } from "./lease-quotas.ts";
 import { LeaseRequests, type StartRequest } from "./lease-requests.ts";
 import { type Lease, LeaseStore } from "./lease-store.ts";
@@ -76,6 +76,8 @@ export class ModelFiles implements CacheExports {
   readonly #lost = new Map<string, { readonly files: Set<CachedFile>; readonly lease: Lease }>();
   /** Files that were to be freed, and were linked elsewhere at the last check. */
   readonly #linkedElsewhere = new Map<FileVersionId, CachedFile>();
+  /** By lease id: the record whose files it uses, and the ends of those uses. */
+  readonly #uses = new Map<string, { readonly tree: Lease["tree"]; readonly ends: readonly (() => void)[] }>();
   #catalogue: Catalogue | undefined;
   #shown: ShownModel[] | undefined;
   #onShown: () => void = () => {};
@@ -99,6 +101,7 @@ export class ModelFiles implements CacheExports {
     });
     leases.onChange = (files) => {
       for (const [id, { lease }] of this.#lost) if (!leases.has(lease)) this.#lost.delete(id);
+      this.#holdLeased();
       this.#onShown();
       dependencies.cache.freeAgain(files);
     };
@@ -111,6 +114,7 @@ export class ModelFiles implements CacheExports {
       await directory.starting(() => files.#reconciler.recover(directory));
       if (directory.state === "failed") files.noteFailed(directory);
     }
+    files.#holdLeased();
     await files.leases.reserveSpace();
     await files.#reconciler.removeStrayParts();
     return files;
@@ -159,6 +163,7 @@ export class ModelFiles implements CacheExports {
 
   noteFailed(directory: CacheDirectory): void {
     this.leases.noteFailed(directory.path);
+    this.#holdLeased();
     this.#reconciler.noteFailed(directory);
   }
 
@@ -256,14 +261,9 @@ export class ModelFiles implements CacheExports {
 
   /** Throws `not-found` if the model must be loaded, and `unavailable` with the progress of a verification or a sync. */
   async lease(request: StartRequest, quotas?: LeaseQuotas): Promise<Lease> {
-    const { cache, clock } = this.#deps;
+    const { cache } = this.#deps;
     const lease = await this.#requests.lease(request, quotas);
-    for (const [name, id] of lease.tree.files) {
-      const file = cache.get(id);
-      if (file === undefined) continue;
-      file.lastAccessMs = clock.monotonicMs();
-      file.noteUseAt(joinPath(lease.path, name));
-    }
+    for (const named of namedFiles(cache, lease.path, lease.tree)) cache.holds.use(...named);
     return lease;
   }
 
@@ -311,6 +311,23 @@ export class ModelFiles implements CacheExports {
     await this.#reconciler.close();
     this.#notifyTimer?.clear();
     await this.leases.close();
+  }
+
+  /** A lease counts as a use of its version until it ends. */
+  #holdLeased(): void {
+    const { cache } = this.#deps;
+    const inService = this.leases.protecting.filter(({ directory }) => this.leases.hasDirectory(directory));
+    const leases = new Map(inService.map((lease) => [lease.id, lease]));
+    for (const [id, { tree, ends }] of this.#uses) {
+      if (leases.get(id)?.tree === tree) continue;
+      this.#uses.delete(id);
+      for (const end of ends) end();
+    }
+    for (const { id, path, tree } of leases.values()) {
+      getOrCreate(this.#uses, id, () => {
+        return { tree, ends: namedFiles(cache, path, tree).map((named) => cache.holds.useUntilReleased(...named)) };
+      });
+    }
   }
 
   /** A shared content may have been fetched through another model. */

@@ -17,7 +17,7 @@ import { State, type Tree } from "./core/state.ts";
 import { type Action, type Event, type Findings, step, type TreeEvent } from "./core/step.ts";
 import type { Removal } from "./core/wanted.ts";
 import { DriveQueue } from "./drive-queue.ts";
-import { cachedFiles, driveOfLargest, inspect, isIntact, needsOtherDrive } from "./findings.ts";
+import { cachedFiles, driveOfLargest, inspect, isIntact, namedFiles, needsOtherDrive } from "./findings.ts";
 import { type LeaseStore, sizedFiles } from "./lease-store.ts";
 import { type Files, keyOf, ModelTrees, type TreeName, type TreeRecord } from "./model-tree.ts";
 import { recoverTrees } from "./recovery.ts";
@@ -298,7 +298,7 @@ export class Reconciler {
   }
 
   async #perform(action: Action): Promise<TreeEvent | void> {
-    const { cache, clock, leases, links, logger } = this.#deps;
+    const { cache, leases, links, logger } = this.#deps;
     const { tree } = action;
     const { record, held, directory, clusterId } = tree;
     const { trees } = this.driveOf(tree);
@@ -339,7 +339,7 @@ export class Reconciler {
       }
       case "find use": {
         const use = await findUse(this.state, links, tree, (each) => this.#isLeased(each));
-        if (use === "open") for (const file of held.values()) file.lastAccessMs = clock.monotonicMs();
+        if (use === "open") for (const named of namedFiles(cache, record.root, record)) cache.holds.touch(...named);
         return { kind: "used", use };
       }
       case "remove":
@@ -358,14 +358,14 @@ export class Reconciler {
     // A file that has changed since the inspection has queued the next one.
     if (all.some((file) => cache.get(file.id) !== file || !file.isComplete)) return undefined;
     for (const file of all) {
-      file.acquire();
+      file.acquire("maintenance");
       file.wasExported = file.hasDataFile;
     }
     try {
       const how = { isInPlace: stage !== "planned", isSynced, keptParts: this.#partsOfOthers(tree) };
       await this.driveOf(tree).trees.make(record, files, how);
     } finally {
-      for (const file of all) file.release();
+      for (const file of all) file.release("maintenance");
     }
     this.problems.delete(record.root);
     logger.info("a model is there as files", { path: record.root, commit: record.commit, directory });

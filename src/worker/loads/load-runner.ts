@@ -22,6 +22,7 @@ import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { DamageRecords } from "../cache/damage-records.ts";
 import { smallBytes } from "../cache/index-file.ts";
+import { LoadSpace } from "../cache/load-space.ts";
 import { isOverBudget } from "../egress/allowances.ts";
 import type { OfferedBases } from "../encoding/offered-bases.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
@@ -39,8 +40,6 @@ export type LoadRunnerLimits = {
   readonly groupFilesMax: number;
   readonly groupBytesMax: number;
   readonly groupsMax: number;
-  /** Files per job whose space is reserved in advance. */
-  readonly reservedFilesMax: number;
   /** How long a job's files stay protected after its last one, if no master ends the job. */
   readonly keptAfterMs: number;
   /** Delays before retrying a file after a transient error. After the last, the leader decides whether to go on. */
@@ -54,7 +53,6 @@ export const loadRunnerLimits: LoadRunnerLimits = {
   groupFilesMax: 256,
   groupBytesMax: 4 * MiB,
   groupsMax: 3,
-  reservedFilesMax: 10_000,
   keptAfterMs: 3_600_000,
   retryDelaysMs: [500, 2000, 5000],
   budgetRetryMs: 5000,
@@ -139,7 +137,7 @@ export class LoadRunner {
   /** Running groups and their first tasks. */
   readonly #groups = new Map<Promise<void>, Task>();
   /** Files of running jobs, protected from eviction until the job ends. */
-  readonly #kept = new Map<JobId, Set<CachedFile>>();
+  readonly #spaces = new Map<JobId, LoadSpace>();
   /** Serializes the space reservations of orders. */
   readonly #reserving = new Mutex();
   readonly #endings = new Map<JobId, Timer>();
@@ -178,7 +176,7 @@ export class LoadRunner {
 
   /** Whether the file belongs to a load that is still running on any worker. */
   isLoading(file: CachedFile): boolean {
-    for (const kept of this.#kept.values()) if (kept.has(file)) return true;
+    for (const space of this.#spaces.values()) if (space.has(file)) return true;
     return false;
   }
 
@@ -211,7 +209,7 @@ export class LoadRunner {
       this.#waiting.set(key, task);
       tasks.push(task);
     }
-    void this.#reserving.run(() => this.#reserve(tasks));
+    void this.#reserve(jobId, tasks);
   }
 
   /** Cancels the job's tasks and their transfers. Its cached files stay but become evictable. */
@@ -226,7 +224,7 @@ export class LoadRunner {
     for (const task of this.#active.values()) {
       if (task.jobId === jobId) task.end.come(new HeadpondError("cancelled", `job ${jobId} was cancelled`));
     }
-    for (const file of this.#kept.get(jobId) ?? []) if (!file.isFull) this.#deps.scheduler.cancel(file);
+    for (const file of this.#spaces.get(jobId)?.kept ?? []) if (!file.isFull) this.#deps.scheduler.cancel(file);
     this.#releaseJob(jobId);
   }
 
@@ -237,12 +235,13 @@ export class LoadRunner {
     for (const task of this.#waiting.values()) task.trace?.end();
     this.#waiting.clear();
     this.#ready.clear();
+    for (const space of this.#spaces.values()) space.release();
     await this.#reserving.drained();
     for (const task of this.#active.values()) {
       task.end.come(new HeadpondError("unavailable", "the worker is stopping"));
     }
     await Promise.all([...this.#running, ...this.#groups.keys()]);
-    for (const jobId of [...this.#kept.keys()]) this.#releaseJob(jobId);
+    for (const jobId of [...this.#spaces.keys()]) this.#releaseJob(jobId);
   }
 
   /** The limits apply per line, so that neither a silent store nor a team with many files holds up the others. */
@@ -315,7 +314,7 @@ export class LoadRunner {
     for (const [key, { jobId, descriptor }] of tasks) {
       const file = cache.get(descriptor.id) ?? (await cache.open(descriptor).catch(() => undefined));
       if (file === undefined) continue;
-      this.#keep(jobId, file);
+      this.#spaces.get(jobId)?.keep(file, descriptor);
       if (descriptor.pinned) file.setPinned(true);
       files.set(key, file);
       releases.push(fetcher.paths.want(file, descriptor));
@@ -423,7 +422,7 @@ export class LoadRunner {
     task.isFetched = false;
     const file = await cache.open(descriptor);
     signal.throwIfAborted();
-    this.#keep(jobId, file);
+    this.#spaces.get(jobId)?.keep(file, descriptor);
     if (descriptor.pinned) file.setPinned(true);
     await untilListed();
     await fetcher.paths.during(file, descriptor, async () => {
@@ -440,24 +439,13 @@ export class LoadRunner {
   }
 
   /** Reserves space for all files of an order before any transfer, so that a later order cannot take it. */
-  async #reserve(tasks: readonly Task[]): Promise<void> {
-    const { cache, limits } = this.#deps;
-    // Before any eviction, or they would leave with the model or version that they were cached for.
-    for (const { jobId, descriptor, end } of tasks) {
-      const file = cache.get(descriptor.id);
-      if (file?.isComplete === true && !end.hasArrived && !this.#closed) this.#keep(jobId, file);
-    }
-    const homes = cache.homesOf(tasks.map(({ descriptor }) => descriptor));
-    for (const task of tasks) {
-      const { jobId, descriptor, end } = task;
-      if (this.#closed) return;
-      if (!end.hasArrived && (this.#kept.get(jobId)?.size ?? 0) < limits.reservedFilesMax) {
-        const file = await cache.open(descriptor, homes.get(descriptor.id)).catch(() => undefined);
-        if (file !== undefined && !end.hasArrived) this.#keep(jobId, file);
-        else if (file !== undefined) this.#dropEmpty([file]);
-      }
-      this.#makeReady(task);
-    }
+  async #reserve(jobId: JobId, tasks: readonly Task[]): Promise<void> {
+    const space = getOrCreate(this.#spaces, jobId, () => new LoadSpace(this.#deps.cache));
+    const descriptors = tasks.map(({ descriptor }) => descriptor);
+    const late = await space.reserve(descriptors, (work) => this.#reserving.run(work));
+    if (this.#closed) return;
+    this.#dropEmpty(late);
+    for (const task of tasks) this.#makeReady(task);
     this.#startMore();
   }
 
@@ -467,15 +455,6 @@ export class LoadRunner {
     if (this.#waiting.get(key) !== task) return false;
     this.#queueOf(task).set(key, task);
     return true;
-  }
-
-  #keep(jobId: JobId, file: CachedFile): void {
-    const kept = this.#kept.get(jobId) ?? new Set();
-    this.#kept.set(jobId, kept);
-    if (kept.has(file)) return;
-    kept.add(file);
-    file.protect();
-    this.#deps.cache.revokeFree(file);
   }
 
   /** All of the job's files are done or failed here; the master announces when it has ended everywhere. */
@@ -499,11 +478,10 @@ export class LoadRunner {
     this.#deps.domains.end(jobId);
     this.#deps.bases.end(jobId);
     this.#deps.spans?.forget(jobId);
-    const kept = this.#kept.get(jobId);
-    this.#kept.delete(jobId);
-    if (kept === undefined) return;
-    for (const file of kept) file.unprotect();
-    if (!this.#closed) this.#dropEmpty([...kept]);
+    const space = this.#spaces.get(jobId);
+    this.#spaces.delete(jobId);
+    space?.release();
+    if (!this.#closed) this.#dropEmpty([...(space?.kept ?? [])]);
   }
 
   /** Releases unused reservations. */

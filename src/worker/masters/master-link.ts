@@ -37,6 +37,7 @@ export interface MasterConnection {
   reportHoldings(request: RequestOf<Methods["reportHoldings"]>): Promise<unknown>;
   heartbeat(request: HeartbeatRequest): Promise<ReplyOf<Methods["heartbeat"]>>;
   reportLoad(request: LoadReport): Promise<unknown>;
+  reportDrop?(request: RequestOf<Methods["reportDrop"]>): Promise<unknown>;
   describe(request: RequestOf<Methods["describe"]>): Promise<DescribeReply>;
   holders(request: RequestOf<Methods["holders"]>): Promise<ReplyOf<Methods["holders"]>>;
   /** Throws when it does not lead. */

@@ -57,6 +57,10 @@ export class RpcMaster implements MasterConnection {
     return this.#client.call(masterService.methods.heartbeat, request, { timeoutMs: reportTimeoutMs });
   }
 
+  reportDrop(request: RequestOf<typeof masterService.methods.reportDrop>): Promise<unknown> {
+    return this.#client.call(masterService.methods.reportDrop, request, { timeoutMs: callTimeoutMs });
+  }
+
   reportLoad(request: LoadReport): Promise<unknown> {
     return this.#client.call(masterService.methods.reportLoad, request, { timeoutMs: callTimeoutMs });
   }

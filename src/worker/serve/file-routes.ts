@@ -69,11 +69,8 @@ export class FileRoutes {
   ): Promise<void> {
     const { id } = parseFileVersionId(idText);
     requireCluster(request.query.get(clusterParameter), this.#cache.clusterId);
-    const file = await this.#descriptors.findForReader(
-      id,
-      request.headers[readerHeader] !== undefined,
-      openedPathOf(request),
-    );
+    const path = openedPathOf(request);
+    const file = await this.#descriptors.findForReader(id, request.headers[readerHeader] !== undefined, path);
     const etag = `"${id}"`;
     const { headers } = request;
     const range = judge(headers, { etag, modifiedMs: file.modifiedMs, sizeBytes: file.sizeBytes });
@@ -116,7 +113,7 @@ export class FileRoutes {
         signal: request.signal,
       });
     }
-    await this.#stream(request, response, file, { position, length }, () => response.head(status, head)).catch(
+    await this.#stream(request, response, file, { position, length, path }, () => response.head(status, head)).catch(
       (error: unknown) => {
         if (response.headSent) throw error;
         answerReadError(response, redact(error));
@@ -128,7 +125,7 @@ export class FileRoutes {
     request: HttpRequest,
     response: HttpResponse,
     file: FileDescriptor,
-    range: { readonly position: number; readonly length: number },
+    range: { readonly position: number; readonly length: number; readonly path: string | undefined },
     sendHead: () => void,
   ): Promise<void> {
     const release = this.#streams.tryTake({ store: file.mountId });

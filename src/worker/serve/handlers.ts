@@ -31,7 +31,8 @@ export function workerHandlers({
   return {
     read: async ({ id, position, length, reader: readerId, cluster, ticket, path }, { signal, remote }) => {
       requireCluster(cluster ?? null, cache.clusterId);
-      const file = await descriptors.findForReader(id, readerId !== undefined, openedPath(ticket, path));
+      const opened = openedPath(ticket, path);
+      const file = await descriptors.findForReader(id, readerId !== undefined, opened);
       if (position > file.sizeBytes) {
         throw new HeadpondError(
           "invalid",
@@ -46,7 +47,7 @@ export function workerHandlers({
       };
       const read = waits.begin("sdk", { remote });
       try {
-        const range = { position, length: bytes.length, signal, reader: readerId ?? hostReader(remote) };
+        const range = { position, length: bytes.length, signal, reader: readerId ?? hostReader(remote), path: opened };
         await reader.read(file, range, read.follow(file, position, { write }));
       } catch (error) {
         read.error = error;

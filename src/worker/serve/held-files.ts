@@ -77,7 +77,7 @@ export class HeldFiles {
     const isSame = file?.descriptor.sizeBytes === descriptor.sizeBytes && isSameContent(file.descriptor, descriptor);
     // `hold` also gives the cached file a digest that it lacks.
     const lacksDigest = descriptor.digest !== undefined && file?.descriptor.digest === undefined;
-    return isSame && !lacksDigest ? new HeldFile(this.#deps, file, descriptor) : undefined;
+    return isSame && !lacksDigest ? this.#use(file, descriptor) : undefined;
   }
 
   findLeftover(descriptor: FileDescriptor): HeldFile | undefined {
@@ -107,7 +107,7 @@ export class HeldFiles {
   async hold(descriptor: FileDescriptor): Promise<HeldFile | "no-space" | "too-large"> {
     const { cache } = this.#deps;
     try {
-      return new HeldFile(this.#deps, await cache.open(descriptor), descriptor);
+      return this.#use(await cache.open(descriptor), descriptor);
     } catch (error) {
       if (!isHeadpondError(error, "no-space")) throw error;
       return descriptor.sizeBytes > cache.fileBytesMax ? "too-large" : "no-space";
@@ -121,6 +121,11 @@ export class HeldFiles {
   space(): { readonly totalBytes: number; readonly freeBytes: number } {
     const { capacityBytes, reservedBytes } = this.#deps.cache.usage();
     return { totalBytes: capacityBytes, freeBytes: Math.max(0, capacityBytes - reservedBytes) };
+  }
+
+  #use(file: CachedFile, opened: FileDescriptor): HeldFile {
+    this.#deps.cache.holds.use(file, opened.path);
+    return new HeldFile(this.#deps, file, opened);
   }
 }
 

@@ -26,4 +26,6 @@ export type ReadRequest = {
   readonly check?: DigestCheck | undefined;
   /** See `base/reader-id.ts`. Requests without one count as a single reader. */
   readonly reader?: string | undefined;
+  /** The path that the client has opened, if the descriptor may be of another with the same content. */
+  readonly path?: string | undefined;
 };

@@ -89,6 +89,7 @@ export class Reader {
       throw new HeadpondError("invalid", `${descriptor.path} has ${descriptor.sizeBytes} bytes, not ${range}`);
     }
     const { cache, guard } = this.#deps;
+    cache.reads.noteReader(descriptor, request);
     const isLong = length > trialBlocks * descriptor.blockSizeBytes;
     if (isLong && !guard.needsWholeFile(descriptor) && cache.reads.wouldEvictModel(descriptor, request)) {
       return readWithTrial(descriptor, request, sink, (...part) => this.#read(descriptor, ...part));

@@ -18,7 +18,7 @@ export async function scrub(
   let bytes = 0;
   let damaged = 0;
   for (const file of files) {
-    file.acquire();
+    file.acquire("maintenance");
     try {
       for (let block = 0 as BlockIndex; block < file.blockCount; block++) {
         if (!file.has(block)) continue;
@@ -30,7 +30,7 @@ export async function scrub(
         await fetcher.start(file, block, { priority: loadPriority(0) }).stored.catch(() => {});
       }
     } finally {
-      file.release();
+      file.release("maintenance");
     }
   }
   return { blocks, bytes, damaged };

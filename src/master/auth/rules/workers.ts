@@ -25,6 +25,7 @@ export const workerRules: RulesOf<typeof workerMethods> = {
   },
   reportHoldings: { ...ownWorker, audit: "quiet", aliases: "ignore" },
   heartbeat: { ...ownWorker, audit: "quiet", aliases: "ignore" },
+  reportDrop: { ...ownWorker, audit: "quiet", aliases: "ignore" },
   reportLoad: { ...ownWorker, audit: "quiet", aliases: "ignore" },
   leaseOrigins: { ...ownWorker, audit: "quiet", aliases: "ignore" },
   copiers: { ...ownWorker, audit: "quiet", aliases: "ignore" },

@@ -1,0 +1,140 @@
+/** A shared file stays on a worker for as long as one of its versions does, however they came and however they go. */
+
+import assert from "node:assert/strict";
+import { mkdtempDisposable } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { type TestContext, test } from "node:test";
+import { MiB } from "../base/units.ts";
+import { connect } from "../client/connect.ts";
+import { modelCatalogue } from "../client/models/catalogue.ts";
+import { NodeLinks } from "../io/disk/links.ts";
+import { NodeDisk } from "../io/disk/node-disk.ts";
+import { MemoryCluster } from "./memory/cluster.ts";
+
+const [v1, v2] = ["/models/acme/chat/v1", "/models/acme/chat/v2"];
+const shardBytes = 5 * MiB;
+
+/** The cache holds three shards. */
+async function open(context: TestContext, showsModels: boolean) {
+  const directory = await mkdtempDisposable(`${tmpdir()}/headpond-held-`);
+  const drive = { disk: new NodeDisk(), links: new NodeLinks(), directories: [directory.path] };
+  const cluster = await MemoryCluster.start({ workers: [{ ...drive, showsModels, capacityBytes: 16 * MiB }] });
+  const client = connect({ masters: cluster.masters });
+  context.after(async () => {
+    await client.close();
+    await cluster.close();
+    await directory.remove();
+  });
+  const { worker } = cluster.workers[0] ?? assert.fail();
+  worker.showModels(modelCatalogue(client, worker.id));
+  const shards = () => [...worker.cache.list()].filter(({ heldBytes }) => heldBytes === shardBytes).length;
+  return {
+    cluster,
+    client,
+    worker,
+    /** Equal words are equal weights. */
+    put: (path: string, word: string) => {
+      cluster.put(`${path}/model.onnx`, Buffer.alloc(shardBytes, word), { sha256: true });
+      cluster.put(`${path}/config.json`, JSON.stringify({ path }));
+    },
+    /** Returns the bytes of the weights that the worker lacked. */
+    load: async (path: string) => {
+      const job = await client.load(path);
+      assert.equal((await job.done()).state, "succeeded");
+      return Math.floor(job.plan.originBytes / shardBytes) * shardBytes;
+    },
+    read: async (path: string, length?: number) => {
+      await using file = await client.open(path);
+      await file.read({ position: 0, length: length ?? file.sizeBytes });
+    },
+    untilShards: (count: number) => cluster.until(`${count} shards are cached`, () => shards() === count),
+  };
+}
+
+type World = Awaited<ReturnType<typeof open>>;
+
+const arrivals: readonly (readonly [how: string, holds: boolean, arrive: (world: World) => Promise<unknown>])[] = [
+  ["was loaded", true, ({ load }) => load(v2)],
+  ["was streamed", true, ({ read }) => read(`${v2}/model.onnx`)],
+  ["is only listed", false, ({ client }) => client.planLoad(v2)],
+  ["had only its header read", false, ({ read }) => read(`${v2}/model.onnx`, 8)],
+  ["was loaded and deleted", false, ({ client, load }) => load(v2).then(() => client.remove(v2, { recursive: true }))],
+  [
+    "was freed under another leader",
+    false,
+    async ({ cluster, client, load }) => {
+      await load(v2);
+      await client.free(v2);
+      await cluster.master.restart({ samePort: true });
+      await cluster.until("the worker is back", async () => (await client.workers()).workers.length === 1);
+    },
+  ],
+];
+
+for (const [how, holds, arrive] of arrivals) {
+  test(`free ${holds ? "leaves" : "takes"} the weights of another version that ${how}`, async (context) => {
+    const world = await open(context, false);
+    for (const path of [v1, v2, "/models/acme/unused"]) world.put(path, "frozen");
+    await world.client.planLoad("/models");
+    await world.load(v1);
+    await arrive(world);
+    assert.equal((await world.client.free(v1)).skippedShared, holds ? 1 : undefined);
+    if (holds) {
+      assert.equal(await world.load(v2), 0);
+      await world.client.free(v2);
+    }
+    await world.untilShards(0);
+  });
+}
+
+test("a version that has become READY without reading its shared weights holds them", async (context) => {
+  const { cluster, client, worker, put, load, read } = await open(context, true);
+  for (const path of [v1, v2]) put(path, "frozen");
+  await load(v1);
+  await client.planLoad(v2);
+  await read(`${v2}/config.json`);
+  await cluster.until("it is exported", () => worker.files?.shown().some(({ path }) => path === v2) === true);
+  await client.free(v1);
+  assert.equal(await load(v2), 0);
+});
+
+test("the model whose lease has just ended is evicted after idle ones", async (context) => {
+  const { client, put, load } = await open(context, true);
+  const others = ["one", "two", "next"].map((name) => `/models/acme/${name}`);
+  for (const path of [v1, ...others]) put(path, path);
+  const served = await client.acquireModel(v1, { holder: "test" });
+  for (const path of others.slice(0, 2)) await load(path);
+  await served.release();
+  await load("/models/acme/next");
+  assert.deepEqual([await load(v1), await load("/models/acme/one")], [0, shardBytes]);
+});
+
+for (const isCached of [true, false]) {
+  const claim = isCached
+    ? "leaves weights that a cached model shares"
+    : "frees weights that only an uncached model shares";
+  test(`a policy ${claim}`, async (context) => {
+    const { cluster, client, put, load, untilShards } = await open(context, false);
+    const twin = "/models/acme/twin";
+    for (const path of [v1, twin]) put(path, "frozen");
+    await (isCached ? load(twin) : client.planLoad(twin));
+    const untilCopies = (path: string, count: number) =>
+      cluster.until(path, async () => (await client.location(`${path}/config.json`)).holders.length === count);
+    await load(v1);
+    put(v2, "tuned");
+    await load(v2);
+    await client.policies.set("chat", {
+      match: ["/models/acme/chat"],
+      to: "all",
+      free: true,
+      freeAfterMs: 0,
+      quietMs: 0,
+    });
+    await untilCopies(v1, 0);
+    if (isCached) {
+      assert.equal(await load(twin), 0);
+      await client.free(twin);
+    }
+    await untilShards(1);
+  });
+}
