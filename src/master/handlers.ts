@@ -31,6 +31,7 @@ import { renewCertificate } from "./services/certificates.ts";
 import type { DataService } from "./services/data.ts";
 import type { EgressService } from "./services/egress.ts";
 import type { ForgottenWorkers } from "./services/forgotten-workers.ts";
+import type { FreeService } from "./services/free.ts";
 import { moveStep } from "./services/journal-move.ts";
 import type { KubernetesReports } from "./services/kubernetes-reports.ts";
 import type { LeaseService } from "./services/leases.ts";
@@ -71,6 +72,7 @@ export type Services = {
   readonly storeCopies: StoreCopies;
   readonly writes: StagedWriteService;
   readonly data: DataService;
+  readonly frees: FreeService;
   readonly mounts: MountService;
   readonly separator: Separator;
   readonly scopes: ClusterScopes;
@@ -123,8 +125,21 @@ const remainingListedMax = 1000;
 const watchIntervalMsDefault = 500;
 
 export function masterHandlers(services: Services): Handlers<MasterMethods> {
-  const { leadership, changes, reads, data, mounts, sessions, jobs, replication, models, events, orders, workers } =
-    services;
+  const {
+    leadership,
+    changes,
+    reads,
+    data,
+    frees,
+    mounts,
+    sessions,
+    jobs,
+    replication,
+    models,
+    events,
+    orders,
+    workers,
+  } = services;
   const { status, backups, members, lists, access, secrets, hooks, quotas } = services;
   const { read, stream, change } = fenceOf(leadership);
   /** For responses that depend on the workers' reports, which a new leader may still be waiting for. */
@@ -224,10 +239,10 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     planLoad: read((request, context) => jobs.plan(charged(request, context), context.signal)),
     load: change(async (request, context) => {
       const reply = await jobs.load(charged(request, context), context.signal);
-      data.noteLoad(reply.job.path);
+      frees.noteLoad(reply.job.path);
       return reply;
     }),
-    free: settled((request, context) => data.free(request, context.signal)),
+    free: settled((request, context) => frees.free(request, context.signal)),
     jobs: read((request) => ({ jobs: jobs.list(request.limit ?? jobsListedDefault) })),
     job: read((request) => jobs.status(request.id)),
     watchJob: stream((request, context) =>

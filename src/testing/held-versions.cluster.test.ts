@@ -31,7 +31,6 @@ async function open(context: TestContext, showsModels: boolean) {
   return {
     cluster,
     client,
-    worker,
     /** Equal words are equal weights. */
     put: (path: string, word: string) => {
       cluster.put(`${path}/model.onnx`, Buffer.alloc(shardBytes, word), { sha256: true });
@@ -47,6 +46,8 @@ async function open(context: TestContext, showsModels: boolean) {
       await using file = await client.open(path);
       await file.read({ position: 0, length: length ?? file.sizeBytes });
     },
+    untilExported: (model: string) =>
+      cluster.until("it is exported", () => worker.files?.shown().some(({ path }) => path === model) === true),
     untilShards: (count: number) => cluster.until(`${count} shards are cached`, () => shards() === count),
   };
 }
@@ -88,26 +89,41 @@ for (const [how, holds, arrive] of arrivals) {
 }
 
 test("a version that has become READY without reading its shared weights holds them", async (context) => {
-  const { cluster, client, worker, put, load, read } = await open(context, true);
+  const { client, put, load, read, untilExported } = await open(context, true);
   for (const path of [v1, v2]) put(path, "frozen");
   await load(v1);
   await client.planLoad(v2);
   await read(`${v2}/config.json`);
-  await cluster.until("it is exported", () => worker.files?.shown().some(({ path }) => path === v2) === true);
+  await untilExported(v2);
   await client.free(v1);
   assert.equal(await load(v2), 0);
 });
 
 test("the model whose lease has just ended is evicted after idle ones", async (context) => {
-  const { client, put, load } = await open(context, true);
+  const { client, put, load, untilExported } = await open(context, true);
   const others = ["one", "two", "next"].map((name) => `/models/acme/${name}`);
   for (const path of [v1, ...others]) put(path, path);
   const served = await client.acquireModel(v1, { holder: "test" });
-  for (const path of others.slice(0, 2)) await load(path);
+  // A model is in use until it is synced and linked.
+  for (const path of others.slice(0, 2)) await load(path).then(() => untilExported(path));
   await served.release();
   await load("/models/acme/next");
   assert.deepEqual([await load(v1), await load("/models/acme/one")], [0, shardBytes]);
 });
+
+for (const isPinned of [false, true]) {
+  test(`free ${isPinned ? "leaves a pinned" : "takes an"} earlier commit of its path`, async (context) => {
+    const { client, put, load, untilShards } = await open(context, false);
+    for (const word of ["first", "second"]) {
+      put(v1, word);
+      await client.revision(v1);
+      await client.pin(v1, isPinned);
+      await load(v1);
+    }
+    assert.equal(Math.floor((await client.free(v1)).bytes / shardBytes), isPinned ? 0 : 2);
+    await untilShards(isPinned ? 2 : 0);
+  });
+}
 
 for (const isCached of [true, false]) {
   const claim = isCached

@@ -35,7 +35,8 @@ const masterMethods = {
     promoteMember removeMember transferLeadership raiseFeatureLevel audit secretKeys hooks setHook testHook setEgressBudget
     removeEgressBudget changePrices setQuota inviteSite revokeSite configureSite joinHome leaveHome`,
   node: `readLeaseRecalls releaseReadLeases manifestEntries holders renewCertificate lookAtStores admitLease attachWorker
-    reportHoldings heartbeat leaseOrigins reportEgress copiers keepers signpost reportLoad workerChanges admitRelayPass
+    reportHoldings heartbeat leaseOrigins reportEgress copiers keepers signpost reportLoad reportDrop
+    workerChanges admitRelayPass
     mayFollowLink`,
 };
 

@@ -285,6 +285,7 @@ test("a client that calls the methods of workers is refused, an administrator, t
     for (const [method, request] of [
       [methods.reportHoldings, { ...life, sequence: 9, full: true, last: true, holdings: [] }],
       [methods.reportLoad, { ...life, jobId, files: [] }],
+      [methods.reportDrop, { ...life, order: 0, held: [] }],
       [methods.leaseOrigins, { ...life, demands: [] }],
       [methods.copiers, { ...life, id: "1-1" as FileVersionId, sizeBytes: 1 }],
       [methods.keepers, { ...life, id: "1-1" as FileVersionId, sizeBytes: 1 }],
@@ -308,6 +309,7 @@ test("a worker reports only for itself, and cannot replace another live worker",
     for (const [method, request] of [
       [methods.reportHoldings, { ...life, sequence: 9, full: true, last: true, holdings: [] }],
       [methods.reportLoad, { ...life, jobId, files: [] }],
+      [methods.reportDrop, { ...life, order: 0, held: [] }],
       [methods.leaseOrigins, { ...life, demands: [] }],
       [methods.copiers, { ...life, id: "1-1" as FileVersionId, sizeBytes: 1 }],
       [methods.keepers, { ...life, id: "1-1" as FileVersionId, sizeBytes: 1 }],

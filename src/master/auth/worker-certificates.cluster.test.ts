@@ -61,7 +61,8 @@ test("of all RPC methods, a worker certificate may call exactly these", () => {
       }
     });
   const expected = `
-    attachWorker reportHoldings heartbeat reportLoad leaseOrigins copiers keepers reportEgress workerChanges describe
+    attachWorker reportHoldings heartbeat reportLoad reportDrop
+    leaseOrigins copiers keepers reportEgress workerChanges describe
     readLeaseRecalls releaseReadLeases estimate mayFollowLink manifestEntries checkManifest
     holders signpost masters members renewCertificate identify openSession keepSession closeSession stat list mounts
     watch sync open location workers authorize confirm revision models aliases create complete abandon beginWrite

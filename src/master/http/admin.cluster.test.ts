@@ -131,6 +131,7 @@ describe("a master over HTTP", () => {
         "reportHoldings",
         "heartbeat",
         "reportLoad",
+        "reportDrop",
         "leaseOrigins",
         "copiers",
         "keepers",

@@ -33,6 +33,7 @@ const localMethods: readonly (keyof typeof methods)[] = [
   "renewCertificate",
   "reportHoldings",
   "reportLoad",
+  "reportDrop",
   "secretKeys",
   "serverInfo",
   "setLogLevel",

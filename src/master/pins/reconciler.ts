@@ -122,6 +122,12 @@ export class PinReconciler {
     };
   }
 
+  /** Whether any worker has a reason to keep its copy, be it only a stored revision under a pin. */
+  isProtected(version: VersionKey): boolean {
+    const reasonOn = this.#deps.protection.reasonFor(version);
+    return this.#holdersOf(version).some((worker) => reasonOn(worker) !== undefined);
+  }
+
   /** Frees those of the copies that nothing protects. `isRequested`: by a caller, who expects the space at once. */
   free(copies: ReadonlyMap<WorkerId, readonly FileVersionId[]>, { isRequested = false } = {}): void {
     if (!this.#deps.terms.isLeading) return;

@@ -1,12 +1,11 @@
-/** Resolves paths to contents and their holders for readers, gateways and workers, and frees and pins cached files. */
+/** Resolves paths to contents and their holders for readers, gateways and workers. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import { type FileVersionId, type MasterId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
-import { appendTo, getOrCreate } from "../../base/maps.ts";
-import { protectsFiles } from "../../base/models/leases.ts";
+import { type MasterId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import { normalizeSelection } from "../../base/models/selection.ts";
-import { isWithin, type Path, parsePath } from "../../base/path.ts";
+import { parsePath } from "../../base/path.ts";
 import { notFollowed } from "../../base/symlinks.ts";
 import type { Clock } from "../../io/clock.ts";
 import { idsDigest } from "../../io/hash/ids-digest.ts";
@@ -15,7 +14,6 @@ import { placesMax } from "../../rpc/master/locations.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
-import type { Jobs } from "../jobs/jobs.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
 import { archivedCopyOf, archivePathsOf } from "../models/archived-copy.ts";
@@ -24,25 +22,17 @@ import type { Manifests } from "../models/manifests.ts";
 import type { Revisions } from "../models/revisions.ts";
 import { selectedFiles } from "../models/subsets.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
-import type { PinReconciler } from "../pins/reconciler.ts";
-import type { SharedCopies } from "../pins/shared-copies.ts";
-import type { VersionDrops } from "../pins/version-drops.ts";
 import { readableBy } from "../state/change-times.ts";
 import type { SharingRule } from "../state/sharing-rule.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
 import type { KnownWorkers } from "../workers/known-workers.ts";
 import type { LastHolders } from "../workers/last-holders.ts";
 import { namedHolders } from "../workers/named-holders.ts";
-import type { RegisteredWorker, WorkerRegistry } from "../workers/worker-registry.ts";
-import type { AbsentWorkers } from "./absent-workers.ts";
+import type { WorkerRegistry } from "../workers/worker-registry.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 
-const filesMax = 200_000;
-/** Counted from a worker's first attempt to join, so that one which cannot join delays nothing later. */
-const reportWaitMs = 5000;
-const reportPollMs = 20;
 const noMetadata = { attributes: {}, contentVersion: 0 };
 
 export type DataServiceDependencies = {
@@ -55,14 +45,9 @@ export type DataServiceDependencies = {
   readonly revisions: Revisions;
   readonly blockMap: BlockMap;
   readonly registry: WorkerRegistry;
-  readonly jobs: Pick<Jobs, "isSendingTo">;
   readonly orders: Pick<WorkerOrders, "publishedVersion" | "settled">;
-  readonly pins: Pick<PinReconciler, "mustKeep" | "free">;
-  readonly drops: VersionDrops;
-  readonly shared: SharedCopies;
   readonly lastHolders: Pick<LastHolders, "of">;
   readonly known: Pick<KnownWorkers, "missing">;
-  readonly absent: Pick<AbsentWorkers, "near">;
 };
 
 export class DataService {
@@ -233,127 +218,6 @@ export class DataService {
       selectedFiles({ path: found.path, files: found.files.map(({ file }) => file) }, selection),
     );
     return { ...found, files: found.files.filter(({ file }) => selected.has(file)) };
-  }
-
-  /** Evicts all files at or below a path from the workers, except files that are pinned, being loaded or shared. */
-  async free(request: Request<"free">, signal: AbortSignal): Promise<Reply<"free">> {
-    const { files, blockMap, jobs, pins } = this.#deps;
-    const all = await files.known(parsePath(request.path), filesMax, signal);
-    await this.#untilReported(signal);
-    const isUsedOutside = await this.#dropVersions(parsePath(request.path), all);
-    const orders = new Map<WorkerId, FileVersionId[]>();
-    const counted = new Set<FileVersionId>();
-    let skippedShared = 0;
-    const reply = { files: 0, bytes: 0, skippedPinned: 0, skippedLoading: 0, skippedInUse: 0, skippedLeased: 0 };
-    for (const file of all) {
-      let bytes = 0;
-      let isHeld = false;
-      let isLoading = false;
-      let isInUse = false;
-      let isLeased = false;
-      let isKept = false;
-      let isShared = false;
-      const mustKeep = pins.mustKeep(file);
-      blockMap.forEachHolder(file.inodeId, file.contentVersion, (id, coverage) => {
-        isHeld = true;
-        if (mustKeep(id)) {
-          isKept = true;
-          return;
-        }
-        if (jobs.isSendingTo(id, file.id)) {
-          isLoading = true;
-          return;
-        }
-        if (isUsedOutside(id, file.id)) {
-          isShared = true;
-          return;
-        }
-        // The worker defers the order until the use ends.
-        if (this.#isLeased(id, file.path)) isLeased = true;
-        else if (this.#isInUse(id, file.path)) isInUse = true;
-        else bytes += coverageBytes(coverage, file.sizeBytes, file.blockSizeBytes);
-        appendTo(orders, id, file.id);
-      });
-      if (!isHeld) continue;
-      const isBusy = isLoading || isInUse || isLeased || isShared;
-      if (isKept && bytes === 0 && !isBusy) {
-        reply.skippedPinned++;
-        continue;
-      }
-      if (isLoading) reply.skippedLoading++;
-      if (isInUse) reply.skippedInUse++;
-      if (isLeased) reply.skippedLeased++;
-      if (isShared) skippedShared++;
-      if (bytes === 0 && isBusy) continue;
-      reply.files++;
-      if (!counted.has(file.id)) reply.bytes += bytes;
-      counted.add(file.id);
-    }
-    pins.free(orders, { isRequested: true });
-    const unreached = this.#unreached(parsePath(request.path), orders.keys());
-    return { ...reply, ...(skippedShared > 0 && { skippedShared }), ...(unreached.length > 0 && { unreached }) };
-  }
-
-  /** `files` are those at `path`. Returns whether a version outside it holds a worker's copy. */
-  async #dropVersions(
-    path: Path,
-    files: readonly FileDescriptor[],
-  ): Promise<(worker: WorkerId, id: FileVersionId) => boolean> {
-    const { blockMap, drops, shared } = this.#deps;
-    const copies = new Map<WorkerId, FileVersionId[]>();
-    const sharedIds = new Set<FileVersionId>();
-    for (const { id, inodeId, contentVersion } of new Map(files.map((file) => [file.id, file])).values()) {
-      const holders = blockMap.holders(inodeId, contentVersion);
-      for (const worker of holders) appendTo(copies, worker, id);
-      if (holders.length > 0 && drops.isShared(id, [path])) sharedIds.add(id);
-    }
-    const asked = [...copies].filter(([, ids]) => ids.some((id) => sharedIds.has(id)));
-    const held = new Map(
-      await Promise.all(asked.map(async ([id, ids]) => [id, await drops.drop(id, path, ids)] as const)),
-    );
-    const sharedFiles = files.filter(({ id }) => sharedIds.has(id));
-    const guess = [...held.values()].includes(undefined) ? await shared.release(path, sharedFiles) : undefined;
-    return (worker, id) => held.get(worker)?.has(id) ?? guess?.(worker, id) ?? sharedIds.has(id);
-  }
-
-  #unreached(path: Path, told: Iterable<WorkerId>): WorkerId[] {
-    const { registry, absent } = this.#deps;
-    const unreported = [...registry.all()].filter(({ state }) => state === "registering").map(({ id }) => id);
-    const disconnected = [...told].filter((id) => registry.get(id)?.sink === undefined);
-    return [...new Set([...absent.near(path).map(({ worker }) => worker), ...unreported, ...disconnected])].sort();
-  }
-
-  /** A load takes back an earlier `free` of its path. */
-  noteLoad(path: Path): void {
-    this.#deps.shared.noteLoad(path);
-  }
-
-  /** What a worker caches is unknown from its restart until its report, so a `free` would miss it. */
-  async #untilReported(signal: AbortSignal): Promise<void> {
-    const { registry, clock } = this.#deps;
-    const isAwaited = ({ state, joining }: RegisteredWorker): boolean =>
-      state === "registering" && joining !== undefined && clock.monotonicMs() - joining.sinceMs < reportWaitMs;
-    const awaited = [...registry.all()].filter(isAwaited);
-    while (awaited.some(isAwaited)) await clock.sleep(reportPollMs, signal);
-  }
-
-  #isLeased(worker: WorkerId, path: Path): boolean {
-    return (
-      this.#deps.registry.get(worker)?.leases?.some((lease) => protectsFiles(lease) && isWithin(path, lease.path)) ===
-      true
-    );
-  }
-
-  /** Whether a program on the worker's machine has opened the model that contains the file. */
-  #isInUse(worker: WorkerId, path: Path): boolean {
-    const shown = this.#deps.registry.get(worker)?.shown ?? [];
-    return shown.some((model) => model.inUse !== undefined && isWithin(path, model.path));
-  }
-
-  /** Frees the cached bytes of one path, after its TTL. */
-  async freePath(path: Path, signal: AbortSignal): Promise<void> {
-    this.#deps.leadership.requireLeader();
-    await this.free({ path }, signal);
   }
 
   #holders({ inodeId, contentVersion }: Pick<FileDescriptor, "inodeId" | "contentVersion">): WorkerId[] {

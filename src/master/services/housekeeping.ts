@@ -16,7 +16,7 @@ import type { PinReconciler } from "../pins/reconciler.ts";
 import type { SeparatedCopies } from "../sharing/separated-copies.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { Term } from "../state/term.ts";
-import type { DataService } from "./data.ts";
+import type { FreeService } from "./free.ts";
 
 export type HousekeepingLimits = {
   readonly intervalMs: number;
@@ -50,7 +50,7 @@ export type HousekeepingDependencies = {
   readonly deadVersions: () => DeadVersions;
   readonly separated: Pick<SeparatedCopies, "sources">;
   readonly pins: Pick<PinReconciler, "check" | "freeEverywhere">;
-  readonly data: Pick<DataService, "freePath">;
+  readonly frees: Pick<FreeService, "freePath">;
   readonly clock: Clock;
   readonly logger: Logger;
   readonly limits?: Partial<HousekeepingLimits>;
@@ -114,7 +114,7 @@ export class Housekeeping {
       const timeMs = proposer.nowMs();
       if (namespace.dueTtl(1, timeMs) === 0) return;
       const done = await proposer.propose({ kind: "expire-ttl", limit: this.#limits.sliceRows, timeMs });
-      for (const { path } of done.free) await this.#deps.data.freePath(path, signal).catch(ignoreGone);
+      for (const { path } of done.free) await this.#deps.frees.freePath(path, signal).catch(ignoreGone);
       for (const id of done.intents) intents.settle(id).catch(() => {});
       if (done.removed.length > 0) this.#reclaimIsDue = true;
       if (!done.more) return;

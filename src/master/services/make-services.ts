@@ -69,6 +69,7 @@ import { Declarations } from "./declarations.ts";
 import { EgressService } from "./egress.ts";
 import { addFindingMetrics } from "./finding-metrics.ts";
 import type { ForgottenWorkers } from "./forgotten-workers.ts";
+import { FreeService } from "./free.ts";
 import { addHealthMetrics } from "./health-metrics.ts";
 import { Housekeeping, housekeepingLimits } from "./housekeeping.ts";
 import { markImmutable } from "./immutable-middleware.ts";
@@ -143,9 +144,19 @@ export function makeServices(context: MasterContext, parts: Components) {
   const { files, revisions, models, versionDirectories } = parts.models;
   const { prices, budgets, recorder } = parts.egress;
   const { manager: replication, writeTargets, kept } = parts.replication;
-  const data = new DataService({
+  const frees = new FreeService({
     shared: new SharedCopies({ models, blockMap }),
     drops: parts.drops,
+    absent: parts.absent,
+    clock,
+    leadership,
+    files,
+    blockMap,
+    registry,
+    jobs,
+    pins,
+  });
+  const data = new DataService({
     sharing: parts.state.sharing,
     manifests: parts.models.manifests,
     id,
@@ -155,12 +166,9 @@ export function makeServices(context: MasterContext, parts: Components) {
     revisions,
     blockMap,
     registry,
-    jobs,
     orders,
-    pins,
     lastHolders,
     known,
-    absent: parts.absent,
   });
   const writes = new StagedWriteService({
     terms,
@@ -216,7 +224,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     separated: parts.models.separated,
     deadVersions: terms.local(() => new DeadVersions({ namespace, blockMap, clock, limits: limits.deadVersions })),
     pins,
-    data,
+    frees,
     clock,
     logger,
     limits: limits.housekeeping,
@@ -429,6 +437,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     writes,
     storeCopies,
     data,
+    frees,
     mounts,
     sessions: new SessionService({ leadership, timeoutMs }),
     jobs,

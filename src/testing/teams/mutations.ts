@@ -55,7 +55,7 @@ export const teamMutations: readonly TeamMutation[] = [
   },
   {
     name: "freeing one version evicts another",
-    edits: [edit("master/services/data", "if (isUsedOutside(id, file.id))", "if (false)")],
+    edits: [edit("master/services/free", "if (isUsedOutside(id, file.id))", "if (false)")],
     symptom: /at "free" of B: .* has left the cache/,
     firstSeed: 2,
   },
