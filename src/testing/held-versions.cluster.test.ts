@@ -142,7 +142,6 @@ for (const isCached of [true, false]) {
     await client.policies.set("chat", {
       match: ["/models/acme/chat"],
       to: "all",
-      free: true,
       freeAfterMs: 0,
       quietMs: 0,
     });

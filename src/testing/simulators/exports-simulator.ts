@@ -199,7 +199,7 @@ export class ExportsSimulator {
   /** Ends the faults and the engines. */
   async settle(): Promise<void> {
     const { versions, aliases, disk, drives, hungUntilMs, brokenUntilMs } = this.machine;
-    const { cache, files, clock } = this.node;
+    const { cache, clock } = this.node;
     const stopAll = () => this.finish("a release", Promise.all(Array.from(this.#keys, (key) => this.stop(key))));
     const endMs = Math.max(clock.wallMs(), this.#lastHangEndMs, ...hungUntilMs.values(), ...brokenUntilMs.values());
     await this.pass(endMs - clock.wallMs() + 20_000);
