@@ -20,7 +20,7 @@ async function open(context: TestContext, { sha256 = false, showsModels = true }
   const directory = await mkdtempDisposable(`${tmpdir()}/headpond-renumbered-`);
   const exporting = { disk: new NodeDisk(), links: new NodeLinks(), showsModels, directories: [directory.path] };
   const world = await startMemoryGateways({ workers: [exporting] });
-  context.after(() => world.close().then(directory.remove));
+  context.after(() => world.close().then(() => directory.remove()));
   const { cluster, client } = world;
   const { worker } = cluster.workers[0] ?? assert.fail();
   worker.showModels(modelCatalogue(client, worker.id));
