@@ -132,7 +132,12 @@ for (const [fault, calls] of Object.entries({
 
 test("a few outlying scores after the test's reload restart nothing", async (t) => {
   const { vllm, api, settle } = await start(t);
-  const scores = [1, 1, 1, 1, 1, 1.01, 1.01, 1.01];
+  const scores: number[] = [];
+  api.reloadWeights = (directory) => {
+    scores.push(1.01, 1.01, 1.01);
+    vllm.weights = directory;
+    return directory;
+  };
   api.score = () => [scores.shift() ?? 1];
   assert.deepEqual([await settle("a2"), vllm.starts], ["a2 ready, turn none", 1]);
 });
