@@ -143,7 +143,6 @@ for (const isCached of [true, false]) {
       match: ["/models/acme/chat"],
       to: "all",
       freeAfterMs: 0,
-      quietMs: 0,
     });
     await untilCopies(v1, 0);
     if (isCached) {
