@@ -15,6 +15,8 @@ export type SentRequest = {
   /** Default: `headpond`, with the secret `headpond`. */
   readonly accessKeyId?: string;
   readonly secretAccessKey?: string;
+  /** The time of the signature. Default: now. */
+  readonly wallMs?: number;
 };
 
 export type SignedHead = {
@@ -30,7 +32,7 @@ const scope = { region: "eu-north-1", service: "s3" };
 /** The headers with which `target` is sent. */
 export function signHead(method: string, endpoint: string, target: string, sent: SentRequest = {}): SignedHead {
   const { headers = {}, body = "", accessKeyId = "headpond", secretAccessKey = "headpond" } = sent;
-  const time = new Date().toISOString().replace(/[-:]|\.[0-9]{3}/g, "");
+  const time = new Date(sent.wallMs ?? Date.now()).toISOString().replace(/[-:]|\.[0-9]{3}/g, "");
   const [path = "", query = ""] = target.split("?", 2);
   const payload = sent.payload ?? digestHex("sha256", body);
   const all: Record<string, string> = {

@@ -1,5 +1,5 @@
 /**
- * `npm run soak -- NAME [--seeds N] [--seed S] [--jobs J]`: simulated histories, one for each seed from S on, on J processors. Prints every violation with
+ * `npm run soak -- NAME [--seeds N | --minutes M] [--seed S] [--jobs J]`: simulated histories, one for each seed from S on, on J processors. Prints every violation with
  * the seed that repeats it, and in the end, or when it is interrupted, which seeds were run; ends with 1 if there was a violation.
  * `integrity`, `drives`, `volumes`, `mounts` and `week` also run real processes, and have options of their own.
  */
@@ -26,12 +26,13 @@ const batchSeeds: Record<SoakName, number> = {
   "shared-journal": 25,
   writes: 25,
   teams: 1,
+  "used-cluster": 5,
   exports: 100,
   "raft-core": 500,
   rollouts: 1000,
 };
 const progressEveryMs = 60_000;
-const usage = `usage: npm run soak -- ${soakNames.join("|")} [--seeds N] [--seed FIRST] [--jobs N]\n       ${integrityUsage}\n       ${drivesUsage}\n       ${volumesUsage}\n       ${mountsUsage}\n       ${weekUsage}`;
+const usage = `usage: npm run soak -- ${soakNames.join("|")} [--seeds N | --minutes N] [--seed FIRST] [--jobs N]\n       ${integrityUsage}\n       ${drivesUsage}\n       ${volumesUsage}\n       ${mountsUsage}\n       ${weekUsage}`;
 
 class Soak {
   readonly #name: SoakName;
@@ -51,11 +52,12 @@ class Soak {
     return this.#violations;
   }
 
-  async run(first: number, seeds: number, jobs: number): Promise<void> {
+  /** Starts no batch after `durationMs`. */
+  async run(first: number, seeds: number, jobs: number, durationMs: number): Promise<void> {
     let next = first;
     const atOnce = Math.min(batchSeeds[this.#name], Math.ceil(seeds / jobs));
     const work = async (): Promise<void> => {
-      while (next < first + seeds && !this.#isStopped) {
+      while (next < first + seeds && !this.#isStopped && performance.now() - this.#startMs < durationMs) {
         const from = next;
         next = Math.min(from + atOnce, first + seeds);
         await this.#batch(from, next - from);
@@ -135,25 +137,34 @@ async function main(): Promise<number> {
   if (process.argv[2] === "week") return soakWeek(process.argv.slice(3));
   const { values, positionals } = parseArgs({
     allowPositionals: true,
-    options: { seeds: { type: "string", default: "1000" }, seed: { type: "string" }, jobs: { type: "string" } },
+    options: {
+      seeds: { type: "string" },
+      minutes: { type: "string" },
+      seed: { type: "string" },
+      jobs: { type: "string" },
+    },
   });
   const name = soakNames.find((known) => known === positionals[0]);
-  const seeds = Number(values.seeds);
+  const seeds = Number(values.seeds ?? (values.minutes === undefined ? 1000 : 2 ** 31));
+  const minutes = Number(values.minutes ?? Number.POSITIVE_INFINITY);
   const first = Number(values.seed ?? randomInt(1, 2 ** 31));
   const jobs = Number(values.jobs ?? availableParallelism());
   const areNumbers = [seeds - 1, first, jobs - 1].every((number) => Number.isSafeInteger(number) && number >= 0);
-  if (name === undefined || positionals.length !== 1 || !areNumbers) {
+  if (name === undefined || positionals.length !== 1 || !areNumbers || !(minutes > 0)) {
     console.error(usage);
     return 2;
   }
-  const length = name === "teams" || name === "exports" ? "" : `, ${ticksPerSeed} ticks each before they heal`;
-  console.log(`${name}: seeds ${first} to ${first + seeds - 1}${length}`);
+  const length = ["teams", "used-cluster", "exports"].includes(name)
+    ? ""
+    : `, ${ticksPerSeed} ticks each before they heal`;
+  const end = values.minutes === undefined ? `to ${first + seeds - 1}` : `and up, for ${minutes} min`;
+  console.log(`${name}: seeds ${first} ${end}${length}`);
   const soak = new Soak(name);
   // Here, one history can be debugged.
   if (seeds === 1) soak.note(await runHistory(name, first));
   else {
     for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => soak.stop());
-    await soak.run(first, seeds, jobs);
+    await soak.run(first, seeds, jobs, minutes * 60_000);
   }
   console.log(soak.counts());
   console.log(soak.summary());

@@ -9,6 +9,7 @@ import type { HubOriginSettings } from "../../gateway/hub/origin.ts";
 import { clusterS3Keys, fixedS3Keys, type S3AnonymousAccess } from "../../gateway/s3/auth/keys.ts";
 import { S3Gateway } from "../../gateway/s3/s3.ts";
 import { type UploadSpace, UploadStore } from "../../gateway/s3/uploads/store.ts";
+import type { Clock } from "../../io/clock.ts";
 import { HttpClient } from "../../io/http/client.ts";
 import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
 import { silentLogger } from "../../io/logger.ts";
@@ -40,20 +41,24 @@ export type MemoryGateways = {
   readonly close: () => Promise<void>;
 };
 
+type GatewayOptions = {
+  readonly hubLimits?: Partial<HuggingFaceLimits>;
+  readonly s3Anonymous?: S3AnonymousAccess;
+  readonly s3UploadCapacityBytes?: number;
+  /** Its directories are the buckets. */
+  readonly s3Root?: string;
+  readonly hubOrigin?: HubOriginSettings;
+};
+
 /** With two workers and stores at `/models` and `/datasets`, unless told otherwise. */
 export async function startMemoryGateways(
-  options: MemoryClusterOptions & {
-    readonly hubLimits?: Partial<HuggingFaceLimits>;
-    readonly s3Anonymous?: S3AnonymousAccess;
-    readonly s3UploadCapacityBytes?: number;
-    /** Its directories are the buckets. */
-    readonly s3Root?: string;
-    readonly hubOrigin?: HubOriginSettings;
-    /** Replaces the masters' authentication and access policy. */
-    readonly policy?: MemoryPolicy;
-    /** The node secret. With it, the gateways follow the first worker's access state, as they do in a real worker. */
-    readonly token?: string;
-  } = {},
+  options: MemoryClusterOptions &
+    GatewayOptions & {
+      /** Replaces the masters' authentication and access policy. */
+      readonly policy?: MemoryPolicy;
+      /** The node secret. With it, the gateways follow the first worker's access state, as they do in a real worker. */
+      readonly token?: string;
+    } = {},
 ): Promise<MemoryGateways> {
   const clock = new PausingClock();
   const cluster = await MemoryCluster.start({ workers: [{}, {}], mounts: ["/models", "/datasets"], ...options });
@@ -67,6 +72,23 @@ export async function startMemoryGateways(
   if (options.policy !== undefined) client.identify = options.policy.identify;
   const access = token === undefined ? undefined : cluster.workers[0]?.worker.access;
   const callers = new GatewayCallers({ client, clock, ...(access === undefined ? {} : { access }) });
+  const gateways = await serveGateways({ client, callers, clock }, options);
+  const close = async (): Promise<void> => {
+    await gateways.close();
+    await cluster.close();
+  };
+  return { ...gateways, cluster, close };
+}
+
+/** Closing them also closes the client. */
+export async function serveGateways(
+  {
+    client,
+    callers,
+    clock,
+  }: { readonly client: HeadpondClient; readonly callers: GatewayCallers; readonly clock: Clock },
+  options: GatewayOptions = {},
+): Promise<Omit<MemoryGateways, "cluster">> {
   const servers: HttpServer[] = [];
   const serve = async (handler: HttpHandler): Promise<string> => {
     const server = new HttpServer({ handler: callers.revocable(handler), clock, logger: silentLogger });
@@ -113,7 +135,6 @@ export async function startMemoryGateways(
     uploads.close();
     await http.close();
     await client.close();
-    await cluster.close();
   };
-  return { cluster, client, files, hub, s3, uploads, hubRequests, close };
+  return { client, files, hub, s3, uploads, hubRequests, close };
 }

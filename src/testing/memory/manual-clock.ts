@@ -43,6 +43,11 @@ export class ManualClock implements Clock {
     return this.#entries.size;
   }
 
+  /** The time until the next timer fires; infinite without one. */
+  get untilNextMs(): number {
+    return (this.#next()?.dueMs ?? Number.POSITIVE_INFINITY) - this.#monotonicMs;
+  }
+
   /** Advances both clocks. Pending promises settle between timers. */
   async advance(durationMs: number): Promise<void> {
     const endMs = this.#monotonicMs + durationMs;
@@ -63,9 +68,14 @@ export class ManualClock implements Clock {
     this.#wallMs += byMs;
   }
 
-  #fireNext(endMs: number): boolean {
+  #next(): Entry | undefined {
     let next: Entry | undefined;
     for (const entry of this.#entries) if (next === undefined || entry.dueMs < next.dueMs) next = entry;
+    return next;
+  }
+
+  #fireNext(endMs: number): boolean {
+    const next = this.#next();
     if (next === undefined || next.dueMs > endMs) return false;
     this.#entries.delete(next);
     this.#moveTo(next.dueMs);

@@ -6,6 +6,7 @@
 import { BlockCache } from "../../worker/cache/block-cache.ts";
 import { ModelFiles } from "../../worker/files/model-files.ts";
 import { checkTeams } from "../teams/checker.ts";
+import { checkUsedCluster } from "../used-cluster/checker.ts";
 import { simulateExports } from "./exports-simulator.ts";
 import { simulateMasters } from "./master-simulator.ts";
 import { type Journal, sicknessesOf } from "./master-simulator-sickness.ts";
@@ -33,6 +34,7 @@ const soaks = {
   rollouts: (seed) => simulateRollouts(seed),
   exports: (seed) => simulateExports({ BlockCache, ModelFiles }, seed),
   teams: (seed) => checkTeams(seed),
+  "used-cluster": (seed) => checkUsedCluster(seed),
   writes: (seed) => simulateWrites({ seed, ticks: ticksPerSeed }),
   "raft-core": (seed) => {
     const { ticks, violation, leaders, committed, counts } = simulate({ seed, ticks: ticksPerSeed });

@@ -1,0 +1,120 @@
+/** A machine with a drive in memory, and a worker whose gateways are wired as in `serve-worker.ts`. */
+
+import { parseAddressSetting } from "../../base/address.ts";
+import { present } from "../../base/assert.ts";
+import type { WorkerId } from "../../base/ids.ts";
+import type { Place } from "../../base/place.ts";
+import { Random } from "../../base/random.ts";
+import { connect } from "../../client/connect.ts";
+import { modelCatalogue } from "../../client/models/catalogue.ts";
+import { GatewayCallers } from "../../gateway/gateway-callers.ts";
+import { IoThreads } from "../../io/io-threads.ts";
+import { Metrics } from "../../io/metrics.ts";
+import { TcpNetwork } from "../../io/tcp-network.ts";
+import { workerLimits } from "../../worker/limits.ts";
+import { RpcMaster } from "../../worker/masters/rpc-master.ts";
+import type { WorkerOptions } from "../../worker/options.ts";
+import { Worker } from "../../worker/worker.ts";
+import { nodeToken } from "../fixtures/master.ts";
+import { serveGateways } from "../memory/gateways.ts";
+import { MemoryFileNode, type MemoryNode } from "../memory/memory-disk-tree.ts";
+import { MemoryLinks } from "../memory/memory-links.ts";
+import { mortalDisk } from "../memory/mortal-disk.ts";
+import { cacheBytes } from "./models.ts";
+
+type Parts = Pick<WorkerOptions, "clock" | "logger" | "openUnderStore"> & {
+  readonly masters: readonly string[];
+  readonly host: string;
+};
+type Gateways = Awaited<ReturnType<typeof serveGateways>>;
+type Process = { readonly worker: Worker; readonly gateways: Gateways; readonly kill: () => Promise<void> };
+
+const directory = "/cache";
+/** A replaced directory stays for ten minutes by default, which would double the cost of a history. */
+const limits = { files: { ...workerLimits.files, replacedKeptMs: 40_000 } };
+
+export class Machine {
+  readonly id: WorkerId;
+  readonly place: Place;
+  readonly #parts: Parts;
+  readonly #drive: MemoryLinks;
+  #metrics = new Metrics();
+  #process: Process | undefined;
+  #port = 0;
+
+  constructor(id: string, parts: Parts) {
+    this.id = id as WorkerId;
+    this.place = `test/region/zone/${id}` as Place;
+    this.#parts = parts;
+    this.#drive = new MemoryLinks({ wallMs: () => parts.clock.wallMs() });
+  }
+
+  get gateways(): Gateways {
+    return present(this.#process, `${this.id} runs`).gateways;
+  }
+
+  async start(): Promise<void> {
+    const { clock, logger, masters, host, openUnderStore } = this.#parts;
+    const { id, place } = this;
+    const { disk, kill } = mortalDisk(this.#drive);
+    const self = { software: "test", role: "worker", name: id, token: nodeToken };
+    const link = { network: new TcpNetwork(), self, clock, logger };
+    this.#metrics = new Metrics();
+    const worker = await Worker.start({
+      ...{ id, place, clock, logger, nodeToken, openUnderStore, metrics: this.#metrics, software: "test" },
+      ...{ limits, disk, links: disk as MemoryLinks, showsModels: true, threads: IoThreads.none },
+      incarnation: crypto.randomUUID(),
+      boot: { id: "boot", atMs: 0 },
+      random: new Random(Number(id.slice(1))),
+      directories: [{ path: directory, capacityBytes: cacheBytes }],
+      masters: masters.map((address) => new RpcMaster({ ...link, address: parseAddressSetting(address) })),
+      data: { host, port: this.#port },
+      http: { host, port: 0 },
+    });
+    this.#port = worker.dataAddress.port;
+    const client = connect({
+      ...{ masters, place, clock, token: nodeToken, immutableOnUnavailable: true, readLeases: true },
+      ...{ preferredWorker: worker.address(), localReader: worker.reader, localWriter: worker.writer },
+    });
+    const callers = new GatewayCallers({ client, clock, access: worker.access });
+    this.#process = { worker, kill, gateways: await serveGateways({ client, callers, clock }) };
+    worker.showModels(modelCatalogue(client, id));
+  }
+
+  async stop(): Promise<void> {
+    const stopped = this.#process;
+    this.#process = undefined;
+    await stopped?.gateways.close();
+    await stopped?.worker.close();
+  }
+
+  /** The worker loses its drive first, so it saves nothing. */
+  async kill(): Promise<void> {
+    await this.#process?.kill();
+    await this.stop().catch(() => {});
+  }
+
+  /** From stores and peers, since the worker's start. */
+  async fetchedBytes(): Promise<number> {
+    const lines = (await this.#metrics.text()).matchAll(
+      /^headpond_worker_(?:origin|peer_received)_bytes_total\S* (\d+)$/gm,
+    );
+    return [...lines].reduce((sum, [, bytes]) => sum + Number(bytes), 0);
+  }
+
+  fileAt(path: string): MemoryNode | undefined {
+    return this.#drive.nodeAt(this.#drive.resolve(path));
+  }
+
+  /** Each file of the drive, with one of its paths. */
+  files(): Map<MemoryNode, string> {
+    return new Map(this.#drive.walk(directory).map(([path, file]) => [file, path]));
+  }
+}
+
+export function bytesOf(file: MemoryNode | undefined): Buffer {
+  if (!(file instanceof MemoryFileNode)) return Buffer.alloc(0);
+  const bytes = Buffer.allocUnsafe(file.content.sizeBytes);
+  file.content.read(bytes, 0);
+  return bytes;
+}

@@ -1,0 +1,49 @@
+/** The stuck starts and endless transfers of release 0.12.0. The checker must find each. */
+
+import { type Edit, edit } from "../simulators/planted-copy.ts";
+
+type Mutation = { readonly name: string; readonly edits: readonly Edit[]; readonly symptom: RegExp };
+
+/** A client keeps the former ids of a commit, if all of its files have changed in this way. */
+function keepsIds(name: string, condition: string): Mutation {
+  const isKept = `last?.commit === answer.commit && last.files.length === answer.files.length &&
+    last.files.every(({ file: was }, at) => { const now = answer.files[at].file; return ${condition}; })`;
+  const edits = [
+    edit("client/api/models", "return unchanged === true &&", `return (unchanged === true || (${isKept})) &&`),
+  ];
+  return { name, edits, symptom: /does not start|but fetches/ };
+}
+
+export const usedClusterMutations: readonly Mutation[] = [
+  keepsIds(
+    "an evicted fine-tune with an equal config.json does not start again",
+    "was.mountId === now.mountId && was.modifiedMs === now.modifiedMs",
+  ),
+  keepsIds(
+    "a model that was deleted and uploaded again does not start",
+    "was.mountId === now.mountId && was.modifiedMs !== now.modifiedMs",
+  ),
+  keepsIds("a model whose store was mounted again does not start", "was.mountId !== now.mountId"),
+  {
+    name: "a drain into a full cache copies without end",
+    edits: [
+      edit("master/replication/drain", "heard.freeBytes(worker)", "worker.capacityBytes - worker.keptBytes"),
+      edit("master/replication/drain", 'attempt.outcome = "evicted";', ";"),
+    ],
+    symptom: /at drain .* transfers do not end/,
+  },
+  {
+    name: "a file with a wrong digest is fetched without end",
+    edits: [
+      edit("worker/verify/file-repairs", 'return this.#deps.damage.nextSource(id).kind === "none";', "return false;"),
+      // Only a large file is complete before its digest is known, so that each mismatch began another repair.
+      edit("worker/verify/file-repairs", "!file.wasComplete || !isWanted", "!isWanted"),
+      edit(
+        "worker/verify/file-repairs",
+        "if (hasNoSource) this.#unsourced.set(path, true);",
+        "if (hasNoSource && repair.lost !== undefined) return this.#enqueue(repair);",
+      ),
+    ],
+    symptom: /transfers do not end/,
+  },
+];

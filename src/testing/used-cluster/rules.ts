@@ -1,0 +1,79 @@
+/** The rules on transfers and drives. They judge by the bytes on the drives and by counters of traffic. */
+
+import { getOrCreate } from "../../base/maps.ts";
+import type { MemoryNode } from "../memory/memory-disk-tree.ts";
+import { bytesOf, type Machine } from "./machine.ts";
+import { cacheBytes, marker, shardBytes, type Version } from "./models.ts";
+import type { Stage } from "./stage.ts";
+
+/** Longer than the pause between two retries. */
+const quietMsDefault = 34_000;
+const waitMsMax = 10 * 60_000;
+/** Copies of deleted files have a grace period of a minute. */
+const emptyMsMax = 3 * 60_000;
+const pollMs = 2000;
+/** Only ends the wait early: every cache could be replaced several times. */
+const backgroundBytesMax = 20 * cacheBytes;
+
+/**
+ * Knows which files on the drives a start must use. Equal bytes are not enough: a new upload, a new mount or other
+ * readers may need a copy of their own. So a file counts once an engine has read it, and until such a change.
+ */
+export class KnownCopies {
+  readonly #copies = new Map<Version, Map<MemoryNode, Buffer>>();
+
+  note(version: Version, file: MemoryNode, bytes: Buffer): void {
+    getOrCreate(this.#copies, version, () => new Map()).set(file, bytes);
+  }
+
+  forget(isChanged: (version: Version) => boolean): void {
+    for (const version of this.#copies.keys()) if (isChanged(version)) this.#copies.delete(version);
+  }
+
+  /** Runs a start that needs `shards`, and may use the copies of `owners`. */
+  async checkFetches<T>(
+    machine: Machine,
+    shards: readonly Buffer[],
+    owners: readonly Version[],
+    start: () => Promise<T>,
+  ): Promise<T> {
+    const onDrive = machine.files();
+    const copies = owners.flatMap((owner) => [...(this.#copies.get(owner) ?? [])]);
+    const lacking = shards.filter(
+      (shard) => !copies.some(([file, bytes]) => bytes === shard && onDrive.has(file) && bytesOf(file).equals(shard)),
+    ).length;
+    const before = await machine.fetchedBytes();
+    const result = await start();
+    const fetched = ((await machine.fetchedBytes()) - before) / shardBytes;
+    // Small files and manifests are less than that.
+    if (fetched > lacking + 0.05)
+      throw new Error(`${machine.id} lacks ${lacking} shards, but fetches ${fetched.toFixed(2)}`);
+    return result;
+  }
+}
+
+export async function checkTransfersEnd(stage: Stage, quietMs = quietMsDefault): Promise<void> {
+  const first = await stage.movedBytes();
+  let last = { bytes: first, atMs: 0 };
+  for (let waitedMs = pollMs; waitedMs - last.atMs <= quietMs; waitedMs += pollMs) {
+    await stage.clock.sleep(pollMs);
+    const bytes = await stage.movedBytes();
+    if (bytes === last.bytes) continue;
+    last = { bytes, atMs: waitedMs };
+    if (waitedMs > waitMsMax || bytes - first > backgroundBytesMax)
+      throw new Error(`transfers do not end: ${bytes - first} bytes in ${waitedMs / 1000} s without a request`);
+  }
+}
+
+export async function checkDrivesEmpty({ machines, clock, operator }: Stage): Promise<void> {
+  for (let waitedMs = 0; ; waitedMs += pollMs) {
+    const left = machines.flatMap((machine) =>
+      [...machine.files()].flatMap(([file, path]) => (bytesOf(file).includes(marker) ? `${machine.id}:${path}` : [])),
+    );
+    for (const { id, usedBytes } of (await operator.cluster()).workers)
+      if (usedBytes > 0) left.push(`${id} reports ${usedBytes} bytes`);
+    if (left.length === 0) return;
+    if (waitedMs > emptyMsMax) throw new Error(`the drives are not empty: ${left.join(", ")}`);
+    await clock.sleep(pollMs);
+  }
+}
