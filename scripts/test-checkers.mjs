@@ -1,6 +1,6 @@
 /**
- * Recognizes the tests that search for rare violations: simulations, and checkers of linearizability or integrity. A
- * violation may depend on timing as well as on the seed, so a second run that passes proves nothing.
+ * Recognizes the tests that search for rare violations: simulations, checkers of linearizability or integrity, and tests
+ * of the boundary between teams. A violation may depend on timing, so a second run that passes proves nothing.
  */
 
 import { existsSync, readFileSync } from "node:fs";
@@ -16,11 +16,16 @@ const checkerFiles = [
   // These look for lost or damaged data after faults at random moments.
   /\b(crash|crashes|kill|killed|hazards|damage)\b[^/]*\.test\.\w+$/,
   /\/journal\/.*\bfaults\b[^/]*\.test\.\w+$/,
+  /\b(teams?|access|permissions)\b[^/]*\.test\.\w+$/,
 ];
+/** A test of that boundary has to give somebody access, so a new one is recognized without a list. */
+const grantsAccess = /\b(changeAccess|permissions\.change|MemoryPolicy|access(", "| )grant|tokens(", "| )add)\b/;
 const relativeImport = /^import (?!type )[^;]*?"(\.[^"]+)";/gm;
 
 /** Whether the test file is a checker, or imports one through any number of test helpers. */
 export function isChecker(file) {
+  // Not through helpers: they also give tokens to the tests of engines and mounts.
+  if (existsSync(file) && grantsAccess.test(readFileSync(file, "utf8"))) return true;
   const reached = new Set([resolve(file)]);
   for (const path of reached) {
     if (checkerFiles.some((pattern) => pattern.test(path))) return true;

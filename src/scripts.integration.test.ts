@@ -127,14 +127,20 @@ test("a failed simulation is not rerun, but its failed neighbour in a batch is",
   assert.deepEqual([neighbour.failed, neighbour.flaky.length], [0, 1]);
 });
 
-test("a test counts as a checker also if it uses one through helpers", async () => {
+test("a test counts as a checker also if it uses one through helpers, or tests the boundary between teams", async () => {
   const { isChecker } = (await import(`${root}scripts/test-checkers.mjs`)) as { isChecker: (file: string) => boolean };
   for (const [name, expected] of Object.entries({
     "testing/faults/masters-faults.system": true,
     "testing/integrity/housekeeping.system": true,
     "journal/raft/faults.cluster": true,
     "cli/models/publish.e2e": false,
-    "master/auth/access.cluster": false,
+    "client/client.cluster": false,
+    "cli/security/credentials.e2e": true,
+    "testing/sharing-rule.cluster": true,
+    "testing/disclosure.cluster": true,
+    "testing/permissions.cluster": true,
+    "testing/separated-files.cluster": true,
+    "testing/store-links.cluster": true,
   }))
     assert.equal(isChecker(`${root}src/${name}.test.ts`), expected, name);
 });
