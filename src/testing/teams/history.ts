@@ -20,7 +20,7 @@ export const layouts = [
   { name: "a mount each", a: "/ant/models", b: `/${secret}/models`, isTrusted: false },
   { name: "trusted mounts", a: "/ant/models", b: `/${secret}/models`, isTrusted: true },
 ] as const;
-const damages = ["archived", "archived", "cut manifest", "cut shard", "lost shard", "flipped bit"] as const;
+const damages = ["archived", "cut manifest", "cut shard", "lost shard", "flipped bit"] as const;
 const statements = ["commitWrite", "complete", "store checksum", "manifest"] as const;
 
 export type Layout = (typeof layouts)[number];
@@ -82,7 +82,8 @@ function stepsWithoutA(random: Random, layout: Layout): Step[] {
   const start = (version = random.pick(intact)) => b({ kind: "start", ...copyOf(version) });
   const publish = (): void => {
     const [first, second] = shards();
-    const frozen = random.chance(0.9) ? intact.at(-1)?.shards[0] : undefined;
+    const base = random.chance(0.5) ? "common" : undefined;
+    const frozen = random.chance(0.9) ? (intact.at(-1)?.shards[0] ?? base) : undefined;
     const version: Version = { path: `${model}/v${++counts.published}`, shards: [frozen ?? first, second] };
     intact.push(version);
     b({ kind: "publish", ...version });
@@ -108,6 +109,8 @@ function stepsWithoutA(random: Random, layout: Layout): Step[] {
     ...twice(() => start(publicModel)),
     ...twice(() => b({ kind: "read", ...copyOf(random.pick([...intact, publicModel])) })),
     ...twice(() => {
+      // The master forgets the manifests that it has read.
+      if (random.chance(0.5)) operator({ kind: "restart" });
       operator({ kind: "evict", workers: random.chance(0.7) ? workerIds : [random.pick(workerIds)] });
       start();
     }),
@@ -117,7 +120,6 @@ function stepsWithoutA(random: Random, layout: Layout): Step[] {
     ),
     ...twice(() => b({ kind: "change", by: "request id" })),
     () => b({ kind: "change", by: "session" }),
-    () => operator({ kind: "restart" }),
     () => b({ kind: "prune", ...takeOld() }),
     () => {
       b({ kind: "free", path: random.pick(startPair()).path });
@@ -126,10 +128,10 @@ function stepsWithoutA(random: Random, layout: Layout): Step[] {
     () => {
       const [version, next] = startPair();
       intact.splice(intact.indexOf(version), 1);
-      b({ kind: "damage", path: version.path, damage: random.pick(damages) });
+      b({ kind: "damage", path: version.path, damage: damageOf(random) });
       // Caches hide damage.
-      if (random.chance(0.7)) operator({ kind: "evict", workers: workerIds });
-      if (random.chance(0.5)) operator({ kind: "restart" });
+      if (random.chance(0.85)) operator({ kind: "evict", workers: workerIds });
+      if (random.chance(0.75)) operator({ kind: "restart" });
       if (random.chance(0.5)) b({ kind: "try damaged", ...copyOf(version) });
       start(next);
     },
@@ -151,7 +153,12 @@ function stepsWithoutA(random: Random, layout: Layout): Step[] {
   return steps;
 }
 
-/** They come last and have a stream of their own, so the seeds of `mutations.ts` keep their earlier steps. */
+/** Only archiving leaves the listing as it is, so that the version keeps its shared files. */
+function damageOf(random: Random): Damage {
+  return random.chance(0.5) ? "archived" : random.pick(damages);
+}
+
+/** They come last, because they need the third worker. */
 function stepsOnSharedModels(random: Random): Step[] {
   const a = (step: StepOfA): Step => ({ actor: "A", ...step });
   const b = (step: StepOfB): Step => ({ actor: "B", ...step });
@@ -188,11 +195,14 @@ function withStepsOfA(random: Random, { a, isTrusted }: Layout, others: readonly
     // The first path of a content gives it its id.
     const publishedAt = random.chance(0.5) ? 0 : random.between(0, at);
     add(publishedAt, { kind: "publish", path, shards: ["common", random.pick(weightsOfA)] }, use);
-    add(at, { kind: "damage", path, damage: random.pick(damages) }, use);
+    add(at, { kind: "damage", path, damage: damageOf(random) }, use);
   }
   for (const [number, by] of isTrusted ? [] : statements.entries()) {
     const { at, worker, shards } = random.pick(starts);
-    add(at + random.between(0, 1), { kind: "state digest", path: `${a}/copy${number}/v1`, of: shards[0], by, worker });
+    const step = { kind: "state digest", path: `${a}/copy${number}/v1`, by, worker } as const;
+    add(at + random.between(0, 1), { ...step, of: random.pick(shards) });
+    // A digest can replace weights only before their first use, and only a manifest gets its file into a cache.
+    if (by === "manifest") add(0, { ...step, path: `${a}/early/v1`, of: "public" });
   }
   add(anywhere(), { kind: "use", path: publicModel.path, worker: random.pick(workerIds) });
   add(random.pick(starts).at + 1, { kind: "free", path: `${a}/chat` });

@@ -7,7 +7,6 @@ type TeamMutation = {
   readonly edits: readonly Edit[];
   /** Matches the first line of the violation that it causes. */
   readonly symptom: RegExp;
-  readonly firstSeed: number;
 };
 
 const oneScope = edit(
@@ -27,37 +26,31 @@ export const teamMutations: readonly TeamMutation[] = [
     name: "a stated digest replaces the weights of a public model",
     edits: [oneScope, edit("master/sharing/content-proofs", "if (foreign === undefined) return true;", "return true;")],
     symptom: /with team A, .*\/public\/\S+ has wrong bytes/,
-    firstSeed: 376,
   },
   {
     name: "a stated digest reads another team's weights",
     edits: [oneScope],
     symptom: /team A sees "zebra-\d"/,
-    firstSeed: 4,
   },
   {
     name: "another team's manifest stops a start",
     edits: [firstManifest],
     symptom: /with team A, at "(start|read)" of B/,
-    firstSeed: 14,
   },
   {
     name: "another team's bucket stops a start",
     edits: [firstStore],
     symptom: /with team A, at "(start|read)" of B/,
-    firstSeed: 29,
   },
   {
     name: "archiving one version stops another",
     edits: [firstManifest],
     symptom: /without team A, at "(start|read)" of B/,
-    firstSeed: 35,
   },
   {
     name: "freeing one version evicts another",
     edits: [edit("master/services/free", "if (isUsedOutside(id, file.id))", "if (false)")],
     symptom: /at "free" of B: .* has left the cache/,
-    firstSeed: 2,
   },
   {
     name: "freeing two paths of one content subtracts its bytes twice",
@@ -67,13 +60,11 @@ export const teamMutations: readonly TeamMutation[] = [
       edit("worker/cache/free-requests", "[...new Set(ids)]", "ids"),
     ],
     symptom: /counts -?\d+ bytes/,
-    firstSeed: 4,
   },
   {
     name: "a team can use another's session",
     edits: [edit("master/auth/retry-owners", "return client.startsWith(tag);", "return true;")],
     symptom: /with team A, .*session/,
-    firstSeed: 1,
   },
   {
     name: "the request ids of teams collide",
@@ -81,19 +72,16 @@ export const teamMutations: readonly TeamMutation[] = [
       edit("master/auth/retry-owners", "if (namespace.featureLevel < teamsLevel) return given;", "return given;"),
     ],
     symptom: /at "change" of B: team B gets/,
-    firstSeed: 1,
   },
   {
     name: "a team's unpin ends another's pin",
     edits: [edit("master/quotas/team-pins", "if (staying.size === 0) return false;", "return false;")],
     symptom: /with team A, at "check shared pin" of B: team B gets/,
-    firstSeed: 1,
   },
   {
     name: "a reader's engine rejects a version before the owner's have tried it",
     edits: [edit("master/rollout/judge", "return isDeferred ?", "return false ?")],
     symptom: /with team A, at "take turns" of B: team B gets .*"rejected":\["/,
-    firstSeed: 8,
   },
   {
     name: "a start waits for another team's prefetch",
@@ -102,6 +90,5 @@ export const teamMutations: readonly TeamMutation[] = [
       edit("worker/loads/load-runner", "lineOf(work)", '""'),
     ],
     symptom: /with team A, at "start cold" of B: team B waits for/,
-    firstSeed: 1,
   },
 ];
