@@ -40,12 +40,16 @@ import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import { type CommitFiles } from "./commit-files.ts";
 import type { EncodingSurvey, Survey } from "./encoding-survey.ts";
 import { type EstimateInputs, estimateLoad } from "./estimate.ts";
+import { isStart } from "./job-work.ts";
 import { LoadPlanner, type LoadRates, notLive, type PlannedWorker } from "./load-planner.ts";
 import type { LoadPrices } from "./load-price.ts";
 import { loadingWorkers } from "./status.ts";
 
 /** Larger loads get no estimate for `weights: "auto"` and no check of their patterns, because both are computed without yielding. */
 const autoEstimateFilesMax = 10_000;
+/** The first of them may have been under way when the space became free. */
+const awaitedHeartbeats = 2;
+const spacePollMs = 50;
 
 export type JobPlannerDependencies = {
   /** The models among these files. */
@@ -230,7 +234,7 @@ export class JobPlanner {
     }: Pick<Wanted, "listedSinceMs"> & { readonly stopping: AbortSignal; readonly cancelling: AbortSignal },
     begin: (document: JobDocument, files: readonly FileDescriptor[]) => void,
   ): Promise<Planned> {
-    const { proposer } = this.#deps;
+    const { proposer, clock, registry } = this.#deps;
     const signal = AbortSignal.any([stopping, cancelling]);
     try {
       const start = async (fields: PlannedFields, files: readonly FileDescriptor[]): Promise<JobDocument> => {
@@ -246,13 +250,18 @@ export class JobPlanner {
         begin(planned, files);
         return planned;
       };
+      let spaceDueMs: number | undefined;
       for (;;) {
         try {
           return { ok: true, document: await this.plan({ ...seed, listedSinceMs }, signal, start) };
         } catch (error) {
+          if (isStart(seed) && isHeadpondError(error, "no-space") && error.details?.problem === undefined) {
+            spaceDueMs ??= clock.monotonicMs() + awaitedHeartbeats * registry.beatMs("leader");
+            if (await this.#reportsMoreSpace(seed.to, spaceDueMs, signal)) continue;
+          }
           if (!isInProgress(error)) throw error;
         }
-        await this.#deps.clock.sleep(inProgressRetryMs, signal);
+        await clock.sleep(inProgressRetryMs, signal);
       }
     } catch (thrown) {
       // The next leader plans it again.
@@ -270,6 +279,20 @@ export class JobPlanner {
       await proposer.propose({ kind: "put-job", jobId: id, document: writeJobDocument(document), timeMs });
       return { ok: false, document, error };
     }
+  }
+
+  /** Whether a named worker reports fewer bytes in use before `dueMs`. Its last heartbeat may predate a reader's end. */
+  async #reportsMoreSpace(to: string, dueMs: number, signal: AbortSignal): Promise<boolean> {
+    const { clock, registry } = this.#deps;
+    const selector = parsePlaceSelector(to);
+    const ids = selector.kind === "workers" ? selector.ids : [];
+    const keptBytes = (): number => ids.reduce((sum, id) => sum + (registry.get(id as WorkerId)?.keptBytes ?? 0), 0);
+    const before = keptBytes();
+    while (before > 0 && clock.monotonicMs() < dueMs) {
+      await clock.sleep(spacePollMs, signal);
+      if (keptBytes() < before) return true;
+    }
+    return false;
   }
 
   async #plan(

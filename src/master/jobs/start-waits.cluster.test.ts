@@ -176,3 +176,25 @@ test("a load that its client is still repeating begins when its worker has regis
     await worker.close();
   }
 });
+
+test("a start is refused for files in use only if later heartbeats confirm that", async (t) => {
+  const { master, worker } = await begin(t);
+  const beat = (keptBytes: number) =>
+    master.client.call(methods.heartbeat, {
+      ...{ workerId: worker.id, incarnation: worker.incarnation, usedBytes: 150, capacityBytes: 150, keptBytes },
+      ...{ originBytes: 0, originRate: 0, peerRate: 0, problems: [] },
+    });
+  const startBefore = async (keptBytes: number): Promise<string> => {
+    await beat(150);
+    const outcome = master.client.call(methods.load, { path, to: "worker=w1", isStart: true }).then(
+      ({ job }) => job.state,
+      ({ code }: HeadpondError) => code,
+    );
+    await master.clock.sleep(200);
+    await beat(keptBytes);
+    return outcome;
+  };
+  assert.equal(await startBefore(150), "no-space");
+  assert.equal(await startBefore(100), "no-space");
+  assert.equal(await startBefore(50), "running");
+});
