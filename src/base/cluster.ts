@@ -183,7 +183,7 @@ export const DrainStatus = Type.Object({
   jobs: Type.Array(JobIdSchema),
   /** Reasons why the drain is not progressing. */
   problems: Type.Array(Type.String()),
-  /** The files of `lastCopies` that were overwritten in their store. They cannot be copied. */
+  /** The kept files of `lastCopies` that were overwritten in their store. They cannot be copied. */
   overwrittenFiles: Type.Optional(Count),
   /** Earlier versions that an alias, a policy, a pin or `workers://` keeps, and that only draining workers have. */
   lastCopies: Type.Optional(DrainedVersions),
@@ -196,7 +196,7 @@ export type DrainStatus = Static<typeof DrainStatus>;
 export function drainWarning({ overwrittenFiles, lastCopies }: DrainStatus): string | undefined {
   if (overwrittenFiles === undefined && lastCopies === undefined) return undefined;
   if (overwrittenFiles === undefined)
-    return "stopping it loses the last cached copy of commits that their store may have dropped";
+    return "stopping it loses the last cached copy of commits that their store has replaced";
   const files = formatCount(overwrittenFiles, "overwritten file");
   return `stopping it loses ${files} that an alias, a policy, a pin or worker storage keeps`;
 }

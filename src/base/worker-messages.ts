@@ -138,6 +138,8 @@ export const WorkerOrder = Type.Union([
     isStart: Type.Optional(Type.Boolean()),
     /** The team whose turns the load takes. */
     team: Type.Optional(Type.String()),
+    /** No client has asked for the files here, so they are the first to be evicted. Since 0.13.0. */
+    isForDrain: Type.Optional(Type.Boolean()),
   }),
   Type.Object({ kind: Type.Literal("cancel-load"), jobId: JobIdSchema }),
   Type.Object({

@@ -32,5 +32,8 @@ test("a drain warns while an alias serves an overwritten version that no other w
 
   await client.aliases.set(`${model}@prod`, model, { check: false });
   await cluster.until("the old version is no longer kept", async () => (await overwritten()) === undefined);
+  assert.match(await drain("w1"), /^w1 is drained, but .* commits that their store has replaced\nLast copies/);
+  await client.free(model);
+  await cluster.until("it is freed", async () => (await client.drains())[0]?.lastCopies === undefined);
   assert.match(await drain("w1"), /^w1 is drained: nothing is lost/);
 });

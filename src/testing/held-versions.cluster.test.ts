@@ -1,7 +1,7 @@
 /** A shared file stays on a worker for as long as one of its versions does, however they came and however they go. */
 
 import assert from "node:assert/strict";
-import { mkdtempDisposable } from "node:fs/promises";
+import { mkdtempDisposable, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { type TestContext, test } from "node:test";
 import { MiB } from "../base/units.ts";
@@ -25,7 +25,7 @@ async function open(context: TestContext, showsModels: boolean) {
     await cluster.close();
     await directory.remove();
   });
-  const { worker } = cluster.workers[0] ?? assert.fail();
+  let { worker } = cluster.workers[0] ?? assert.fail();
   worker.showModels(modelCatalogue(client, worker.id));
   const shards = () => [...worker.cache.list()].filter(({ heldBytes }) => heldBytes === shardBytes).length;
   return {
@@ -46,6 +46,13 @@ async function open(context: TestContext, showsModels: boolean) {
       await using file = await client.open(path);
       await file.read({ position: 0, length: length ?? file.sizeBytes });
     },
+    /** As an upgrade from 0.12.0 does. */
+    restartWithoutHolds: async () => {
+      await worker.close();
+      await cluster.workers.pop()?.wire.close();
+      await rm(`${directory.path}/holds.json`);
+      ({ worker } = await cluster.addWorker(drive));
+    },
     untilExported: (model: string) =>
       cluster.until("it is exported", () => worker.files?.shown().some(({ path }) => path === model) === true),
     untilShards: (count: number) => cluster.until(`${count} shards are cached`, () => shards() === count),
@@ -56,6 +63,17 @@ type World = Awaited<ReturnType<typeof open>>;
 
 const arrivals: readonly (readonly [how: string, holds: boolean, arrive: (world: World) => Promise<unknown>])[] = [
   ["was loaded", true, ({ load }) => load(v2)],
+  ["was loaded before an upgrade", true, (world) => world.load(v2).then(world.restartWithoutHolds)],
+  [
+    "a pin has kept from being freed",
+    true,
+    async ({ client, load }) => {
+      await load(v2);
+      await client.pin(v2);
+      await client.free(v2);
+      await client.pin(v2, false);
+    },
+  ],
   ["was streamed", true, ({ read }) => read(`${v2}/model.onnx`)],
   ["is only listed", false, ({ client }) => client.planLoad(v2)],
   ["had only its header read", false, ({ read }) => read(`${v2}/model.onnx`, 8)],
@@ -87,6 +105,17 @@ for (const [how, holds, arrive] of arrivals) {
     await world.untilShards(0);
   });
 }
+
+test("after an upgrade, a freed version does not hold the weights that were fetched for it", async (context) => {
+  const { cluster, client, put, load, untilShards, restartWithoutHolds } = await open(context, false);
+  for (const path of [v1, v2]) put(path, "frozen");
+  for (const path of [v1, v2]) await load(path);
+  await client.free(v1);
+  await cluster.until("it is freed", async () => (await client.location(`${v1}/config.json`)).holders.length === 0);
+  await restartWithoutHolds();
+  await client.free(v2);
+  await untilShards(0);
+});
 
 test("a version that has become READY without reading its shared weights holds them", async (context) => {
   const { client, put, load, read, untilExported } = await open(context, true);

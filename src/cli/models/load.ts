@@ -146,7 +146,7 @@ export function addLoad({ program, signal }: Commands): void {
     });
   leaf(program, "free", "Evict a model, file or tree from all worker caches", "headpond free /models/org/old", {
     details:
-      "The files stay in the under store. It skips files that are pinned, being loaded, or shared with another cached version. Files that are leased or open are freed when that use ends.",
+      "The under store is not changed. Overwritten commits are freed too, and may have no other copy. It skips files that are pinned, being loaded, or shared with another cached version. Files that are leased or open are freed when that use ends.",
   })
     .argument("<path>", modelHelp)
     .run(signal, async (context, _flags, word: string) => {

@@ -22,7 +22,11 @@ export type AtCommit = { readonly version?: LoadedCommit | undefined };
 /** `demand` names a policy's demand. Job documents store it as `wish`. */
 export type JobRequest = LoadRequest &
   Charged &
-  AtCommit & { readonly demand?: string | undefined; readonly policyTeam?: string | undefined };
+  AtCommit & {
+    readonly demand?: string | undefined;
+    readonly policyTeam?: string | undefined;
+    readonly isForDrain?: true | undefined;
+  };
 
 /** Throws `invalid` for a malformed path, target or selection. */
 export function seedOf(request: JobRequest): JobSeed {
@@ -38,7 +42,7 @@ export function seedOf(request: JobRequest): JobSeed {
     pin: request.pin ?? false,
     ...defined({ wish: request.demand, selection, version: request.version }),
     ...baseOf(request),
-    ...defined({ team: request.team, policyTeam: request.policyTeam }),
+    ...defined({ team: request.team, policyTeam: request.policyTeam, isForDrain: request.isForDrain }),
     state: "planning",
   };
   // A retry that reaches this release from an earlier one must give the same seed.

@@ -52,7 +52,7 @@ export class OrderSender {
         const { worker } = order;
         const files = this.#neededOf(order, run.document.plan);
         if (files.length === 0) continue;
-        const { priority, plan } = run.document;
+        const { priority, plan, isForDrain } = run.document;
         this.#deps.protection.onLoad(worker, files, worker === plan.encoding?.entryWorker);
         const bases = basesField(run.document, files);
         const together = domains.length > 1 ? { domains: [...domains] } : {};
@@ -67,6 +67,7 @@ export class OrderSender {
           ...trace,
           ...bases,
           ...turn,
+          ...defined({ isForDrain }),
         });
       }
     }

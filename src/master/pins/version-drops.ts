@@ -43,33 +43,40 @@ export class VersionDrops {
   }
 
   /**
-   * Drops the holds at or below `path` on these files. Returns those that other versions still hold, or undefined if
-   * the worker is of an earlier release or does not answer. Never rejects.
+   * Drops the holds at or below `path` on these files. Returns whether other versions hold each, unless that is
+   * unknown: the worker is of an earlier release, does not answer, or has no record of the file. Never rejects.
    */
-  async drop(worker: WorkerId, path: Path, ids: readonly FileVersionId[]): Promise<Set<FileVersionId> | undefined> {
+  async drop(worker: WorkerId, path: Path, ids: readonly FileVersionId[]): Promise<Map<FileVersionId, boolean>> {
     const { registry, clock } = this.#deps;
     const { sink, featureLevel = 0 } = registry.get(worker) ?? {};
-    if (sink === undefined || featureLevel < heldVersionsLevel) return undefined;
-    const held = new Set<FileVersionId>();
+    const isHeld = new Map<FileVersionId, boolean>();
+    if (sink === undefined || featureLevel < heldVersionsLevel) return isHeld;
     for (let at = 0; at < ids.length; at += droppedFilesMax) {
+      const versions = ids.slice(at, at + droppedFilesMax);
       const order = this.#orderCount++;
       const answer = new Promise<Report["held"]>((resolve) => this.#awaited.set(`${worker} ${order}`, resolve));
-      sink.push({ kind: "drop-version", order, path, versions: ids.slice(at, at + droppedFilesMax) });
+      sink.push({ kind: "drop-version", order, path, versions });
       using timeout = timeoutSignal(clock, answerWaitMs);
       const files = await untilAborted(answer, timeout.signal).catch(() => undefined);
       this.#awaited.delete(`${worker} ${order}`);
-      if (files === undefined) return undefined;
-      for (const { id } of files) held.add(id);
+      if (files === undefined) break;
+      for (const id of versions) isHeld.set(id, false);
+      for (const { id, paths, isUncertain } of files) {
+        if (paths.length > 0) isHeld.set(id, true);
+        else if (isUncertain) isHeld.delete(id);
+      }
     }
-    return held;
+    return isHeld;
   }
 
+  /** Leaves out the paths that no longer have the content. */
   reported({ workerId, order, held }: Report): void {
     const { namespace } = this.#deps;
     const idAt = (path: string): FileVersionId | undefined => {
       const status = namespace.find(parsePath(path));
       return status && namespace.describeStatus(status)?.id;
     };
-    this.#awaited.get(`${workerId} ${order}`)?.(held.filter(({ id, paths }) => paths.some((at) => idAt(at) === id)));
+    const existing = held.map((file) => ({ ...file, paths: file.paths.filter((path) => idAt(path) === file.id) }));
+    this.#awaited.get(`${workerId} ${order}`)?.(existing);
   }
 }

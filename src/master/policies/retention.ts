@@ -141,7 +141,7 @@ export class Retention {
     return isEvicting;
   }
 
-  /** Frees the version's shared files on the workers where no other version holds them. Older workers keep them. */
+  /** Frees the version's shared files on the workers where no other version holds them. They stay where that is unknown. */
   #drop(
     version: Version,
     staying: readonly Version[],
@@ -159,9 +159,11 @@ export class Retention {
     for (const worker of workers) {
       drops
         .drop(worker, version.path, ids)
-        .then((held) => {
-          if (held === undefined || this.#state() !== state) return;
-          const unheld = mayGo.filter((id) => !held.has(id) && state.leaving.has(id) && !jobs.isSendingTo(worker, id));
+        .then((isHeld) => {
+          if (this.#state() !== state) return;
+          const unheld = mayGo.filter(
+            (id) => isHeld.get(id) === false && state.leaving.has(id) && !jobs.isSendingTo(worker, id),
+          );
           pins.free(new Map([[worker, unheld.filter((id) => this.#holders(id).includes(worker))]]));
         })
         .catch((error: unknown) => logger.warn("could not free shared files", { path: version.path, worker, error }));

@@ -6,7 +6,7 @@
  *     current, not kept                no           `leftToStore`
  *     earlier and kept                 yes          `lastCopies`
  *     earlier, not kept                -            `leftToStore`
- *     overwritten and kept             -            `lastCopies`
+ *     overwritten                      -            `lastCopies`
  *
  * A copy that its receiver has evicted is not made again. A new leader does not know those, but finds no free space.
  */
@@ -22,7 +22,6 @@ import { formatBytes, formatCount } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Jobs } from "../jobs/jobs.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
-import type { Models } from "../models/models.ts";
 import type { Terms } from "../state/term.ts";
 import type { MapChange } from "../workers/block-map.ts";
 import type { KnownWorkers } from "../workers/known-workers.ts";
@@ -35,13 +34,14 @@ import { findSoleCopies, nameVersions, type SoleCopy, type SoleCopyDependencies 
 import type { UnderReplicated } from "./worker-storage-replicas.ts";
 
 const copiesRememberedMax = 1_000_000;
+/** In a large fleet some worker is always silent, or just lost. */
+const unheardWaitMs = 60_000;
 
 type Dependencies = SoleCopyDependencies & {
   readonly terms: Terms;
   readonly requests: DrainRequests;
   readonly known: Pick<KnownWorkers, "missing">;
   readonly jobs: Pick<Jobs, "promisedBytes">;
-  readonly models: Pick<Models, "cached">;
   readonly orders: Pick<WorkerOrders, "pushListSoon">;
   readonly clock: Clock;
   readonly hubRoot?: Path | undefined;
@@ -73,6 +73,8 @@ class TermState {
   /** Per draining worker that serves, as of the last pass. */
   progress = new Map<WorkerId, Progress>();
   hasTasks = false;
+  /** Since when evictable models have waited for workers that are silent or lost. */
+  unheardSinceMs: number | undefined;
   readonly attempts = new BoundedMap<FileVersionId, Attempt>({ entriesMax: copiesRememberedMax });
 }
 
@@ -182,7 +184,7 @@ export class Drains {
       ];
       const { lost = [], left = [] } = Object.groupBy(
         own.filter((copy) => !pending.has(copy)),
-        ({ isKept, kind }) => (isKept && kind !== "current" ? "lost" : "left"),
+        ({ isKept, kind }) => (kind === "overwritten" || (isKept && kind === "earlier") ? "lost" : "left"),
       );
       progress.set(id, {
         incarnation,
@@ -191,7 +193,7 @@ export class Drains {
         bytes: open.reduce((sum, { file }) => sum + file.sizeBytes, 0),
         problems: [...(open.length > 0 ? blocked.map(describeShortage) : []), ...waits],
         ...defined({
-          overwrittenFiles: lost.filter(({ kind }) => kind === "overwritten").length || undefined,
+          overwrittenFiles: lost.filter(({ kind, isKept }) => isKept && kind === "overwritten").length || undefined,
           lastCopies: nameVersions(lost, hubRoot),
           leftToStore: nameVersions(left, hubRoot),
         }),
@@ -208,7 +210,7 @@ export class Drains {
     { plan, filesMax, isSteady, isCopying }: Planner,
     signal: AbortSignal,
   ) {
-    const { registry, known } = this.#deps;
+    const { registry, known, clock } = this.#deps;
     const demandOf = ({ file, holders: [holder], commits }: SoleCopy): Demand => ({
       ...fileDemand(file, 1, drainPriority, holder && registry.get(holder)?.address.place),
       version: commits.at(-1),
@@ -233,9 +235,12 @@ export class Drains {
     const lacking = all.filter((task) => task.lacking > 0);
     const blocked = lacking.filter(({ demand }) => !mayBeSkipped.has(demand));
     // Otherwise there may be more space, or nearer space, than it seems.
-    const areHeard =
+    const areAllHeard =
       (isSteady || known.missing().every((id) => this.workers.has(id))) &&
       receivers.every((worker) => heard.isHeard(worker));
+    const [state, nowMs] = [this.#state(), clock.monotonicMs()];
+    state.unheardSinceMs = areAllHeard || mayBeSkipped.size === 0 ? undefined : (state.unheardSinceMs ?? nowMs);
+    const areHeard = areAllHeard || nowMs - (state.unheardSinceMs ?? nowMs) >= unheardWaitMs;
     const isCertain = areHeard && !isCopying() && !receivers.some((worker) => heard.hasUnreportedCopy(worker));
     const unfit = isCertain ? lacking.filter(({ demand }) => mayBeSkipped.has(demand)) : [];
     return {

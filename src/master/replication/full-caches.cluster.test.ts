@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import type { WorkerId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
 import { clusterWithClient } from "../../testing/fixtures/published.ts";
 import { storedJobs } from "../state/job-document.ts";
@@ -75,6 +76,40 @@ test("a drain evicts for a pinned model, and names a pinned version that was ove
     [[`${pathOf("b")}@${commit}`], 1, [pathOf("c")]],
   );
   assert.equal(cached()[1], "aef");
+});
+
+test("a drain's copy is evicted before the models that its receiver has used", async (context) => {
+  const { client, put, cached, drain } = await start(context, ["a", "bc"]);
+  await drain();
+  assert.equal(cached()[1], "abc");
+  put("d");
+  await (await client.load(pathOf("d"), { to: "worker=w2" })).done();
+  assert.equal(cached()[1], "bcd");
+});
+
+test("a drain copies shared weights for the version that its worker has", async (context) => {
+  const { cluster, client, drain } = await start(context, [""]);
+  for (const version of ["v1", "v2"]) {
+    for (const [at, fill] of ["a", "b", version].entries())
+      cluster.put(pathOf(`m/${version}/${at}.onnx`), Buffer.alloc(MiB, fill), { sha256: true });
+    await (await client.load(pathOf(`m/${version}`))).done();
+  }
+  await cluster.addWorker({ capacityBytes: 3.5 * MiB });
+  assert.equal((await drain()).leftToStore, undefined);
+  const ready = await client.models({ readyOn: "w2" as WorkerId });
+  assert.deepEqual(
+    [ready.map(({ path }) => path), cluster.store("/models").originBytes()],
+    [[pathOf("m/v2")], 4 * MiB],
+  );
+});
+
+test("a drain names overwritten weights that nothing keeps", async (context) => {
+  const { client, put, drain } = await start(context, ["a", ""]);
+  const { commit } = await client.revision(pathOf("a"));
+  put("a", "other weights");
+  await client.revision(pathOf("a"));
+  const { lastCopies, overwrittenFiles } = await drain();
+  assert.deepEqual([lastCopies?.names, overwrittenFiles], [[`${pathOf("a")}@${commit}`], undefined]);
 });
 
 test("a drain names an overwritten commit that only worker storage has", async (context) => {

@@ -431,6 +431,7 @@ export class ReplicationManager {
         isStart: false,
         demand: name,
         policyTeam: demand.team,
+        isForDrain: isForDrain(demand) || undefined,
         version,
         ...defined({ selection }),
         ...baseFields(base),

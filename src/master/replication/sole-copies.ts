@@ -4,12 +4,15 @@ import type { DrainedVersions } from "../../base/cluster.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { type FileVersionId, fileVersionId, type InodeId, type WorkerId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
+import { isModelWeights } from "../../base/models/model-files.ts";
 import { modelOf, modelRoots } from "../../base/models/model-roots.ts";
-import { type Path, parentPath } from "../../base/path.ts";
+import { baseName, type Path, parentPath } from "../../base/path.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { keepsCommits } from "../models/commits.ts";
+import type { Models } from "../models/models.ts";
 import type { RetainedVersions } from "../models/retained-versions.ts";
+import { sizeOf } from "../models/subsets.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { LoadedCommit } from "../state/job-document.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
@@ -38,6 +41,7 @@ export type SoleCopyDependencies = {
   readonly files: TreeFiles;
   readonly held: Pick<RetainedVersions, "has" | "isKnown">;
   readonly slices: TimeSlices;
+  readonly models: Pick<Models, "cached">;
 };
 
 type CommitIndex = Map<Path, ReadonlyMap<FileVersionId, readonly LoadedCommit[]>>;
@@ -65,7 +69,33 @@ export async function findSoleCopies(draining: ReadonlySet<WorkerId>, deps: Sole
     cursor = next;
     await slices.pause(signal);
   }
-  return { copies, others };
+  return { copies: copies.length === 0 ? copies : await inCachedVersions(copies, draining, deps), others };
+}
+
+/** Gives each shared content its path in a version that a draining worker has whole: a kept one, or else the largest. */
+async function inCachedVersions(
+  copies: readonly SoleCopy[],
+  draining: ReadonlySet<WorkerId>,
+  { models, blockMap, held }: SoleCopyDependencies,
+): Promise<SoleCopy[]> {
+  const isWhole = (files: readonly FileDescriptor[]): boolean =>
+    [...draining].some((id) => files.every((file) => blockMap.isComplete(id, file.inodeId, file.contentVersion)));
+  const versions = (await models.cached())
+    .flatMap((model) => [model, ...model.subsets])
+    .filter(({ files }) => isWhole(files))
+    .map(({ files }) => ({
+      files,
+      bytes: sizeOf(files),
+      isKept: files.every(({ id, pinned }) => pinned || held.has(id)),
+    }))
+    .sort((a, b) => Number(a.isKept) - Number(b.isKept) || a.bytes - b.bytes);
+  const best = new Map(versions.flatMap(({ files }) => files.map((file) => [file.id, file] as const)));
+  return copies.map((copy) => {
+    const file = copy.kind === "current" ? best.get(copy.file.id) : undefined;
+    return file === undefined || file.path === copy.file.path
+      ? copy
+      : { ...copy, file: { ...file, pinned: copy.file.pinned } };
+  });
 }
 
 /** Undefined if there are no copies. */
@@ -103,7 +133,9 @@ function classify(
   const commits = commitsWith(file, index, namespace);
   const isInStore = keepsCommits(commits[0]?.path ?? file.path, leadership);
   // A file that still has the content is cached under another id by now.
-  if (!isInStore && (named !== undefined || !isKept)) return undefined;
+  if (!isInStore && named !== undefined) return undefined;
+  // A rewritten log or README makes no further version.
+  if (!isInStore && !isKept && (commits.length === 0 || !isModelWeights(baseName(file.path)))) return undefined;
   return { file, holders, kind: isInStore ? "earlier" : "overwritten", isKept, commits };
 }
 

@@ -1,7 +1,7 @@
 /** Frees the cached files of a path, and counts what must stay, with the reasons. */
 
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
-import { type FileVersionId, type WorkerId } from "../../base/ids.ts";
+import { type FileVersionId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
 import { appendTo } from "../../base/maps.ts";
 import { protectsFiles } from "../../base/models/leases.ts";
 import { isWithin, type Path, parsePath } from "../../base/path.ts";
@@ -128,21 +128,27 @@ export class FreeService {
     path: Path,
     files: readonly FileDescriptor[],
   ): Promise<(worker: WorkerId, id: FileVersionId) => boolean> {
-    const { blockMap, drops, shared } = this.#deps;
+    const { blockMap, drops, pins, shared } = this.#deps;
     const copies = new Map<WorkerId, FileVersionId[]>();
     const sharedIds = new Set<FileVersionId>();
-    for (const { id, inodeId, contentVersion } of new Map(files.map((file) => [file.id, file])).values()) {
+    for (const { id, inodeId, contentVersion, pinned } of new Map(files.map((file) => [file.id, file])).values()) {
       const holders = blockMap.holders(inodeId, contentVersion);
-      for (const worker of holders) appendTo(copies, worker, id);
+      // A pinned version stays, and so do its holds.
+      for (const worker of pinned ? [] : holders) appendTo(copies, worker, id);
       if (holders.length > 0 && drops.isShared(id, [path])) sharedIds.add(id);
     }
-    const asked = [...copies].filter(([, ids]) => ids.some((id) => sharedIds.has(id)));
-    const held = new Map(
+    const isRetained = (worker: WorkerId, ids: readonly FileVersionId[]): boolean =>
+      ids.some((id) => !sharedIds.has(id)) && ids.every((id) => pins.mustKeep(parseFileVersionId(id))(worker));
+    const asked = [...copies].filter(
+      ([worker, ids]) => ids.some((id) => sharedIds.has(id)) && !isRetained(worker, ids),
+    );
+    const answers = new Map(
       await Promise.all(asked.map(async ([id, ids]) => [id, await drops.drop(id, path, ids)] as const)),
     );
+    const isKnown = asked.every(([worker, ids]) => answers.get(worker)?.size === ids.length);
     const sharedFiles = files.filter(({ id }) => sharedIds.has(id));
-    const guess = [...held.values()].includes(undefined) ? await shared.release(path, sharedFiles) : undefined;
-    return (worker, id) => held.get(worker)?.has(id) ?? guess?.(worker, id) ?? sharedIds.has(id);
+    const guess = isKnown ? undefined : await shared.release(path, sharedFiles);
+    return (worker, id) => answers.get(worker)?.get(id) ?? guess?.(worker, id) ?? sharedIds.has(id);
   }
 
   #unreached(path: Path, told: Iterable<WorkerId>): WorkerId[] {

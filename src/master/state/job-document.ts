@@ -61,6 +61,8 @@ const requestFields = {
   policyTeam: Type.Optional(Type.String()),
   /** Absent where the other fields imply it (master/jobs/job-work.ts). */
   isStart: Type.Optional(Type.Boolean()),
+  /** Since 0.13.0. */
+  isForDrain: Type.Optional(Type.Boolean()),
 };
 
 /**

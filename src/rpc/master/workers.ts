@@ -243,7 +243,12 @@ export const workerMethods = {
       incarnation: Type.String(),
       order: Count,
       held: Type.Array(
-        Type.Object({ id: FileVersionIdSchema, paths: Type.Array(Type.String(), { maxItems: holdingPathsMax }) }),
+        Type.Object({
+          id: FileVersionIdSchema,
+          paths: Type.Array(Type.String(), { maxItems: holdingPathsMax }),
+          /** The worker has found the file without a record, so `paths` may lack some. */
+          isUncertain: Type.Boolean(),
+        }),
         { maxItems: droppedFilesMax },
       ),
     }),

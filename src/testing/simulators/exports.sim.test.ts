@@ -82,7 +82,7 @@ const bugs = [
   ],
   [
     "a dropped version takes the files of another",
-    edit("worker/cache/block-cache", "return others === undefined ?", "return true ?"),
+    edit("worker/cache/block-cache", "return paths.length === 0 && !isUncertain ?", "return true ?"),
     /has left with/,
     1,
   ],

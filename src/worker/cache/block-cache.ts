@@ -316,15 +316,20 @@ export class BlockCache {
     return this.#space.homesOf(descriptors.filter(({ id }) => this.get(id) === undefined));
   }
 
-  /** Drops the holds at or below a path, except those of a running load. Returns the other holds, the latest first. */
-  dropVersion(root: Path, ids: readonly FileVersionId[]): { id: FileVersionId; paths: Path[] }[] {
+  /**
+   * Drops the holds at or below a path, except those of a running load.
+   * Returns the files that others may hold, with the paths that are known to, the latest first.
+   */
+  dropVersion(root: Path, ids: readonly FileVersionId[]): { id: FileVersionId; paths: Path[]; isUncertain: boolean }[] {
     return ids
       .flatMap((id) => this.get(id) ?? [])
       .flatMap((file) => {
         const all = this.holds.of(file).filter(({ isDropped }) => !isDropped);
-        const { own = [], others } = Object.groupBy(all, ({ path }) => (isWithin(path, root) ? "own" : "others"));
+        const { own = [], others = [] } = Object.groupBy(all, ({ path }) => (isWithin(path, root) ? "own" : "others"));
         for (const hold of own.reverse()) if (hold.users === 0 || !file.isProtected) this.holds.drop(hold);
-        return others === undefined ? [] : { id: file.id, paths: others.map(({ path }) => path) };
+        const paths = others.flatMap(({ path, isAssumed }) => (isAssumed ? [] : path));
+        const isUncertain = this.holds.isUncertain(file) || paths.length < others.length;
+        return paths.length === 0 && !isUncertain ? [] : { id: file.id, paths, isUncertain };
       });
   }
 

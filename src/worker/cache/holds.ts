@@ -10,7 +10,7 @@
 import { assert } from "../../base/assert.ts";
 import type { Path } from "../../base/path.ts";
 
-export type HeldContent = { lastAccessMs: number; readonly isPinned: boolean };
+export type HeldContent = { lastAccessMs: number; readonly isPinned: boolean; readonly heldBytes: number };
 
 export type Hold<File> = {
   readonly file: File;
@@ -21,6 +21,8 @@ export type Hold<File> = {
   users: number;
   /** It was the file's last hold, and only keeps its place in the eviction order while a pin or a reader has the file. */
   isDropped: boolean;
+  /** No use of it is on record: the file was fetched for this version, which may have been dropped since. */
+  isAssumed: boolean;
 };
 
 /** A file of a version, at its path there. */
@@ -34,6 +36,8 @@ type FileHolds<File> = {
   /** Of all its holds. */
   users: number;
   wasPinned: boolean;
+  /** It was found without a record, as after an upgrade, so further versions may need it. */
+  isUncertain: boolean;
 };
 
 type Dependencies<File> = {
@@ -60,7 +64,7 @@ export class Holds<File extends HeldContent> {
   /** The file has entered the cache for this path. */
   add(file: File, path: Path): void {
     const latest = newHold(file, path, file.lastAccessMs);
-    this.#files.set(file, { latest, earlier: undefined, users: 0, wasPinned: file.isPinned });
+    this.#files.set(file, { latest, earlier: undefined, users: 0, wasPinned: file.isPinned, isUncertain: false });
     this.#makeCurrent(latest);
   }
 
@@ -68,6 +72,15 @@ export class Holds<File extends HeldContent> {
   remove(file: File): void {
     for (const hold of this.of(file)) this.#forget(hold);
     this.#files.delete(file);
+  }
+
+  setUncertain(file: File, isUncertain: boolean): void {
+    const holds = this.#files.get(file);
+    if (holds !== undefined) holds.isUncertain = isUncertain;
+  }
+
+  isUncertain(file: File): boolean {
+    return this.#files.get(file)?.isUncertain === true;
   }
 
   /** Call when the file's state has changed. Of that, only its pin concerns its earlier holds. */
@@ -85,6 +98,7 @@ export class Holds<File extends HeldContent> {
     if (holds === undefined) return undefined;
     const hold = this.#find(file, path) ?? this.#share(holds, path, atMs);
     hold.isDropped = false;
+    hold.isAssumed = false;
     this.touch(file, path, atMs);
     return hold;
   }
@@ -104,9 +118,11 @@ export class Holds<File extends HeldContent> {
     this.#makeCurrent(hold);
   }
 
-  /** Like `use`, until the result is called. Eviction leaves such a hold. */
-  useUntilReleased(file: File, path: Path): () => void {
-    const [holds, hold] = [this.#files.get(file), this.use(file, path)];
+  /** Like `use`, until the result is called. Eviction leaves such a hold. With `idleMs`, a new one counts as used then. */
+  useUntilReleased(file: File, path: Path, idleMs?: number): () => void {
+    const known = file.heldBytes > 0 ? this.#find(file, path) : undefined;
+    const atMs = idleMs !== undefined && known !== undefined ? this.usedMs(known) : idleMs;
+    const [holds, hold] = [this.#files.get(file), this.use(file, path, atMs)];
     if (holds === undefined || hold === undefined) return () => {};
     hold.users++;
     holds.users++;
@@ -114,7 +130,7 @@ export class Holds<File extends HeldContent> {
       assert(hold.users > 0, `${path} was released more often than used`);
       hold.users--;
       holds.users--;
-      this.touch(file, path);
+      this.touch(file, path, atMs);
       this.noteChange(file);
     };
   }
@@ -122,14 +138,17 @@ export class Holds<File extends HeldContent> {
   /** These are all files of a version. If it holds one of them, it holds the others too, as of its last use. */
   complete(version: readonly Named<File>[]): void {
     let usedMs = Number.NEGATIVE_INFINITY;
+    let isAssumed = true;
     for (const [file, path] of version) {
       const hold = this.#find(file, path);
-      if (hold?.isDropped === false) usedMs = Math.max(usedMs, this.usedMs(hold));
+      if (hold?.isDropped !== false) continue;
+      usedMs = Math.max(usedMs, this.usedMs(hold));
+      isAssumed &&= hold.isAssumed;
     }
     for (const [file, path] of Number.isFinite(usedMs) ? version : []) {
       const holds = this.#files.get(file);
       if (holds !== undefined && this.#find(file, path) === undefined && this.count(file) < holdsPerFileMax)
-        this.#share(holds, path, usedMs);
+        this.#share(holds, path, usedMs).isAssumed = isAssumed;
     }
   }
 
@@ -177,6 +196,12 @@ export class Holds<File extends HeldContent> {
     return (this.#current.get(hold.path) ?? hold) !== hold;
   }
 
+  oldestMs(): number {
+    let oldestMs = this.#deps.nowMs();
+    for (const { lastAccessMs } of this.#files.keys()) oldestMs = Math.min(oldestMs, lastAccessMs);
+    return oldestMs;
+  }
+
   usedMs(hold: Hold<File>): number {
     return this.latest(hold.file) === hold ? hold.file.lastAccessMs : hold.usedMs;
   }
@@ -218,5 +243,5 @@ export class Holds<File extends HeldContent> {
 }
 
 function newHold<File>(file: File, path: Path, usedMs: number): Hold<File> {
-  return { file, path, usedMs, users: 0, isDropped: false };
+  return { file, path, usedMs, users: 0, isDropped: false, isAssumed: false };
 }

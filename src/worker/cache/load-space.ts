@@ -13,10 +13,13 @@ export class LoadSpace {
   /** With the end of each one's use. */
   readonly #used = new Map<CachedFile, () => void>();
   readonly #kept = new Set<CachedFile>();
+  /** If the load is no use of its version: a time before every use. */
+  readonly #idleMs: number | undefined;
   #isReleased = false;
 
-  constructor(cache: BlockCache) {
+  constructor(cache: BlockCache, { isUse = true } = {}) {
     this.#cache = cache;
+    this.#idleMs = isUse ? undefined : cache.holds.oldestMs() - 1;
   }
 
   has(file: CachedFile): boolean {
@@ -67,7 +70,7 @@ export class LoadSpace {
 
   #use(file: CachedFile | undefined, { path }: FileDescriptor): void {
     if (file === undefined) return;
-    getOrCreate(this.#used, file, () => this.#cache.holds.useUntilReleased(file, path));
+    getOrCreate(this.#used, file, () => this.#cache.holds.useUntilReleased(file, path, this.#idleMs));
     this.#cache.revokeFree(file);
   }
 }

@@ -20,6 +20,8 @@ const SavedHold = Type.Object({
   /** Absent while it is in use. */
   usedMs: Type.Optional(Type.Number()),
   isDropped: Type.Optional(Type.Boolean()),
+  isAssumed: Type.Optional(Type.Boolean()),
+  isUncertain: Type.Optional(Type.Boolean()),
 });
 const checkRecord = Compile(Type.Object({ format: Type.Literal(1), holds: Type.Array(SavedHold) }));
 
@@ -55,6 +57,8 @@ export class SavedHolds {
         path: hold.path,
         usedMs: hold.users > 0 ? undefined : Math.floor(holds.usedMs(hold) + this.#toWallMs),
         isDropped: hold.isDropped || undefined,
+        isAssumed: hold.isAssumed || undefined,
+        isUncertain: holds.isUncertain(hold.file) || undefined,
       }));
     const bytes = Buffer.from(JSON.stringify({ format: 1, holds: saved }));
     const digest = digestHex("sha1", bytes);
@@ -79,17 +83,27 @@ export class SavedHolds {
   async restore(directory: CacheDirectory, files: ReadonlyMap<string, CachedFile>): Promise<void> {
     const { holds } = this.#space;
     this.#written.delete(directory);
+    for (const file of files.values()) {
+      const hold = file.directory === directory ? holds.latest(file) : undefined;
+      if (hold === undefined) continue;
+      hold.isAssumed = true;
+      holds.setUncertain(file, true);
+    }
     const record: unknown = JSON.parse(await readTextFile(directory.disk, pathOf(directory)));
     if (!checkRecord.Check(record)) throw new Error(`${pathOf(directory)} has an unknown format`);
     const nowMs = this.#clock.monotonicMs();
-    const found = record.holds.flatMap(({ id, path, usedMs = Number.POSITIVE_INFINITY, isDropped = false }) => {
+    const found = record.holds.flatMap(({ id, path, usedMs = Number.POSITIVE_INFINITY, ...flags }) => {
       const file = files.get(id);
       const atMs = Math.min(nowMs, usedMs - this.#toWallMs);
-      return file?.directory === directory ? { file, path: parsePath(path), atMs, isDropped } : [];
+      return file?.directory === directory ? { file, path: parsePath(path), atMs, ...flags } : [];
     });
-    for (const { file, path, atMs } of found.sort((a, b) => a.atMs - b.atMs)) holds.use(file, path, atMs);
+    for (const { file, path, atMs, isAssumed = false, isUncertain = false } of found.sort((a, b) => a.atMs - b.atMs)) {
+      const hold = holds.use(file, path, atMs);
+      if (hold !== undefined) hold.isAssumed = isAssumed;
+      holds.setUncertain(file, isUncertain);
+    }
     for (const [file, own] of Map.groupBy(found, (each) => each.file)) {
-      const paths = new Set<Path>(own.flatMap(({ path, isDropped }) => (isDropped ? [] : path)));
+      const paths = new Set<Path>(own.flatMap(({ path, isDropped }) => (isDropped === true ? [] : path)));
       for (const hold of holds.of(file).reverse()) if (!paths.has(hold.path)) holds.drop(hold);
     }
   }

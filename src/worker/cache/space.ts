@@ -166,7 +166,9 @@ export class CacheSpace {
 
   /** Whether a model may be READY with the file. */
   isOfModel(file: CachedFile): boolean {
-    return this.holds.of(file).some((hold) => this.#order.isOfModel(hold));
+    const latest = this.holds.latest(file);
+    if (latest !== undefined && this.#order.isOfModel(latest)) return true;
+    return this.holds.count(file) > 1 && this.holds.of(file).some((hold) => this.#order.isOfModel(hold));
   }
 
   close(): void {

@@ -174,10 +174,11 @@ export class ModelTrees {
   /**
    * `files` must be complete, and protected from eviction until this resolves. With `isInPlace`, an existing directory
    * is repaired file by file, because a bind mount or a working directory would not follow its replacement. With
-   * `isSynced`, the copies are durable before they appear. Throws disk errors.
+   * `isSynced`, the copies are durable before they appear. `former`: cached files that lose their link. Throws
+   * disk errors.
    */
-  make(record: TreeRecord, files: Files, how: MakeOptions): Promise<void> {
-    return relinking(files.values(), () => this.#make(record, files, how));
+  make(record: TreeRecord, files: Files, how: MakeOptions, former: readonly CachedFile[] = []): Promise<void> {
+    return relinking([...files.values(), ...former], () => this.#make(record, files, how));
   }
 
   async #make(record: TreeRecord, files: Files, { isInPlace, isSynced, keptParts }: MakeOptions): Promise<void> {

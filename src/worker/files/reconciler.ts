@@ -363,7 +363,10 @@ export class Reconciler {
     }
     try {
       const how = { isInPlace: stage !== "planned", isSynced, keptParts: this.#partsOfOthers(tree) };
-      await this.driveOf(tree).trees.make(record, files, how);
+      const former = [...tree.held.values()].filter(
+        (file) => !files.has(file.id) && !file.isGone && file.directory.isUsable,
+      );
+      await this.driveOf(tree).trees.make(record, files, how, former);
     } finally {
       for (const file of all) file.release("maintenance");
     }

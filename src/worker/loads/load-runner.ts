@@ -209,7 +209,7 @@ export class LoadRunner {
       this.#waiting.set(key, task);
       tasks.push(task);
     }
-    void this.#reserve(jobId, tasks);
+    void this.#reserve(order, tasks);
   }
 
   /** Cancels the job's tasks and their transfers. Its cached files stay but become evictable. */
@@ -439,8 +439,8 @@ export class LoadRunner {
   }
 
   /** Reserves space for all files of an order before any transfer, so that a later order cannot take it. */
-  async #reserve(jobId: JobId, tasks: readonly Task[]): Promise<void> {
-    const space = getOrCreate(this.#spaces, jobId, () => new LoadSpace(this.#deps.cache));
+  async #reserve({ jobId, isForDrain = false }: LoadOrder, tasks: readonly Task[]): Promise<void> {
+    const space = getOrCreate(this.#spaces, jobId, () => new LoadSpace(this.#deps.cache, { isUse: !isForDrain }));
     const descriptors = tasks.map(({ descriptor }) => descriptor);
     const late = await space.reserve(descriptors, (work) => this.#reserving.run(work));
     if (this.#closed) return;
