@@ -10,7 +10,6 @@ import type { WorkerId } from "../base/ids.ts";
 import type { Labels } from "../base/labels.ts";
 import type { ModelCatalogue } from "../base/models/catalogue.ts";
 import { hubRootDefault } from "../base/models/model-roots.ts";
-import { holdingPathsMax } from "../base/worker-messages.ts";
 import type { Logger } from "../io/logger.ts";
 import type { ReadWaits } from "../io/read-waits.ts";
 import { BlockCache, type BlockCacheOptions } from "./cache/block-cache.ts";
@@ -273,7 +272,6 @@ export class Worker {
       }
       case "drop-version": {
         const held = this.cache.dropVersion(order.path, order.versions);
-        for (const { paths } of held) paths.splice(holdingPathsMax);
         from
           .reportDrop?.({ workerId: this.id, incarnation: this.#options.incarnation, order: order.order, held })
           .catch((error: unknown) => this.#logger.warn("could not report a dropped version", { error }));

@@ -350,7 +350,8 @@ export abstract class ModelsApi extends FilesApi {
           path,
           revision,
           ...defined({
-            known: last?.current === true ? last.commit : undefined,
+            // An older master would call the list unchanged whatever its ids are.
+            known: last?.current === true && last.separation !== undefined ? last.commit : undefined,
             selection,
             separation: last?.separation,
           }),

@@ -79,8 +79,9 @@ test("a drain evicts for a pinned model, and names a pinned version that was ove
 });
 
 test("a drain's copy is evicted before the models that its receiver has used", async (context) => {
-  const { client, put, cached, drain } = await start(context, ["a", "bc"]);
+  const { cluster, client, put, cached, drain } = await start(context, ["a", "bc"]);
   await drain();
+  await cluster.until("its load has ended", async () => (await client.jobs())[0]?.state === "succeeded");
   assert.equal(cached()[1], "abc");
   put("d");
   await (await client.load(pathOf("d"), { to: "worker=w2" })).done();

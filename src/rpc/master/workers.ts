@@ -246,7 +246,7 @@ export const workerMethods = {
         Type.Object({
           id: FileVersionIdSchema,
           paths: Type.Array(Type.String(), { maxItems: holdingPathsMax }),
-          /** The worker has found the file without a record, so `paths` may lack some. */
+          /** `paths` may lack some: there are too many, or the worker has found the file without a record. */
           isUncertain: Type.Boolean(),
         }),
         { maxItems: droppedFilesMax },

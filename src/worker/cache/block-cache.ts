@@ -14,6 +14,7 @@ import { isSameFile } from "../../base/file-system-etag.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { isWithin, type Path } from "../../base/path.ts";
+import { holdingPathsMax } from "../../base/worker-messages.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -327,7 +328,7 @@ export class BlockCache {
         const all = this.holds.of(file).filter(({ isDropped }) => !isDropped);
         const { own = [], others = [] } = Object.groupBy(all, ({ path }) => (isWithin(path, root) ? "own" : "others"));
         for (const hold of own.reverse()) if (hold.users === 0 || !file.isProtected) this.holds.drop(hold);
-        const paths = others.flatMap(({ path, isAssumed }) => (isAssumed ? [] : path));
+        const paths = others.flatMap(({ path, isAssumed }) => (isAssumed ? [] : path)).slice(0, holdingPathsMax);
         const isUncertain = this.holds.isUncertain(file) || paths.length < others.length;
         return paths.length === 0 && !isUncertain ? [] : { id: file.id, paths, isUncertain };
       });

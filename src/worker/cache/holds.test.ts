@@ -6,6 +6,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
+import { holdingPathsMax } from "../../base/worker-messages.ts";
 import { replaceFile } from "../../io/disk/disk.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
@@ -156,4 +157,15 @@ test("a file that ever more versions share keeps a bounded number of holds, and 
   for (let n = 1; n < 2 * holdsPerFileMax; n++) holds.use(file, `/models/acme/chat/v${n}/0.safetensors` as Path);
   assert.equal(holds.count(file), holdsPerFileMax);
   assert.ok(holds.of(file).some(({ path }) => path === file.descriptor.path));
+});
+
+test("a drop says when it names only some of a file's other versions", async () => {
+  const node = await new Node(1).restart();
+  for (let n = 0; n <= holdingPathsMax + 1; n++) await node.load(version(`chat/v${n}`, 1));
+  const drop = ({ path, files }: Version) =>
+    node.cache.dropVersion(
+      path,
+      files.map(({ id }) => id),
+    )[0]?.isUncertain;
+  assert.deepEqual([drop(version("chat/v0", 1)), drop(version("chat/v1", 1))], [true, false]);
 });

@@ -36,7 +36,7 @@ type FileHolds<File> = {
   /** Of all its holds. */
   users: number;
   wasPinned: boolean;
-  /** It was found without a record, as after an upgrade, so further versions may need it. */
+  /** Further versions may need it: it was found without a record, as after an upgrade, or has had too many holds. */
   isUncertain: boolean;
 };
 
@@ -221,6 +221,7 @@ export class Holds<File extends HeldContent> {
       : latest.isDropped
         ? latest
         : undefined;
+    holds.isUncertain ||= isFull;
     earlier.set(path, hold);
     if (leaving !== undefined) this.drop(leaving);
     if (!this.#current.has(path)) this.#current.set(path, hold);
