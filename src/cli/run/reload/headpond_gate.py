@@ -82,15 +82,18 @@ class Gate:
             return await respond(scope, send, 200, {"calls": calls, "readers": readers})
         if name in DEVELOPMENT and not self.is_authorized(headers.get(b"authorization", b"")):
             return await respond(scope, send, 401, {"error": "Unauthorized"})
-        if name in HEALTH and (self.state == "starting" or self.refuses(name)):
+        is_unready = self.state == "starting" or self.refuses(name)
+        if name in HEALTH and is_unready:
             return await self.refuse(scope, send)
         if name == "health_generate" and self.state != "open":
             # It would run the model, or report the pause as a failure.
             return await self.app({**scope, "path": f"{parent}/health"}, receive, send)
         if self.held and name in QUEUE_LENGTHS and scope.get("method") == "GET":
             return await self.add_held(QUEUE_LENGTHS[name], scope, receive, send)
+        # Clients take the list of models as a sign of readiness, and during a start it lacks the adapters.
+        is_gated = name == "health_generate" or (name == "models" and is_unready)
         # Any other route may run the model, also one that a later release adds.
-        if name != "health_generate" and (scope.get("method") in ("GET", "HEAD") or name in ("ping", "cancel")):
+        if not is_gated and (scope.get("method") in ("GET", "HEAD") or name in ("ping", "cancel")):
             return await self.app(scope, receive, send)
         exchange = (HttpExchange if scope["type"] == "http" else SocketExchange)(self, name, scope, receive, send)
         if await self.admit(exchange):

@@ -133,5 +133,14 @@ class GateTest(unittest.IsolatedAsyncioTestCase):
             await self.command("open")
             self.assertEqual((await self.ask("/health", method="GET")).statuses + early.statuses, [status, status])
 
+    async def test_the_list_of_models_waits_for_the_adapters_of_a_start_but_not_for_a_switch(self):
+        for command, status in ("open", 200), ("refuse", 503):
+            self.gate = Gate(self.engine)
+            early = await self.ask("/v1/models", method="GET")
+            self.assertEqual(early.statuses, [])
+            await self.command(command)
+            await self.switch()
+            self.assertEqual(early.statuses + (await self.ask("/v1/models", method="GET")).statuses, [status, status])
+
 
 unittest.main()
