@@ -78,7 +78,7 @@ async function start(t: TestContext, first = "a1", options: string[] = []) {
     return `${vllm.weights} ${reported}`;
   };
   await settle();
-  return { vllm, api, served, settle };
+  return { vllm, api, alias, served, settle };
 }
 
 test("a rollback during a long drain opens the gate", async (t) => {
@@ -96,6 +96,17 @@ test("another program's pause during a drain lasts until it resumes, and the gat
   assert.deepEqual([await settle(), vllm.isOpen, vllm.isPaused], ["a1 paused, turn none", false, true]);
   Object.assign(vllm, { isPaused: false, requestMs: 0 });
   assert.deepEqual([await settle(), [...served], vllm.isPaused], ["a2 ready, turn none", ["a2"], false]);
+});
+
+test("a sleeping engine lets a rollout end only when it has checked that version, also a second one", async (t) => {
+  const { vllm, alias, settle } = await start(t);
+  vllm.isPaused = true;
+  await settle("a2");
+  const [fetched, { fetch }] = [Promise.withResolvers<void>(), alias];
+  alias.fetch = () => fetched.promise.then(fetch);
+  assert.deepEqual([await settle("a3"), vllm.isOpen], ["a1 fetching, turn none", false]);
+  fetched.resolve();
+  assert.equal(await settle(), "a1 paused, turn none");
 });
 
 test("a rollback during another program's pause opens the gate, and leaves the pause", async (t) => {
@@ -129,6 +140,15 @@ for (const [fault, calls] of Object.entries({
     assert.deepEqual([vllm.starts, served.has("erased")], [3, false]);
   });
 }
+
+test("an engine whose core dies once during the erasure reloads the next version", async (t) => {
+  const { vllm, api, settle } = await start(t);
+  const { eraseWeights } = api;
+  api.checkHealth = () => void (vllm.starts === 1 && refuse());
+  api.eraseWeights = () => (vllm.starts === 1 ? refuse() : eraseWeights());
+  await settle("a2");
+  assert.deepEqual([await settle("a3"), vllm.starts], ["a3 ready, turn none", 2]);
+});
 
 test("a few outlying scores after the test's reload restart nothing", async (t) => {
   const { vllm, api, settle } = await start(t);

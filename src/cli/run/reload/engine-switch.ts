@@ -89,7 +89,7 @@ export class EngineSwitch {
         await api.eraseWeights(call);
         return checksums;
       } catch (error) {
-        return refusalIn(error, call);
+        return this.#refusalIn(error, call);
       }
     });
     if (typeof erased === "string")
@@ -169,10 +169,7 @@ export class EngineSwitch {
     try {
       for (const adapter of adapters) await api.replaceAdapter(adapter, directory, signal);
     } catch (error) {
-      const refusal = refusalIn(error, signal);
-      // An engine whose core has died refuses every adapter.
-      await api.checkHealth(signal);
-      return `vLLM refuses the adapter: ${refusal}`;
+      return `vLLM refuses the adapter: ${await this.#refusalIn(error, signal)}`;
     }
     if (adapters.length === 0) {
       // It would outlast the reload, and be blamed on this version.
@@ -199,16 +196,17 @@ export class EngineSwitch {
     return score;
   }
 
+  /** The message of an error response. Throws for any other error, and if the core has died: then every call is refused. */
+  async #refusalIn(error: unknown, signal: AbortSignal): Promise<string> {
+    if (signal.aborted || !isHeadpondError(error)) throw error;
+    await this.#parts.api.checkHealth(signal);
+    return error.message;
+  }
+
   async #inTime<T>(signal: AbortSignal, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
     const deadlineMs = this.#parts.deadlineMs();
     const message = `no response within ${formatDuration(deadlineMs)} (--reload-timeout)`;
     using timeout = timeoutSignal(this.#parts.context.clock, deadlineMs, { signal, message });
     return await work(timeout.signal);
   }
-}
-
-/** The message of an error response. Throws any other error again. */
-function refusalIn(error: unknown, signal: AbortSignal): string {
-  if (signal.aborted || !isHeadpondError(error)) throw error;
-  return error.message;
 }

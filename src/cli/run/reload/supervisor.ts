@@ -328,9 +328,10 @@ export class Supervisor {
   }
 
   #standing(index: number): ReturnType<typeof standingOf> {
-    const standing = standingOf(this.#state, index);
+    let standing = standingOf(this.#state, index);
+    // Rollouts do not wait for a paused engine, so it first fetches and checks their version.
     if (standing.state === "draining" && this.#parts.engine.switch.isPausedByOthers)
-      return { ...standing, state: "paused" };
+      standing = { ...standing, state: missing(this.#state) ? "fetching" : "paused" };
     if (standing.state === "fetching" && this.#fetchProblem !== undefined) {
       const { isBlocked, message } = this.#fetchProblem;
       return { ...standing, state: isBlocked ? "blocked" : "fetching", problem: reportedText(message) };
