@@ -229,8 +229,7 @@ export class ExportsSimulator {
     }
     await stopAll();
     await this.finish("free", cache.free(Array.from(cache.list(), ({ id }) => id)));
-    await this.pass(90_000);
-    this.#requireEmpty();
+    await this.#requireEmpty();
   }
 
   /** Loads and drops versions with common files, without faults. Dropping one must leave every other whole. */
@@ -265,11 +264,12 @@ export class ExportsSimulator {
       await this.pass(3000);
     }
     for (const version of all) await drop(version);
-    await this.pass(limits.checkMs);
-    this.#requireEmpty();
+    await this.#requireEmpty();
   }
 
-  #requireEmpty(): void {
+  /** A file that was being linked is freed at a later sweep. */
+  async #requireEmpty(): Promise<void> {
+    await this.pass(90_000);
     const { disk, drives } = this.machine;
     const { cache, files } = this.node;
     const left = drives
