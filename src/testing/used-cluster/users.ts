@@ -183,7 +183,7 @@ export class Users {
     this.#misstated.add(version);
     this.#copies.forget((each) => each === version);
     for (let attempt = 0; attempt < 3; attempt++) {
-      const job = await stage.client(machine).load(version.path, { to: `worker=${machine.id}` });
+      const job = await stage.client(machine).load(version.path, { to: `worker=${machine.id}`, isStart: true });
       await job.done();
       await stage.clock.sleep(2000);
     }
