@@ -93,6 +93,7 @@ export const jobLimits: JobLimits = {
 export type Mutation = { readonly origin?: Origin; readonly requestId?: string };
 
 type Planning = {
+  readonly isForDrain: boolean | undefined;
   readonly demand: string | undefined;
   readonly status: JobStatus;
   readonly document: Promise<JobDocument>;
@@ -221,6 +222,11 @@ export class Jobs extends LoadQueries {
       ...Array.from(this.#running().values(), ({ run }) => ({ id: run.id, demand: run.document.wish })),
     ];
     return all.flatMap(({ id, demand }) => (demand === undefined ? [] : [{ id, demand }]));
+  }
+
+  /** Such a load, which may be a former leader's, reserves no space and sends no file yet. */
+  get isPlanningForDrain(): boolean {
+    return [...this.#state().planning.values()].some(({ isForDrain }) => isForDrain === true);
   }
 
   /** Resumes the stored jobs of earlier leaders. When the term ends, workers continue with their orders. */
@@ -461,7 +467,7 @@ export class Jobs extends LoadQueries {
         this.spans.abandon(this.#deps.clock.monotonicMs(), id);
     });
     document.catch(() => {});
-    this.#state().planning.set(id, { demand: seed.wish, status, document, cancelling });
+    this.#state().planning.set(id, { demand: seed.wish, isForDrain: seed.isForDrain, status, document, cancelling });
     return document;
   }
 

@@ -57,7 +57,8 @@ export function planCopies(demands: readonly Demand[], cluster: CopyCluster): Co
     const absent = files.filter((file) => fit.some(({ id }) => !isWhole(id, file) && !isBeingSent(id, file)));
     const [first] = absent.length > 0 ? absent : files;
     // Load a single missing file by its own path: the whole directory might not fit.
-    const isSingle = demand.selection === undefined && (absent.length === 1 || files.length === 1);
+    const isSingle =
+      demand.selection === undefined && demand.isWholeVersion !== true && (absent.length === 1 || files.length === 1);
     const path = isSingle && first !== undefined ? first.path : demand.path;
     const key = `${path} ${absent.length} ${first?.id}`;
     tasks.push({ demand, path, key, bytes, workers: fit.map(({ id }) => id), lacking: missing - fit.length });

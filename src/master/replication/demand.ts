@@ -15,6 +15,8 @@ export const healPriority = 3;
 export type Demand = {
   readonly path: Path;
   readonly files: readonly FileDescriptor[];
+  /** Load `path` even for one missing file, so that the version holds its shared files on the receiver too. */
+  readonly isWholeVersion?: true;
   readonly copies: number;
   readonly priority: number;
   /** The team of its policy, whose turns its loads take. */

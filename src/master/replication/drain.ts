@@ -41,7 +41,7 @@ type Dependencies = SoleCopyDependencies & {
   readonly terms: Terms;
   readonly requests: DrainRequests;
   readonly known: Pick<KnownWorkers, "missing">;
-  readonly jobs: Pick<Jobs, "promisedBytes">;
+  readonly jobs: Pick<Jobs, "promisedBytes" | "isPlanningForDrain">;
   readonly orders: Pick<WorkerOrders, "pushListSoon">;
   readonly clock: Clock;
   readonly hubRoot?: Path | undefined;
@@ -210,7 +210,7 @@ export class Drains {
     { plan, filesMax, isSteady, isCopying }: Planner,
     signal: AbortSignal,
   ) {
-    const { registry, known, clock } = this.#deps;
+    const { registry, known, jobs, clock } = this.#deps;
     const demandOf = ({ file, holders: [holder], commits }: SoleCopy): Demand => ({
       ...fileDemand(file, 1, drainPriority, holder && registry.get(holder)?.address.place),
       version: commits.at(-1),
@@ -221,14 +221,19 @@ export class Drains {
     ]);
     const earlier = wanted.filter(({ kind }) => kind === "earlier").map(demandOf);
     const optional: Demand[] = [];
-    for (const demand of await this.#byModel(wanted.filter(({ isKept }) => !isKept).map(demandOf)))
+    const evictable = wanted.filter(({ isKept }) => !isKept);
+    for (const [version, [copy]] of Map.groupBy(evictable, ({ version }) => version)) {
+      if (version !== undefined && copy !== undefined)
+        optional.push({ ...demandOf(copy), ...version, isWholeVersion: true });
+    }
+    for (const demand of await this.#byModel(evictable.filter(({ version }) => version === undefined).map(demandOf)))
       optional.push(await this.#withAllFiles(demand, signal));
 
     const heard = this.#heard();
     const receivers = registry.live();
     const first = plan([...required, ...earlier]);
     // The space of the first ones is reserved only when they have started.
-    const isClear = first.every(({ workers }) => workers.length === 0);
+    const isClear = !jobs.isPlanningForDrain && first.every(({ workers }) => workers.length === 0);
     const rest = isClear ? plan(optional, (worker) => (heard.isHeard(worker) ? heard.freeBytes(worker) : -1)) : [];
     const all = [...first, ...rest];
     const mayBeSkipped = new Set(receivers.length === 0 ? [] : [...earlier, ...optional]);

@@ -104,6 +104,22 @@ test("a drain copies shared weights for the version that its worker has", async 
   );
 });
 
+test("each drained version holds its shared weights on the receiver", async (context) => {
+  const { cluster, client, drain } = await start(context, [""]);
+  for (const version of ["v1", "v2"]) {
+    for (const [at, fill] of ["a", version].entries())
+      cluster.put(pathOf(`m/${version}/${at}.onnx`), Buffer.alloc(MiB, fill), { sha256: true });
+    await (await client.load(pathOf(`m/${version}`))).done();
+  }
+  await cluster.addWorker();
+  await drain();
+  await cluster.until("its loads have ended", async () =>
+    (await client.jobs()).every(({ state }) => state === "succeeded"),
+  );
+  // Only its own shard, on both workers.
+  assert.equal((await client.free(pathOf("m/v2"))).bytes, 2 * MiB);
+});
+
 test("a drain names overwritten weights that nothing keeps", async (context) => {
   const { client, put, drain } = await start(context, ["a", ""]);
   const { commit } = await client.revision(pathOf("a"));

@@ -18,6 +18,7 @@ import type { LoadedCommit } from "../state/job-document.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { BlockMap, MappedVersion } from "../workers/block-map.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
+import type { Demand } from "./demand.ts";
 
 const sliceVersions = 2000;
 const namesMax = 1000;
@@ -31,6 +32,8 @@ export type SoleCopy = {
   readonly isKept: boolean;
   /** The retained commits that have it, oldest first. Empty for a current file. */
   readonly commits: readonly LoadedCommit[];
+  /** The version or selection with this file that a draining worker has whole, if any. */
+  readonly version?: Pick<Demand, "path" | "files" | "selection">;
 };
 
 export type SoleCopyDependencies = {
@@ -81,20 +84,22 @@ async function inCachedVersions(
   const isWhole = (files: readonly FileDescriptor[]): boolean =>
     [...draining].some((id) => files.every((file) => blockMap.isComplete(id, file.inodeId, file.contentVersion)));
   const versions = (await models.cached())
-    .flatMap((model) => [model, ...model.subsets])
+    .flatMap(({ path, files, subsets }) => [
+      { path, files },
+      ...subsets.map((subset) => ({ path, files: subset.files, selection: subset.selection })),
+    ])
     .filter(({ files }) => isWhole(files))
-    .map(({ files }) => ({
-      files,
-      bytes: sizeOf(files),
-      isKept: files.every(({ id, pinned }) => pinned || held.has(id)),
-    }))
+    .map((version) => {
+      const isKept = version.files.every(({ id, pinned }) => pinned || held.has(id));
+      return { version, isKept, bytes: sizeOf(version.files) };
+    })
     .sort((a, b) => Number(a.isKept) - Number(b.isKept) || a.bytes - b.bytes);
-  const best = new Map(versions.flatMap(({ files }) => files.map((file) => [file.id, file] as const)));
+  const best = new Map(
+    versions.flatMap(({ version }) => version.files.map((file) => [file.id, { file, version }] as const)),
+  );
   return copies.map((copy) => {
-    const file = copy.kind === "current" ? best.get(copy.file.id) : undefined;
-    return file === undefined || file.path === copy.file.path
-      ? copy
-      : { ...copy, file: { ...file, pinned: copy.file.pinned } };
+    const found = copy.kind === "current" ? best.get(copy.file.id) : undefined;
+    return found === undefined ? copy : { ...copy, ...found, file: { ...found.file, pinned: copy.file.pinned } };
   });
 }
 
