@@ -138,7 +138,7 @@ export class ExportsNode {
   /** As the leader frees a version. */
   async drop({ path, files }: Version): Promise<void> {
     const ids = Array.from(files.values(), ({ id }) => id);
-    const held = new Set(this.cache.dropVersion(path, ids).map(({ id }) => id));
+    const held = new Set(this.cache.dropVersion(path, ids).flatMap(({ id, paths }) => (paths.length > 0 ? id : [])));
     await this.cache.free(
       ids.filter((id) => !held.has(id)),
       true,
