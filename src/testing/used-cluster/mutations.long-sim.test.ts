@@ -3,6 +3,7 @@ import { on } from "node:events";
 import { join } from "node:path";
 import { test } from "node:test";
 import { getOrCreate } from "../../base/maps.ts";
+import { releaseOnly } from "../release-check.ts";
 import { findPlantedBug } from "../simulators/find-planted-bug.ts";
 import { plantedEnvironment } from "../simulators/planted-process.ts";
 import type { Verdict } from "../teams/checker.ts";
@@ -14,7 +15,7 @@ const seedsMax = 20;
 const verdicts = new Map<number, Promise<Verdict>>();
 
 for (const { name, edits, symptom } of usedClusterMutations) {
-  test(`the checker finds that ${name}`, async (t) => {
+  test(`the checker finds that ${name}`, { skip: releaseOnly }, async (t) => {
     const env = { ...process.env, ...plantedEnvironment(edits) };
     const program = join(import.meta.dirname, "../simulators/soak-batch.ts");
     using batch = fork(program, ["used-cluster", "1", String(seedsMax)], { env, execArgv: [] });
