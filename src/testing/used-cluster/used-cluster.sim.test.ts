@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { failingSeed } from "../release-check.ts";
 import { testSeed } from "../seed.ts";
 import { checkUsedCluster } from "./checker.ts";
 
@@ -8,4 +9,8 @@ test("a used cluster starts what a new one starts, fetches only what it lacks, a
   const { violation, counts } = await checkUsedCluster(seed);
   assert.ok(violation === undefined, `seed ${seed}: ${violation}`);
   assert.ok((counts["starts"] ?? 0) > 0);
+});
+
+test("after a remount and a gateway's read, versions still share their shard", failingSeed, async () => {
+  assert.equal((await checkUsedCluster(416148013)).violation, undefined);
 });
