@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { BlockCache } from "../../worker/cache/block-cache.ts";
 import { ModelFiles } from "../../worker/files/model-files.ts";
 import { fileSystemOf } from "../memory/memory-links.ts";
-import { failingSeed, releaseOnly } from "../release-check.ts";
+import { releaseOnly } from "../release-check.ts";
 import { testSeed } from "../seed.ts";
 import { limits, type Product } from "./exports-node.ts";
 import { ExportsSimulator, type Profile, plainProfile, simulateExports } from "./exports-simulator.ts";
@@ -40,7 +40,7 @@ test("a load evicts the earlier versions with which it shares a file", () => run
 test("a power cut leaves no temporary link that keeps a model", () => run(product, 1069185797, 1));
 test("a displaced copy does not replace a freed file", () => run(product, 1069186303, 1));
 test("a displaced copy does not replace a freed packed file", () => run(product, 1069186582, 1));
-test("a Hub snapshot leads to no unsynced copy of a lost file", failingSeed, () => run(product, 366859730, 1));
+test("a Hub snapshot leads to no unsynced copy of a lost file", () => run(product, 366859730, 1));
 
 const step = "worker/files/core/step";
 /** With the violation that each causes, and a seed from which it is found soon. */

@@ -86,6 +86,12 @@ export function needsOtherDrive({ drive, held }: Tree, files: Files): boolean {
   );
 }
 
+/** Whether linking these files would put a new copy in the place of `part`, a file of another tree of the version. */
+export function replacesPart({ drive }: Tree, files: Files, part: CachedFile): boolean {
+  const file = files.get(part.id);
+  return file !== part && file?.directory === part.directory && file.hasDataFile && part.directory.path !== drive;
+}
+
 export function driveOfLargest(files: Files): string | undefined {
   return [...files.values()].sort((a, b) => b.descriptor.sizeBytes - a.descriptor.sizeBytes)[0]?.directory.path;
 }

@@ -17,7 +17,15 @@ import { State, type Tree } from "./core/state.ts";
 import { type Action, type Event, type Findings, step, type TreeEvent } from "./core/step.ts";
 import type { Removal } from "./core/wanted.ts";
 import { DriveQueue } from "./drive-queue.ts";
-import { cachedFiles, driveOfLargest, inspect, isIntact, namedFiles, needsOtherDrive } from "./findings.ts";
+import {
+  cachedFiles,
+  driveOfLargest,
+  inspect,
+  isIntact,
+  namedFiles,
+  needsOtherDrive,
+  replacesPart,
+} from "./findings.ts";
 import { type LeaseStore, sizedFiles } from "./lease-store.ts";
 import { type Files, keyOf, ModelTrees, type TreeName, type TreeRecord } from "./model-tree.ts";
 import { recoverTrees } from "./recovery.ts";
@@ -271,6 +279,7 @@ export class Reconciler {
       replacedKeptMs: limits.replacedKeptMs,
       isLeased: (tree) => this.#isLeased(tree),
       isIntact: (tree) => isIntact(cache, tree),
+      changesOthers: (tree, files) => this.#partsOfOthers(tree).some((part) => replacesPart(tree, files, part)),
     });
     for (const { kind, tree } of actions) if (kind === "check" && this.state.has(tree)) void this.check(tree);
     for (const { kind, tree } of actions)

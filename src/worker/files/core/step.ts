@@ -185,10 +185,13 @@ function inspected(state: State, tree: TreeData, findings: Findings, context: Co
   }
 }
 
-/** Only a start gets files before they are durable. It does not wait for the sync of a new tree's small files either. */
+/**
+ * Only a start gets files before they are durable, and not if the names of another tree could lead to them. It does not
+ * wait for the sync of a new tree's small files either.
+ */
 function link(tree: Tree, files: Files, areSynced: boolean, context: Context): Action[] {
   const isWaitedFor = isAwaited(tree, context);
-  if (!areSynced && !isWaitedFor) return [];
+  if (!areSynced && (!isWaitedFor || context.changesOthers(tree, files))) return [];
   if (tree.stage === "planned") return [{ kind: "link", tree, files, isSynced: !isWaitedFor }];
   return [...(areSynced ? [] : hide(tree)), { kind: "link", tree, files, isSynced: areSynced }];
 }

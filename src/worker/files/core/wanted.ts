@@ -1,5 +1,6 @@
 /** The reasons why a tree must exist, and which of them prevent each kind of removal. */
 
+import type { Files } from "../model-tree.ts";
 import type { Tree } from "./state.ts";
 
 type Reason = "lease" | "in use" | "just replaced" | "start" | "name" | "READY";
@@ -11,6 +12,8 @@ export type Context = {
   readonly isLeased: (tree: Tree) => boolean;
   /** Whether the cache has the very files that the tree links to. */
   readonly isIntact: (tree: Tree) => boolean;
+  /** Whether linking the files would change another tree of the version: they share their links on a third drive. */
+  readonly changesOthers: (tree: Tree, files: Files) => boolean;
 };
 
 /** A waiting start repeats its request every few seconds, and its lease then takes over. */
