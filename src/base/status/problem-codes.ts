@@ -64,3 +64,5 @@ export function recognizeProblem(code: string | undefined, message: string | und
 export const outOfService = "its files are out of service";
 /** The same for a stalled drive. */
 export const driveStalled = "its drive has completed no request";
+/** Ends the problem that names a file without a good source. The worker that reports it is not at fault. */
+export const wrongInStore = "its store keeps sending bytes that fail its checksum: upload it again, then load it";

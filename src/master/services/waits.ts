@@ -11,6 +11,7 @@ import type { ModelStatus } from "../../base/models/model-status.ts";
 import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
 import { matchesPlace, parsePlaceSelector } from "../../base/place.ts";
 import { isWorkerNamed } from "../../base/status/node-names.ts";
+import { wrongInStore } from "../../base/status/problem-codes.ts";
 import { isCutOff, type SiteReports } from "../../base/status/site-reports.ts";
 import { isStopped, loadCauses, type NamedReader, type Wait, waitCauses, waitLimits } from "../../base/status/waits.ts";
 import { isAwaited, loadPriority, type Priority } from "../../base/urgency.ts";
@@ -264,7 +265,7 @@ export class Waits {
           slowRelay: worker?.notices?.find(
             ({ reason, path }) => reason === "relay-slow" && path !== undefined && isWithin(path as Path, job.path),
           )?.detail,
-          hasProblems: (worker?.problems.length ?? 0) > 0,
+          hasProblems: worker?.problems.some((problem) => !problem.endsWith(wrongInStore)) === true,
           idleMs: nowMs - (this.#state().progress.get(job.id)?.get(id)?.changedMs ?? nowMs),
           isBusy: busy <= loadPriority(job.priority, job.isStart),
           isOvertaken: isAwaited(busy) && job.isStart !== true,

@@ -13,6 +13,7 @@ import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, MountId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
+import { wrongInStore } from "../../base/status/problem-codes.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
@@ -140,7 +141,7 @@ export class FileRepairs {
     const unsourced = Array.from(this.#unsourced, ([path]) => path);
     return [
       ...describe(failedPaths, `damaged or lost on disk, and not yet repaired: ${failed[0]?.error}`),
-      ...describe(unsourced, "its store keeps sending bytes that fail its checksum: upload it again, then load it"),
+      ...describe(unsourced, wrongInStore),
     ];
   }
 
