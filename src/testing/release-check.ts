@@ -9,6 +9,3 @@ export const releaseOnly: string | false = !isReleaseCheck && "release check onl
 export async function installForRelease<T>(install: () => Promise<T>): Promise<T | { readonly missing: string }> {
   return releaseOnly === false ? install() : { missing: releaseOnly };
 }
-
-/** Options of a test with a seed that still fails. The release check runs it, and accepts no such test. */
-export const failingSeed = releaseOnly === false ? { todo: "this seed still fails" } : { skip: releaseOnly };

@@ -8,6 +8,7 @@ import { belongsToModel } from "../../base/models/model-files.ts";
 import { type Path, relativePath } from "../../base/path.ts";
 import { notFollowed } from "../../base/symlinks.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
+import { reusedBytesMin } from "../../io/hash/version-manifest.ts";
 import { descriptorOf } from "../../namespace/describe.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { SharedContents } from "../sharing/shared-contents.ts";
@@ -217,7 +218,8 @@ export class TreeFiles implements JobFiles {
     const file = this.describe(status);
     if (file === undefined) return file;
     const leadership = this.#leadership;
-    const mayShare = !isRelaxed && leadership.leads && file.sizeBytes > file.blockSizeBytes;
+    // Once it is cached under its own id, no load merges it any more.
+    const mayShare = !isRelaxed && leadership.leads && file.sizeBytes >= reusedBytesMin;
     const lacksDigest =
       file.digest === undefined && leadership.sync.digests.isOpen(file, leadership.mountOfStatus(status));
     const isSeparated = !isRelaxed && (await this.#contents.separate([file], undefined));

@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { failingSeed } from "../release-check.ts";
 import { testSeed } from "../seed.ts";
 import { checkUsedCluster } from "./checker.ts";
 
@@ -11,6 +10,6 @@ test("a used cluster starts what a new one starts, fetches only what it lacks, a
   assert.ok((counts["starts"] ?? 0) > 0);
 });
 
-test("after a remount and a gateway's read, versions still share their shard", failingSeed, async () => {
+test("after a remount and a gateway's read, versions still share their shard", async () => {
   assert.equal((await checkUsedCluster(416148013)).violation, undefined);
 });
