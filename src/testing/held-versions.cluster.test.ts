@@ -9,7 +9,9 @@ import { connect } from "../client/connect.ts";
 import { modelCatalogue } from "../client/models/catalogue.ts";
 import { NodeLinks } from "../io/disk/links.ts";
 import { NodeDisk } from "../io/disk/node-disk.ts";
+import { digestHex } from "../io/hash/hash.ts";
 import { MemoryCluster } from "./memory/cluster.ts";
+import { MemoryUnderStore } from "./under-stores/memory.ts";
 
 const [v1, v2] = ["/models/acme/chat/v1", "/models/acme/chat/v2"];
 const shardBytes = 5 * MiB;
@@ -105,6 +107,26 @@ for (const [how, holds, arrive] of arrivals) {
     await world.untilShards(0);
   });
 }
+
+test("free leaves the weights of another version after both were renamed", async (context) => {
+  // As on S3, a file's ETag follows its bytes, so a rename keeps the cached copy.
+  const store = Reflect.get(MemoryUnderStore.prototype, "put");
+  context.mock.method(
+    MemoryUnderStore.prototype,
+    "put",
+    function (this: MemoryUnderStore, ...[key, bytes, options]: Parameters<typeof store>) {
+      return store.call(this, key, bytes, { ...options, etag: `"${digestHex("sha1", bytes)}"` });
+    },
+  );
+  const { client, put, load, untilShards } = await open(context, false);
+  for (const path of [v1, v2]) put(path, "frozen");
+  for (const path of [v1, v2]) await load(path);
+  await client.rename("/models/acme/chat", "/models/acme/talk");
+  assert.equal((await client.free("/models/acme/talk/v1")).skippedShared, 1);
+  assert.equal(await load("/models/acme/talk/v2"), 0);
+  await client.free("/models/acme/talk/v2");
+  await untilShards(0);
+});
 
 test("after an upgrade, a freed version does not hold the weights that were fetched for it", async (context) => {
   const { cluster, client, put, load, untilShards, restartWithoutHolds } = await open(context, false);

@@ -69,14 +69,17 @@ export class VersionDrops {
     return isHeld;
   }
 
-  /** Leaves out the paths that no longer have the content. */
+  /** Leaves out the paths that no longer have the content. Such a version may have been deleted, or only renamed. */
   reported({ workerId, order, held }: Report): void {
     const { namespace } = this.#deps;
     const idAt = (path: string): FileVersionId | undefined => {
       const status = namespace.find(parsePath(path));
       return status && namespace.describeStatus(status)?.id;
     };
-    const existing = held.map((file) => ({ ...file, paths: file.paths.filter((path) => idAt(path) === file.id) }));
+    const existing = held.map(({ id, paths, isUncertain }) => {
+      const current = paths.filter((path) => idAt(path) === id);
+      return { id, paths: current, isUncertain: isUncertain || current.length < paths.length };
+    });
     this.#awaited.get(`${workerId} ${order}`)?.(existing);
   }
 }
