@@ -16,6 +16,7 @@ const limits = {
 
 for (const [wrong, asker] of [
   ["digest", "a load"],
+  ["digest", "its publisher's load"],
   ["digest", "a policy"],
   ["digest", "a replica target"],
   ["manifest", "a policy"],
@@ -33,7 +34,7 @@ for (const [wrong, asker] of [
     if (wrong === "digest") cluster.put(path, weights, { digest: { algorithm: "sha256", value: "0".repeat(64) } });
     else cluster.put(path, Buffer.from(weights).fill(7, 100, 200));
     await client.free(versionPath);
-    if (asker === "a load") for (const _ of [1, 2]) assert.notEqual((await load()).state, "succeeded");
+    if (asker.endsWith("load")) for (const _ of [1, 2]) assert.notEqual((await load()).state, "succeeded");
     else if (asker === "a policy") await client.policies.set("chat", { match: ["/models/acme/chat"], to: "all" });
     else await client.replicas(versionPath, { min: 1, max: 1 });
 
@@ -45,8 +46,11 @@ for (const [wrong, asker] of [
     const isNamed = async () => (await client.cluster()).workers[0]?.problems.join().includes(path) === true;
     if (wrong === "digest") await cluster.until("the file is named", isNamed);
 
-    cluster.put(path, weights, { sha256: true });
-    await (asker === "a load" ? load() : client.stat(path));
+    if (asker === "its publisher's load") {
+      await client.remove(versionPath, { recursive: true });
+      await client.publish(localModel(context).directory, "acme/chat@v1");
+    } else cluster.put(path, weights, { sha256: true });
+    await (asker.endsWith("load") ? load() : client.stat(path));
     await cluster.until("it is READY", async () =>
       (await client.models()).some(({ places }) => places[0]?.state === "READY"),
     );

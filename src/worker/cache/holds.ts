@@ -178,6 +178,11 @@ export class Holds<File extends HeldContent> {
     return this.#files.get(file)?.latest;
   }
 
+  /** The content that was used at this path last. */
+  at(path: Path): File | undefined {
+    return this.#current.get(path)?.file;
+  }
+
   count(file: File): number {
     return 1 + (this.#files.get(file)?.earlier?.size ?? 0);
   }

@@ -50,7 +50,7 @@ export const fileRepairLimits: FileRepairLimits = {
 
 export type FileRepairDependencies = {
   readonly cache: Pick<BlockCache, "get" | "open" | "free" | "clusterId" | "reads">;
-  readonly guard: Pick<ReadGuard, "verifyWhole">;
+  readonly guard: Pick<ReadGuard, "verifyWhole" | "isReady">;
   readonly damage: Pick<DamageRecords, "nextSource" | "note">;
   readonly isExported: (id: FileVersionId) => boolean;
   /** Whether it is leased, or a program uses its export. */
@@ -136,6 +136,12 @@ export class FileRepairs {
 
   /** One line for all repairs that have failed so far, and one for all files without a good source. */
   problems(): readonly string[] {
+    const { cache, guard } = this.#deps;
+    // A correct file that was uploaded through this worker is never fetched.
+    for (const [path] of [...this.#unsourced]) {
+      const file = cache.holds.at(path);
+      if (file !== undefined && guard.isReady(file) && !this.#isRefused(file.id)) this.#unsourced.delete(path);
+    }
     const failed = [...this.#repairs.values()].filter(({ error }) => error !== undefined);
     const failedPaths = failed.map(({ descriptor }) => descriptor.path);
     const unsourced = Array.from(this.#unsourced, ([path]) => path);
