@@ -49,7 +49,7 @@ export const fileRepairLimits: FileRepairLimits = {
 };
 
 export type FileRepairDependencies = {
-  readonly cache: Pick<BlockCache, "get" | "open" | "free" | "clusterId" | "reads">;
+  readonly cache: Pick<BlockCache, "holds" | "get" | "open" | "free" | "clusterId" | "reads">;
   readonly guard: Pick<ReadGuard, "verifyWhole" | "isReady">;
   readonly damage: Pick<DamageRecords, "nextSource" | "note">;
   readonly isExported: (id: FileVersionId) => boolean;
