@@ -36,7 +36,8 @@ DEVELOPMENT = frozenset(
 )
 # A trainer may wait for these before it ends its pause.
 WITHOUT_INFERENCE = frozenset(
-    "detokenize load_lora_adapter render start_profile stop_profile tokenize unload_lora_adapter".split()
+    """count_tokens derender detokenize is_scaling_elastic_ep load_lora_adapter render start_profile stop_profile
+    tokenize unload_lora_adapter""".split()
 )
 HEALTH = frozenset(("health", "health_generate", "ping"))
 # The numbers by which routers choose an engine, by route.

@@ -8,6 +8,8 @@ from unittest.mock import patch
 from headpond_gate import Gate
 
 TOKENS = 100
+CALLS = """/wake_up /v1/load_lora_adapter /tokenize /v1/messages/count_tokens /v1/completions/derender
+/is_scaling_elastic_ep""".split()
 PAGES = {
     "/metrics": b'vllm:num_requests_waiting{engine="0"} 2.0\nvllm:num_requests_waiting{engine="1"} 0.0\n',
     "/load": b'{"server_load":2}',
@@ -121,8 +123,8 @@ class GateTest(unittest.IsolatedAsyncioTestCase):
         for command, statuses in ("hold", [200]), ("close", []):
             await self.command(command)
             self.assertEqual((await self.ask()).statuses, [])
-            for path in "/wake_up", "/v1/load_lora_adapter", "/tokenize":
-                self.assertEqual((await self.ask(path)).statuses, statuses)
+            for path in CALLS:
+                self.assertEqual((await self.ask(path)).statuses, statuses, path)
 
     async def test_a_starting_engine_is_healthy_and_answers_only_if_its_weights_are_sound(self):
         for command, status in ("open", 200), ("refuse", 503):
