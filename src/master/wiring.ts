@@ -68,7 +68,7 @@ export function makeMaster(context: MasterContext) {
     servedNear: (path): Path[] => rollouts.servedNear(path),
     isCached: ({ inodeId, contentVersion }): boolean => workers.blockMap.holders(inodeId, contentVersion).length > 0,
     cachedAtSites: (): Path[] => follow.tracker.cachedPaths(),
-    emptyStoreMs: deletions.emptyStoreMs,
+    isHomeRestored: async (path): Promise<boolean> => mirror.covers(path) && follow.follower.isHomeRestored(),
   });
   const { leadership, sync } = leader;
   const leads = (): boolean => leadership.leads;

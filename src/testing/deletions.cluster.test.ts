@@ -23,7 +23,7 @@ const weights = randomBytes(10_000);
 const views = Reflect.get(SiteTracker.prototype, "views");
 const quick = { everyMs: 20, graceMs: 100 };
 
-async function start(context: TestContext, limits: Partial<MasterLimits> = {}, models = [chat, other], sync = "1ms") {
+async function start(context: TestContext, limits: Partial<MasterLimits> = {}) {
   const directory = await mkdtempDisposable(`${tmpdir()}/headpond-deletions-`);
   const exporting = { disk: new NodeDisk(), links: new NodeLinks(), showsModels: true, directories: [directory.path] };
   const cluster = await MemoryCluster.start({
@@ -40,8 +40,8 @@ async function start(context: TestContext, limits: Partial<MasterLimits> = {}, m
   });
   const { worker } = cluster.workers[0] ?? assert.fail();
   worker.showModels(modelCatalogue(client, worker.id));
-  await client.mount("/models", "memory://models", { options: { sync } });
-  for (const path of models) {
+  await client.mount("/models", "memory://models", { options: { sync: "1ms" } });
+  for (const path of [chat, other]) {
     cluster.put(`${path}/model.onnx`, path === chat ? weights : "other");
     cluster.put(`${path}/config.json`, JSON.stringify({ path }));
     await (await client.load(path, { to: "all" })).done();
@@ -158,34 +158,6 @@ test("a store that fails, or lists nothing although it has the files, empties no
   store.clearFaults();
   assert.equal((await client.stat(`${chat}/model.onnx`)).inodeId, inodeId);
   assert.equal(store.originBytes("acme/chat/model.onnx"), 0);
-});
-
-for (const end of ["a sync", "time"]) {
-  test(`a store that has nothing at all is believed only after ${end}`, async (context) => {
-    const emptyStoreMs = end === "time" ? 2000 : 3_600_000;
-    const world = await start(context, { deletions: { ...quick, emptyStoreMs } }, [chat]);
-    const { cluster, client, holders } = world;
-    await world.deleteInStore();
-    await drain(client.list("/models"));
-    assert.ok(cluster.master.namespace.find(`${chat}/model.onnx` as never));
-    await drain(client.sync("/models", { recursive: true, isAutomatic: true }));
-    assert.ok(end === "time" || cluster.master.namespace.find(`${chat}/model.onnx` as never));
-    if (end === "a sync") await drain(client.sync("/models"));
-    await cluster.until("it is freed", async () => {
-      await drain(client.list("/models"));
-      return holders().length === 0;
-    });
-  });
-}
-
-test("an empty store is also believed if it is listed less often than it is doubted for", async (context) => {
-  const deletions = { ...quick, emptyStoreMs: 1 };
-  const { cluster, client, holders, deleteInStore } = await start(context, { deletions }, [chat], "300ms");
-  await deleteInStore();
-  await cluster.until("it is freed", async () => {
-    await drain(client.list("/models"));
-    return holders().length === 0;
-  });
 });
 
 test("a wrong listing at home removes no model that only a site has cached", async (context) => {

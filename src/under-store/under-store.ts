@@ -368,6 +368,15 @@ export interface UnderStore {
   /** For another cluster: those of the keys that it does not know, or their topmost unknown directories. */
   unknownKeys?(keys: readonly string[], signal: AbortSignal): Promise<string[]>;
 
+  /**
+   * For another cluster: the key of its mount that has last shown this instance a file in the directory. That of a mount
+   * at or above the root is empty.
+   */
+  supplierOf?(directoryKey: string): string | undefined;
+
+  /** For another cluster: whether it has a mount with this key now. */
+  isMounted?(key: string, signal: AbortSignal | undefined): Promise<boolean>;
+
   /** The features that the store has refused so far, and that this instance does without. */
   missingFeatures?(): StoreFeature[];
 

@@ -114,6 +114,14 @@ export class HomeFollower {
     this.#report(scope);
   }
 
+  /** Asks home now, because the poll may not have heard of a restore yet. */
+  async isHomeRestored(): Promise<boolean> {
+    const { home, mirror, terms } = this.#deps;
+    const request = { tags: [...bucketsOf(mirror.entries.all()).tags], waitMs: 0, format: homeStateFormat };
+    const reply = await home()?.("followHome", request, { signal: terms.current.signal, timeoutMs: callTimeoutMs });
+    return reply?.isRestored === true;
+  }
+
   /** Releases what home manages, after the loops have ended, so that no reply in flight restores any of it. */
   async leave(): Promise<boolean> {
     const { terms, applier } = this.#deps;

@@ -1,6 +1,6 @@
 /**
  * Learns which cached directories another cluster has deleted, such as a site's home. Nothing else would look them up
- * again, so their files would stay until they are evicted.
+ * again, so their files would stay until they are evicted. It also journals which mount supplied them, for sync/removal-check.ts.
  */
 
 import { ignoring } from "../../base/errors.ts";
@@ -15,11 +15,12 @@ import type { DeletedCopies } from "../pins/deleted-copies.ts";
 import { restAfter } from "../state/loop.ts";
 import type { Term } from "../state/term.ts";
 import type { UnderStores } from "../state/under-stores.ts";
+import { supplierAttribute } from "../sync/removal-check.ts";
 
 const timeoutMs = 10_000;
 
 type Dependencies = {
-  readonly leadership: Pick<Leadership, "mounts" | "mountOf" | "namespace" | "sync">;
+  readonly leadership: Pick<Leadership, "mounts" | "mountOf" | "namespace" | "proposer" | "sync">;
   readonly stores: Pick<UnderStores, "of" | "silence">;
   readonly deleted: Pick<DeletedCopies, "directories">;
   readonly everyMs: number;
@@ -28,7 +29,7 @@ type Dependencies = {
 };
 
 export function followRemovals(term: Term, deps: Dependencies): void {
-  const { leadership, stores, deleted, clock, logger } = deps;
+  const { leadership, deleted, clock, logger } = deps;
   const clusters = (): MountRow[] => leadership.mounts().filter(({ uri }) => uri.startsWith("headpond://"));
   let costMs = 0;
   const everyMs = (): number => Math.max(deps.everyMs, restAfter(costMs));
@@ -36,7 +37,7 @@ export function followRemovals(term: Term, deps: Dependencies): void {
     const beganMs = clock.monotonicMs();
     const cached = [...deleted.directories()].filter((path) => leadership.namespace.find(path) !== undefined);
     costMs = clock.monotonicMs() - beganMs;
-    for (const mount of clusters().filter(({ id }) => !stores.silence.isSilent(id))) {
+    for (const mount of clusters()) {
       const own = cached.filter((path) => isWithin(path, mount.path) && leadership.mountOf(path)?.id === mount.id);
       await check(deps, mount, own, signal).catch((error: unknown) => {
         signal.throwIfAborted();
@@ -48,10 +49,19 @@ export function followRemovals(term: Term, deps: Dependencies): void {
 
 async function check(deps: Dependencies, mount: MountRow, paths: readonly Path[], signal: AbortSignal): Promise<void> {
   const { leadership, stores, clock } = deps;
+  const { namespace, proposer } = leadership;
+  const store = await stores.of(mount);
+  for (const path of paths) {
+    const key = store.supplierOf?.(relativePath(path, mount.path));
+    const recorded = namespace.find(path)?.attributes[supplierAttribute] ?? "";
+    if (key === undefined || key === recorded) continue;
+    const change = { path, set: { [supplierAttribute]: key }, remove: [], timeMs: proposer.nowMs() };
+    await proposer.propose({ kind: "set-attributes", ...change }).catch(ignoring("not-found", "invalid"));
+  }
+  if (stores.silence.isSilent(mount.id)) return;
   for (let at = 0; at < paths.length; at += scopedPathsMax) {
     using deadline = timeoutSignal(clock, timeoutMs, { signal });
     const keys = paths.slice(at, at + scopedPathsMax).map((path) => relativePath(path, mount.path));
-    const store = await stores.of(mount);
     const unknown = await store.unknownKeys?.(keys, deadline.signal).catch(ignoring("unsupported"));
     // The other cluster may only have no record of it, so a lookup decides.
     for (const key of unknown ?? []) await leadership.sync.refreshPath(joinPath(mount.path, key), mount);

@@ -17,11 +17,14 @@ export type LeaderParts = ReturnType<typeof makeLeadership>;
 export function makeLeadership(
   parts: BaseParts &
     Pick<ServedVersions, "servedNear"> &
-    Pick<RemovalCheckDependencies, "isCached" | "cachedAtSites" | "emptyStoreMs">,
+    Pick<RemovalCheckDependencies, "isCached" | "cachedAtSites" | "isHomeRestored">,
 ) {
   const { id, namespace, journal, alarm, terms, proposer, stores, slices, clock, logger, limits } = parts;
-  const removals = new RemovalCheck(parts);
-  const sync = new WorkerStorageSync({
+  const removals: RemovalCheck = new RemovalCheck({
+    ...parts,
+    measure: (...request) => sync.requests.measure(...request),
+  });
+  const sync: WorkerStorageSync = new WorkerStorageSync({
     terms,
     view: new NamespaceSyncView(namespace),
     wasKnown: (mountId, relative) => namespace.wasKnown(mountId, relative),

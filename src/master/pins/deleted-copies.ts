@@ -26,15 +26,12 @@ export type DeletionLimits = {
   readonly graceMs: number;
   /** How often a cluster asks one that it mounts whether its cached directories still exist. */
   readonly askEveryMs: number;
-  /** How long a store may list nothing at all before its cached files count as deleted. */
-  readonly emptyStoreMs: number;
 };
 
 export const deletionLimits: DeletionLimits = {
   everyMs: 1000,
   graceMs: 20_000,
   askEveryMs: 10_000,
-  emptyStoreMs: 600_000,
 };
 
 const pathsMax = 1_000_000;

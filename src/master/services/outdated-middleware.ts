@@ -1,4 +1,4 @@
-/** Adds a warning to the answers that a start gets while the store of its model is silent. */
+/** Adds a warning to the answers that a start gets while the store of its model is silent or fails. */
 
 import { commitPattern } from "../../base/models/name.ts";
 import { parsePath } from "../../base/path.ts";
@@ -11,8 +11,9 @@ export function warningIfOutdated(handlers: Handlers<MasterMethods>, leadership:
   const warned = <Reply extends { readonly warning?: string }>(reply: Reply, text: string): Reply => {
     const path = parsePath(text);
     const mount = leadership.mountOf(path);
-    if (mount === undefined || !silence.isSilent(mount.id, path)) return reply;
-    const warning = `the store of ${mount.path} does not respond, so this is the last known version, which may be outdated`;
+    if (mount === undefined || !silence.isOutdated(mount.id, path)) return reply;
+    const fault = silence.isSilent(mount.id, path) ? "does not respond" : "has not confirmed these files";
+    const warning = `the store of ${mount.path} ${fault}, so this is the last known version, which may be outdated`;
     return { ...reply, warning: reply.warning === undefined ? warning : `${reply.warning}; ${warning}` };
   };
   return {

@@ -5,9 +5,11 @@
  *     answering ──► silent    no answer has come for `silentAfterMs`, or during a request that then failed
  *     silent ──► answering    any answer, also to the probe that repeats an unanswered request
  *
- * A caller whose time is nearly up gives up earlier, for its own path.
+ * A caller whose time is nearly up gives up earlier, for its own path. A store that answers with an error is not silent,
+ * but the paths that it has failed to confirm are outdated too.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
 import { isInProgress } from "../../base/in-progress.ts";
@@ -32,6 +34,9 @@ export const silenceLimits = {
   probeEveryMs: 1000,
   /** A request counts as stalled after this time even if the store answers others. */
   stalledAloneMs: 60_000,
+  /** A path stays outdated for this long after a failed refresh, unless a later one succeeds. */
+  outdatedMs: 30_000,
+  outdatedMax: 1000,
 } as const;
 
 /** A short request that changes nothing. The probe repeats it with a signal of its own. */
@@ -45,6 +50,8 @@ class Store {
   readonly running = new Set<Running>();
   /** A waiter that has given up stays until its work ends only if it is overdue. */
   readonly waiters = new Set<Waiter>();
+  /** When a refresh of each path last failed. */
+  readonly outdated = new BoundedMap<Path, number>({ entriesMax: silenceLimits.outdatedMax });
   answeredMs = Number.NEGATIVE_INFINITY;
   /** Like `answeredMs`, without the probes. */
   servedMs = Number.NEGATIVE_INFINITY;
@@ -86,6 +93,25 @@ export class SilentStores {
     if (path === undefined) return false;
     for (const waiter of store.waiters) if (waiter.isOverdue && isWithin(waiter.path, path)) return true;
     return false;
+  }
+
+  /** Whether what is known of `path` is served without its store's confirmation. */
+  isOutdated(id: MountId, path: Path): boolean {
+    const sinceMs = this.#nowMs - silenceLimits.outdatedMs;
+    for (const [other, failedMs] of this.#stores.get(id)?.outdated ?? [])
+      if (failedMs > sinceMs && overlap(other, path)) return true;
+    return this.isSilent(id, path);
+  }
+
+  noteOutdated(id: MountId, path: Path): void {
+    this.#storeOf(id).outdated.set(path, this.#nowMs);
+  }
+
+  /** A refresh of `path` that began at this monotonic time has succeeded. */
+  noteRefreshed(id: MountId, path: Path, beganMs: number): void {
+    const { outdated } = this.#storeOf(id);
+    for (const [other, failedMs] of [...outdated])
+      if (failedMs < beganMs && overlap(other, path)) outdated.delete(other);
   }
 
   /** For how long the running requests have waited without any answer. */
@@ -165,7 +191,7 @@ export class SilentStores {
     const isHanging = this.#oldestAgeMs(id) >= Math.max(overdueMsMin, slowMs, 0.9 * waitedMs);
     if (!isHanging && store.silence === undefined) return;
     for (const waiter of store.waiters) {
-      if (!isWithin(waiter.path, path) && !isWithin(path, waiter.path)) continue;
+      if (!overlap(waiter.path, path)) continue;
       waiter.isOverdue = true;
       waiter.giveUp();
     }
@@ -285,6 +311,10 @@ export class SilentStores {
   get #nowMs(): number {
     return this.#deps.clock.monotonicMs();
   }
+}
+
+function overlap(one: Path, other: Path): boolean {
+  return isWithin(one, other) || isWithin(other, one);
 }
 
 /** A store that throttles or is still indexing has answered. */

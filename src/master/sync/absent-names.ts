@@ -39,7 +39,7 @@ export class AbsentNames {
   }
 
   /**
-   * Whether the path counts as absent while its store is silent: like `has` for any store, or it is the name of a known
+   * Whether the path counts as absent while its store is silent or fails: like `has` for any store, or it is the name of a known
    * model with a suffix, which a directory could have too.
    */
   isPresumed(path: Path, mount: SyncedMount): boolean {

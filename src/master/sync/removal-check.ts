@@ -1,41 +1,49 @@
 /**
- * Asks for proof before a sync removes cached files, because a store can list nothing by mistake: a replica that lags, or
- * a volume that is not mounted. The files stay if the store still has one of them, and for a while if it has nothing at
- * all.
+ * Asks for proof before a sync removes files that are in use, because an absence can be a fault: a replica that lags, a
+ * file system that is not mounted, or a home that has lost a mount. No time makes such an absence true, but `fs sync` does.
  */
 
-import { ignoring } from "../../base/errors.ts";
+import { HeadpondError, ignoring } from "../../base/errors.ts";
 import { contentKeyOf, type FileStatus } from "../../base/file.ts";
-import type { InodeId, MountId } from "../../base/ids.ts";
-import { isWithin, joinPath, type Path, parentPath } from "../../base/path.ts";
-import type { Clock } from "../../io/clock.ts";
+import type { InodeId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
+import { isWithin, joinPath, type Path, parentPath, parsePath } from "../../base/path.ts";
+import type { RecentStoreRequests } from "../../base/status/store-requests.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { CommandOf } from "../../namespace/command.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import { keyOf, type MountRow } from "../../namespace/registry.ts";
+import { isClusterUri } from "../../under-store/cluster/uri.ts";
 import { syncPolicy } from "../state/mount-options.ts";
 import type { UnderStores } from "../state/under-stores.ts";
 
-/** The search does not pause. In a larger tree, any file stands for the cached ones. */
+/** On a cached directory of another cluster: the key of the mount that supplied it there, unless that is the root's. */
+export const supplierAttribute = "home.mount";
+
+/** The search does not pause. In a larger tree, any file stands for those in use. */
 const rowsMax = 2000;
+const pageRows = 100;
 /** The others have no listings that could be wrong, or have checked them. */
 const listedStores = /^(?:s3|gs|az|file|memory):/;
 
 export type RemovalCheckDependencies = {
-  readonly namespace: Pick<Namespace, "get" | "find" | "walk" | "mountOf" | "mountWithSecrets">;
+  readonly namespace: Pick<Namespace, "get" | "find" | "walk" | "revisions" | "mountOf" | "mountWithSecrets">;
   readonly stores: Pick<UnderStores, "of" | "silence">;
   readonly isCached: (content: ReturnType<typeof contentKeyOf>) => boolean;
   /** The version directories that sites have reported. Home may have no copy of them. */
   readonly cachedAtSites: () => readonly Path[];
-  readonly emptyStoreMs: number;
-  readonly clock: Clock;
+  /** Whether the path comes from this site's home, and a restore holds that. Throws if home does not answer. */
+  readonly isHomeRestored: (path: Path) => Promise<boolean>;
+  /** Counts a request and its failure, for `doctor`. */
+  readonly measure: RecentStoreRequests["measure"];
   readonly logger: Logger;
 };
 
+/** The absence of everything at, above or below `paths` is not believed. `reason` completes "the store ...". */
+type Doubt = { readonly reason: string; readonly paths: readonly Path[] };
+
 export class RemovalCheck {
   readonly #deps: RemovalCheckDependencies;
-  /** Monotonic times: when each store was first and last found empty. */
-  readonly #empty = new Map<MountId, { readonly sinceMs: number; readonly lastMs: number }>();
   /** The paths of the syncs that a user is running. */
   readonly #requested: Path[] = [];
 
@@ -43,62 +51,114 @@ export class RemovalCheck {
     this.#deps = dependencies;
   }
 
-  /** Until it is disposed of, an empty store is believed at and below `path`. */
+  /** Until it is disposed of, absences are believed at and below `path`. */
   believe(path: Path): Disposable {
     this.#requested.push(path);
     return { [Symbol.dispose]: () => void this.#requested.splice(this.#requested.indexOf(path), 1) };
   }
 
-  /** The command, without its removals if they are in doubt. Throws if the store fails. */
+  /** The command, without the removals that are in doubt. Throws if the store fails, or is wholly empty. */
   async checked(command: CommandOf<"sync-end">): Promise<CommandOf<"sync-end">> {
-    const { namespace, logger } = this.#deps;
+    const { namespace, stores, logger } = this.#deps;
     const directory = namespace.get(command.directoryInodeId as InodeId)?.path;
     const id = directory && namespace.mountOf(directory)?.id;
     const mount = id === undefined ? undefined : namespace.mountWithSecrets(id);
-    if (directory === undefined || mount === undefined || !listedStores.test(mount.uri)) return command;
-    const file = mount.root === undefined && this.#cachedFile(directory, command.goneNames);
-    const doubt = file && (await this.#doubtOf(mount, file));
-    if (!doubt) return command;
-    logger.warn(`an under store ${doubt}; its cached files stay`, { mount: mount.path, directory });
-    return { ...command, goneNames: [] };
+    if (directory === undefined || mount === undefined || mount.root !== undefined) return command;
+    const files = this.#filesInUse(directory, command.goneNames);
+    const doubt = await (isClusterUri(mount.uri)
+      ? this.#doubtOfCluster(mount, files)
+      : this.#doubtOfStore(mount, files));
+    if (doubt === undefined) return command;
+    logger.warn(`an under store ${doubt.reason}; its cached files stay`, { mount: mount.path, directory });
+    const goneNames: string[] = [];
+    for (const name of command.goneNames) {
+      const path = joinPath(directory, name);
+      if (doubt.paths.some((each) => isWithin(path, each) || isWithin(each, path)))
+        stores.silence.noteOutdated(mount.id, path);
+      else goneNames.push(name);
+    }
+    return { ...command, goneNames };
   }
 
-  async #doubtOf(mount: MountRow, file: FileStatus): Promise<string | undefined> {
-    const { stores, clock, emptyStoreMs } = this.#deps;
+  async #doubtOfStore(mount: MountRow, files: Iterable<FileStatus>): Promise<Doubt | undefined> {
+    const { stores } = this.#deps;
+    const [file] = listedStores.test(mount.uri) ? files : [];
+    if (file === undefined) return undefined;
     const store = await stores.of(mount);
     const key = keyOf(mount, file.path);
     const entry = await stores.silence
       .ask(mount.id, (signal) => store.head(key, { signal }))
       .catch(ignoring("denied", "not-a-directory"));
-    if (entry?.kind === "file") return "has left existing files out of a listing";
-    const policy = syncPolicy(mount.options);
-    if (policy.kind === "always" || this.#requested.some((path) => isWithin(file.path, path))) return undefined;
-    const page = await stores.silence.ask(mount.id, (signal) => store.list("", { limit: 1, signal }));
-    if (page.entries.length + page.skipped > 0 || page.next !== undefined) return void this.#empty.delete(mount.id);
-    const nowMs = clock.monotonicMs();
-    const last = this.#empty.get(mount.id);
-    // An earlier doubt may have ended unnoticed.
-    const gapMsMax = emptyStoreMs + (policy.kind === "interval" ? 2 * policy.intervalMs : 0);
-    const sinceMs = last !== undefined && nowMs - last.lastMs < gapMsMax ? last.sinceMs : nowMs;
-    this.#empty.set(mount.id, { sinceMs, lastMs: nowMs });
-    return nowMs - sinceMs < emptyStoreMs ? "lists nothing at all" : undefined;
+    if (entry?.kind === "file") return { reason: "has left existing files out of a listing", paths: [mount.path] };
+    if (this.#isRequested(file)) return undefined;
+    return this.#deps.measure(mount.id, async () => {
+      const page = await stores.silence.ask(mount.id, (signal) => store.list("", { limit: 1, signal }));
+      if (page.entries.length + page.skipped > 0 || page.next !== undefined) return undefined;
+      throw unproven(mount, "lists nothing at all, as if its file system were not mounted", mount.path);
+    });
   }
 
-  #cachedFile(directory: Path, names: readonly string[]): FileStatus | undefined {
+  /** Fails only under `sync=always`, because the other names in the listing are right. */
+  async #doubtOfCluster(mount: MountRow, inUse: Iterable<FileStatus>): Promise<Doubt | undefined> {
+    const files = [...inUse].filter((file) => !this.#isRequested(file));
+    const [first] = files;
+    if (first === undefined) return undefined;
+    const doubt = (await this.#deps.isHomeRestored(first.path))
+      ? { reason: "was restored from a backup, and has not resumed its rollouts", paths: [mount.path] }
+      : { reason: "no longer has the mount that supplied them", paths: await this.#lostSuppliers(mount, files) };
+    const [path] = doubt.paths;
+    if (path !== undefined && syncPolicy(mount.options).kind === "always")
+      throw unproven(mount, `lacks cached files, but ${doubt.reason}`, path);
+    return path && doubt;
+  }
+
+  async #lostSuppliers(mount: MountRow, files: readonly FileStatus[]): Promise<Path[]> {
+    const { namespace, stores } = this.#deps;
+    const store = await stores.of(mount);
+    const supplierOf = (directory: Path): string =>
+      store.supplierOf?.(keyOf(mount, directory)) ?? namespace.find(directory)?.attributes[supplierAttribute] ?? "";
+    const lost: Path[] = [];
+    for (const key of new Set(files.map(({ path }) => supplierOf(parentPath(path) ?? path)))) {
+      if ((await stores.silence.ask(mount.id, async (signal) => store.isMounted?.(key, signal))) === false)
+        lost.push(key === "" ? mount.path : parsePath(`${mount.path}/${key}`));
+    }
+    return lost;
+  }
+
+  #isRequested(file: FileStatus): boolean {
+    return this.#requested.some((path) => isWithin(file.path, path));
+  }
+
+  /** At most one for each name. A file is in use if it is cached or pinned, or its directory has been served as a model. */
+  *#filesInUse(directory: Path, names: readonly string[]): Generator<FileStatus> {
     const { namespace, isCached, cachedAtSites } = this.#deps;
     const near = new Set(cachedAtSites().filter((each) => isWithin(each, directory) || isWithin(directory, each)));
     const isAtSite = (path: Path | undefined): boolean =>
       near.size > 0 && path !== undefined && (near.has(path) || isAtSite(parentPath(path)));
+    const served = new Map<Path, boolean>();
+    const wasServed = (path: Path): boolean =>
+      getOrCreate(served, path, () => namespace.revisions(namespace.find(path)?.inodeId ?? (0 as InodeId)).length > 0);
     let rows = 0;
+    const isInUse = (file: FileStatus): boolean =>
+      ++rows > rowsMax ||
+      file.pinned ||
+      isCached(contentKeyOf(file)) ||
+      isAtSite(file.path) ||
+      wasServed(parentPath(file.path) ?? directory);
     for (const path of names.map((name) => joinPath(directory, name))) {
       const top = namespace.find(path);
-      for (const page of top?.kind === "directory" ? namespace.walk(path, rowsMax) : [top ? [top] : []]) {
-        for (const status of page) {
-          const isStored = status.kind === "file" && status.complete && status.mount === top?.mount;
-          if (isStored && (++rows > rowsMax || isCached(contentKeyOf(status)) || isAtSite(status.path))) return status;
-        }
+      const isStored = ({ kind, complete, mount }: FileStatus) => kind === "file" && complete && mount === top?.mount;
+      for (const page of top?.kind === "directory" ? namespace.walk(path, pageRows) : [top ? [top] : []]) {
+        const file = page.find((status) => isStored(status) && isInUse(status));
+        if (file === undefined) continue;
+        yield file;
+        break;
       }
     }
-    return undefined;
   }
+}
+
+function unproven(mount: MountRow, reason: string, path: Path): HeadpondError {
+  const message = `the store of ${mount.path} ${reason}: if the files were deleted, run \`headpond fs sync -R ${path}\``;
+  return new HeadpondError("under-store", message, { retryable: false });
 }

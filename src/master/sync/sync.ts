@@ -3,7 +3,7 @@
  * one `head`, a directory is listed on first use, and metadata older than the mount's interval is refreshed before it
  * is served (master/state/mount-options.ts). A whole tree can be synced on demand, with progress.
  *
- * If the under store is silent or slow, known metadata is still served. Only unknown paths fail, with its error.
+ * If the under store is silent, slow or fails, known metadata is still served. Only unknown paths fail, with its error.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
@@ -263,7 +263,7 @@ export class MetadataSync {
 
   /**
    * Syncs the whole subtree for a load, with one listing of each directory since the monotonic time `startedMs`. If the
-   * under store is silent or fails transiently, falls back to previously synced metadata.
+   * under store is silent or fails, falls back to previously synced metadata. With `sync=always`, only a transient failure does.
    */
   async freshen(path: Path, mount: SyncedMount, signal: AbortSignal, choice: TreeChoice = {}): Promise<void> {
     const tree = { startedMs: this.#deps.clock.monotonicMs(), ...choice };
@@ -276,16 +276,17 @@ export class MetadataSync {
     const cancelling = new AbortController();
     const cancel = (): void => cancelling.abort(signal.reason);
     signal.addEventListener("abort", cancel);
-    const syncing = (async () => {
+    const syncing = this.#noting(path, mount, async () => {
       for await (const _ of this.sync(path, mount, true, cancelling.signal, tree));
-    })();
+    });
     try {
       await (isKnown() ? this.silence.wait(mount.id, path, syncing) : syncing);
     } catch (thrown) {
       const error = toHeadpondError(thrown);
-      if (signal.aborted || !(error.retryable || isWithdrawn(error)) || !isKnown()) throw error;
+      const isRefused = this.maxAgeMs(mount) === 0 && isStoreFault(error) && !error.retryable;
+      if (signal.aborted || !isKnown() || isRefused) throw error;
       if (!isInProgress(error))
-        this.#deps.logger.warn("under store is unreachable; using cached metadata", { path, error });
+        this.#deps.logger.warn("could not refresh from the under store; using cached metadata", { path, error });
     } finally {
       signal.removeEventListener("abort", cancel);
     }
@@ -377,7 +378,7 @@ export class MetadataSync {
 
   /** Looks up a just-changed name in the background, because the under store may have more metadata for it. */
   refreshLater(path: Path, mount: SyncedMount): void {
-    void this.#inBackground(mount, () => this.#lookUp(path, mount));
+    void this.#inBackground(path, mount, () => this.#lookUp(path, mount));
   }
 
   /**
@@ -397,7 +398,7 @@ export class MetadataSync {
         if (!isHeadpondError(error, "not-found")) throw error;
       }
     };
-    await this.#waitBriefly(path, mount, { done: this.#orPause(mount, refresh()), isSlow: false });
+    await this.#waitBriefly(path, mount, { done: this.#orPause(path, mount, refresh), isSlow: false });
   }
 
   /**
@@ -413,10 +414,10 @@ export class MetadataSync {
     if (this.#isPaused(mount)) return undefined;
     let oldestMs: number | undefined;
     // Concurrent callers share the directory listings.
-    const listed = this.ensureTree(path, mount, this.#deps.terms.current.signal, age).then((timeMs) => {
-      oldestMs = timeMs;
+    const done = this.#orPause(path, mount, async () => {
+      oldestMs = await this.ensureTree(path, mount, this.#deps.terms.current.signal, age);
     });
-    await untilAborted(this.#waitBriefly(path, mount, { done: this.#orPause(mount, listed), isSlow: false }), signal);
+    await untilAborted(this.#waitBriefly(path, mount, { done, isSlow: false }), signal);
     return oldestMs;
   }
 
@@ -434,7 +435,12 @@ export class MetadataSync {
     if (absentNames?.has(path, mount)) return this.#refresh(path, mount, () => this.#lookUp(path, mount));
     const lookup = this.#lookUp(path, mount);
     if (policy.kind === "always" || absentNames?.isPresumed(path, mount) !== true) return lookup;
-    return this.silence.wait(mount.id, path, lookup).then(() => {});
+    return this.silence.wait(mount.id, path, lookup).then(
+      () => {},
+      (error: unknown) => {
+        if (!isStoreFault(error)) throw error;
+      },
+    );
   }
 
   #isListedWithin(directory: Path, intervalMs: number): boolean {
@@ -464,7 +470,7 @@ export class MetadataSync {
   #refresh(path: Path, mount: SyncedMount, work: () => Promise<void>): Promise<void> | undefined {
     let refresh = this.#refreshes.get(path);
     if (refresh === undefined) {
-      const done = this.#inBackground(mount, work);
+      const done = this.#inBackground(path, mount, work);
       if (done === undefined) return undefined;
       refresh = { done: done.finally(() => this.#refreshes.delete(path)), isSlow: false };
       this.#refreshes.set(path, refresh);
@@ -593,21 +599,32 @@ export class MetadataSync {
   }
 
   /** Returns undefined if the under store is paused or too many refreshes are running. Never rejects. */
-  #inBackground(mount: SyncedMount, work: () => Promise<void>): Promise<void> | undefined {
+  #inBackground(path: Path, mount: SyncedMount, work: () => Promise<void>): Promise<void> | undefined {
     const release = this.#isPaused(mount) ? undefined : this.#background.tryTake({ store: mount.id });
-    return release && this.#orPause(mount, work()).finally(release);
+    return release && this.#orPause(path, mount, work).finally(release);
   }
 
   /** Never rejects: after a failure, the known metadata stays in use. */
-  async #orPause(mount: SyncedMount, work: Promise<unknown>): Promise<void> {
+  async #orPause(path: Path, mount: SyncedMount, work: () => Promise<void>): Promise<void> {
     try {
-      await work;
+      await this.#noting(path, mount, work);
     } catch (error) {
-      // A deleted repository says nothing about the others in the mount.
-      if (isHeadpondError(error, "cancelled", "not-leader") || isWithdrawn(error) || isInProgress(error)) return;
+      if (!isStoreFault(error)) return;
       this.#pausedUntilMs.set(mount.id, this.#deps.clock.monotonicMs() + this.#limits.pauseAfterFailureMs);
       const message = "could not refresh from the under store; using cached metadata";
       this.#deps.logger.warn(message, { mount: mount.path, error });
+    }
+  }
+
+  /** Runs a refresh whose failure leaves the known metadata in use, so that starts can warn of that. */
+  async #noting(path: Path, { id }: SyncedMount, work: () => Promise<void>): Promise<void> {
+    const beganMs = this.#deps.clock.monotonicMs();
+    try {
+      await work();
+      this.silence.noteRefreshed(id, path, beganMs);
+    } catch (error) {
+      if (isStoreFault(error) && this.#deps.view.inode(path) !== undefined) this.silence.noteOutdated(id, path);
+      throw error;
     }
   }
 
@@ -618,4 +635,9 @@ export class MetadataSync {
   #policyOf(mount: SyncedMount): SyncPolicy {
     return getOrCreate(this.#policies, mount, () => syncPolicy(mount.options));
   }
+}
+
+/** A deleted repository is an answer, and says nothing about the others in its mount. */
+function isStoreFault(error: unknown): boolean {
+  return !isHeadpondError(error, "cancelled", "not-leader") && !isWithdrawn(error) && !isInProgress(error);
 }

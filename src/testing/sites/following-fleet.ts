@@ -10,7 +10,7 @@ import type { Site } from "../../master/follow/desired-state.ts";
 import type { CallHome } from "../../master/follow/home-follower.ts";
 import { RpcClient } from "../../rpc/client.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { MemoryCluster } from "../memory/cluster.ts";
+import { MemoryCluster, type MemoryClusterOptions } from "../memory/cluster.ts";
 
 const { methods } = masterService;
 const limits = {
@@ -33,9 +33,14 @@ export class FollowingFleet {
     this.#cut = cut;
   }
 
-  /** The test may change both arguments. `cut` has the sites whose link is down. */
-  static async start(invited: readonly Site[], cut: ReadonlySet<string> = new Set()): Promise<FollowingFleet> {
+  /** The test may change the first two arguments. `cut` has the sites whose link is down. */
+  static async start(
+    invited: readonly Site[],
+    cut: ReadonlySet<string> = new Set(),
+    stores: MemoryClusterOptions["stores"] = {},
+  ): Promise<FollowingFleet> {
     const home = await MemoryCluster.start({
+      stores,
       limits,
       siteLinks: {
         sites: () => invited,

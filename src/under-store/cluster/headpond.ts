@@ -6,6 +6,7 @@
  * versions never mix. Remote modes, attributes and pins are not exposed.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import type { ClusterLink } from "../../base/cluster-chain.ts";
 import { shareLineage } from "../../base/cluster-lineage.ts";
 import { defined } from "../../base/defined.ts";
@@ -98,6 +99,7 @@ type Reader = {
 const repositoryDepth = 4096;
 /** Timeout of the cycle check across all chained clusters. */
 const chainMsMax = 4000;
+const suppliersMax = 100_000;
 
 export class HeadpondUnderStore implements UnderStore {
   readonly uri: string;
@@ -112,6 +114,8 @@ export class HeadpondUnderStore implements UnderStore {
   readonly #requestTimeoutMs: number;
   readonly #chain: HeadpondChain;
   readonly #listings: HeadpondListings;
+  /** By remote directory. See `supplierOf`. */
+  readonly #suppliers = new BoundedMap<Path, string>({ entriesMax: suppliersMax });
   readonly #readerOf: (clusterId: ClusterId | undefined) => Reader;
   /** Replaced when a chain check first names the remote cluster, and when it finds that one restored. */
   #reader: Reader;
@@ -370,6 +374,19 @@ export class HeadpondUnderStore implements UnderStore {
     return [...new Set(paths.flatMap(topmostOf))];
   }
 
+  supplierOf(directoryKey: string): string | undefined {
+    return this.#suppliers.get(this.#pathOf(directoryKey));
+  }
+
+  isMounted(key: string, signal: AbortSignal | undefined): Promise<boolean> {
+    return this.#call("head", signal, async (options) => {
+      const status = await this.#client
+        .stat(this.#pathOf(key), options)
+        .catch(ignoring("not-found", "not-a-directory"));
+      return status !== undefined && this.#mountKeyOf(status) === key;
+    });
+  }
+
   sharingScopes(keys: readonly string[], signal: AbortSignal): Promise<SharingScopes | undefined> {
     const paths = keys.map((key) => this.#pathOf(key));
     return this.#client.sharingScopes(paths, { signal }).catch(ignoring("unsupported"));
@@ -437,6 +454,7 @@ export class HeadpondUnderStore implements UnderStore {
     try {
       const status = await this.#client.stat(this.#pathOf(key), options);
       if (this.#isThroughAlias(key, status)) return undefined;
+      this.#noteSupplier(status);
       return status.complete || status.kind === "directory" ? status : undefined;
     } catch (error) {
       if (!isHeadpondError(error, "not-found", "not-a-directory")) throw error;
@@ -451,8 +469,18 @@ export class HeadpondUnderStore implements UnderStore {
       // Listing a file returns the file itself.
       if (row.path === directory) throw new HeadpondError("not-a-directory", `${directory} is a file`);
       if (this.#isThroughAlias(relativePath(directory, this.#root), row)) return;
+      this.#noteSupplier(row);
       yield row;
     }
+  }
+
+  #noteSupplier(status: FileStatus): void {
+    const key = status.kind === "file" ? this.#mountKeyOf(status) : undefined;
+    if (key !== undefined) this.#suppliers.set(parentPath(status.path) ?? rootPath, key);
+  }
+
+  #mountKeyOf({ mount }: FileStatus): string | undefined {
+    return mount && (isWithin(mount, this.#root) ? relativePath(mount, this.#root) : "");
   }
 
   /** A site has its own aliases. Home's would skip the site's wave, and leave a directory of that name here. */

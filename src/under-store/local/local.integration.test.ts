@@ -231,13 +231,14 @@ test("local: a root that does not exist, or is a file, is refused with what to d
   await rejectsWith("not-a-directory", LocalUnderStore.open({ ...common, root: process.execPath }));
 });
 
-test("local: a root that vanished is a fault of the store, not an empty directory", async () => {
+test("local: a root that vanished is a fault of the store, and one that is mounted later is accepted", async () => {
   const { store, root, close } = await open();
   fs.writeFileSync(path.join(root, "f"), bytesOf("x"));
   fs.renameSync(root, `${root}.away`);
   await rejectsWith("under-store", store.list(""));
   fs.mkdirSync(root);
-  await rejectsWith("under-store", store.list(""));
+  fs.writeFileSync(path.join(root, "g"), bytesOf("x"));
+  assert.equal((await store.list("")).entries.length, 1);
   await close();
 });
 

@@ -26,17 +26,14 @@ export class LocalRoot {
   /** With all symbolic links resolved. */
   readonly path: string;
   guard: LinkGuard | undefined;
-  /** Detects an unmounted file system, which must not be mistaken for the deletion of its files. */
-  readonly #inode: number;
   readonly #disk: Disk;
   readonly #random: Random;
   readonly #links: "inside" | "all";
   readonly #changeTimeSinceMs: number;
 
-  private constructor(options: LocalRootOptions, path: string, inode: number) {
+  private constructor(options: LocalRootOptions, path: string) {
     this.uri = `file://${options.root}`;
     this.path = path;
-    this.#inode = inode;
     this.#disk = options.disk;
     this.#random = options.random;
     this.#links = options.links ?? "inside";
@@ -50,7 +47,7 @@ export class LocalRoot {
       const real = await disk.realPath(root);
       const stat = await disk.stat(real);
       if (stat.kind !== "directory") throw new HeadpondError("not-a-directory", `${root} is not a directory`);
-      return new LocalRoot(options, real, stat.inode);
+      return new LocalRoot(options, real);
     } catch (error) {
       if (errnoOf(error) === "ENOENT") {
         throw new HeadpondError("not-found", `${root} does not exist on this machine: make it, or correct the mount`);
@@ -142,11 +139,8 @@ export class LocalRoot {
 
   async checkPresent(): Promise<void> {
     const stat = await this.#disk.stat(this.path).catch(() => undefined);
-    if (stat?.inode === this.#inode) return;
-    throw new HeadpondError(
-      "under-store",
-      `${this.uri} is gone or was replaced by another directory: is its file system mounted?`,
-    );
+    if (stat?.kind !== "directory")
+      throw new HeadpondError("under-store", `${this.uri} is gone: is its file system mounted?`);
   }
 
   async createTemporary(directory: string): Promise<DiskFile> {
