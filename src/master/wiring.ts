@@ -5,8 +5,9 @@
 
 import { noAudit } from "../base/auth/audit.ts";
 import type { FileDescriptor } from "../base/file.ts";
+import type { ModelVersion } from "../base/models/aliases.ts";
 import { mainName } from "../base/models/aliases.ts";
-import { hubRootDefault } from "../base/models/model-roots.ts";
+import { hubRootDefault, seriesOf } from "../base/models/model-roots.ts";
 import type { SiteRollout } from "../base/models/policies.ts";
 import type { FileSelection } from "../base/models/selection-schema.ts";
 import type { Path } from "../base/path.ts";
@@ -43,6 +44,7 @@ import { Quotas } from "./quotas/quotas.ts";
 import { makeReplication } from "./replication/make-replication.ts";
 import { replicationLimits } from "./replication/replication-manager.ts";
 import type { SiteReport } from "./rollout/facts.ts";
+import { rejectedBy } from "./rollout/state.ts";
 import { AbsentWorkers } from "./services/absent-workers.ts";
 import { ForgottenWorkers } from "./services/forgotten-workers.ts";
 import { makeServices } from "./services/make-services.ts";
@@ -86,6 +88,11 @@ export function makeMaster(context: MasterContext) {
       servedAsMain: (series): Path | undefined => aliases.names.get({ series, name: mainName }).serving?.path,
       isRejected: (series, version): boolean =>
         aliases.isRejected(series, version) && aliases.substituteForMain(series)?.target.path !== version.path,
+      publishedIn: (path): readonly ModelVersion[] =>
+        rollouts.versions.of(seriesOf(path, hubRoot)).filter((each) => each.path === path),
+      isTagAtHome: (path): boolean => mirror.model(seriesOf(path, hubRoot))?.hasTags === true,
+      rejectedCommitOf: (path): string | undefined =>
+        rejectedBy(aliases.names.of(seriesOf(path, hubRoot))).findLast((each) => each.path === path)?.commit,
       wanted: (): Path[] => [
         ...aliases.byTarget(true).keys(),
         ...(leads() ? [...jobs.active(), ...jobs.ended()] : []).map(({ path }) => path),

@@ -37,6 +37,9 @@ const endingsBesideFiles: ReadonlySet<string> = new Set(["lock", "part", "tmp", 
 /** Temporary files of rsync: `.model.safetensors.Xy12Zz`. */
 const rsyncName = /^\.(.+)\.[A-Za-z0-9]{6}$/;
 
+/** Written after the shards, it says that those which were not replaced are meant to stay. */
+export const frozenMarker = "_SUCCESS.frozen";
+
 /** The file that `headpond publish` keeps in a version's directory until the upload is complete. */
 export const uploadMarker = "publish.incomplete";
 

@@ -3,7 +3,7 @@
 import { HeadpondError } from "../errors.ts";
 import type { MountInfo } from "../file.ts";
 import { baseName, isWithin, joinPath, type Path, parentPath } from "../path.ts";
-import { manifestName, uploadMarker } from "./model-files.ts";
+import { frozenMarker, manifestName, uploadMarker } from "./model-files.ts";
 import { type Revision } from "./model-status.ts";
 import { isVersionName } from "./version-names.ts";
 
@@ -44,6 +44,8 @@ export function versionsAbove(file: Path, mount: Pick<MountInfo, "path" | "uri">
   return versions;
 }
 
+type Modified = { readonly modifiedMs: number };
+
 const namesShownMax = 3;
 export const isDamaged = "is damaged in the store";
 export const wasReplaced = "was replaced in the store after it was published";
@@ -55,6 +57,16 @@ export function describeReplaced(file: string, version: string, evidence: string
 /** `evidence` completes "FILE ...". */
 export function describeDamaged(file: string, version: string, evidence: string): string {
   return `${file} ${isDamaged} (it ${evidence}): ${remedyFor(version)}`;
+}
+
+export function describeMixed(version: string, evidence: string): string {
+  const remedy = `finish the copy, or restore the files. If that is intended, as with frozen layers, write the current time to ${version}/${frozenMarker}`;
+  return `its shards do not belong together (${evidence}): ${remedy}`;
+}
+
+/** Whether a `frozenMarker` was written after these shards. */
+export function isFrozenBy(marker: Modified | undefined, shards: readonly Modified[]): boolean {
+  return marker !== undefined && shards.every(({ modifiedMs }) => modifiedMs <= marker.modifiedMs);
 }
 
 export function describeChanged(names: readonly string[]): string {

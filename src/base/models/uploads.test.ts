@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { halfReplaced, indexesAmong, missingFromIndex, missingShard } from "./uploads.ts";
+import { indexesAmong, missingFromIndex, missingShard } from "./uploads.ts";
 
 const shards = [1, 2, 3].map((n) => `model-0000${n}-of-00003.safetensors`);
 
@@ -19,13 +19,6 @@ test("an index names the files that must exist beside it", () => {
   assert.match(missingFromIndex(index, text, there) ?? "", /^text_encoder\/two.safetensors, which/);
   assert.equal(missingFromIndex(index, text, there.add("text_encoder/two.safetensors")), undefined);
   assert.equal(missingFromIndex(index, [], there), undefined);
-});
-
-test("a mix of old and new weights belongs to no version", () => {
-  const files = (ids: string) => shards.map((path, i) => ({ path, id: ids[i] ?? "" }));
-  assert.match(halfReplaced(files("bba"), files("aaa")) ?? "", /1 of the 3 files of model.safetensors/);
-  for (const ids of ["bbb", "aaa"]) assert.equal(halfReplaced(files(ids), files("aaa")), undefined);
-  assert.equal(halfReplaced([...files("aaa"), { path: "config.json", id: "new" }], files("aaa")), undefined);
 });
 
 test("consolidated weights are whole beside the index of omitted shards, but not beside some of the shards", () => {

@@ -4,8 +4,6 @@ import { isConfiguration, isModelWeights, isWeightsName } from "./model-files.ts
 import { isStrayName, isTemporaryName, isVersionName } from "./version-names.ts";
 import { indexEntries } from "./weight-formats.ts";
 
-export type UploadedFile = { readonly path: string /** Content id. */; readonly id: string };
-
 /** `model-00002-of-00030.safetensors`. */
 const shardPattern = /^(.*?)[-_.]?(\d+)-of-(\d+)(\.[^/]*)$/;
 export const noWeights = "it has no weights";
@@ -92,22 +90,6 @@ export function missingComponent(index: unknown, paths: readonly string[]): stri
     if (files.length === 0) return `${component}/, which model_index.json names, is missing`;
     const isNetwork = files.includes(`${component}/config.json`) && !/tokenizer|processor|extractor/i.test(entry[1]);
     if (isNetwork && !files.some(isModelWeights)) return `${component}/, which model_index.json names, has no weights`;
-  }
-  return undefined;
-}
-
-/**
- * Describes a set of shards that mixes new files with those of the previous version, as happens while a model is
- * overwritten file by file. Undefined if each set is all new or all old.
- */
-export function halfReplaced(files: readonly UploadedFile[], before: readonly UploadedFile[]): string | undefined {
-  const old = new Map(before.map(({ path, id }) => [path, id]));
-  const ids = new Map(files.map(({ path, id }) => [path, id]));
-  for (const { name, files: shards } of shardsOf([...ids.keys()]).values()) {
-    const unchanged = shards.filter((path) => old.get(path) === ids.get(path)).length;
-    if (unchanged > 0 && unchanged < shards.length) {
-      return `${unchanged} of the ${shards.length} files of ${name} are still from the previous version`;
-    }
   }
   return undefined;
 }

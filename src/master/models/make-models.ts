@@ -2,6 +2,7 @@
 
 import { Inspection } from "../../base/models/inspection.ts";
 import { ShardIndexes } from "../../base/models/shard-indexes.ts";
+import type { Path } from "../../base/path.ts";
 import { parseOffThread } from "../../io/model-json.ts";
 import { type LeaderParts } from "../leader/make-leadership.ts";
 import { ClusterScopes } from "../sharing/cluster-scopes.ts";
@@ -25,11 +26,16 @@ import { StoredFiles } from "./stored-files.ts";
 import { TreeFiles } from "./tree-files.ts";
 import { UnchangedWeights } from "./unchanged-weights.ts";
 import { VersionDirectories, type VersionDirectoriesDependencies } from "./version-directories.ts";
+import { WholeCommits, type WholeCommitsDependencies } from "./whole-commits.ts";
 
 export type ModelParts = ReturnType<typeof makeModels>;
 
 type Rules = Pick<ModelsDependencies, "isSeries" | "selections" | "wanted"> &
-  Pick<VersionDirectoriesDependencies, "servedAsMain" | "isRejected">;
+  Pick<VersionDirectoriesDependencies, "servedAsMain" | "isRejected"> &
+  Pick<WholeCommitsDependencies, "publishedIn" | "isTagAtHome"> & {
+    /** The last one of a directory. */
+    readonly rejectedCommitOf: (path: Path) => string | undefined;
+  };
 
 export function makeModels(
   parts: BaseParts &
@@ -85,7 +91,29 @@ export function makeModels(
     closing,
   });
   const mixed = new MixedShards({ stored, inspection, namespace, closing });
-  const manifests = new Manifests({ leadership, files, reader, stored, mixed, inspection, stores, slices, closing });
+  const earlier = new EarlierCommits({ leadership, files, changes, hubRoot });
+  const whole = new WholeCommits({
+    ...rules,
+    leadership,
+    files,
+    earlier,
+    changes,
+    inspection,
+    reader: fileReader,
+    closing,
+  });
+  const manifests = new Manifests({
+    leadership,
+    files,
+    reader,
+    stored,
+    mixed,
+    whole,
+    inspection,
+    stores,
+    slices,
+    closing,
+  });
   const finder = new ModelFinder({
     manifests,
     files,
@@ -97,7 +125,6 @@ export function makeModels(
     isSeries: rules.isSeries,
   });
   const cached = new CachedModels({ namespace, files, changes, blockMap, slices });
-  const earlier = new EarlierCommits({ leadership, files, changes, hubRoot });
   const revisions = new Revisions({
     scopes,
     leadership,
@@ -108,6 +135,7 @@ export function makeModels(
     finder,
     logger,
     held,
+    comparedIn: (path) => whole.latest(path).concat(rules.rejectedCommitOf(path) ?? []),
     closing,
   });
   return {

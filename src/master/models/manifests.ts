@@ -36,10 +36,11 @@ import type { UnderStores } from "../state/under-stores.ts";
 import { provenSha256 } from "./content-evidence.ts";
 import { lackedFiles } from "./manifest-differences.ts";
 import { isDamagedManifest, type ManifestReader } from "./manifest-reader.ts";
-import { type MixedShards } from "./mixed-shards.ts";
+import { type MixedShards, seemsPublished } from "./mixed-shards.ts";
 import { neededFiles, type VersionFiles } from "./needed-files.ts";
 import { type StoredFile, type StoredFiles } from "./stored-files.ts";
 import type { TreeFiles } from "./tree-files.ts";
+import type { WholeCommits } from "./whole-commits.ts";
 
 type Dependencies = {
   readonly leadership: Leadership;
@@ -47,6 +48,7 @@ type Dependencies = {
   readonly reader: ManifestReader;
   readonly stored: StoredFiles;
   readonly mixed: MixedShards;
+  readonly whole: WholeCommits;
   readonly inspection: Pick<Inspection, "defectOf">;
   readonly closing: AbortSignal;
   readonly stores: Pick<UnderStores, "of">;
@@ -91,7 +93,8 @@ export class Manifests {
 
   /** Also of an earlier commit. Reads nothing. */
   knownDefect({ path, files }: VersionFiles): string | undefined {
-    return this.#manifestOf(path) && this.#deps.mixed.knownIn(path, files)?.defect;
+    const { mixed, whole } = this.#deps;
+    return (this.#manifestOf(path) && mixed.knownIn(path, files)?.defect) ?? whole.knownIn({ path, files });
   }
 
   /** Whether the manifest names exactly these files, and the store's metadata show that they are the published ones. */
@@ -105,7 +108,7 @@ export class Manifests {
     return entries?.size === files.length && files.every(isPublished);
   }
 
-  /** Without a manifest, only the upload marker is a defect. Throws if the store fails. */
+  /** Without a manifest, the upload marker and whole-commits.ts decide. Throws if the store fails. */
   async compare(version: Path, signal: AbortSignal): Promise<Comparison> {
     const first = await untilAborted(this.#compare(version, signal), signal);
     if (first.defect === undefined || first.defect === stillUploading) return first;
@@ -115,12 +118,14 @@ export class Manifests {
 
   /** Like `compare`, for a start. If the store does not answer soon, the names of the shards and earlier findings decide. */
   async compareBriefly(version: Path, signal: AbortSignal): Promise<Comparison> {
-    const { leadership, files } = this.#deps;
+    const { leadership, files, whole } = this.#deps;
     const manifest = this.#manifestOf(version);
-    if (manifest === undefined) return this.compare(version, signal);
-    leadership.requireLeader();
+    const mountId =
+      manifest?.mountId ?? (whole.latest(version).length > 0 ? leadership.mountOf(version)?.id : undefined);
+    if (mountId === undefined) return this.compare(version, signal);
+    if (manifest !== undefined) leadership.requireLeader();
     try {
-      return await this.#briefly(manifest.mountId, version, this.compare(version, signal));
+      return await this.#briefly(mountId, version, this.compare(version, signal));
     } catch {
       const known = await files.known(version, Number.POSITIVE_INFINITY, signal, belongsToModel);
       const missing = missingShard(essentialAmong(known.map(({ path }) => relativePath(path, version))));
@@ -277,12 +282,14 @@ export class Manifests {
   }
 
   async #compare(version: Path, signal: AbortSignal): Promise<Comparison> {
-    const { reader, slices } = this.#deps;
+    const { reader, stored, whole, slices } = this.#deps;
     const manifest = this.#manifestOf(version);
     try {
       const entries = manifest && (await reader.entriesOf(manifest));
-      if (manifest === undefined || entries === undefined)
-        return this.#hasMarker(version) ? { defect: stillUploading } : {};
+      if (manifest === undefined || entries === undefined) {
+        const defect = await whole.defectOf(version, undefined, signal);
+        return { defect: defect ?? (this.#hasMarker(version) ? stillUploading : undefined) };
+      }
       const present: StoredFile[] = [];
       const missing: string[] = [];
       await slices.forEach(entries.values(), (entry) => {
@@ -290,9 +297,15 @@ export class Manifests {
         if (found === undefined) missing.push(entry.name);
         else present.push(found);
       });
-      if (!this.#isStrict(manifest)) return await this.#judge(version, { entries, present, missing }, signal);
-      const replaced = present.map((each) => whyReplaced(each, version));
-      return { defect: describeMissing(missing, version, entries) ?? replaced.find(Boolean) };
+      const replaced = (): string | undefined => present.map((each) => whyReplaced(each, version)).find(Boolean);
+      const found: Comparison = this.#isStrict(manifest)
+        ? { defect: describeMissing(missing, version, entries) ?? replaced() }
+        : await this.#judge(version, { entries, present, missing }, signal);
+      const isPublished = async (name: string): Promise<boolean> => {
+        const shard = present.find(({ entry }) => entry.name === name);
+        return shard !== undefined && seemsPublished(stored, shard);
+      };
+      return { ...found, defect: found.defect ?? (await whole.defectOf(version, isPublished, signal)) };
     } catch (error) {
       if (isDamagedManifest(error)) return { defect: error.message };
       throw error;

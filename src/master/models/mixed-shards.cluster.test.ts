@@ -2,26 +2,14 @@ import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { type TestContext, test } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
-import { manifestName } from "../../base/models/model-files.ts";
-import { BlockChecksums } from "../../io/hash/block-checksums.ts";
-import { digestHex } from "../../io/hash/hash.ts";
-import { encodeManifest, manifestBlockBytes } from "../../io/hash/version-manifest.ts";
-import { clusterWithClient, versionKey, versionPath } from "../../testing/fixtures/published.ts";
+import { manifestBlockBytes } from "../../io/hash/version-manifest.ts";
+import { clusterWithClient, manifestOf, versionKey, versionPath } from "../../testing/fixtures/published.ts";
 import { large, one, two } from "../../testing/integrity/version-table.ts";
 
 const old = { [one]: large(1), [two]: large(2) };
 const next = { [one]: large(3), [two]: large(4) };
 const mixed = /belong together/;
 const down = { kind: "error", error: new HeadpondError("denied", "the credentials have expired") } as const;
-
-function manifestOf(files: Record<string, Buffer>) {
-  const entries = Object.entries(files).map(([name, bytes]) => {
-    const checksums = new BlockChecksums(manifestBlockBytes);
-    checksums.add(bytes);
-    return { name, sizeBytes: bytes.length, sha256: digestHex("sha256", bytes), checksums: checksums.bytes() };
-  });
-  return { [manifestName]: encodeManifest(entries) };
-}
 
 /** A replica of a published version, which a worker has cached. */
 async function warm(context: TestContext) {

@@ -8,8 +8,9 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import type { Inspection } from "../../base/models/inspection.ts";
-import { isModelWeights, manifestName } from "../../base/models/model-files.ts";
-import type { Path } from "../../base/path.ts";
+import { frozenMarker, isModelWeights } from "../../base/models/model-files.ts";
+import { describeMixed, isFrozenBy } from "../../base/models/published-files.ts";
+import { joinPath, type Path } from "../../base/path.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { manifestBlockBytes } from "../../io/hash/version-manifest.ts";
@@ -20,7 +21,7 @@ import type { StoredFile, StoredFiles } from "./stored-files.ts";
 type Dependencies = {
   readonly stored: StoredFiles;
   readonly inspection: Pick<Inspection, "shardSets">;
-  readonly namespace: Pick<Namespace, "stat" | "revisions">;
+  readonly namespace: Pick<Namespace, "find" | "stat" | "revisions">;
   readonly closing: AbortSignal;
 };
 
@@ -61,7 +62,7 @@ export class MixedShards {
 
   /** `present`: the files that the store and the manifest both have. Throws if the store fails. */
   async among(version: Path, present: readonly StoredFile[]): Promise<Mixture[]> {
-    const { inspection, closing } = this.#deps;
+    const { inspection, namespace, closing } = this.#deps;
     const needed = present.filter(({ isNeeded }) => isNeeded);
     const weights = needed.filter(({ entry }) => isModelWeights(entry.name));
     const suspects = this.#suspectsAmong(version, weights);
@@ -71,6 +72,8 @@ export class MixedShards {
       const isMember = ({ entry }: StoredFile): boolean => names.has(entry.name);
       const shards = weights.filter(isMember);
       const changed = shards.length > 1 ? await this.#firstChanged(suspects.filter(isMember), shards) : undefined;
+      const files = shards.map(({ file }) => file);
+      if (isFrozenBy(namespace.find(joinPath(version, frozenMarker)), files)) continue;
       const mixture = changed && (await this.#judgeOnce(version, changed, shards));
       if (mixture !== undefined) mixtures.push(mixture);
     }
@@ -134,9 +137,7 @@ export class MixedShards {
     const what = mistaken
       ? `has the bytes of ${other.entry.name}`
       : `has been replaced, and ${other.entry.name} has not`;
-    const remedy = `finish the copy, or restore the files. If that is intended, as with frozen layers, publish them as a new version, or remove ${version}/${manifestName}`;
-    const defect = `its shards do not belong together (${changed.entry.name} ${what}): ${remedy}`;
-    return { shards: files, defect };
+    return { shards: files, defect: describeMixed(version, `${changed.entry.name} ${what}`) };
   }
 
   /** Training may leave most of a shard as it was, so only all of its blocks show that it is unchanged. */
@@ -170,6 +171,13 @@ export class MixedShards {
 function isAmong(files: readonly FileDescriptor[]): (mixture: Mixture) => boolean {
   const etags = new Map(files.map(({ path, etag }) => [path, etag]));
   return ({ shards }) => shards.every(({ path, etag }) => etags.get(path) === etag);
+}
+
+/** By the store's metadata, or else by one block. */
+export async function seemsPublished(stored: StoredFiles, shard: StoredFile): Promise<boolean> {
+  const sha256 = provenSha256(shard);
+  if (sha256 !== undefined) return sha256 === shard.entry.sha256;
+  return shard.file.sizeBytes === shard.entry.sizeBytes && stored.matchesAt(shard, middleOf(shard));
 }
 
 function isProven(shard: StoredFile): boolean {

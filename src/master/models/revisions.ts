@@ -69,6 +69,8 @@ type RevisionsDependencies = {
   readonly changes: Pick<ChangedPaths, "isUnchanged" | "contentsIndex">;
   readonly finder: Pick<ModelFinder, "isLongSeries">;
   readonly held: Pick<RetainedVersions, "has">;
+  /** The commits of a directory that later ones are compared with. */
+  readonly comparedIn: (path: Path) => readonly string[];
   readonly closing: AbortSignal;
 };
 
@@ -271,7 +273,9 @@ export class Revisions {
     const { leadership, held, earlier } = this.#deps;
     const retained = leadership.namespace.revisions(directoryInodeId);
     if (retained.length < revisionsKeptMax) return;
+    const compared = this.#deps.comparedIn(path);
     const isHeld = (revision: RetainedRevision): boolean => {
+      if (compared.includes(revision.commit)) return true;
       const files = revision.files.map((file) => committedFile(path, file));
       if (!earlier.isVersionDirectory(path)) return files.every(({ id }) => held.has(id));
       // The latest commit of some contents stands in for the others. What is left of a damaged version is held too.

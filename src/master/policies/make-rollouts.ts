@@ -95,7 +95,7 @@ export function makeRollouts(parts: Parts & { readonly manifests: Pick<Manifests
   const restore = new RestoreHold({ ...parts, hasNamesFrom });
   const lines = new PolicyVersions({ ...parts, trees, versions });
   const copies = new VersionCopies({ ...parts, versions });
-  const publishing = new Publishing({ ...parts, copies, inspection, reader, trees, versions, limits });
+  const publishing = new Publishing({ ...parts, copies, inspection, versions, limits });
   const ready = new ReadyNotices({ ...parts, quietMs: limits.quietMs ?? limitsDefault.quietMs });
   const readiness = new Readiness(parts);
   const reports = new RolloutReports({ terms, readiness });

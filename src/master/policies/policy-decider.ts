@@ -115,7 +115,7 @@ export class PolicyDecider {
       rules,
       aliases: aliases.all(),
       rolledOut: [...aliases.names.all().flatMap(neededByRollout), ...ofHome].map(({ path }) => path),
-      waits: (model, series, rule, served) => publishing.waits(model, series, rule, served),
+      waits: (model, rule) => publishing.waits(model, rule),
       signal,
     };
   }

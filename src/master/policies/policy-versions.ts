@@ -59,8 +59,8 @@ import type { RevisionTrees } from "./revision-trees.ts";
 import { type PublishedVersion, readyMsFor, type VersionStore } from "./version-store.ts";
 import { neededByAlias, visitedVersions } from "./visited-versions.ts";
 
-/** Returns the reason why an unpublished version is incomplete. `served`: earlier contents of it that a name can stay on. */
-type Waits = (model: Model, series: Path, rule: Rule | undefined, served?: Version) => string | undefined;
+/** Returns the reason why an unpublished version is incomplete. */
+type Waits = (model: Model, rule: Rule | undefined) => string | undefined;
 /** A series of which only some versions were visited. */
 export type LongSeries = { readonly series: Path; readonly listing: Listing; readonly visited: ReadonlySet<string> };
 export type Scope = {
@@ -315,9 +315,7 @@ export class PolicyVersions {
     if (last?.context === context && last.entries === entries) return last;
     const found = governing(model.path, context.rules);
     // A version is published once for all policies, so the governing policy's marker applies to the owners too.
-    const versions = this.#versionsOf(model, series, entries, context, (served) =>
-      waits(model, series, found?.rule, served),
-    );
+    const versions = this.#versionsOf(model, series, entries, context, () => waits(model, found?.rule));
     const level = this.#deps.leadership.namespace.featureLevel;
     const views = [
       { found, versions: versions.map((version) => withSelection(version, found?.rule.policy.selection, level)) },
@@ -337,7 +335,7 @@ export class PolicyVersions {
     series: Path,
     all: readonly PublishedVersion[],
     { leading, served, rollbacks, left }: Context,
-    waits: (served: Version | undefined) => string | undefined,
+    waits: () => string | undefined,
   ): Version[] {
     const { trees, earlier } = this.#deps;
     const isSame = (other: ModelVersion, version: ModelVersion): boolean => isSameVersion(other, version, series);
@@ -370,7 +368,7 @@ export class PolicyVersions {
       isCurrent: true,
       publishedMs: entry?.publishedMs,
       readyMs: entry?.readyMs,
-      waits: entry === undefined ? waits(changed.findLast(isInStore)) : undefined,
+      waits: entry === undefined ? waits() : undefined,
       ...kind,
       ...known({ path, commit, contents }),
       ...(changed.length > 0 && { isRollback: false }),

@@ -1,25 +1,19 @@
 /**
  * Detects when a version is published. Trainers upload file by file and do not signal the end. A version therefore
  * counts as published when its file names show nothing missing (completeness.ts), its contents show no defect
- * (inspection.ts), and a second listing, shortly after the last change, finds the same files. A manifest that matches
+ * (inspection.ts, whole-commits.ts), and a second listing, shortly after the last change, finds the same files. A manifest that matches
  * saves that wait. To signal the end explicitly, write the policy's `marker` file last. A new leader repeats the checks, but not the wait (quiet-starts.ts).
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { toHeadpondError } from "../../base/errors.ts";
-import type { FileDescriptor } from "../../base/file.ts";
-import type { FileVersionId } from "../../base/ids.ts";
 import type { Inspection } from "../../base/models/inspection.ts";
-import { isModelWeights } from "../../base/models/model-files.ts";
-import { halfReplaced, requirementsOf } from "../../base/models/uploads.ts";
-import { type Path, relativePath } from "../../base/path.ts";
-import { showsTags } from "../../base/repository-mounts.ts";
+import { requirementsOf } from "../../base/models/uploads.ts";
+import { type Path } from "../../base/path.ts";
 import { Slots } from "../../base/slots.ts";
-import { formatDuration } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
-import { type FileReader } from "../models/file-reader.ts";
 import type { Manifests } from "../models/manifests.ts";
 import { commitFilesMax, type Revisions } from "../models/revisions.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
@@ -30,7 +24,6 @@ import { namesOf } from "../rollout/version-order.ts";
 import type { Rule } from "../rollout/versions.ts";
 import type { Notices } from "../state/notices.ts";
 import { QuietStarts } from "./quiet-starts.ts";
-import type { RevisionTrees } from "./revision-trees.ts";
 import type { StoredDocumentsParts } from "./stored-documents.ts";
 import type { VersionCopies } from "./version-copies.ts";
 import type { VersionStore } from "./version-store.ts";
@@ -38,8 +31,6 @@ import type { VersionStore } from "./version-store.ts";
 export type PublishingLimits = {
   /** Delay between the last change and the confirming listing. */
   readonly quietMs: number;
-  /** A version that appears partly replaced is accepted after this long without a change, unless it differs from a manifest. */
-  readonly halfReplacedMs: number;
   /** Delay before retrying a failed under store. */
   readonly retryMs: number;
   /** Concurrent checks. A mount that has none may always start one. */
@@ -48,15 +39,12 @@ export type PublishingLimits = {
 
 export const publishingLimits: PublishingLimits = {
   quietMs: 1000,
-  halfReplacedMs: 600_000,
   retryMs: 5000,
   checksAtOnce: 8,
 };
 
 /** A repair is noticed within this time, however old the defect is. */
 const restMsMax = 30_000;
-const sampleBytes = 16 * 1024;
-const samplesPerFile = 4;
 const seenMax = 100_000;
 
 type Seen = {
@@ -70,12 +58,6 @@ type Seen = {
   comparing?: AbortController;
   /** Undefined until its contents have been read. */
   inspected: { readonly defect: string | undefined } | undefined;
-  /** The earlier commit, while some of its shards have been replaced and others have not. */
-  halfReplaced?: string | undefined;
-  /** No time ends the wait for the other shards. */
-  waitsForAll?: boolean;
-  /** The replaced shards seem to have their earlier bytes, as after a repair. */
-  isRestored?: boolean;
   /** With other contents. */
   wasPublished?: boolean;
   /** At the last check. */
@@ -93,14 +75,12 @@ type Due = {
 };
 
 export type PublishingDependencies = StoredDocumentsParts & {
-  readonly namespace: Pick<Namespace, "mountWithSecrets" | "find">;
+  readonly namespace: Pick<Namespace, "find">;
   readonly files: Pick<TreeFiles, "collect" | "mountsOf">;
   readonly inspection: Pick<Inspection, "defectOf">;
   readonly revisions: Pick<Revisions, "find">;
-  readonly reader: Pick<FileReader, "readCached">;
   readonly copies: Pick<VersionCopies, "recognize">;
-  readonly manifests: Pick<Manifests, "isAsPublished" | "knownChanges">;
-  readonly trees: RevisionTrees;
+  readonly manifests: Pick<Manifests, "isAsPublished">;
   readonly versions: VersionStore;
   readonly notices: Notices;
   readonly clock: Clock;
@@ -141,31 +121,11 @@ export class Publishing {
     this.#onPublished = listener;
   }
 
-  /** The reason why the version is incomplete; undefined if it appears complete. `served`: see `Waits`. */
-  waits(
-    { path, commit, files, unfinished }: Model,
-    series: Path,
-    rule: Rule | undefined,
-    served?: { readonly commit: string },
-  ): string | undefined {
+  /** The reason why the version is incomplete; undefined if it appears complete. */
+  waits({ path, commit, files, unfinished }: Model, rule: Rule | undefined): string | undefined {
     const seen = this.#see(path, commit);
     const names = namesOf({ path, files });
-    seen.halfReplaced = undefined;
-    const missing = whyIncomplete({ names, unfinished }, { marker: rule?.policy.marker }) ?? seen.inspected?.defect;
-    if (missing !== undefined) return missing;
-    const before = path === series ? this.#deps.versions.of(series).findLast((each) => each.path === path) : served;
-    if (before === undefined || seen.isRestored === true) return undefined;
-    // A mount's root or a tag moves atomically, so its unchanged shards are intended.
-    const mounts = files.map(({ mountId }) => this.#deps.namespace.mountWithSecrets(mountId));
-    if (mounts.every((mount) => mount !== undefined && (mount.root !== undefined || showsTags(mount))))
-      return undefined;
-    const quietMs = this.#deps.clock.monotonicMs() - seen.sinceMs;
-    // A manifest that no shard matches any more cannot show a second sync that has stopped half way.
-    seen.waitsForAll = this.#deps.manifests.knownChanges({ path, files }).some(isModelWeights);
-    if (quietMs >= this.#limits.halfReplacedMs && !seen.waitsForAll) return undefined;
-    const half = halfReplaced(namedFiles(files, path), this.#filesOf(path, before.commit));
-    seen.halfReplaced = half && before.commit;
-    return half === undefined ? undefined : `${half}: ${this.#wayOn(seen)}`;
+    return whyIncomplete({ names, unfinished }, { marker: rule?.policy.marker }) ?? seen.inspected?.defect;
   }
 
   /** Whether the contents of an unpublished version have been read, and with what error if they could not be. */
@@ -175,16 +135,13 @@ export class Publishing {
     return {
       isInspected: seen?.inspected !== undefined,
       failure: seen?.failure,
-      isHalfReplaced: seen?.halfReplaced !== undefined,
     };
   }
 
   /** The defect in the files of a version directory that was sound when it was published. */
   damageOf({ path, commit }: Pick<Model, "path" | "commit">): string | undefined {
     const seen = this.#state().seen.get(path);
-    if (seen?.commit !== commit || seen.wasPublished !== true) return undefined;
-    if (seen.halfReplaced === undefined || seen.isRestored !== false) return seen.inspected?.defect;
-    return `only some of its shards have been replaced: ${this.#wayOn(seen)}`;
+    return seen?.commit === commit && seen.wasPublished === true ? seen.inspected?.defect : undefined;
   }
 
   /** Lists a version with a defect again, without publishing it. An upload that only lacks files waits for the sync. */
@@ -201,12 +158,6 @@ export class Publishing {
     const seen = this.#see(model.path, model.commit);
     if (seen.wasDefective === true) Object.assign(seen, { nextMs: 0, wasDefective: false });
     this.#queue({ model, series, seen, signal, isDefective: false });
-  }
-
-  #wayOn({ waitsForAll = false }: Seen): string {
-    return waitsForAll
-      ? "finish the copy. If that is intended, as with frozen layers, publish the files as a new version"
-      : `it will be accepted as is after ${formatDuration(this.#limits.halfReplacedMs)}`;
   }
 
   #queue(due: Due): void {
@@ -238,7 +189,7 @@ export class Publishing {
   }
 
   async #check({ model, series, seen, signal, isDefective }: Due): Promise<void> {
-    const { files, inspection, revisions, versions, notices, trees, reader, copies, clock } = this.#deps;
+    const { files, inspection, revisions, versions, notices, copies, clock } = this.#deps;
     const { path, commit } = model;
     const { quietMs, retryMs } = this.#limits;
     const nowMs = clock.monotonicMs();
@@ -257,8 +208,6 @@ export class Publishing {
     } else void this.#starts.record(path, commit, nowMs - seen.sinceMs);
     // A manifest can arrive or be removed without a new commit.
     seen.inspected = { defect: await inspection.defectOf(path, model.files, signal) };
-    if (seen.halfReplaced !== undefined && seen.inspected.defect === undefined)
-      seen.isRestored ??= await seemRestored(trees.filesOf(path, seen.halfReplaced), model.files, reader, signal);
     if (!isQuiet || isDefective || seen.inspected.defect !== undefined) return;
     // This also stores the commit's file list.
     const found = await revisions.find(path, "main", signal);
@@ -272,15 +221,6 @@ export class Publishing {
     this.#onPublished();
   }
 
-  #filesOf(path: Path, commit: string): readonly { readonly path: string; readonly id: FileVersionId }[] {
-    try {
-      return namedFiles(this.#deps.trees.filesOf(path, commit), path);
-    } catch {
-      // The commit is no longer stored, so there is nothing to compare.
-      return [];
-    }
-  }
-
   #see(path: Path, commit: string): Seen {
     const known = this.#state().seen.get(path);
     if (known?.commit === commit) return known;
@@ -290,33 +230,4 @@ export class Publishing {
     this.#state().seen.set(path, seen);
     return seen;
   }
-}
-
-function namedFiles(
-  files: readonly FileDescriptor[],
-  root: Path,
-): readonly { readonly path: string; readonly id: FileVersionId }[] {
-  return files.map((file) => ({ path: relativePath(file.path, root), id: file.id }));
-}
-
-/** Compares samples of each replaced weights file with the copy that workers have cached. */
-async function seemRestored(
-  before: readonly FileDescriptor[],
-  now: readonly FileDescriptor[],
-  reader: PublishingDependencies["reader"],
-  signal: AbortSignal,
-): Promise<boolean> {
-  const earlier = new Map(before.map((file) => [file.path, file]));
-  for (const file of now.filter(({ path }) => isModelWeights(path))) {
-    const old = earlier.get(file.path);
-    if (old === undefined || old.id === file.id) continue;
-    if (old.sizeBytes !== file.sizeBytes) return false;
-    for (let sample = 1; sample <= samplesPerFile; sample++) {
-      const position = Math.floor((file.sizeBytes * sample) / (samplesPerFile + 1));
-      const length = Math.min(sampleBytes, file.sizeBytes - position);
-      const read = (each: FileDescriptor) => reader.readCached(each, position, length, signal);
-      if (Buffer.compare(await read(old), await read(file)) !== 0) return false;
-    }
-  }
-  return true;
 }

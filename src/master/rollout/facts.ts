@@ -76,7 +76,6 @@ export type RolloutFacts = {
   readonly checkOf: (version: Version) => {
     readonly isInspected: boolean;
     readonly failure: string | undefined;
-    readonly isHalfReplaced?: boolean;
   };
   /** The files that are known to differ from the manifest of their version. */
   readonly changesOf?: (version: Version) => readonly string[];

@@ -72,10 +72,7 @@ export function storeFindings({ state, wait }: Step, loads: NameLoads): Pick<Rol
   const isLost = earlier !== undefined && !isInStore(earlier);
   const served = isLost ? "No worker has the earlier files" : "The earlier files are served from the caches";
   const text = earlier === undefined ? change : `${change}. ${served}`;
-  const isDamaged =
-    present.waits !== undefined &&
-    present.ignored === undefined &&
-    loads.facts.checkOf(present).isHalfReplaced !== true;
+  const isDamaged = present.waits !== undefined && present.ignored === undefined;
   const isAboutToMove = wait?.cause === "checking" || wait?.cause === "loading";
   return isDamaged || (isLost && !isAboutToMove) ? { defect: text } : { warning: text };
 }

@@ -16,8 +16,7 @@ import { type Files, model, type Row, table } from "./version-table.ts";
 
 type Cluster = Awaited<ReturnType<typeof clusterWithClient>>;
 
-/** With no wait for replaced shards, only the manifest protects the alias. */
-const limits = { publishing: { quietMs: 10, retryMs: 20, halfReplacedMs: 0 }, replication: { intervalMs: 20 } };
+const limits = { publishing: { quietMs: 10, retryMs: 20 }, replication: { intervalMs: 20 } };
 const listed = (files: Files) =>
   Object.entries(files).flatMap(([name, bytes]) => (bytes === undefined ? [] : [[name, Buffer.from(bytes)] as const]));
 

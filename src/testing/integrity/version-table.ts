@@ -25,7 +25,7 @@ export type Row = {
   readonly finish?: Files;
 };
 
-function tensor(seed: number, sizeBytes = 4 * KiB): Buffer {
+export function tensor(seed: number, sizeBytes = 4 * KiB): Buffer {
   const file = safetensors([sizeBytes]);
   const noise = createCipheriv("aes-128-ctr", Buffer.alloc(16, seed), Buffer.alloc(16));
   return file.fill(noise.update(Buffer.alloc(sizeBytes)), file.length - sizeBytes);
