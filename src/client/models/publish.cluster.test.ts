@@ -138,7 +138,10 @@ test("configuration under an unknown name makes a new version, unlike a trainer'
   for (const name of ["README.md", "eval_results.json", "trainer_state.json", "wandb/config.yaml"]) save(name, "{}");
   assert.equal(await publish(), "v1");
   save("norm_stats.json", "[2]");
-  await assert.rejects(client.publish(directory, "acme/chat@v1"), { code: "already-exists" });
+  await assert.rejects(client.publish(directory, "acme/chat@v1"), {
+    code: "already-exists",
+    message: /differs in norm_stats\.json.*--exclude/,
+  });
   assert.equal(await publish(), "v2");
   save("bpe.codes", "a b");
   assert.equal(await publish(), "v3");

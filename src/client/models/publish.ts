@@ -223,7 +223,7 @@ async function chooseVersion(publisher: Publisher): Promise<Choice> {
     .toReversed()) {
     const marker = await markerOf(publisher, path);
     const reused = isOvertaken ? undefined : await reuse(publisher, path, marker);
-    if (reused !== undefined) return { ...reused, unfinished };
+    if (typeof reused === "object") return { ...reused, unfinished };
     // A version before a finished one would not become `main`.
     if (marker === undefined) isOvertaken = true;
     else unfinished.push(path);
@@ -241,21 +241,30 @@ async function namedVersion(publisher: Publisher, path: Path): Promise<Choice> {
   if (status === undefined) return newVersion(publisher, path);
   const marker = await markerOf(publisher, path);
   const reused = status.kind === "directory" ? await reuse(publisher, path, marker) : undefined;
-  if (reused !== undefined) return reused;
+  if (typeof reused === "object") return reused;
+  const advice =
+    reused === undefined
+      ? ""
+      : `. It differs in ${reused}: if engines do not need that file, keep it out of new versions with --exclude '${reused}'`;
   const remedy =
     marker === undefined
-      ? "a published version never changes, so choose another name"
+      ? `a published version never changes, so choose another name${advice}`
       : `an upload of other files is running or was cut off. In that case remove it: headpond fs rm -r ${path}`;
   throw new HeadpondError("already-exists", `${path} exists: ${remedy}`);
 }
 
-async function reuse(publisher: Publisher, path: Path, marker: FileStatus | undefined): Promise<Choice | undefined> {
+/** A string names a file in which the directory differs. */
+async function reuse(
+  publisher: Publisher,
+  path: Path,
+  marker: FileStatus | undefined,
+): Promise<Choice | string | undefined> {
   if (marker !== undefined && !isOwn(publisher, marker)) {
     return isBeingClaimed(publisher, marker) ? newVersion(publisher, path) : undefined;
   }
   if (marker === undefined && (await defectOf(publisher, path)) !== undefined) return undefined;
   const difference = await publisher.upload.compareWith(path, marker === undefined);
-  if (difference === undefined) return undefined;
+  if (typeof difference === "string") return difference;
   return { path, action: marker === undefined ? "none" : "resume", ...difference, unfinished: [] };
 }
 

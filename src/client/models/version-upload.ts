@@ -109,8 +109,8 @@ export class VersionUpload {
     this.#deadline = new ProgressDeadline(parts.clock.monotonicMs(), options.stallTimeoutMs);
   }
 
-  /** Undefined if the directory has other weights or configuration, or if it `isFinished` and differs in a needed file. */
-  async compareWith(path: Path, isFinished: boolean): Promise<Difference | undefined> {
+  /** Names a file instead, if the directory has other weights or configuration, or `isFinished` and differs in a needed one. */
+  async compareWith(path: Path, isFinished: boolean): Promise<Difference | string> {
     return this.#compare(path, await this.#storedIn(path), isFinished ? "finished" : "unfinished");
   }
 
@@ -118,7 +118,7 @@ export class VersionUpload {
   async describe(path: Path): Promise<ManifestFile[] | undefined> {
     const stored = await this.#storedIn(path);
     const difference = await this.#compare(path, stored, "sent");
-    if (difference === undefined) return undefined;
+    if (typeof difference === "string") return undefined;
     const outdated = new Set(difference.outdated);
     const same = this.#local.files.filter(({ name }) => stored.has(name) && !outdated.has(name));
     const sources = new Map(same.map(({ name, source }) => [name, source]));
@@ -177,7 +177,7 @@ export class VersionUpload {
     path: Path,
     stored: ReadonlyMap<string, FileStatus>,
     state: "unfinished" | "sent" | "finished",
-  ): Promise<Difference | undefined> {
+  ): Promise<Difference | string> {
     const { files } = this.#local;
     const sizes = new Map(files.map(({ name, source }) => [name, source.sizeBytes]));
     const missing = files.filter(({ name }) => !stored.has(name));
@@ -185,15 +185,15 @@ export class VersionUpload {
     for (const name of outdated) sizes.set(name, stored.get(name)?.sizeBytes ?? 0);
     const roles = rolesOf(sizes, "upload");
     const decides = (name: string): boolean => (state === "finished" ? isNeeded : isDecisiveRole)(roles.get(name));
-    if (outdated.some(decides) || (state !== "unfinished" && missing.some(({ name }) => decides(name))))
-      return undefined;
+    const unmatched = [...outdated, ...(state === "unfinished" ? [] : missing.map(({ name }) => name))].find(decides);
+    if (unmatched !== undefined) return unmatched;
     const doubtful: LocalFile[] = [];
     for (const file of files) {
       const status = stored.get(file.name);
       const hasLostDigest = this.#committed.has(file.name) && status?.digest?.algorithm !== "sha256";
       if (file.isDecisive && hasLostDigest && status?.sizeBytes === file.source.sizeBytes) continue;
       const verdict = status && compare(file, status);
-      if (verdict === "different" && file.isDecisive) return undefined;
+      if (verdict === "different" && file.isDecisive) return file.name;
       if (verdict === "different") outdated.push(file.name);
       if (verdict === "unknown") doubtful.push(file);
     }
@@ -204,10 +204,10 @@ export class VersionUpload {
         this.#hashed.get(name) ?? (await (isDecisive ? read() : read().catch(ignoring("version-mismatch"))));
       if (hashed !== undefined) this.#hashed.set(name, hashed);
       if (hashed?.sha256 === stored.get(name)?.digest?.value) continue;
-      if (isDecisive) return undefined;
+      if (isDecisive) return name;
       outdated.push(name);
     }
-    return outdated.some(decides) ? undefined : { missing, outdated };
+    return outdated.find(decides) ?? { missing, outdated };
   }
 
   /** Indexes and `_SUCCESS` come after the files that they vouch for. Ends only when no write is running. */
