@@ -6,7 +6,7 @@ import { trainingStateAmong } from "./training-state.ts";
 import { essentialAmong, folderOf } from "./uploads.ts";
 
 /**
- * Engines need the first four, although a version may lose a `script`. A `note` is only guessed to be unneeded: it may be
+ * Engines need the first four, although a version may lose a `script` and gain an `unknown` file. A `note` is only guessed to be unneeded: it may be
  * edited within a version, but tells two directories apart. A `by-product` is training state or a log, and never counts.
  */
 export type FileRole = "weights" | "configuration" | "script" | "unknown" | "note" | "by-product";

@@ -19,7 +19,7 @@ import type { Leadership } from "../leader/leadership.ts";
 import type { ChangedPaths } from "../state/changed-paths.ts";
 import { keepsCommits } from "./commits.ts";
 import { committedFile } from "./committed-files.ts";
-import { listedContents, neededFiles, type VersionFiles } from "./needed-files.ts";
+import { addedNames, listedContents, neededFiles, type VersionFiles, without } from "./needed-files.ts";
 import type { TreeFiles } from "./tree-files.ts";
 
 type Retained = ReturnType<Leadership["namespace"]["revisions"]>[number];
@@ -39,11 +39,23 @@ export type Remains = {
   readonly isLoadable: boolean;
 };
 
-/** Release 0.11.0 recorded `contents` only for a copy. */
-export type CommitMetadata = { readonly equivalents?: readonly string[]; readonly contents?: string };
+export type CommitMetadata = {
+  readonly equivalents?: readonly string[];
+  /** Release 0.11.0 recorded them only for a copy. */
+  readonly contents?: string;
+  /** The files of an unknown kind that the first commit with these contents lacked. They do not count. */
+  readonly added?: readonly string[];
+};
 
 /** The digest of the needed files by retained commit, the contents by that digest, and those of the present files. */
-type Recorded = { index: number; listed: Map<string, string>; contents: Map<string, string>; present?: string };
+type Recorded = {
+  index: number;
+  listed: Map<string, string>;
+  contents: Map<string, string>;
+  present?: string;
+  /** The last result of `#inherited`. */
+  inherited?: { readonly listed: string; readonly contents: string | undefined };
+};
 
 const directoriesMax = 20_000;
 const pageRows = 500;
@@ -81,15 +93,35 @@ export class EarlierCommits {
     return (recorded.present ??= this.#presentContents(path)) || undefined;
   }
 
-  /** `ModelVersion.contents`: those of an earlier commit with the same needed files, or else a digest that only a copy shares. */
+  /**
+   * `ModelVersion.contents`: those of an earlier commit with the same needed files, apart from added ones of an unknown
+   * kind, or else a digest that only a copy shares.
+   */
   contentsIn(version: VersionFiles): string {
-    const { contents } = this.#recordedOf(version.path);
-    const known = contents.get(listedContents(version));
+    const recorded = this.#recordedOf(version.path);
+    const { contents } = recorded;
+    const listed = listedContents(version);
+    if (!contents.has(listed) && recorded.inherited?.listed !== listed)
+      recorded.inherited = { listed, contents: this.#inherited(version) };
+    const known = contents.get(listed) ?? recorded.inherited?.contents;
     if (known !== undefined) return known;
     const hasCopies = this.isVersionDirectory(version.path) && version.files.length <= revisionFilesMax;
     const own = listedContents(version, hasCopies ? "copy" : "directory");
     // Release 0.11.0 may have given this digest to a commit with further files.
     return [...contents.values()].includes(own) ? digestHex("sha1", own) : own;
+  }
+
+  /** What a commit records beside its equivalents, if it has these contents. */
+  metadataOf(version: VersionFiles, contents = this.contentsIn(version)): CommitMetadata {
+    const { path } = version;
+    const latest = this.#retained(path).findLast((each) => this.contentsOf(path, each.commit) === contents);
+    const added = latest === undefined ? [] : addedNames(originalOf(path, latest), version);
+    return added.length === 0 ? { contents } : { contents, added };
+  }
+
+  /** The needed files of a commit, without the added ones. */
+  neededIn(version: VersionFiles): Map<string, FileDescriptor> {
+    return neededFiles(without(version, this.metadataOf(version).added ?? []));
   }
 
   /** Of the latest retained commit with these contents. */
@@ -123,7 +155,7 @@ export class EarlierCommits {
       return { files, isLoadable: false };
     const lost = new Set(files.filter((file) => !this.isReadable(file)));
     if (lost.size === 0) return { files, isLoadable: true };
-    const needed = neededFiles({ path, files });
+    const needed = this.neededIn({ path, files });
     const chosen = new Set(chooseWeights([...needed.keys()], { format: "auto" }).map((name) => needed.get(name)));
     const left = files.filter((file) => chosen.has(file) || !lost.has(file));
     // The other cluster's workers may still have it.
@@ -136,6 +168,15 @@ export class EarlierCommits {
     const { namespace } = leadership;
     const isStored = file.etag !== "" && namespace.find(file.path)?.etag === file.etag;
     return isStored || namespace.current(file.id) !== undefined || files.isCached(file);
+  }
+
+  #inherited(version: VersionFiles): string | undefined {
+    const { path } = version;
+    const found = this.#retained(path).findLast((each) => {
+      const original = originalOf(path, each);
+      return listedContents(without(version, addedNames(original, version))) === listedContents(original);
+    });
+    return found && this.contentsOf(path, found.commit);
   }
 
   #retained(path: Path): Retained[] {
@@ -172,6 +213,11 @@ export class EarlierCommits {
     }
     return found.length === 0 ? "" : this.contentsIn({ path, files: found });
   }
+}
+
+function originalOf(path: Path, { files, metadata }: Retained): VersionFiles {
+  const { added = [] } = JSON.parse(metadata) as CommitMetadata;
+  return without({ path, files: files.map((file) => committedFile(path, file)) }, added);
 }
 
 /** A retained commit, after the earlier ones with its contents. It stands in for those that are no longer retained. */

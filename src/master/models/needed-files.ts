@@ -2,25 +2,47 @@
 
 import type { FileDescriptor } from "../../base/file.ts";
 import { getOrCreate } from "../../base/maps.ts";
-import { formerlyNeeded, isNeeded, rolesOf } from "../../base/models/file-roles.ts";
+import { type FileRole, formerlyNeeded, isNeeded, rolesOf } from "../../base/models/file-roles.ts";
 import { type Path, relativePath } from "../../base/path.ts";
 import { etagOf } from "../../under-store/cluster/contents.ts";
 import { digestOf } from "./commits.ts";
 
 export type VersionFiles = { readonly path: Path; readonly files: readonly FileDescriptor[] };
 
-/** The files that count: for commits of one `directory`, for a `copy` in another, and in the digests of `0.11.0`. */
-type Scope = "directory" | "copy" | "0.11.0";
+/**
+ * The files that count: for commits of one `directory`, for a `copy` in another, in the digests of `0.11.0`, and for the
+ * `model` itself, whatever lies beside it.
+ */
+export type Scope = "directory" | "copy" | "0.11.0" | "model";
+
+const counts: Record<Exclude<Scope, "0.11.0">, (role: FileRole | undefined) => boolean> = {
+  directory: isNeeded,
+  copy: (role) => role !== "by-product",
+  model: (role) => role === "weights" || role === "configuration",
+};
 
 const digests = new WeakMap<VersionFiles["files"], Partial<Record<Scope, string>>>();
 
 /** By their names within the version. */
-export function neededFiles({ path, files }: VersionFiles, scope: Scope = "directory"): Map<string, FileDescriptor> {
-  const named = files.map((file) => [relativePath(file.path, path), file] as const);
-  const roles = rolesOf(new Map(named.map(([name, { sizeBytes }]) => [name, sizeBytes])));
-  const former = scope === "0.11.0" ? formerlyNeeded(roles) : undefined;
-  const counts = (name: string) => (scope === "copy" ? roles.get(name) !== "by-product" : isNeeded(roles.get(name)));
-  return new Map(named.filter(([name]) => former?.has(name) ?? counts(name)));
+export function neededFiles(version: VersionFiles, scope: Scope = "directory"): Map<string, FileDescriptor> {
+  const roles = rolesIn(version);
+  if (scope !== "0.11.0") return new Map(named(version).filter(([name]) => counts[scope](roles.get(name))));
+  const former = formerlyNeeded(roles);
+  return new Map(named(version).filter(([name]) => former.has(name)));
+}
+
+/** The files of an unknown kind that are not among the `original` ones. */
+export function addedNames(original: VersionFiles, now: VersionFiles): string[] {
+  const known = neededFiles(original);
+  return [...rolesIn(now)].flatMap(([name, role]) => (role === "unknown" && !known.has(name) ? name : []));
+}
+
+export function without({ path, files }: VersionFiles, names: readonly string[]): VersionFiles {
+  const omitted = new Set(names);
+  return {
+    path,
+    files: omitted.size === 0 ? files : files.filter((file) => !omitted.has(relativePath(file.path, path))),
+  };
 }
 
 /** A digest of their etags. `EarlierCommits.contentsIn` makes `ModelVersion.contents` of it. */
@@ -39,4 +61,12 @@ export function changedNames(before: VersionFiles, now: VersionFiles): string[] 
   return [...new Set([...old.keys(), ...present.keys()])]
     .filter((name) => identityOf(old.get(name)) !== identityOf(present.get(name)))
     .sort();
+}
+
+function named({ path, files }: VersionFiles): (readonly [string, FileDescriptor])[] {
+  return files.map((file) => [relativePath(file.path, path), file]);
+}
+
+function rolesIn(version: VersionFiles): Map<string, FileRole> {
+  return rolesOf(new Map(named(version).map(([name, { sizeBytes }]) => [name, sizeBytes])));
 }

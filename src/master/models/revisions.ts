@@ -262,8 +262,8 @@ export class Revisions {
     { commit, files, metadata: earlier }: Pick<RetainedRevision, "commit" | "files" | "metadata">,
   ): Promise<void> {
     const { proposer } = this.#deps.leadership;
-    const contents = this.#deps.earlier.contentsIn({ path, files: files.map((file) => committedFile(path, file)) });
-    const metadata = JSON.stringify({ ...(JSON.parse(earlier) as CommitMetadata), contents });
+    const now = this.#deps.earlier.metadataOf({ path, files: files.map((file) => committedFile(path, file)) });
+    const metadata = JSON.stringify({ ...(JSON.parse(earlier) as CommitMetadata), ...now });
     const fields = { directoryInodeId, commit, files, metadata, timeMs: proposer.nowMs() };
     await proposer.propose({ kind: "record-revision", ...fields });
   }
@@ -280,7 +280,7 @@ export class Revisions {
       if (!earlier.isVersionDirectory(path)) return files.every(({ id }) => held.has(id));
       // The latest commit of some contents stands in for the others. What is left of a damaged version is held too.
       const contents = earlier.contentsIn({ path, files });
-      const needed = neededFiles({ path, files });
+      const needed = earlier.neededIn({ path, files });
       return (
         earlier.latestWith(path, contents) === revision.commit &&
         missingShard([...needed.keys()]) === undefined &&
@@ -375,7 +375,7 @@ export class Revisions {
     const contents = equated ?? earlier.contentsIn(version);
     const metadata = JSON.stringify({
       ...this.#equivalentsOf(version, commit, contents),
-      contents,
+      ...earlier.metadataOf(version, contents),
     } satisfies CommitMetadata);
     await this.#saveHeld(root, directoryInodeId);
     try {

@@ -4,12 +4,11 @@ import { defined } from "../../base/defined.ts";
 import { type ModelVersion } from "../../base/models/aliases.ts";
 import { homeOwner, type StoredPolicy } from "../../base/models/policies.ts";
 import { isRejectedIn, isSameVersion } from "../../base/models/version-identity.ts";
-import { listedContents, neededFiles } from "../models/needed-files.ts";
 import { type Decision, decide, type NameUse } from "./decisions.ts";
 import type { HomeFacts, RolloutFacts } from "./facts.ts";
 import { isCleared } from "./gates.ts";
-import { differInChangeTimes } from "./holds.ts";
 import { mirroredName } from "./orders.ts";
+import { hasFilesOf, lasts } from "./rejected-files.ts";
 import { isAmong, type NameState, nameOfPolicy, rejectedBy, retainedForAbort } from "./state.ts";
 import type { ModelVersions, Version } from "./versions.ts";
 
@@ -61,16 +60,8 @@ export function restrictToHome(line: ModelVersions, home: HomeFacts): ModelVersi
   return { ...line, versions };
 }
 
-/** Housekeeping, `chmod` and hard links give a model that is overwritten in place a new commit. */
 export function isSameContent(known: ModelVersion, version: Version, { filesOf }: RolloutFacts): boolean {
-  const { series } = version;
-  if (isSameVersion(known, version, series)) return true;
-  if (known.path !== series || version.path !== series || known.commit === undefined) return false;
-  const files = filesOf(series, known.commit);
-  if (files === undefined) return false;
-  const before = { path: series, files };
-  const [old = [], now = []] = [before, version].map((each) => [...neededFiles(each).values()]);
-  return listedContents(before) === listedContents(version) || differInChangeTimes(old, now);
+  return isSameVersion(known, version, version.series) || hasFilesOf(known, version, filesOf);
 }
 
 function withRollout(line: ModelVersions, names: readonly NameState[], facts: RolloutFacts): ModelVersions {
@@ -82,13 +73,17 @@ function withRollout(line: ModelVersions, names: readonly NameState[], facts: Ro
   }));
   const next = own?.next?.kind === "policy" ? own.next.to : undefined;
   if (rejected.length === 0) return next === undefined ? line : { ...line, next };
+  // A change of times alone may also have made the version that a rollback has returned to.
+  const isChosen = (version: Version): boolean => version.isAliased && !isRejectedIn(rejected, version, series);
+  const chosen = line.versions.filter(isChosen);
   const versions = line.versions.map((version) => {
     const rejection = rejected.find(
-      (each) => isRejectedIn([each], version, series) || isSameContent(each, version, facts),
+      (each) =>
+        isRejectedIn([each], version, series) ||
+        isSameVersion(each, version, series) ||
+        lasts(each, version, chosen, facts.filesOf),
     );
-    // A change of times alone may also have made the version that a rollback has returned to.
-    const isChosen = version.isAliased && !isRejectedIn(rejected, version, series);
-    return rejection === undefined || isChosen ? version : { ...version, rejection };
+    return rejection === undefined || isChosen(version) ? version : { ...version, rejection };
   });
   return { ...line, versions, next };
 }

@@ -63,6 +63,7 @@ export const table: readonly Row[] = [
   { ...edited("LICENSE"), outcome: "same", isUploaded: true },
   { ...edited("train.sh", "eval/config.json"), outcome: "same", isUploaded: true },
   { ...added("results.csv", "loss.png"), outcome: "same" },
+  { ...added("voices.xyz", "generated_predictions.jsonl"), outcome: "same", isUploaded: true },
   { ...deleted("original/consolidated.00.pth"), outcome: "same", isUploaded: true },
   { ...edited("README.md", "scaler.pt"), outcome: "same" },
 
@@ -70,7 +71,7 @@ export const table: readonly Row[] = [
   { ...edited("score_config.json"), outcome: "new" },
   { ...edited("hparams.yaml"), outcome: "new" },
   { ...edited("labels.csv"), outcome: "new" },
-  { ...added("voices.xyz"), outcome: "new" },
+  { ...added("chat_template.jinja"), outcome: "new" },
   { ...deleted("train.py"), outcome: "new" },
   {
     ...edited("doc_encoder/config.json"),
