@@ -295,7 +295,7 @@ describe("policies", () => {
     await test.until(
       "half of it is new",
       async () =>
-        (await versions()).some(({ reason }) => reason?.includes("still from the previous version")) || undefined,
+        (await versions()).some(({ reason }) => reason?.includes("shards do not belong together")) || undefined,
     );
     assert.deepEqual((await alias("/m/one@prod"))?.target, first.target);
     write(3);

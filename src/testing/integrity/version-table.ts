@@ -124,7 +124,7 @@ export const table: readonly Row[] = [
     before: { [one]: large(1) },
     edit: { [one]: large(1).fill(7, KiB, KiB + 8) },
     outcome: "damage",
-    says: /wrong block|only some of its shards/,
+    says: /wrong block|belong together/,
   },
   {
     situation: "a shard truncated",
