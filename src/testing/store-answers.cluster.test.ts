@@ -31,7 +31,7 @@ async function load(client: HeadpondClient, name: string, to = "all"): Promise<s
 }
 
 async function start(context: TestContext, uri: string, sync: string) {
-  const limits = { deletions: { everyMs: 20, graceMs: 50 }, sync: { pauseAfterFailureMs: 20, absentMs: 0 } };
+  const limits = { deletions: { everyMs: 20, graceMs: 50 }, sync: { absentMs: 0 } };
   const stores = { "/models": {} };
   const cluster = await MemoryCluster.start({ workers: [{}, {}], mounts: [], stores, limits, disk: new NodeDisk() });
   const client = connect({ masters: cluster.masters });
@@ -72,7 +72,7 @@ for (const [what, error] of Object.entries(errors)) {
         (thrown) => !isHeadpondError(thrown, "not-found"),
       );
       store.clearFaults();
-      await cluster.until("the warning ends", async () => (await load(client, version)) === "");
+      assert.equal((await client.load(version)).plan.warning, undefined);
     });
   }
 }
@@ -102,14 +102,13 @@ for (const sync of ["1ms", "always"]) {
         renameSync(away, root);
         await drain(client.sync("/models", { recursive: true }));
         assert.equal((await client.location(config)).file.id, id);
-        return cluster.until("the warning ends", async () => (await load(client, version)) === "");
+        assert.equal((await client.load(version)).plan.warning, undefined);
+        return;
       }
       if (end === "fs sync") await drain(client.sync("/models"));
       else mkdirSync(`${root}/other`);
-      await cluster.until("it is freed", async () => {
-        await drain(client.list("/models"));
-        return !isCached(cluster, id);
-      });
+      await drain(client.sync("/models", { isAutomatic: true }));
+      await cluster.until("it is freed", () => !isCached(cluster, id));
     });
   }
 }

@@ -57,6 +57,7 @@ export function makeModels(
   const scopes = new ClusterScopes({ ...parts, timeoutMs: digestTimeoutMs });
   const unchanged = new UnchangedWeights({
     sharing,
+    silence: stores.silence,
     scopes,
     leadership,
     blockMap,

@@ -4,7 +4,6 @@
  * their store is down, so most callers wait only briefly.
  */
 
-import { BoundedMap } from "../../base/bounded-map.ts";
 import { compareText } from "../../base/compare.ts";
 import { HeadpondError, isHeadpondError, messageOf, toHeadpondError } from "../../base/errors.ts";
 import { type FileDescriptor, sha256Of } from "../../base/file.ts";
@@ -63,18 +62,15 @@ export const stillUploading = `\`headpond publish\` is still uploading it or was
 
 const briefWaitMs = 2000;
 const defectAgeMsMax = 2000;
-/** After a store has exceeded `briefWaitMs`, the shorter wait applies for a while. */
-const slowStore = { waitMs: 100, forMs: 30_000, countMax: 1000 };
+/** For a while after a store has exceeded `briefWaitMs`. */
+const slowStoreWaitMs = 100;
 
 export class Manifests {
   readonly #deps: Dependencies;
   readonly #roles = new WeakMap<Entries, ReadonlyMap<string, FileRole>>();
-  readonly #slowMounts: BoundedMap<MountId, true>;
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
-    const expiry = { afterMs: slowStore.forMs, nowMs: () => dependencies.leadership.clock.monotonicMs() };
-    this.#slowMounts = new BoundedMap({ entriesMax: slowStore.countMax, expiry });
   }
 
   /** Whether the version has an upload marker that no manifest overrides. Reads nothing. */
@@ -366,10 +362,10 @@ export class Manifests {
 
   /** The work continues after the timeout, so that a later request finds its result. */
   async #briefly<T>(mountId: MountId, path: Path, work: Promise<T>): Promise<T> {
-    const isSlow = this.#slowMounts.has(mountId);
     const { silence } = this.#deps.leadership.sync;
-    if (await silence.wait(mountId, path, work, isSlow ? slowStore.waitMs : briefWaitMs)) return work;
-    if (!isSlow && !silence.isSilent(mountId)) this.#slowMounts.set(mountId, true);
+    const isSlow = silence.isPaused(mountId, "manifests");
+    if (await silence.wait(mountId, path, work, isSlow ? slowStoreWaitMs : briefWaitMs)) return work;
+    if (!isSlow && !silence.isSilent(mountId)) silence.pause(mountId, "manifests");
     throw new HeadpondError("timeout", "the under store has not responded yet");
   }
 }

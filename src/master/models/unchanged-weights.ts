@@ -26,6 +26,7 @@ import type { Leadership } from "../leader/leadership.ts";
 import type { ClusterScopes } from "../sharing/cluster-scopes.ts";
 import type { Twin } from "../sharing/shared-contents.ts";
 import type { Located, SharingRule } from "../state/sharing-rule.ts";
+import type { StorePauses } from "../state/silent-stores.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import { committedFile } from "./committed-files.ts";
@@ -38,7 +39,6 @@ import { isDamagedManifest, type ManifestReader } from "./manifest-reader.ts";
 const neighboursMax = 16;
 const sampleBytes = 4 * KiB;
 const refusalsMax = 100_000;
-const pause = { forMs: 30_000, mountsMax: 1000 };
 
 type Dependencies = {
   readonly leadership: Pick<Leadership, "namespace" | "mountById" | "leads" | "clock" | "proposer">;
@@ -46,6 +46,7 @@ type Dependencies = {
   readonly directories: DirectoryIndex;
   readonly manifests: Pick<ManifestReader, "entriesOf" | "checksumsOf">;
   readonly sharing: SharingRule;
+  readonly silence: StorePauses;
   readonly scopes: Pick<ClusterScopes, "mayShare">;
   readonly reader: Pick<FileReader, "read" | "readCached">;
   readonly slices: Pick<TimeSlices, "forEach">;
@@ -59,13 +60,9 @@ export class UnchangedWeights {
   readonly #comparing = new SingleFlight<string, boolean>();
   /** Pairs of ids whose samples differ. A forger gets no second draw. */
   readonly #refused = new BoundedMap<string, true>({ entriesMax: refusalsMax });
-  /** Mounts whose store has been too slow. */
-  readonly #paused: BoundedMap<MountId, true>;
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
-    const expiry = { afterMs: pause.forMs, nowMs: () => dependencies.leadership.clock.monotonicMs() };
-    this.#paused = new BoundedMap({ entriesMax: pause.mountsMax, expiry });
   }
 
   /** The files that may have a cached twin. Makes no request. */
@@ -170,7 +167,8 @@ export class UnchangedWeights {
   async #firstEqual(model: Path, file: FileDescriptor, others: readonly FileDescriptor[]): ReturnType<Twin["confirm"]> {
     for (const other of others) {
       const pair = `${file.id} ${other.id}`;
-      if (this.#paused.has(file.mountId) || this.#refused.has(pair) || other.id === file.id) continue;
+      if (this.#deps.silence.isPaused(file.mountId, "comparison") || this.#refused.has(pair) || other.id === file.id)
+        continue;
       if (await this.#comparing.run(`${pair} ${file.path}`, () => this.#mayReuse(model, file, other, pair)))
         return reuseOf(other);
     }
@@ -201,7 +199,7 @@ export class UnchangedWeights {
         paths,
       );
     } catch (error) {
-      if (signal.aborted) this.#paused.set(file.mountId, true);
+      if (signal.aborted) this.#deps.silence.pause(file.mountId, "comparison");
       logger.warn("could not compare a file with that of a cached version; it is cached separately", {
         ...paths,
         error,

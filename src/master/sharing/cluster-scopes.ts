@@ -3,7 +3,6 @@
  * teams state. Two of its files may share here only if they may share there too.
  */
 
-import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
 import { type Path, parsePath, relativePath } from "../../base/path.ts";
@@ -25,19 +24,13 @@ type Dependencies = {
   readonly timeoutMs: number;
 };
 
-/** A cluster that has failed is not asked for this long. */
-const pause = { forMs: 10_000, mountsMax: 1000 };
-
 export class ClusterScopes {
   readonly #deps: Dependencies;
-  readonly #paused: BoundedMap<MountId, true>;
   /** The last tag of each mounted cluster that has several scopes, or `unknown` after it has failed to name a scope. */
   readonly #tags = new Map<MountId, string>();
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
-    const expiry = { afterMs: pause.forMs, nowMs: () => dependencies.leadership.clock.monotonicMs() };
-    this.#paused = new BoundedMap({ entriesMax: pause.mountsMax, expiry });
   }
 
   /** Changes when the scopes of a mounted cluster may have, as of `refresh`. Empty if each has only one. */
@@ -97,7 +90,7 @@ export class ClusterScopes {
   async #ask(mount: MountRow, paths: readonly Path[]): Promise<readonly string[]> {
     const { leadership, stores, timeoutMs } = this.#deps;
     const message = `the cluster at ${mount.path} does not respond`;
-    if (this.#paused.has(mount.id) || stores.silence.isSilent(mount.id))
+    if (stores.silence.isPaused(mount.id, "scopes") || stores.silence.isSilent(mount.id))
       throw new HeadpondError("unavailable", message);
     using deadline = timeoutSignal(leadership.clock, timeoutMs, { message });
     const keys = paths.map((path) => relativePath(path, mount.path));
@@ -108,7 +101,7 @@ export class ClusterScopes {
       else this.#tags.set(mount.id, tag);
       return scopes;
     } catch (error) {
-      if (paths.length > 0) this.#paused.set(mount.id, true);
+      if (paths.length > 0) stores.silence.pause(mount.id, "scopes");
       throw error;
     }
   }

@@ -1,15 +1,14 @@
 /** Gets evidence about the bytes that workers have cached, where a stated digest is not enough. Nothing here rejects. */
 
-import { BoundedMap } from "../../base/bounded-map.ts";
 import { equalBytes } from "../../base/bytes.ts";
 import { type FileDescriptor, sha256Of } from "../../base/file.ts";
-import type { MountId } from "../../base/ids.ts";
 import { isWithin, type Path, parentPath } from "../../base/path.ts";
 import { KiB } from "../../base/units.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import { timeoutSignal } from "../../io/timeout-signal.ts";
 import type { Located } from "../state/sharing-rule.ts";
+import type { StorePauses } from "../state/silent-stores.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { Sample } from "./separation-plan.ts";
 
@@ -27,22 +26,18 @@ export type ContentProofsDependencies = {
     checksumsOf(file: Located): Promise<Uint8Array | undefined>;
   };
   readonly blockMap: Pick<BlockMap, "holders" | "isComplete">;
+  readonly silence: StorePauses;
   readonly clock: Clock;
   readonly timeoutMs: number;
 };
 
 const samples = { count: 4, bytes: 4 * KiB, timeoutMs: 10_000 };
-/** A silent store is not sampled for this long, so that it delays the other teams only once. */
-const pause = { forMs: 30_000, mountsMax: 1000 };
 
 export class ContentProofs {
   readonly #deps: ContentProofsDependencies;
-  readonly #silent: BoundedMap<MountId, true>;
 
   constructor(dependencies: ContentProofsDependencies) {
     this.#deps = dependencies;
-    const expiry = { afterMs: pause.forMs, nowMs: () => dependencies.clock.monotonicMs() };
-    this.#silent = new BoundedMap({ entriesMax: pause.mountsMax, expiry });
   }
 
   hasManifest(file: Located): boolean {
@@ -74,12 +69,12 @@ export class ContentProofs {
 
   /** Compares a worker's copy with the file's own store, at random positions. */
   async sample(file: FileDescriptor): Promise<Sample> {
-    const { blockMap, reader } = this.#deps;
+    const { blockMap, reader, silence } = this.#deps;
     const { inodeId, contentVersion, sizeBytes } = file;
     const holders = blockMap.holders(inodeId, contentVersion);
     if (!holders.some((worker) => blockMap.isComplete(worker, inodeId, contentVersion)))
       return holders.length === 0 ? "uncached" : "partial";
-    if (this.#silent.has(file.mountId)) return "unknown";
+    if (silence.isPaused(file.mountId, "samples")) return "unknown";
     const length = Math.min(sizeBytes, samples.bytes);
     const draws = crypto.getRandomValues(new BigUint64Array(length === 0 ? 0 : samples.count));
     const positions = new Set(Array.from(draws, (draw) => Number(draw % BigInt(sizeBytes - length + 1))));
@@ -92,7 +87,7 @@ export class ContentProofs {
       );
     };
     const results = await Promise.all(Array.from(positions, (position) => compare(position).catch(() => undefined)));
-    if (signal.aborted) this.#silent.set(file.mountId, true);
+    if (signal.aborted) silence.pause(file.mountId, "samples");
     if (results.includes(false)) return "differs";
     return results.includes(undefined) ? "unknown" : "equal";
   }

@@ -24,7 +24,7 @@ type Parts = BaseParts &
 
 export function makeSharing(parts: Parts) {
   const { leadership, stores, metrics, events, sharing, scopes } = parts;
-  const proofs = new ContentProofs(parts);
+  const proofs = new ContentProofs({ ...parts, silence: stores.silence });
   const separated = new SeparatedCopies(parts);
   const separator = new Separator({ ...parts, proofs, copies: separated });
   const contents = new SharedContents({

@@ -32,8 +32,6 @@ import type { Separator } from "./separator.ts";
 const requestsAtOnce = 32;
 /** Cached confirmations. An evicted one is requested again. */
 const confirmationsMax = 100_000;
-/** An under store is skipped for this long after a failure. */
-const pauseMs = 30_000;
 /** Paths of one content that are searched for a given repository. */
 const pathsMax = 1000;
 /** While all names of each content are in one scope, a few of them speak for it. */
@@ -51,7 +49,7 @@ export type SharedContentsDependencies = {
   readonly proposer: Proposer;
   readonly mountOf: (id: MountId) => SyncedMount | undefined;
   readonly storeOf: (mount: SyncedMount) => Promise<UnderStore>;
-  readonly silence: Pick<SilentStores, "isSilent">;
+  readonly silence: Pick<SilentStores, "isSilent" | "pause" | "isPaused">;
   /** Per request to an under store. */
   readonly timeoutMs: number;
   readonly slices: TimeSlices;
@@ -71,7 +69,6 @@ export class SharedContents {
   readonly #deps: SharedContentsDependencies;
   /** By mount, key and etag. */
   readonly #confirmations = new BoundedMap<string, boolean>({ entriesMax: confirmationsMax });
-  readonly #pausedUntilMs = new Map<MountId, number>();
 
   constructor(dependencies: SharedContentsDependencies) {
     this.#deps = dependencies;
@@ -177,9 +174,9 @@ export class SharedContents {
     find: () => FileDescriptor | undefined,
     signal: AbortSignal | undefined,
   ): Promise<boolean> {
-    const { mountOf, storeOf, clock, logger } = this.#deps;
+    const { mountOf, storeOf, silence, logger } = this.#deps;
     const mount = mountOf(mountId);
-    if (mount === undefined || (this.#pausedUntilMs.get(mountId) ?? 0) > clock.monotonicMs()) return false;
+    if (mount === undefined || silence.isPaused(mountId, "confirmation")) return false;
     try {
       const store = await storeOf(mount);
       if (store.confirm === undefined) return true;
@@ -188,13 +185,13 @@ export class SharedContents {
       const name = JSON.stringify([mountId, file.key, file.etag]);
       const known = this.#confirmations.get(name);
       if (known !== undefined) return known;
-      if (this.#deps.silence.isSilent(mountId)) return false;
+      if (silence.isSilent(mountId)) return false;
       const isConfirmed = await this.#ask(store, file);
       this.#confirmations.set(name, isConfirmed);
       return isConfirmed;
     } catch (error) {
       signal?.throwIfAborted();
-      this.#pausedUntilMs.set(mountId, clock.monotonicMs() + pauseMs);
+      silence.pause(mountId, "confirmation");
       logger.warn("under store did not confirm its listing; its files are cached without deduplication", {
         mount: mount.path,
         error,

@@ -5,7 +5,7 @@ import type { MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
-import { SilentStores, silenceLimits } from "./silent-stores.ts";
+import { pausesMs, SilentStores, silenceLimits } from "./silent-stores.ts";
 
 const id = 1 as MountId;
 const [chat, other] = ["/models/chat", "/models/other"] as [Path, Path];
@@ -176,4 +176,25 @@ test("what a store's client answers from memory ends no silence, also as a probe
   responses++;
   await clock.advance(2 * silenceLimits.probeEveryMs);
   assert.ok(!silence.isSilent(id));
+});
+
+test("a pause is for one mount and one kind of request, and ends with its time or with a silence", async () => {
+  const clock = new ManualClock();
+  const silence = new SilentStores({ clock, logger: silentLogger });
+  const sibling = 2 as MountId;
+  for (const each of [id, sibling]) silence.shareWith(each, "home");
+  const paused = () => [
+    silence.isPaused(id, "digests"),
+    silence.isPaused(id, "root"),
+    silence.isPaused(sibling, "digests"),
+  ];
+  silence.pause(id, "digests");
+  await silence.ask(id, async () => {});
+  assert.deepEqual(paused(), [true, false, false]);
+  await clock.advance(pausesMs.digests);
+  assert.deepEqual(paused(), [false, false, false]);
+  await assert.rejects(silence.ask(id, () => Promise.reject(new HeadpondError("unavailable", "down"))));
+  silence.pause(id, "digests");
+  await silence.ask(sibling, async () => {});
+  assert.deepEqual(paused(), [false, false, false]);
 });

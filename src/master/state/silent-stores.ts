@@ -7,6 +7,8 @@
  *
  * A caller whose time is nearly up gives up earlier, for its own path. A store that answers with an error is not silent,
  * but the paths that it has failed to confirm are outdated too.
+ *
+ * After a failure, each kind of optional request leaves a mount alone for a while. The end of a silence ends these pauses.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
@@ -39,6 +41,30 @@ export const silenceLimits = {
   outdatedMax: 1000,
 } as const;
 
+export const pausesMs = {
+  /** Of stale metadata, in the background. */
+  refresh: 5000,
+  /** Polls of a mount's current root. */
+  root: 30_000,
+  /** The same, while a new root is being indexed. */
+  indexing: 2000,
+  /** Of files that are already cached. */
+  digests: 30_000,
+  /** Whether the store really has a content that is cached for another repository. */
+  confirmation: 30_000,
+  /** Of a file with that of a cached version. */
+  comparison: 30_000,
+  /** Of cached copies that are separated, so that a store delays the other teams only once. */
+  samples: 30_000,
+  /** Of another cluster's files. */
+  scopes: 10_000,
+  /** Starts still ask for manifests, but wait less. */
+  manifests: 30_000,
+} as const;
+
+export type RequestKind = keyof typeof pausesMs;
+export type StorePauses = Pick<SilentStores, "pause" | "isPaused">;
+
 /** A short request that changes nothing. The probe repeats it with a signal of its own. */
 export type StoreRequest<T> = (signal: AbortSignal | undefined) => Promise<T>;
 
@@ -50,6 +76,8 @@ class Store {
   readonly running = new Set<Running>();
   /** A waiter that has given up stays until its work ends only if it is overdue. */
   readonly waiters = new Set<Waiter>();
+  /** By mount and kind of request. */
+  readonly pausedUntilMs = new Map<`${MountId} ${RequestKind}`, number>();
   /** When a refresh of each path last failed. */
   readonly outdated = new BoundedMap<Path, number>({ entriesMax: silenceLimits.outdatedMax });
   answeredMs = Number.NEGATIVE_INFINITY;
@@ -112,6 +140,14 @@ export class SilentStores {
     const { outdated } = this.#storeOf(id);
     for (const [other, failedMs] of [...outdated])
       if (failedMs < beganMs && overlap(other, path)) outdated.delete(other);
+  }
+
+  pause(id: MountId, kind: RequestKind): void {
+    this.#storeOf(id).pausedUntilMs.set(`${id} ${kind}`, this.#nowMs + pausesMs[kind]);
+  }
+
+  isPaused(id: MountId, kind: RequestKind): boolean {
+    return (this.#stores.get(id)?.pausedUntilMs.get(`${id} ${kind}`) ?? Number.NEGATIVE_INFINITY) > this.#nowMs;
   }
 
   /** For how long the running requests have waited without any answer. */
@@ -260,6 +296,7 @@ export class SilentStores {
       store.silence.abort();
       store.silence = undefined;
       store.recoveredMs = store.answeredMs;
+      store.pausedUntilMs.clear();
       this.#deps.logger.info("an under store responds again", { mountId: id });
       if (store.running.size > 0) this.#checkLater(id, store);
     }

@@ -13,7 +13,6 @@ import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import type { MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
-import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
 import type { SilentStores } from "../state/silent-stores.ts";
@@ -23,8 +22,6 @@ import type { SyncedMount } from "./view.ts";
 const requestsAtOnce = 32;
 /** Objects whose answer is remembered. An evicted one is queried again. */
 const answersMax = 200_000;
-/** Cached files of an under store are not queried for this long after a failure. */
-const pauseMs = 30_000;
 
 export type ListedDigestsDependencies = {
   readonly storeOf: (mount: SyncedMount) => Promise<UnderStore>;
@@ -32,8 +29,7 @@ export type ListedDigestsDependencies = {
   readonly lookUp: (path: Path, mount: SyncedMount) => Promise<void>;
   /** How long a request waits for the digests of cached files. */
   readonly timeoutMs: number;
-  readonly silence: Pick<SilentStores, "wait">;
-  readonly clock: Clock;
+  readonly silence: Pick<SilentStores, "wait" | "pause" | "isPaused">;
   readonly logger: Logger;
 };
 
@@ -51,7 +47,6 @@ export class ListedDigests {
   readonly #answers = new BoundedMap<string, boolean>({ entriesMax: answersMax });
   /** Mounts whose listings have all of their digests. */
   readonly #complete = new WeakSet<SyncedMount>();
-  readonly #pausedUntilMs = new Map<MountId, number>();
 
   constructor(dependencies: ListedDigestsDependencies) {
     this.#deps = dependencies;
@@ -111,8 +106,8 @@ export class ListedDigests {
 
   /** Only logs a failure of the under store. */
   async #askBriefly(files: readonly FileDescriptor[], mount: SyncedMount, signal: AbortSignal | undefined) {
-    const { clock, logger, timeoutMs, silence } = this.#deps;
-    if ((this.#pausedUntilMs.get(mount.id) ?? 0) > clock.monotonicMs()) return;
+    const { logger, timeoutMs, silence } = this.#deps;
+    if (silence.isPaused(mount.id, "digests")) return;
     const late = new AbortController();
     try {
       const asking = this.#askAll(files, mount, late.signal);
@@ -120,7 +115,7 @@ export class ListedDigests {
         throw new HeadpondError("timeout", "the under store has not responded yet");
     } catch (error) {
       signal?.throwIfAborted();
-      this.#pausedUntilMs.set(mount.id, clock.monotonicMs() + pauseMs);
+      silence.pause(mount.id, "digests");
       logger.warn("could not query the digests of cached files again", { mount: mount.path, error });
     } finally {
       late.abort();

@@ -19,10 +19,6 @@ import type { SyncedInode, SyncedMount } from "./view.ts";
 
 /** Root changes tolerated during one lookup. */
 const movesMax = 10;
-/** Background polling of a root pauses for this long after a failure. */
-const pauseMs = 30_000;
-/** The same while the new root is being indexed. */
-const indexingPauseMs = 2000;
 
 export type RootedSyncDependencies = MetadataSyncDependencies & {
   /** Whether a directory was known below the mount's previous root. */
@@ -32,7 +28,6 @@ export type RootedSyncDependencies = MetadataSyncDependencies & {
 export class RootedSync extends MetadataSync {
   readonly #deps: RootedSyncDependencies;
   readonly #rootChecks = new SingleFlight<MountId, void>();
-  readonly #pausedUntilMs = new Map<MountId, number>();
   /** Mounts that move as soon as their new root is indexed. */
   readonly #indexing = new Set<MountId>();
   /** Per mount row: the variant that is passed to `MetadataSync`. */
@@ -51,15 +46,20 @@ export class RootedSync extends MetadataSync {
 
   /** Polls the roots that are due, in the background. The leader calls this periodically. */
   followRoots(mounts: readonly SyncedMount[]): void {
-    const nowMs = this.#deps.clock.monotonicMs();
+    const { silence } = this;
     for (const mount of mounts) {
       if (mount.root === undefined) continue;
       const isMoving = wasChanged(mount) || this.#indexing.has(mount.id);
       if (!isMoving && (policyOf(mount).kind !== "interval" || this.#isSeen(mount))) continue;
-      if (this.#rootChecks.has(mount.id) || (this.#pausedUntilMs.get(mount.id) ?? 0) > nowMs) continue;
+      if (
+        this.#rootChecks.has(mount.id) ||
+        silence.isPaused(mount.id, "root") ||
+        silence.isPaused(mount.id, "indexing")
+      )
+        continue;
       this.#checkRoot(mount).catch((error: unknown) => {
         const isIndexing = isInProgress(error);
-        this.#pausedUntilMs.set(mount.id, this.#deps.clock.monotonicMs() + (isIndexing ? indexingPauseMs : pauseMs));
+        silence.pause(mount.id, isIndexing ? "indexing" : "root");
         if (isIndexing || isHeadpondError(error, "cancelled", "not-leader")) return;
         this.#deps.logger.warn("could not get the under store's current root; using cached metadata", {
           mount: mount.path,

@@ -39,8 +39,6 @@ export type SyncLimits = {
   readonly rememberedMax: number;
   /** Lifetime of a negative lookup result. */
   readonly absentMs: number;
-  /** Background refreshes skip an under store for this long after one has failed. */
-  readonly pauseAfterFailureMs: number;
   /** Concurrent listings per tree. */
   readonly listingsAtOnce: number;
   /** Concurrent background refreshes. Beyond this, stale metadata is served for longer. */
@@ -56,7 +54,6 @@ export type SyncLimits = {
 export const syncLimits: SyncLimits = {
   rememberedMax: 100_000,
   absentMs: 2000,
-  pauseAfterFailureMs: 5000,
   listingsAtOnce: 8,
   backgroundMax: 32,
   backgroundPerMount: 8,
@@ -115,7 +112,6 @@ export class MetadataSync {
   /** By path and root of the mount. */
   readonly #lookups = new SingleFlight<string, void>();
   readonly #refreshes = new Map<Path, Refresh>();
-  readonly #pausedUntilMs = new Map<MountId, number>();
   readonly #background: Slots;
 
   constructor(dependencies: MetadataSyncDependencies) {
@@ -411,7 +407,7 @@ export class MetadataSync {
     signal: AbortSignal,
     age: { readonly sinceMs: number } & TreeChoice,
   ): Promise<number | undefined> {
-    if (this.#isPaused(mount)) return undefined;
+    if (this.silence.isPaused(mount.id, "refresh")) return undefined;
     let oldestMs: number | undefined;
     // Concurrent callers share the directory listings.
     const done = this.#orPause(path, mount, async () => {
@@ -471,6 +467,7 @@ export class MetadataSync {
     let refresh = this.#refreshes.get(path);
     if (refresh === undefined) {
       const done = this.#inBackground(path, mount, work);
+      if (this.silence.isPaused(mount.id, "refresh")) this.silence.noteOutdated(mount.id, path);
       if (done === undefined) return undefined;
       refresh = { done: done.finally(() => this.#refreshes.delete(path)), isSlow: false };
       this.#refreshes.set(path, refresh);
@@ -600,7 +597,9 @@ export class MetadataSync {
 
   /** Returns undefined if the under store is paused or too many refreshes are running. Never rejects. */
   #inBackground(path: Path, mount: SyncedMount, work: () => Promise<void>): Promise<void> | undefined {
-    const release = this.#isPaused(mount) ? undefined : this.#background.tryTake({ store: mount.id });
+    const release = this.silence.isPaused(mount.id, "refresh")
+      ? undefined
+      : this.#background.tryTake({ store: mount.id });
     return release && this.#orPause(path, mount, work).finally(release);
   }
 
@@ -610,7 +609,7 @@ export class MetadataSync {
       await this.#noting(path, mount, work);
     } catch (error) {
       if (!isStoreFault(error)) return;
-      this.#pausedUntilMs.set(mount.id, this.#deps.clock.monotonicMs() + this.#limits.pauseAfterFailureMs);
+      this.silence.pause(mount.id, "refresh");
       const message = "could not refresh from the under store; using cached metadata";
       this.#deps.logger.warn(message, { mount: mount.path, error });
     }
@@ -626,10 +625,6 @@ export class MetadataSync {
       if (isStoreFault(error) && this.#deps.view.inode(path) !== undefined) this.silence.noteOutdated(id, path);
       throw error;
     }
-  }
-
-  #isPaused({ id }: SyncedMount): boolean {
-    return (this.#pausedUntilMs.get(id) ?? 0) > this.#deps.clock.monotonicMs();
   }
 
   #policyOf(mount: SyncedMount): SyncPolicy {
