@@ -8,7 +8,6 @@ import type { JobLimits } from "./jobs/jobs.ts";
 import type { JobRunLimits } from "./jobs/run.ts";
 import type { IntentLimits } from "./leader/intents.ts";
 import type { StagedWriteLimits } from "./leader/staged-writes.ts";
-import type { DeadVersionLimits } from "./pins/dead-versions.ts";
 import type { DeletionLimits } from "./pins/deleted-copies.ts";
 import type { PublishingLimits } from "./policies/publishing.ts";
 import type { ReplicationLimits } from "./replication/replication-manager.ts";
@@ -41,7 +40,6 @@ export type MasterLimits = {
   readonly replication: Partial<ReplicationLimits>;
   readonly publishing: Partial<PublishingLimits>;
   readonly housekeeping: Partial<HousekeepingLimits>;
-  readonly deadVersions: Partial<DeadVersionLimits>;
   readonly deletions: Partial<DeletionLimits>;
   readonly events: Partial<EventLimits>;
   readonly storeRefresh: Partial<StoreRefreshLimits>;
@@ -65,7 +63,6 @@ export const masterLimits: MasterLimits = {
   replication: {},
   publishing: {},
   housekeeping: {},
-  deadVersions: {},
   deletions: {},
   events: {},
   storeRefresh: {},

@@ -127,7 +127,7 @@ test("a file that its store has lost is read to the end from another store with 
 
 test("shared blocks stay cached until the last file with those bytes is removed", async () => {
   const limits = {
-    deadVersions: { graceMs: 20 },
+    deletions: { everyMs: 10, graceMs: 20 },
     housekeeping: { intervalMs: 10, sweepIntervalMs: 10 },
   };
   await withCluster({ limits }, async (cluster, client) => {
@@ -146,7 +146,7 @@ test("shared blocks stay cached until the last file with those bytes is removed"
 });
 
 test("the replaced content of a pinned path is freed", async () => {
-  const limits = { deadVersions: { graceMs: 20 }, housekeeping: { intervalMs: 10 } };
+  const limits = { deletions: { everyMs: 10, overwrittenGraceMs: 20 } };
   await withCluster({ limits }, async (cluster, client) => {
     await client.pin("/a");
     const held = (): number[] =>

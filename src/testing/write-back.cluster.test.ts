@@ -42,7 +42,7 @@ async function withWorld(archive: Partial<ArchiveLimits>, run: (world: World) =>
     archive: { settleMs: 0, fullWaitMs: 60_000, intervalMs: 10, retryMinMs: 10, retryMaxMs: 50, ...archive },
     writes: { discardAgainMs: 10 },
     housekeeping: { intervalMs: 20 },
-    deadVersions: { graceMs: 0 },
+    deletions: { everyMs: 20, graceMs: 0, overwrittenGraceMs: 0 },
   };
   await withCluster({ limits }, async (cluster, client) => {
     await client.mount("/runs", "workers://", { options });

@@ -7,7 +7,6 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { type FileDescriptor, sha256Of } from "../../base/file.ts";
-import type { MountId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { manifestName } from "../../base/models/model-files.ts";
 import { versionsAbove } from "../../base/models/published-files.ts";

@@ -1,7 +1,8 @@
 /**
- * Frees the cached files whose paths were deleted, sooner than dead-versions.ts frees overwritten ones, and also from a
- * directory that a worker has just stopped exporting. It remembers the path of each cached content, because the
- * namespace no longer knows that of a deleted one.
+ * Frees the cached files that were deleted or overwritten, each after its own delay. Deleted ones go sooner, and also from
+ * a directory that a worker has just stopped exporting. Only a leader that has committed an entry in its term does so: it
+ * has every acknowledged change, so an unknown version is really dead. It remembers the path of each cached content,
+ * because the namespace no longer knows that of a deleted one.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
@@ -24,6 +25,8 @@ export type DeletionLimits = {
   readonly everyMs: number;
   /** Lets a reader that has just opened a file finish. The order is repeated after the same time. */
   readonly graceMs: number;
+  /** The same for an overwritten content. */
+  readonly overwrittenGraceMs: number;
   /** How often a cluster asks one that it mounts whether its cached directories still exist. */
   readonly askEveryMs: number;
 };
@@ -31,14 +34,18 @@ export type DeletionLimits = {
 export const deletionLimits: DeletionLimits = {
   everyMs: 1000,
   graceMs: 20_000,
+  overwrittenGraceMs: 60_000,
   askEveryMs: 10_000,
 };
 
 const pathsMax = 1_000_000;
 const pageVersions = 2000;
+/** Beyond this, overwritten contents are left to a later round of the scan. */
+const waitingMax = 100_000;
 
 /** `keptBy`: what still needs the content although no file has it. `dueMs` is monotonic. */
-export type Deleted = {
+type Unwanted = {
+  readonly isOverwritten: boolean;
   readonly path: Path | undefined;
   readonly sizeBytes: number;
   readonly keptBy: "commit" | "archive" | undefined;
@@ -49,10 +56,10 @@ type Dependencies = {
   readonly terms: Terms;
   readonly namespace: Namespace;
   readonly changes: Pick<ChangedPaths, "index" | "since">;
-  readonly blockMap: Pick<BlockMap, "onChange" | "slice" | "holders" | "heldBy">;
+  readonly blockMap: Pick<BlockMap, "onChange" | "versionCount" | "slice" | "holders" | "heldBy">;
   readonly held: Pick<RetainedVersions, "has" | "isKnown">;
   readonly separated: Pick<SeparatedCopies, "sources">;
-  readonly pins: Pick<PinReconciler, "free">;
+  readonly pins: Pick<PinReconciler, "check" | "free">;
   readonly slices: Pick<TimeSlices, "pauseIfDue">;
   readonly clock: Clock;
   readonly limits?: Partial<DeletionLimits> | undefined;
@@ -61,7 +68,9 @@ type Dependencies = {
 class TermState {
   /** Cached contents that have not been checked yet. */
   readonly added = new Set<FileVersionId>();
-  readonly deleted = new Map<FileVersionId, Deleted>();
+  readonly unwanted = new Map<FileVersionId, Unwanted>();
+  /** In the block map. */
+  cursor = 0;
   /** The log index up to which all removals are known. */
   checkedIndex = -1;
   restUntilMs = 0;
@@ -87,29 +96,29 @@ export class DeletedCopies {
     });
   }
 
-  get all(): ReadonlyMap<FileVersionId, Deleted> {
-    return this.#state().deleted;
+  /** The deleted ones. */
+  get all(): ReadonlyMap<FileVersionId, Unwanted> {
+    return new Map([...this.#state().unwanted].filter(([, { isOverwritten }]) => !isOverwritten));
   }
 
   lead(term: Term): void {
+    const { blockMap, clock } = this.#deps;
     const state = this.#state();
-    const isDue = (): boolean =>
-      state.added.size + state.deleted.size > 0 ||
-      (this.#paths.size > 0 && state.checkedIndex < this.#deps.changes.index);
+    const isDue = (): boolean => blockMap.versionCount + state.added.size + state.unwanted.size > 0;
     term.loop("deleted-copies", { everyMs: this.#limits.everyMs, isDue }, async (signal) => {
-      if (this.#deps.clock.monotonicMs() >= state.restUntilMs) await this.refresh(signal);
+      if (clock.monotonicMs() >= state.restUntilMs) await this.refresh(signal);
       this.#freeDue(state);
     });
   }
 
-  /** Makes `all` include every removal so far. */
+  /** Makes `all` include every removal so far. That takes a whole round of the scan, which otherwise advances by a page. */
   async refresh(signal: AbortSignal): Promise<void> {
     const { changes, namespace, clock, slices } = this.#deps;
     const state = this.#state();
     const [{ index }, beganMs] = [changes, clock.monotonicMs()];
     const mayHaveRemoval =
       changes.since(state.checkedIndex)?.some(({ kind, path }) => kind !== "note" && !namespace.find(path)) ?? true;
-    for (const id of mayHaveRemoval ? this.#cached() : [...state.added, ...state.deleted.keys()]) {
+    for (const id of mayHaveRemoval ? this.#cached() : [...state.added, ...this.all.keys(), ...this.#nextDead(state)]) {
       await slices.pauseIfDue();
       signal.throwIfAborted();
       this.#check(state, id);
@@ -131,7 +140,7 @@ export class DeletedCopies {
 
   *#cached(): Generator<FileVersionId> {
     // Those that have left the caches are checked too, to forget them.
-    yield* [...this.#state().added, ...this.#state().deleted.keys()];
+    yield* [...this.#state().added, ...this.#state().unwanted.keys()];
     let cursor = 0;
     do {
       const { versions, next } = this.#deps.blockMap.slice(cursor, pageVersions);
@@ -140,15 +149,33 @@ export class DeletedCopies {
     } while (cursor !== 0);
   }
 
-  #check({ added, deleted }: TermState, id: FileVersionId): void {
-    added.delete(id);
-    const found = this.#holders(id).length === 0 ? undefined : this.#ifDeleted(id);
-    const dueMs = deleted.get(id)?.dueMs ?? this.#deps.clock.monotonicMs() + this.#limits.graceMs;
-    if (found === undefined) deleted.delete(id);
-    else deleted.set(id, { ...found, dueMs });
+  #nextDead(state: TermState): FileVersionId[] {
+    const { blockMap, namespace } = this.#deps;
+    const { versions, next } = blockMap.slice(state.cursor, pageVersions);
+    state.cursor = next;
+    return versions.flatMap((version) => (lifeOf(version, namespace) === "dead" ? version.id : []));
   }
 
-  #ifDeleted(id: FileVersionId): Omit<Deleted, "dueMs"> | undefined {
+  #check({ added, unwanted }: TermState, id: FileVersionId): void {
+    added.delete(id);
+    const known = unwanted.get(id);
+    const found = this.#holders(id).length === 0 ? undefined : this.#ifUnwanted(id);
+    if (found === undefined || (found.isOverwritten && known === undefined && unwanted.size >= waitingMax)) {
+      unwanted.delete(id);
+      return;
+    }
+    const isKnown = known !== undefined && known.isOverwritten === found.isOverwritten;
+    unwanted.set(id, { ...found, dueMs: isKnown ? known.dueMs : this.#dueMs(found) });
+    // Workers may evict it from now on.
+    if (found.keptBy === undefined && (known === undefined || known.keptBy !== undefined)) this.#deps.pins.check([id]);
+  }
+
+  #dueMs({ isOverwritten }: Pick<Unwanted, "isOverwritten">): number {
+    const { graceMs, overwrittenGraceMs } = this.#limits;
+    return this.#deps.clock.monotonicMs() + (isOverwritten ? overwrittenGraceMs : graceMs);
+  }
+
+  #ifUnwanted(id: FileVersionId): Omit<Unwanted, "dueMs"> | undefined {
     const { namespace, held } = this.#deps;
     const version = parseFileVersionId(id);
     const current = namespace.current(id);
@@ -159,28 +186,30 @@ export class DeletedCopies {
     const life = lifeOf(version, namespace);
     const { path, sizeBytes = 0 } = this.#paths.get(id) ?? namespace.places(id, 1)[0] ?? {};
     const isOverwritten = (path === undefined ? namespace.get(version.inodeId) : namespace.find(path)) !== undefined;
+    if (life === "dead") return { isOverwritten, path, sizeBytes, keptBy: undefined };
     if (life === "uncommitted" || isOverwritten) return undefined;
-    if (life === "dead") return { path, sizeBytes, keptBy: undefined };
-    if (namespace.archives.copyOf(id) !== undefined) return { path, sizeBytes, keptBy: "archive" };
+    if (namespace.archives.copyOf(id) !== undefined) return { isOverwritten, path, sizeBytes, keptBy: "archive" };
     // A file system, and the root of a mount, keep a directory whose files are all gone.
     const directory = path && namespace.find(parentPath(path) ?? path);
     const isEmptied = directory?.childCount === 0 && held.isKnown && !held.has(id);
-    return { path, sizeBytes, keptBy: isEmptied ? undefined : "commit" };
+    return { isOverwritten, path, sizeBytes, keptBy: isEmptied ? undefined : "commit" };
   }
 
   #freeDue(state: TermState): void {
     const { pins, separated, clock } = this.#deps;
     const [nowMs, { sources }] = [clock.monotonicMs(), separated];
-    const copies = new Map<WorkerId, FileVersionId[]>();
-    for (const [id, { dueMs }] of state.deleted) {
+    const [deleted, overwritten] = [new Map<WorkerId, FileVersionId[]>(), new Map<WorkerId, FileVersionId[]>()];
+    for (const [id, { dueMs }] of state.unwanted) {
       if (dueMs > nowMs || sources.has(id)) continue;
       this.#check(state, id);
-      const entry = state.deleted.get(id);
-      if (entry === undefined) continue;
-      entry.dueMs = nowMs + this.#limits.graceMs;
-      if (entry.keptBy === undefined) for (const worker of this.#holders(id)) appendTo(copies, worker, id);
+      const entry = state.unwanted.get(id);
+      if (entry === undefined || entry.dueMs > nowMs) continue;
+      entry.dueMs = this.#dueMs(entry);
+      if (entry.keptBy !== undefined) continue;
+      for (const worker of this.#holders(id)) appendTo(entry.isOverwritten ? overwritten : deleted, worker, id);
     }
-    if (copies.size > 0) pins.free(copies, { isRequested: true });
+    if (deleted.size > 0) pins.free(deleted, { isRequested: true });
+    if (overwritten.size > 0) pins.free(overwritten);
   }
 
   #holders(id: FileVersionId): WorkerId[] {

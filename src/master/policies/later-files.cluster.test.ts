@@ -37,8 +37,10 @@ async function served(context: TestContext, directory: string) {
       cluster.put(`${directory}/${name}`, bytes, { etag: `"${randomUUID()}"` });
     // This records the commit, but answers with the served one if it is rejected.
     await client.revision(directory);
-    const listed = await Array.fromAsync(client.list(directory));
-    return digestOf(listed.map((file) => ({ path: baseName(file.path), file: file as never })));
+    const listed: Parameters<typeof digestOf>[0][number][] = [];
+    for await (const { path } of client.list(directory))
+      listed.push({ path: baseName(path), file: (await client.location(path)).file });
+    return digestOf(listed);
   };
   const commitOfProd = async () => (await client.revision(series, "prod").catch(() => undefined))?.commit;
   const reaches = (commit: string) => cluster.until("prod has it", async () => (await commitOfProd()) === commit);
@@ -83,7 +85,7 @@ test("a file that was added to a served version may be rewritten, but one of its
 
 test("a version that 0.12.0 has made of an added file keeps its contents", async (context) => {
   const directory = `${series}/v1`;
-  const { cluster, client, write, reaches, alias } = await served(context, directory);
+  const { cluster, write, reaches, alias } = await served(context, directory);
   const { namespace } = cluster.master;
   await reaches(await write({ "predictions.jsonl": "x" }));
   // As that release recorded it, here or at this site's home.

@@ -21,7 +21,12 @@ describe("workers:// files", () => {
 
   const begin = async (copies = 2, healAfterMs = 150): Promise<void> => {
     const replication = { intervalMs: 10, healAfterMs, retryAfterMs: 200 };
-    const limits = { jobs: { tickMs: 10 }, replication, settleMaxMs: 50, deadVersions: { graceMs: 50 } };
+    const limits = {
+      jobs: { tickMs: 10 },
+      replication,
+      settleMaxMs: 50,
+      deletions: { graceMs: 50, overwrittenGraceMs: 50 },
+    };
     test = await TestMaster.start({ virtual: true, limits: { ...limits, housekeeping: { intervalMs: 20 } } });
     const options = { copies: String(copies) };
     await test.client.call(methods.mount, { path: "/runs", uri: workersUri, options });

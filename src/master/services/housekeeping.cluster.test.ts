@@ -22,7 +22,7 @@ describe("a master's housekeeping and retention", () => {
       ...limits,
       limits: {
         housekeeping: { intervalMs: 10, sweepIntervalMs: 20 },
-        deadVersions: { graceMs: 30 },
+        deletions: { everyMs: 10, graceMs: 30, overwrittenGraceMs: 30 },
         ...limits.limits,
       },
     });

@@ -1,6 +1,6 @@
 /**
  * Background work of the leader, in bounded slices: follows under store roots, reclaims rows of removed trees, expires
- * TTLs and sessions, aborts abandoned writes, and frees dead versions on workers. Sessions expire only after the master
+ * TTLs and sessions, and aborts abandoned writes. Sessions expire only after the master
  * has led for a full session timeout, because clients could not renew them earlier.
  */
 
@@ -11,9 +11,6 @@ import type { Namespace } from "../../namespace/namespace.ts";
 import type { Intents } from "../leader/intents.ts";
 import type { Pauses } from "../leader/pauses.ts";
 import type { StagedWriteService } from "../leader/staged-writes.ts";
-import type { DeadVersions } from "../pins/dead-versions.ts";
-import type { PinReconciler } from "../pins/reconciler.ts";
-import type { SeparatedCopies } from "../sharing/separated-copies.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { Term } from "../state/term.ts";
 import type { FreeService } from "./free.ts";
@@ -47,9 +44,6 @@ export type HousekeepingDependencies = {
   readonly followHub?: (signal: AbortSignal) => void;
   readonly intents: Intents;
   readonly writes: Pick<StagedWriteService, "sweep">;
-  readonly deadVersions: () => DeadVersions;
-  readonly separated: Pick<SeparatedCopies, "sources">;
-  readonly pins: Pick<PinReconciler, "check" | "freeEverywhere">;
   readonly frees: Pick<FreeService, "freePath">;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -67,7 +61,7 @@ export class Housekeeping {
   }
 
   lead(term: Term): void {
-    const { clock, pauses, followRoots, followHub, writes, intents, deadVersions, pins } = this.#deps;
+    const { clock, pauses, followRoots, followHub, writes, intents } = this.#deps;
     const { intervalMs, sweepIntervalMs, sessionTimeoutMs, sliceRows } = this.#limits;
     const startedMs = clock.monotonicMs();
     let sweptMs = startedMs;
@@ -86,10 +80,6 @@ export class Housekeeping {
         await intents.giveUpOldCreates(sliceRows);
       }
       if (this.#reclaimIsDue) await this.#reclaim(signal);
-      const { found, expired } = deadVersions().step();
-      pins.check(found);
-      const { sources } = this.#deps.separated;
-      pins.freeEverywhere(expired.filter((id) => !sources.has(id)));
     });
   }
 

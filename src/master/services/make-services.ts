@@ -36,7 +36,6 @@ import { WorkerOrders } from "../leader/worker-orders.ts";
 import type { ModelParts } from "../models/make-models.ts";
 import type { MasterContext } from "../options.ts";
 import { OriginRateLimits } from "../origin/rate-limits.ts";
-import { DeadVersions } from "../pins/dead-versions.ts";
 import type { DeletedCopies } from "../pins/deleted-copies.ts";
 import type { PinReconciler } from "../pins/reconciler.ts";
 import { SharedCopies } from "../pins/shared-copies.ts";
@@ -221,9 +220,6 @@ export function makeServices(context: MasterContext, parts: Components) {
     pauses,
     proposer,
     intents,
-    separated: parts.models.separated,
-    deadVersions: terms.local(() => new DeadVersions({ namespace, blockMap, clock, limits: limits.deadVersions })),
-    pins,
     frees,
     clock,
     logger,

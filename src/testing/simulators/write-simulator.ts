@@ -202,7 +202,7 @@ class WriteSimulation {
         masterLimits: {
           housekeeping: { sessionTimeoutMs: profile.sessionTimeoutMs, intervalMs: 250 },
           writes: { leaseMs: 2000, discardRetryMs: 500, discardAgainMs: 250 },
-          deadVersions: { graceMs: 500 },
+          deletions: { everyMs: 250, graceMs: 500, overwrittenGraceMs: 500 },
           intents: { backoffMinMs: 50, backoffMaxMs: 500 },
           events: { keptMax: 256 },
           settleMs: 100,
