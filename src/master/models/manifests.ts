@@ -297,11 +297,14 @@ export class Manifests {
       const found: Comparison = this.#isStrict(manifest)
         ? { defect: describeMissing(missing, version, entries) ?? replaced() }
         : await this.#judge(version, { entries, present, missing }, signal);
-      const isPublished = async (name: string): Promise<boolean> => {
+      const has = async (name: string): Promise<boolean> => {
         const shard = present.find(({ entry }) => entry.name === name);
         return shard !== undefined && seemsPublished(stored, shard);
       };
-      return { ...found, defect: found.defect ?? (await whole.defectOf(version, isPublished, signal)) };
+      const isProven = present.every(
+        (each) => !isModelWeights(each.entry.name) || provenSha256(each) === each.entry.sha256,
+      );
+      return { ...found, defect: found.defect ?? (await whole.defectOf(version, { isProven, has }, signal)) };
     } catch (error) {
       if (isDamagedManifest(error)) return { defect: error.message };
       throw error;

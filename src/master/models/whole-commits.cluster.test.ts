@@ -85,7 +85,10 @@ for (const [history, steps] of Object.entries(histories)) {
           await start();
           await cluster.until("it is the whole commit", async () => {
             const { attributes } = await client.stat(versionPath);
-            const { files: shards } = await client.revision(versionPath, attributes["revision.whole"] ?? "main");
+            const { files: shards } = await client.revision(
+              versionPath,
+              attributes["revision.whole"]?.split(" ")[0] ?? "main",
+            );
             const etags = await Promise.all(
               shards.map(async ({ file }) => (await client.stat(file.path).catch(() => undefined))?.etag),
             );

@@ -27,12 +27,16 @@ import type { FileReader } from "./file-reader.ts";
 import { neededFiles, type VersionFiles } from "./needed-files.ts";
 import type { TreeFiles } from "./tree-files.ts";
 
-/** On a directory with shards that has had a manifest: its last commit without a defect. */
-export const wholeAttribute = "revision.whole";
+/**
+ * On a directory with shards that has had a manifest: its last commit without a known defect. If the store's metadata do
+ * not show that the shards are those of the manifest, as in a replica, the word `unproven` follows. They then count only
+ * while they are cached, because workers have verified that.
+ */
+const wholeAttribute = "revision.whole";
 
 export type WholeCommitsDependencies = {
   readonly leadership: Pick<Leadership, "namespace" | "mountOf" | "proposer" | "leads">;
-  readonly files: Pick<TreeFiles, "known">;
+  readonly files: Pick<TreeFiles, "known" | "isCached">;
   readonly earlier: Pick<EarlierCommits, "latestWith">;
   readonly changes: Pick<ChangedPaths, "index" | "isUnchanged">;
   readonly inspection: Pick<Inspection, "shardSets" | "defectOf">;
@@ -44,8 +48,13 @@ export type WholeCommitsDependencies = {
   readonly closing: AbortSignal;
 };
 
-/** Whether the present file of this name is the one in the directory's manifest. */
-type IsPublished = (name: string) => Promise<boolean>;
+/** A manifest that has shown no defect. */
+type Manifest = {
+  /** Whether the store's metadata show that all weights are its own. */
+  readonly isProven: boolean;
+  /** Whether the present file of this name seems to be its own. */
+  readonly has: (name: string) => Promise<boolean>;
+};
 type Weights = ReadonlyMap<string, FileDescriptor>;
 type Shards = { readonly weights: Weights; readonly marker: FileDescriptor | undefined };
 type Pair = { readonly name: string; readonly old: FileDescriptor; readonly file: FileDescriptor };
@@ -71,7 +80,7 @@ export class WholeCommits {
 
   /** The latest ones, which must stay retained. */
   latest(path: Path): string[] {
-    return [this.#recorded(path) ?? [], this.#deps.publishedIn(path).at(-1)?.commit ?? []].flat();
+    return [this.#recorded(path)?.commit ?? [], this.#deps.publishedIn(path).at(-1)?.commit ?? []].flat();
   }
 
   /** What has been found so far, for an earlier commit or while the store is slow. Reads nothing. */
@@ -79,10 +88,10 @@ export class WholeCommits {
     return this.#defects.size === 0 ? undefined : this.#defects.get(keyOf(version.path, shardsIn(version)));
   }
 
-  /** `isPublished`: given if the directory has a manifest, which has shown no defect. Throws if the store fails. */
-  async defectOf(path: Path, isPublished: IsPublished | undefined, signal: AbortSignal): Promise<string | undefined> {
+  /** Throws if the store fails. */
+  async defectOf(path: Path, manifest: Manifest | undefined, signal: AbortSignal): Promise<string | undefined> {
     const { leadership, files, changes, inspection } = this.#deps;
-    const isRecorded = isPublished !== undefined || this.#recorded(path) !== undefined;
+    const isRecorded = manifest !== undefined || this.#recorded(path) !== undefined;
     if ((!isRecorded && this.latest(path).length === 0) || this.#movesAtomically(path)) return undefined;
     const { index } = changes;
     const soundIndex = this.#sound.get(path);
@@ -90,17 +99,17 @@ export class WholeCommits {
     const version = { path, files: await files.known(path, Number.POSITIVE_INFINITY, signal, belongsToModel) };
     const now = shardsIn(version);
     const names = [...now.weights.keys()];
-    const missing = isRecorded && isPublished === undefined ? missingShard(names) : undefined;
+    const missing = isRecorded && manifest === undefined ? missingShard(names) : undefined;
     if (missing !== undefined) return missing;
     const wholes = this.#wholes(path);
     const key = keyOf(path, now);
     // Reading takes longer than a start waits, and workers may have cached the mixture.
     const named = Array.from(shardsOf(names).values(), (set) => set.files);
-    const [suspect] = isPublished === undefined ? named.flatMap((set) => rewritesOf(path, set, now, wholes)) : [];
+    const [suspect] = manifest === undefined ? named.flatMap((set) => rewritesOf(path, set, now, wholes)) : [];
     if (suspect !== undefined) this.#defects.set(key, suspect.defect);
     const mayBeMixed = wholes.some((whole) => new Set(pairsOf(names, now, whole).map(isUnchanged)).size > 1);
     for (const set of mayBeMixed ? await inspection.shardSets(neededFiles(version), signal) : []) {
-      const defect = await this.#judge(rewritesOf(path, [...set], now, wholes), isPublished, signal);
+      const defect = await this.#judge(rewritesOf(path, [...set], now, wholes), manifest, signal);
       if (defect === undefined) continue;
       this.#defects.set(key, defect);
       return defect;
@@ -108,20 +117,19 @@ export class WholeCommits {
     this.#defects.delete(key);
     if (!leadership.leads) return undefined;
     this.#sound.set(path, index);
-    if (isRecorded && names.length > 1)
-      this.#record(version, isPublished !== undefined).catch(() => this.#sound.delete(path));
+    if (isRecorded && names.length > 1) this.#record(version, manifest).catch(() => this.#sound.delete(path));
     return undefined;
   }
 
   /** Shards that were only written again, as by a repair or re-encryption, leave their set whole. */
   async #judge(
     rewrites: readonly Rewrite[],
-    isPublished: IsPublished | undefined,
+    manifest: Manifest | undefined,
     signal: AbortSignal,
   ): Promise<string | undefined> {
     const isHarmless = async ({ replaced }: Rewrite): Promise<boolean> => {
       for (const pair of replaced)
-        if ((await isPublished?.(pair.name)) !== true && !(await this.#seemsRestored(pair, signal))) return false;
+        if ((await manifest?.has(pair.name)) !== true && !(await this.#seemsRestored(pair, signal))) return false;
       return true;
     };
     for (const rewrite of rewrites) if (await isHarmless(rewrite)) return undefined;
@@ -147,16 +155,25 @@ export class WholeCommits {
   }
 
   /** Without a manifest, the last shard of a sync may still be growing, so it needs the checks of an upload. */
-  async #record(version: VersionFiles, hasManifest: boolean): Promise<void> {
+  async #record(version: VersionFiles, manifest: Manifest | undefined): Promise<void> {
     const { leadership, inspection, closing } = this.#deps;
     const { path } = version;
     const key = keyOf(path, shardsIn(version));
     const equal = this.#retained(path).filter((each) => keyOf(path, shardsIn(each)) === key);
     const commit = equal.at(-1)?.commit;
-    if (commit === undefined || equal.some((each) => each.commit === this.#recorded(path))) return;
-    if (!hasManifest && (await inspection.defectOf(path, version.files, closing)) !== undefined) return;
+    const recorded = this.#recorded(path);
+    const isProven = manifest?.isProven !== false;
+    const isKnown =
+      equal.some((each) => each.commit === recorded?.commit) && (recorded?.isProven === true || !isProven);
+    if (commit === undefined || isKnown) return;
+    if (manifest === undefined && (await inspection.defectOf(path, version.files, closing)) !== undefined) return;
     const { proposer } = leadership;
-    const change = { path, set: { [wholeAttribute]: commit }, remove: [], timeMs: proposer.nowMs() };
+    const change = {
+      path,
+      set: { [wholeAttribute]: isProven ? commit : `${commit} unproven` },
+      remove: [],
+      timeMs: proposer.nowMs(),
+    };
     await proposer.propose({ kind: "set-attributes", ...change }).catch((error: unknown) => {
       // The directory has no space for another attribute.
       if (!isHeadpondError(error, "invalid")) throw error;
@@ -164,16 +181,18 @@ export class WholeCommits {
   }
 
   #wholes(path: Path): Shards[] {
-    const { publishedIn, earlier } = this.#deps;
+    const { publishedIn, earlier, files } = this.#deps;
     // A later commit with the same contents stands in for one that is no longer retained.
     const commits = publishedIn(path).flatMap(({ commit, contents }) => [
       commit,
       contents && earlier.latestWith(path, contents),
     ]);
-    commits.push(this.#recorded(path));
-    return this.#retained(path)
-      .filter(({ commit }) => commits.includes(commit))
-      .map(shardsIn);
+    const recorded = this.#recorded(path);
+    return this.#retained(path).flatMap((each): Shards | [] => {
+      if (commits.includes(each.commit)) return shardsIn(each);
+      if (each.commit !== recorded?.commit) return [];
+      return shardsIn(each, (file) => recorded.isProven || files.isCached(file));
+    });
   }
 
   #retained(path: Path): (VersionFiles & { readonly commit: string })[] {
@@ -186,8 +205,9 @@ export class WholeCommits {
     }));
   }
 
-  #recorded(path: Path): string | undefined {
-    return this.#deps.leadership.namespace.find(path)?.attributes[wholeAttribute];
+  #recorded(path: Path): { readonly commit: string; readonly isProven: boolean } | undefined {
+    const [commit, doubt] = this.#deps.leadership.namespace.find(path)?.attributes[wholeAttribute]?.split(" ") ?? [];
+    return commit === undefined ? undefined : { commit, isProven: doubt === undefined };
   }
 
   /** The unchanged shards of a mount's root or a tag are intended. */
@@ -200,9 +220,9 @@ export class WholeCommits {
   }
 }
 
-function shardsIn(version: VersionFiles): Shards {
+function shardsIn(version: VersionFiles, counts: (file: FileDescriptor) => boolean = () => true): Shards {
   return {
-    weights: new Map([...neededFiles(version)].filter(([name]) => isModelWeights(name))),
+    weights: new Map([...neededFiles(version)].filter(([name, file]) => isModelWeights(name) && counts(file))),
     marker: version.files.find(({ path }) => relativePath(path, version.path) === frozenMarker),
   };
 }
@@ -214,8 +234,8 @@ function rewritesOf(path: Path, set: readonly string[], now: Shards, wholes: rea
     const pairs = pairsOf(set, now, whole);
     const replaced = pairs.filter((pair) => !isUnchanged(pair));
     const [[changed], kept] = [replaced, pairs.find(isUnchanged)];
-    if (kept === undefined) continue;
-    if (changed === undefined) return [];
+    if (changed === undefined && pairs.length === set.length) return [];
+    if (changed === undefined || kept === undefined) continue;
     const isUsedUp = whole.marker && now.marker && isUnchanged({ old: whole.marker, file: now.marker });
     const shards = pairs.map(({ file }) => file);
     if (!isUsedUp && isFrozenBy(now.marker, shards)) continue;
