@@ -26,6 +26,13 @@ export type ManifestAnswer = {
   readonly problem?: string;
 };
 
+/**
+ * On a directory with shards that has had a manifest or a policy: its last commit without a known defect. If the store's
+ * metadata do not show that the shards are those of the manifest, as in a replica, the word `unproven` follows. They may
+ * be half of a sync, so beside a manifest only the cached ones count, which workers have verified.
+ */
+export const wholeAttribute = "revision.whole";
+
 export const notNamed: ManifestAnswer = { state: "none", reason: "" };
 export const manifestAnswersMax = 1000;
 

@@ -4,6 +4,7 @@ import { type ErrorCode, HeadpondError, ignoring, isHeadpondError } from "../../
 import { type FileStatus } from "../../base/file.ts";
 import { manifestName, uploadMarker } from "../../base/models/model-files.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
+import { wholeAttribute } from "../../base/models/published-files.ts";
 import { joinPath, type Path } from "../../base/path.ts";
 import type { CallOptions } from "../master-calls.ts";
 import { type HubMountClient, statIfExists } from "./hub-mount.ts";
@@ -39,7 +40,7 @@ export async function explainUnfinished(
 /**
  * Undefined unless the masters take `directory` for incomplete. Only then is the store asked, because another cluster may
  * have finished the upload. After `finished`, earlier answers about the directory may lack files. Throws `not-found`
- * for a version that differs from its manifest.
+ * for a version that differs from its manifest, or is only partly overwritten.
  * @internal
  */
 export async function checkUpload(
@@ -47,12 +48,14 @@ export async function checkUpload(
   directory: Path,
   call: CallOptions,
 ): Promise<"unfinished" | "finished" | undefined> {
-  const knows = async (name: string): Promise<boolean> => {
-    const local = { ...call, consistency: "local" } as const;
-    return (await statIfExists(client, `${directory}/${name}`, local).catch(ignoring("denied"))) !== undefined;
-  };
-  const [hasMarker, hasManifest] = await Promise.all([knows(uploadMarker), knows(manifestName)]);
-  if ((await obstacleOf(client, directory, { hasMarker, hasManifest }, call)) === undefined) return undefined;
+  const known = (path: string): Promise<FileStatus | undefined> =>
+    statIfExists(client, path, { ...call, consistency: "local" }).catch(ignoring("denied"));
+  const [own, marker, manifest] = await Promise.all(
+    [directory, `${directory}/${uploadMarker}`, `${directory}/${manifestName}`].map(known),
+  );
+  const wasWhole = own?.attributes[wholeAttribute] !== undefined;
+  const signs = { hasMarker: marker !== undefined, hasManifest: manifest !== undefined, wasWhole };
+  if ((await obstacleOf(client, directory, signs, call)) === undefined) return undefined;
   try {
     for await (const _ of client.sync(directory, {
       timeoutMs: syncTimeoutMs,
@@ -65,7 +68,7 @@ export async function checkUpload(
     if (!isHeadpondError(error)) throw error;
   }
   // A lookup of the marker alone would drop it without adding the last files.
-  const found = { hasMarker: false, hasManifest: false };
+  const found = { hasMarker: false, hasManifest: false, wasWhole };
   for await (const { path } of client.list(directory, { ...call, recursive: true })) {
     found.hasMarker ||= path === `${directory}/${uploadMarker}`;
     found.hasManifest ||= path === `${directory}/${manifestName}`;
@@ -78,11 +81,11 @@ export async function checkUpload(
 async function obstacleOf(
   client: UploadClient,
   directory: Path,
-  { hasMarker, hasManifest }: { readonly hasMarker: boolean; readonly hasManifest: boolean },
+  { hasMarker, hasManifest, wasWhole }: Readonly<Record<"hasMarker" | "hasManifest" | "wasWhole", boolean>>,
   call: CallOptions,
 ): Promise<"unfinished" | HeadpondError | undefined> {
   const byMarker = hasMarker ? "unfinished" : undefined;
-  if (!hasManifest) return byMarker;
+  if (!hasManifest && (hasMarker || !wasWhole)) return byMarker;
   try {
     const reason = await client.checkManifest(directory, call);
     if (reason === undefined) return undefined;

@@ -45,7 +45,7 @@ const histories: Record<string, readonly (readonly [Files, RegExp?])[]> = {
 
 async function published(context: TestContext, hasPolicy: boolean) {
   const limits = { publishing: { quietMs: 10, retryMs: 20 }, replication: { intervalMs: 20 } };
-  const { cluster, client } = await clusterWithClient(context, { limits });
+  const { cluster, client, admit } = await clusterWithClient(context, { limits });
   const stored: Record<string, Files[string]> = {};
   let modifiedMs = 0;
   const write = async (files: Files): Promise<void> => {
@@ -69,13 +69,13 @@ async function published(context: TestContext, hasPolicy: boolean) {
     );
   await write({ ...model, ...(hasPolicy ? {} : manifestOf({ [one]: tensor(1), [two]: tensor(2) })) });
   if (hasPolicy) await client.policies.set("chat", { match: ["/models/acme/chat"], to: "all", alias: "prod" });
-  return { cluster, client, write, start, stored, serves };
+  return { cluster, client, admit, write, start, stored, serves };
 }
 
 for (const [history, steps] of Object.entries(histories)) {
   for (const hasPolicy of [false, true]) {
     test(`${hasPolicy ? "under a policy" : "after a manifest"}: ${history}`, async (context) => {
-      const { cluster, client, write, start, stored, serves } = await published(context, hasPolicy);
+      const { cluster, client, admit, write, start, stored, serves } = await published(context, hasPolicy);
       let whole: Files = {};
       for (const [files, refusal] of [[{}], ...steps] as typeof steps) {
         await write(files);
@@ -85,14 +85,15 @@ for (const [history, steps] of Object.entries(histories)) {
           await start();
           await cluster.until("it is the whole commit", async () => {
             const { attributes } = await client.stat(versionPath);
-            const { files: shards } = await client.revision(
-              versionPath,
-              attributes["revision.whole"]?.split(" ")[0] ?? "main",
-            );
+            const [commit] = attributes["revision.whole"]?.split(" ") ?? [];
+            const { files: shards } = await client.revision(versionPath, commit);
             const etags = await Promise.all(
               shards.map(async ({ file }) => (await client.stat(file.path).catch(() => undefined))?.etag),
             );
-            return shards.every(({ path, file }, at) => !path.endsWith("safetensors") || file.etag === etags[at]);
+            return (
+              commit !== undefined &&
+              shards.every(({ path, file }, at) => !path.endsWith("safetensors") || file.etag === etags[at])
+            );
           });
         } else if (hasPolicy) {
           await cluster.until("the rollout has failed", async () => {
@@ -100,9 +101,9 @@ for (const [history, steps] of Object.entries(histories)) {
             return status?.defect !== undefined && refusal.test(status.defect);
           });
           assert.ok(await serves(whole));
-          if (refusal === mixed) await assert.rejects(start(), mixed);
+          if (refusal === mixed) for (const ask of [start, admit]) await assert.rejects(ask(), mixed);
         } else if (refusal === truncated) await client.revision(versionPath);
-        else await assert.rejects(start(), refusal);
+        else for (const ask of [start, admit]) await assert.rejects(ask(), refusal);
       }
     });
   }

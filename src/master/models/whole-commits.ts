@@ -1,6 +1,6 @@
 /**
  * Compares the shards of a directory with its last whole commits: those that a policy has published, and the last one
- * that was checked since the directory had a manifest. A sync replaces shards one by one, and `aws s3 sync --delete`
+ * that was checked since it had a policy or a manifest. A sync replaces shards one by one, and `aws s3 sync --delete`
  * removes the manifest first. No time makes such a set whole, because a sync can stop for good.
  */
 
@@ -10,7 +10,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { ModelVersion } from "../../base/models/aliases.ts";
 import type { Inspection } from "../../base/models/inspection.ts";
 import { belongsToModel, frozenMarker, isModelWeights } from "../../base/models/model-files.ts";
-import { describeMixed, isFrozenBy } from "../../base/models/published-files.ts";
+import { describeMixed, isFrozenBy, wholeAttribute } from "../../base/models/published-files.ts";
 import { missingShard, shardsOf } from "../../base/models/uploads.ts";
 import { type Path, relativePath } from "../../base/path.ts";
 import { showsTags } from "../../base/repository-mounts.ts";
@@ -26,13 +26,6 @@ import type { EarlierCommits } from "./earlier-commits.ts";
 import type { FileReader } from "./file-reader.ts";
 import { neededFiles, type VersionFiles } from "./needed-files.ts";
 import type { TreeFiles } from "./tree-files.ts";
-
-/**
- * On a directory with shards that has had a manifest: its last commit without a known defect. If the store's metadata do
- * not show that the shards are those of the manifest, as in a replica, the word `unproven` follows. They then count only
- * while they are cached, because workers have verified that.
- */
-const wholeAttribute = "revision.whole";
 
 export type WholeCommitsDependencies = {
   readonly leadership: Pick<Leadership, "namespace" | "mountOf" | "proposer" | "leads">;
@@ -91,17 +84,16 @@ export class WholeCommits {
   /** Throws if the store fails. */
   async defectOf(path: Path, manifest: Manifest | undefined, signal: AbortSignal): Promise<string | undefined> {
     const { leadership, files, changes, inspection } = this.#deps;
-    const isRecorded = manifest !== undefined || this.#recorded(path) !== undefined;
-    if ((!isRecorded && this.latest(path).length === 0) || this.#movesAtomically(path)) return undefined;
+    if ((manifest === undefined && this.latest(path).length === 0) || this.#movesAtomically(path)) return undefined;
     const { index } = changes;
     const soundIndex = this.#sound.get(path);
     if (soundIndex !== undefined && changes.isUnchanged(path, soundIndex)) return undefined;
     const version = { path, files: await files.known(path, Number.POSITIVE_INFINITY, signal, belongsToModel) };
     const now = shardsIn(version);
     const names = [...now.weights.keys()];
-    const missing = isRecorded && manifest === undefined ? missingShard(names) : undefined;
+    const missing = manifest === undefined ? missingShard(names) : undefined;
     if (missing !== undefined) return missing;
-    const wholes = this.#wholes(path);
+    const wholes = this.#wholes(path, manifest !== undefined);
     const key = keyOf(path, now);
     // Reading takes longer than a start waits, and workers may have cached the mixture.
     const named = Array.from(shardsOf(names).values(), (set) => set.files);
@@ -117,7 +109,7 @@ export class WholeCommits {
     this.#defects.delete(key);
     if (!leadership.leads) return undefined;
     this.#sound.set(path, index);
-    if (isRecorded && names.length > 1) this.#record(version, manifest).catch(() => this.#sound.delete(path));
+    if (names.length > 1) this.#record(version, manifest).catch(() => this.#sound.delete(path));
     return undefined;
   }
 
@@ -180,7 +172,7 @@ export class WholeCommits {
     });
   }
 
-  #wholes(path: Path): Shards[] {
+  #wholes(path: Path, hasManifest: boolean): Shards[] {
     const { publishedIn, earlier, files } = this.#deps;
     // A later commit with the same contents stands in for one that is no longer retained.
     const commits = publishedIn(path).flatMap(({ commit, contents }) => [
@@ -191,7 +183,7 @@ export class WholeCommits {
     return this.#retained(path).flatMap((each): Shards | [] => {
       if (commits.includes(each.commit)) return shardsIn(each);
       if (each.commit !== recorded?.commit) return [];
-      return shardsIn(each, (file) => recorded.isProven || files.isCached(file));
+      return shardsIn(each, (file) => recorded.isProven || !hasManifest || files.isCached(file));
     });
   }
 
