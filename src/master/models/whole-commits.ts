@@ -16,6 +16,7 @@ import { type Path, relativePath } from "../../base/path.ts";
 import { showsTags } from "../../base/repository-mounts.ts";
 import { KiB } from "../../base/units.ts";
 import { digestHex } from "../../io/hash/hash.ts";
+import { revisionFilesMax } from "../../namespace/command.ts";
 import { etagOf } from "../../under-store/cluster/contents.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { ChangedPaths } from "../state/changed-paths.ts";
@@ -28,8 +29,8 @@ import { neededFiles, type VersionFiles } from "./needed-files.ts";
 import type { TreeFiles } from "./tree-files.ts";
 
 export type WholeCommitsDependencies = {
-  readonly leadership: Pick<Leadership, "namespace" | "mountOf" | "proposer" | "leads">;
-  readonly files: Pick<TreeFiles, "known" | "isCached">;
+  readonly leadership: Pick<Leadership, "namespace" | "mountOf" | "proposer" | "leads" | "clock">;
+  readonly files: Pick<TreeFiles, "known" | "collect" | "isCached">;
   readonly earlier: Pick<EarlierCommits, "latestWith">;
   readonly changes: Pick<ChangedPaths, "index" | "isUnchanged">;
   readonly inspection: Pick<Inspection, "shardSets" | "defectOf">;
@@ -57,6 +58,7 @@ type Rewrite = { readonly replaced: readonly Pair[]; readonly defect: string };
 const entriesMax = 20_000;
 const sampleBytes = 16 * KiB;
 const samplesPerFile = 4;
+const quietMs = 1000;
 
 export class WholeCommits {
   readonly #deps: WholeCommitsDependencies;
@@ -78,7 +80,7 @@ export class WholeCommits {
 
   /** What has been found so far, for an earlier commit or while the store is slow. Reads nothing. */
   knownIn(version: VersionFiles): string | undefined {
-    return this.#defects.size === 0 ? undefined : this.#defects.get(keyOf(version.path, shardsIn(version)));
+    return this.#defects.size === 0 ? undefined : this.#defects.get(keyOf(version.path, shardsIn(version).weights));
   }
 
   /** Throws if the store fails. */
@@ -94,7 +96,7 @@ export class WholeCommits {
     const missing = manifest === undefined ? missingShard(names) : undefined;
     if (missing !== undefined) return missing;
     const wholes = this.#wholes(path, manifest !== undefined);
-    const key = keyOf(path, now);
+    const key = keyOf(path, now.weights);
     // Reading takes longer than a start waits, and workers may have cached the mixture.
     const named = Array.from(shardsOf(names).values(), (set) => set.files);
     const [suspect] = manifest === undefined ? named.flatMap((set) => rewritesOf(path, set, now, wholes)) : [];
@@ -146,19 +148,18 @@ export class WholeCommits {
     return isSame;
   }
 
-  /** Without a manifest, the last shard of a sync may still be growing, so it needs the checks of an upload. */
   async #record(version: VersionFiles, manifest: Manifest | undefined): Promise<void> {
-    const { leadership, inspection, closing } = this.#deps;
+    const { leadership, publishedIn } = this.#deps;
     const { path } = version;
-    const key = keyOf(path, shardsIn(version));
-    const equal = this.#retained(path).filter((each) => keyOf(path, shardsIn(each)) === key);
+    const equal = this.#retained(path).filter((each) => haveSameShards(each, version));
     const commit = equal.at(-1)?.commit;
     const recorded = this.#recorded(path);
     const isProven = manifest?.isProven !== false;
     const isKnown =
       equal.some((each) => each.commit === recorded?.commit) && (recorded?.isProven === true || !isProven);
     if (commit === undefined || isKnown) return;
-    if (manifest === undefined && (await inspection.defectOf(path, version.files, closing)) !== undefined) return;
+    const isPublished = publishedIn(path).some((published) => equal.some((each) => each.commit === published.commit));
+    if (manifest === undefined && !isPublished && !(await this.#isFinished(version))) return;
     const { proposer } = leadership;
     const change = {
       path,
@@ -170,6 +171,15 @@ export class WholeCommits {
       // The directory has no space for another attribute.
       if (!isHeadpondError(error, "invalid")) throw error;
     });
+  }
+
+  /** The checks of an upload. If the last shard of a sync were still being written, its end would look like a mixture. */
+  async #isFinished(version: VersionFiles): Promise<boolean> {
+    const { leadership, files, inspection, closing } = this.#deps;
+    const { path } = version;
+    await leadership.clock.sleep(quietMs, closing);
+    const now = { path, files: await files.collect(path, revisionFilesMax, closing) };
+    return haveSameShards(now, version) && (await inspection.defectOf(path, now.files, closing)) === undefined;
   }
 
   #wholes(path: Path, hasManifest: boolean): Shards[] {
@@ -252,7 +262,16 @@ function identityOf(file: FileDescriptor): string {
   return `${file.sizeBytes} ${etagOf(file)}`;
 }
 
-function keyOf(path: Path, { weights, marker }: Shards): string {
+/** And the same marker. */
+function haveSameShards(one: VersionFiles, other: VersionFiles): boolean {
+  const [a, b] = [one, other].map((each) => {
+    const { weights, marker } = shardsIn(each);
+    return `${keyOf(each.path, weights)} ${marker && identityOf(marker)}`;
+  });
+  return a === b;
+}
+
+function keyOf(path: Path, weights: Weights): string {
   const lines = Array.from(weights, ([name, file]) => `${name} ${identityOf(file)}`).sort();
-  return digestHex("sha1", [path, marker && identityOf(marker), ...lines].join("\n"));
+  return digestHex("sha1", [path, ...lines].join("\n"));
 }
