@@ -69,6 +69,8 @@ type RevisionsDependencies = {
   readonly changes: Pick<ChangedPaths, "isUnchanged" | "contentsIndex">;
   readonly finder: Pick<ModelFinder, "isLongSeries">;
   readonly held: Pick<RetainedVersions, "has">;
+  /** The commits of a directory that later ones are compared with. */
+  readonly comparedIn: (path: Path) => readonly string[];
   readonly closing: AbortSignal;
 };
 
@@ -260,8 +262,8 @@ export class Revisions {
     { commit, files, metadata: earlier }: Pick<RetainedRevision, "commit" | "files" | "metadata">,
   ): Promise<void> {
     const { proposer } = this.#deps.leadership;
-    const contents = this.#deps.earlier.contentsIn({ path, files: files.map((file) => committedFile(path, file)) });
-    const metadata = JSON.stringify({ ...(JSON.parse(earlier) as CommitMetadata), contents });
+    const now = this.#deps.earlier.metadataOf({ path, files: files.map((file) => committedFile(path, file)) });
+    const metadata = JSON.stringify({ ...(JSON.parse(earlier) as CommitMetadata), ...now });
     const fields = { directoryInodeId, commit, files, metadata, timeMs: proposer.nowMs() };
     await proposer.propose({ kind: "record-revision", ...fields });
   }
@@ -271,12 +273,14 @@ export class Revisions {
     const { leadership, held, earlier } = this.#deps;
     const retained = leadership.namespace.revisions(directoryInodeId);
     if (retained.length < revisionsKeptMax) return;
+    const compared = this.#deps.comparedIn(path);
     const isHeld = (revision: RetainedRevision): boolean => {
+      if (compared.includes(revision.commit)) return true;
       const files = revision.files.map((file) => committedFile(path, file));
       if (!earlier.isVersionDirectory(path)) return files.every(({ id }) => held.has(id));
       // The latest commit of some contents stands in for the others. What is left of a damaged version is held too.
       const contents = earlier.contentsIn({ path, files });
-      const needed = neededFiles({ path, files });
+      const needed = earlier.neededIn({ path, files });
       return (
         earlier.latestWith(path, contents) === revision.commit &&
         missingShard([...needed.keys()]) === undefined &&
@@ -371,7 +375,7 @@ export class Revisions {
     const contents = equated ?? earlier.contentsIn(version);
     const metadata = JSON.stringify({
       ...this.#equivalentsOf(version, commit, contents),
-      contents,
+      ...earlier.metadataOf(version, contents),
     } satisfies CommitMetadata);
     await this.#saveHeld(root, directoryInodeId);
     try {

@@ -25,7 +25,7 @@ export type Row = {
   readonly finish?: Files;
 };
 
-function tensor(seed: number, sizeBytes = 4 * KiB): Buffer {
+export function tensor(seed: number, sizeBytes = 4 * KiB): Buffer {
   const file = safetensors([sizeBytes]);
   const noise = createCipheriv("aes-128-ctr", Buffer.alloc(16, seed), Buffer.alloc(16));
   return file.fill(noise.update(Buffer.alloc(sizeBytes)), file.length - sizeBytes);
@@ -63,6 +63,7 @@ export const table: readonly Row[] = [
   { ...edited("LICENSE"), outcome: "same", isUploaded: true },
   { ...edited("train.sh", "eval/config.json"), outcome: "same", isUploaded: true },
   { ...added("results.csv", "loss.png"), outcome: "same" },
+  { ...added("voices.xyz", "generated_predictions.jsonl"), outcome: "same", isUploaded: true },
   { ...deleted("original/consolidated.00.pth"), outcome: "same", isUploaded: true },
   { ...edited("README.md", "scaler.pt"), outcome: "same" },
 
@@ -70,7 +71,7 @@ export const table: readonly Row[] = [
   { ...edited("score_config.json"), outcome: "new" },
   { ...edited("hparams.yaml"), outcome: "new" },
   { ...edited("labels.csv"), outcome: "new" },
-  { ...added("voices.xyz"), outcome: "new" },
+  { ...added("chat_template.jinja"), outcome: "new" },
   { ...deleted("train.py"), outcome: "new" },
   {
     ...edited("doc_encoder/config.json"),
@@ -123,7 +124,7 @@ export const table: readonly Row[] = [
     before: { [one]: large(1) },
     edit: { [one]: large(1).fill(7, KiB, KiB + 8) },
     outcome: "damage",
-    says: /wrong block|only some of its shards/,
+    says: /wrong block|belong together/,
   },
   {
     situation: "a shard truncated",
