@@ -2,7 +2,7 @@
 
 import { Count, oneOf, type Static, Type } from "../schema.ts";
 
-/** Each engine is in one count. */
+/** Each engine is in one of the required counts. The optional ones are absent if they are 0. */
 export const EngineCounts = Type.Object({
   /** They have stayed ready. */
   ready: Count,
@@ -16,6 +16,10 @@ export const EngineCounts = Type.Object({
   pending: Count,
   /** They had started when they were last observed, which is too long ago. */
   unobserved: Count,
+  /** They have crashed and not recovered, beyond as many as did so before. Since 0.13.0, like the following. */
+  crashed: Type.Optional(Count),
+  /** They have `failed` before their deadline, while all wanted pods still serve an earlier version. */
+  uncompared: Type.Optional(Count),
 });
 export type EngineCounts = Static<typeof EngineCounts>;
 
@@ -30,7 +34,7 @@ export const Judgement = Type.Object({
 });
 export type Judgement = Static<typeof Judgement>;
 
-const labels: Readonly<Record<keyof EngineCounts, string>> = {
+const labels = {
   ready: "ready",
   failed: "failed",
   starting: "starting",
@@ -38,18 +42,22 @@ const labels: Readonly<Record<keyof EngineCounts, string>> = {
   excused: "failing for other reasons",
   unobserved: "not observed",
 };
-const kinds = Object.keys(labels) as (keyof EngineCounts)[];
+const kinds = Object.keys(labels) as (keyof typeof labels)[];
+const optionalKinds = ["crashed", "uncompared"] as const;
 
 export function sumEngines(all: readonly EngineCounts[]): EngineCounts {
-  const sum = { ...noEngines };
-  for (const counts of all) for (const kind of kinds) sum[kind] += counts[kind];
-  return sum;
+  return countsOf((kind) => all.reduce((sum, counts) => sum + (counts[kind] ?? 0), 0));
 }
 
 export function withoutEngines(all: EngineCounts, some: EngineCounts): EngineCounts {
-  const rest = { ...all };
-  for (const kind of kinds) rest[kind] = Math.max(0, all[kind] - some[kind]);
-  return rest;
+  return countsOf((kind) => Math.max(0, (all[kind] ?? 0) - (some[kind] ?? 0)));
+}
+
+function countsOf(count: (kind: keyof EngineCounts) => number): EngineCounts {
+  const counts = { ...noEngines };
+  for (const kind of kinds) counts[kind] = count(kind);
+  for (const kind of optionalKinds) if (count(kind) > 0) counts[kind] = count(kind);
+  return counts;
 }
 
 /** The engines that have tried the version, and count for or against it. */

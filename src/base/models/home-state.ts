@@ -63,6 +63,8 @@ const HomeModel = Type.Object({
   good: Type.Optional(Type.Array(ModelVersion)),
   /** For each policy that names teams: the name that it drives, and those teams. Since format 7. */
   verdictTeams: Type.Optional(Type.Array(Type.Object({ alias: Type.String(), teams: VerdictTeams }))),
+  /** The versions whose engines get the whole deadline, because they are being tried again. */
+  retried: Type.Optional(Type.Array(ModelVersion)),
 });
 export type HomeModel = Static<typeof HomeModel>;
 

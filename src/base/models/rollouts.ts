@@ -29,6 +29,8 @@ export const rolloutLimits = {
   idleMs: 30_000,
   /** A newer version replaces one of which no byte has arrived for this long. */
   stalledMs: 300_000,
+  /** The pause before the retry of a version whose return has started no engine. */
+  retryPauseMs: 300_000,
 } as const;
 
 /** Sites that switch together. */

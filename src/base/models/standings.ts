@@ -5,7 +5,7 @@
 
 import { type EngineCounts, noEngines } from "./engine-counts.ts";
 
-/** An engine that has crashed this often on a version has failed, whatever its deadline. */
+/** An engine that has crashed this often on a version has failed before its deadline. */
 export const crashesMax = 3;
 
 /** What is known about a workload, or a single engine, on the present version of one of its aliases. */
@@ -67,8 +67,8 @@ export function excuseOf(standing: Standing): string | undefined {
   return standing === "on-trial" ? undefined : excuses[standing].excuse;
 }
 
-/** `troubled` engines have crashed or lost their readiness, and may still recover. */
-export type Tally = Readonly<Record<"ready" | "starting" | "troubled" | "failed" | "pending", number>>;
+/** `troubled` engines have crashed or lost their readiness, and may still recover. `crashed` ones are troubled or failed. */
+export type Tally = Readonly<Record<"ready" | "starting" | "troubled" | "failed" | "pending" | "crashed", number>>;
 
 /** `failedBefore`: as many failed on the previous version, e.g. on a broken GPU. */
 export function countEngines(standing: Standing, tally: Tally, failedBefore: number): EngineCounts {
@@ -77,5 +77,11 @@ export function countEngines(standing: Standing, tally: Tally, failedBefore: num
   // The starts of a broken workload are no trial, and must not dilute the later failures of the others.
   if (standing === "broken") return { ...counts, excused: starting + troubled + failed };
   if (standing !== "on-trial") return { ...counts, starting, excused: troubled + failed };
-  return { ...counts, starting: starting + troubled, [failed <= failedBefore ? "excused" : "failed"]: failed };
+  const crashed = tally.crashed - failedBefore;
+  return {
+    ...counts,
+    starting: starting + troubled,
+    [failed <= failedBefore ? "excused" : "failed"]: failed,
+    ...(crashed > 0 && { crashed }),
+  };
 }

@@ -77,6 +77,8 @@ export const WorkloadReportRow = Type.Object({
   isBroken: Type.Optional(Type.Boolean()),
   /** Its pods have not been observable for `staleMs`. */
   isOutdated: Type.Optional(Type.Boolean()),
+  /** Those of `engines.failed` whose deadline has not passed. Since 0.13.0. */
+  earlyFailures: Type.Optional(Count),
 });
 export type WorkloadReportRow = Static<typeof WorkloadReportRow>;
 

@@ -8,7 +8,6 @@ import { crashesMax, type Tally } from "../../base/models/standings.ts";
 import { type BackOff, type EngineCrashes, recordLimits } from "../../base/models/workload-record.ts";
 import type { Owner } from "./objects.ts";
 import {
-  crashesByContainer,
   failedRestartsOf,
   hasRestarted,
   hasWaitedSince,
@@ -34,6 +33,8 @@ export type Engine = {
   readonly createdMs: number;
   /** It is `troubled` only by a single crash, as after a reboot of its node. */
   readonly isRestarting: boolean;
+  /** It has crashed, and has not recovered. */
+  readonly hasCrashed: boolean;
   /** It has crashed more than once, and has not recovered. */
   readonly isLooping: boolean;
   /** It has failed, or is only between crashes that have gone on for a whole deadline. */
@@ -74,11 +75,12 @@ export function observeEngines(facts: EngineFacts, recorded: Recorded = {}) {
       state,
       createdMs,
       isRestarting: state === "troubled" && timed?.count === 1,
+      hasCrashed: (state === "troubled" || state === "failed") && timed !== undefined,
       isLooping: (state === "troubled" || state === "failed") && (timed?.count ?? 0) > 1,
       isUnreliable: state === "failed" || (own !== undefined && own.lastMs - own.firstMs >= facts.deadlineMs),
       startMs: Math.max(0, Math.max(...pods.map(readinessChangedMs)) - Math.max(...pods.map(startedMsOf))),
     };
-    if (state === "troubled" && (timed?.count ?? 0) >= crashesMax && !areHelpersAtFault(pods)) exhausted.add(engine);
+    if (state === "troubled" && (timed?.count ?? 0) >= crashesMax) exhausted.add(engine);
     return engine;
   });
   // One on a broken GPU can crash three times while the others still pull their image.
@@ -87,18 +89,10 @@ export function observeEngines(facts: EngineFacts, recorded: Recorded = {}) {
     engines: engines.map(
       (each): Engine => (isConclusive && exhausted.has(each) ? { ...each, state: "failed", isUnreliable: true } : each),
     ),
+    earlyFailures: isConclusive ? exhausted.size : 0,
     crashes,
     backOffs: Array.from(backOffs, ([engine, untilMs]) => ({ engine, untilMs })).slice(-recordLimits.backOffsMax),
   };
-}
-
-/** A sidecar may exit until the engine listens, and an init container until a database answers. They get the deadline. */
-function areHelpersAtFault(pods: readonly V1Pod[]): boolean {
-  const all = pods.flatMap(crashesByContainer);
-  return (
-    all.some(({ isHelper, count }) => isHelper && count > 0) &&
-    all.every(({ isHelper, count }) => isHelper || count < crashesMax)
-  );
 }
 
 /** An engine for which the record has no room shares the timer of the `last` one in it, and its pods count its crashes. */
@@ -124,7 +118,8 @@ export function tallyOf(engines: readonly Engine[], replicas = Number.POSITIVE_I
   const ready = Math.min(countOf(engines, "ready"), replicas);
   const troubled = Math.min(countOf(engines, "troubled"), Math.max(0, replicas - ready - failed));
   const starting = Math.min(countOf(engines, "starting"), Math.max(0, replicas - ready - failed - troubled));
-  return { ready, starting, troubled, failed, pending: countOf(engines, "pending", "blocked") };
+  const crashed = engines.filter(({ hasCrashed }) => hasCrashed).length;
+  return { ready, starting, troubled, failed, crashed, pending: countOf(engines, "pending", "blocked") };
 }
 
 function stateOf(

@@ -71,20 +71,6 @@ export function hasWaitedSince(pod: V1Pod, timeMs: number): boolean {
   return !hasRun && !hasEnded && timeOf(pod.metadata?.creationTimestamp) < timeMs;
 }
 
-/** How often each container has crashed. `isHelper`: it lacks the model's volume, which one of the main containers has. */
-export function crashesByContainer(pod: V1Pod): { readonly isHelper: boolean; readonly count: number }[] {
-  const { containers = [], initContainers = [] } = pod.spec ?? {};
-  const readers = [...containers, ...initContainers].filter((each) =>
-    mounts(pod, each, ({ csi, persistentVolumeClaim }) => (modelVolume(csi) ?? persistentVolumeClaim) !== undefined),
-  );
-  const isKnown = readers.some((each) => containers.includes(each));
-  return containersOf(pod).map(({ name, state, lastState, restartCount }) => {
-    const { exitCode } = state?.terminated ?? (state?.waiting && lastState?.terminated) ?? {};
-    const isDown = exitCode !== undefined && (exitCode !== 0 || containers.some((each) => each.name === name));
-    return { isHelper: isKnown && readers.every((each) => each.name !== name), count: restartCount + Number(isDown) };
-  });
-}
-
 /** The most restarts of a container after whose last one the pod has not been ready. */
 export function failedRestartsOf(pod: V1Pod, lagMs: number): number {
   const failing = containersOf(pod).filter(

@@ -117,6 +117,12 @@ function ownPods({ pods, commit }: Followed): GroupedPod[] {
   return pods.filter((each) => each.commit === commit);
 }
 
+/** All wanted pods still serve an earlier commit, as beside a surge, so a return would start none. */
+function hasReplacedNone({ workload, nowMs }: WorkloadFacts, { pods, commit, replicas = Infinity }: Followed): boolean {
+  const earlier = pods.filter((each) => each.commit !== commit);
+  return earlier.filter(({ pod }) => healthOf(pod, workload.owner, nowMs) === "ready").length >= replicas;
+}
+
 function countPods(facts: WorkloadFacts, followed: Followed) {
   const { name: workload, owner } = facts.workload;
   const { commit, pods, replicas = pods.length } = followed;
@@ -212,6 +218,7 @@ function observe(
     tallyOf(engines, isBuiltIn(owner) ? followed.replicas : undefined),
     baseline.failingBefore ?? 0,
   );
+  const earlyFailures = Math.min(observed.earlyFailures, counts.failed);
   const lacksNodes = (countOf(engines, "blocked") > 0 || isRefused(owner)) && counts.starting === 0;
   const isStarved = lacksNodes
     ? (last?.isStarved ?? timers.hasFailed ?? timers.wasAvailable) === true
@@ -234,7 +241,9 @@ function observe(
         problem: shortened(excuse ? { ...problem, message: `${problem.message} (${excuse})` } : problem),
       }),
       ...(crash && { hasCrashed: true }),
-      engines: counts,
+      engines:
+        earlyFailures > 0 && hasReplacedNone(facts, followed) ? { ...counts, uncompared: earlyFailures } : counts,
+      ...(earlyFailures > 0 && { earlyFailures }),
       ...(stage.state === "progressing" && !isAwaited && { isAwaited }),
       ...(standing === "broken" && { isBroken: true }),
     },

@@ -105,20 +105,15 @@ test("crashes between two passes count, but not restarts long ago or those that 
   assert.deepEqual(workload.pass(9000, "2", createdAt(8900, exited(8990, 2))), [0]);
 });
 
-test("a container without the model gets the whole deadline, and does not excuse the engine's own crashes", () => {
-  const failed = (times: readonly number[], podAt: (seconds: number, count: number) => V1Pod): number[] => {
-    const workload = after("1");
-    return times.flatMap((seconds, count) => workload.pass(seconds, "2", ["2", podAt(seconds, count)]));
-  };
-  const times = [1000, 1010, 1020, 1700];
+test("the crashes of a sidecar or an init container count like the engine's own", () => {
   for (const list of ["containers", "initContainers"] as const) {
+    const workload = after("1");
     const engine = list === "containers" ? hanging(1000) : creating("b");
-    const crashing = (other: V1Container) => failed(times, (...at) => beside(engine, list, other, exited(...at)));
-    assert.deepEqual(crashing({ name: "exporter" }), [0, 0, 0, 1]);
-    assert.deepEqual(crashing({ name: "checker", volumeMounts }), [0, 0, 1, 1]);
+    const failed = [1000, 1010, 1020].flatMap((seconds, count) =>
+      workload.pass(seconds, "2", ["2", beside(engine, list, { name: "exporter" }, exited(seconds, count))]),
+    );
+    assert.deepEqual(failed, [0, 0, 1]);
   }
-  const both = failed(times, (...at) => beside(exited(...at), "containers", { name: "exporter" }, exited(...at)));
-  assert.deepEqual(both, [0, 0, 1, 1]);
 });
 
 test("a rank that waits for its model in an init container is pending, but not one that waits for its leader", () => {

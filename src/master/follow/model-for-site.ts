@@ -101,6 +101,7 @@ export function modelForSite(model: ModelAtHome, audience: Audience): HomeModel 
       : []),
   ];
   const good = names.flatMap((state) => retainedForAbort(state) ?? []).filter(isShared);
+  const retried = names.flatMap((state) => state.retried ?? []).filter(isShared);
   const verdictTeams = rollouts.flatMap(({ policy: { alias, verdictTeams: teams } }) =>
     alias === undefined || teams === undefined ? [] : { alias, teams },
   );
@@ -115,6 +116,7 @@ export function modelForSite(model: ModelAtHome, audience: Audience): HomeModel 
     ...(paused.length > 0 && { paused }),
     ...(good.length > 0 && { good }),
     ...(verdictTeams.length > 0 && { verdictTeams }),
+    ...(retried.length > 0 && { retried }),
     ...(epoch !== undefined && { held: heldNames(model, audience) }),
   };
 }

@@ -34,7 +34,17 @@ export type StoredName = NameState & { readonly version?: number };
 type AliasDocument = Alias & {
   readonly rollout?: Pick<
     NameState,
-    "next" | "finishing" | "watch" | "good" | "rejected" | "sites" | "pausedBy" | "epoch" | "notice"
+    | "next"
+    | "finishing"
+    | "watch"
+    | "good"
+    | "rejected"
+    | "sites"
+    | "pausedBy"
+    | "epoch"
+    | "notice"
+    | "doubt"
+    | "retried"
   >;
 };
 
@@ -143,16 +153,19 @@ export class NameStore {
   /** If both documents exist, the alias's counts. So the order of the two commands makes a move between them atomic. */
   async #write(state: StoredName): Promise<void> {
     const path = pathOf(state);
-    const { next, finishing, watch, good, rejected, sites, pausedBy, epoch, notice, serving } = state;
+    const { next, finishing, watch, good, rejected, sites, pausedBy, epoch, notice, doubt, retried, serving } = state;
     const alias = isAlias(state) ? aliasOf(state) : undefined;
     const isPlain =
-      (next ?? finishing ?? watch ?? good ?? pausedBy ?? epoch ?? notice) === undefined &&
+      (next ?? finishing ?? watch ?? good ?? pausedBy ?? epoch ?? notice ?? doubt ?? retried) === undefined &&
       rejected.length + sites.length === 0;
     if (alias !== undefined) {
       await this.#aliases.change(path, () =>
         isPlain
           ? alias
-          : { ...alias, rollout: { next, finishing, watch, good, rejected, sites, pausedBy, epoch, notice } },
+          : {
+              ...alias,
+              rollout: { next, finishing, watch, good, rejected, sites, pausedBy, epoch, notice, doubt, retried },
+            },
       );
     }
     await this.#others.change(path, () =>
@@ -218,6 +231,8 @@ function textOf({
   epoch,
   isFromHome,
   notice,
+  doubt,
+  retried,
 }: NameState): string {
   return JSON.stringify([
     serving,
@@ -232,5 +247,7 @@ function textOf({
     epoch,
     isFromHome,
     notice,
+    doubt,
+    retried,
   ]);
 }

@@ -275,7 +275,7 @@ export class RolloutController implements PolicyDemands {
     state.fulfilledTag = tag;
     state.isWaiting = waits;
     const nextMs = decisions.reduce((least, { againMs = least }) => Math.min(least, againMs), never);
-    const isWatching = verdicts.some(({ names }) => names.some(({ due }) => due.watch !== undefined));
+    const isWatching = verdicts.some(({ names }) => names.some(({ due }) => (due.watch ?? due.doubt) !== undefined));
     state.againMs = clock.monotonicMs() + Math.min(nextMs - proposer.nowMs(), isWatching ? watchMs : never);
     this.#deps.retention.hold(decisions);
     const isEvicting = this.#deps.retention.free(decisions);

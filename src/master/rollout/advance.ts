@@ -14,6 +14,7 @@ import { finishingWait } from "./finishing.ts";
 import { isCleared, isFullyPromoted, wavesOf, withGates } from "./gates.ts";
 import { heldTarget, isNewer } from "./holds.ts";
 import type { Plan } from "./plan.ts";
+import { awaitsReturn, doubting, reviewed } from "./retries.ts";
 import {
   type Finishing,
   isRestored,
@@ -27,6 +28,7 @@ import {
   pathOf,
   switched,
   targetAt,
+  withoutDoubt,
   withoutFinishing,
   withoutNext,
   withoutWatch,
@@ -59,7 +61,7 @@ export type Facts = {
 
 export function advance(before: NameState, facts: Facts): Step {
   const previous = finish(before, facts);
-  // The facts do not have the new rejection, so the same version would start again.
+  // The facts have the former rejections, so a version that has just been rejected would start again.
   if (previous.state.rejected !== before.rejected) return previous;
   const step = proceed(previous, facts);
   const { state } = step.state.finishing === previous.state.finishing ? step : finish(step.state, facts);
@@ -70,17 +72,20 @@ export function advance(before: NameState, facts: Facts): Step {
 type Served = Step & { readonly awaited?: ModelVersion };
 
 /** Judges the served version. Ends its rollout and its watch, or aborts it. */
-function finish(state: NameState, facts: Facts): Served {
+function finish(before: NameState, facts: Facts): Served {
   const { plan, nowMs, epoch } = facts;
-  const { serving, finishing, watch } = state;
-  if (serving === undefined || plan === undefined || isRestored(state, epoch))
-    return { state: withoutWatch(withoutFinishing(state)) };
-  const seen = observe(state, serving, plan, facts.workloadsOn(serving), nowMs);
+  const { serving, finishing, watch } = before;
+  if (serving === undefined || plan === undefined || isRestored(before, epoch))
+    return { state: withoutDoubt(withoutWatch(withoutFinishing(before))) };
+  const seen = observe(before, serving, plan, facts.workloadsOn(serving), nowMs);
+  const state = reviewed(before, seen, nowMs);
   const ending = finishing && finishingWait(finishing, seen);
   if (watch !== undefined && seen.wait !== undefined && mustAbort(state, isArmed(state, plan), seen.wait)) {
     const to = lastGoodOf(state, facts);
-    if (to !== undefined)
-      return { state: revert(state, watch, to, reasonOf(seen.wait), { by: watch.by, nowMs, epoch }), ending };
+    if (to !== undefined) {
+      const returned = revert(state, watch, to, reasonOf(seen.wait), { by: watch.by, nowMs, epoch });
+      return { state: doubting(returned, watch.to, seen.judgement.engines), ending };
+    }
   }
   const isAwaited =
     ending?.cause === "workloads" || (plan.gates.autoAbort === true && isBaselineOpen(state, seen, nowMs));
@@ -114,6 +119,10 @@ function proceed({ state: before, ending, awaited }: Served, facts: Facts): Step
   if (goal === undefined) {
     const isFrozen = state.pausedBy !== undefined || isRestored(state, epoch) || plan.newest === undefined;
     return { state: isFrozen ? state : keepingSites(state, ({ site }) => plan.leftOut.includes(site)) };
+  }
+  if (awaitsReturn(state, goal)) {
+    const reason = "it is tried once more when the engines are ready, because they crash on the served version too";
+    return { state, wait: { to: goal, cause: "queued", reason } };
   }
   // Otherwise versions that come faster than pods start would never be tried, and an abort could not know a good one.
   if (next === undefined && awaited !== undefined && facts.exists(awaited) && !facts.isRejected(awaited)) {
@@ -279,7 +288,8 @@ function reasonOf(wait: Cause): string {
 
 function aborted(state: NameState, by: string, wait: Wait, { isUsable, locate, nowMs, epoch }: Facts): Step {
   const reason = reasonOf(wait);
-  return { state: abort(state, { version: wait.to, reason, isUsable, locate }, { by, nowMs, epoch }) };
+  const returned = abort(state, { version: wait.to, reason, isUsable, locate }, { by, nowMs, epoch });
+  return { state: wait.engines === undefined ? returned : doubting(returned, wait.to, wait.engines) };
 }
 
 /** A bad version is no place to return to. */

@@ -24,10 +24,12 @@ import {
   pathOf,
   switched,
   type Watch,
+  withoutDoubt,
   withoutFinishing,
   withoutNext,
   withoutVersion,
   withoutWatch,
+  withRetry,
 } from "./state.ts";
 
 /** `epoch` is set while a restore holds names. A command that decides what a name means ends that hold. */
@@ -55,7 +57,8 @@ export function choose(
   const at = served.findIndex((each) => isSameOrChanged(each, to, series));
   const inWaves = before.sites.map((each) => each.to).filter((each) => isAhead(before, each));
   const undone = [...(at < 0 ? (serving ? [serving] : []) : served.slice(at + 1)), ...inWaves];
-  const rejecting = isRollback ? reject(before, undone, to, operator) : keepingSites(before, () => false);
+  const decided = withRejectionUpheld(before);
+  const rejecting = isRollback ? reject(decided, undone, to, operator) : keepingSites(decided, () => false);
   // Choosing the served version again vouches for its present files.
   const confirmed = isThere && to.commit !== undefined && { serving: to };
   const state = { ...withoutWatch(withoutFinishing(accept(rejecting, to))), ...confirmed, notice: undefined, epoch };
@@ -75,6 +78,13 @@ export function choose(
         };
   }
   return { ...switched(state, to, by, nowMs), heldAt };
+}
+
+/** An operator who chooses a version during a return does not want the automatic retry. */
+function withRejectionUpheld(state: NameState): NameState {
+  const { doubt, rejected, series } = state;
+  if (doubt?.isLifted !== true || isAmong(rejected, doubt.rejection, series)) return withoutDoubt(state);
+  return { ...withoutDoubt(state), rejected: [...rejected, doubt.rejection].slice(-rolloutLimits.rejectedMax) };
 }
 
 /** `alias rm`. Throws `invalid` if a policy would then give every site a version that it must hold back. */
@@ -265,11 +275,8 @@ export function retry(
     throw refusal(`it serves the newer ${text(serving)}, so use \`headpond rollback --to\``);
   if (next !== undefined) throw refusal(`it is moving to ${text(next.to)}, so wait for that or abort it`);
   if (isSameVersion(serving, to, series)) return accept(state, to);
-  return {
-    ...accept(state, to),
-    heldAt: undefined,
-    next: { ...startOf(state, to, plan, nowMs, epoch), isRetry: true },
-  };
+  const lifted = withRetry(withoutDoubt(accept(state, to)), to);
+  return { ...lifted, heldAt: undefined, next: startOf(lifted, to, plan, nowMs, epoch) };
 }
 
 export function startOf(
@@ -279,7 +286,8 @@ export function startOf(
   startedMs: number,
   epoch: string | undefined,
 ): PolicyNext {
-  return { to, kind: "policy", by, sites, gates: gatesFor(state, gates), startedMs, epoch };
+  const next = { to, kind: "policy", by, sites, gates: gatesFor(state, gates), startedMs, epoch } as const;
+  return isAmong(state.retried ?? [], to, state.series) ? { ...next, isRetry: true } : next;
 }
 
 /** Without a good version, an operator's abort returns to the last one that was not bad, or else one before that. */

@@ -10,6 +10,7 @@ import { wavesOf } from "./gates.ts";
 import { loadWait } from "./load-waits.ts";
 import type { NameLoad, NameLoads } from "./name-loads.ts";
 import { type Plan, planOf } from "./plan.ts";
+import { getsWholeDeadline } from "./retries.ts";
 import { locate } from "./returns.ts";
 import { loadWaitAtSite, stepAtSite } from "./site-names.ts";
 import { emptyName, isUnnamed, type NameState, type Next, rejectedBy, withoutVersion } from "./state.ts";
@@ -19,7 +20,7 @@ import { verdictTeamsOf } from "./verdict-teams.ts";
 import { modifiedMsOf } from "./version-order.ts";
 import { isInStore, published, stageOf, type Version } from "./versions.ts";
 import type { LoadWait, Step } from "./waits.ts";
-import { workloadsFrom } from "./workloads.ts";
+import { withWholeDeadline, workloadsFrom } from "./workloads.ts";
 
 /** `names`: all of the model. */
 export function stepOf(state: NameState, names: readonly NameState[], loads: NameLoads): Step {
@@ -57,7 +58,9 @@ export function workloadsOn(state: NameState, version: ModelVersion, loads: Name
   const present = loads.views(version, series)[0]?.version;
   const commit = present?.commit ?? version.commit;
   const equivalents = rows.some((row) => row.commit !== commit) ? loads.facts.equivalentsOf?.(present ?? version) : [];
-  return workloadsFrom(rows, commit, equivalents, verdictTeamsOf(state, loads));
+  const retried = state.isFromHome === true ? loads.facts.home.model(series)?.retried : state.retried;
+  const counted = getsWholeDeadline(state, version, retried) ? rows.map(withWholeDeadline) : rows;
+  return workloadsFrom(counted, commit, equivalents, verdictTeamsOf(state, loads));
 }
 
 export function placementOf(load: NameLoad, { facts }: NameLoads): Placement {

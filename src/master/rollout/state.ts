@@ -1,6 +1,7 @@
 /** The journaled state of one name of a model, and what all of its transitions share. */
 
 import { assert } from "../../base/assert.ts";
+import { defined } from "../../base/defined.ts";
 import { type AliasSwitch, type ModelVersion } from "../../base/models/aliases.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
 import type { Rejection, Wave } from "../../base/models/rollouts.ts";
@@ -11,6 +12,8 @@ import type { Path } from "../../base/path.ts";
 const historyMax = 50;
 /** Good versions remembered per name: the oldest, and the latest others. */
 const goodMax = 4;
+/** Retried versions remembered per name. */
+const retriedMax = 8;
 
 /** The terms of a rollout, copied from its policies at its start. Later edits apply to the next rollout. */
 export type Gates = {
@@ -107,6 +110,17 @@ export type StoredRejection = Rejection & {
   readonly returnTo?: ModelVersion;
 };
 
+/** A policy's last rejection, while the engines return from it. See retries.ts. */
+type Doubt = {
+  readonly rejection: Rejection;
+  /** The engines that had failed. */
+  readonly failed: number;
+  /** They had replaced none, so the return starts none. */
+  readonly isUncompared?: true;
+  /** The version is no longer rejected, and waits for its retry. */
+  readonly isLifted?: true;
+};
+
 export type NameState = {
   readonly series: Path;
   /** An alias, `main`, or `~POLICY` for the loads of a policy that moves no name. */
@@ -120,6 +134,9 @@ export type NameState = {
   readonly good?: readonly (ModelVersion & Pick<Watch, "peak">)[] | undefined;
   /** Rolled back under this name. They count for every name of the model. */
   readonly rejected: readonly StoredRejection[];
+  readonly doubt?: Doubt | undefined;
+  /** Versions whose rejection was lifted for a retry. They get the whole deadline, and no automatic retry. */
+  readonly retried?: readonly ModelVersion[] | undefined;
   /** At home: the sites that are to serve another version, because their wave is ahead or the policy leaves them out. */
   readonly sites: readonly { readonly site: string; readonly to: ModelVersion }[];
   readonly history: readonly AliasSwitch[];
@@ -224,6 +241,16 @@ export function switched(state: NameState, to: ModelVersion, by: string, timeMs:
 
 export function withoutNext(state: NameState): NameState {
   return state.next === undefined ? state : { ...state, next: undefined };
+}
+
+export function withoutDoubt(state: NameState): NameState {
+  return state.doubt === undefined ? state : { ...state, doubt: undefined };
+}
+
+export function withRetry(state: NameState, { path, commit, contents }: ModelVersion): NameState {
+  const version = { path, ...defined({ commit, contents }) };
+  const others = (state.retried ?? []).filter((each) => !isSameVersion(each, version, state.series));
+  return { ...state, retried: [...others, version].slice(-retriedMax) };
 }
 
 export function withoutFinishing(state: NameState): NameState {

@@ -117,7 +117,7 @@ export function positionOf({ next, finishing }: NameState): Pick<RolloutStatus, 
 
 /** A silent site keeps a rollout from completing only while it may serve a rejected version, or `ending` awaits its workloads. */
 function summaryOf({ state, wait, ending }: Step, rows: readonly RolloutRow[], served: Judgement | undefined): Summary {
-  if (wait !== undefined && (wait.cause !== "queued" || ending === undefined)) return summaryOfWait(wait);
+  if (wait !== undefined && wait.cause !== "queued") return summaryOfWait(wait);
   if (state.pausedBy !== undefined)
     return { state: "paused", cause: "paused", reason: `${state.pausedBy} has paused it` };
   // Only a cluster that serves what it should can vouch for its pods.
@@ -131,6 +131,7 @@ function summaryOf({ state, wait, ending }: Step, rows: readonly RolloutRow[], s
     );
   if (atWorkloads?.cause === "workload-failed") return summaryOfWait(atWorkloads);
   if (ending?.cause === "workload-failed") return summaryOfWait(ending);
+  if (wait !== undefined && ending === undefined) return summaryOfWait(wait);
   const open = rows.filter((row) =>
     row.state === "silent" ? mayServeRejected(state, row) : row.state !== "current" && row.state !== "skipped",
   );

@@ -1,6 +1,7 @@
 /** The reasons why a name does not move, and the one table that says how each of them appears to users. */
 
 import type { ModelVersion } from "../../base/models/aliases.ts";
+import type { EngineCounts } from "../../base/models/engine-counts.ts";
 import type { RolloutRow, RolloutStatus } from "../../base/models/rollouts.ts";
 import type { ProblemCode } from "../../base/status/problem-codes.ts";
 import { labelOf, type NameState } from "./state.ts";
@@ -57,6 +58,8 @@ export type Wait = {
   readonly detail?: string;
   /** The verdict on `to` is bad. */
   readonly isBad?: boolean;
+  /** With `isBad`: the evidence. */
+  readonly engines?: EngineCounts;
   /** Nothing shows that it advances, and no other finding would say so. */
   readonly isIdle?: boolean;
 };

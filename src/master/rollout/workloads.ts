@@ -40,6 +40,16 @@ type Row = WorkloadRow & { readonly ageMs: number };
 /** The most relevant first. */
 const standings = ["crashing", "awaited", "unknown", "failed", "pending", "broken", "paused", "available"] as const;
 
+/** Counts the engines that have failed before their deadline as still starting. */
+export function withWholeDeadline(row: Row): Row {
+  const { engines, earlyFailures = 0 } = row;
+  if (engines === undefined || earlyFailures === 0 || row.failure === "cannot-follow") return row;
+  const { uncompared: _, ...counts } = engines;
+  const [starting, failed] = [counts.starting + earlyFailures, counts.failed - earlyFailures];
+  const state = row.state === "failed" && failed <= counts.ready + starting ? "progressing" : row.state;
+  return { ...row, state, engines: { ...counts, starting, failed } };
+}
+
 /** `commit` is the served one, if that is known. The most relevant come first. */
 export function workloadsFrom(
   rows: readonly Row[],
@@ -111,7 +121,7 @@ export function workloadWait(
     reason: `${subject} has stopped, because ${why} (${describeEngines(engines)})`,
     detail,
   });
-  if (isBad) return { ...stopped(`the version fails in ${which}`), isBad };
+  if (isBad) return { ...stopped(`the version fails in ${which}`), isBad, engines };
   switch (workload.state) {
     case "available":
       return undefined;

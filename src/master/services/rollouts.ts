@@ -142,8 +142,10 @@ export class RolloutService {
   /** Without `wanted`, the last version that this name has rejected and not passed, or else the model's last. */
   async #retry(name: Name, wanted: string | undefined, loads: NameLoads, operator: Operator): Promise<void> {
     const { aliases } = this.#deps;
-    const { serving, rejected } = aliases.names.get(name);
-    const own = rejected.filter((each) => serving === undefined || !isNewer(serving, each, name.series));
+    const { serving, rejected, doubt } = aliases.names.get(name);
+    const own = [...rejected, ...(doubt?.isLifted ? [doubt.rejection] : [])].filter(
+      (each) => serving === undefined || !isNewer(serving, each, name.series),
+    );
     const rejection = [...rejectedBy(aliases.names.of(name.series)), ...own].findLast((each) => isCalled(each, wanted));
     if (rejection === undefined) {
       const what = wanted === undefined ? "no version" : `no version ${wanted}`;

@@ -212,7 +212,12 @@ function blockedBy(broken: Engine | undefined, { state, commit }: Engine): Parti
 
 function rowOf({ engine, isSilent, isBroken }: Entry, isStuck: boolean): Row {
   const { row, count, activity } = meanings[engine.state];
-  const engines = { ...noEngines, [isBroken && count === "failed" ? "excused" : count]: 1 };
+  const hasCrashed = engine.state === "starting" && engine.problem !== undefined;
+  const engines = {
+    ...noEngines,
+    [isBroken && count === "failed" ? "excused" : count]: 1,
+    ...(hasCrashed && !isBroken && { crashed: 1 }),
+  };
   const message = isSilent
     ? `it has stopped reporting: if it is gone, run \`headpond leases release ${engine.lease}\``
     : engine.problem;
@@ -228,7 +233,7 @@ function rowOf({ engine, isSilent, isBroken }: Entry, isStuck: boolean): Row {
     ageMs: 0,
     ...defined({ isOutdated: isSilent, team: engine.team }),
     ...(message !== undefined && { problem: { message } }),
-    ...(engine.state === "starting" && engine.problem !== undefined && { hasCrashed: true }),
+    ...(hasCrashed && { hasCrashed }),
     ...(isBroken && { isBroken }),
     ...(!isAwaited(engine, isStuck) && { isAwaited: false }),
   };

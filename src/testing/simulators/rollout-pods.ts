@@ -48,6 +48,11 @@ export class Deployment {
   image: "sound" | "crashing" | "missing" = "sound";
   /** Its engines exit on every version, without any edit. */
   hasLostSecret = false;
+  /** A passing fault, on every version: no engine can start, or the running ones exit too. */
+  fault: "starts" | "engines" | undefined;
+  /** The first runs of each pod that end at once on every version, as those of an impatient sidecar do. */
+  falseStarts = 0;
+  deadlineMs = deadlineMs;
   isPaused = false;
   isRecreated = false;
   /** The time of the last `kubectl rollout restart`. */
@@ -96,7 +101,7 @@ export class Deployment {
         ({ version, state, restarts, createdMs }) =>
           version === this.#template &&
           (restarts + Number(state === "crashed") >= crashesMax ||
-            ((restarts > 0 || state === "starting") && nowMs - createdMs >= deadlineMs)),
+            ((restarts > 0 || state === "starting") && nowMs - createdMs >= this.deadlineMs)),
       );
       if (serving !== this.#template) {
         if (this.#hasFailed) this.leftFailing.set(this.#template, serving);
@@ -116,7 +121,7 @@ export class Deployment {
     const { replicas, isPaused: paused, image, restartedMs } = this;
     const key = `${replicas} ${paused} ${image} ${restartedMs}`;
     if (this.#owner === undefined || (this.#owner.key !== key && !isApiDown)) {
-      const spec = { replicas, paused, progressDeadlineSeconds: deadlineMs / 1000 };
+      const spec = { replicas, paused, progressDeadlineSeconds: this.deadlineMs / 1000 };
       const manifest = workloadOf("Deployment", { model: { model: "m@prod" } }, spec);
       manifest.spec?.template?.spec?.containers.push({ name: "engine", image });
       const annotations = restartedMs === 0 ? {} : { "kubectl.kubernetes.io/restartedAt": String(restartedMs) };
@@ -174,7 +179,9 @@ export class Deployment {
       pod.image === "crashing" ||
       pod.gpu === this.brokenGpu ||
       this.hasLostSecret ||
-      pod.restarts < falseStarts ||
+      this.fault === "engines" ||
+      (this.fault === "starts" && pod.state === "starting") ||
+      pod.restarts < Math.max(falseStarts, this.falseStarts) ||
       pod.version < (this.adapter?.needs(pod.adapter) ?? 0);
     if (pod.state === "pending") Object.assign(pod, { state: "starting", startedMs: nowMs });
     else if (pod.state === "crashed") {

@@ -4,6 +4,7 @@
  * what the pods run.
  */
 
+import { getOrCreate } from "../../base/maps.ts";
 import { Random } from "../../base/random.ts";
 import { Adapter } from "./rollout-adapter.ts";
 import {
@@ -24,6 +25,9 @@ import { Site } from "./rollout-site.ts";
 const windowTicks = 48;
 const episodes = 3;
 const settleTicksMax = 300;
+const faultTicksMax = 300_000 / tickMs;
+/** From a rejection until home can know that an engine of the previous version has crashed. */
+const returnTicks = 6;
 /** Around the age of a stale report, one and two deadlines, and the silence after which a site is skipped. */
 const eventTicks = [1, 5, 7, 11, 13, 14, 29, 31, 59, 62];
 const { truth } = new RolloutOracle([]);
@@ -51,6 +55,10 @@ export class OrdinaryWeek {
   /** By version: the ticks in which home could see a ready engine beside the one on a broken GPU. */
   readonly #witnessed = new Map<number, number>();
   readonly #everReady = new Set<number>();
+  /** By version: when a policy has rejected it. */
+  readonly #rejectedMs = new Map<number, number[]>();
+  /** Engines of any version crash, so a good one may be rejected for a while. */
+  #hasPassingFault = false;
   /** By name: the harmless events that are going on. */
   readonly #events = new Map<string, { readonly untilMs: number; readonly end: () => void }>();
 
@@ -116,6 +124,7 @@ export class OrdinaryWeek {
     for (let episode = 0; episode < episodes; episode++) {
       const kind = random.pick(["good", "good", "bad", "late"] as const);
       if (random.chance(0.1)) good = this.#shakyEpisode();
+      if (random.chance(0.25)) good = this.#passingFaultEpisode();
       if (random.chance(0.3)) this.#badAdapterEpisode(good);
       if (kind === "good") good = this.#goodEpisode();
       else good = kind === "bad" ? this.#badEpisode(good) : this.#lateEpisode(good);
@@ -145,6 +154,31 @@ export class OrdinaryWeek {
     this.#note("falseStarts");
     this.#settleOn(version);
     recover();
+    this.#wait(windowTicks + 4);
+    return version;
+  }
+
+  /** Engines of any version crash for up to five minutes, as while a dependency is down or a GPU's memory is being freed. */
+  #passingFaultEpisode(): number {
+    const random = this.#random;
+    const version = this.#publish("good");
+    const fault = random.pick(["starts", "engines"] as const);
+    this.#wait(random.between(0, 8));
+    this.#note("passingFaults", fault);
+    this.#hasPassingFault = true;
+    const ends = this.#fleets.map(({ production }) => change(production, { fault }));
+    this.#wait(random.between(1, faultTicksMax));
+    for (const end of ends) end();
+    const endMs = this.nowMs;
+    this.#wait(returnTicks);
+    const [rejectedMs] = this.#rejectedMs.get(version) ?? [];
+    if (rejectedMs !== undefined) this.#note("doubtedVersions");
+    // It has ended before the previous version could meet it, and so cannot be told from a bad version.
+    const isUnseen = rejectedMs !== undefined && endMs - rejectedMs < returnTicks * tickMs;
+    if (isUnseen && this.#home.isRejected(version)) this.#retry(version, this.#random.pick(this.#fleets).production);
+    this.#settleOn(version);
+    this.#hasPassingFault = false;
+    // Within the window, the engines' next crashes would be added to these.
     this.#wait(windowTicks + 4);
     return version;
   }
@@ -203,6 +237,12 @@ export class OrdinaryWeek {
     }
     for (const fleet of this.#fleets) fleet.companion = undefined;
     this.#settleOn(last);
+    if (this.#home.status()?.aborted?.reason?.includes("one more try") === true) {
+      const bad = this.#behaviours.size;
+      this.#note("retriedBadVersions");
+      this.#until(`the bad v${bad} is not rejected again`, () => this.#rejectedMs.get(bad)?.length === 2);
+      this.#settleOn(last);
+    }
     return last;
   }
 
@@ -367,12 +407,15 @@ export class OrdinaryWeek {
   }
 
   #checkMove(before: Home["state"], after: Home["state"]): void {
-    for (const rejection of after.rejected.slice(before.rejected.length)) {
+    for (const rejection of after.rejected.filter((each) => !before.rejected.includes(each))) {
       const version = numberOf(rejection);
+      const count = getOrCreate(this.#rejectedMs, version, () => []).push(this.nowMs);
+      check(count <= 2, `v${version} has had more than one automatic retry`);
       const isLoneCanary =
         this.#fleets.some(({ production }) => production.brokenGpu !== undefined) &&
         (this.#witnessed.get(version) ?? 0) < 2;
-      check(this.#world.crashing.has(version) || isLoneCanary, `the good v${version} is rejected: ${rejection.reason}`);
+      const isExcused = isLoneCanary || (this.#hasPassingFault && count === 1);
+      check(this.#world.crashing.has(version) || isExcused, `the good v${version} is rejected: ${rejection.reason}`);
       this.#note("rejections");
     }
     const to = numberOf(after.serving);
