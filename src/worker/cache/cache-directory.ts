@@ -20,6 +20,7 @@ import type { Boot } from "../../io/system/boot.ts";
 import { BackgroundSync } from "./background-sync.ts";
 import { DriveWatchdog } from "./drive-watchdog.ts";
 import { Packs } from "./packs.ts";
+import { ReadProbe } from "./read-probe.ts";
 import { SharedSpace, type Tenant } from "./shared-space.ts";
 
 /** Interval at which a full file system is checked for free space. */
@@ -92,6 +93,7 @@ export class CacheDirectory implements Tenant {
   readonly #sharedSpace: SharedSpace;
   readonly #buffersWrites: boolean;
   readonly #clock: Clock;
+  readonly readProbe: ReadProbe;
   readonly #logger: Logger;
   #hadRoom = true;
   #lock: DiskLock | undefined;
@@ -142,6 +144,11 @@ export class CacheDirectory implements Tenant {
       probe: () => void this.#probe().catch((error: unknown) => this.writeFailed(error)),
     });
     this.disk = watchedDisk(disk, this.watchdog.watch);
+    const onError = (error: unknown): boolean => {
+      this.readFailed(error);
+      return this.state !== "failed";
+    };
+    this.readProbe = new ReadProbe({ disk: this.disk, clock, path: this.#identityPath, onError });
     this.#unwatchedDisk = disk;
     this.#prepare = prepareDirectory;
     this.boot = boot;

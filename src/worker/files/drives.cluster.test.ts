@@ -14,6 +14,7 @@ import {
 } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
+import type { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, JobId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
@@ -34,8 +35,9 @@ import {
   sizeBytes,
 } from "../../testing/fixtures/models.ts";
 import { type TestCluster, type TestWorkerOptions, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
-import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
+import { type Fault, FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import { wholePages } from "../cache/pack-format.ts";
+import { modelFilesLimits } from "./model-files.ts";
 
 const largeBytes = wholePages(sizeBytes);
 
@@ -52,7 +54,7 @@ async function setUp(cluster: TestCluster, options: TestWorkerOptions = {}, capa
     disk.inject({ operation, path, effect: { kind: "hang", until: promise } });
     return resolve;
   };
-  return { worker, files: worker.files ?? assert.fail(), catalogue, hang };
+  return { worker, files: worker.files ?? assert.fail(), catalogue, hang, disk };
 }
 
 test("before its sync a model has no name, and a directory only for a start", async () => {
@@ -140,6 +142,39 @@ test("the model of a failed drive is exported from another, and the holder of it
     assert.doesNotMatch(worker.status().problems.join(), /pod team/);
   });
 });
+
+const eio = { kind: "error", code: "EIO" } as const;
+const hung = { kind: "hang", until: new Promise<void>(() => {}) } as const;
+const driveFaults: readonly [claim: string, fault: Pick<Fault, "effect" | "times">, isDead: boolean][] = [
+  ["a dead drive fails before a lease on it is granted, and its model is fetched again", { effect: eio }, true],
+  ["a drive with a single read error stays in service", { effect: eio, times: 1 }, false],
+  ["a drive whose reads stall keeps its leases, and gets new ones", { effect: hung }, false],
+  ["a worker without free descriptors keeps its drive", { effect: { kind: "error", code: "EMFILE" } }, false],
+];
+
+for (const [claim, fault, isDead] of driveFaults)
+  test(claim, async () => {
+    await withCluster(async (cluster) => {
+      const limits = { files: { ...modelFilesLimits, ...quick.limits?.files, ...(isDead && { probeWaitMs: 60_000 }) } };
+      const { worker, files, catalogue, disk } = await setUp(cluster, { limits });
+      const model = addModel(cluster, "/models/org/name");
+      const request = await exported(cluster, worker, catalogue, model);
+      await files.lease(request);
+      const drive = worker.cache.directories.find(({ path }) => request.directory.startsWith(path)) ?? assert.fail();
+      disk.inject({ operation: "read", path: `${drive.path}/headpond-cache.json`, ...fault });
+      const outcome = await files.lease({ ...request, key: "of a new pod" }).then(
+        () => "granted",
+        (error: HeadpondError) => error.code,
+      );
+      const hasLostFiles = /has lost its files/.test(worker.status().problems.join());
+      const expected = isDead ? ["not-found", "failed", true] : ["granted", "healthy", false];
+      assert.deepEqual([outcome, drive.state, hasLostFiles], expected);
+      if (!isDead) return;
+      catalogue.models.pop();
+      const { directory } = await files.lease({ ...(await exported(cluster, worker, catalogue, model)), key: "again" });
+      assert.deepEqual([directory.startsWith(drive.path), contentOf(directory)], [false, rightContent(cluster, model)]);
+    });
+  });
 
 test("a holder that takes its lease again with the same key, on another drive, is no longer named", async () => {
   await withCluster(async (cluster) => {

@@ -34,10 +34,17 @@ const driveWaitMs = 2000;
 export type StartRequest = Omit<LeaseRequest, "directory"> &
   Partial<Readonly<Record<"directory" | "version" | "subset", string | undefined>>>;
 
+export type LeaseLimits = {
+  /** How long a start's request waits before it is answered with the progress. */
+  readonly leaseWaitMs: number;
+  /** How long it waits for a read from its drives. A dead drive refuses at once, and a busy one must not delay it. */
+  readonly probeWaitMs: number;
+};
+
 type Dependencies = {
   readonly cache: BlockCache;
   readonly clock: Clock;
-  readonly limits: { readonly leaseWaitMs: number };
+  readonly limits: LeaseLimits;
   readonly reconciler: Reconciler;
   readonly leases: LeaseStore;
   readonly lists: Pick<FileLists, "isOutdated">;
@@ -121,6 +128,7 @@ export class LeaseRequests {
   async #grant(request: StartRequest, attempt: Attempt, quotas: LeaseQuotas | undefined, signal: AbortSignal) {
     const { leases, reconciler } = this.#deps;
     const needsDurable = request.kind === "timed" && request.durationMs > startLeaseMsMax;
+    let probe: Promise<unknown> | undefined;
     for (let isStored = false; ; ) {
       await untilAborted((attempt.refreshed ??= this.#refresh(request)), signal);
       const tree = this.#treeOf(request);
@@ -131,9 +139,11 @@ export class LeaseRequests {
       const lease = leases.withKey(request.key);
       if (verdict === "offered" && !(isStored && lease?.directory === tree.directory)) {
         if (isStored) attempt.stored = undefined;
+        probe ??= this.#probeDrives(tree);
         attempt.stored ??= this.#add(request, attempt, tree, quotas);
         isStored = (await untilAborted(attempt.stored, signal)) !== undefined;
         if (!isStored) attempt.stored = undefined;
+        await untilAborted(probe, signal);
       } else if (verdict === "offered" && (tree.stage === "durable" || !needsDurable)) return lease;
       else
         await untilAborted(reconciler.changed, signal).catch((error: unknown) => {
@@ -141,6 +151,13 @@ export class LeaseRequests {
           throw error;
         });
     }
+  }
+
+  /** A drive that fails here has lost the tree by the next verdict. */
+  #probeDrives(tree: Tree): Promise<unknown> {
+    const { reconciler, limits } = this.#deps;
+    const drives = new Set([reconciler.driveOf(tree), ...tree.held.values()].map(({ directory }) => directory));
+    return Promise.all(Array.from(drives, ({ readProbe }) => readProbe.run(limits.probeWaitMs)));
   }
 
   #treeOf({ path, directory = "", version, subset }: StartRequest): Tree | undefined {

@@ -30,15 +30,14 @@ import { Catalogue, type CatalogueLimits } from "./catalogue.ts";
 import { FileLists } from "./file-lists.ts";
 import { cachedFiles, hasDisplacedFiles, namedFiles } from "./findings.ts";
 import type { LeaseQuotas } from "./lease-quotas.ts";
-import { LeaseRequests, type StartRequest } from "./lease-requests.ts";
+import { type LeaseLimits, LeaseRequests, type StartRequest } from "./lease-requests.ts";
 import { type Lease, LeaseStore } from "./lease-store.ts";
 import { ModelTrees } from "./model-tree.ts";
 import { Reconciler, type ReconcilerLimits } from "./reconciler.ts";
 import { isLinkedElsewhere, treesLinking } from "./tree-use.ts";
 import type { ExportGuard } from "./verification-passes.ts";
 
-/** `leaseWaitMs`: how long a start's request waits before it is answered with the progress. */
-export type ModelFilesLimits = ReconcilerLimits & CatalogueLimits & { readonly leaseWaitMs: number };
+export type ModelFilesLimits = ReconcilerLimits & CatalogueLimits & LeaseLimits;
 
 export const modelFilesLimits: ModelFilesLimits = {
   verifiedAtOnce: 4,
@@ -48,6 +47,7 @@ export const modelFilesLimits: ModelFilesLimits = {
   compareMs: 2000,
   comparedFilesMax: 250,
   leaseWaitMs: 2000,
+  probeWaitMs: 100,
   settleMs: 50,
   settleMsMax: 1000,
   checkMs: 10_000,
