@@ -24,6 +24,38 @@ test("each drive is one layer, and only a file with another copy above it is hid
   assert.deepEqual(await hidden(), ["own"]);
 });
 
+test("the layers' identity changes when a mount would no longer show them, and not otherwise", async () => {
+  type World = Awaited<ReturnType<typeof spread>>;
+  const replace = async ({ disk, put }: World, path: string) => {
+    await put(`${path}.new`);
+    await disk.rename(`${path}.new`, path);
+  };
+  const changes: Record<string, readonly [isRenewed: boolean, change: (world: World) => Promise<unknown>]> = {
+    "a file of the same size replaces one": [true, (world) => replace(world, "/c/p/two")],
+    "the same in the exported directory": [true, (world) => replace(world, "/a/m/own")],
+    "a layer is made again, with the same files": [
+      true,
+      async ({ disk }) => {
+        await disk.rename("/c/p/two", "/c/two");
+        await disk.removeTree("/c/p");
+        await disk.makeDirectory("/c/p");
+        await disk.rename("/c/two", "/c/p/two");
+      },
+    ],
+    "a file is repaired in place": [
+      false,
+      async ({ disk }) => (await disk.open("/c/p/two", "write")).write(Buffer.of(1), 0),
+    ],
+    "another model changes": [false, ({ put }) => put("/c/other")],
+  };
+  for (const [what, [isRenewed, change]] of Object.entries(changes)) {
+    const world = await spread();
+    const before = await world.find();
+    await change(world);
+    assert.equal((await world.find()).identity !== before.identity, isRenewed, what);
+  }
+});
+
 test("a missing file or a failed drive is temporary, and a link to any other name is not followed", async (t) => {
   const { disk, find } = await spread();
   await disk.point("/a/m/other", "/b/p/x/one", "/a/spare");

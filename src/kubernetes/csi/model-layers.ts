@@ -10,12 +10,15 @@ import { HeadpondError, messageOf } from "../../base/errors.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import type { Links, NamedFile } from "../../io/disk/links.ts";
+import { digestHex } from "../../io/hash/hash.ts";
 
 export type ModelLayers = {
   /** One for each drive. A name in an earlier one hides the same name in a later one. The exported directory is last. */
   readonly layers: readonly string[];
   /** By relative name. */
   readonly files: ReadonlyMap<string, LayerFile>;
+  /** Changes when a mount of the earlier layers would not show these: an overlay keeps the files that it has looked up. */
+  readonly identity: string;
 };
 
 type LayerFile = {
@@ -52,13 +55,16 @@ export async function findLayers(
     }
     const layers = new Map([...others, [directory, own]]);
     const files = new Map<string, LayerFile>();
+    const inodes: string[] = [];
+    for (const layer of layers.keys()) inodes.push(`${(await reader.links.lstat(layer))?.inode} ${layer}`);
     for (const [name, layer] of homes) {
       const entry = layers.get(layer)?.get(name);
       if (entry?.kind !== "file") throw new Error(`${layer}/${name} is missing`);
       const [first] = [...layers].find(([, entries]) => entries.has(name)) ?? [];
       files.set(name, { layer, sizeBytes: entry.sizeBytes, isHidden: first !== layer });
+      if (layers.size > 1) inodes.push(`${entry.inode} ${layer}/${name}`);
     }
-    return { layers: [...layers.keys()], files };
+    return { layers: [...layers.keys()], files, identity: digestHex("sha1", inodes.sort().join("\n")) };
   } catch (cause) {
     throw new HeadpondError("unavailable", `${directory} cannot be mounted yet: ${messageOf(cause)}`, { cause });
   }

@@ -63,6 +63,8 @@ export type VolumeRecord = Omit<VolumeRequest, "credentials"> & {
   readonly exported?: ExportedModel | undefined;
   /** The commit that is mounted, as Hub clients know it. */
   readonly commit?: string;
+  /** The `identity` of the layers that are mounted. */
+  readonly layers?: string;
   /** Identify the leases of what the pod has downloaded through its mirror. Each is written before it is acquired. */
   readonly fetched?: readonly string[];
   /** The kubelet has its answer ahead of the model's directory. False again once that is mounted. */

@@ -13,11 +13,12 @@ type Options = {
   readonly events?: PodEvent[];
   readonly access?: object;
   readonly waits?: boolean;
+  readonly mounts?: object;
 };
 
 function makeVolume(
   acquire: (request: AcquireLeaseOptions) => Promise<unknown>,
-  { layersOf, warning, events, access, waits = true }: Options = {},
+  { layersOf, warning, events, access, waits = true, mounts }: Options = {},
 ): Volume {
   const nothing = async (): Promise<void> => {};
   const dependencies = {
@@ -34,10 +35,11 @@ function makeVolume(
     store: { save: nothing },
     mounts: {
       hasModel: async () => false,
-      layersOf: layersOf ?? nothing,
+      layersOf: layersOf ?? (async () => ({ identity: "layers" })),
       mountModel: nothing,
       mountPlaceholder: nothing,
       markPlaceholder: nothing,
+      ...mounts,
     },
     events: { record: (_: unknown, event: PodEvent) => events?.push(event) },
     onMounted: nothing,
@@ -73,6 +75,27 @@ test("a volume's lease ends with the boot, also if it is acquired through a mast
     requests.map(({ address, kind, endsWithBoot }) => ({ address, kind, endsWithBoot })),
     ["worker:7080", undefined].map((address) => ({ address, kind: "permanent", endsWithBoot: true })),
   );
+});
+
+test("a volume is mounted again once when its layers change, but not because 0.12.0 has not recorded them", async () => {
+  let [identity, mountCount] = ["first", 0];
+  const mounts = {
+    hasModel: async () => mountCount > 0,
+    mountModel: async () => mountCount++,
+    lostFile: async () => {},
+  };
+  const layersOf = async () => ({ identity });
+  const volume = makeVolume(async () => ({ commit: "c", bytes: 1 }), { layersOf, mounts });
+  await volume.publish({}, new AbortController().signal);
+  const mountsAfter = async (next: string): Promise<number> => {
+    identity = next;
+    const loss = await volume.findLoss();
+    if (loss !== undefined) await volume.mountAgain(loss);
+    return mountCount;
+  };
+  assert.deepEqual([await mountsAfter("second"), await mountsAfter("second")], [2, 2]);
+  Object.assign(volume.record, { layers: undefined });
+  assert.deepEqual([await mountsAfter("third"), await mountsAfter("fourth")], [2, 3]);
 });
 
 test("a pod gets a warning if its model may be outdated, and otherwise none", async () => {

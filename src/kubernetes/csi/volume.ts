@@ -68,7 +68,7 @@ type Loss = {
   readonly model: AdmittedModel;
   readonly commit: string;
   readonly layers: ModelLayers;
-  readonly name: string;
+  readonly name: string | undefined;
 };
 
 /** `published` settles when the kubelet can be answered. `done` never rejects. */
@@ -139,22 +139,26 @@ export class Volume {
     this.resume();
   }
 
-  /** Set if the worker has replaced a file that the mounted model has lost. Waits for the model's drives. */
+  /** Set if the mounted model has lost a file that the worker has, or its layers have changed. Waits for the model's drives. */
   async findLoss(): Promise<Loss | undefined> {
     const { mounts } = this.#deps;
     const { model, commit, exported, target } = this.#record;
     if (!model || !commit || !exported || this.isPreparing || !(await mounts.hasModel(target))) return undefined;
     // The worker reports a model that is still incomplete.
     const layers = await mounts.layersOf(exported.directory).catch(ignoring("unavailable", "unsupported"));
-    const name = layers && (await mounts.lostFile(this.#record, model, commit, layers));
-    return layers === undefined || name === undefined ? undefined : { model, commit, layers, name };
+    if (layers === undefined) return undefined;
+    // A driver of 0.12.0 has mounted it.
+    if (this.#record.layers === undefined) this.#record = { ...this.#record, layers: layers.identity };
+    const name = await mounts.lostFile(this.#record, model, commit, layers);
+    return name === undefined && layers.identity === this.#record.layers ? undefined : { model, commit, layers, name };
   }
 
   /** Running containers keep the former mount. */
   async mountAgain({ model, commit, layers, name }: Loss): Promise<void> {
     if (this.isPreparing) return;
     await this.#deps.mounts.mountModel(this.#record, model, commit, layers);
-    const loss = `the worker has replaced ${name}, and running containers must restart to read it`;
+    await this.#update({ layers: layers.identity });
+    const loss = `the worker has replaced ${name ?? "a file"}, and running containers must restart to read the new copy`;
     this.#event("Warning", "ModelRemounted", `Mounted ${this.#record.spec.model} again: ${loss}`);
   }
 
@@ -281,10 +285,11 @@ export class Volume {
     const { commit, bytes, worker, path, directory } = lease;
     const exported = { worker, path, directory };
     if (pinned !== undefined && pinned.commit !== commit) return this.#stayLazy(worker, signal);
-    await this.#update({ commit, exported, cached: undefined });
     this.#status = "waiting for the drives that have its files";
     // A hung drive must not hold up the volume's removal, and with it those of other pods.
-    await mounts.mountModel(this.#record, model, commit, await untilAborted(mounts.layersOf(directory), signal));
+    const layers = await untilAborted(mounts.layersOf(directory), signal);
+    await this.#update({ commit, exported, cached: undefined, layers: layers.identity });
+    await mounts.mountModel(this.#record, model, commit, layers);
     await mounts.markPlaceholder(this.#record);
     // After a reboot the pod waits for the model again, with its own token.
     if (this.#record.isPublished === true) await this.#update({ isPublished: false });
