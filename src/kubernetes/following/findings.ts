@@ -6,7 +6,7 @@ import { commitAt } from "./markers.ts";
 import { isBuiltIn, kindName } from "./objects.ts";
 import { type NamePlan, planLimits, retryAnnotation } from "./plan.ts";
 import { commitOf, isContradicted, leasesOf, type Mounts, ranksOf, volumesOfModel } from "./ranks.ts";
-import { followedMarkers, followsByLabel, hasLabel, type Member, type Workload } from "./workloads.ts";
+import { followedMarkers, followsByLabel, hasLabel, hasLoneRanks, type Member, type Workload } from "./workloads.ts";
 
 export type Finding = Omit<WorkloadFinding, "workload">;
 
@@ -170,7 +170,14 @@ function checkUnlisted({ owner, children }: Workload, names: readonly NamePlan[]
   ];
 }
 
-function checkRanks({ owner }: Workload, { name, ranks }: NamePlan, mounts: Mounts): Finding[] {
+function checkRanks(workload: Workload, { name, ranks }: NamePlan, mounts: Mounts): Finding[] {
+  const { owner } = workload;
+  const isAnnotated = owner.markers.some(({ type, names }) => type === "template" && names.includes(name));
+  if (hasLoneRanks(workload) && (owner.readsCommit || !isAnnotated)) {
+    const why = `a replaced rank gets its template's commit of ${name}, so it can get another version than its group`;
+    const remedy = `Add ${annotation(name)} to its pod template, and read the model from a volume instead of ${commitAnnotation}.`;
+    return [cannotFollow(why, remedy)];
+  }
   const members = ranks.map(({ member }) => member);
   const groups = new Set(members.flatMap(({ follows, group }) => (follows.includes(name) ? group : [])));
   const omitted = members.find(({ follows, group }) => groups.has(group) && !follows.includes(name));

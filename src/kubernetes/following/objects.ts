@@ -47,7 +47,7 @@ export function ownerOf({ apiVersion, kind }: Kind, { metadata = {}, spec = {}, 
   return {
     ...base,
     ...digests,
-    spec: { ...common, ...pick(spec, ["updateStrategy", "ordinals"]) },
+    spec: { ...common, ...pick(spec, ["strategy", "updateStrategy", "ordinals"]) },
     status: pick(status, ["observedGeneration", "conditions", "currentRevision", "updateRevision"]),
   };
 }
@@ -103,6 +103,12 @@ export function controllerOf({ metadata }: { readonly metadata?: V1ObjectMeta })
 /** A Deployment or a StatefulSet, whose replicas are its pods. */
 export function isBuiltIn({ apiVersion, kind }: Kind): boolean {
   return apiVersion === "apps/v1" && (kind === "Deployment" || kind === "StatefulSet");
+}
+
+/** A StatefulSet whose update replaces every pod. The ranks of its groups are replaced together. */
+export function rollsAllPods(owner: Owner): boolean {
+  const { type, rollingUpdate } = owner.spec.updateStrategy ?? {};
+  return isBuiltIn(owner) && owner.kind === "StatefulSet" && type !== "OnDelete" && !rollingUpdate?.partition;
 }
 
 /** The same for all versions of a kind: `Deployment.apps`. */

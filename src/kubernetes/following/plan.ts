@@ -12,10 +12,10 @@ import type { WorkloadRecord } from "../../base/models/workload-record.ts";
 import { annotatedCommit, assignedAnnotation, assignedNames, commitAnnotations } from "../model-annotations.ts";
 import { commitAt, commitOperations, type Marker, mapOperations, type Operation } from "./markers.ts";
 import type { Target } from "./names.ts";
-import type { Owner } from "./objects.ts";
+import { type Owner, rollsAllPods } from "./objects.ts";
 import { hasStarted, timeOf } from "./pod-health.ts";
 import { commitOf, type Mounts, originalOf, type Rank, ranksOf } from "./ranks.ts";
-import { followedMarkers, type Member, type Workload } from "./workloads.ts";
+import { followedMarkers, hasLoneRanks, type Member, type Workload } from "./workloads.ts";
 
 export const planLimits = {
   /** Patches with the same commits, after which the controller stops. */
@@ -105,10 +105,11 @@ function planName(facts: PlanFacts, markers: readonly Marker[], name: string, pr
 }
 
 function planTemplate(
-  { workload: { owner }, record, nowMs }: PlanFacts,
+  { workload, record, nowMs }: PlanFacts,
   markers: readonly Marker[],
   all: readonly NamePlan[],
 ): Pick<Plan, "operations" | "patched"> {
+  const { owner } = workload;
   const followed = all.filter(({ written }) => written.length > 0);
   const names = followed.filter(({ target }) => target.commit !== undefined);
   const retry = owner.metadata.annotations?.[retryAnnotation]?.slice(0, 100);
@@ -124,8 +125,7 @@ function planTemplate(
   const count = before?.commits === commits ? before.count : before?.isStopped ? planLimits.patchesMax - 1 : 0;
   if (before !== undefined && count >= planLimits.patchesMax)
     return { operations: [], patched: { ...before, isStopped: true } };
-  // Such a template can change while the other ranks of its pod's group stay, as when a Ray head is recreated alone.
-  const areProvisional = !owner.readsCommit && names.some(({ name }) => hasListedTemplates(owner, name));
+  const areProvisional = !owner.readsCommit && names.some(({ name }) => replacesRanksAlone(workload, name));
   const operationsFor = (isRemoved: boolean): Operation[] => {
     const wanted = new Map(names.map(({ name, target }) => [name, isRemoved ? undefined : target.commit]));
     return markers.flatMap((marker) => commitOperations(marker, wanted, areProvisional));
@@ -199,6 +199,10 @@ function choose({ workload, nowMs }: PlanFacts, plan: NamePlan, member: Member, 
   const { group, pod } = member;
   const peers = ranks.filter((rank) => rank.member.group === group);
   const others = peers.filter((rank) => rank.member !== member);
+  // The update has reached its group, whose other ranks are about to be deleted (unblock.ts).
+  const isLeaving = (rank: Rank): boolean => (commitOf(rank) ?? target.commit) !== target.commit;
+  if (rollsAllPods(workload.owner) && target.commit !== undefined && !plan.isStale && others.some(isLeaving))
+    return undefined;
   const mounted = others.find((rank) => rank.mounted)?.mounted;
   if (mounted !== undefined) return mounted;
   if (others.some((rank) => mayResolveItself(rank, name))) return undefined;
@@ -222,8 +226,14 @@ function mayResolveItself({ member, isPinned }: Rank, name: string): boolean {
 }
 
 /** Whether new ranks would get their commit of the name from the controller, and not from their template. */
-export function assignsRanks({ owner }: Workload, { name, written, ranks }: NamePlan): boolean {
-  return ranks.some(({ member }) => member.isRank) && (written.includes(undefined) || hasListedTemplates(owner, name));
+export function assignsRanks(workload: Workload, { name, written, ranks }: NamePlan): boolean {
+  const hasRanks = ranks.some(({ member }) => member.isRank);
+  return hasRanks && (written.includes(undefined) || replacesRanksAlone(workload, name));
+}
+
+/** Its template can change while the other ranks of a new pod's group stay, as when a Ray head is recreated alone. */
+function replacesRanksAlone(workload: Workload, name: string): boolean {
+  return hasLoneRanks(workload) || hasListedTemplates(workload.owner, name);
 }
 
 function hasListedTemplates({ markers }: Owner, name: string): boolean {

@@ -20,10 +20,11 @@ import {
 } from "../../base/models/workload-report.ts";
 import type { Path } from "../../base/path.ts";
 import type { PendingPod } from "../../base/status/pods.ts";
+import { provisionalAnnotation } from "../model-annotations.ts";
 import { nextBaseline, standingOf, startMsOf } from "./baseline.ts";
 import { type Companions, companionsOf } from "./companions.ts";
 import { countOf, type Engine, type GroupedPod, observeEngines, tallyOf } from "./engines.ts";
-import { isBuiltIn, type Owner } from "./objects.ts";
+import { isBuiltIn, type Owner, rollsAllPods } from "./objects.ts";
 import { hasRestarted, hasStarted, healthOf, problemOf, timeOf } from "./pod-health.ts";
 import type { Workload } from "./workloads.ts";
 
@@ -111,6 +112,12 @@ function digitsOf(commit: string | undefined): string {
 function deadlineMsOf(owner: Owner, startMs: number): number {
   const seconds = deadlineSecondsOf(owner) ?? deadlineSecondsDefault;
   return Math.max(seconds * 1000, seconds === deadlineSecondsDefault ? startMargin * startMs : 0);
+}
+
+/** The pods on another commit that share their group with a further pod. */
+export function outdatedRanks({ pods, commit }: Followed): V1Pod[] {
+  const groups = [...Map.groupBy(pods, ({ group }) => group).values()].filter(({ length }) => length > 1);
+  return groups.flat().flatMap((each) => (each.commit === commit ? [] : each.pod));
 }
 
 function ownPods({ pods, commit }: Followed): GroupedPod[] {
@@ -279,7 +286,7 @@ function stageOf(
     const isWhole = nowMs - wholeSinceMs >= operatorMs;
     return { timers: { ...(isWhole ? arrived : earlier), wholeSinceMs }, state: isWhole ? "available" : "progressing" };
   }
-  const pause = pauseOf(owner, own, readyPods, otherPods);
+  const pause = keepsItsGroup(owner, followed) ? notTogether : pauseOf(owner, own, readyPods, otherPods);
   if (pause !== undefined) return { timers: idle, state: "paused", problem: { message: pause } };
   // Further pods that find no node, or are starting, do not take back a rollout that has ended.
   const isServing = countOf(engines, "troubled", "failed") === 0 && readyPods > 0 && otherPods === 0;
@@ -386,6 +393,14 @@ function byName(a: V1Pod, b: V1Pod): number {
 
 function shortened(problem: WorkloadProblem): WorkloadProblem {
   return { ...problem, message: problem.message.slice(0, workloadLimits.messageCharactersMax).toWellFormed() };
+}
+
+const notTogether = "its pods are the ranks of one engine, and keep their version: delete them together";
+
+/** Each pod that Kubernetes replaces gets the old commit from the others. */
+function keepsItsGroup(owner: Owner, followed: Followed): boolean {
+  if (!isBuiltIn(owner) || rollsAllPods(owner) || owner.spec.strategy?.type === "Recreate") return false;
+  return owner.markers.some(({ values }) => provisionalAnnotation in values) && outdatedRanks(followed).length > 0;
 }
 
 /** Why Kubernetes replaces no further pod. A StatefulSet is paused only once the pods that it may replace are ready. */

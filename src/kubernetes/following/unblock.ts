@@ -1,4 +1,4 @@
-/** Deletes the outdated pods that serve nothing, and that keep Kubernetes from updating their workload. */
+/** Deletes the outdated pods that keep Kubernetes from updating their workload: broken ones, and the rest of a group. */
 
 import type { V1Pod } from "@kubernetes/client-node";
 import { ignoring } from "../../base/errors.ts";
@@ -7,9 +7,9 @@ import type { HeadpondClient } from "../../client/connect.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { PodEvent } from "../pod-events.ts";
-import type { Owner } from "./objects.ts";
+import { isUnobserved, type Owner, rollsAllPods } from "./objects.ts";
 import { blockingPods, strandedPods } from "./pod-health.ts";
-import type { Followed } from "./progress.ts";
+import { type Followed, outdatedRanks } from "./progress.ts";
 import type { Workload } from "./workloads.ts";
 
 const rejectionsMs = 5000;
@@ -33,14 +33,16 @@ export async function unblock(
 ): Promise<void> {
   const { objects, deleted, logger } = context;
   for (const each of followed.filter(({ error }) => error === undefined)) {
-    for (const pod of await obstaclesOf(owner, each, context)) {
+    const ranks = rollsAllPods(owner) && !isUnobserved(owner) ? outdatedRanks(each) : [];
+    for (const pod of new Set([...ranks, ...(await obstaclesOf(owner, each, context))])) {
       const name = pod.metadata?.name ?? "";
       // Only a StatefulSet gives the replacement the same name.
       const key = `${workload} ${owner.kind === "StatefulSet" ? name : ""} ${each.commit}`;
       if (deleted.get(key)) continue;
       await objects.deletePod(pod);
       deleted.set(key, true);
-      const message = `Deleted the pod ${name}: it is not ready on a version that ${each.alias} has left, and blocked the update`;
+      const why = ranks.includes(pod) ? "its group is" : "it is not ready";
+      const message = `Deleted the pod ${name}: ${why} on a version that ${each.alias} has left, and blocked the update`;
       objects.recordEvent(owner, { subject: name, type: "Normal", reason: "ModelPodDeleted", message });
       logger.info("deleted a pod that blocked an update", { workload, pod: name });
     }

@@ -194,6 +194,11 @@ export function lacksEngines({ owner, members }: Workload, names: readonly strin
   );
 }
 
+/** A Deployment or StatefulSet of ranks. Kubernetes replaces each of them alone, from the present template. */
+export function hasLoneRanks({ owner, members }: Workload): boolean {
+  return isBuiltIn(owner) && (owner.spec.replicas ?? 1) > 1 && members.some(({ isRank }) => isRank);
+}
+
 export function uses({ follows, volumes }: Member, name: string): boolean {
   return follows.includes(name) || volumes.some((volume) => volume.name === name);
 }
