@@ -91,6 +91,45 @@ for (const name of ["0.9.0", "0.10.0"] as const) {
 }
 
 for (const older of ["site", "home"]) {
+  test(`crashes on the return lift no rejection with a ${older} of 0.12.0, and a retry reaches the site`, {
+    skip: releaseOnly || whyNoRelease(releases["0.12.0"]),
+    timeout: 300_000,
+  }, async (t) => {
+    await using started = new AsyncDisposableStack();
+    const directory = await mkdtemp(join(tmpdir(), "headpond-mixed-"));
+    started.defer(() => rm(directory, { recursive: true, force: true }));
+    const old = await buildRelease(releases["0.12.0"]);
+    const programs = older === "home" ? { home: old, sites: [{}] } : { home: {}, sites: [old] };
+    const { home, sites, publish } = await startHomeAndSites(directory, started, programs);
+    const site = sites[0] ?? assert.fail("no site");
+    const waves = [{ sites: ["s0"] }];
+    await home.policies.set("chat", { match: [chat], to: "all", keep: 2, alias: "prod", waves, autoAbort: true });
+    for (const version of [1, 2]) {
+      await publish(version);
+      await serves(site, version);
+    }
+    const report = async (message: string, count: "starting" | "failed") => {
+      const commit = (await site.rollouts.list({ path: prod }))[0]?.serving?.commit ?? assert.fail("no commit");
+      const row: WorkloadReportRow = {
+        ...{ workload: "Deployment/ml/chat", model: chat as Path, alias: "prod", commit, problem: { message } },
+        ...{ wantedPods: 1, readyPods: 0, otherPods: 0, hasCrashed: true },
+        state: count === "failed" ? "failed" : "progressing",
+        engines: { ...noEngines, [count]: 1, crashed: 1 },
+      };
+      await site.reportWorkloads({ rows: [row] });
+    };
+    const status = async () => (await home.rollouts.list({ path: prod }))[0] ?? assert.fail("no rollout");
+    await report("v2 crashes", "failed");
+    await serves(site, 1);
+    await report("v1 crashes too", "starting");
+    while (!JSON.stringify(await status()).includes("crashes too")) await sleep(50, undefined, { signal: t.signal });
+    await site.reportWorkloads({ rows: [] });
+    while ((await status()).state !== "complete") await sleep(50, undefined, { signal: t.signal });
+    assert.equal((await status()).rejected.length, 1);
+    await home.rollouts.retry(prod);
+    await serves(site, 2);
+  });
+
   test(`a pending canary rejects nothing and a crashing one does, with a ${older} of 0.10.0`, {
     skip: releaseOnly || whyNoRelease(releases["0.10.0"]),
     timeout: 300_000,

@@ -177,6 +177,32 @@ test("the abort stays armed after complete and an election, and a retry undoes i
   assert.deepEqual((await status()).rejected, []);
 });
 
+test("crashes on the return lift a rejection, also under a new leader, and its one retry gets the whole deadline", async (t) => {
+  const { master, worker, call, publish, report, settled, status } = await start(t, { autoAbort: true });
+  const looping = { ...crashed, earlyFailures: 1, engines: { ...crashed.engines, crashed: 1 } };
+  const after = async (row: Partial<WorkloadReportRow>): Promise<string> => {
+    await master.restart();
+    await worker.reattach();
+    await report(row);
+    return `${await settled()}, ${(await status()).rejected.length} rejected`;
+  };
+  publish();
+  await settled();
+  assert.equal(await after(looping), "v1 progressing workloads, 1 rejected");
+  assert.equal(await after(looping), "v1 progressing queued, 0 rejected");
+  assert.equal(await after({}), "v2 progressing workloads, 0 rejected");
+  assert.equal(await after(looping), "v2 progressing workloads, 0 rejected");
+  assert.equal(await after(crashed), "v1 progressing workloads, 1 rejected");
+  assert.equal(await after(looping), "v1 progressing workloads, 1 rejected");
+  await report();
+  publish();
+  await settled();
+  await after(looping);
+  await after(looping);
+  await call(methods.changeRollout, { path, action: "retry" });
+  assert.equal(await settled(), "v3 progressing workloads", "an operator's retry means the version that waits for one");
+});
+
 test("after the policy's window, failing engines are only reported", async (t) => {
   const { call, publish, report, settled, status } = await start(t, { autoAbort: true, abortWindowMs: 4000 });
   publish();

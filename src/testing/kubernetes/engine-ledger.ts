@@ -17,6 +17,8 @@ export class EngineLedger {
   newest = 0;
   /** The version on which engines are meant to crash. */
   bad: number | undefined;
+  /** Engines of any version are meant to crash, and the alias may return meanwhile. */
+  hasFault = false;
   /** The pods that the test itself is removing. */
   isDisturbed: (engine: Engine) => boolean = () => false;
   /** All that have started, by their uids. */
@@ -25,7 +27,9 @@ export class EngineLedger {
 
   /** `engines` are all that exist now, without those that are being deleted. */
   observe(engines: readonly Engine[]): void {
-    for (const gone of this.engines.filter(({ uid }) => engines.every((each) => each.uid !== uid))) {
+    for (const gone of this.hasFault
+      ? []
+      : this.engines.filter(({ uid }) => engines.every((each) => each.uid !== uid))) {
       if (gone.version === this.newest && gone.version !== this.bad && !this.isDisturbed(gone))
         this.violations.add(`${gone.name} was replaced, although it served the newest version, v${gone.version}`);
     }
@@ -33,7 +37,8 @@ export class EngineLedger {
       const { uid, name, version, restarts } = engine;
       if (version === undefined) continue;
       this.started.set(uid, engine);
-      if (restarts > 0 && version !== this.bad) this.violations.add(`the engine of ${name} has crashed on v${version}`);
+      if (restarts > 0 && version !== this.bad && !this.hasFault)
+        this.violations.add(`the engine of ${name} has crashed on v${version}`);
     }
     this.engines = engines;
   }

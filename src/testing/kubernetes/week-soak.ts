@@ -1,6 +1,6 @@
 /**
  * `npm run soak -- week`: publishes good versions on the test cluster during the harmless events of an ordinary week.
- * None may be rejected, and no engine may restart without need. Then a bad version must stop itself.
+ * None may stay rejected, and no engine may restart without need. Then a bad version must stop itself.
  */
 
 import assert from "node:assert/strict";
@@ -19,6 +19,7 @@ export const weekUsage = "npm run soak -- week [--minutes M] [--days REGEX]";
 
 /** Each disturbance outlasts the workloads' progress deadline. */
 const disturbanceMs = (deadlineSeconds + 15) * 1000;
+const faultMs = 300_000;
 
 /** Each ends with a cluster in which all pods can reach the newest version. */
 const days: Readonly<Record<string, (stage: WeekStage) => Promise<void>>> = {
@@ -88,6 +89,12 @@ const days: Readonly<Record<string, (stage: WeekStage) => Promise<void>>> = {
     await stage.untilServed();
     await restartLeader();
   },
+
+  "engines of any version crash for five minutes": (stage) =>
+    stage.withFault(async () => {
+      await stage.publish();
+      await sleep(faultMs);
+    }),
 
   async "the bucket is tidied"(stage) {
     const { newest } = stage.ledger;
@@ -181,11 +188,13 @@ async function stopsItself(stage: WeekStage): Promise<void> {
   const { ledger } = stage;
   const good = ledger.newest;
   await stage.publish("bad");
-  await stage.until("an engine has crashed", () => [...ledger.started.values()].some(({ restarts }) => restarts > 0));
+  await stage.until("an engine has crashed", () =>
+    [...ledger.started.values()].some(({ version, restarts }) => version === ledger.bad && restarts > 0),
+  );
   await stage.untilServed(good);
   const { rejected } = await stage.rollout();
   assert.deepEqual(
-    rejected.map(({ path }) => path),
+    rejected.map(({ path }) => path).filter((path) => !stage.superseded.has(path)),
     [`/models/acme/chat/v${ledger.bad}`],
   );
 }

@@ -33,8 +33,9 @@ const apps = Object.keys(workloads) as App[];
 
 const model = "acme/chat@prod";
 const checksum = "cat /model/config.json /model/model.safetensors | sha256sum";
-/** It dies if its files change or vanish. On a bad version it is ready for a while first. */
+/** It dies if its files change or vanish, and cannot start during a fault. On a bad version it is ready for a while first. */
 const engineScript = `loaded=$(${checksum}); echo "$loaded"
+[ -z "$FAULT" ] || exit 8
 if grep -q bad /model/config.json; then sleep 25; exit 7; fi
 while sleep 5; do [ "$(${checksum})" = "$loaded" ] || exit 9; done`;
 const observeMs = 2000;
@@ -44,6 +45,8 @@ export class WeekStage implements AsyncDisposable {
   readonly cluster: TestCluster;
   readonly release: Release;
   readonly ledger = new EngineLedger();
+  /** Earlier versions that a long fault has left rejected. */
+  readonly superseded = new Set<string>();
   /** By checksum. */
   readonly #versions = new Map<string, number>();
   readonly #observing: Promise<void>;
@@ -142,6 +145,23 @@ export class WeekStage implements AsyncDisposable {
     await cluster.kubectl("delete", ...names, "-n", "team");
   }
 
+  /** During `work`, no engine can start. Returns when all pods serve the newest version. */
+  async withFault(work: () => Promise<void>): Promise<void> {
+    const { cluster, ledger } = this;
+    ledger.hasFault = true;
+    // The kubelet reads it at each start of a container.
+    await cluster.kubectl("create", "configmap", "fault", "-n", "team", "--from-literal=FAULT=yes");
+    await work();
+    await cluster.kubectl("delete", "configmap", "fault", "-n", "team");
+    await this.until("the engines have recovered", (engines) => engines.every(({ isReady }) => isReady));
+    await this.untilServed();
+    await this.untilComplete();
+    const { rejected } = await this.rollout();
+    // The fault outlasts the deadline, and may have ended just before the return from an earlier version.
+    for (const { path } of rejected) if (!path.endsWith(`/v${ledger.newest}`)) this.superseded.add(path);
+    ledger.hasFault = false;
+  }
+
   /** `work` removes these pods, which is therefore no violation. */
   async disturbing(isDisturbed: (engine: Engine) => boolean, work: () => Promise<unknown>): Promise<void> {
     this.ledger.isDisturbed = isDisturbed;
@@ -186,14 +206,17 @@ export class WeekStage implements AsyncDisposable {
       `headpond rollout status ${model} --json || true`,
     );
     const [rollout = assert.fail(text)] = JSON.parse(text) as RolloutStatus[];
-    for (const rejected of rollout.rejected.filter(({ path }) => !path.endsWith(`/v${this.ledger.bad}`)))
+    const isExpected = (path: string): boolean =>
+      this.ledger.hasFault || this.superseded.has(path) || path.endsWith(`/v${this.ledger.bad}`);
+    for (const rejected of rollout.rejected.filter(({ path }) => !isExpected(path)))
       this.ledger.violations.add(`a good version was rejected: ${JSON.stringify(rejected)}`);
     return rollout;
   }
 
   #manifestOf(app: App): object {
     const { kind, replicas, uses, more } = workloads[app];
-    const container = { command: ["sh", "-c", engineScript], resources: { limits: { [uses]: 1 } } };
+    const envFrom = [{ configMapRef: { name: "fault", optional: true } }];
+    const container = { command: ["sh", "-c", engineScript], envFrom, resources: { limits: { [uses]: 1 } } };
     const { spec } = podWithModel(this.cluster, app, 0, { model }, {}, container);
     const template = {
       metadata: { labels: { app }, annotations: { "headpond.dev/model": model } },

@@ -170,7 +170,7 @@ export class OrdinaryWeek {
     this.#wait(random.between(1, faultTicksMax));
     for (const end of ends) end();
     const endMs = this.nowMs;
-    this.#wait(returnTicks);
+    this.#wait(deadlineMs / tickMs + returnTicks);
     const [rejectedMs] = this.#rejectedMs.get(version) ?? [];
     if (rejectedMs !== undefined) this.#note("doubtedVersions");
     // It has ended before the previous version could meet it, and so cannot be told from a bad version.
@@ -178,8 +178,11 @@ export class OrdinaryWeek {
     if (isUnseen && this.#home.isRejected(version)) this.#retry(version, this.#random.pick(this.#fleets).production);
     this.#settleOn(version);
     this.#hasPassingFault = false;
-    // Within the window, the engines' next crashes would be added to these.
+    // An engine that has crashed for longer than this world's short deadline would excuse one failure of the next version.
+    for (const { production } of this.#fleets)
+      production.pods = production.pods.filter(({ restarts }) => restarts === 0);
     this.#wait(windowTicks + 4);
+    this.#settleOn(version);
     return version;
   }
 
