@@ -171,6 +171,8 @@ const verdictBugs: typeof bugs = [
   ["the abort is disarmed with the rollout's end", "watch", ">= watch.windowMs", ">= 0", /not rejected|cached/, 1],
   ["the abort is never disarmed", "watch", ">= watch.windowMs", ">= Infinity", rejectsGood, 1],
   ["the window runs without engines", "watch", "engines.ready > 0 ?", "true ?", /not rejected|cached/, 1],
+  ["crashes on the return lift no rejection", "retries", "isDue || isCrashing", "isDue", /does not end on the good/, 1],
+  ["a retry does not wait for the return", "retries", "doubt?.isLifted === true &&", "false &&", rejectsGood, 1],
   ["the last good version is evictable", "decisions", "...fromBefore, ...good", "...fromBefore", /cached/, 1],
 ];
 
