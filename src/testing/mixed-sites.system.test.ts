@@ -18,6 +18,8 @@ import { releaseOnly } from "./release-check.ts";
 const releases = { "0.8.2": "677c1850", "0.9.0": "e5cf1761", "0.10.0": "6e220d0c" };
 /** Release 0.11.0, whose `contents` leave out tables and notes. */
 const firstWithContents = "59abf1f3";
+/** Release 0.12.0, whose rejections all stand. */
+const lastWithoutRetries = "845fcca3";
 const prod = `${chat}@prod`;
 
 for (const [name, release, older] of Object.entries(releases).flatMap((each) =>
@@ -92,13 +94,13 @@ for (const name of ["0.9.0", "0.10.0"] as const) {
 
 for (const older of ["site", "home"]) {
   test(`crashes on the return lift no rejection with a ${older} of 0.12.0, and a retry reaches the site`, {
-    skip: releaseOnly || whyNoRelease(releases["0.12.0"]),
+    skip: releaseOnly || whyNoRelease(lastWithoutRetries),
     timeout: 300_000,
   }, async (t) => {
     await using started = new AsyncDisposableStack();
     const directory = await mkdtemp(join(tmpdir(), "headpond-mixed-"));
     started.defer(() => rm(directory, { recursive: true, force: true }));
-    const old = await buildRelease(releases["0.12.0"]);
+    const old = await buildRelease(lastWithoutRetries);
     const programs = older === "home" ? { home: old, sites: [{}] } : { home: {}, sites: [old] };
     const { home, sites, publish } = await startHomeAndSites(directory, started, programs);
     const site = sites[0] ?? assert.fail("no site");

@@ -49,7 +49,12 @@ export class ReadProbe {
     for (;;) {
       try {
         const file = await disk.open(path, "read", { direct: true });
-        return void (await file.read((this.#page ??= alignedBuffer(pageBytes)), 0).finally(() => file.close()));
+        try {
+          await file.read((this.#page ??= alignedBuffer(pageBytes)), 0);
+          return;
+        } finally {
+          await file.close();
+        }
       } catch (error) {
         if (!driveErrors.has(errnoOf(error)) || !onError(error)) return;
       }
