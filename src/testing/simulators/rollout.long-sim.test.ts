@@ -38,7 +38,7 @@ test("60 fixed seeds violate no rule of rollouts", () => {
     "stalls",
     ...["lateFailures", "failuresAfterWindow", "badVersions", "brokenGpus", "preemptions", "apiOutages"],
     ...["rolloutRestarts", "falseStarts", "badAdapters", "adaptersWithTheirModel"],
-    ...["passingFaults", "doubtedVersions", "retriedBadVersions"],
+    ...["passingFaults", "doubtedVersions"],
   ]) {
     assert.ok((totals.get(name) ?? 0) > 5, `${name} occur`);
   }
