@@ -69,7 +69,8 @@ export function getsWholeDeadline(
 
 /** Some engines have yet to start on the served version. Those that nobody observes are awaited only for a while. */
 function isReturning({ wait, evidence, sites }: Observation, sinceMs: number): boolean {
-  if (wait?.cause === "workloads") return true;
+  // A bad verdict from one cluster hides the wait for the others.
+  if (wait?.cause === "workloads" || wait?.isBad === true) return true;
   const isUnknown = evidence.isPartial || sites.some(({ workloads, isServing }) => workloads.length > 0 && !isServing);
   return isUnknown && sinceMs < rolloutLimits.stalledMs;
 }
