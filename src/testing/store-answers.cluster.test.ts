@@ -77,6 +77,19 @@ for (const [what, error] of Object.entries(errors)) {
   }
 }
 
+test("a load fails while its store refuses a subdirectory that was never listed", async (context) => {
+  const { cluster, client } = await start(context, "memory://models", "1ms");
+  for (const name of ["model.onnx", "config.json", "tokenizer/vocab.txt"]) cluster.put(`${version}/${name}`, "{}");
+  const store = cluster.store(version);
+  const list = store.list.bind(store);
+  const refusing = context.mock.method(store, "list", (...[key, options]: Parameters<typeof list>) =>
+    key.endsWith("tokenizer") ? Promise.reject(errors["an expired key"]) : list(key, options),
+  );
+  for (const _ of [1, 2]) await assert.rejects(client.load(version), { code: "denied" });
+  refusing.mock.restore();
+  assert.equal((await (await client.load(version)).done()).state, "succeeded");
+});
+
 for (const sync of ["1ms", "always"]) {
   for (const end of ["its file system is mounted", "fs sync", "another model appears"]) {
     test(`with sync=${sync}, an empty root takes nothing away until ${end}`, async (context) => {

@@ -279,8 +279,10 @@ export class MetadataSync {
       await (isKnown() ? this.silence.wait(mount.id, path, syncing) : syncing);
     } catch (thrown) {
       const error = toHeadpondError(thrown);
-      const isRefused = this.maxAgeMs(mount) === 0 && isStoreFault(error) && !error.retryable;
-      if (signal.aborted || !isKnown() || isRefused) throw error;
+      const isRefused = isStoreFault(error) && !error.retryable;
+      if (signal.aborted || !isKnown() || (isRefused && this.maxAgeMs(mount) === 0)) throw error;
+      // A subdirectory that the store has never listed would look empty.
+      if (isRefused) await this.ensureTree(path, mount, signal, choice);
       if (!isInProgress(error))
         this.#deps.logger.warn("could not refresh from the under store; using cached metadata", { path, error });
     } finally {
