@@ -231,6 +231,23 @@ test("local: a root that does not exist, or is a file, is refused with what to d
   await rejectsWith("not-a-directory", LocalUnderStore.open({ ...common, root: process.execPath }));
 });
 
+test("local: the bare mount point of an unmounted file system is a fault of the store, whatever it holds", async (t) => {
+  const { store, root, close } = await open();
+  fs.writeFileSync(path.join(root, ".keep"), bytesOf(""));
+  let mounted: number | undefined;
+  t.mock.method(NodeDisk.prototype, "space", async (at: string) => ({
+    freeBytes: 1,
+    totalBytes: 1,
+    device: (at === fs.realpathSync(root) && mounted) || fs.statSync(at).dev,
+  }));
+  for (mounted of [undefined, -1]) await store.list("");
+  mounted = undefined;
+  await rejectsWith("under-store", store.list(""));
+  mounted = -2;
+  await store.list("");
+  await close();
+});
+
 test("local: a root that vanished is a fault of the store, and one that is mounted later is accepted", async () => {
   const { store, root, close } = await open();
   fs.writeFileSync(path.join(root, "f"), bytesOf("x"));

@@ -2,7 +2,7 @@
 
 import { errnoOf, HeadpondError, isMissingFile } from "../../base/errors.ts";
 import { fileSystemEtag, isSameFile } from "../../base/file-system-etag.ts";
-import { isWithin, type Path, relativePath } from "../../base/path.ts";
+import { isWithin, type Path, parentPath, relativePath } from "../../base/path.ts";
 import type { Random } from "../../base/random.ts";
 import { type FollowedLink, isRefusedLink, type LinkGuard, refusedLink } from "../../base/symlinks.ts";
 import type { Disk, DiskFile, FileStat } from "../../io/disk/disk.ts";
@@ -30,6 +30,9 @@ export class LocalRoot {
   readonly #random: Random;
   readonly #links: "inside" | "all";
   readonly #changeTimeSinceMs: number;
+  /** The root's file system as last seen, and those that it was mounted on. */
+  #device: number | undefined;
+  readonly #devicesBelow = new Set<number | undefined>();
 
   private constructor(options: LocalRootOptions, path: string) {
     this.uri = `file://${options.root}`;
@@ -47,7 +50,9 @@ export class LocalRoot {
       const real = await disk.realPath(root);
       const stat = await disk.stat(real);
       if (stat.kind !== "directory") throw new HeadpondError("not-a-directory", `${root} is not a directory`);
-      return new LocalRoot(options, real);
+      const opened = new LocalRoot(options, real);
+      await opened.checkPresent();
+      return opened;
     } catch (error) {
       if (errnoOf(error) === "ENOENT") {
         throw new HeadpondError("not-found", `${root} does not exist on this machine: make it, or correct the mount`);
@@ -137,10 +142,19 @@ export class LocalRoot {
     return this.#links === "all" || isWithin(realPath, this.path);
   }
 
+  /** A file system may be mounted late. Once it has been, whatever its bare mount point holds is not the store. */
   async checkPresent(): Promise<void> {
+    const deviceOf = async (path: string) => (await this.#disk.space(path).catch(() => undefined))?.device;
     const stat = await this.#disk.stat(this.path).catch(() => undefined);
-    if (stat?.kind !== "directory")
+    const device = (await deviceOf(this.path)) ?? this.#device;
+    if (stat?.kind !== "directory" || this.#devicesBelow.has(device))
       throw new HeadpondError("under-store", `${this.uri} is gone: is its file system mounted?`);
+    if (device === this.#device) return;
+    this.#device = device;
+    for (let above = parentPath(this.path as Path); above !== undefined; above = parentPath(above)) {
+      const other = await deviceOf(above);
+      if (other !== undefined && other !== device) this.#devicesBelow.add(other);
+    }
   }
 
   async createTemporary(directory: string): Promise<DiskFile> {
