@@ -10,6 +10,7 @@ import { type DirectoryClient, ModelDirectories, type WantedModel } from "./dire
 const path = "/models/acme/chat" as Path;
 const worker = "w1" as WorkerId;
 const stat = () => Promise.reject(new HeadpondError("not-found", "no such path"));
+const checkManifest = async () => undefined;
 
 /** Waits with a timeout of 10 s for a worker that verifies for a minute. Returns the requests to the masters. */
 async function wait(context: TestContext, { isOld = false, stopsAtSeconds = 60 }): Promise<number> {
@@ -20,6 +21,7 @@ async function wait(context: TestContext, { isOld = false, stopsAtSeconds = 60 }
   let requests = 0;
   const client = {
     stat,
+    checkManifest,
     models: async () => {
       requests++;
       return [
@@ -58,6 +60,7 @@ test("a start asks the worker again after a failed request, because only that sp
   let requests = 0;
   const client = {
     stat,
+    checkManifest,
     models: async () => [
       { path, version: "1", places: [{ worker, state: "READY", ...(requests > 1 && { directory: "/d" }) }] },
     ],
@@ -83,7 +86,12 @@ for (const away of ["masters", "worker"]) {
         if (!isBack && away === "masters") throw new HeadpondError("unavailable", "no master answers");
         return [{ path, version: "1", places: isBack ? [{ worker, state: "READY", directory: "/d" }] : [] }];
       };
-      const client = { stat, models, cluster: async () => ({ workers: [] }) } as unknown as DirectoryClient;
+      const client = {
+        stat,
+        checkManifest,
+        models,
+        cluster: async () => ({ workers: [] }),
+      } as unknown as DirectoryClient;
       return new ModelDirectories({ client, clock }).wait({ path } as WantedModel, worker);
     };
     assert.equal((await waitThrough(2)).directory, "/d");
@@ -96,6 +104,7 @@ test("the worker's answer ends a start, before the masters know the directory", 
   context.after(() => clock.stop());
   const client = {
     stat,
+    checkManifest,
     models: async () => [{ path, version: "1", subset: "s", places: [{ worker, state: "READY" }] }],
     leases: {
       awaitExport: async (asked: Record<string, string>) => ({
@@ -117,7 +126,7 @@ test("the first unanswered request counts toward the timeout of a wait", async (
     await clock.sleep(10_000);
     throw new HeadpondError("unavailable", "no master answers");
   };
-  const client = { stat, models } as unknown as DirectoryClient;
+  const client = { stat, checkManifest, models } as unknown as DirectoryClient;
   const directories = new ModelDirectories({ client, clock, timeoutMs: 10_000 });
   await assert.rejects(directories.wait({ path } as WantedModel, worker), { code: "unavailable" });
   assert.equal(requests, 1);

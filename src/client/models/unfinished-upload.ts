@@ -50,9 +50,16 @@ export async function checkUpload(
 ): Promise<"unfinished" | "finished" | undefined> {
   const known = (path: string): Promise<FileStatus | undefined> =>
     statIfExists(client, path, { ...call, consistency: "local" }).catch(ignoring("denied"));
-  const [own, marker, manifest] = await Promise.all(
-    [directory, `${directory}/${uploadMarker}`, `${directory}/${manifestName}`].map(known),
-  );
+  // Every start asks, so a sound version takes only these two calls. After an error, the calls below decide.
+  const [marker, isSound] = await Promise.all([
+    known(`${directory}/${uploadMarker}`),
+    client.checkManifest(directory, call).then(
+      (reason) => reason === undefined,
+      () => false,
+    ),
+  ]);
+  if (marker === undefined && isSound) return undefined;
+  const [own, manifest] = await Promise.all([directory, `${directory}/${manifestName}`].map(known));
   const wasWhole = own?.attributes[wholeAttribute] !== undefined;
   const signs = { hasMarker: marker !== undefined, hasManifest: manifest !== undefined, wasWhole };
   if ((await obstacleOf(client, directory, signs, call)) === undefined) return undefined;
