@@ -87,6 +87,9 @@ export class Troubles {
       },
       "azure/westus2/1/sender": { peerRate: 20_000 },
       "azure/westus2/1/receiver": {},
+      // A load between those two would wait behind their reader.
+      "azure/westus3/1/holder": { peerRate: 20_000 },
+      "azure/westus3/1/loader": {},
     };
     for (const [place, options] of Object.entries(workers)) {
       const id = place.split("/").at(-1) as string;
@@ -236,8 +239,8 @@ function slowPeer(kind: "load" | "reader"): Scene {
   const stage: Scene["stage"] = async (troubles, path) => {
     // A smaller file would come through the owners of its blocks, at the sender's peer rate.
     troubles.put(path, Buffer.alloc(16 * MiB, kind));
-    await (await troubles.client.load(path, { to: "worker=sender" })).done();
-    if (kind === "load") troubles.load(path, "receiver");
+    await (await troubles.client.load(path, { to: `worker=${kind === "load" ? "holder" : "sender"}` })).done();
+    if (kind === "load") troubles.load(path, "loader");
     else await troubles.keepReading(path, "receiver");
   };
   return { cause: "peer-slow", kind, stage };
