@@ -92,7 +92,7 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
   });
   after(() => origin?.close());
 
-  test("restricted pods on three nodes get a cold model, whose bytes leave the origin once", async (context) => {
+  test("restricted pods on three nodes share the download of a cold model", async (context) => {
     await create(...gpuNodes.map((node) => podWithModel(cluster, `cold-${node}`, node, tiny)));
     await running(...gpuNodes.map((node) => `cold-${node}`));
     for (const node of gpuNodes) {
@@ -102,7 +102,9 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
       );
     }
     context.diagnostic(`origin bytes / model: ${(origin.cdnBytes / weights.length).toFixed(4)}`);
-    assert.ok(origin.cdnBytes <= 1.02 * weights.length, `${origin.cdnBytes} bytes for ${weights.length}`);
+    // A worker that cannot reach the others downloads a second copy. One that is short of CPU time repeats single blocks,
+    // so the fleet simulator checks the exact amount.
+    assert.ok(origin.cdnBytes < 2 * weights.length, `${origin.cdnBytes} bytes for ${weights.length}`);
     await eventOf("cold-2", new RegExp(`^ModelMounted: Mounted hf://acme/tiny at commit ${commit}`));
     assert.deepEqual(
       (await leases()).map(({ worker, holder }) => `${worker} ${holder}`).sort(),
