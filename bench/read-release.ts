@@ -33,7 +33,9 @@ async function run({ size, emit }: BenchmarkContext, directory: string): Promise
   await using started = new AsyncDisposableStack();
   const systems = new Map<string, () => Promise<number>>();
   for (const [name, prefix] of prefixes) {
-    const node = started.use(await startNode(join(directory, `node-${systems.size}`), undefined, prefix));
+    const node = started.use(
+      await startNode(join(directory, `node-${systems.size}`), undefined, { prefix, idleWorkers: 0 }),
+    );
     await using client = connect({ masters: node.environment.HEADPOND_MASTERS });
     await client.mount("/store", `file://${store}`, { readOnly: true });
     await (await client.load("/store/model.safetensors")).done();

@@ -1,6 +1,6 @@
 /**
  * The time until an engine has read its weights, with Headpond at its default settings and without it. Every round has
- * a new node. `--only` takes rows, separated by commas:
+ * a new node, among three idle workers. `--only` takes rows, separated by commas:
  *
  * - `files`: `headpond load --path`, or `s5cmd cp`; then `cat`. `files_second_pod` then starts the model again.
  * - `files_manifest`: the same for a version that another cluster has published (lib/start-manifest.ts).
@@ -9,7 +9,7 @@
  * - `large`: like `files` with twice the bytes, which is above the kernel's threshold for write-back with 24 GiB of memory.
  * - `restart`: like `files` for a model that is on disk but not in memory, just after a restart. `restart_command` is
  *   the part until `load --path` returns.
- * - `eight_nodes` (lib/start-fleet.ts) and `first_token` (lib/start-vllm.ts). They take minutes, and run only if named.
+ * - `shapes` (lib/start-shapes.ts), `eight_nodes` (lib/start-fleet.ts) and `first_token` (lib/start-vllm.ts). They take minutes, and run only if named.
  *
  * The others take the suffix `_slow_disk`, and then `_crc64nvme` or `_sha256` for a bucket that publishes digests.
  * `files_https` and `streamed_https` have a bucket that encrypts on the same cores, and use the Node of the image.
@@ -41,6 +41,7 @@ import {
   timeScript,
   writeShards,
 } from "./lib/start-rig.ts";
+import { shapes } from "./lib/start-shapes.ts";
 import { firstToken } from "./lib/start-vllm.ts";
 import { touchMemory } from "./lib/touch-memory.ts";
 
@@ -92,6 +93,7 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
     only?.split(",") ?? (size === "smoke" ? ["files_sha256", "files_manifest"] : [...defaultRows, "files_manifest"]),
   );
   if (names.delete("files_manifest")) await withDirectory((own) => filesWithManifest(context, own, s5cmd));
+  if (names.delete("shapes")) await shapes(context);
   if (names.delete("first_token")) await firstToken(context, s5cmd);
   if (names.delete("eight_nodes")) await eightNodes(context, s5cmd);
   const usualBytes = bySize(size, { full: 512, quick: 512, smoke: 2 }) * MiB;
@@ -111,7 +113,7 @@ async function compareRows(
   const model = join(directory, "model");
   await writeShards(model, shardBytes);
   const tls = rows.some(({ isHttps }) => isHttps) ? await makeCertificate(directory) : undefined;
-  await using bucket = await startBucket(model, [...new Set(rows.map(({ digest }) => digest))], undefined, [], tls);
+  await using bucket = await startBucket(model, [...new Set(rows.map(({ digest }) => digest))], undefined, [], { tls });
   await rm(model, { recursive: true });
   const runtime = tls === undefined ? process.execPath : await imageNode();
   for (const row of rows) {
@@ -131,7 +133,7 @@ function parseRow(metric: string): Row {
     /^(files|streamed|ranges|large|restart)(_slow_disk)?(?:_(crc64nvme|sha256))?(_https)?$/.exec(metric) ?? [];
   if (kind === undefined)
     throw new Error(
-      `no row ${metric}: there are ${defaultRows.join(", ")}, files_manifest, eight_nodes and first_token`,
+      `no row ${metric}: there are ${defaultRows.join(", ")}, files_manifest, shapes, eight_nodes and first_token`,
     );
   return { metric, kind, hasSlowDisk: slowDisk !== undefined, digest, isHttps: https !== undefined };
 }
@@ -169,18 +171,16 @@ async function withHeadpond({ kind, digest, isHttps }: Row, rig: Rig, directory:
   const returned = join(directory, "returned");
   const load = `model=$('${runtime}' '${headpondBin}' load acme/model --path); : > '${returned}'`;
   if (kind === "restart" && !existsSync(returned)) {
-    await using first = await startNode(directory, { bucket, digest }, [], runtime);
+    await using first = await startNode(directory, { bucket, digest }, { runtime });
     await timeScript(load, first.environment);
     await first.server.stop();
   }
   if (kind === "restart") await dropPages(directory);
   const nodePrefix = [...prefix, ...(kind === "ranges" ? anonymousReads : [])];
-  await using node = await startNode(
-    directory,
-    kind === "restart" ? undefined : { bucket, digest },
-    nodePrefix,
+  await using node = await startNode(directory, kind === "restart" ? undefined : { bucket, digest }, {
+    prefix: nodePrefix,
     runtime,
-  );
+  });
   const script = streamScript(kind, rig, "models") ?? `${load}; ${readShards("$model")}`;
   await prepareMemory(rig, modelBytes);
   const cpuBefore = cpuSeconds(node.server);

@@ -61,7 +61,7 @@ async function run({ size, only, emit }: BenchmarkContext, directory: string): P
   }
   const systems = new Map<string, () => Promise<number>>();
   for (const [name, prefix] of prefixes) {
-    const node = started.use(await startNode(join(directory, name), { bucket, digest: "none" }, prefix));
+    const node = started.use(await startNode(join(directory, name), { bucket, digest: "none" }, { prefix }));
     const environment = { ...node.environment, XDG_CACHE_HOME: join(directory, `cache-${name}`) };
     // The helper outlives the engine, and would keep the pipes open.
     const script = `'${process.execPath}' '${prefix.at(-1) ?? headpondBin}' run acme/model -- true &> /dev/null`;

@@ -4,7 +4,8 @@
  * After each read of a version's manifest, it damages one transfer.
  * `GET /last-byte` returns the time at which it last sent a part of an object. Prints its port.
  *
- * Usage: `node paced-bucket.ts HOST DIRECTORY BUCKET...`. `BUCKET_CERTIFICATE` and `BUCKET_KEY` turn on HTTPS.
+ * Usage: `node paced-bucket.ts HOST DIRECTORY BUCKET...`. `BUCKET_CERTIFICATE` and `BUCKET_KEY` turn on HTTPS, and
+ * `BUCKET_BYTES_PER_SECOND` sets another rate.
  */
 
 import { readdirSync, readFileSync } from "node:fs";
@@ -20,7 +21,7 @@ import { bucketListing, modified } from "./bucket-listing.ts";
 import { createWebServer } from "./certificates.ts";
 
 const firstByteMs = 40;
-const bytesPerMs = 50e3;
+const bytesPerMs = Number(process.env["BUCKET_BYTES_PER_SECOND"] ?? 50e6) / 1000;
 
 const [host = "", directory = "", ...buckets] = process.argv.slice(2);
 const names = readdirSync(directory).filter((name) => !name.startsWith(".") || name === manifestName);

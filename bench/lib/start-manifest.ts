@@ -54,7 +54,7 @@ export async function filesWithManifest(
       [load, ...shardNames.map((name) => `cmp '${source}/${name}' "$model/${name}"`)].join("; "),
       node.environment,
     );
-    const [worker] = (await client.cluster()).workers;
+    const worker = (await client.cluster()).workers.find(({ id }) => id === node.environment.HEADPOND_WORKER_ID);
     const metrics = await (await fetch(`http://${worker?.http}/metrics`)).text();
     assert.match(metrics, /^headpond_worker_damaged_total\{.*where="origin".*\} 1$/m);
   };

@@ -3,9 +3,16 @@
 import { glob, mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { MiB } from "../../src/base/units.ts";
-import { connect } from "../../src/client/connect.ts";
+import { connect, type HeadpondClient } from "../../src/client/connect.ts";
 import type { TlsOptions } from "../../src/io/tls/options.ts";
-import { freePortBlock, headpondBin, ServerProcess, startRole } from "../../src/testing/processes/role-process.ts";
+import {
+  freePortBlock,
+  freePorts,
+  headpondBin,
+  ServerProcess,
+  startConfiguredRole,
+  startRole,
+} from "../../src/testing/processes/role-process.ts";
 import { headpondKeys, s3ClientEnvironment } from "../../src/testing/processes/s3-clients.ts";
 import { polling } from "../../src/testing/until.ts";
 import { firstLine, linesUntilEnd } from "./processes.ts";
@@ -34,13 +41,14 @@ export async function startBucket(
   digests: readonly string[],
   host = "127.0.0.1",
   prefix: readonly string[] = [],
-  tls?: TlsOptions,
+  { tls, bytesPerSecond }: { readonly tls?: TlsOptions | undefined; readonly bytesPerSecond?: number } = {},
 ): Promise<Bucket> {
   const [command, ...args] = [...prefix, process.execPath, join(import.meta.dirname, "paced-bucket.ts")];
   const server = new ServerProcess("bucket", command, [...args, host, directory, ...digests], {
     ...process.env,
     BUCKET_CERTIFICATE: tls?.certificate,
     BUCKET_KEY: tls?.key,
+    BUCKET_BYTES_PER_SECOND: bytesPerSecond?.toString(),
   });
   const endpoint = `${tls ? "https" : "http"}://${host}:${await firstLine(server)}`;
   return {
@@ -50,27 +58,64 @@ export async function startBucket(
   };
 }
 
-/** Runs `headpond up`, with the bucket at `/models` unless the directory has been used before. */
+type NodeOptions = {
+  /** Of the node's own process. */
+  readonly prefix?: readonly string[];
+  readonly runtime?: string;
+  /** Further workers of the region, each in a process of its own. No user has a cluster without them. */
+  readonly idleWorkers?: number;
+};
+
+/** Runs `headpond up` among idle workers, with the bucket at `/models` unless the directory has been used before. */
 export async function startNode(
   directory: string,
   mount: { readonly bucket: Bucket; readonly digest: string } | undefined,
-  prefix: readonly string[] = [],
-  runtime = process.execPath,
+  { prefix = [], runtime = process.execPath, idleWorkers = 3 }: NodeOptions = {},
 ) {
+  await using stack = new AsyncDisposableStack();
   const args = ["up", "--dir", directory, "--port-base", String(await freePortBlock(30)), "--hub", "off"];
   const { process: server, ready } = await startRole("up", args, { prefix, program: [runtime, headpondBin] });
+  stack.defer(() => server.stop("SIGKILL"));
   const masters = [...(ready.masters ?? [])];
-  try {
-    await using client = connect({ masters });
-    if (mount !== undefined) await client.mount("/models", `s3://${mount.digest}`, { options: mount.bucket.options });
-    const isLive = async (): Promise<boolean> => (await client.cluster()).workers.some(({ state }) => state === "live");
-    await polling({ timeoutMs: 30_000, intervalMs: 20 })("the worker is live", isLive);
-  } catch (error) {
-    await server.stop();
-    throw error;
-  }
-  const environment = { ...clientEnvironment(ready.endpoints["s3"] ?? ""), HEADPOND_MASTERS: masters.join(",") };
-  return { server, environment, [Symbol.asyncDispose]: () => server.stop("SIGKILL") };
+  await using client = connect({ masters });
+  if (mount !== undefined) await client.mount("/models", `s3://${mount.digest}`, { options: mount.bucket.options });
+  await Promise.all(
+    Array.from({ length: idleWorkers }, async (_, i) =>
+      stack.use(await addWorker(directory, masters, `idle-${i + 1}`)),
+    ),
+  );
+  await untilLive(client, "worker-1");
+  const environment = {
+    ...clientEnvironment(ready.endpoints["s3"] ?? ""),
+    HEADPOND_MASTERS: masters.join(","),
+    HEADPOND_WORKER_ID: "worker-1",
+  };
+  const started = stack.move();
+  return { server, masters, environment, [Symbol.asyncDispose]: () => started.disposeAsync() };
+}
+
+/** Starts a worker in the region of `startNode`, and waits until it is live. `ports`: those of a former worker. */
+export async function addWorker(
+  directory: string,
+  masters: readonly string[],
+  id: string,
+  { ports, prefix = [] }: { readonly ports?: readonly number[] | undefined; readonly prefix?: readonly string[] } = {},
+) {
+  const own = ports ?? (await freePorts(3));
+  const [data, http, s3] = own.map((port) => `127.0.0.1:${port}`);
+  const place = `local/local/local/${id}`;
+  const worker = { id, masters, advertise: "127.0.0.1", place, files: "ready", dirs: [{ path: join(directory, id) }] };
+  const config = { worker: { ...worker, data, http }, gateways: { s3 } };
+  const { process: server } = await startConfiguredRole(id, "worker", directory, config, { prefix });
+  await using client = connect({ masters: [...masters] });
+  await untilLive(client, id);
+  return { id, ports: own, s3: `http://${s3}`, [Symbol.asyncDispose]: () => server.stop("SIGKILL") };
+}
+
+async function untilLive(client: HeadpondClient, worker: string): Promise<void> {
+  await polling({ timeoutMs: 30_000, intervalMs: 20 })(`${worker} is live`, async () =>
+    (await client.cluster()).workers.some(({ id, state }) => id === worker && state === "live"),
+  );
 }
 
 export function clientEnvironment(endpoint: string): NodeJS.ProcessEnv {
