@@ -140,6 +140,8 @@ export const WorkerOrder = Type.Union([
     team: Type.Optional(Type.String()),
     /** No client has asked for the files here, so they are the first to be evicted. Since 0.13.0. */
     isForDrain: Type.Optional(Type.Boolean()),
+    /** Another worker of the region is loading the files too, for any job. Since 0.13.0. */
+    isShared: Type.Optional(Type.Boolean()),
   }),
   Type.Object({ kind: Type.Literal("cancel-load"), jobId: JobIdSchema }),
   Type.Object({

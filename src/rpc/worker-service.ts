@@ -74,6 +74,8 @@ export const digestStateHeader = "x-headpond-digest";
 /** The reader that a request belongs to (`base/reader-id.ts`). Sent for files with a digest. Absent: the client's host. */
 export const readerHeader = "x-headpond-reader";
 export const awaitsHeader = "x-headpond-awaits";
+/** The id of the worker that answers a liveness probe, URL-encoded. Another worker may have had its address before. */
+export const answeredByHeader = "x-headpond-worker";
 export const checksumHeader = "x-headpond-xxh64";
 /** The parameter requests the checksum after the bytes; the header confirms it. */
 export const tailParameter = "tail";

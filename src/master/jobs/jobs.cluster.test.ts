@@ -58,6 +58,21 @@ describe("load jobs", () => {
     );
   });
 
+  it("tells a worker whether another of its region loads the same files", async () => {
+    await begin();
+    const said: unknown[] = [];
+    for (const [id, region] of [
+      ["w1", "east"],
+      ["w2", "west"],
+      ["w3", "east"],
+    ] as const) {
+      const { orders } = await attach({ id, place: `aws/${region}/a/${id}`, onLoad: () => never });
+      await load(`worker=${id}`);
+      said.push((await test.until("it loads", () => orders.find((order) => order.kind === "load"))).isShared);
+    }
+    assert.deepEqual(said, [undefined, undefined, true]);
+  });
+
   it("keeps the problem code of a worker's report, and of a refused plan", async () => {
     await begin();
     const verdict = { ok: false, code: "corrupt", message: "in other words", problem: "file-replaced" } as const;

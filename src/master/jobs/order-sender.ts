@@ -3,7 +3,7 @@
 import { present } from "../../base/assert.ts";
 import { defined } from "../../base/defined.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import type { JobId } from "../../base/ids.ts";
+import type { JobId, WorkerId } from "../../base/ids.ts";
 import type { LoadPlan } from "../../base/jobs.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -22,6 +22,9 @@ export type OrderSenderDependencies = Pick<JobPlannerDependencies, "registry" | 
   readonly clock: Clock;
 };
 
+/** The domains of a file's loading workers, and those workers that are not alone in theirs. */
+type Loaders = { readonly domains: readonly string[]; readonly shared: ReadonlySet<WorkerId> };
+
 export class OrderSender {
   readonly #deps: OrderSenderDependencies;
   readonly #spans: LoadSpans;
@@ -37,11 +40,11 @@ export class OrderSender {
   send(runs: readonly JobRun[], only?: JobId): void {
     const { clock, registry } = this.#deps;
     const nowMs = clock.monotonicMs();
-    const domainsByFile = new Map<string | undefined, readonly string[]>();
+    const loadersByFile = new Map<string | undefined, Loaders>();
     const sharedFile = runs.find(({ id }) => id === only)?.files[0]?.id ?? "";
     for (const run of runs) {
       if (only !== undefined && !run.hasFile(sharedFile)) continue;
-      const domains = getOrCreate(domainsByFile, run.files[0]?.id, () => this.#domainsOf(run, runs));
+      const { domains, shared } = getOrCreate(loadersByFile, run.files[0]?.id, () => this.#loadersOf(run, runs));
       // A load of the same files started in another region. The repeated order only updates the region list.
       if (domains.length > (this.#sentDomains.get(run) ?? domains).length) run.orderAgain(nowMs);
       this.#sentDomains.set(run, domains);
@@ -67,7 +70,7 @@ export class OrderSender {
           ...trace,
           ...bases,
           ...turn,
-          ...defined({ isForDrain }),
+          ...defined({ isForDrain, isShared: shared.has(worker) || undefined }),
         });
       }
     }
@@ -103,18 +106,20 @@ export class OrderSender {
     return files.filter((file) => workers.some((id) => !blockMap.isComplete(id, file.inodeId, file.contentVersion)));
   }
 
-  /** Domains of all workers that are loading this job's files, for any job. */
-  #domainsOf(run: JobRun, runs: readonly JobRun[]): readonly string[] {
+  /** The workers that are loading this job's files, for any job. */
+  #loadersOf(run: JobRun, runs: readonly JobRun[]): Loaders {
+    const { registry } = this.#deps;
     const [first] = run.files;
-    const domains = new Set<string>();
+    const byDomain = new Map<string, Set<WorkerId>>();
     for (const other of runs) {
       if (other !== run && (first === undefined || !other.hasFile(first.id))) continue;
       for (const id of loadingWorkers(other.document.plan)) {
-        const place = this.#deps.registry.get(id)?.address.place;
-        if (place !== undefined) domains.add(this.#deps.registry.domains.of(place));
+        const place = registry.get(id)?.address.place;
+        if (place !== undefined) getOrCreate(byDomain, registry.domains.of(place), () => new Set()).add(id);
       }
     }
-    return [...domains].sort();
+    const shared = [...byDomain.values()].flatMap((workers) => (workers.size > 1 ? [...workers] : []));
+    return { domains: [...byDomain.keys()].sort(), shared: new Set(shared) };
   }
 }
 

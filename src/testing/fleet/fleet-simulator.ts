@@ -50,6 +50,10 @@ export type FleetCase = {
   readonly roundTripMs: number;
   /** Maximum delay until orders reach the workers. */
   readonly startWithinMs?: number;
+  /** Only the first so many workers load; the others are idle. */
+  readonly loaders?: number;
+  /** Each worker has a job of its own, which begins this long after that of the worker before it. */
+  readonly apartMs?: number;
   /** There is no load: a reader on each worker reads the files in order. */
   readonly readers?: boolean;
   /** During the load, an engine on this worker reads the files in order. */
@@ -226,7 +230,13 @@ export class FleetSimulator implements FleetNetwork {
     }
     this.#shares = new FairShares(this.#capacities());
     this.#sendList();
-    for (const worker of this.#workers) this.#begin(worker, this.#random.between(0, fleet.startWithinMs ?? 20));
+    const starts = this.#workers.map(
+      ({ number }) => number * (fleet.apartMs ?? 0) + this.#random.between(0, fleet.startWithinMs ?? 20),
+    );
+    const loaders = starts.slice(0, fleet.loaders);
+    const hasOwnJob = fleet.apartMs !== undefined || loaders.length === 1;
+    const first = hasOwnJob ? loaders.indexOf(Math.min(...loaders)) : undefined;
+    for (const worker of this.#workers) this.#begin(worker, starts[worker.number] as number, worker.number !== first);
     this.#plan();
   }
 
@@ -238,7 +248,8 @@ export class FleetSimulator implements FleetNetwork {
   async run(): Promise<FleetOutcome> {
     const { stepMs, timeoutMs = 600_000, seed } = this.#case;
     let steps = 0;
-    for (; !this.#workers.every(({ alive, number }) => !alive || this.#doneMs[number] !== undefined); steps++) {
+    const isDone = ({ alive, number }: FleetWorker): boolean => !alive || this.#doneMs[number] !== undefined;
+    for (; !this.#workers.slice(0, this.#case.loaders).every(isDone); steps++) {
       const untilMs = steps * stepMs;
       if (untilMs > timeoutMs) {
         const state = this.#state();
@@ -483,9 +494,10 @@ export class FleetSimulator implements FleetNetwork {
     }
   }
 
-  #begin(worker: FleetWorker, afterMs: number): void {
+  #begin(worker: FleetWorker, afterMs: number, isShared = true): void {
+    if (worker.number >= (this.#case.loaders ?? Number.POSITIVE_INFINITY)) return;
     this.#startMs[worker.number] ??= afterMs;
-    worker.clock.timer(afterMs, () => void (this.#case.readers === true ? worker.read() : worker.load()));
+    worker.clock.timer(afterMs, () => void (this.#case.readers === true ? worker.read() : worker.load(isShared)));
     if (worker.number === this.#case.engineOn) worker.clock.timer(afterMs, () => void worker.read());
   }
 

@@ -24,7 +24,7 @@ import { fetcherLimits } from "../../worker/fetch/fetcher.ts";
 import { PendingRun, type PlannedFill, type RunBlock } from "../../worker/fetch/pending-run.ts";
 import type { PeerSource, Plan } from "../../worker/fetch/source.ts";
 import { readersPosition } from "../../worker/loads/reader-loads.ts";
-import { Scheduler, schedulerLimits } from "../../worker/loads/scheduler.ts";
+import { type FileRequest, Scheduler, schedulerLimits } from "../../worker/loads/scheduler.ts";
 import { originLimits } from "../../worker/origin/source.ts";
 import { sentOn } from "../../worker/peers/block-chains.ts";
 import { DomainWaits } from "../../worker/peers/domain-waits.ts";
@@ -284,7 +284,6 @@ export class FleetWorker {
         },
       },
       fetcher: {
-        hasNoPeers: false,
         startRun: (file, blocks) => this.#startRun(file, blocks),
         inFlight: (file) => file.inFlight(),
         isOriginAhead: () => undefined,
@@ -380,15 +379,15 @@ export class FleetWorker {
     throw sentOn(file.id, block, claimant);
   }
 
-  /** Loads all files. Ends when they are complete, or with the process. */
-  async load(): Promise<void> {
-    await Promise.all(this.files.map((file) => this.#load(file, false)));
+  /** Loads all files. `isShared`: the leader knows of other workers that do. Ends when they are complete, or with the process. */
+  async load(isShared: boolean): Promise<void> {
+    await Promise.all(this.files.map((file) => this.#load(file, { priority, order: file.index, isShared })));
   }
 
   /** Like an engine without a load: reads the files one after the other, each from its start. */
   async read(): Promise<void> {
     for (const file of this.files) {
-      const loading = this.#load(file, true);
+      const loading = this.#load(file, readersPosition);
       await this.clock.nextTurn();
       for (let block = 0 as BlockIndex; block < file.blockCount; block++) {
         if (!file.has(block)) await this.#start(file, block).ended;
@@ -397,8 +396,7 @@ export class FleetWorker {
     }
   }
 
-  async #load(file: FleetFile, isForReaders: boolean): Promise<void> {
-    const position = isForReaders ? readersPosition : { priority, order: file.index };
+  async #load(file: FleetFile, position: Omit<FileRequest, "signal">): Promise<void> {
     const request = { ...position, signal: this.closing.signal };
     while (this.alive && !file.isFull) {
       await this.#scheduler.fetch(file, request).catch(() => {});

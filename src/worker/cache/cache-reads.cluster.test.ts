@@ -147,11 +147,14 @@ test("the owner of a block evicts no model for a peer", async () => {
     const { worker, isKept } = await withModel(cluster, 0);
     const peer = await cluster.addWorker("w2");
     await cluster.until("both know each other", () => worker.members.version === cluster.master.list.version);
-    const { file, bytes } = addModel(cluster, "other", 10);
-    assert.ok((await cluster.getBytes(peer, file.id)).equals(bytes));
+    // It would hand over the blocks of a larger file.
+    for (const name of "abcd") {
+      const { file, bytes } = addModel(cluster, name, 3);
+      assert.ok((await cluster.getBytes(peer, file.id)).equals(bytes));
+      assert.equal(cluster.origin.originBytes(file.key), bytes.length);
+    }
     assert.ok(worker.cache.reads.passThroughStats.reads > 0, "it owns some blocks");
     assert.ok(isKept());
-    assert.equal(cluster.origin.originBytes(file.key), bytes.length);
   });
 });
 

@@ -54,6 +54,8 @@ export type ClaimReport = Schedule & {
   /** The worker knows an earlier table, which had these participants. */
   readonly succeeds: boolean;
   readonly peers: readonly WorkerId[];
+  /** The worker asks to choose its blocks by itself, or does so already. */
+  readonly alone?: "asks" | "reads" | undefined;
 };
 
 /** The changes since the version that the requester knew. */
@@ -73,6 +75,10 @@ export type ClaimUpdate = {
   readonly runBlocks: number;
   /** There are rows, and the workers that were expected have joined them. */
   readonly isSettled?: boolean | undefined;
+  /** The only participant may choose its blocks by itself. */
+  readonly isAlone?: boolean | undefined;
+  /** Blocks that a participant has chosen in that way are still arriving. */
+  readonly hasHeadStart?: boolean | undefined;
   /** The participant whose window applies, and that window. */
   readonly pacer?: (WindowSize & { readonly worker: WorkerId }) | undefined;
 };

@@ -4,7 +4,7 @@
  */
 
 import type { BlockBitmap } from "../../base/blocks.ts";
-import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -49,6 +49,8 @@ type InFlight = { readonly block: BlockIndex; readonly bytes: number; readonly f
 
 /** The scheduler's side of a session. */
 export type SessionUser = {
+  /** No other worker is expected, so this one asks to choose its blocks by itself. */
+  readonly mayBeAlone: boolean;
   readonly schedule: () => Pick<ClaimRequest, "queue" | "window" | "expects">;
   /** The view has changed. */
   readonly onUpdate: () => void;
@@ -95,6 +97,8 @@ export class ClaimSession {
   /** The coordinator whose table is known. */
   #knownCoordinator = 0;
   #leaving = false;
+  /** Once undefined, it stays so. */
+  #alone: ClaimRequest["alone"];
   #sequence = 0;
   #gapMs = 0;
   #answeredMs: number;
@@ -108,6 +112,7 @@ export class ClaimSession {
   constructor(dependencies: ClaimSessionDependencies) {
     this.#deps = dependencies;
     this.view = new ClaimView(dependencies.members.self);
+    this.#alone = dependencies.mayBeAlone === true ? "asks" : undefined;
     this.#answeredMs = dependencies.clock.monotonicMs();
     this.relay = new ClaimRelay({
       name: dependencies.name,
@@ -127,6 +132,28 @@ export class ClaimSession {
   /** The session has ended or was abandoned, so blocks come from their owners. */
   get isClosed(): boolean {
     return this.#closing.signal.aborted;
+  }
+
+  /** This worker chooses its blocks by itself. That lasts until a coordinator knows of another participant. */
+  get isAlone(): boolean {
+    return this.#alone === "reads" && !this.#leaving && !this.isClosed;
+  }
+
+  /** It has asked to do so, or does. */
+  get mayBeAlone(): boolean {
+    return this.#alone !== undefined;
+  }
+
+  /** While this worker is alone, claims those of the blocks that have no claimant. */
+  take(blocks: readonly BlockIndex[]): void {
+    if (this.isAlone) for (const block of blocks) this.view.take(block);
+  }
+
+  /** Leaves the choice of further blocks to the coordinator. */
+  share(): void {
+    const wasAlone = this.isAlone;
+    this.#alone = undefined;
+    if (wasAlone) this.reportNow();
   }
 
   /** Resolves when a coordinator has answered, or the session is over. */
@@ -154,6 +181,7 @@ export class ClaimSession {
 
   /** Waits until the block is claimed and returns its claimant. `isElsewhere`: another region wants it. */
   async claimant(block: BlockIndex, signal: AbortSignal, isElsewhere = false): Promise<WorkerId> {
+    this.take([block]);
     const known = this.view.claimant(block);
     if (known !== undefined) return known;
     const wanted = isElsewhere ? this.#wantedElsewhere : this.#wanted;
@@ -163,6 +191,7 @@ export class ClaimSession {
       this.reportNow();
       for (;;) {
         await this.changed(signal);
+        this.take([block]);
         const claimant = this.view.claimant(block);
         if (claimant !== undefined) return claimant;
       }
@@ -215,7 +244,7 @@ export class ClaimSession {
 
   /** One of this worker's claims has arrived. In the middle of a run, the next regular report suffices. */
   fetched(block: BlockIndex): void {
-    if (!this.view.continuesRun(block)) this.reportNow();
+    if (!this.isAlone && !this.view.continuesRun(block)) this.reportNow();
   }
 
   /** Reports at once: the coordinator has something to decide. */
@@ -299,6 +328,8 @@ export class ClaimSession {
       if (reply.version < this.#version) return;
       this.#version = reply.version;
       this.view.learn(reply.table, updateOf(reply, this.view));
+      if (reply.alone !== true) this.share();
+      else if (this.#alone === "asks") this.#alone = "reads";
       this.#startOwn();
       this.#noteUpdate();
     } catch (thrown) {
@@ -333,7 +364,8 @@ export class ClaimSession {
     logger.debug("a coordinator did not answer", answer);
     const living = error.details?.["coordinator"];
     if (typeof living === "string") members.trust(living as WorkerId);
-    else if ((error.code === "unavailable" || error.code === "timeout") && asked !== members.self) {
+    // A worker that denies being the coordinator may have got the coordinator's address.
+    else if (isHeadpondError(error, "unavailable", "timeout", "already-exists") && asked !== members.self) {
       if ((await liveness.probe(asked)) === "gone") members.suspect(asked);
     }
   }
@@ -341,7 +373,12 @@ export class ClaimSession {
   #request(skipped: readonly WorkerId[], waitMs: number): ClaimRequest {
     const { file, members, inFlight } = this.#deps;
     const inFlightNow = inFlight();
-    const reading = new Set(inFlightNow.filter(({ fromOrigin }) => fromOrigin).map(({ block }) => block));
+    // The list may be cut short, so the blocks that the coordinator does not know of come first.
+    const taken = this.#leaving ? [] : ([...this.view.taken] as BlockIndex[]).filter((block) => !file.has(block));
+    const reading = new Set([
+      ...taken,
+      ...inFlightNow.filter(({ fromOrigin }) => fromOrigin).map(({ block }) => block),
+    ]);
     // This worker may start reading its claimed blocks at any moment from now on. If it leaves, only those with a fill.
     for (const block of this.#own())
       if (!this.#leaving || inFlightNow.some((fill) => fill.block === block)) reading.add(block);
@@ -372,6 +409,7 @@ export class ClaimSession {
       ...(this.#deps.asks === true ? { asks: true } : {}),
       ...(this.#leaving && !file.isFull ? { leaves: true } : {}),
       ...(this.#leaving ? {} : this.#deps.schedule?.()),
+      ...(this.#leaving || this.#alone === undefined ? {} : { alone: this.#alone }),
       keepsRing: true,
       waitMs,
     };

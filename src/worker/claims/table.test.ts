@@ -465,3 +465,23 @@ for (const [name, isBehind] of [
     assert.deepEqual([claimsOf(claims, c), claims.plan.ring], isBehind ? [[], [a, b]] : [own, [a, b, c]]);
   });
 }
+
+test("the only participant may choose its blocks, and a second gets none until the first has stopped", () => {
+  const claims = table();
+  claims.report(report(a, [], { alone: "asks" }), 0);
+  assert.equal(claims.update(0).isAlone, true);
+  claims.report(report(a, [], { alone: "reads", reading: [0, 1] }), 1);
+  claims.report(report(b, [], { alone: "asks", wanted: [9] }), 2);
+  claims.report(report(c), 3);
+  assert.deepEqual([claims.update(0).isAlone, claimsOf(claims, a), claimsOf(claims, b)], [undefined, [0, 1, 9], []]);
+  claims.report(report(a, [0, 1, 9], { reading: [2] }), 4);
+  assert.equal(claims.claimant(2), a);
+  assert.ok(claimsOf(claims, b).length > 0);
+});
+
+test("a silent participant with a head start does not hold up the others", () => {
+  const claims = table(2);
+  claims.report(report(a, [], { alone: "reads", reading: [0] }), 0);
+  for (let ms = 0; ms <= claimLimits.quietMs + 200; ms += 100) claims.report(report(b), ms);
+  assert.ok(claimsOf(claims, b).length > 0);
+});

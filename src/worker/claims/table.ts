@@ -3,7 +3,8 @@
  * pure. The file's coordinator keeps it during a load. Workers report what they have and what is arriving, and receive
  * all claims. A bounded number of claims goes to the workers that are ahead. A block that a participant has is not
  * claimed again while that worker lives. The window of open claims is shared with the files before this one in the
- * workers' queues (window.ts), so a table that is joined in advance hands out nothing until its turn.
+ * workers' queues (window.ts), so a table that is joined in advance hands out nothing until its turn. A worker that
+ * is alone in the table chooses its blocks by itself (head-start.ts).
  *
  * A dead worker's claim goes to the worker with most of the block's bytes. A claim taken from a live worker waits until
  * that worker confirms that it has stopped reading. A worker that is only silent keeps its claims: waiting for a dead
@@ -17,6 +18,7 @@ import { assert } from "../../base/assert.ts";
 import type { BlockBitmap } from "../../base/blocks.ts";
 import { compareRanks } from "../../base/compare.ts";
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
+import { HeadStart } from "./head-start.ts";
 import { ClaimLateness } from "./lateness.ts";
 import { ClaimLead } from "./lead.ts";
 import { Leavers } from "./leavers.ts";
@@ -122,6 +124,7 @@ export class ClaimTable {
   readonly #urgent = new Set<number>();
   readonly #waits = new ClaimWaits();
   readonly #leavers = new Leavers();
+  readonly #headStart = new HeadStart();
   /** Blocks that a worker could not get from their claimant, and since when. */
   readonly #unreachableClaims = new Map<number, number>();
   #claimed = 0;
@@ -247,12 +250,17 @@ export class ClaimTable {
       this.#settledMs = Math.min(this.#settledMs, nowMs);
     }
     if (this.#waits.expire(nowMs)) this.#version++;
+    const { chooser } = this.#headStart;
+    if (chooser !== undefined)
+      for (const block of [...this.#urgent, ...this.#wanted])
+        if (this.#claimants[block] === undefined) this.#claim(block, chooser, nowMs);
     if (nowMs >= this.#settledMs) {
       this.#awaited?.clear();
       if (!this.#isSettled && leaveLateOnesApart(this.#participants.values(), this.#limits.claimsPerWorkerMax))
         this.#replan();
+      if (!this.#isSettled && this.#headStart.isRunning) this.#version++;
       this.#isSettled = true;
-      this.#grant();
+      if (chooser === undefined) this.#grant();
       if (this.#begun > 0) this.#begunMs = Math.min(this.#begunMs, nowMs);
     }
   }
@@ -269,6 +277,7 @@ export class ClaimTable {
     const participant = this.#participants.get(worker);
     if (participant === undefined) return;
     this.#participants.delete(worker);
+    this.#headStart.forget(participant);
     this.#claimed -= participant.claims.size;
     this.#reassign(this.#claimants.keys(), worker);
     this.#replan();
@@ -294,7 +303,9 @@ export class ClaimTable {
   update(since: number): ClaimUpdate {
     const runs: [number, number, WorkerId][] = [];
     const seen = new Set<number>();
-    for (let at = since; at < this.#log.length; at++) {
+    // Transfers keep their source, so workers that start together must know the ring before they follow a head start.
+    const end = this.#isSettled || !this.#headStart.isRunning ? this.#log.length : since;
+    for (let at = since; at < end; at++) {
       const block = this.#log[at] as number;
       const claimant = this.#claimants[block];
       if (claimant === undefined || seen.has(block)) continue;
@@ -303,16 +314,19 @@ export class ClaimTable {
       if (last !== undefined && last[2] === claimant && last[0] + last[1] === block) last[1]++;
       else runs.push([block, 1, claimant]);
     }
+    const window = this.#headStart.widen(this.#window());
     return {
       version: this.#version,
-      claimsVersion: this.#log.length,
+      claimsVersion: end,
       claims: runs,
       waits: this.#waits.blocks(),
       plan: this.#plan,
       outside: this.#outside,
-      runBlocks: this.#window().run,
+      runBlocks: window.run,
+      ...(this.#headStart.isRunning ? { hasHeadStart: true } : {}),
+      ...(this.#participants.size === 1 && this.#headStart.chooser !== undefined ? { isAlone: true } : {}),
       ...(this.#isSettled && !this.isGathering && this.#plan.rings > 1 ? { isSettled: true } : {}),
-      pacer: this.#pacer === undefined ? undefined : { worker: this.#pacer.worker, ...this.#window() },
+      pacer: this.#pacer === undefined ? undefined : { worker: this.#pacer.worker, ...window },
     };
   }
 
@@ -440,6 +454,7 @@ export class ClaimTable {
     for (const block of reading) {
       if (block < this.blockCount && this.#claimants[block] === undefined) this.#claim(block, participant, nowMs);
     }
+    if (this.#headStart.note(report, participant, this.#participants.size === 1)) this.#version++;
     this.#want(report);
   }
 

@@ -8,11 +8,14 @@ export class ClaimView {
   readonly self: WorkerId;
   /** Undefined with a coordinator before 0.3.0, which keeps a window of its own. */
   pacer: ClaimUpdate["pacer"];
+  hasHeadStart = false;
   readonly #claimants = new Map<number, WorkerId>();
   /** Claimed blocks in claim order, which is the order in which to fetch them. */
   readonly #order: number[] = [];
   readonly #ordered = new Set<number>();
   readonly #own = new Set<number>();
+  /** Those of them that it has chosen by itself, and that the coordinator has not confirmed yet. */
+  readonly #taken = new Set<number>();
   #waits: ReadonlySet<number> = new Set();
   #plan: RingPlan = { ring: [], rings: 1 };
   #outside: readonly WorkerId[] = [];
@@ -60,6 +63,10 @@ export class ClaimView {
     return this.#outside;
   }
 
+  get taken(): Iterable<number> {
+    return this.#taken;
+  }
+
   claimant(block: number): WorkerId | undefined {
     return this.#claimants.get(block);
   }
@@ -95,7 +102,7 @@ export class ClaimView {
     return this.#claimants.get(block) === this.self && !this.#waits.has(block);
   }
 
-  /** Applies an update from `table`. An update from a new table replaces everything known. */
+  /** Applies an update from `table`. An update from a new table replaces everything that a coordinator has said. */
   learn(table: string, update: ClaimUpdate): void {
     if (this.#table !== table) {
       this.#table = table;
@@ -103,6 +110,7 @@ export class ClaimView {
       this.#version = 0;
       this.#claimants.clear();
       this.#own.clear();
+      for (const block of [...this.#taken]) this.take(block);
     }
     // Responses may arrive out of order.
     if (update.version < this.#version) return;
@@ -113,11 +121,19 @@ export class ClaimView {
     this.#outside = update.outside;
     this.#runBlocks = update.runBlocks;
     this.pacer = update.pacer;
-    this.#isSettled = update.isSettled === true;
+    this.hasHeadStart = update.hasHeadStart === true;
+    this.#isSettled = update.isSettled === true || update.isAlone === true;
     if (!isSame(update.plan, this.#plan)) this.#plan = update.plan;
     for (const [first, count, claimant] of update.claims) {
       for (let block = first; block < first + count; block++) this.#set(block, claimant);
     }
+  }
+
+  /** Makes a block without a claimant this worker's. Only for a worker that is alone in the table. */
+  take(block: number): void {
+    if (this.#claimants.has(block)) return;
+    this.#set(block, this.self);
+    this.#taken.add(block);
   }
 
   /** Records a claimant that a neighbour has named, which may be newer than this view. */
@@ -129,6 +145,7 @@ export class ClaimView {
   forget(block: number): void {
     this.#claimants.delete(block);
     this.#own.delete(block);
+    this.#taken.delete(block);
   }
 
   /** The peers to ask for a block, in order. Empty if the claim is this worker's; undefined if no claim is known. */
@@ -143,6 +160,7 @@ export class ClaimView {
       this.#order.push(block);
     }
     this.#claimants.set(block, claimant);
+    this.#taken.delete(block);
     if (claimant === this.self) this.#own.add(block);
     else this.#own.delete(block);
   }

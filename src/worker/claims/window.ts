@@ -93,6 +93,16 @@ export class ClaimWindow {
     this.#concurrency.sample(this.#received.progress, worthTrying, this.#received.progressMs);
   }
 
+  /**
+   * On the pacer, instead of `adjust`, while a worker's head start of this many claims decides the throughput. The window
+   * continues from there, unless a block would then take longer than a run should.
+   */
+  continueFrom(claims: number): void {
+    const { claimsMax, runMs } = this.#limits;
+    const fitting = Math.min(claims, Math.floor(this.#steadyRate * runMs));
+    this.#concurrency.set(Math.max(claimsMax, fitting), this.#received.progress);
+  }
+
   /** On the other workers: copies the pacer's numbers of claims and files. */
   follow({ claims, files = 1 }: WindowSize): void {
     this.#files = files;

@@ -57,6 +57,7 @@ export const ClaimRequest = Type.Object({
   queue: Type.Optional(Type.Object({ before: Count, after: Count, share: Type.Optional(Count) })),
   window: Type.Optional(Type.Object(windowSize)),
   expects: Type.Optional(Count),
+  alone: Type.Optional(Type.Union([Type.Literal("asks"), Type.Literal("reads")])),
   /** The reply may leave out a ring that the sender knows. */
   keepsRing: Type.Optional(Type.Boolean()),
   /** How long the response may wait for an update. */
@@ -88,6 +89,10 @@ export const ClaimReply = Type.Object({
   run: Type.Optional(Type.Integer({ minimum: 1 })),
   /** With several rings: the workers that were expected have joined, although there may be no claim yet. */
   settled: Type.Optional(Type.Boolean()),
+  /** The only participant may choose its blocks by itself. */
+  alone: Type.Optional(Type.Boolean()),
+  /** Blocks that it has chosen are still arriving. */
+  headStart: Type.Optional(Type.Boolean()),
   /** The minimum delay before the next report. */
   gapMs: Count,
 });
@@ -166,6 +171,7 @@ export function reportOf(asked: ClaimRequest, table: string, blockCount: number)
     queue: asked.queue,
     window: asked.window,
     expects: asked.expects,
+    alone: asked.alone,
   };
 }
 
@@ -189,6 +195,8 @@ export function replyOf(table: string, update: ClaimUpdate, gapMs: number, ringS
     ...(update.pacer === undefined ? {} : { pacer: update.pacer }),
     ...(update.runBlocks > 1 ? { run: update.runBlocks } : {}),
     ...(update.isSettled === true ? { settled: true } : {}),
+    ...(update.isAlone === true ? { alone: true } : {}),
+    ...(update.hasHeadStart === true ? { headStart: true } : {}),
     gapMs,
   };
 }
@@ -207,5 +215,7 @@ export function updateOf(reply: ClaimReply, known: Pick<ClaimUpdate, "plan" | "o
     runBlocks: run ?? 1,
     pacer,
     isSettled: reply.settled,
+    isAlone: reply.alone,
+    hasHeadStart: reply.headStart,
   };
 }

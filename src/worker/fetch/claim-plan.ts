@@ -1,5 +1,5 @@
 /**
- * The plan for a file that several workers load: the upstream neighbour, or a source outside the load if this worker
+ * The plan for a file that is being loaded: the upstream neighbour, or a source outside the load if this worker
  * has the claim. If a neighbour fails, the one before it is named and resumes at the last byte.
  */
 
@@ -40,6 +40,7 @@ export async function* claimPlan(run: PendingRun, session: ClaimSession, deps: C
   let lastProgressMs = clock.monotonicMs();
   while (clock.monotonicMs() - lastProgressMs < timeoutMs) {
     if (file.isGone) throw file.goneError();
+    session.take(run.missing.map((each) => each.fill.block));
     const claimant = await session.claimant(block, signal);
     if (claimant !== lastClaimant) lastProgressMs = clock.monotonicMs();
     lastClaimant = claimant;

@@ -398,11 +398,6 @@ export class Fetcher {
     }
   }
 
-  /** No other worker of the region shares blocks with this one, so consecutive blocks can be fetched together. */
-  get hasNoPeers(): boolean {
-    return this.#planner.hasNoPeers;
-  }
-
   /** Ends all fills; nothing new starts. */
   async close(): Promise<void> {
     this.#closing.abort(new HeadpondError("unavailable", "the worker is stopping"));

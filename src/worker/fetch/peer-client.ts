@@ -21,6 +21,7 @@ import type { ReceiveOrder } from "../../io/ring/receive-run.ts";
 import { timeoutSignal } from "../../io/timeout-signal.ts";
 import { traceHeaders } from "../../io/tracing/span.ts";
 import {
+  answeredByHeader,
   basesParameter,
   checksumHeader,
   clusterParameter,
@@ -148,7 +149,7 @@ export class PeerClient {
   readonly #limits: PeerLimits;
   readonly #onBytes: (bytes: number) => void;
   readonly #cache: Pick<BlockCache, "clusterId">;
-  readonly #probes = new SingleFlight<string, boolean>();
+  readonly #probes = new SingleFlight<string, HttpClientResponse["headers"] | undefined>();
 
   constructor(options: {
     readonly http: HttpClient;
@@ -427,16 +428,18 @@ export class PeerClient {
   }
 
   /** Whether the peer answers a probe in time. Concurrent callers share the result. */
-  isAlive(address: string): Promise<boolean> {
-    return this.#probes.run(address, () => this.#probe(address));
+  async isAlive(address: string): Promise<boolean> {
+    return (await this.#probes.run(address, () => this.#probe(address))) !== undefined;
   }
 
   /**
    * Probes a peer. If it does not respond, also tests whether its kernel accepts a connection. A refusal means that it
-   * is gone.
+   * is gone, and so does the response of another worker.
    */
-  async probe(address: string): Promise<ProbeResult> {
-    if (await this.isAlive(address)) return "answers";
+  async probe(address: string, worker: WorkerId): Promise<ProbeResult> {
+    const headers = await this.#probes.run(address, () => this.#probe(address));
+    const id = encodeURIComponent(worker);
+    if (headers !== undefined) return (headers[answeredByHeader] ?? id) === id ? "answers" : "refuses";
     const { hostname, port } = new URL(`http://${address}`);
     const origin = { secure: false, host: hostname.replace(/^\[|\]$/g, ""), port: Number(port) };
     using deadline = timeoutSignal(this.#clock, this.#limits.probeTimeoutMs);
@@ -461,20 +464,21 @@ export class PeerClient {
     return { method: "HEAD", url, connectTimeoutMs: probeTimeoutMs, idleTimeoutMs: probeTimeoutMs };
   }
 
-  async #probe(address: string): Promise<boolean> {
+  /** The headers of its response, if there is one. */
+  async #probe(address: string): Promise<HttpClientResponse["headers"] | undefined> {
     const { probeTimeoutMs } = this.#limits;
     for (let attempt = 1; ; attempt++) {
       const startedMs = this.#clock.monotonicMs();
       try {
         const response = await this.#control.request(this.#alive(address));
         await response.bytes(4096);
-        return true;
+        return response.headers;
       } catch (error) {
         // A refused connection is conclusive. A late timeout means that this process was starved: the response may be
         // in the socket.
         const tookMs = this.#clock.monotonicMs() - startedMs;
         const wasBusy = isHeadpondError(error, "timeout") && tookMs > probeTimeoutMs + busyMs;
-        if (!wasBusy || attempt >= probesMax) return false;
+        if (!wasBusy || attempt >= probesMax) return undefined;
       }
     }
   }

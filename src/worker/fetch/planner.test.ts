@@ -63,6 +63,7 @@ function sessionOf({ owners, claimants = [] }: Case, returned: number[]): ClaimS
     claimant: async (block) => view.claimant(block) ?? assert.fail(),
     outsideHolders: async () => [],
     fetched: () => {},
+    take: () => {},
     failed: async (block) => void returned.push(block),
   };
   return session as ClaimSession;

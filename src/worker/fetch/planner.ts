@@ -1,7 +1,7 @@
 /**
  * Chooses the sources of a run. It does no I/O of its own: time and all knowledge of the cluster are injected.
  *
- * A file that several workers load comes by claims (claim-plan.ts), and any other from the owners of its blocks
+ * A file that is being loaded comes by claims (claim-plan.ts), and any other from the owners of its blocks
  * (owner-plan.ts). Both end at one worker of the region, which gets the block from outside (entry-plan.ts).
  */
 
@@ -38,8 +38,7 @@ export class Planner {
     this.#deps = dependencies;
   }
 
-  /** No other worker of the region shares blocks with this one. */
-  get hasNoPeers(): boolean {
+  get #ownsAllBlocks(): boolean {
     return this.#deps.members.peers().length === 0;
   }
 
@@ -52,7 +51,7 @@ export class Planner {
   /** Whether the block has the same source as the one before it, so that they can be in one run. */
   continuesRun(file: CachedFile, block: BlockIndex): boolean {
     const view = this.loadOf(file)?.view;
-    return view === undefined ? this.hasNoPeers : view.claimant(block) === view.claimant(block - 1);
+    return view === undefined ? this.#ownsAllBlocks : view.claimant(block) === view.claimant(block - 1);
   }
 
   async *plan(run: PendingRun<RunBlock<OwnedFill>>): Plan {
@@ -106,7 +105,7 @@ export class Planner {
     const attempt = new AbortController();
     this.#ownerWaits.set(fill, { attempt, sinceMs: clock.monotonicMs() });
     try {
-      if (run.missing.length > 1 && this.hasNoPeers) {
+      if (run.missing.length > 1 && this.#ownsAllBlocks) {
         run.setReadsOrigin(true);
         yield* entryPlan(run, this.#deps);
       } else yield* ownerPlan(run, this.#deps, attempt.signal);

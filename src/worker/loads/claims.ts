@@ -1,5 +1,5 @@
 /**
- * Connects a worker to the claim protocol: a session for each file that it loads with others, the tables of the files
+ * Connects a worker to the claim protocol: a session for each file that it loads, the tables of the files
  * that it coordinates, and the transport to other coordinators.
  */
 
@@ -64,6 +64,7 @@ export class Claims {
   readonly #liveness: Liveness;
   readonly #foreign: ForeignLoads;
   readonly #sessions = new Map<CachedFile, ClaimSession>();
+  readonly #endings = new Set<Promise<void>>();
   #begun = 0;
   #closed = false;
 
@@ -75,7 +76,7 @@ export class Claims {
       limits: livenessLimits,
       probe: async (worker) => {
         const address = members.address(worker);
-        return address === undefined ? "refuses" : dependencies.peers.probe(address);
+        return address === undefined ? "refuses" : dependencies.peers.probe(address, worker);
       },
     });
     this.#foreign = new ForeignLoads({
@@ -92,10 +93,15 @@ export class Claims {
     });
   }
 
-  /** Whether the file is large enough for claims and there are peers to share it with. */
-  areFor(file: CachedFile): boolean {
-    const { limits, members } = this.#deps;
-    return limits.isOn && !this.#closed && file.blockCount >= limits.blocksMin && members.peers().length > 0;
+  /** Whether a load of the file uses claims. */
+  areFor(file: Pick<CachedFile, "blockCount">): boolean {
+    const { limits } = this.#deps;
+    return limits.isOn && !this.#closed && file.blockCount >= limits.blocksMin;
+  }
+
+  /** Whether other workers of the region could take part in such a load. */
+  canShare(file: CachedFile): boolean {
+    return this.areFor(file) && this.#deps.members.peers().length > 0;
   }
 
   /** The session of a file that this worker loads. */
@@ -122,12 +128,15 @@ export class Claims {
   async end(file: CachedFile): Promise<void> {
     const session = this.#sessions.get(file);
     this.#sessions.delete(file);
-    await session?.close();
+    if (session === undefined) return;
+    const ending = session.close().finally(() => this.#endings.delete(ending));
+    this.#endings.add(ending);
+    await ending;
   }
 
   /** A session that observes a load of the file by other workers, if there is one. */
   async elsewhere(file: CachedFile): Promise<ClaimSession | undefined> {
-    return this.areFor(file) ? this.#foreign.find(file) : undefined;
+    return this.canShare(file) ? this.#foreign.find(file) : undefined;
   }
 
   /** `POST /v1/claims/<fileVersionId>`. */
@@ -152,7 +161,7 @@ export class Claims {
     const sessions = [...this.#sessions.values()];
     this.#sessions.clear();
     await this.#foreign.close();
-    await Promise.all([this.service.close(), ...sessions.map((session) => session.close())]);
+    await Promise.all([this.service.close(), ...this.#endings, ...sessions.map((session) => session.close())]);
   }
 
   #session(

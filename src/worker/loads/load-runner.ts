@@ -96,6 +96,7 @@ type Task = {
   /** Its mount, urgency and team. The limits apply to each line. */
   readonly line: string;
   readonly order: number;
+  readonly isShared: boolean;
   readonly end: TaskEnd;
   /** All blocks have arrived; the task only verifies and flushes them. */
   isFetched: boolean;
@@ -203,6 +204,7 @@ export class LoadRunner {
         ...work,
         line: `${descriptor.mountId} ${lineOf(work)}`,
         order: this.#order++,
+        isShared: order.isShared === true,
         end: new TaskEnd(),
         isFetched: false,
       };
@@ -417,7 +419,7 @@ export class LoadRunner {
 
   async #fetchFile(task: Task): Promise<void> {
     const { cache, digests, fetcher, scheduler, untilListed } = this.#deps;
-    const { descriptor, priority, team, jobId } = task;
+    const { descriptor, priority, team, jobId, isShared } = task;
     const { signal } = task.end;
     task.isFetched = false;
     const file = await cache.open(descriptor);
@@ -426,7 +428,7 @@ export class LoadRunner {
     if (descriptor.pinned) file.setPinned(true);
     await untilListed();
     await fetcher.paths.during(file, descriptor, async () => {
-      await scheduler.fetch(file, { priority, team, signal, order: task.order });
+      await scheduler.fetch(file, { priority, team, signal, isShared, order: task.order });
       task.isFetched = true;
       this.#startMore();
       await file.unlessDisplaced(digests.verify(file, signal));

@@ -32,7 +32,7 @@ export function makeClaims(
     descriptors,
     incarnation,
     limits: limits.claims,
-    holders: (file) => holders.all(file),
+    holders: async (file) => (members.domainSize > 1 ? holders.all(file) : new Map()),
   });
 }
 
@@ -71,9 +71,6 @@ export function makeLoads(context: WorkerContext, parts: Needed) {
       end: (file) => claims.end(file),
     },
     fetcher: {
-      get hasNoPeers() {
-        return fetcher.hasNoPeers;
-      },
       // The scheduler starts runs on behalf of other callers than its own.
       startRun: (file, blocks, { priority, team }) =>
         inSpan(spans?.ownerOf(file.id), () => fetcher.startRun(file, blocks, { priority, team, waiter: "load" })),
@@ -92,8 +89,8 @@ export function makeLoads(context: WorkerContext, parts: Needed) {
     limits: limits.streams,
     fetch: async (descriptor, runs) => {
       const file = await cache.reads.reserveBlocks(descriptor, new Set(runs.flat()));
-      // They would cut the runs of a load with peers.
-      if (file === undefined || claims.of(file) !== undefined) return;
+      // They would cut the runs of a load with other participants.
+      if (file === undefined || claims.of(file)?.isAlone === false) return;
       for (const run of runs) {
         const missing = run.filter((block) => !file.has(block) && fetcher.current(file, block) === undefined);
         fetcher.startRun(file, missing, { priority: aheadOfReaderPriority });

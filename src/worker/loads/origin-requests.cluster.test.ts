@@ -42,7 +42,8 @@ async function requestsOfLoad(
 }
 
 test("a worker alone asks its under store once for several blocks, and for each block of a short file", async () => {
-  assert.equal(await requestsOfLoad(1, 400), 80);
+  const requests = await requestsOfLoad(1, 1600);
+  assert.ok(requests < 1600 / 4, `${requests} requests`);
   assert.equal(await requestsOfLoad(1, 32), 32);
 });
 

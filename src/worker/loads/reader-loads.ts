@@ -46,7 +46,7 @@ export const readerLoadsLimits: ReaderLoadsLimits = {
 export type ReaderLoadsDependencies = {
   readonly clock: Clock;
   readonly limits: ReaderLoadsLimits;
-  readonly claims: Pick<Claims, "areFor">;
+  readonly claims: Pick<Claims, "canShare">;
   readonly scheduler: Scheduler<CachedFile>;
   /** Reserves the rest of the file. False if there is no space for prefetching. */
   readonly reserve: (file: CachedFile) => Promise<boolean>;
@@ -83,7 +83,7 @@ export class ReaderLoads {
     const { clock, limits, claims } = this.#deps;
     const { sizeBytes, blockSizeBytes } = file.descriptor;
     const isLarge = sizeBytes - file.heldBytes >= limits.bulkBytes && this.#demands.size < limits.countedFilesMax;
-    if (!this.#demands.has(file) && !(isLarge && claims.areFor(file))) return unscheduled;
+    if (!this.#demands.has(file) && !(isLarge && claims.canShare(file))) return unscheduled;
     const demand = this.#demands.get(file) ?? { readers: 0, requested: new BlockBitmap(file.blockCount) };
     this.#demands.set(file, demand);
     demand.linger?.clear();

@@ -2,9 +2,11 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import type { BlockIndex } from "../../base/ids.ts";
+import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
+import type { ClaimSession } from "../claims/session.ts";
 import { claimLimits } from "../claims/table.ts";
+import { ClaimView } from "../claims/view.ts";
 import { type FileRequest, type ScheduledFile, Scheduler, schedulerLimits } from "./scheduler.ts";
 
 class TestFile implements ScheduledFile {
@@ -30,9 +32,22 @@ class TestFile implements ScheduledFile {
   }
 }
 
-type Run = { readonly name: string; readonly finish: () => void; readonly fail: (error: Error) => void };
+type Run = {
+  readonly name: string;
+  readonly blocks: readonly number[];
+  readonly finish: () => void;
+  readonly fail: (error: Error) => void;
+};
 
-/** A worker without peers that requests three runs at once. `open` has the unfinished runs, oldest first. */
+const aloneSession = {
+  isAlone: true,
+  mayBeAlone: true,
+  isClosed: false,
+  view: new ClaimView("w" as WorkerId),
+  take() {},
+} as unknown as ClaimSession;
+
+/** A worker that is alone in each table, and that requests three runs at once. `open` has the unfinished runs, oldest first. */
 function setUp(directFilesMax = 1) {
   const clock = new ManualClock();
   const open: Run[] = [];
@@ -47,9 +62,8 @@ function setUp(directFilesMax = 1) {
       directRunsMax: 3,
       runBlocksMax: 4,
     },
-    claims: { areFor: () => false, regionSize: () => 1, begin: () => assert.fail(), end: () => assert.fail() },
+    claims: { areFor: () => true, regionSize: () => 1, begin: () => aloneSession, end: async () => {} },
     fetcher: {
-      hasNoPeers: true,
       cancel: (file) => void cancelled.push(file),
       inFlight: () => [],
       isOriginAhead: () => undefined,
@@ -59,7 +73,7 @@ function setUp(directFilesMax = 1) {
           for (const block of blocks) file.blocks.add(block);
           resolve();
         };
-        open.push({ name: `${file.descriptor.path}${blocks.join("")}`, finish, fail });
+        open.push({ name: `${file.descriptor.path}${blocks.join("")}`, blocks, finish, fail });
         return [{ stored }];
       },
     },
@@ -75,41 +89,32 @@ function setUp(directFilesMax = 1) {
 
 test("runs are requested in file order, and the next file starts while the last run of one is in flight", async () => {
   const { open, fetch, names } = setUp();
-  const done = [fetch(new TestFile("b", 8), { order: 2 }), fetch(new TestFile("a", 8), { order: 1 })];
-  assert.deepEqual(await names(), ["a0123", "a4567", "b0123"]);
+  const done = [fetch(new TestFile("b", 12), { order: 2 }), fetch(new TestFile("a", 2), { order: 1 })];
+  assert.deepEqual(await names(), ["a0", "a1", "b0"]);
   open.shift()?.finish();
-  assert.deepEqual(await names(), ["a4567", "b0123", "b4567"]);
+  assert.deepEqual(await names(), ["a1", "b0", "b1234"]);
   while ((await names()).length > 0) open.shift()?.finish();
   await Promise.all(done);
 });
 
-test("a small load takes one round trip on each connection, and not one per block", async () => {
-  for (const [blocks, runs] of [
-    [2, ["a0", "a1"]],
-    [5, ["a01", "a23", "a4"]],
-    [9, ["a012", "a345", "a678"]],
-  ] as const) {
-    const { fetch, names } = setUp();
-    void fetch(new TestFile("a", blocks));
-    assert.deepEqual(await names(), runs);
-  }
-});
-
-test("the last runs of a load are single blocks on slow connections, and stay long on fast ones", async () => {
-  for (const [runMs, last] of [
-    [100, "a32333435"],
-    [5000, "a35"],
+test("a load begins with one block on each connection, and then takes runs that are short in time and end together", async () => {
+  for (const [blockMs, blocks, rounds] of [
+    [100, 2, ["a0 a1"]],
+    [100, 12, ["a0 a1 a2", "a345 a678 a91011"]],
+    [100, 18, ["a0 a1 a2", "a3456 a78910 a11121314", "a15 a16 a17"]],
+    [900, 12, ["a0 a1 a2", "a34 a56 a78", "a9 a10 a11"]],
   ] as const) {
     const { clock, open, fetch, names } = setUp();
-    const file = new TestFile("a", 36);
+    const file = new TestFile("a", blocks);
     void fetch(file);
-    let run: Run | undefined;
-    while ((await names()).length > 0) {
-      await clock.advance(runMs);
-      run = open.shift();
-      run?.finish();
+    for (const round of rounds) {
+      assert.equal((await names()).join(" "), round);
+      await clock.advance(blockMs * (open[0]?.blocks.length ?? 0) - schedulerLimits.tickMs);
+      for (const run of open) for (const block of run.blocks) file.blocks.add(block);
+      await clock.advance(schedulerLimits.tickMs);
+      for (const run of open.splice(0)) run.finish();
     }
-    assert.deepEqual([run?.name, file.isFull], [last, true]);
+    assert.deepEqual([await names(), file.isFull], [[], true]);
   }
 });
 
@@ -119,7 +124,7 @@ test("a file of higher priority and a file of another mount do not wait for the 
   await names();
   void fetch(new TestFile("urgent", 4), { priority: 1 });
   void fetch(new TestFile("other", 1, 2));
-  assert.deepEqual(await names(), ["a0123", "a4567", "a891011", "urgent0123", "other0"]);
+  assert.deepEqual(await names(), ["a0", "a1", "a2", "urgent0", "urgent1", "urgent2", "other0"]);
 });
 
 test("a file that receives nothing is passed by the next one", async () => {
@@ -127,9 +132,9 @@ test("a file that receives nothing is passed by the next one", async () => {
   void fetch(new TestFile("a", 40));
   void fetch(new TestFile("b", 4));
   await clock.advance(schedulerLimits.stallMs - 200);
-  assert.deepEqual(await names(), ["a0123", "a4567", "a891011"]);
+  assert.deepEqual(await names(), ["a0", "a1", "a2"]);
   await clock.advance(400);
-  assert.deepEqual(await names(), ["a0123", "a4567", "a891011", "b0123"]);
+  assert.deepEqual(await names(), ["a0", "a1", "a2", "b0", "b1", "b2"]);
 });
 
 test("requests for one file share its runs, outlive each other, and fail together", async () => {
@@ -138,11 +143,11 @@ test("requests for one file share its runs, outlive each other, and fail togethe
   const cancel = new AbortController();
   const cancelled = assert.rejects(fetch(file, { signal: cancel.signal }), /cancelled/);
   const failed = [fetch(file), fetch(file)].map((done) => assert.rejects(done, /broken/));
-  assert.deepEqual(await names(), ["a0123", "a4567", "a891011"]);
+  assert.deepEqual(await names(), ["a0", "a1", "a2"]);
   cancel.abort(new Error("cancelled"));
   await cancelled;
   open.shift()?.finish();
-  assert.deepEqual(await names(), ["a4567", "a891011", "a12"]);
+  assert.deepEqual(await names(), ["a1", "a2", "a3456"]);
   open.shift()?.fail(new HeadpondError("under-store", "broken"));
   await Promise.all(failed);
 });

@@ -2,11 +2,11 @@
  * Fetches whole files as one pipeline per mount. Files are queued by priority and order, and their runs are requested
  * in that order, so files complete one after the other while the transfers in flight span file boundaries.
  *
- * With peers, a file's runs are those that its claim table hands out. The worker joins the table shortly before the
+ * A file's runs are those that its claim table hands out. The worker joins the table shortly before the
  * file's turn and reports how many blocks are queued ahead of it, which the table subtracts from the shared window.
  * On fast links the window is divided among the first few files, and each part passes on to a later file in the same
- * way. Without claims, the scheduler cuts the runs itself, and a lone worker's load shares them among several files. A
- * file that readers wait for goes first, and a file that stalls is passed by the files behind it.
+ * way. While the worker is alone in a table, the scheduler cuts the runs itself, at full concurrency. A file that
+ * readers wait for goes first, and a file that stalls is passed by the files behind it.
  *
  * Starts and prefetches, and those of different teams, form lines. Each line is such a pipeline, and they advance side by
  * side: slots and the traffic shaper divide the link among them.
@@ -28,13 +28,13 @@ import { ProgressWatchdog } from "../progress-watchdog.ts";
 export type SchedulerLimits = {
   /** Claimed runs of one mount requested at once, or three times the window if that is more. Most only wait for a peer. */
   readonly runsAheadMax: number;
-  /** The same without claims, or the origin concurrency if that is more. */
+  /** The same for runs that the scheduler cuts itself, or the origin concurrency if that is more. */
   readonly directRunsMax: number;
-  /** Without claims, runs are shortened until the queued files take this many rounds, so that the last one is short. */
+  /** Those are shortened until the queued files take this many rounds, so that the last one is short. */
   readonly directRounds: number;
   /** Each run costs a round trip, so they get much shorter than this only to use all connections. */
   readonly directRunBlocksMin: number;
-  /** Files of a load that a lone worker fetches side by side: buffered writes and SHA-256 use one core per file. */
+  /** Files of a load that a worker fetches side by side while it is alone: buffered writes and SHA-256 use one core per file. */
   readonly directFilesMax: number;
   /** How long before a file's turn the worker joins its claim table. */
   readonly joinAheadMs: number;
@@ -44,8 +44,6 @@ export type SchedulerLimits = {
   readonly stallMs: number;
   /** Interval between throughput measurements. */
   readonly tickMs: number;
-  /** The same for a worker without peers, which has no claim window to adjust. */
-  readonly directTickMs: number;
   /** How long a mount's window is remembered after its last file. */
   readonly rememberMs: number;
 };
@@ -60,7 +58,6 @@ export const schedulerLimits: SchedulerLimits = {
   joinAheadFiles: 2,
   stallMs: 3000,
   tickMs: 50,
-  directTickMs: 500,
   rememberMs: 30_000,
 };
 
@@ -75,11 +72,10 @@ export type SchedulerDependencies<F extends ScheduledFile> = {
     /** Number of workers that may participate. */
     regionSize(): number;
     begin(file: F, user: SessionUser): ClaimSession;
+    /** Never rejects. */
     end(file: F): Promise<void>;
   };
   readonly fetcher: {
-    /** No peer owns blocks, so consecutive blocks have one source even without claims. */
-    readonly hasNoPeers: boolean;
     startRun(file: F, blocks: readonly BlockIndex[], work: Work): readonly { readonly stored: Promise<void> }[];
     inFlight(file: F): readonly { readonly block: BlockIndex; readonly bytes: number }[];
     isOriginAhead(file: F): boolean | undefined;
@@ -96,6 +92,8 @@ export type FileRequest = Work & {
   readonly order: number;
   /** Readers wait for the file, so the worker joins its table at once. */
   readonly isForReaders?: boolean;
+  /** Other workers of the region have been ordered to load the file too. */
+  readonly isShared?: boolean;
   readonly signal: AbortSignal;
 };
 
@@ -147,6 +145,8 @@ class Entry<F extends ScheduledFile> {
   /** A load of it was cancelled, so its runs end if the other requests are aborted too. */
   isCancelled = false;
   session: ClaimSession | undefined;
+  /** The scheduler has cut no run from this block on. */
+  cursor = 0;
   /** Claims of the session that have been planned. */
   claimsSeen = 0;
   /** The blocks here at the last tick, with fractions. */
@@ -176,6 +176,25 @@ class Entry<F extends ScheduledFile> {
     const { sizeBytes, blockSizeBytes } = this.file.descriptor;
     return Math.max(0, sizeBytes / blockSizeBytes - this.received);
   }
+
+  get isAlone(): boolean {
+    return this.session?.isAlone === true;
+  }
+
+  get hasRun(): boolean {
+    return this.pending.length > 0 || (this.isAlone && !this.planned.isFull);
+  }
+
+  /** The next missing blocks, as far as they are consecutive. */
+  cut(lengthMax: number): readonly BlockIndex[] {
+    const run: BlockIndex[] = [];
+    while (run.length < lengthMax && this.cursor < this.file.blockCount) {
+      const block = this.cursor++ as BlockIndex;
+      if (this.planned.add(block) && !this.file.has(block)) run.push(block);
+      else if (run.length > 0) break;
+    }
+    return run;
+  }
 }
 
 class MountQueue<F extends ScheduledFile> {
@@ -185,10 +204,9 @@ class MountQueue<F extends ScheduledFile> {
   /** Workers that share the current or last file. The next table need not wait for more. */
   #workers: number | undefined;
   #ticks: ProgressWatchdog | undefined;
-  #tickMs = 0;
   #tickedMs = 0;
-  /** The time per block of the run that ended last. */
-  #blockMs = 0;
+  /** The time per block of the run that ended last, among those that the scheduler has cut. */
+  #blockMs: number | undefined;
 
   constructor(dependencies: SchedulerDependencies<F>) {
     this.#deps = dependencies;
@@ -218,8 +236,9 @@ class MountQueue<F extends ScheduledFile> {
     const { clock, claims } = this.#deps;
     if (this.#entries.length === 0) {
       this.#tickedMs = clock.monotonicMs();
-      this.#blockMs = 0;
-      this.#startTicks();
+      this.#blockMs = undefined;
+      const intervalMs = this.#deps.limits.tickMs;
+      this.#ticks = new ProgressWatchdog({ clock, intervalMs, progress: () => 0, check: this.#tick });
     }
     const entry = this.#entries.find((known) => known.file === file) ?? new Entry(file);
     if (entry.requests.size === 0) this.#entries.push(entry);
@@ -239,21 +258,10 @@ class MountQueue<F extends ScheduledFile> {
         if (entry.isCancelled && request.signal.aborted) this.#deps.fetcher.cancel?.(file);
         const ending = entry.session === undefined ? undefined : claims.end(file);
         this.#advance();
-        await ending;
+        // A complete file does not wait for a coordinator that has just left.
+        if (!file.isFull) await ending;
       }
     }
-  }
-
-  #wantedTickMs(): number {
-    const { limits, fetcher } = this.#deps;
-    return fetcher.hasNoPeers ? limits.directTickMs : limits.tickMs;
-  }
-
-  #startTicks(): void {
-    const { clock } = this.#deps;
-    this.#ticks?.stop();
-    this.#tickMs = this.#wantedTickMs();
-    this.#ticks = new ProgressWatchdog({ clock, intervalMs: this.#tickMs, progress: () => 0, check: this.#tick });
   }
 
   #sort(): void {
@@ -279,14 +287,19 @@ class MountQueue<F extends ScheduledFile> {
     // Far down a long ring, blocks arrive much later than they are claimed.
     const isLong = (this.#workers ?? this.#deps.claims.regionSize()) > longRing;
     const rate = Math.max(this.#window.rate, isLong ? (claims * run) / limits.coveredMs : 0);
+    let after = line.reduce((sum, { missing }) => sum + missing, 0);
+    // Workers that share one file of a model will share the next, and must not find all of it taken.
+    const mayBeAlone = !line.some((entry) => this.#isShared(entry));
+    if (!mayBeAlone) for (const { session } of line) session?.share();
+    const directBlocks = mayBeAlone ? directRunsAtOnce(limits) * directRunBlocks(after, limits) : 0;
     // The pacer may double the window at any moment.
-    const near = 2 * claims * run + rate * limits.joinAheadMs;
+    const near = 2 * Math.max(claims * run, directBlocks) + rate * limits.joinAheadMs;
     let unclaimed = 0;
     let unstarted = 0;
+    let filesBefore = 0;
     const moving = ahead.filter(({ idleMs }) => idleMs < limits.stallMs);
     let runsBefore = moving.reduce((sum, { running }) => sum + running, 0);
     let before = moving.reduce((sum, { missing }) => sum + missing, 0);
-    let after = line.reduce((sum, { missing }) => sum + missing, 0);
     const lineParts = this.#countParts(line);
     const backlogs = new Array<number>(lineParts).fill(before / lineParts);
     for (const entry of line) {
@@ -297,22 +310,34 @@ class MountQueue<F extends ScheduledFile> {
       // In a long ring, a file may be fully claimed before the worker knows any rate, so it always joins some ahead.
       // Workers learn of claims almost at once, and would all join at once: most decide by what they have received.
       const isNear =
-        entry.backlog * parts <= near || (isLong && (unstarted <= limits.joinAheadFiles || unclaimed <= near / 2));
+        entry.backlog * parts <= near ||
+        (mayBeAlone && filesBefore < limits.directFilesMax) ||
+        (isLong && (unstarted <= limits.joinAheadFiles || unclaimed <= near / 2));
       after -= entry.missing;
       entry.position = { before: Math.round(before), after: Math.max(0, Math.round(after)) };
       if (entry.file.isFull && entry.running === 0) entry.ended.resolve();
-      else if (!entry.planned.isFull) this.#plan(entry, isNear);
+      else if (!entry.planned.isFull) this.#plan(entry, isNear, mayBeAlone);
       const allRuns = this.#runsMax(entry, claims);
       const runsMax = Math.min(allRuns - runsBefore, this.#shareOf(entry, line, allRuns));
-      while (entry.running < runsMax && entry.pending.length > 0) this.#start(entry, this.#nextRun(entry));
+      while (entry.running < runsMax && entry.hasRun)
+        this.#start(entry, entry.pending.shift() ?? entry.cut(this.#runBlocks(entry)));
       if (entry.planned.isFull && entry.pending.length + entry.running === 0) entry.ended.resolve();
       if (entry.idleMs >= limits.stallMs) continue;
       before += entry.missing;
+      filesBefore++;
       if (parts > 1) backlogs[backlogs.indexOf(entry.backlog)] = entry.backlog + entry.missing;
       unclaimed += entry.file.blockCount - entry.planned.count;
       if (entry.received === 0) unstarted++;
       runsBefore += entry.running;
     }
+  }
+
+  /** Readers have no order that says so, but those that shared the last file will share the next. */
+  #isShared({ requests, session }: Entry<F>): boolean {
+    if ((session?.view.participants.length ?? 0) > 1) return true;
+    for (const { isShared, isForReaders } of requests)
+      if (isShared === true || (isForReaders === true && (this.#workers ?? 1) > 1)) return true;
+    return false;
   }
 
   #countParts(line: readonly Entry<F>[]): number {
@@ -330,18 +355,19 @@ class MountQueue<F extends ScheduledFile> {
   }
 
   #runsMax({ session }: Entry<F>, claims: number): number {
-    const { runsAheadMax } = this.#deps.limits;
-    if (session?.isClosed !== false) return directRunsAtOnce(this.#deps.limits);
+    const { limits } = this.#deps;
+    if (session?.isClosed !== false || session.isAlone) return directRunsAtOnce(limits);
+    if (isFeeding(session.view.plan, session.view.self)) return Math.max(limits.runsAheadMax, 3 * claims);
     // Outside the ring many blocks are ready. Fetching all at once would deliver none early, here or to followers.
-    return isFeeding(session.view.plan, session.view.self) ? Math.max(runsAheadMax, 3 * claims) : 1.5 * claims;
+    return Math.min(1.5 * claims, directRunsAtOnce(limits));
   }
 
   /** The runs that a file may have, so that its neighbours of the same priority get equal parts as far as they need them. */
   #shareOf(entry: Entry<F>, line: readonly Entry<F>[], allRuns: number): number {
-    const { fetcher, limits } = this.#deps;
+    const { limits } = this.#deps;
     const { priority, isForReaders } = entry.request;
-    const files = fetcher.hasNoPeers ? limits.directFilesMax : entry.parts;
-    if (entry.pending.length === 0 || isForReaders === true || files === 1) return allRuns;
+    const files = entry.isAlone ? limits.directFilesMax : entry.parts;
+    if (!entry.hasRun || isForReaders === true || files === 1) return allRuns;
     const others = line
       .filter((other) => other !== entry && other.request.priority === priority && other.idleMs < limits.stallMs)
       .slice(0, files - 1);
@@ -352,14 +378,15 @@ class MountQueue<F extends ScheduledFile> {
   }
 
   /** Adds the runs that have become known to `pending`. */
-  #plan(entry: Entry<F>, isNear: boolean): void {
-    const { claims, fetcher, limits } = this.#deps;
-    const { file, planned, pending, position } = entry;
+  #plan(entry: Entry<F>, isNear: boolean, mayBeAlone: boolean): void {
+    const { claims } = this.#deps;
+    const { file, planned, pending } = entry;
     if (entry.session === undefined && claims.areFor(file)) {
       // Without a session, a waiting reader would fetch from owners what its peers are claiming.
       if (!isNear && entry.request.isForReaders !== true) return;
-      entry.session = claims.begin(file, this.#userOf(entry));
+      entry.session = claims.begin(file, this.#userOf(entry, mayBeAlone));
     }
+    if (entry.isAlone) return;
     if (entry.session?.isClosed === false) {
       const { view } = entry.session;
       const added = view.claimed.slice(entry.claimsSeen).filter((block) => planned.add(block as BlockIndex));
@@ -368,24 +395,22 @@ class MountQueue<F extends ScheduledFile> {
       for (const blocks of view.runs(added, this.#window.size.run)) pending.push(blocks as readonly BlockIndex[]);
       return;
     }
-    const runBlocks = fetcher.hasNoPeers
-      ? directRunBlocks(position.before + entry.missing + position.after, limits)
-      : 1;
-    for (let first = 0; first < file.blockCount; first += runBlocks) {
-      const length = Math.min(runBlocks, file.blockCount - first);
-      pending.push(Array.from({ length }, (_, i) => (first + i) as BlockIndex).filter((block) => planned.add(block)));
-    }
+    // Without claims, each block has an owner of its own.
+    for (let block = 0 as BlockIndex; block < file.blockCount; block++) if (planned.add(block)) pending.push([block]);
   }
 
-  #userOf(entry: Entry<F>): SessionUser {
+  #userOf(entry: Entry<F>, mayBeAlone: boolean): SessionUser {
     return {
+      mayBeAlone,
       onUpdate: this.#advance,
       schedule: () => {
         entry.reportedCapacity = this.#capacityOf(entry);
         const followsOn = entry.request.isForReaders === true || entry.position.before > 0;
         const expects = followsOn && this.#workers !== undefined ? { expects: this.#workers } : {};
         const queue = entry.parts === 1 ? entry.position : { ...entry.position, share: entry.reportedCapacity };
-        return { queue, window: this.#window.size, ...expects };
+        const direct = { claims: directRunsAtOnce(this.#deps.limits), run: this.#runBlocks(entry) };
+        // The session's first report is made before `claims.begin` returns.
+        return { queue, window: (entry.session?.mayBeAlone ?? mayBeAlone) ? direct : this.#window.size, ...expects };
       },
     };
   }
@@ -396,28 +421,28 @@ class MountQueue<F extends ScheduledFile> {
     return Math.max(0, Math.ceil(claims / entry.parts) - Math.ceil(Math.round(entry.backlog) / run)) * run;
   }
 
-  /** Slow runs get shorter towards the end of the queue, or the link would idle while the slowest connection finishes. */
-  #nextRun({ pending, session, position, missing }: Entry<F>): readonly BlockIndex[] {
+  /**
+   * A run lasts no longer than a claimed one, so the first ones have one block. Otherwise the link would idle while the
+   * slowest connection finishes, and a worker that joins would find much of the file taken.
+   */
+  #runBlocks({ position, missing }: Entry<F>): number {
     const { limits } = this.#deps;
-    const run = pending.shift() ?? [];
-    if (session?.isClosed === false) return run;
-    const perConnection = (position.before + missing + position.after) / directRunsAtOnce(limits);
-    const length = Math.floor(Math.max(1, perConnection / limits.directRounds, limits.runMs / this.#blockMs));
-    if (length < run.length) pending.unshift(run.slice(length));
-    return run.slice(0, length);
+    const inTime = Math.floor(limits.runMs / (this.#blockMs ?? Number.POSITIVE_INFINITY));
+    return Math.max(1, Math.min(inTime, directRunBlocks(position.before + missing + position.after, limits)));
   }
 
   #start(entry: Entry<F>, run: readonly BlockIndex[]): void {
-    const { file } = entry;
+    const { file, isAlone } = entry;
     const blocks = run.filter((block) => !file.has(block));
     if (blocks.length === 0) return;
     entry.running++;
+    entry.session?.take(blocks);
     const startedMs = this.#deps.clock.monotonicMs();
     const fills = this.#deps.fetcher.startRun(file, blocks, entry.request);
     Promise.all(fills.map(({ stored }) => stored)).then(
       () => {
         entry.running--;
-        this.#blockMs = (this.#deps.clock.monotonicMs() - startedMs) / blocks.length;
+        if (isAlone) this.#blockMs = (this.#deps.clock.monotonicMs() - startedMs) / blocks.length;
         this.#advance();
       },
       (error: unknown) => entry.ended.reject(toHeadpondError(error)),
@@ -426,7 +451,7 @@ class MountQueue<F extends ScheduledFile> {
 
   /** Measures throughput, adjusts the window, and detects a stalled file. */
   readonly #tick = (): void => {
-    const { clock, fetcher } = this.#deps;
+    const { clock, fetcher, limits } = this.#deps;
     const elapsedMs = clock.monotonicMs() - this.#tickedMs;
     this.#tickedMs += elapsedMs;
     let blocks = 0;
@@ -436,11 +461,10 @@ class MountQueue<F extends ScheduledFile> {
       const bytes = arriving.reduce((sum, fill) => sum + (file.has(fill.block) ? 0 : fill.bytes), file.heldBytes);
       const received = bytes / file.descriptor.blockSizeBytes;
       if (received > entry.received) entry.idleMs = 0;
-      else if (position.before === 0) entry.idleMs += this.#tickMs;
+      else if (position.before === 0) entry.idleMs += limits.tickMs;
       blocks += Math.max(0, received - entry.received);
       entry.received = received;
     }
-    if (this.#tickMs !== this.#wantedTickMs()) this.#startTicks();
     this.#window.measure(blocks, elapsedMs);
     this.#updateWindow();
     this.#sort();
@@ -449,16 +473,22 @@ class MountQueue<F extends ScheduledFile> {
 
   /** The first table with unclaimed blocks decides whether this worker is the pacer. */
   #updateWindow(): void {
-    const open = this.#entries.filter(({ session, planned }) => session?.isClosed === false && !planned.isFull);
-    const view = open[0]?.session?.view;
+    const joined = this.#entries.filter(({ session }) => session?.isClosed === false && !session.mayBeAlone);
+    const open = joined.filter(({ planned }) => !planned.isFull);
+    // A worker with a head start may have claimed all blocks, and this one must receive as many at once.
+    const view = (open[0] ?? joined.at(-1))?.session?.view;
     if (view?.isPlaced === true) this.#workers = view.participants.length;
-    if (view?.pacer === undefined) return;
-    if (view.pacer.worker !== view.self) return this.#window.follow(view.pacer);
+    if (view?.pacer !== undefined && view.pacer.worker !== view.self) return this.#window.follow(view.pacer);
+    // A head start decides the throughput, so that says nothing about the window.
+    if (this.#entries.some(({ session }) => session?.view.hasHeadStart === true))
+      return this.#window.continueFrom(directRunsAtOnce(this.#deps.limits));
+    if (view?.pacer === undefined || open.length === 0) return;
     const missing = this.#entries.reduce((sum, entry) => sum + entry.missing, 0);
     const isOriginAhead = this.#entries
       .map(({ file, running }) => (running > 0 ? this.#deps.fetcher.isOriginAhead(file) : undefined))
       .find((isAhead) => isAhead !== undefined);
-    this.#window.adjust(view.participants.length, missing, isOriginAhead);
+    // A late worker's link is busy with catching up, so its claims would delay the others.
+    this.#window.adjust(view.participants.length - view.outside.length, missing, isOriginAhead);
     // Regular reports would be too late when the window has space for another run.
     const { run } = this.#window.size;
     for (const entry of open) if (this.#capacityOf(entry) >= entry.reportedCapacity + run) entry.session?.reportNow();
@@ -469,11 +499,11 @@ function directRunsAtOnce({ directRunsMax, readsPerWorkerMax }: SchedulerLimits 
   return Math.max(directRunsMax, readsPerWorkerMax);
 }
 
-/** Cuts the queued blocks into whole rounds, because a few more runs would take as long as a full round. */
+/** A connection's part of the blocks that have not arrived, in one round or several. So the last runs end together. */
 function directRunBlocks(queuedBlocks: number, limits: SchedulerLimits & WindowLimits): number {
   const perConnection = queuedBlocks / directRunsAtOnce(limits);
   const rounds = Math.max(1, Math.min(limits.directRounds, Math.round(perConnection / limits.directRunBlocksMin)));
-  return Math.max(1, Math.min(limits.runBlocksMax, Math.ceil(perConnection / rounds)));
+  return Math.max(1, Math.min(limits.runBlocksMax, Math.round(perConnection / rounds)));
 }
 
 function compareRequests(a: FileRequest, b: FileRequest): number {

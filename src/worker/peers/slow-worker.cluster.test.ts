@@ -30,6 +30,8 @@ test("a worker that becomes slow hands over its fetches, and only bytes in fligh
   await withCluster(async (cluster) => {
     const [slow = assert.fail(), ...others] = await cluster.addWorkers(5);
     const { file, bytes } = cluster.addFile(100 * testBlockBytes + 77);
+    // An owner fetches for others only if it has a part of the file.
+    await slow.cache.open(file);
     cluster.origin.inject({ operation: "read", fault: { kind: "delay", durationMs: 20 } });
     const readings = others.map((worker) => cluster.getBytes(worker, file.id));
     await cluster.until("a third is there", () => cluster.origin.originBytes() > file.sizeBytes / 3);

@@ -16,7 +16,7 @@ export type PeerLoadsDependencies = {
   readonly clock: Clock;
   readonly members: Members;
   readonly holders: Pick<Holders, "find">;
-  readonly claims: Pick<Claims, "areFor" | "elsewhere">;
+  readonly claims: Pick<Claims, "areFor" | "canShare" | "elsewhere">;
   readonly fetcher: Pick<Fetcher, "loadOf">;
   readonly domains: Pick<LoadingDomains, "receive">;
   /** How long to wait for a load order that another region has already received. */
@@ -30,6 +30,11 @@ export class PeerLoads {
 
   constructor(dependencies: PeerLoadsDependencies) {
     this.#deps = dependencies;
+  }
+
+  /** Whether the file is large enough for claims. */
+  isLarge(blockCount: number): boolean {
+    return this.#deps.claims.areFor({ blockCount });
   }
 
   /** Records the claimant that a peer's request names. False if the file is not being loaded here. */
@@ -47,7 +52,7 @@ export class PeerLoads {
     const { claims, members, domains, fetcher, clock, loadBeginsMs } = this.#deps;
     if (regions.length < 2) return;
     domains.receive(file.id, regions);
-    if (!regions.includes(members.domain) || !claims.areFor(file)) return;
+    if (!regions.includes(members.domain) || !claims.canShare(file)) return;
     if (!this.#announced.has(file)) this.#announced.set(file, clock.monotonicMs() + loadBeginsMs);
     while (clock.monotonicMs() < (this.#announced.get(file) ?? 0)) {
       if ((fetcher.loadOf(file) ?? (await claims.elsewhere(file))) !== undefined) return;

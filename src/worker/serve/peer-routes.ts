@@ -14,6 +14,7 @@ import { type Priority, readerPriority } from "../../base/urgency.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import {
+  answeredByHeader,
   awaitsHeader,
   checksumHeader,
   clusterParameter,
@@ -107,13 +108,14 @@ export class PeerRoutes {
   }
 
   serveAlive(request: HttpRequest, response: HttpResponse): void {
-    const { cache, fetcher, digests, throughput } = this.#deps;
+    const { cache, fetcher, digests, throughput, members } = this.#deps;
     const { bytesPerSecond, file } = throughput.own;
     const asked = request.query.get("awaits");
     const id = asked === null ? undefined : parseFileVersionId(asked).id;
     const read = id && cache.get(id);
     const isAwaited = id !== undefined && (digests.isAwaited(id) || (read !== undefined && fetcher.isAwaited(read)));
     response.empty(204, {
+      [answeredByHeader]: encodeURIComponent(members.self),
       ...(file === undefined ? {} : { [throughputHeader]: `${bytesPerSecond.toFixed()} ${file}` }),
       ...(isAwaited ? { [awaitsHeader]: "1" } : {}),
     });
@@ -199,6 +201,7 @@ export class PeerRoutes {
         : await descriptors.findForPeer(id, claimed);
     const count = blockCount(descriptor.sizeBytes, descriptor.blockSizeBytes);
     if (block >= count) throw new HeadpondError("invalid", `${id} has ${count} blocks: ${block} is not one of them`);
+    if (held === undefined && loads.isLarge(count)) await this.#handOver(id, wanted);
     const blocks = { file: descriptor, block, endBlock: block + wanted.run };
     using sending = bandwidth.open({ ...blocks, priority: wanted.priority, keepsPace: wanted.waiting !== undefined });
     const asked = { ...wanted, sending };
@@ -267,6 +270,22 @@ export class PeerRoutes {
       read.end();
       release?.();
     }
+  }
+
+  /**
+   * An owner that has nothing of a large file leaves each block to its first requester, and sends later ones there. So a
+   * model that others read takes no space here. Returns only if the requester cannot take a block over.
+   */
+  async #handOver(id: FileVersionId, asked: BlockRequest): Promise<void> {
+    const { cache, fetcher, onSentOn } = this.#deps;
+    const { block, by, passesOn, isSlow, waiting, claimant } = asked;
+    if (by === undefined || !passesOn || isSlow || waiting !== undefined || claimant !== undefined) return;
+    await this.#checkOwnership({ id }, asked);
+    if ((cache.get(id) ?? cache.passThrough(id)) !== undefined) return;
+    const { from, end } = fetcher.chains.join(id, block, { worker: by, isSlow }, false);
+    if (from === undefined) return end();
+    onSentOn();
+    throw sentOn(id, block, from);
   }
 
   #takeStream({ descriptor }: CachedFile, { priority }: BlockRequest): Release {
@@ -341,7 +360,7 @@ export class PeerRoutes {
   }
 
   /** Throws `already-exists` (`409`) unless this worker owns the block. */
-  async #checkOwnership(file: CachedFile, { block, skipped, workersVersion }: BlockRequest): Promise<void> {
+  async #checkOwnership(file: Pick<CachedFile, "id">, { block, skipped, workersVersion }: BlockRequest): Promise<void> {
     const { members, listWaitMs } = this.#deps;
     if (members.version < workersVersion) await members.waitForVersion(workersVersion, listWaitMs);
     if (!takesItselfForOwner(members.self, members.order(file.id, block), skipped)) throw notOwner(file.id, block);

@@ -58,10 +58,10 @@ export function makeVerification(context: WorkerContext, parts: Needed) {
       guard.noteVerified(file);
       repairs.noteVerified(file);
     },
-    // A direct read would wait for buffered writes. A worker without peers would read the whole model twice.
+    // A direct read would wait for buffered writes. A worker that verifies alone would read the whole model twice.
     readsThroughCache: (file) =>
       cache.pageCache.grantedBytes(file) > 0 ||
-      (fetcher.hasNoPeers && cache.pageCache.fits(file, file.descriptor.sizeBytes)),
+      (participants(file).length <= 1 && cache.pageCache.fits(file, file.descriptor.sizeBytes)),
     onReadBack: (bytes) => metrics.digestReadBack(bytes),
     onMismatch: (file) => {
       metrics.damaged("file");
