@@ -177,14 +177,17 @@ export class ClaimService {
 
   /**
    * Whether a finished load's file was freed and is being loaded again. The old table would name holders that no longer
-   * have the blocks, and then hand the blocks out one by one.
+   * have the blocks, and then hand the blocks out one by one. A worker that expects no others needs no such table
+   * either, once the masters know the holders.
    */
   #isReloaded(id: FileVersionId, asked: ClaimRequest): boolean {
     const entry = this.#tables.get(id);
     if (entry === undefined || asked.asks === true || asked.table !== "") return false;
     const participants = [...entry.table.participants()];
     const known = participants.find(({ worker }) => worker === asked.by);
-    if (known === undefined || known.session === asked.session || participants.some(({ done }) => !done)) return false;
+    if (known?.session === asked.session || participants.some(({ done }) => !done)) return false;
+    const isOver = this.#clock.monotonicMs() - entry.lastRequestMs > this.#limits.table.quietMs;
+    if (known === undefined) return isOver && asked.alone === "asks" && participants.length > 0;
     return reportOf(asked, entry.name, entry.table.blockCount).have.count === 0;
   }
 

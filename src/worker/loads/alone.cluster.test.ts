@@ -69,3 +69,22 @@ test("what one worker reads passes through no other cache, and a later reader ge
     assert.equal(cluster.origin.originBytes(), bytes.length);
   });
 });
+
+test("a load does not look for a file on the worker that has just loaded and freed it", async () => {
+  await withCluster(async (cluster) => {
+    const quick = { ...claims.service, table: { ...table, quietMs: 500 }, idleMs: hourMs };
+    const options = { limits: { claims: { ...limits.claims, service: quick } } };
+    const [first = assert.fail(), second = assert.fail()] = await cluster.addWorkers(3, options);
+    const { file } = cluster.addFile(40 * testBlockBytes);
+    await load(cluster, first, file);
+    cluster.master.push({ kind: "cancel-load", jobId: 1 as JobId });
+    await cluster.until("it is freed", () => {
+      cluster.master.push({ kind: "free", versions: [file.id] });
+      return first.cache.get(file.id) === undefined;
+    });
+    await cluster.clock.sleep(3 * quick.table.quietMs);
+    await load(cluster, second, file);
+    const [count] = cluster.workers.flatMap((each) => each.claims.service.table(file.id)?.participantCount ?? []);
+    assert.equal(count, 1);
+  });
+});
