@@ -83,14 +83,15 @@ function onRandomLinks(check: (link: Link, rate: number, connections: () => numb
   }
 }
 
-test("a start has almost the whole link, the prefetch keeps moving, and it has the link again afterwards", () =>
+test("a start has most of the link, the prefetch keeps moving, and it has the link again afterwards", () =>
   onRandomLinks((link, _rate, connections, random) => {
     const other = link.begin(prefetch, connections());
     link.run(500 + 2000 * random.float());
     const start = link.begin(random.float() < 0.5 ? startOf("b", 0) : { priority: readerPriority }, connections());
     const [ofStart, ofOther] = link.run(3000, start, other);
-    assertWithin(ofStart, 0.93, 1, "the start");
-    assertWithin(ofOther, 0.015, 0.07, "the prefetch");
+    // A trial of the limit costs the start a little, and a prefetch that costs it less than a fifth is not slowed.
+    assertWithin(ofStart, 0.8, 1, "the start");
+    assertWithin(ofOther, 0.015, 0.2, "the prefetch");
     link.end(start);
     assertWithin(link.run(3000, other)[0], 0.9, 1, "the prefetch");
     link.end(other);
@@ -103,16 +104,17 @@ test("a long start keeps the link, also from a prefetch that begins later", () =
     const start = link.begin(startOf("b"), connections());
     link.run(1000);
     link.begin(prefetch, connections());
-    assertWithin(link.run(25_000, start)[0], 0.88, 1, "the start");
+    assertWithin(link.run(25_000, start)[0], 1 / 1.3, 1, "the start");
   }));
 
-test("teams that start share the link equally, whatever their connections and priorities", () =>
+test("a team's later start gets about half of the link, although the earlier one has more connections", () =>
   onRandomLinks((link, _rate, connections) => {
-    const first = link.begin(startOf("a", 9), connections());
+    const [fewer = 0, more = 0] = [connections(), connections()].sort((a, b) => a - b);
+    const first = link.begin(startOf("a", 9), more);
     link.run(2000);
-    const second = link.begin(startOf("b", 0), connections());
-    assertWithin(link.run(4000, second)[0], 0.46, 0.7, "the later start");
-    for (const share of link.run(6000, first, second)) assertWithin(share, 0.44, 0.56, "a start");
+    const second = link.begin(startOf("b", 0), fewer);
+    assertWithin(link.run(4000, second)[0], 1 / 3, 0.7, "the later start");
+    for (const share of link.run(6000, first, second)) assertWithin(share, 1 / 3, 2 / 3, "a start");
   }));
 
 test("a start that is slow for another reason keeps its rate, and leaves most of the rest to others", () =>
@@ -153,13 +155,49 @@ test("a start from a hanging store slows nothing, and nothing slows a reader or 
   assertWithin(link.run(2000, other)[0], 0.48, 0.5, "the promoted prefetch");
 });
 
-test("a prefetch from a store gives way while other workers read that store for a start", () => {
-  const link = new Link(1e5);
-  const other = link.begin(prefetch, 8);
+test("a load loses little beside a start with which it shares no bottleneck, whichever begins first", () =>
+  onRandomLinks((link, rate, connections, random) => {
+    const [own, others] = [0.05 + 0.4 * random.float(), 0.05 + 0.4 * random.float()];
+    const work = random.pick([prefetch, startOf("a")]);
+    const begins = [
+      () => link.begin(work, connections(), own * rate),
+      () => link.begin(startOf("b"), connections(), others * rate),
+    ];
+    const isLater = random.chance(0.5);
+    const first = begins[Number(isLater)]?.() ?? assert.fail();
+    link.run(3000);
+    const second = begins[Number(!isLater)]?.() ?? assert.fail();
+    const [ofLoad, ofStart] = link.run(12_000, ...(isLater ? [second, first] : [first, second]));
+    assertWithin(ofLoad, own / 1.2, 1, "the load");
+    assertWithin(ofStart, others / (work === prefetch ? 1.05 : 1.2), 1, "the start");
+  }));
+
+test("a start that was slow at first gets the link when its source becomes fast", () => {
+  const link = new Link(1e6);
+  link.begin(prefetch, 32);
   link.run(1000);
-  link.elsewhere = 1e8;
-  link.run(500);
-  assertWithin(link.run(3000, other)[0], 0.02, 0.05, "the prefetch");
-  link.elsewhere = undefined;
-  assertWithin(link.run(3000, other)[0], 0.97, 1, "the prefetch");
+  const start = link.begin(startOf("b"), 8, 5e4);
+  link.run(5000);
+  start.rateMax = 1e6;
+  assertWithin(link.run(10_000, start)[0], 1 / 1.3, 1, "the start");
 });
+
+for (const [name, isShared] of [
+  ["gives way to other workers' starts on its link", true],
+  ["keeps its rate beside other workers' starts on another link", false],
+] as const) {
+  test(`a prefetch ${name}, although their rate is reported late`, () => {
+    const link = new Link(1e5);
+    const other = link.begin(prefetch, 8);
+    link.run(1000);
+    const shares = [0, 0];
+    for (let ms = 0; ms < 30_000; ms += 500) {
+      link.elsewhere = 1e8 * (isShared ? 1 - (shares.at(-2) ?? 0) : 1);
+      shares.push(link.run(500, other)[0] ?? 0);
+    }
+    const share = shares.reduce((sum, each) => sum + each) / 60;
+    assertWithin(share, isShared ? 0.02 : 1 / 1.2, isShared ? 0.15 : 1, "the prefetch");
+    link.elsewhere = undefined;
+    assertWithin(link.run(3000, other)[0], 0.97, 1, "the prefetch");
+  });
+}

@@ -1,9 +1,9 @@
 /**
  * Decides how many bytes a flow may move while other work goes before it on the same link. Pure.
  *
- * The flow gets a share of what that work moves. Nothing says whether the two meet at one bottleneck, so it also gets
- * what that work leaves of its own free rate: a slow or hanging start costs a fast prefetch little. A part of that rate
- * stays unused, for the start to grow into.
+ * The flow gets a share of what that work moves, or what that work leaves of its own free rate. A part of that rate stays
+ * unused, for a start to grow into. Nothing says whether the two meet at one bottleneck, so the limit is raised as a
+ * trial, and returns if the work ahead becomes slower.
  */
 
 export const throttleLimits = {
@@ -13,9 +13,9 @@ export const throttleLimits = {
   measureMs: 400,
   /** The work ahead has the link to itself for this long, before its rate counts as its need. */
   graceMs: 600,
-  /** After a gap of this length, the work ahead gets that time again. */
+  /** After a gap of this length, the work ahead gets that time again. A trial lifts the limit within this time. */
   gapMs: 2000,
-  /** After this much time under a limit, the flow runs free to measure its rate again. */
+  /** The result of a trial holds for at most this long. */
   remeasureMs: 20_000,
   /** The flow may use this part of its free rate, less this multiple of what the work ahead needs. */
   usedShare: 0.8,
@@ -36,7 +36,7 @@ export type Ahead = {
 };
 
 /** A rate in bytes per millisecond, after a step. */
-export function smoothed(rate: number, bytes: number, elapsedMs: number): number {
+function smoothed(rate: number, bytes: number, elapsedMs: number): number {
   if (elapsedMs <= 0) return rate;
   return rate + (bytes / elapsedMs - rate) * (1 - Math.exp(-elapsedMs / throttleLimits.smoothingMs));
 }
@@ -51,41 +51,33 @@ export class Throttle {
   /** For how long there has been work ahead, and none. */
   #behindMs = 0;
   #aloneMs = 0;
-  /** Time under a limit since the last measurement. */
-  #limitedMs = 0;
+  #trial = new LimitTrial();
   /** Bytes that it may still move; undefined without a limit. */
   #credit: number | undefined;
-  #isBinding = false;
-
-  /** The flow uses what it may, so it would be faster without the limit. */
-  get isBinding(): boolean {
-    return this.#credit !== undefined && this.#isBinding;
-  }
 
   /** Takes the bytes that the flow moved in the last step. Returns those that it may move in the next; may be infinite. */
   step(bytes: number, elapsedMs: number, ahead: Ahead | undefined): number {
-    const { graceMs, gapMs, remeasureMs, usedShare, needFactor, needHalvesMs, negligibleShare, smoothingMs } =
-      throttleLimits;
+    const { graceMs, gapMs, usedShare, needFactor, needHalvesMs, negligibleShare, smoothingMs } = throttleLimits;
     if (this.#credit === undefined) this.#measure(bytes, elapsedMs);
-    else this.#limitedMs += elapsedMs;
     this.#aheadRate = smoothed(this.#aheadRate, ahead?.bytes ?? 0, elapsedMs);
     this.#neededRate = Math.max(this.#aheadRate, this.#neededRate * 2 ** (-elapsedMs / needHalvesMs));
     if (ahead === undefined) {
       this.#aloneMs += elapsedMs;
-      if (this.#aloneMs >= gapMs) this.#behindMs = 0;
+      if (this.#aloneMs >= gapMs) [this.#behindMs, this.#trial] = [0, new LimitTrial()];
       return this.#release();
     }
     if (this.#aloneMs === 0) this.#behindMs += elapsedMs;
     this.#aloneMs = 0;
     const freeRate = this.#freeRate;
-    if (freeRate === undefined || this.#limitedMs >= remeasureMs) return this.#release();
+    if (freeRate === undefined) return this.#release();
     const isProven = this.#behindMs >= graceMs;
     if (isProven && this.#neededRate <= negligibleShare * freeRate) return this.#release();
+    const lifted = this.#trial.step(ahead.bytes, elapsedMs, this.#behindMs);
+    if (lifted >= 1) return this.#release();
     const spareRate = isProven ? usedShare * freeRate - needFactor * this.#neededRate : 0;
-    const rate = Math.max(ahead.share * this.#aheadRate, spareRate);
+    const rate = Math.max(ahead.share * this.#aheadRate, spareRate) + lifted * freeRate;
     const savedMax = rate * smoothingMs;
     this.#credit = this.#credit === undefined ? 0 : Math.min(savedMax, this.#credit + rate * elapsedMs - bytes);
-    this.#isBinding = this.#credit < savedMax;
     this.#sample = { bytes: 0, ms: 0, isDraining: true };
     return Math.max(0, this.#credit);
   }
@@ -104,6 +96,39 @@ export class Throttle {
     if (sample.isDraining || sample.bytes === 0) return;
     // One slow sample, such as between two files, lowers it only a little.
     this.#freeRate = Math.max(sample.bytes / sample.ms, 0.7 * (this.#freeRate ?? 0));
-    this.#limitedMs = 0;
+  }
+}
+
+/**
+ * Finds out whether a limit makes the work ahead faster. The limit rises gradually, because a flow that is released at
+ * once takes the whole link until the loss is noticed, and other workers' rates arrive late.
+ */
+class LimitTrial {
+  /** Negative before the trial. */
+  #trialMs: number = -throttleLimits.measureMs;
+  #sample = { bytes: 0, ms: 0 };
+  /** The rate of the work ahead before the trial. */
+  #rate = 0;
+
+  /** Takes the bytes that the work ahead moved. Returns the part of its free rate that the flow gets beyond its limit. */
+  step(bytes: number, elapsedMs: number, behindMs: number): number {
+    this.#trialMs += elapsedMs;
+    this.#sample.bytes += bytes;
+    this.#sample.ms += elapsedMs;
+    if (this.#sample.ms >= throttleLimits.measureMs) {
+      this.#judge(this.#sample.bytes / this.#sample.ms, behindMs);
+      this.#sample = { bytes: 0, ms: 0 };
+    }
+    return Math.max(0, this.#trialMs / throttleLimits.gapMs);
+  }
+
+  #judge(rate: number, behindMs: number): void {
+    const { usedShare, measureMs, gapMs, remeasureMs } = throttleLimits;
+    const trialMs = this.#trialMs;
+    // Work that has become faster may become faster still. A loss long after the trial has another cause.
+    if (usedShare * rate > this.#rate || trialMs >= remeasureMs) this.#trialMs = Math.min(trialMs, -measureMs);
+    else if (trialMs > 0 && trialMs <= 2 * gapMs && rate < usedShare * this.#rate)
+      this.#trialMs = -Math.min(remeasureMs, behindMs);
+    if (this.#trialMs <= 0) this.#rate = rate;
   }
 }

@@ -2,9 +2,10 @@
  * Applies the order of work (`base/urgency.ts`) to transfers that are under way, in one direction. A queue decides only
  * which transfer begins next, and TCP would then divide a link by connections.
  *
- * Transfers form flows. Prefetches are slowed while a reader or a start moves bytes, and the starts of different teams
- * are slowed to the rate of the slowest. Readers are never slowed. No transfer is aborted or stops completely, so no
- * byte is sent twice, and no source looks dead.
+ * Transfers form flows. Prefetches are slowed while a reader or a start moves bytes. A team's start is slowed to the rate
+ * of another team's later one, whose new connections would get little of a saturated link. Either limit lasts only while
+ * it helps (throttle.ts). Readers are never slowed. No transfer is aborted or stops completely, so no byte is sent twice,
+ * and no source looks dead.
  */
 
 import type { MountId } from "../base/ids.ts";
@@ -12,7 +13,7 @@ import { getOrCreate } from "../base/maps.ts";
 import { isAwaited, prefetchShare, urgencyOf, type Work } from "../base/urgency.ts";
 import type { Clock, Timer } from "../io/clock.ts";
 import { Valve } from "../io/ring/valve.ts";
-import { type Ahead, smoothed, Throttle, throttleLimits } from "./throttle.ts";
+import { type Ahead, Throttle, throttleLimits } from "./throttle.ts";
 
 export type Transfer = {
   /** Evaluated at each step, because a transfer may be promoted. */
@@ -40,8 +41,6 @@ type Flow = {
   /** Its transfers, and their bytes, since the last step. */
   valves: Valve[];
   bytes: number;
-  /** Bytes per millisecond. */
-  rate: number;
   /** When it became active, and when it last had a transfer. */
   sinceMs: number;
   seenMs: number;
@@ -54,19 +53,11 @@ const lingerMs = 200;
 const rememberMs = 60_000;
 /** Each transfer moves at least this much per step. */
 const stepBytesMin = 256;
-/**
- * Another start sets the pace when it has been this much slower than the present one for this long. The present one has
- * then measured its free rate.
- */
-const slowerShare = 0.85;
-const paceMsMin = 1000;
 
 export class TrafficShaper {
   readonly #deps: TrafficShaperDependencies;
   readonly #transfers = new Map<Valve, Transfer>();
   readonly #flows = new Map<string, Flow>();
-  /** The start that is not slowed, and to whose rate the others are. */
-  #pace: { readonly flow: Flow; readonly sinceMs: number } | undefined;
   #timer: Timer | undefined;
   #isContended = false;
   #steppedMs = 0;
@@ -117,16 +108,13 @@ export class TrafficShaper {
       throttle: new Throttle(),
       valves: [],
       bytes: 0,
-      rate: 0,
       sinceMs: 0,
       seenMs: Number.NEGATIVE_INFINITY,
       isLimited: false,
     }));
   }
 
-  /** A start that begins has been slowest so far. */
   #touch(flow: Flow, nowMs: number): void {
-    if (flow.kind === "start" && nowMs - flow.seenMs > paceMsMin) this.#pace = { flow, sinceMs: nowMs };
     if (flow.seenMs < this.#steppedMs - lingerMs) flow.sinceMs = nowMs;
     flow.seenMs = nowMs;
   }
@@ -147,8 +135,6 @@ export class TrafficShaper {
     }
     this.#steppedMs = nowMs;
     const active = [...this.#flows.values()].filter((flow) => isActive(flow, nowMs));
-    for (const flow of active) flow.rate = smoothed(flow.rate, flow.bytes, elapsedMs);
-    this.#choosePace(active, nowMs);
     this.#isContended = false;
     for (const flow of active) {
       const ahead = this.#aheadOf(flow, active, elapsedMs);
@@ -170,24 +156,12 @@ export class TrafficShaper {
     if (active.length > 0) this.#schedule(this.#isContended ? throttleLimits.stepMs : throttleLimits.measureMs);
   }
 
-  #choosePace(active: readonly Flow[], nowMs: number): void {
-    const starts = active.filter(({ kind }) => kind === "start");
-    const pace = this.#pace;
-    const isSet = pace !== undefined && starts.includes(pace.flow);
-    const isSlower = ({ rate, throttle }: Flow): boolean =>
-      !isSet || (!throttle.isBinding && rate < slowerShare * pace.flow.rate);
-    const [slowest] = starts.filter(isSlower).sort((a, b) => a.rate - b.rate);
-    if (slowest !== undefined && (!isSet || nowMs - pace.sinceMs >= paceMsMin))
-      this.#pace = { flow: slowest, sinceMs: nowMs };
-    else if (isSet && starts.every(({ rate }) => rate >= slowerShare * pace.flow.rate))
-      this.#pace = { flow: pace.flow, sinceMs: nowMs };
-  }
-
   #aheadOf(flow: Flow, active: readonly Flow[], elapsedMs: number): Ahead | undefined {
     if (flow.kind === "free") return undefined;
     if (flow.kind === "start") {
-      const pace = this.#pace?.flow;
-      return pace === undefined || pace === flow ? undefined : { bytes: pace.bytes, share: 1 };
+      let latest = flow;
+      for (const other of active) if (other.kind === "start" && other.sinceMs > latest.sinceMs) latest = other;
+      return latest === flow ? undefined : { bytes: latest.bytes, share: 1 };
     }
     const awaited = active.filter(({ kind }) => kind !== "prefetch");
     const elsewhere = flow.store === undefined ? undefined : this.#deps.awaitedElsewhere?.(flow.store);
