@@ -49,7 +49,9 @@ for (const cancelled of [0, 1]) {
         return readBlocks.apply(this, args);
       });
       for (const [i, { id }] of workers.entries())
-        cluster.master.push({ kind: "load", jobId: (i + 1) as JobId, priority: 5, files: [file] }, [id]);
+        cluster.master.push({ kind: "load", jobId: (i + 1) as JobId, priority: 5, files: [file], isShared: true }, [
+          id,
+        ]);
       await cluster.until("both have blocks", () =>
         workers.every(({ cache }) => (cache.get(file.id)?.heldBytes ?? 0) >= 4 * testBlockBytes),
       );
