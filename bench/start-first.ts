@@ -5,6 +5,7 @@
  * - `bucket`: the bucket's link is the limit. `s5cmd` downloads the same files under the same contention.
  * - `peer`: a third worker has the models, and its link is the limit.
  * - `site`: the two nodes are a site, and its link to home is the limit.
+ * - `apart`: each node's own link is the limit, so a prefetch on one shares no bottleneck with a start on the other.
  * - `together`: both loads run to their end, from the bucket.
  */
 
@@ -21,7 +22,7 @@ export const startFirst: Benchmark = {
   run,
 };
 
-const parts = ["bucket", "peer", "site", "together", "s5cmd"];
+const parts = ["bucket", "peer", "site", "apart", "together", "s5cmd"];
 
 async function run({ size, only, emit, note }: BenchmarkContext): Promise<void> {
   const reason = whyNoNamespaces();

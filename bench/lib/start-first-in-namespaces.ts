@@ -58,7 +58,8 @@ async function measureHeadpond(): Promise<void> {
     await admin.mount("/models", `headpond://${network.address("holder")}:7080/models`, { options });
   } else await admin.mount("/models", "s3://models", { options: bucketOptions });
   if (part === "peer") await succeed(admin.load("/models", { to: "worker=holder" }));
-  if (part !== "site") network.shape(part === "peer" ? "holder" : "bucket", bytesPerSecond, 100 * bytesPerSecond);
+  if (part === "apart") for (const node of ["n1", "n2"]) network.shape(node, bytesPerSecond);
+  else if (part !== "site") network.shape(part === "peer" ? "holder" : "bucket", bytesPerSecond, 100 * bytesPerSecond);
 
   const [a, b] = [as("a"), as("b")];
   const start = (client: HeadpondClient, model: string): Promise<number> =>
@@ -74,6 +75,19 @@ async function measureHeadpond(): Promise<void> {
     const bytes = (largeFactor + 1) * mib * MiB;
     emit("together_over_link_time", seconds / (bytes / bytesPerSecond), "1");
     return emit("together_origin_amplification", Number(await (await fetch(`${endpoint}/sent`)).text()) / bytes, "1");
+  }
+  if (part === "apart") {
+    const load = (model: string) => timed(() => succeed(b.load(`/models/${model}`, { to: "worker=n2" })));
+    await load(warmUp);
+    await sleep(headStartMs);
+    const alone = await load(small[0]);
+    await sleep(headStartMs);
+    const earlier = load(small[1]);
+    await sleep(headStartMs / 2);
+    start(a, large).catch(() => {});
+    emit("apart_prefetch_before_start", (await earlier) / alone, "1");
+    await sleep(headStartMs);
+    return emit("apart_prefetch_beside_start", (await load(small[2])) / alone, "1");
   }
   await start(b, warmUp);
   await sleep(headStartMs);

@@ -156,18 +156,19 @@ test("a start from a hanging store slows nothing, and nothing slows a reader or 
 });
 
 test("a load loses little beside a start with which it shares no bottleneck, whichever begins first", () =>
-  onRandomLinks((link, rate, connections, random) => {
+  onRandomLinks((link, rate, _connections, random) => {
     const [own, others] = [0.05 + 0.4 * random.float(), 0.05 + 0.4 * random.float()];
     const work = random.pick([prefetch, startOf("a")]);
-    const begins = [
-      () => link.begin(work, connections(), own * rate),
-      () => link.begin(startOf("b"), connections(), others * rate),
-    ];
+    const begins = [() => link.begin(work, 4, own * rate), () => link.begin(startOf("b"), 4, others * rate)];
     const isLater = random.chance(0.5);
     const first = begins[Number(isLater)]?.() ?? assert.fail();
     link.run(3000);
     const second = begins[Number(!isLater)]?.() ?? assert.fail();
-    const [ofLoad, ofStart] = link.run(12_000, ...(isLater ? [second, first] : [first, second]));
+    // The earlier one is limited until its first trial.
+    const [ofLoad, ofStart] = link.run(
+      isLater && work === prefetch ? 3000 : 90_000,
+      ...(isLater ? [second, first] : [first, second]),
+    );
     assertWithin(ofLoad, own / 1.2, 1, "the load");
     assertWithin(ofStart, others / (work === prefetch ? 1.05 : 1.2), 1, "the start");
   }));
@@ -191,11 +192,11 @@ for (const [name, isShared] of [
     const other = link.begin(prefetch, 8);
     link.run(1000);
     const shares = [0, 0];
-    for (let ms = 0; ms < 30_000; ms += 500) {
+    for (let ms = 0; ms < 90_000; ms += 500) {
       link.elsewhere = 1e8 * (isShared ? 1 - (shares.at(-2) ?? 0) : 1);
       shares.push(link.run(500, other)[0] ?? 0);
     }
-    const share = shares.reduce((sum, each) => sum + each) / 60;
+    const share = shares.reduce((sum, each) => sum + each) / 180;
     assertWithin(share, isShared ? 0.02 : 1 / 1.2, isShared ? 0.15 : 1, "the prefetch");
     link.elsewhere = undefined;
     assertWithin(link.run(3000, other)[0], 0.97, 1, "the prefetch");

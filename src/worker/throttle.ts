@@ -33,10 +33,12 @@ export type Ahead = {
   readonly bytes: number;
   /** The flow may move this many bytes for each of those. */
   readonly share: number;
+  /** Set if the flow has only just begun: the rate that the work had without it. */
+  readonly rateBefore: number | undefined;
 };
 
 /** A rate in bytes per millisecond, after a step. */
-function smoothed(rate: number, bytes: number, elapsedMs: number): number {
+export function smoothed(rate: number, bytes: number, elapsedMs: number): number {
   if (elapsedMs <= 0) return rate;
   return rate + (bytes / elapsedMs - rate) * (1 - Math.exp(-elapsedMs / throttleLimits.smoothingMs));
 }
@@ -51,7 +53,7 @@ export class Throttle {
   /** For how long there has been work ahead, and none. */
   #behindMs = 0;
   #aloneMs = 0;
-  #trial = new LimitTrial();
+  #trial: LimitTrial | undefined;
   /** Bytes that it may still move; undefined without a limit. */
   #credit: number | undefined;
 
@@ -63,16 +65,17 @@ export class Throttle {
     this.#neededRate = Math.max(this.#aheadRate, this.#neededRate * 2 ** (-elapsedMs / needHalvesMs));
     if (ahead === undefined) {
       this.#aloneMs += elapsedMs;
-      if (this.#aloneMs >= gapMs) [this.#behindMs, this.#trial] = [0, new LimitTrial()];
+      if (this.#aloneMs >= gapMs) [this.#behindMs, this.#trial] = [0, undefined];
       return this.#release();
     }
     if (this.#aloneMs === 0) this.#behindMs += elapsedMs;
     this.#aloneMs = 0;
+    this.#trial ??= new LimitTrial(ahead.rateBefore);
     const freeRate = this.#freeRate;
     if (freeRate === undefined) return this.#release();
     const isProven = this.#behindMs >= graceMs;
     if (isProven && this.#neededRate <= negligibleShare * freeRate) return this.#release();
-    const lifted = this.#trial.step(ahead.bytes, elapsedMs, this.#behindMs);
+    const lifted = this.#trial.step(ahead.bytes, elapsedMs);
     if (lifted >= 1) return this.#release();
     const spareRate = isProven ? usedShare * freeRate - needFactor * this.#neededRate : 0;
     const rate = Math.max(ahead.share * this.#aheadRate, spareRate) + lifted * freeRate;
@@ -105,30 +108,41 @@ export class Throttle {
  */
 class LimitTrial {
   /** Negative before the trial. */
-  #trialMs: number = -throttleLimits.measureMs;
+  #trialMs: number;
   #sample = { bytes: 0, ms: 0 };
   /** The rate of the work ahead before the trial. */
-  #rate = 0;
+  #rate: number;
+  /** The time that it has lost since, beyond a tolerance. Unlike one sample, a sum tells a small loss from noise. */
+  #lostMs = 0;
 
-  /** Takes the bytes that the work ahead moved. Returns the part of its free rate that the flow gets beyond its limit. */
-  step(bytes: number, elapsedMs: number, behindMs: number): number {
-    this.#trialMs += elapsedMs;
-    this.#sample.bytes += bytes;
-    this.#sample.ms += elapsedMs;
-    if (this.#sample.ms >= throttleLimits.measureMs) {
-      this.#judge(this.#sample.bytes / this.#sample.ms, behindMs);
-      this.#sample = { bytes: 0, ms: 0 };
-    }
-    return Math.max(0, this.#trialMs / throttleLimits.gapMs);
+  /** A flow that begins later is its own trial. Other trials wait, because one can cost a short start a third of its time. */
+  constructor(rateBefore = 0) {
+    this.#rate = rateBefore;
+    this.#trialMs = rateBefore > 0 ? throttleLimits.gapMs : -throttleLimits.remeasureMs / 4;
   }
 
-  #judge(rate: number, behindMs: number): void {
-    const { usedShare, measureMs, gapMs, remeasureMs } = throttleLimits;
-    const trialMs = this.#trialMs;
-    // Work that has become faster may become faster still. A loss long after the trial has another cause.
-    if (usedShare * rate > this.#rate || trialMs >= remeasureMs) this.#trialMs = Math.min(trialMs, -measureMs);
-    else if (trialMs > 0 && trialMs <= 2 * gapMs && rate < usedShare * this.#rate)
-      this.#trialMs = -Math.min(remeasureMs, behindMs);
+  /** Takes the bytes that the work ahead moved. Returns the part of its free rate that the flow gets beyond its limit. */
+  step(bytes: number, elapsedMs: number): number {
+    const { usedShare, measureMs, gapMs, remeasureMs, smoothingMs } = throttleLimits;
+    this.#trialMs += elapsedMs;
+    const isCompared = this.#trialMs > 0 && this.#rate > 0;
+    this.#lostMs = isCompared ? Math.max(0, this.#lostMs + Math.sqrt(usedShare) * elapsedMs - bytes / this.#rate) : 0;
+    // A loss long after the trial may have another cause, so it only begins the next trial.
+    if (this.#lostMs > smoothingMs && this.#trialMs <= 2 * gapMs) this.#trialMs = -remeasureMs;
+    else if (this.#lostMs > smoothingMs || this.#trialMs >= remeasureMs) this.#trialMs = -2 * measureMs;
+    this.#measure(bytes, elapsedMs);
+    return Math.max(0, this.#trialMs / gapMs);
+  }
+
+  #measure(bytes: number, elapsedMs: number): void {
+    const { usedShare, measureMs } = throttleLimits;
+    this.#sample.bytes += bytes;
+    this.#sample.ms += elapsedMs;
+    if (this.#sample.ms < measureMs) return;
+    const rate = this.#sample.bytes / this.#sample.ms;
+    this.#sample = { bytes: 0, ms: 0 };
+    // Work that has become faster may become faster still.
+    if (usedShare * rate > this.#rate) this.#trialMs = Math.min(this.#trialMs, -2 * measureMs);
     if (this.#trialMs <= 0) this.#rate = rate;
   }
 }

@@ -13,7 +13,7 @@ import { getOrCreate } from "../base/maps.ts";
 import { isAwaited, prefetchShare, urgencyOf, type Work } from "../base/urgency.ts";
 import type { Clock, Timer } from "../io/clock.ts";
 import { Valve } from "../io/ring/valve.ts";
-import { type Ahead, Throttle, throttleLimits } from "./throttle.ts";
+import { type Ahead, smoothed, Throttle, throttleLimits } from "./throttle.ts";
 
 export type Transfer = {
   /** Evaluated at each step, because a transfer may be promoted. */
@@ -41,6 +41,8 @@ type Flow = {
   /** Its transfers, and their bytes, since the last step. */
   valves: Valve[];
   bytes: number;
+  /** Bytes per millisecond. */
+  rate: number;
   /** When it became active, and when it last had a transfer. */
   sinceMs: number;
   seenMs: number;
@@ -108,6 +110,7 @@ export class TrafficShaper {
       throttle: new Throttle(),
       valves: [],
       bytes: 0,
+      rate: 0,
       sinceMs: 0,
       seenMs: Number.NEGATIVE_INFINITY,
       isLimited: false,
@@ -135,6 +138,7 @@ export class TrafficShaper {
     }
     this.#steppedMs = nowMs;
     const active = [...this.#flows.values()].filter((flow) => isActive(flow, nowMs));
+    for (const flow of active) flow.rate = smoothed(flow.rate, flow.bytes, elapsedMs);
     this.#isContended = false;
     for (const flow of active) {
       const ahead = this.#aheadOf(flow, active, elapsedMs);
@@ -161,13 +165,15 @@ export class TrafficShaper {
     if (flow.kind === "start") {
       let latest = flow;
       for (const other of active) if (other.kind === "start" && other.sinceMs > latest.sinceMs) latest = other;
-      return latest === flow ? undefined : { bytes: latest.bytes, share: 1 };
+      return latest === flow ? undefined : { bytes: latest.bytes, share: 1, rateBefore: undefined };
     }
     const awaited = active.filter(({ kind }) => kind !== "prefetch");
     const elsewhere = flow.store === undefined ? undefined : this.#deps.awaitedElsewhere?.(flow.store);
     if (awaited.length === 0 && elsewhere === undefined) return undefined;
     const bytes = awaited.reduce((sum, other) => sum + other.bytes, ((elsewhere ?? 0) * elapsedMs) / 1000);
-    return { bytes, share: prefetchShare / (active.length - awaited.length) };
+    const rate = awaited.reduce((sum, other) => sum + other.rate, (elsewhere ?? 0) / 1000);
+    const isNew = this.#steppedMs - flow.sinceMs < throttleLimits.measureMs;
+    return { bytes, share: prefetchShare / (active.length - awaited.length), rateBefore: isNew ? rate : undefined };
   }
 }
 
