@@ -6,12 +6,10 @@
 
 import { mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { setTimeout as sleep } from "node:timers/promises";
 import { appendTo } from "../../src/base/maps.ts";
 import { MiB } from "../../src/base/units.ts";
 import { connect } from "../../src/client/connect.ts";
 import { polling } from "../../src/testing/until.ts";
-import { claimLimits } from "../../src/worker/claims/table.ts";
 import { type BenchmarkContext, bySize } from "./benchmark.ts";
 import { emitTurns, inTurn } from "./in-turns.ts";
 import { withDirectory } from "./processes.ts";
@@ -92,8 +90,6 @@ async function startCluster(directory: string, { bucket, names, fileBytes }: Mod
       await client.free("/models");
       return (await client.cluster()).workers.every(({ state, usedBytes }) => state !== "live" || usedBytes === 0);
     });
-    // A finished load's table names its holders for that long.
-    await sleep(claimLimits.quietMs);
     return seconds;
   };
   const started = stack.move();
