@@ -173,6 +173,10 @@ function checkUnlisted({ owner, children }: Workload, names: readonly NamePlan[]
 function checkRanks(workload: Workload, { name, ranks }: NamePlan, mounts: Mounts): Finding[] {
   const { owner } = workload;
   const isAnnotated = owner.markers.some(({ type, names }) => type === "template" && names.includes(name));
+  if (hasLoneRanks(workload) && owner.kind === "Deployment") {
+    const why = `its rolling update replaces one rank at a time, so their group can have two versions of ${name}`;
+    return [cannotFollow(why, "Set its strategy to Recreate, or remove the group's label.")];
+  }
   if (hasLoneRanks(workload) && (owner.readsCommit || !isAnnotated)) {
     const why = `a replaced rank gets its template's commit of ${name}, so it can get another version than its group`;
     const remedy = `Add ${annotation(name)} to its pod template, and read the model from a volume instead of ${commitAnnotation}.`;

@@ -233,7 +233,9 @@ export function assignsRanks(workload: Workload, { name, written, ranks }: NameP
 
 /** Its template can change while the other ranks of a new pod's group stay, as when a Ray head is recreated alone. */
 function replacesRanksAlone(workload: Workload, name: string): boolean {
-  return hasLoneRanks(workload) || hasListedTemplates(workload.owner, name);
+  const { owner } = workload;
+  // A Deployment would replace each pod for nothing, and create a deleted one from its old template.
+  return (owner.kind === "StatefulSet" && hasLoneRanks(workload)) || hasListedTemplates(owner, name);
 }
 
 function hasListedTemplates({ markers }: Owner, name: string): boolean {

@@ -160,12 +160,17 @@ export function blockingPods(
   return outdated.filter((pod) => {
     const revision = pod.metadata?.labels?.["controller-revision-hash"];
     const ordinal = Number(/\d+$/.exec(pod.metadata?.name ?? "")?.[0]);
-    if (isReadyNow(pod) || !(ordinal >= first) || (revision !== undefined && revision === status.updateRevision))
-      return false;
+    if (isReadyNow(pod) || !(ordinal >= first) || isUpdated(pod, workload)) return false;
     // A pod of the last complete revision may only be starting or busy.
     const mayRecover = hasStarted(pod) && healthOf(pod, workload, nowMs) !== "crashing" && !isRejected(pod);
     return revision !== status.currentRevision || !mayRecover;
   });
+}
+
+/** Whether a StatefulSet has created the pod from its present template. */
+export function isUpdated({ metadata }: V1Pod, { status }: Owner): boolean {
+  const revision = metadata?.labels?.["controller-revision-hash"];
+  return revision !== undefined && revision === status.updateRevision;
 }
 
 /**

@@ -114,10 +114,13 @@ function deadlineMsOf(owner: Owner, startMs: number): number {
   return Math.max(seconds * 1000, seconds === deadlineSecondsDefault ? startMargin * startMs : 0);
 }
 
-/** The pods on another commit that share their group with a further pod. */
-export function outdatedRanks({ pods, commit }: Followed): V1Pod[] {
-  const groups = [...Map.groupBy(pods, ({ group }) => group).values()].filter(({ length }) => length > 1);
-  return groups.flat().flatMap((each) => (each.commit === commit ? [] : each.pod));
+/** The pods on another commit that share their group with a further pod. Only the groups of the `counted` pods count. */
+export function outdatedRanks({ pods, commit }: Followed, counted = pods): V1Pod[] {
+  const names = new Set(counted.map(({ group }) => group));
+  const groups = [...Map.groupBy(pods, ({ group }) => group)].filter(
+    ([name, all]) => names.has(name) && all.length > 1,
+  );
+  return groups.flatMap(([, all]) => all.flatMap((each) => (each.commit === commit ? [] : each.pod)));
 }
 
 function ownPods({ pods, commit }: Followed): GroupedPod[] {
@@ -399,7 +402,7 @@ const notTogether = "its pods are the ranks of one engine, and keep their versio
 
 /** Each pod that Kubernetes replaces gets the old commit from the others. */
 function keepsItsGroup(owner: Owner, followed: Followed): boolean {
-  if (!isBuiltIn(owner) || rollsAllPods(owner) || owner.spec.strategy?.type === "Recreate") return false;
+  if (!isBuiltIn(owner) || rollsAllPods(owner)) return false;
   return owner.markers.some(({ values }) => provisionalAnnotation in values) && outdatedRanks(followed).length > 0;
 }
 

@@ -8,7 +8,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { PodEvent } from "../pod-events.ts";
 import { isUnobserved, type Owner, rollsAllPods } from "./objects.ts";
-import { blockingPods, strandedPods } from "./pod-health.ts";
+import { blockingPods, isUpdated, strandedPods } from "./pod-health.ts";
 import { type Followed, outdatedRanks } from "./progress.ts";
 import type { Workload } from "./workloads.ts";
 
@@ -33,7 +33,9 @@ export async function unblock(
 ): Promise<void> {
   const { objects, deleted, logger } = context;
   for (const each of followed.filter(({ error }) => error === undefined)) {
-    const ranks = rollsAllPods(owner) && !isUnobserved(owner) ? outdatedRanks(each) : [];
+    // Kubernetes goes on to the next group when this one is ready.
+    const updated = each.pods.filter(({ pod }) => isUpdated(pod, owner));
+    const ranks = rollsAllPods(owner) && !isUnobserved(owner) ? outdatedRanks(each, updated) : [];
     for (const pod of new Set([...ranks, ...(await obstaclesOf(owner, each, context))])) {
       const name = pod.metadata?.name ?? "";
       // Only a StatefulSet gives the replacement the same name.

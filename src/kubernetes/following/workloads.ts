@@ -194,9 +194,10 @@ export function lacksEngines({ owner, members }: Workload, names: readonly strin
   );
 }
 
-/** A Deployment or StatefulSet of ranks. Kubernetes replaces each of them alone, from the present template. */
+/** A Deployment or StatefulSet of ranks, each of which Kubernetes may replace alone from the present template. */
 export function hasLoneRanks({ owner, members }: Workload): boolean {
-  return isBuiltIn(owner) && (owner.spec.replicas ?? 1) > 1 && members.some(({ isRank }) => isRank);
+  const { replicas = 1, strategy } = owner.spec;
+  return isBuiltIn(owner) && replicas > 1 && strategy?.type !== "Recreate" && members.some(({ isRank }) => isRank);
 }
 
 export function uses({ follows, volumes }: Member, name: string): boolean {
