@@ -36,6 +36,8 @@ const EngineStanding = Type.Object({
   problem: Type.Optional(Type.String({ maxLength: workloadLimits.messageCharactersMax })),
   /** `untested`: it wants the turn only to test its first reload. `tested`: it has passed that test. Since 0.12.0. */
   reload: Type.Optional(oneOf("untested", "tested")),
+  /** It has `failed` only by its number of crashes, before its deadline. Since 0.13.0. */
+  isEarly: Type.Optional(Type.Boolean()),
 });
 export type EngineStanding = Static<typeof EngineStanding>;
 

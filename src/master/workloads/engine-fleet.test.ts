@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { WorkerId } from "../../base/ids.ts";
 import { engineLimits } from "../../base/models/engine-report.ts";
+import { withWholeDeadline } from "../rollout/workloads.ts";
 import { type Engine, EngineFleet } from "./engine-fleet.ts";
 
 const { silentMs } = engineLimits;
@@ -146,4 +147,20 @@ test("each team has its own turns, and a broken engine holds up only its own tea
   const stateOf = (name: string) => fleet.rows().find(({ workload }) => workload === `Engine/${name}`)?.state;
   assert.deepEqual([stateOf("a2"), stateOf("b2")], ["failed", "progressing"]);
   assert.equal(new EngineFleet(fleet.size, 0, undefined, fleet.team).rows()[0]?.team, "*");
+});
+
+test("during a retry, an engine's crashes count only at its deadline", () => {
+  const fleet = new EngineFleet(0, 0);
+  const retrying = (more: Partial<Engine>) => {
+    fleet.report("a", { ...terms, state: "failed", turn: "held", problem: "it exited", ...more }, 0);
+    const { state, engines } = withWholeDeadline({
+      ...(fleet.rows()[0] ?? assert.fail()),
+      model: "/m" as never,
+      alias: "a",
+    });
+    return [state, engines?.failed, engines?.crashed];
+  };
+  assert.deepEqual(retrying({ isEarly: true }), ["progressing", 0, 1]);
+  assert.deepEqual(retrying({}), ["failed", 1, undefined]);
+  assert.deepEqual(retrying({ isEarly: true, isExcused: true }), ["failed", 0, undefined]);
 });

@@ -212,7 +212,8 @@ function blockedBy(broken: Engine | undefined, { state, commit }: Engine): Parti
 
 function rowOf({ engine, isSilent, isBroken }: Entry, isStuck: boolean): Row {
   const { row, count, activity } = meanings[engine.state];
-  const hasCrashed = engine.state === "starting" && engine.problem !== undefined;
+  const isEarly = engine.state === "failed" && engine.isEarly === true && !isBroken && !isSilent;
+  const hasCrashed = isEarly || (engine.state === "starting" && engine.problem !== undefined);
   const engines = {
     ...noEngines,
     [isBroken && count === "failed" ? "excused" : count]: 1,
@@ -234,6 +235,7 @@ function rowOf({ engine, isSilent, isBroken }: Entry, isStuck: boolean): Row {
     ...defined({ isOutdated: isSilent, team: engine.team }),
     ...(message !== undefined && { problem: { message } }),
     ...(hasCrashed && { hasCrashed }),
+    ...(isEarly && { earlyFailures: 1 }),
     ...(isBroken && { isBroken }),
     ...(!isAwaited(engine, isStuck) && { isAwaited: false }),
   };

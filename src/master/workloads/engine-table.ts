@@ -144,8 +144,8 @@ export class EngineTable {
   #standingOf({ standing: given, worker }: EngineReport): EngineReport["standing"] {
     if (given === undefined) return undefined;
     // The JSON API passes unknown fields on, and one named `team` must not count.
-    const { state, isExcused, turn, problem, reload } = given;
-    const standing = { state, isExcused, turn, ...defined({ problem, reload }) };
+    const { state, isExcused, turn, problem, reload, isEarly } = given;
+    const standing = { state, isExcused, turn, ...defined({ problem, reload, isEarly }) };
     const isCutOff = state === "fetching" && this.#deps.registry.get(worker)?.state === "lost";
     return isCutOff ? { ...standing, problem: `worker ${worker} is lost` } : standing;
   }

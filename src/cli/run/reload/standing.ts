@@ -5,7 +5,8 @@ import { crashesMax, standingIn } from "../../../base/models/standings.ts";
 import { reportedText } from "../../../base/status/site-reports.ts";
 import { awaitedGrant, awaitsSoundModel, isTested, missing, plannedRestart, refusalOf, type State } from "./machine.ts";
 
-export function standingOf(state: State, index: number): EngineStanding {
+/** `hasTimeLeft`: less than its deadline has passed since the first of its `crashes`. */
+export function standingOf(state: State, index: number, hasTimeLeft = false): EngineStanding {
   const { phase, current, wanted, baseline, grant, crashes, isOverdue, started } = state;
   // The engines of the first alias share the turns.
   const awaited = index === 0 ? awaitedGrant(state) : undefined;
@@ -28,8 +29,11 @@ export function standingOf(state: State, index: number): EngineStanding {
     hasLaterMove: baseline?.[index] === current[index]?.commit,
     isInconclusive: isBehind || isSilent,
   });
+  // One that serves again keeps its count of crashes for a while.
+  const mayRecover = (hasTimeLeft || phase === "serving") && !isOverdue && started.defect === undefined;
   return {
     state: progress,
+    ...(progress === "failed" && mayRecover && { isEarly: true }),
     isExcused: standing !== "on-trial",
     ...turns,
     ...(isTroubled && problem !== undefined && { problem: reportedText(problem) }),

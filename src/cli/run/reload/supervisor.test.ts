@@ -8,7 +8,7 @@ import { Supervisor } from "./supervisor.ts";
 /** An engine that serves. Its first `failures` fetches fail at once, and the others take an hour. */
 async function start(failures: number, engine = {}) {
   const clock = new ManualClock();
-  const seen = { notes: [] as string[], state: "", exitCode: undefined as number | undefined };
+  const seen = { notes: [] as string[], state: "", isEarly: false, exitCode: undefined as number | undefined };
   let onMove = (): void => {};
   let fetches = 0;
   const structure = { files: new Map(), tensors: new Map() };
@@ -21,6 +21,7 @@ async function start(failures: number, engine = {}) {
       fetches++ < failures ? Promise.reject(new Error("the store is down")) : clock.sleep(3_600_000, signal),
     report: async (_: unknown, { standing }: EngineReport) => {
       seen.state = standing?.state ?? "";
+      seen.isEarly = standing?.isEarly === true;
       return { isCounted: true };
     },
   };
@@ -46,7 +47,7 @@ async function start(failures: number, engine = {}) {
     onMove();
     return clock.advance(120_000);
   };
-  return { seen, move };
+  return { seen, move, clock };
 }
 
 test("a fetch that keeps failing stops the rollout, but a long one after a single failure does not", async () => {
@@ -72,4 +73,21 @@ test("an engine that exits before it has been ready ends the run with its code",
     untilReady: (_commit: string, _launched: object, signal: AbortSignal) => once(signal, "abort"),
   });
   assert.equal(seen.exitCode, 7);
+});
+
+test("an engine that keeps crashing has failed early, until a deadline has passed since its first crash", async () => {
+  const first = Promise.withResolvers<object>();
+  const crash = { code: 1, reason: "it exited with code 1" };
+  let launches = 0;
+  const { seen, clock } = await start(0, {
+    deadlineMs: 600_000,
+    launch: () => (launches++ === 0 ? first.promise : Promise.resolve(crash)),
+    untilReady: (_commit: string, _launched: object, signal: AbortSignal) =>
+      launches > 1 ? once(signal, "abort") : {},
+  });
+  await clock.advance(3_600_000);
+  first.resolve(crash);
+  const after = (ms: number) => clock.advance(ms).then(() => [seen.state, seen.isEarly]);
+  assert.deepEqual(await after(590_000), ["failed", true]);
+  assert.deepEqual(await after(20_000), ["failed", false]);
 });

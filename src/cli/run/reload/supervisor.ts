@@ -68,6 +68,8 @@ export class Supervisor {
   readonly #ended = Promise.withResolvers<void>();
   #phase = new AbortController();
   #phaseBeganMs = 0;
+  /** When the first of the state's `crashes` happened. */
+  #firstCrashMs = 0;
   #fetching = new AbortController();
   #fetchProblem: { readonly message: string; readonly isBlocked: boolean } | undefined;
   /** Across versions, which may come more often than `blockedMs`. */
@@ -110,6 +112,7 @@ export class Supervisor {
     const before = this.#state;
     const state = step(before, event);
     this.#state = state;
+    if (state.crashes === 1 && before.crashes !== 1) this.#firstCrashMs = this.#parts.context.clock.monotonicMs();
     if (state.next !== before.next && awaitedGrant(state) === "restart")
       this.#note(`waiting for a turn to restart on ${describe(state.next ?? [])}: ${plannedRestart(state)}`);
     const refusals = state.refusals.filter((each) => !before.refusals.includes(each));
@@ -328,9 +331,10 @@ export class Supervisor {
   }
 
   #standing(index: number): ReturnType<typeof standingOf> {
-    let standing = standingOf(this.#state, index);
+    const { context, engine } = this.#parts;
+    let standing = standingOf(this.#state, index, context.clock.monotonicMs() - this.#firstCrashMs < engine.deadlineMs);
     // Rollouts do not wait for a paused engine, so it first fetches and checks their version.
-    if (standing.state === "draining" && this.#parts.engine.switch.isPausedByOthers)
+    if (standing.state === "draining" && engine.switch.isPausedByOthers)
       standing = { ...standing, state: missing(this.#state) ? "fetching" : "paused" };
     if (standing.state === "fetching" && this.#fetchProblem !== undefined) {
       const { isBlocked, message } = this.#fetchProblem;
