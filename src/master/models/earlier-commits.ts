@@ -43,7 +43,7 @@ export type CommitMetadata = {
   readonly equivalents?: readonly string[];
   /** Release 0.11.0 recorded them only for a copy. */
   readonly contents?: string;
-  /** The files of an unknown kind that the first commit with these contents lacked. They do not count. */
+  /** The files of an unknown kind that were added beside these or earlier contents. They do not count. */
   readonly added?: readonly string[];
 };
 
@@ -114,8 +114,11 @@ export class EarlierCommits {
   /** What a commit records beside its equivalents, if it has these contents. */
   metadataOf(version: VersionFiles, contents = this.contentsIn(version)): CommitMetadata {
     const { path } = version;
-    const latest = this.#retained(path).findLast((each) => this.contentsOf(path, each.commit) === contents);
-    const added = latest === undefined ? [] : addedNames(originalOf(path, latest), version);
+    const retained = this.#retained(path);
+    const latest = retained.findLast((each) => this.contentsOf(path, each.commit) === contents);
+    // The next checkpoint does not make the output of the last evaluation its own.
+    const original = latest === undefined ? without(version, retained.flatMap(addedTo)) : originalOf(path, latest);
+    const added = addedNames(original, version);
     return added.length === 0 ? { contents } : { contents, added };
   }
 
@@ -215,9 +218,12 @@ export class EarlierCommits {
   }
 }
 
-function originalOf(path: Path, { files, metadata }: Retained): VersionFiles {
-  const { added = [] } = JSON.parse(metadata) as CommitMetadata;
-  return without({ path, files: files.map((file) => committedFile(path, file)) }, added);
+function addedTo({ metadata }: Retained): readonly string[] {
+  return (JSON.parse(metadata) as CommitMetadata).added ?? [];
+}
+
+function originalOf(path: Path, retained: Retained): VersionFiles {
+  return without({ path, files: retained.files.map((file) => committedFile(path, file)) }, addedTo(retained));
 }
 
 /** A retained commit, after the earlier ones with its contents. It stands in for those that are no longer retained. */

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { type TestContext, test } from "node:test";
+import { versionBefore } from "../../base/models/version-identity.ts";
 import { baseName } from "../../base/path.ts";
 import { revisionsKeptMax } from "../../namespace/command.ts";
 import { encodeCommand } from "../../namespace/command-codec.ts";
@@ -71,16 +72,59 @@ for (const [what, { rejected, edits, holds }] of Object.entries(rollbacks)) {
   });
 }
 
-test("a file that was added to a served version may be rewritten, but one of its own may not", async (context) => {
-  const { cluster, client, write, reaches, alias, first } = await served(context, `${series}/v1`);
-  for (const edit of many("predictions.jsonl")) await reaches(await write(edit));
-  await cluster.master.restart({ samePort: true });
-  await reaches(await write({ "predictions.jsonl": "last" }));
-  assert.equal((await alias()).history.length, 1);
-  assert.ok((await client.resolveModel("acme/chat@prod")).equivalents?.includes(first));
-  assert.equal(String(await read(client, `${prod}/predictions.jsonl`)), "last");
-  await reaches(await write({ "labels.csv": "2" }));
-  assert.equal((await alias()).history.length, 2);
+for (const [what, directory] of [
+  ["a version directory", `${series}/v1`],
+  ["a model that is overwritten in place", series],
+] as const) {
+  test(`a file that was added to ${what} may be rewritten, but one of its own may not`, async (context) => {
+    const { cluster, client, write, reaches, alias, first } = await served(context, directory);
+    for (const edit of many("predictions.jsonl")) await reaches(await write(edit));
+    await cluster.master.restart({ samePort: true });
+    await reaches(await write({ "predictions.jsonl": "last" }));
+    assert.equal((await alias()).history.length, 1);
+    assert.ok((await client.resolveModel("acme/chat@prod")).equivalents?.includes(first));
+    assert.equal(String(await read(client, `${prod}/predictions.jsonl`)), "last");
+    await reaches(await write({ "labels.csv": "2" }));
+    assert.equal((await alias()).history.length, 2);
+  });
+
+  test(`a file that was added to ${what} stays an addition beside the next checkpoint`, async (context) => {
+    const { client, write, reaches, alias } = await served(context, directory);
+    await reaches(await write({ "predictions.jsonl": "1" }));
+    const second = await write(bad);
+    await reaches(second);
+    const { length } = (await alias()).history;
+    await reaches(await write({ "predictions.jsonl": "2" }));
+    assert.ok((await client.resolveModel("acme/chat@prod")).equivalents?.includes(second));
+    assert.equal((await alias()).history.length, length);
+  });
+}
+
+test("a rollback returns to the checkpoint before, whatever was added to either", async (context) => {
+  const { client, write, reaches, alias } = await served(context, series);
+  const evaluated = await write({ "predictions.jsonl": "1" });
+  await reaches(evaluated);
+  for (const edit of [bad, ...many("predictions.jsonl")]) await reaches(await write(edit));
+  assert.equal(versionBefore(await alias())?.commit, evaluated);
+  await client.aliases.set(prod, series, { commit: evaluated, rollback: true });
+  assert.deepEqual(await read(client, `${prod}/model.safetensors`), Buffer.from(good["model.safetensors"]));
+});
+
+test("an alias that was set by hand stays during an evaluation, and moves for new weights", async (context) => {
+  const { cluster, client, write, commitOfProd, reaches } = await served(context, series);
+  const other = "/models/acme/other";
+  for (const [name, bytes] of Object.entries({ ...good, ...bad })) cluster.put(`${other}/${name}`, bytes);
+  await client.aliases.set(prod, other);
+  const chosen = await commitOfProd();
+  for (const edit of many("predictions.jsonl")) {
+    const last = await write(edit);
+    await cluster.until("it is READY", async () => {
+      const versions = await client.policies.versions({ path: series });
+      return versions.some(({ commit, stage }) => commit === last && stage === "ready");
+    });
+  }
+  assert.equal(await commitOfProd(), chosen);
+  await reaches(await write({ "model.safetensors": tensor(3) }));
 });
 
 test("a version that 0.12.0 has made of an added file keeps its contents", async (context) => {

@@ -60,8 +60,11 @@ export function restrictToHome(line: ModelVersions, home: HomeFacts): ModelVersi
   return { ...line, versions };
 }
 
-export function isSameContent(known: ModelVersion, version: Version, { filesOf }: RolloutFacts): boolean {
-  return isSameVersion(known, version, version.series) || hasFilesOf(known, version, filesOf);
+export function isSameContent(known: ModelVersion, version: Version, facts: RolloutFacts): boolean {
+  if (isSameVersion(known, version, version.series) || hasFilesOf(known, version, facts.filesOf)) return true;
+  return (
+    known.path === version.path && version.contents !== undefined && facts.contentsOf?.(known) === version.contents
+  );
 }
 
 function withRollout(line: ModelVersions, names: readonly NameState[], facts: RolloutFacts): ModelVersions {

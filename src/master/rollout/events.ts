@@ -1,7 +1,7 @@
 /** The events of a transition, for webhooks and the console. */
 
 import { type ModelVersion } from "../../base/models/aliases.ts";
-import { isSameVersion } from "../../base/models/version-identity.ts";
+import { hasSameContents, isSameVersion } from "../../base/models/version-identity.ts";
 import type { RolloutEvent } from "../state/notices.ts";
 import { isAmong, type NameState, ofPolicy } from "./state.ts";
 
@@ -13,9 +13,18 @@ export function eventsOf(before: NameState, after: NameState): Event[] {
   for (const version of after.rejected) {
     if (!isAmong(before.rejected, version, series)) events.push({ event: "rejected", version });
   }
-  if (serving !== undefined && !isSameVersion(before.serving, serving, series))
+  // Housekeeping changes commits, and makes neither an entry in the history nor another rollout.
+  const isRenamed =
+    serving?.contents !== undefined &&
+    serving.contents === before.serving?.contents &&
+    before.history.length === after.history.length &&
+    before.history.at(-1)?.timeMs === after.history.at(-1)?.timeMs;
+  if (serving !== undefined && !isSameVersion(before.serving, serving, series) && !isRenamed)
     events.push({ event: "switched", version: serving });
-  const continues = before.next?.to.path === next?.to.path && before.next?.to.commit === next?.to.commit;
+  const [from, to] = [before.next, next].map(ofPolicy);
+  const goesOn =
+    from !== undefined && to !== undefined && from.startedMs === to.startedMs && hasSameContents(from.to, to.to);
+  const continues = before.next?.to.path === next?.to.path && (before.next?.to.commit === next?.to.commit || goesOn);
   const last = continues ? before.next : undefined;
   if (next !== undefined) {
     const { to: version } = next;

@@ -9,12 +9,12 @@ import type { Decision } from "./decisions.ts";
 import { wavesOf } from "./gates.ts";
 import { loadWait } from "./load-waits.ts";
 import type { NameLoad, NameLoads } from "./name-loads.ts";
-import { type Plan, planOf } from "./plan.ts";
+import { latestOf, type Plan, planOf } from "./plan.ts";
 import { getsWholeDeadline } from "./retries.ts";
 import { locate } from "./returns.ts";
 import { loadWaitAtSite, stepAtSite } from "./site-names.ts";
 import { emptyName, isUnnamed, type NameState, type Next, rejectedBy, withoutVersion } from "./state.ts";
-import { withContents, withNotice } from "./store-changes.ts";
+import { withContents, withLatestCommit, withNotice } from "./store-changes.ts";
 import type { Placement } from "./targets.ts";
 import { verdictTeamsOf } from "./verdict-teams.ts";
 import { modifiedMsOf } from "./version-order.ts";
@@ -36,7 +36,8 @@ export function stepOf(state: NameState, names: readonly NameState[], loads: Nam
   // Rejections outlast their alias, but not their model.
   if (serving === undefined && state.rejected.length > 0 && facts.entriesIn(series) === undefined)
     return { state: emptyName(series, name) };
-  const step = advance(withContents(state, plan), factsOf(state, others, plan, loads));
+  const present = withLatestCommit(withContents(state, plan), latestOf(loads.driving(state)));
+  const step = advance(present, factsOf(state, others, plan, loads));
   return { ...step, state: withNotice(state, step.state, loads) };
 }
 

@@ -13,8 +13,8 @@ import { wavesOf } from "./gates.ts";
 import { isManual, isNewer } from "./holds.ts";
 import type { NameLoads } from "./name-loads.ts";
 import type { Plan } from "./plan.ts";
-import { labelOf, type NameState, pathOf } from "./state.ts";
-import { isInStore, type Version } from "./versions.ts";
+import { isAmong, labelOf, type NameState, pathOf } from "./state.ts";
+import { isInStore, isSound, type Version } from "./versions.ts";
 import type { Step } from "./waits.ts";
 
 /** Records the served contents, or forgets them once no policy would move the name on. */
@@ -27,6 +27,38 @@ export function withContents(state: NameState, plan: Plan | undefined): NameStat
   }
   const contents = serving.contents === undefined ? plan.presentOf(serving)?.contents : undefined;
   return contents === undefined ? state : { ...state, serving: { ...serving, contents } };
+}
+
+/**
+ * A model that is overwritten in place is known by its commit. After housekeeping, the name takes the `latest` one without
+ * a switch, so its history, gates and watch go on. A push to a registry or the Hub is no housekeeping.
+ */
+export function withLatestCommit(state: NameState, latest: Version | undefined): NameState {
+  const { series, serving, next, finishing, watch, good, retried, sites, history } = state;
+  if (latest?.path !== series || !latest.isCurrent || latest.isImmutable === true || !isSound(latest)) return state;
+  const { commit } = latest;
+  const isOutdated = (version: ModelVersion | undefined): boolean =>
+    version?.path === series && version.commit !== commit && hasSameContents(version, latest);
+  const outdated = [serving, next?.to].flatMap((version) => (version && isOutdated(version) ? version : []));
+  if (outdated.length === 0) return state;
+  const renamed = <V extends ModelVersion>(version: V): V =>
+    isOutdated(version) || isAmong(outdated, version, series) ? { ...version, commit } : version;
+  const moved = <M extends { readonly to: ModelVersion; readonly from?: ModelVersion | undefined }>(move: M): M => ({
+    ...move,
+    to: renamed(move.to),
+    ...(move.from && { from: renamed(move.from) }),
+  });
+  return {
+    ...state,
+    serving: serving && renamed(serving),
+    next: next && moved(next),
+    finishing: finishing && moved(finishing),
+    watch: watch && moved(watch),
+    good: good?.map(renamed),
+    retried: retried?.map(renamed),
+    sites: sites.map(moved),
+    history: history.map(moved),
+  };
 }
 
 /** Journals why a policy has moved a name, if the cause was in the store. */
