@@ -118,3 +118,22 @@ test("a new leader refuses the mixture too, also while the store cannot be read"
   cluster.store("/models").inject({ operation: "read", fault: { kind: "error", error: new Error("down") } });
   await assert.rejects(client.resolveModel("acme/chat@v1"), mixed);
 });
+
+for (const sha256 of [true, false]) {
+  test(`a shard that is written again and that no worker has ${sha256 ? "passes by its checksum" : "needs the marker"}`, async (context) => {
+    const { cluster, client, write, start } = await published(context, false);
+    const put = () =>
+      cluster.put(`${versionPath}/${one}`, model[one] ?? "", { etag: `"${randomUUID()}"`, modifiedMs: 1, sha256 });
+    put();
+    await write({});
+    await client.resolveModel("acme/chat@v1");
+    await cluster.until("it is recorded", async () => "revision.whole" in (await client.stat(versionPath)).attributes);
+    put();
+    await write({ [manifestName]: undefined });
+    if (!sha256) {
+      await assert.rejects(start(), mixed);
+      await write({ [frozenMarker]: "1" });
+    }
+    await start();
+  });
+}
