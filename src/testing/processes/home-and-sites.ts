@@ -55,14 +55,21 @@ export async function startHomeAndSites(
   };
 }
 
-async function startSite(directory: string, invitation: string, started: AsyncDisposableStack, options: StartOptions) {
+/** `settings` are those of its worker. */
+export async function startSite(
+  directory: string,
+  invitation: string,
+  started: AsyncDisposableStack,
+  options: StartOptions,
+  settings: object = {},
+) {
   await mkdir(directory);
   const [rpc, http, data, workerHttp] = (await freePorts(4)).map((port) => `127.0.0.1:${port}`);
   const masters = [present(rpc, "a port is free")];
   const dirs = [{ path: join(directory, "cache"), capacity: "1GiB" }];
   const configs = {
     master: { master: { dir: join(directory, "master"), rpc, http }, site: { invitation } },
-    worker: { worker: { id: "w1", masters, dirs, advertise: "127.0.0.1", data, http: workerHttp } },
+    worker: { worker: { id: "w1", masters, dirs, advertise: "127.0.0.1", data, http: workerHttp, ...settings } },
   };
   const start = async (role: keyof typeof configs, given: StartOptions) => {
     const { process } = await startConfiguredRole(role, role, directory, configs[role], given);

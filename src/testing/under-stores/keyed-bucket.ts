@@ -16,7 +16,7 @@ type KeyedBucket = AsyncDisposable & {
 
 const modified = new Date(1e12);
 
-/** Each object must fit in one block, because a range is answered with the whole object. */
+/** The objects are ASCII text. The test may change them. */
 export async function startKeyedBucket(objects: Readonly<Record<string, string>>, key: Key): Promise<KeyedBucket> {
   const server = createServer((request, response) => {
     const url = new URL(request.url ?? "/", "http://bucket");
@@ -28,11 +28,12 @@ export async function startKeyedBucket(objects: Readonly<Record<string, string>>
     const body = objects[name];
     if (body === undefined) return fail(404, "NoSuchKey");
     if (request.method === "GET") bucket.reads.push(name);
-    const headers = { etag: '"a-1"', "last-modified": modified.toUTCString(), "content-length": body.length };
+    const headers = { etag: etagOf(body), "last-modified": modified.toUTCString(), "content-length": body.length };
     if (request.headers.range === undefined) return response.writeHead(200, headers).end(body);
-    return response
-      .writeHead(206, { ...headers, "content-range": `bytes 0-${body.length - 1}/${body.length}` })
-      .end(body);
+    const [, from = "0", to = body.length] = /^bytes=(\d+)-(\d+)?/.exec(request.headers.range) ?? [];
+    const part = body.slice(Number(from), Number(to) + 1);
+    const range = `bytes ${from}-${Number(from) + part.length - 1}/${body.length}`;
+    return response.writeHead(206, { ...headers, "content-length": part.length, "content-range": range }).end(part);
   });
   await once(server.listen(0, "127.0.0.1"), "listening");
   const bucket: KeyedBucket = {
@@ -47,6 +48,11 @@ export async function startKeyedBucket(objects: Readonly<Record<string, string>>
   return bucket;
 }
 
+/** Like that of a multipart upload, it is no checksum. */
+function etagOf(body: string): string {
+  return `"${createHash("md5").update(body).digest("hex")}-1"`;
+}
+
 function listing(objects: Readonly<Record<string, string>>, query: URLSearchParams): string {
   const prefix = query.get("prefix") ?? "";
   const entries = Object.entries(objects)
@@ -54,7 +60,7 @@ function listing(objects: Readonly<Record<string, string>>, query: URLSearchPara
     .map(([name, body]) => {
       const slash = query.get("delimiter") ? name.indexOf("/", prefix.length) : -1;
       if (slash >= 0) return `<CommonPrefixes><Prefix>${name.slice(0, slash + 1)}</Prefix></CommonPrefixes>`;
-      return `<Contents><Key>${name}</Key><Size>${body.length}</Size><ETag>"a-1"</ETag><LastModified>${modified.toISOString()}</LastModified></Contents>`;
+      return `<Contents><Key>${name}</Key><Size>${body.length}</Size><ETag>${etagOf(body)}</ETag><LastModified>${modified.toISOString()}</LastModified></Contents>`;
     });
   return `<ListBucketResult><IsTruncated>false</IsTruncated>${[...new Set(entries)].join("")}</ListBucketResult>`;
 }
