@@ -3,12 +3,15 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { type TestContext, test } from "node:test";
+import { noEngines } from "../../base/models/engine-counts.ts";
 import { versionBefore } from "../../base/models/version-identity.ts";
-import { baseName } from "../../base/path.ts";
+import { baseName, type Path } from "../../base/path.ts";
+import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { revisionsKeptMax } from "../../namespace/command.ts";
 import { encodeCommand } from "../../namespace/command-codec.ts";
 import { clusterWithClient } from "../../testing/fixtures/published.ts";
 import { type Files, tensor } from "../../testing/integrity/version-table.ts";
+import { FollowingFleet } from "../../testing/sites/following-fleet.ts";
 import { read } from "../../testing/under-stores/registry-cluster.ts";
 import { digestOf } from "../models/commits.ts";
 
@@ -143,4 +146,36 @@ test("a version that 0.12.0 has made of an added file keeps its contents", async
   await reaches(await write({ "other.jsonl": "x" }));
   const { target, history } = await alias();
   assert.deepEqual([target.contents, history.length], [contents, 2]);
+});
+
+test("an evaluation during a wave keeps its approval, and a crash loop at the site still ends it early", async (context) => {
+  const fleet = await FollowingFleet.start(["eu", "us"].map((name) => ({ name, paths: ["/models" as Path] })));
+  const sites = [await fleet.startSite("eu", "/models"), await fleet.startSite("us", "/models")];
+  const clients = [...sites, fleet.home].map(({ masters }) => connect({ masters }));
+  const [eu = assert.fail(), us = assert.fail(), home = assert.fail()] = clients;
+  context.after(() => Promise.all(clients.map((each) => each.close())).then(() => fleet.close()));
+  const write = async (files: Files): Promise<string> => {
+    for (const [name, bytes = ""] of Object.entries(files))
+      fleet.home.put(`${series}/${name}`, bytes, { etag: `"${randomUUID()}"` });
+    return (await home.revision(series)).commit;
+  };
+  const reach = async (commit: string, ...all: HeadpondClient[]): Promise<void> => {
+    for (const each of all)
+      await fleet.home.until("prod has it", async () => (await each.aliases.list())[0]?.target.commit === commit);
+  };
+  const first = await write(good);
+  const waves = [{ sites: ["eu"] }, { sites: ["us"] }];
+  await home.policies.set("chat", { match: [series], to: "all", alias: "prod", keep: 2, autoAbort: true, waves });
+  await reach(first, eu, us, home);
+  for (const each of clients)
+    await fleet.home.until("it is cached", async () => (await each.policies.versions({}))[0]?.stage === "ready");
+  await reach(await write(bad), eu);
+  await home.rollouts.promote(prod);
+  const evaluated = await write({ "predictions.jsonl": "1" });
+  await reach(evaluated, eu, us);
+  await reach(first, home);
+  const row = { workload: "Deployment/ml/chat", model: series as Path, alias: "prod", commit: evaluated };
+  const pods = { wantedPods: 1, readyPods: 0, otherPods: 0, earlyFailures: 1, engines: { ...noEngines, failed: 1 } };
+  for (const each of [eu, us]) await each.reportWorkloads({ rows: [{ ...row, ...pods, state: "failed" }] });
+  await reach(first, eu, us);
 });

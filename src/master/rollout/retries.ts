@@ -63,7 +63,7 @@ export function getsWholeDeadline(
 ): boolean {
   return (
     isAmong(retried, version, series) ||
-    history.some(({ from }) => from !== undefined && hasSameContents(from, version))
+    history.some(({ from, to }) => from !== undefined && hasSameContents(from, version) && !hasSameContents(from, to))
   );
 }
 
