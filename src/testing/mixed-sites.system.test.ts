@@ -11,6 +11,7 @@ import { commitsOfVersion } from "../base/models/version-identity.ts";
 import { type WorkloadReportRow } from "../base/models/workload-report.ts";
 import { type Path } from "../base/path.ts";
 import { until } from "./fuse/mount-stage.ts";
+import { writeModel } from "./processes/cluster.ts";
 import { buildRelease, whyNoRelease } from "./processes/earlier-release.ts";
 import { chat, filesOfVersion, serves, startHomeAndSites } from "./processes/home-and-sites.ts";
 import { releaseOnly } from "./release-check.ts";
@@ -233,6 +234,73 @@ for (const first of ["home", "site"]) {
       await reach(1);
       assert.deepEqual(await standing(), before);
     }
+  });
+}
+
+for (const first of ["home", "site"]) {
+  test(`an upgrade from 0.12.0 restarts no pod and lifts no rejection, the ${first} first`, {
+    skip: releaseOnly || whyNoRelease(lastWithoutRetries),
+    timeout: 300_000,
+  }, async () => {
+    await using started = new AsyncDisposableStack();
+    const directory = await mkdtemp(join(tmpdir(), "headpond-mixed-"));
+    started.defer(() => rm(directory, { recursive: true, force: true }));
+    const old = await buildRelease(lastWithoutRetries);
+    const { home, sites, upgradeHome, upgradeSites } = await startHomeAndSites(directory, started, {
+      home: old,
+      sites: [old],
+    });
+    const clusters = [home, ...sites];
+    const [live, undone] = ["/models/acme/live", "/models/acme/undone"];
+    const directories = { [chat]: `${chat}/v1`, [live]: live, [undone]: undone };
+    const write = async (path: string, files: Record<string, string | Buffer>): Promise<string> => {
+      await writeModel(join(directory, path.replace("/models", "store")), files);
+      for await (const _ of home.sync("/models", { recursive: true }));
+      return (await home.revision(path)).commit;
+    };
+    const reach = async (model: string, commit: string): Promise<string> => {
+      for (const each of clusters) {
+        const served = () => each.revision(model, "prod").catch(() => undefined);
+        await until(`${model}@prod is ${commit}`, async () => (await served())?.commit === commit);
+      }
+      return commit;
+    };
+    const standing = () =>
+      Promise.all(
+        clusters.flatMap((each) =>
+          Object.keys(directories).map(async (model) => ({
+            pods: commitsOfVersion(await each.revision(model, "prod"))[0],
+            rejected: (await home.rollouts.list({ path: `${model}@prod` }))[0]?.rejected,
+          })),
+        ),
+      );
+    await home.policies.set("all", { match: Object.keys(directories), to: "all", keep: 2, alias: "prod" });
+    // To that release, the predictions are a change.
+    for (const files of [filesOfVersion(1), { "predictions.jsonl": "1" }])
+      for (const [model, path] of Object.entries(directories)) await reach(model, await write(path, files));
+    for (const [model, path] of [
+      [chat, `${chat}/v2`],
+      [undone, undone],
+    ] as const) {
+      const { path: before, commit } = await home.revision(model, "prod");
+      await reach(model, await write(path, filesOfVersion(2)));
+      await home.aliases.set(`${model}@prod`, before, { rollback: true, ...(model === undone && { commit }) });
+      await reach(model, commit);
+    }
+    const before = await standing();
+    for (const upgrade of first === "home" ? [upgradeHome, upgradeSites] : [upgradeSites, upgradeHome]) {
+      await upgrade();
+      for (const model of [chat, live])
+        await reach(model, await write(directories[model] ?? "", { "README.md": `${performance.now()}` }));
+      assert.deepEqual(await standing(), before);
+    }
+    await write(undone, { "predictions.jsonl": "2" });
+    for (const model of [chat, live]) await reach(model, await write(directories[model] ?? "", { "out.jsonl": "1" }));
+    await until("the evaluated weights are rejected", async () => {
+      const versions = await home.policies.versions({ path: undone });
+      return versions.filter(({ stage }) => stage === "rejected").length === 2;
+    });
+    assert.deepEqual(await standing(), before);
   });
 }
 
