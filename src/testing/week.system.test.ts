@@ -177,7 +177,7 @@ async function week(cluster: TestCluster, say: (day: string) => void): Promise<v
     await rm(join(cluster.directory, "master"), { recursive: true });
     await cluster.json("journal", "restore", backup, "--dir", join(cluster.directory, "master"));
     await cluster.restartMaster();
-    await Promise.all(cluster.workers.map(({ process: { child } }) => child.exitCode ?? once(child, "exit")));
+    await Promise.all(cluster.workers.map(async ({ process: { child } }) => child.exitCode ?? once(child, "exit")));
     for (const index of cluster.workers.keys()) await cluster.restartWorker(index);
     home = connected();
     await eventually("home sees what its site serves", async () =>

@@ -157,6 +157,7 @@ test("during a retry, an engine's crashes count only at its deadline", () => {
       ...(fleet.rows()[0] ?? assert.fail()),
       model: "/m" as never,
       alias: "a",
+      ageMs: 0,
     });
     return [state, engines?.failed, engines?.crashed];
   };
