@@ -166,8 +166,8 @@ async function* fromSuccessor(worker: WorkerId, { clock, signal }: OwnerPlanDepe
   for (const endMs = clock.monotonicMs() + takeOverMs; clock.monotonicMs() < endMs; ) {
     const failure = yield { kind: "peer", worker, isUpstream: true };
     if (failure === undefined) return true;
-    // It has not learnt yet that it takes over, or is about to start.
-    if (!isHeadpondError(failure, "already-exists", "not-found")) return false;
+    // It has not learnt yet that it takes over. One that neither has nor fetches the block has dropped it since.
+    if (!isHeadpondError(failure, "already-exists")) return false;
     await clock.sleep(100, signal);
   }
   return false;

@@ -42,6 +42,8 @@ type Case = {
   readonly owners: readonly string[];
   readonly blocks?: number;
   readonly holders?: readonly string[];
+  /** The worker to which this one has handed the block over. */
+  readonly fetchedBy?: string;
   readonly isOriginOnly?: boolean;
   readonly outside?: readonly OutsideSource[];
   /** The claimant of each block, in a load whose ring is `owners`. */
@@ -95,7 +97,7 @@ async function fetched(given: Case) {
     claims: { of: () => session, elsewhere: async () => undefined },
     holders: { find: async () => ids(...(given.holders ?? [])), areSilent: async () => false },
     outside: { of: async () => given.outside ?? [origin], together: () => [] },
-    chains: { fetchedBy: () => undefined },
+    chains: { fetchedBy: () => given.fetchedBy as WorkerId | undefined },
     cutOff: { hasMaster: () => true, receivedMs: () => 0, cutOffMs: 5000, nameOf: () => "/m" },
     isOriginOnly: () => given.isOriginOnly === true,
     hasNoUnderStore: () => false,
@@ -147,6 +149,15 @@ test("an owner's redirect is followed, and the owner is asked again if it leads 
   const responses = [sentOn(file.id, 0 as BlockIndex, "b" as WorkerId), notHeld];
   const { attempts } = await fetched({ owners: ["a", "b", "self"], respond: (_, attempt) => responses[attempt] });
   assert.deepEqual(attempts, ["a 0", "b 0", "a 0"]);
+});
+
+test("an owner waits for a worker that is taking over a block, but not for one that has dropped it since", async () => {
+  const handed = { owners: ["self", "a"], fetchedBy: "a" };
+  const stillAsking = new HeadpondError("already-exists", "it is not the owner");
+  const taking = await fetched({ ...handed, respond: (_, attempt) => (attempt < 2 ? stillAsking : undefined) });
+  assert.deepEqual(taking.attempts, ["a 0", "a 0", "a 0"]);
+  const dropped = await fetched({ ...handed, respond: (_, attempt) => (attempt < 1 ? notHeld : undefined) });
+  assert.deepEqual(dropped.attempts, ["a 0", "origin 0"]);
 });
 
 test("an owner tries the holders before the under store", async () => {
