@@ -485,3 +485,18 @@ test("a silent participant with a head start does not hold up the others", () =>
   for (let ms = 0; ms <= claimLimits.quietMs + 200; ms += 100) claims.report(report(b), ms);
   assert.ok(claimsOf(claims, b).length > 0);
 });
+
+test("the only participant gets the blocks that a worker which has left does not deliver", () => {
+  const claims = table();
+  claims.report(report(a, [], { alone: "asks" }), 0);
+  claims.report(report(a, [0, 1, 2], { alone: "reads" }), 1);
+  claims.report(report(a, [0, 1, 2], { leaves: true }), 2);
+  claims.report(report(b, [], { alone: "asks" }), 3);
+  assert.deepEqual([claims.update(0).isAlone, claimsOf(claims, a)], [true, [0, 1, 2]]);
+  // The first loss frees all three, but the participant still knows their old claimant.
+  for (const block of [0, 1]) claims.report(report(b, [], { alone: "reads", lost: [[block, a]] }), 4);
+  assert.deepEqual(claimsOf(claims, b), [0, 1]);
+  // A block that it could not read itself does not come straight back.
+  claims.report(report(b, [], { alone: "reads", lost: [[0, b]] }), 5);
+  assert.deepEqual(claimsOf(claims, b), [1]);
+});

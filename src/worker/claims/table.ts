@@ -239,7 +239,12 @@ export class ClaimTable {
     this.#awaited?.delete(report.worker);
     const isOld = participant.session === report.session && report.sequence < participant.sequence;
     if (!isOld) this.#take(report, participant, nowMs);
-    for (const [block, claimant] of report.lost) this.#lost(block, claimant, participant, nowMs);
+    for (const [block, claimant] of report.lost) {
+      this.#lost(block, claimant, participant, nowMs);
+      // Nothing is granted during a head start, and a worker does not choose a block for which it knows a claimant.
+      const isStuck = participant === this.#headStart.chooser && claimant !== participant.worker;
+      if (isStuck && this.#again.has(block)) this.#wanted.add(block);
+    }
     this.tick(nowMs);
   }
 
