@@ -500,3 +500,14 @@ test("the only participant gets the blocks that a worker which has left does not
   claims.report(report(b, [], { alone: "reads", lost: [[0, b]] }), 5);
   assert.deepEqual(claimsOf(claims, b), [1]);
 });
+
+test("a finished worker that has freed the file is waited for once, not for each block", () => {
+  const claims = table(2);
+  const all = Array.from({ length: blockCount }, (_, block) => block);
+  claims.report(report(a, all, { done: true }), 0);
+  for (let ms = 0; ms <= claimLimits.unreachableClaimantMs; ms += 100) {
+    assert.deepEqual(claimsOf(claims, a), all);
+    claims.report(report(b, [], { lost: [[0, a]] }), ms);
+  }
+  assert.deepEqual([claimsOf(claims, a), claims.claimant(0)], [[], b]);
+});

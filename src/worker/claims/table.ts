@@ -501,6 +501,8 @@ export class ClaimTable {
     const sinceMs = this.#unreachableClaims.get(block) ?? nowMs;
     this.#unreachableClaims.set(block, sinceMs);
     if (claimant.quiet || nowMs - sinceMs < this.#limits.unreachableClaimantMs + 2 * this.#lateness.at(nowMs)) return;
+    // A finished worker reports no more, and may have freed the file. What it still has is found outside the table.
+    if (claimant.done) return this.drop(named);
     const isClaimed = claimant.claims.has(block);
     claimant.have.delete(block as BlockIndex);
     const holder = this.#holder(block);
