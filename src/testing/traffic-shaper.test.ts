@@ -117,6 +117,17 @@ test("a team's later start gets about half of the link, although the earlier one
     for (const share of link.run(6000, first, second)) assertWithin(share, 1 / 3, 2 / 3, "a start");
   }));
 
+test("a third team's hanging start does not end the limit for the second team", () => {
+  const link = new Link(1e5);
+  link.begin(startOf("a"), 32);
+  link.run(2000);
+  const second = link.begin(startOf("b"), 4);
+  link.run(1000);
+  link.begin(startOf("c"), 4, 0);
+  link.run(1000);
+  assertWithin(link.run(10_000, second)[0], 1 / 3, 2 / 3, "the second start");
+});
+
 test("a start that is slow for another reason keeps its rate, and leaves most of the rest to others", () =>
   onRandomLinks((link, rate, connections, random) => {
     const other = link.begin(random.float() < 0.5 ? prefetch : startOf("a"), connections());

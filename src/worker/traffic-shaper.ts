@@ -3,7 +3,7 @@
  * which transfer begins next, and TCP would then divide a link by connections.
  *
  * Transfers form flows. Prefetches are slowed while a reader or a start moves bytes. A team's start is slowed to the rate
- * of another team's later one, whose new connections would get little of a saturated link. Either limit lasts only while
+ * of other teams' later ones, whose new connections would get little of a saturated link. Either limit lasts only while
  * it helps (throttle.ts). Readers are never slowed. No transfer is aborted or stops completely, so no byte is sent twice,
  * and no source looks dead.
  */
@@ -163,9 +163,11 @@ export class TrafficShaper {
   #aheadOf(flow: Flow, active: readonly Flow[], elapsedMs: number): Ahead | undefined {
     if (flow.kind === "free") return undefined;
     if (flow.kind === "start") {
-      let latest = flow;
-      for (const other of active) if (other.kind === "start" && other.sinceMs > latest.sinceMs) latest = other;
-      return latest === flow ? undefined : { bytes: latest.bytes, share: 1, rateBefore: undefined };
+      const later = active.filter(({ kind, sinceMs }) => kind === "start" && sinceMs > flow.sinceMs);
+      if (later.length === 0) return undefined;
+      const moving = later.filter(({ bytes }) => bytes > 0);
+      const bytes = moving.reduce((sum, other) => sum + other.bytes, 0);
+      return { bytes, share: 1 / Math.max(1, moving.length), rateBefore: undefined };
     }
     const awaited = active.filter(({ kind }) => kind !== "prefetch");
     const elsewhere = flow.store === undefined ? undefined : this.#deps.awaitedElsewhere?.(flow.store);
