@@ -3,17 +3,17 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { type TestContext, test } from "node:test";
-import { noEngines } from "../../base/models/engine-counts.ts";
-import { versionBefore } from "../../base/models/version-identity.ts";
-import { baseName, type Path } from "../../base/path.ts";
-import { connect, type HeadpondClient } from "../../client/connect.ts";
-import { revisionsKeptMax } from "../../namespace/command.ts";
-import { encodeCommand } from "../../namespace/command-codec.ts";
-import { clusterWithClient } from "../../testing/fixtures/published.ts";
-import { type Files, tensor } from "../../testing/integrity/version-table.ts";
-import { FollowingFleet } from "../../testing/sites/following-fleet.ts";
-import { read } from "../../testing/under-stores/registry-cluster.ts";
-import { digestOf } from "../models/commits.ts";
+import { noEngines } from "../base/models/engine-counts.ts";
+import { versionBefore } from "../base/models/version-identity.ts";
+import { baseName, type Path } from "../base/path.ts";
+import { connect, type HeadpondClient } from "../client/connect.ts";
+import { digestOf } from "../master/models/commits.ts";
+import { revisionsKeptMax } from "../namespace/command.ts";
+import { encodeCommand } from "../namespace/command-codec.ts";
+import { clusterWithClient } from "./fixtures/published.ts";
+import { type Files, tensor } from "./integrity/version-table.ts";
+import { FollowingFleet } from "./sites/following-fleet.ts";
+import { read } from "./under-stores/registry-cluster.ts";
 
 const series = "/models/acme/chat";
 const prod = `${series}@prod`;
