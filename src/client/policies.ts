@@ -35,9 +35,11 @@ export class Policies {
     this.#masters = masters;
   }
 
-  /** Lists the policies, with each one's model count and problems. */
-  async list(options: CallOptions = {}): Promise<readonly PolicyStatus[]> {
-    return (await this.#masters.call(methods.policies, {}, { ...options, readOnly: true })).policies;
+  /** Lists the policies, or only the one with `name`, with each one's model count and problems. */
+  async list({ name, ...options }: CallOptions & { readonly name?: string } = {}): Promise<readonly PolicyStatus[]> {
+    const { policies } = await this.#masters.call(methods.policies, defined({ name }), { ...options, readOnly: true });
+    // An older master sends all.
+    return policies.filter((policy) => policy.name === (name ?? policy.name));
   }
 
   /**
@@ -63,9 +65,16 @@ export class Policies {
     await this.#masters.call(methods.removePolicy, { name }, options);
   }
 
-  /** Dry run: returns what the policies would do now, optionally with one policy added or removed. */
+  /**
+   * Dry run: returns what the policies would do now, optionally with one policy added or removed. `onlyItsModels` leaves
+   * out the models that `policy` does not concern.
+   */
   plan(
-    change: { readonly policy?: Policy & { readonly name: string }; readonly without?: string } = {},
+    change: {
+      readonly policy?: Policy & { readonly name: string };
+      readonly without?: string;
+      readonly onlyItsModels?: boolean;
+    } = {},
     options: CallOptions = {},
   ): Promise<PolicyPlan> {
     const request = { ...change, ...defined({ policy: change.policy && withTeams(change.policy) }) };

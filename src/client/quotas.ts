@@ -22,9 +22,17 @@ export class Quotas {
     return (await this.#masters.call(methods.quotas, request, { ...options, readOnly: true })).quotas;
   }
 
-  /** `limit` applies on each worker: `200GiB`, `40%` of its cache, or `unlimited`. Returns the new list. */
-  async set(team: string, limit: string, options: CallOptions = {}): Promise<readonly QuotaStatus[]> {
-    return (await this.#masters.call(methods.setQuota, { team, limit }, { ...options, retryUnknown: true })).quotas;
+  /**
+   * `limit` applies on each worker: `200GiB`, `40%` of its cache, or `unlimited`. Returns the new list. With `isBrief`, that
+   * may leave out the other teams.
+   */
+  async set(
+    team: string,
+    limit: string,
+    { isBrief, ...options }: CallOptions & { readonly isBrief?: boolean } = {},
+  ): Promise<readonly QuotaStatus[]> {
+    const request = { team, limit, ...(isBrief === true && { isBrief }) };
+    return (await this.#masters.call(methods.setQuota, request, { ...options, retryUnknown: true })).quotas;
   }
 
   /** Removes a team's own quota, if it has one. Returns the new list. */

@@ -317,7 +317,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     versions: settled((request, context) => services.policies.versions(request, context)),
     planPrune: settled((request, context) => services.pruning.plan(request, context)),
     pruneVersions: settled((request, context) => services.pruning.delete(request, context)),
-    policies: settled((_request, context) => services.policies.list(context.signal)),
+    policies: settled((request, context) => services.policies.list(request, context)),
     setPolicy: change((request, context) => services.policies.set(request, context)),
     removePolicy: change((request, context) => services.policies.remove(request, context)),
     sites: read(() => services.sites.status()),

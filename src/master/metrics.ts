@@ -191,7 +191,7 @@ export function addMasterMetrics(context: MasterContext, parts: Components): voi
   limit("headpond_master_origin_limit_bytes_per_second", "Cluster-wide origin bandwidth limit", "bytesPerSecond");
   limit("headpond_master_origin_limit_requests", "Cluster-wide limit of concurrent origin reads", "requests");
   addEgressMetrics(context, parts);
-  metrics.gauge("headpond_master_policies", "Policies of models", () => rollouts.policies.rules().length);
+  metrics.gauge("headpond_master_policies", "Policies of models", () => rollouts.policies.rules.size);
   metrics.totalVector(
     "headpond_master_versions_total",
     "Model versions under a policy that were published, became READY on all targets, or failed to load",

@@ -10,7 +10,7 @@ import { mainName } from "../base/models/aliases.ts";
 import { hubRootDefault, seriesOf } from "../base/models/model-roots.ts";
 import type { SiteRollout } from "../base/models/policies.ts";
 import type { FileSelection } from "../base/models/selection-schema.ts";
-import type { Path } from "../base/path.ts";
+import { type Path, rootPath } from "../base/path.ts";
 import { HttpServer } from "../io/http/server.ts";
 import type { MasterMethods } from "../rpc/master-service.ts";
 import { masterService } from "../rpc/master-service.ts";
@@ -38,7 +38,7 @@ import { makePins } from "./pins/make-pins.ts";
 import { AliasStore } from "./policies/alias-store.ts";
 import { HomeMirror } from "./policies/home-mirror.ts";
 import { makeRollouts } from "./policies/make-rollouts.ts";
-import { governing, ownedRules } from "./policies/policy-store.ts";
+import type { PreparedOffers } from "./policies/model-evaluator.ts";
 import { SelectionStore } from "./policies/selection-store.ts";
 import { Quotas } from "./quotas/quotas.ts";
 import { makeReplication } from "./replication/make-replication.ts";
@@ -94,17 +94,14 @@ export function makeMaster(context: MasterContext) {
       rejectedCommitOf: (path): string | undefined =>
         rejectedBy(aliases.names.of(seriesOf(path, hubRoot))).findLast((each) => each.path === path)?.commit,
       wanted: (): Path[] => [
-        ...aliases.byTarget(true).keys(),
+        ...aliases.all().map(({ target }) => target.path),
         ...(leads() ? [...jobs.active(), ...jobs.ended()] : []).map(({ path }) => path),
       ],
       selections: (isForMany): ((model: Path) => FileSelection[]) => {
         const loaded = isForMany ? selections.snapshot() : (model: Path) => selections.of(model);
-        const rules = rollouts.policies.rules();
-        if (!rules.some(({ policy }) => policy.selection !== undefined)) return loaded;
+        const { rules } = rollouts.policies;
         return (model) => [
-          ...[governing(model, rules)?.rule, ...ownedRules(model, rules)].flatMap(
-            (rule) => rule?.policy.selection ?? [],
-          ),
+          ...[rules.governing(model)?.rule, ...rules.owned(model)].flatMap((rule) => rule?.policy.selection ?? []),
           ...loaded(model),
         ];
       },
@@ -139,7 +136,11 @@ export function makeMaster(context: MasterContext) {
   const isRemoved = (path: Path): boolean =>
     namespace.find(path) === undefined || namespace.intentAbove(path)?.kind === "remove";
   const aliases: AliasStore = new AliasStore({ ...state, isRemoved }, mirror);
-  const engines = new EngineTable({ ...core, aliases, onChange: (): void => rollouts.controller.onWorkloadsChanged() });
+  const engines = new EngineTable({
+    ...core,
+    aliases,
+    onChange: (model): void => rollouts.controller.noteChange(model),
+  });
   const rollouts = makeRollouts({
     ...core,
     ...models,
@@ -156,7 +157,14 @@ export function makeMaster(context: MasterContext) {
     orders,
     workloads: { of: (model) => [...workloads.of(model), ...engines.rows(model)] },
     mirror,
-    withinQuotas: (decisions, isBinding) => quotas.restrict(decisions, isBinding),
+    withinQuotas: (decisions, within, signal) => quotas.restrict(decisions, within, signal),
+    chargeQuotas: (series, decisions) => quotas.charge(series, decisions),
+    offers: {
+      paths: (): readonly Path[] => follow.desired.paths(),
+      prepare: (directory, decisions, signal): Promise<PreparedOffers> =>
+        follow.desired.prepare(directory, decisions, signal),
+      markComplete: (paths): void => follow.desired.markComplete(paths),
+    },
     sites: {
       sharing: (series): string[] => follow.tracker.sharing(series),
       rolloutsOf: (wanted, policy): SiteRollout[] => follow.tracker.rolloutsOf(wanted, policy),
@@ -172,7 +180,7 @@ export function makeMaster(context: MasterContext) {
     pins,
     demands: rollouts.controller,
     indexedCount: () => layers.layerIndexes.endedCount,
-    spreadOf: (path) => governing(path, rollouts.policies.rules())?.rule.spread,
+    spreadOf: (path) => rollouts.policies.rules.governing(path)?.rule.spread,
   });
   const forgotten = new ForgottenWorkers(state, registry);
   const absent = new AbsentWorkers({ ...core, forgotten, deleted, settled: () => orders.settled });
@@ -185,18 +193,18 @@ export function makeMaster(context: MasterContext) {
       models.separated.workerLive(worker);
       jobs.workerLive(worker);
       replication.manager.workerLive();
-      rollouts.controller.noteChange();
+      rollouts.controller.noteChange(rootPath);
     },
     onLost: (worker) => {
       orders.pushListSoon();
       jobs.workerLost(worker);
       replication.manager.workerLost();
-      rollouts.controller.noteChange();
+      rollouts.controller.noteChange(rootPath);
     },
     onRezoned: () => orders.pushListSoon(),
     isForgotten: (worker) => forgotten.has(worker),
   });
-  workloads.onChange(() => rollouts.controller.onWorkloadsChanged());
+  workloads.onChange((model) => rollouts.controller.noteChange(model));
   sync.onMoved(() => pins.checkAll());
   const self = { software: version, role: "master" as const, name: id, clusterId };
   const hooks = makeHooks({
@@ -227,7 +235,8 @@ export function makeMaster(context: MasterContext) {
     aliases,
     mirror,
     refresh: hooks.refresh,
-    onApplied: () => rollouts.controller.wake(),
+    wakeRollouts: () => rollouts.controller.wakeNow(),
+    onModelChanged: (path) => rollouts.controller.wake(path),
     hubRoot: hubRoot ?? hubRootDefault,
     handlers: (): Handlers<MasterMethods> => services.unguarded,
     settled: () => orders.settled,

@@ -89,7 +89,10 @@ export function addPolicy({ program, signal }: Commands): void {
       const before = await policyToPatch(context, name, flags, signal);
       const { policy, isEverything } = await policyOf(context, flags, before);
       const client = context.client();
-      const plan = await client.policies.plan({ policy: { name, ...policy } }, { signal });
+      const plan = await client.policies.plan(
+        { policy: { name, ...policy }, onlyItsModels: flags["plan"] !== true },
+        { signal },
+      );
       if (policy.to !== undefined) {
         const { workers } = await client.cluster({ signal });
         const warning = emptySelectionWarning(policy.to, workers);
@@ -175,7 +178,7 @@ async function policyToPatch(
       "required option '--match <pattern...>' not specified: to change an existing policy, add --patch",
     );
   }
-  const stored = (await context.client().policies.list({ signal })).find((policy) => policy.name === name);
+  const [stored] = await context.client().policies.list({ name, signal });
   if (stored !== undefined) return stored;
   throw new HeadpondError(
     "not-found",

@@ -31,7 +31,7 @@ export function addQuota({ program, signal }: Commands): void {
     .argument("<team>", teamHelp)
     .argument("<limit>", "A size, a percentage of each worker's cache, or unlimited")
     .run(signal, async (context, _flags, team: string, limit: string) => {
-      show(context, await context.client().quotas.set(team, limit, { signal }));
+      show(context, await context.client().quotas.set(team, limit, { signal, isBrief: !context.output.json }));
       if (!(await context.client().identify({}, { signal })).isOn) {
         context.output.note("access control is off, so only the volumes and CachedModels of Kubernetes have a team");
       }

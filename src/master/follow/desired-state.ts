@@ -1,215 +1,209 @@
-/** Computes, at home, the state that each site should have. It derives from the journal, so any leader gives the same. */
+/**
+ * Keeps, at home, the state that each site should have. It derives from the journal, so any leader gives the same. A model
+ * is read when the loop of rollouts evaluates it, so a change costs only the entries that it concerns.
+ */
 
 import { defined } from "../../base/defined.ts";
-import type { FileDescriptor } from "../../base/file.ts";
 import { getOrCreate } from "../../base/maps.ts";
-import { type HomeEntry, homeStateFormat } from "../../base/models/home-state.ts";
-import { isHubMount, parseHubUri } from "../../base/models/hub-uri.ts";
+import { type HomeEntry, homeStateFormat, homeStateLimits } from "../../base/models/home-state.ts";
 import { drivesSite, type StoredPolicy, teamOfPolicy } from "../../base/models/policies.ts";
-import { baseName, isWithin, type Path, parentPath, relativePath, rootPath } from "../../base/path.ts";
-import { showsTags } from "../../base/repository-mounts.ts";
-import type { Clock } from "../../io/clock.ts";
-import { registriesLevel } from "../../namespace/feature-level.ts";
-import { etagOf } from "../../under-store/cluster/contents.ts";
-import type { Leadership } from "../leader/leadership.ts";
-import { digestOf } from "../models/commits.ts";
-import { committedFiles } from "../models/committed-files.ts";
-import type { ModelFinder } from "../models/model-finder.ts";
-import type { VersionDirectories } from "../models/version-directories.ts";
-import type { AliasStore } from "../policies/alias-store.ts";
+import { isWithin, type Path } from "../../base/path.ts";
+import { PathMap } from "../../base/path-index.ts";
+import { randomId } from "../../io/crypto/random-secret.ts";
 import { entryKeys } from "../policies/home-mirror.ts";
 import type { Rollouts } from "../policies/make-rollouts.ts";
-import type { Rule } from "../rollout/versions.ts";
-import { restAfter } from "../state/loop.ts";
+import type { PreparedOffers, SiteOffers } from "../policies/model-evaluator.ts";
+import type { Decision } from "../rollout/decisions.ts";
 import type { Terms } from "../state/term.ts";
-import type { TimeSlices } from "../state/time-slices.ts";
-import { type Buckets, bucketsOf, tagged, tagOf } from "./buckets.ts";
+import { Buckets, tagged, tagOf } from "./buckets.ts";
 import { inFormat } from "./earlier-formats.ts";
-import { type ModelAtHome, modelForSite, offerOf } from "./model-for-site.ts";
-
-/** The longest pause after a snapshot. */
-const restMsMax = 3000;
+import { HomeModels, type HomeModelsDependencies } from "./home-models.ts";
+import { type ModelAtHome, modelForSite } from "./model-for-site.ts";
 
 export type Site = { readonly name: string; readonly paths: readonly Path[] };
 
-type Files = { readonly path: Path; readonly commit: string; readonly files: readonly FileDescriptor[] };
-type Snapshot = {
-  readonly rules: readonly Rule[];
-  readonly models: ReadonlyMap<Path, ModelAtHome>;
+export type SiteState = { readonly isRestored: boolean } & (
+  | { readonly isComplete: true; readonly buckets: Buckets }
+  | { readonly isComplete: false; changesAfter(cursor: string): { entries: HomeEntry[]; cursor: string } }
+);
+
+/** `entries`: its distinct projections, which sites share. */
+type Offer = {
+  readonly model: ModelAtHome;
   readonly epoch: string | undefined;
-  /** The sites for which a name has a version of its own. */
-  readonly singledOut: ReadonlySet<string>;
-  /** Other sites with the same paths and policies share a result. */
-  readonly projections: Map<string, Promise<Buckets>>;
+  readonly entries: Map<string, HomeEntry>;
 };
 
-export type DesiredStateDependencies = {
+/** The state of one site, apart from what has changed since it last asked. */
+type Projection = {
+  readonly site: Site;
+  readonly format: number;
+  readonly buckets: Buckets;
+  readonly changedPolicies: Set<string>;
+  readonly changedModels: Set<Path>;
+};
+
+export type DesiredStateDependencies = HomeModelsDependencies & {
   readonly terms: Terms;
-  readonly rollouts: Pick<Rollouts, "decider" | "policies" | "restore" | "earlier">;
-  readonly aliases: Pick<AliasStore, "names">;
+  readonly rollouts: Pick<Rollouts, "policies">;
+  /** The sites that have joined and are not revoked. */
+  readonly sites: () => readonly Site[];
+  /** Has the loop of rollouts look for events, such as a site that has joined. */
+  readonly wakeRollouts: () => void;
   readonly clusterId: string;
-  readonly finder: Pick<ModelFinder, "select">;
-  readonly versionDirectories: Pick<VersionDirectories, "main">;
-  readonly namespace: Leadership["namespace"];
-  readonly slices: Pick<TimeSlices, "forEach" | "pauseIfDue">;
-  readonly clock: Clock;
   readonly closing: AbortSignal;
 };
 
 class TermState {
-  /** One of an earlier term could undo what another leader has sent since. */
-  snapshot: Promise<Snapshot> | undefined;
-  namespaceVersion = -1;
-  /** Monotonic time of the earliest next snapshot. */
-  nextMs = 0;
+  readonly id = randomId();
+  readonly offers = new PathMap<Offer>();
+  /** By site. */
+  readonly projections = new Map<string, Projection>();
+  /** The directories of which `offers` has every model. */
+  complete: readonly Path[] = [];
+  /** The models that events have changed while a site's directories were not complete, oldest first, with their numbers. */
+  readonly recent = new Map<Path, number>();
+  recentCount = 0;
 }
 
-export class DesiredState {
+export class DesiredState implements SiteOffers {
   readonly #deps: DesiredStateDependencies;
-  readonly #listings = new WeakMap<readonly FileDescriptor[], string>();
+  readonly #models: HomeModels;
   readonly #state: () => TermState;
 
   constructor(dependencies: DesiredStateDependencies) {
     this.#state = dependencies.terms.local(() => new TermState());
     this.#deps = dependencies;
+    this.#models = new HomeModels(dependencies);
+    dependencies.rollouts.policies.onChange((before, after) => {
+      for (const { changedPolicies } of this.#state().projections.values())
+        changedPolicies.add((after ?? before)?.policy.name ?? "");
+    });
+  }
+
+  paths(): readonly Path[] {
+    const state = this.#state();
+    const sites = this.#deps.sites();
+    const paths = [...new Set(sites.flatMap((site) => site.paths))];
+    // Nothing keeps the others current.
+    state.complete = state.complete.filter((path) => paths.includes(path));
+    for (const name of state.projections.keys())
+      if (!sites.some((site) => site.name === name)) state.projections.delete(name);
+    return paths;
+  }
+
+  markComplete(paths: readonly Path[]): void {
+    const state = this.#state();
+    state.complete = paths;
+    if (this.#isComplete(this.paths())) state.recent.clear();
+  }
+
+  async prepare(directory: Path, decisions: readonly Decision[], signal: AbortSignal): Promise<PreparedOffers> {
+    const [state, paths] = [this.#state(), this.paths()];
+    const { epoch } = this.#deps.rollouts.restore;
+    const isShared = paths.some((root) => isWithin(directory, root) || isWithin(root, directory));
+    const models = isShared ? await this.#models.within(directory, decisions, signal) : new Map<Path, ModelAtHome>();
+    const commit = (isAfterEvent: boolean): void => {
+      for (const path of new Set([...state.offers.paths.within(directory), ...models.keys()])) {
+        const model = models.get(path);
+        state.offers.set(path, model && { model, epoch, entries: new Map() });
+        for (const { changedModels } of state.projections.values()) changedModels.add(path);
+        if (!isAfterEvent || this.#isComplete(paths)) continue;
+        state.recent.delete(path);
+        state.recent.set(path, ++state.recentCount);
+      }
+    };
+    return { models: [...models.keys()], commit };
   }
 
   /** `format`: that of the site's request. */
-  async of(site: Site, format = 1): Promise<Buckets & { readonly isRestored: boolean }> {
-    const snapshot = await this.#current();
-    const rules = snapshot.rules.filter(({ policy }) => drivesSite(policy, site.name));
-    const known = Math.min(format, homeStateFormat);
-    const own = snapshot.singledOut.has(site.name) && site.name;
-    const key = JSON.stringify([site.paths, rules.map(({ policy }) => policy.name), own, known]);
-    const buckets = await getOrCreate(snapshot.projections, key, () => this.#project(snapshot, site, rules, known));
-    return { ...buckets, isRestored: snapshot.epoch !== undefined };
-  }
-
-  #current(): Promise<Snapshot> {
-    const { namespace, clock } = this.#deps;
-    const state = this.#state();
-    const nowMs = clock.monotonicMs();
-    const hasChanged = namespace.version !== state.namespaceVersion;
-    const isDue = hasChanged && nowMs >= state.nextMs;
-    if (state.snapshot !== undefined && !isDue) return state.snapshot;
-    state.namespaceVersion = namespace.version;
-    state.nextMs = Number.POSITIVE_INFINITY;
-    state.snapshot = this.#take().then(
-      (snapshot) => {
-        state.nextMs = clock.monotonicMs() + Math.min(restMsMax, restAfter(clock.monotonicMs() - nowMs, "awaited"));
-        return snapshot;
-      },
-      (error: unknown) => {
-        state.snapshot = undefined;
-        throw error;
-      },
-    );
-    return state.snapshot;
-  }
-
-  async #take(): Promise<Snapshot> {
-    const { rollouts, finder, versionDirectories, namespace, slices, closing } = this.#deps;
-    const rules = rollouts.policies.rules();
-    const names = this.#deps.aliases.names.all();
-    const { epoch } = rollouts.restore;
-    const models = new Map<Path, ModelAtHome>();
-    const modelAt = (series: Path): ModelAtHome =>
-      getOrCreate(models, series, () => ({ path: series, versions: new Map(), rollouts: [], names: [] }));
-    const rooted = new Set(namespace.mounts().flatMap(({ path, root }) => (root === undefined ? [] : path)));
-    const add = (series: Path, version: Files & { readonly isCurrent?: boolean; readonly contents?: string }): void => {
-      const { path, commit } = version;
-      const isOverwritten = version.isCurrent === false && path !== series;
-      if (rooted.has(series) && namespace.featureLevel >= registriesLevel) modelAt(series).keepsCommits = true;
-      const whole = isOverwritten ? { ...version, files: committedFiles(namespace, path, commit) } : version;
-      const { contents = rollouts.earlier.contentsIn(version) } = version;
-      modelAt(series).versions.set(`${commit} ${path}`, {
-        path,
-        commit,
-        listing: this.#listingOf(whole),
-        contents,
-        ...(isOverwritten && { isOverwritten }),
-      });
-    };
-    for (const state of names) modelAt(state.series).names.push(state);
-    for (const mount of namespace.mounts()) {
-      if (isHubMount(mount) && parseHubUri(mount.uri).repository?.kind === "model")
-        modelAt(mount.path).isFromHub = true;
-      if (showsTags(mount)) modelAt(mount.path).hasTags = true;
+  async of(site: Site, format = 1): Promise<SiteState> {
+    const { rollouts, slices, closing, wakeRollouts } = this.#deps;
+    const projection = this.#projectionOf(site, Math.min(format, homeStateFormat));
+    const { buckets, changedPolicies, changedModels } = projection;
+    const isRestored = rollouts.restore.epoch !== undefined;
+    if (!this.#isComplete(site.paths)) {
+      wakeRollouts();
+      return { isComplete: false, isRestored, changesAfter: (cursor) => this.#changesAfter(cursor, projection) };
     }
-    await slices.forEach(
-      await rollouts.decider.decide(closing, { rules }),
-      (decision) => {
-        const { versions, rollout } = offerOf(decision, models.get(decision.series)?.names ?? []);
-        for (const version of versions) add(decision.series, version);
-        if (rollout !== undefined) modelAt(decision.series).rollouts.push(rollout);
-      },
-      closing,
-    );
-    const onlyMain = async (series: Path): Promise<string[]> => {
-      const main = await versionDirectories.main(series);
-      return main === undefined ? [] : [baseName(main)];
-    };
-    const found = (await finder.select(rootPath, onlyMain, closing)).filter(({ isFragment }) => isFragment !== true);
-    const mains = new Map<Path, Path | undefined>();
-    for (const series of new Set(found.map(({ path }) => parentPath(path) ?? path))) {
-      mains.set(series, await versionDirectories.main(series));
-      await slices.pauseIfDue();
+    rollouts.policies.refresh();
+    // Another request of the site may do the same, so a path stays until its entry is current.
+    while (changedPolicies.size + changedModels.size > 0) {
+      const updatePolicy = (name: string): void => {
+        buckets.set(entryKeys.policy(name), this.#policyEntry(name, projection));
+        changedPolicies.delete(name);
+      };
+      const updateModel = (path: Path): void => {
+        buckets.set(entryKeys.model(path), this.#modelEntry(path, projection));
+        changedModels.delete(path);
+      };
+      await slices.forEach(changedPolicies, updatePolicy, closing);
+      await slices.forEach(changedModels, updateModel, closing);
     }
-    await slices.forEach(
-      found,
-      (model) => {
-        if (models.get(model.path)?.isFromHub === true) add(model.path, model);
-        const series = parentPath(model.path) ?? model.path;
-        if (mains.get(series) !== model.path) return;
-        add(series, model);
-        const isSinceRestore =
-          epoch !== undefined && model.files.some(({ modifiedMs }) => rollouts.restore.isSince(modifiedMs));
-        modelAt(series).main = { path: model.path, isSinceRestore };
-      },
-      closing,
-    );
-    const singledOut = new Set(names.flatMap(({ sites }) => sites.map(({ site }) => site)));
-    return { rules, models, epoch, singledOut, projections: new Map() };
+    return { isComplete: true, isRestored, buckets };
   }
 
-  async #project(
-    { models, epoch }: Snapshot,
-    { name: site, paths }: Site,
-    rules: readonly Rule[],
-    format: number,
-  ): Promise<Buckets> {
-    const isShared = ({ path }: { readonly path: Path }): boolean => paths.some((root) => isWithin(path, root));
+  #isComplete(paths: readonly Path[]): boolean {
+    return paths.every((path) => this.#state().complete.includes(path));
+  }
+
+  #projectionOf(site: Site, format: number): Projection {
+    const { projections, offers } = this.#state();
+    const known = projections.get(site.name);
+    if (known?.format === format && known.site.paths.join() === site.paths.join()) return known;
+    const changedPolicies = new Set(this.#deps.rollouts.policies.rules.all().map(({ policy }) => policy.name));
+    const projection = { site, format, buckets: new Buckets(), changedPolicies, changedModels: new Set(offers.keys()) };
+    projection.buckets.set(entryKeys.paths, tagged(inFormat({ key: entryKeys.paths, paths: [...site.paths] }, format)));
+    projections.set(site.name, projection);
+    return projection;
+  }
+
+  /** A deleted model waits for the whole state, and so does everything after a restore. */
+  #changesAfter(cursor: string, projection: Projection): { entries: HomeEntry[]; cursor: string } {
+    const { id, recent } = this.#state();
+    const [term, text] = cursor.split(" ");
+    let last = term === id ? Number(text) : 0;
     const entries: HomeEntry[] = [];
-    const add = (entry: Omit<HomeEntry, "tag">): void => void entries.push(tagged(inFormat(entry, format)));
-    add({ key: entryKeys.paths, paths: [...paths] });
-    const names = new Set<string>();
-    for (const { policy, patterns } of rules) {
-      const own = patterns.filter(({ base }) => paths.some((root) => isWithin(base, root) || isWithin(root, base)));
-      if (own.length === 0) continue;
-      names.add(policy.name);
-      const match = own.map(({ text }) => text);
-      const team = teamOfPolicy(policy);
-      add({ key: entryKeys.policy(policy.name), ...defined({ team }), policy: forSite(policy, match) });
+    for (const [path, number] of this.#deps.rollouts.restore.epoch === undefined ? recent : []) {
+      if (number <= last || entries.length >= homeStateLimits.entriesPerReply) continue;
+      last = number;
+      const entry = this.#modelEntry(path, projection);
+      const policies = entry?.model?.policies.flatMap(({ name }) => this.#policyEntry(name, projection) ?? []) ?? [];
+      if (entry !== undefined) entries.push(...policies, entry);
     }
-    const audience = { site, isShared, policies: names, epoch };
-    const cluster = tagOf(this.#deps.clusterId);
-    const visit = (atHome: ModelAtHome): void => {
-      const model = isShared(atHome) ? modelForSite(atHome, audience) : undefined;
-      if (model === undefined) return;
-      add({ key: entryKeys.model(model.path), model: { ...model, epoch: cluster } });
-    };
-    await this.#deps.slices.forEach(models.values(), visit, this.#deps.closing);
-    return bucketsOf(entries);
+    return { entries, cursor: `${id} ${last}` };
   }
 
-  #listingOf({ path, files }: Files): string {
-    return getOrCreate(this.#listings, files, () => {
-      const named = files.map((file) => ({
-        path: relativePath(file.path, path),
-        file: { ...file, etag: etagOf(file) },
-      }));
-      return digestOf(named);
-    });
+  /** The patterns of a policy that the site gets. */
+  #patternsFor(name: string, site: Site): string[] {
+    const rule = this.#deps.rollouts.policies.rules.get(name);
+    if (rule === undefined || !drivesSite(rule.policy, site.name)) return [];
+    return rule.patterns
+      .filter(({ base }) => site.paths.some((root) => isWithin(base, root) || isWithin(root, base)))
+      .map(({ text }) => text);
+  }
+
+  #policyEntry(name: string, { site, format }: Projection): HomeEntry | undefined {
+    const { policy } = this.#deps.rollouts.policies.rules.get(name) ?? {};
+    const match = this.#patternsFor(name, site);
+    if (policy === undefined || match.length === 0) return undefined;
+    const team = teamOfPolicy(policy);
+    return tagged(
+      inFormat({ key: entryKeys.policy(name), ...defined({ team }), policy: forSite(policy, match) }, format),
+    );
+  }
+
+  #modelEntry(path: Path, { site, format }: Projection): HomeEntry | undefined {
+    const offer = this.#state().offers.get(path);
+    const isShared = (each: { readonly path: Path }): boolean => site.paths.some((root) => isWithin(each.path, root));
+    if (offer === undefined || !isShared(offer.model)) return undefined;
+    const names = offer.model.rollouts.map(({ policy }) => policy.name);
+    const policies = new Set(names.filter((name) => this.#patternsFor(name, site).length > 0));
+    const model = modelForSite(offer.model, { site: site.name, isShared, policies, epoch: offer.epoch });
+    if (model === undefined) return undefined;
+    const epoch = tagOf(this.#deps.clusterId);
+    const entry = tagged(inFormat({ key: entryKeys.model(path), model: { ...model, epoch } }, format));
+    return getOrCreate(offer.entries, entry.tag, () => entry);
   }
 }
 

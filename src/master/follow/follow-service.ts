@@ -33,21 +33,25 @@ export class FollowService {
     this.#deps = dependencies;
   }
 
-  async follow({ tags, waitMs, format }: Request<"followHome">, context: RequestContext): Promise<Reply<"followHome">> {
+  async follow(request: Request<"followHome">, context: RequestContext): Promise<Reply<"followHome">> {
     const { siteOf, desired, tracker, leadership, clock, limits } = this.#deps;
+    const { tags, waitMs, format, cursor } = request;
     const untilMs = clock.monotonicMs() + Math.min(waitMs, limits.pollMs);
     for (;;) {
       leadership.requireLeader();
       // Checked each time, because a site may be revoked while it waits.
       const site = siteOf(context);
       const wanted = await desired.of(site, format);
-      const buckets = differingBuckets(wanted, tags);
-      tracker.onCompared(site, buckets.length === 0);
-      if (buckets.length > 0 || clock.monotonicMs() >= untilMs) {
+      const buckets = wanted.isComplete ? differingBuckets(wanted.buckets, tags) : [];
+      const partial = wanted.isComplete || cursor === undefined ? undefined : wanted.changesAfter(cursor);
+      tracker.onCompared(site, wanted.isComplete && buckets.length === 0);
+      // A site that sends no cursor would take a reply without buckets for the whole state.
+      const mayReply = wanted.isComplete || partial !== undefined;
+      if (mayReply && (buckets.length + (partial?.entries.length ?? 0) > 0 || clock.monotonicMs() >= untilMs)) {
         // A deposed leader must not undo what its successor has sent.
         await leadership.barrier({});
         leadership.requireLeader();
-        return { buckets, ...(wanted.isRestored && { isRestored: true }) };
+        return { buckets, ...(wanted.isRestored && { isRestored: true }), ...defined({ partial }) };
       }
       await clock.sleep(limits.tickMs, context.signal);
     }

@@ -5,6 +5,7 @@
 
 import { toHeadpondError } from "../../base/errors.ts";
 import { type HomeBucket, type HomeEntry, homeStateFormat } from "../../base/models/home-state.ts";
+import type { Path } from "../../base/path.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
 import type { SiteReports } from "../../base/status/site-reports.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -15,10 +16,11 @@ import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import { entryKeys, type HomeMirror } from "../policies/home-mirror.ts";
 import { restAfter } from "../state/loop.ts";
 import type { Term, Terms } from "../state/term.ts";
-import { type Buckets, bucketsOf, tagOf } from "./buckets.ts";
+import { Buckets, tagOf } from "./buckets.ts";
 import type { MirrorApplier } from "./mirror-applier.ts";
 import { sendInPages } from "./report-pages.ts";
 import type { CheckedHealth, SiteReporter } from "./site-reporter.ts";
+import type { SiteVersions } from "./site-versions.ts";
 
 export type FollowLimits = {
   /** How long home holds a poll while nothing changes. */
@@ -37,7 +39,7 @@ const callTimeoutMs = 10_000;
 const appliesAtOnce = 8;
 const retryFactorMax = 30;
 const problemsMax = 10;
-/** The queue's key for all policies. Its other keys are those of model entries. */
+/** The queue's key for all policies. Its other keys are those of entries. */
 const policiesKey = "policies";
 
 export type CallHome = <Name extends "followHome" | "reportSite">(
@@ -53,8 +55,9 @@ export type HomeFollowerDependencies = {
   readonly mirror: HomeMirror;
   readonly applier: MirrorApplier;
   readonly reporter: SiteReporter;
-  /** Called after each attempt to apply a change. */
-  readonly onApplied: () => void;
+  readonly versions: SiteVersions;
+  /** Called after each attempt to apply a model. */
+  readonly onModelChanged: (path: Path) => void;
   /** Resolves when workers have reported their caches. */
   readonly settled: () => Promise<void>;
   readonly clock: Clock;
@@ -62,12 +65,14 @@ export type HomeFollowerDependencies = {
   readonly limits: FollowLimits;
 };
 
-type Pending = { dueMs: number; failures: number; error?: string };
+type Pending = { readonly policy?: string | undefined; dueMs: number; failures: number; error?: string };
 
 /** The state of following, from the start of a term or from leaving a home. */
 class Link {
   scope: Term | undefined;
   readonly pending = new Map<string, Pending>();
+  /** The pending models that the site already had. They go before the new ones, of which there may be thousands. */
+  readonly urgent = new Set<string>();
   lastReplyMs = 0;
   error: string | undefined;
   /** Why the last report failed, although home answers polls. */
@@ -79,10 +84,13 @@ class Link {
 
 export class HomeFollower {
   readonly #deps: HomeFollowerDependencies;
+  /** Of the mirror's entries. */
+  readonly #buckets = new Buckets();
   #link = new Link();
 
   constructor(dependencies: HomeFollowerDependencies) {
     this.#deps = dependencies;
+    dependencies.mirror.onChange((before, after) => this.#buckets.set((after ?? before)?.key ?? "", after));
   }
 
   /** Undefined unless this cluster is a site. */
@@ -116,8 +124,8 @@ export class HomeFollower {
 
   /** Asks home now, because the poll may not have heard of a restore yet. */
   async isHomeRestored(): Promise<boolean> {
-    const { home, mirror, terms } = this.#deps;
-    const request = { tags: [...bucketsOf(mirror.entries.all()).tags], waitMs: 0, format: homeStateFormat };
+    const { home, terms } = this.#deps;
+    const request = { tags: this.#own.tags, waitMs: 0, format: homeStateFormat, cursor: "" };
     const reply = await home()?.("followHome", request, { signal: terms.current.signal, timeoutMs: callTimeoutMs });
     return reply?.isRestored === true;
   }
@@ -134,9 +142,14 @@ export class HomeFollower {
     }
   }
 
+  get #own(): Buckets {
+    this.#deps.mirror.refresh();
+    return this.#buckets;
+  }
+
   #poll(scope: Term): void {
-    const { mirror, clock, logger, limits } = this.#deps;
-    let own: Buckets | undefined;
+    const { clock, logger, limits } = this.#deps;
+    let cursor = "";
     /** The first poll after a failure returns at once, to show that the link is back. */
     let waitMs = 0;
     let restMs = 0;
@@ -148,19 +161,14 @@ export class HomeFollower {
         return;
       }
       try {
-        const before = own ?? bucketsOf(mirror.entries.all());
-        own = undefined;
         const options = { signal, timeoutMs: waitMs + callTimeoutMs };
-        const { buckets, isRestored = false } = await home(
-          "followHome",
-          { tags: [...before.tags], waitMs, format: homeStateFormat },
-          options,
-        );
+        const request = { tags: this.#own.tags, waitMs, format: homeStateFormat, cursor };
+        const { buckets, partial, isRestored = false } = await home("followHome", request, options);
         this.#link.lastReplyMs = clock.monotonicMs();
-        if (buckets.length === 0) own = before;
-        await this.#store(buckets, before, signal);
+        await this.#store(buckets, partial?.entries ?? [], signal);
+        cursor = partial?.cursor ?? "";
         // Only a complete copy shows which models are gone.
-        if (buckets.length === 0 && !isRestored && !this.#link.isSwept) {
+        if (buckets.length === 0 && partial === undefined && !isRestored && !this.#link.isSwept) {
           this.#link.isSwept = true;
           await this.#deps.applier.removeOrphans();
         }
@@ -187,26 +195,37 @@ export class HomeFollower {
     if (mirror.paths.length > 0) await mirror.entries.change(key, (now) => now ?? { key, tag: "cut off", repliedMs });
   }
 
-  async #store(buckets: readonly HomeBucket[], before: Buckets, signal: AbortSignal): Promise<void> {
+  async #store(buckets: readonly HomeBucket[], changes: readonly HomeEntry[], signal: AbortSignal): Promise<void> {
     const { mirror } = this.#deps;
     for (const { index, entries } of buckets) {
       const keys = new Set(entries.map(({ key }) => key));
-      for (const gone of (before.entries[index] ?? []).filter(({ key }) => !keys.has(key))) {
-        this.#link.isSwept = false;
+      for (const gone of this.#own.entriesOf(index).filter(({ key }) => !keys.has(key))) {
+        if (gone.model !== undefined) this.#link.isSwept = false;
         await mirror.entries.change(gone.key, () => undefined);
         this.#enqueue(gone);
       }
-      for (const entry of entries) {
-        signal.throwIfAborted();
-        if (mirror.entries.get(entry.key)?.tag === entry.tag) continue;
-        await mirror.entries.change(entry.key, () => entry);
-        this.#enqueue(entry);
-      }
+    }
+    const differing = [...changes, ...buckets.flatMap(({ entries }) => entries)]
+      .map((entry) => ({ entry, before: this.#own.get(entry.key) }))
+      .filter(({ entry, before }) => before?.tag !== entry.tag);
+    const isUrgent = ({ before }: (typeof differing)[number]): boolean => (before?.model?.aliases.length ?? 0) > 0;
+    // A model's `main` depends on its policy.
+    const rank = (each: (typeof differing)[number]): number =>
+      isUrgent(each) ? 0 : each.entry.model === undefined ? 1 : 2;
+    for (const each of differing.sort((a, b) => rank(a) - rank(b))) {
+      signal.throwIfAborted();
+      await mirror.entries.change(each.entry.key, () => each.entry);
+      this.#enqueue(each.entry);
+      if (isUrgent(each)) this.#link.urgent.add(each.entry.key);
     }
   }
 
-  #enqueue({ key, model }: HomeEntry): void {
-    this.#link.pending.set(model === undefined ? policiesKey : key, { dueMs: 0, failures: 0 });
+  #enqueue({ key, model, policy }: HomeEntry): void {
+    this.#link.pending.set((model ?? policy) === undefined ? policiesKey : key, {
+      policy: policy?.name,
+      dueMs: 0,
+      failures: 0,
+    });
     this.#deps.terms.current.notify();
   }
 
@@ -220,12 +239,18 @@ export class HomeFollower {
     const loop = scope.loop("home-changes", { everyMs: limits.tickMs, isDue }, (signal) => {
       // Also at the start, because the previous leader may have journaled a change without applying it.
       const now = servedNow();
-      if (now !== served) for (const entry of mirror.entries.all()) this.#enqueue(entry);
+      if (now !== served)
+        for (const entry of mirror.entries.all()) if (entry.policy === undefined) this.#enqueue(entry);
       served = now;
-      for (const [key, pending] of this.#link.pending) {
-        if (running.size >= appliesAtOnce) break;
-        if (running.has(key) || pending.dueMs > clock.monotonicMs()) continue;
-        void running.run(key, () => this.#applyOne(key, pending, signal)).then(() => loop.wake());
+      const { pending: all, urgent } = this.#link;
+      for (const keys of [urgent, all.keys()]) {
+        for (const key of keys) {
+          if (running.size >= appliesAtOnce) break;
+          const pending = all.get(key);
+          if (pending === undefined) urgent.delete(key);
+          if (pending === undefined || running.has(key) || pending.dueMs > clock.monotonicMs()) continue;
+          void running.run(key, () => this.#applyOne(key, pending, signal)).then(() => loop.wake());
+        }
       }
     });
     scope.onEnd(() => Promise.all(running.values()));
@@ -237,6 +262,7 @@ export class HomeFollower {
     const model = mirror.entries.get(key)?.model;
     try {
       if (key === policiesKey) await applier.applyPolicies();
+      else if (pending.policy !== undefined) await applier.applyPolicy(pending.policy);
       else if (model !== undefined) await applier.applyModel(model, signal);
       // Home may have removed the model meanwhile.
       if (model !== undefined && mirror.entries.get(key) === undefined) this.#link.isSwept = false;
@@ -245,48 +271,60 @@ export class HomeFollower {
       pending.error = `could not apply ${key}: ${toHeadpondError(error).message}`;
       pending.dueMs = clock.monotonicMs() + limits.retryMs * Math.min(retryFactorMax, ++pending.failures);
     }
-    mirror.revision++;
-    this.#deps.onApplied();
+    if (model !== undefined) this.#deps.onModelChanged(model.path);
     this.#deps.terms.current.notify();
   }
 
   #report(scope: Term): void {
-    const { reporter, clock, logger, limits } = this.#deps;
+    const { reporter, versions, clock, logger, limits } = this.#deps;
     const sender = randomId();
     let checked: CheckedHealth | undefined;
-    let checkMs = 0;
+    let checking: Promise<unknown> | undefined;
+    /** Monotonic times of the next check of the site's health, and of the next report without news. */
+    let [checkMs, reportMs] = [0, 0];
     let tagAtHome = "";
     let progressAtHome = "";
     let restMs = 0;
+    const check = async (signal: AbortSignal): Promise<void> => {
+      const beganMs = clock.monotonicMs();
+      try {
+        checked = await reporter.health(signal);
+      } catch (error) {
+        // The next pass repeats it, and reports its error.
+        checked = undefined;
+        throw error;
+      } finally {
+        checkMs = beganMs + Math.max(limits.reportMs, restAfter(clock.monotonicMs() - beganMs));
+        [checking, reportMs] = [undefined, 0];
+      }
+    };
+    scope.onEnd(() => checking);
     scope.loop("home-reports", { everyMs: () => restMs }, async (signal) => {
       const home = this.#deps.home();
       restMs = limits.retryMs;
       try {
-        if (home !== undefined) {
-          await this.#deps.settled();
-          const beganMs = clock.monotonicMs();
-          const { versions, progress: rollouts } = await reporter.rollouts(signal);
-          const progress = { pendingModels: this.#link.pending.size, ...rollouts };
-          const versionsTag = tagOf(versions);
-          const progressTag = tagOf(progress);
-          const costMs = clock.monotonicMs() - beganMs;
-          const isDue = beganMs >= checkMs;
-          if (checked === undefined || isDue) checked = await reporter.health(signal);
-          if (isDue || versionsTag !== tagAtHome || progressTag !== progressAtHome) {
-            const health = { ...checked, ...progress, workers: reporter.workerCount };
-            const request = { health, versionsTag, sender, ...(versionsTag !== tagAtHome && { versions }) };
-            const options = { signal, timeoutMs: callTimeoutMs };
-            const reply = await sendInPages(request, (page) => home("reportSite", page, options));
-            [tagAtHome, this.#link.isCloned, this.#link.reportError] = [
-              reply.versionsTag,
-              reply.isCloned === true,
-              undefined,
-            ];
-            progressAtHome = progressTag;
-            if (isDue) checkMs = beganMs + limits.reportMs;
-          }
-          restMs = Math.min(limits.reportMs, Math.max(limits.tickMs, restAfter(costMs, "awaited")));
+        if (home === undefined) return;
+        await this.#deps.settled();
+        // A rollout does not wait for a later check.
+        if (checked === undefined) await check(signal);
+        else if (clock.monotonicMs() >= checkMs) checking ??= check(signal).catch(() => {});
+        const beganMs = clock.monotonicMs();
+        const progress = { pendingModels: this.#link.pending.size, ...(await versions.update(signal)) };
+        const [versionsTag, progressTag] = [versions.tag, tagOf(progress)];
+        const isDue = beganMs >= reportMs || versionsTag !== tagAtHome || progressTag !== progressAtHome;
+        if (isDue && checked !== undefined) {
+          const health = { ...checked, ...progress, workers: reporter.workerCount };
+          const request = { health, versionsTag, sender, ...versions.since(tagAtHome) };
+          const options = { signal, timeoutMs: callTimeoutMs };
+          const reply = await sendInPages(request, (page) => home("reportSite", page, options));
+          [tagAtHome, this.#link.isCloned, this.#link.reportError] = [
+            reply.versionsTag,
+            reply.isCloned === true,
+            undefined,
+          ];
+          [progressAtHome, reportMs] = [progressTag, beganMs + limits.reportMs];
         }
+        restMs = limits.tickMs;
       } catch (error) {
         // The poll reports a link that is down.
         if (!signal.aborted && this.#link.error === undefined) {

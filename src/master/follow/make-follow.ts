@@ -7,6 +7,7 @@ import { type FollowLimits, followLimits, HomeFollower, type HomeFollowerDepende
 import { MirrorApplier, type MirrorApplierDependencies } from "./mirror-applier.ts";
 import { SiteReporter, type SiteReporterDependencies } from "./site-reporter.ts";
 import { SiteTracker, type SiteTrackerDependencies } from "./site-tracker.ts";
+import { SiteVersions, type SiteVersionsDependencies } from "./site-versions.ts";
 
 /** The cluster's sites and its home. */
 export type SiteLinks = Pick<SiteTrackerDependencies, "sites"> &
@@ -16,9 +17,10 @@ export type SiteLinks = Pick<SiteTrackerDependencies, "sites"> &
 type FollowParts = SiteLinks &
   DesiredStateDependencies &
   MirrorApplierDependencies &
-  SiteReporterDependencies &
+  Omit<SiteReporterDependencies, "versions"> &
+  SiteVersionsDependencies &
   Pick<FollowServiceDependencies, "leadership"> &
-  Pick<HomeFollowerDependencies, "settled" | "logger" | "onApplied"> & {
+  Pick<HomeFollowerDependencies, "settled" | "logger" | "onModelChanged"> & {
     readonly leads: () => boolean;
     readonly metrics: Metrics;
     readonly limits: Partial<FollowLimits>;
@@ -31,11 +33,12 @@ export function makeFollow(parts: FollowParts) {
   const desired = new DesiredState(parts);
   const tracker = new SiteTracker(parts);
   const applier = new MirrorApplier(parts);
-  const reporter = new SiteReporter(parts);
-  const follower = new HomeFollower({ ...parts, applier, reporter, limits });
+  const versions = new SiteVersions(parts);
+  const reporter = new SiteReporter({ ...parts, versions });
+  const follower = new HomeFollower({ ...parts, applier, reporter, versions, limits });
   const service = new FollowService({ ...parts, desired, tracker, follower, limits });
   addFollowMetrics(parts.metrics, (path) => (parts.leads() ? service.reports(path) : { sites: [] }));
-  return { service, tracker, follower };
+  return { service, tracker, follower, desired };
 }
 
 export function addFollowMetrics(metrics: Metrics, reports: FollowService["reports"]): void {

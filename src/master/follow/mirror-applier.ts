@@ -54,35 +54,41 @@ export class MirrorApplier {
   /** Applies what it can, then throws the first failure. */
   async applyPolicies(): Promise<void> {
     const { mirror, rollouts } = this.#deps;
+    const namesAtHome = (): string[] => mirror.entries.all("policy ").flatMap(({ policy }) => policy?.name ?? []);
+    const present = rollouts.policies.rules.all();
+    const kept = new Set(namesAtHome().map(mirroredName));
+    for (const { policy } of present) {
+      if (policy.owner === homeOwner && !kept.has(policy.name)) await rollouts.policies.remove(policy.name);
+    }
+    let failure: HeadpondError | undefined;
+    for (const name of namesAtHome()) {
+      await this.applyPolicy(name).catch((error: unknown) => {
+        failure ??= toHeadpondError(error);
+      });
+    }
+    if (failure !== undefined) throw failure;
+  }
+
+  /** Sets or removes the copy of one policy, by its name at home. */
+  async applyPolicy(name: string): Promise<void> {
+    const { mirror, rollouts } = this.#deps;
     const served = mirror.paths.filter((path) => mirror.covers(path));
     const isServed = (pattern: string): boolean => {
       const { base } = PathPattern.parse(pattern, rootPath);
       return served.some((root) => isWithin(base, root) || isWithin(root, base));
     };
-    const wanted = mirror.entries
-      .all("policy ")
-      .flatMap(({ policy, team }) =>
-        policy === undefined ? [] : { ...policy, ...defined({ team }), match: policy.match.filter(isServed) },
-      )
-      .filter(({ match }) => match.length > 0);
-    const names = new Set(wanted.map(({ name }) => mirroredName(name)));
-    for (const { policy } of rollouts.policies.rules()) {
-      if (policy.owner === homeOwner && !names.has(policy.name)) await rollouts.policies.remove(policy.name);
+    const local = mirroredName(name);
+    const present = rollouts.policies.get(local);
+    const { policy: atHome, team } = mirror.entries.get(entryKeys.policy(name)) ?? {};
+    const match = atHome?.match.filter(isServed) ?? [];
+    if (atHome === undefined || match.length === 0) {
+      if (present?.owner === homeOwner) await rollouts.policies.remove(local);
+      return;
     }
-    let failure: HeadpondError | undefined;
-    for (const { name, version: _version, changedMs: _ms, changedBy, ...policy } of wanted) {
-      const local = mirroredName(name);
-      try {
-        const present = rollouts.policies.get(local);
-        if (present !== undefined && present.owner !== homeOwner) {
-          throw new HeadpondError("already-exists", `this site has its own policy ${local}: rename it`);
-        }
-        await rollouts.policies.set(local, { ...policy, owner: homeOwner }, changedBy);
-      } catch (error) {
-        failure ??= toHeadpondError(error);
-      }
-    }
-    if (failure !== undefined) throw failure;
+    if (present !== undefined && present.owner !== homeOwner)
+      throw new HeadpondError("already-exists", `this site has its own policy ${local}: rename it`);
+    const { name: _name, version: _version, changedMs: _ms, changedBy, ...policy } = atHome;
+    await rollouts.policies.set(local, { ...policy, ...defined({ team }), match, owner: homeOwner }, changedBy);
   }
 
   /** Applies what it can, then throws the first failure. Skips a model that home does not serve here. */
@@ -191,7 +197,7 @@ export class MirrorApplier {
       .flat()
       .map((name) => joinPath(model.path, name))
       .find((path) => leadership.namespace.find(path) !== undefined);
-    if (present === undefined || !isDrivenByHome(present, rollouts.policies.rules()))
+    if (present === undefined || !isDrivenByHome(present, rollouts.policies.rules.above(present)))
       return [model.mainAlias ?? []].flat();
     const commit = rollouts.versions.of(model.path).findLast(({ path }) => path === present)?.commit;
     return [

@@ -8,7 +8,7 @@ import { checkSiteReports, type ReportedVersion, type SiteHealth } from "../../b
 import { leadingTerms } from "../../testing/fixtures/terms.ts";
 import { emptyName } from "../rollout/state.ts";
 import { passWaves } from "../rollout/waves.ts";
-import { bucketsOf, differingBuckets, tagged } from "./buckets.ts";
+import { Buckets, differingBuckets, tagged } from "./buckets.ts";
 import { SiteTracker } from "./site-tracker.ts";
 
 const site = { name: "eu", paths: ["/models" as Path] };
@@ -81,6 +81,12 @@ it("drops what a site reports about other paths, and control characters", () => 
   const [wait] = tracker.waits("/" as Path);
   assert.deepEqual([wait?.cause, wait?.message], ["error", "site eu: a [2J b"]);
 });
+
+function bucketsOf(entries: readonly HomeEntry[]): Buckets {
+  const buckets = new Buckets();
+  for (const entry of entries) buckets.set(entry.key, entry);
+  return buckets;
+}
 
 it("sends 5,000 entries in bounded replies, and then only the bucket of a change", () => {
   const all = Array.from({ length: 5000 }, (_, i) => tagged({ key: `model /models/lora-${i}` }));

@@ -12,6 +12,7 @@ import { type RolloutRow, rolloutLimits } from "../../base/models/rollouts.ts";
 import { hasSameContents, isSameVersion } from "../../base/models/version-identity.ts";
 import { isVersionName } from "../../base/models/version-names.ts";
 import { baseName, isWithin, type Path, parentPath, rootPath } from "../../base/path.ts";
+import { PathMap } from "../../base/path-index.ts";
 import {
   describeSilence,
   type ReportedVersion,
@@ -37,9 +38,9 @@ type TrackedSite = {
   atMs: number;
   health?: SiteHealth;
   versionsTag: string;
-  versions: ReadonlyMap<Path, readonly ReportedVersion[]>;
+  versions: PathMap<readonly ReportedVersion[]>;
   /** The version of each name, according to `versions`. */
-  served: ReadonlyMap<Path, ModelVersion>;
+  readonly served: Map<Path, ModelVersion>;
   /** Whether the site had the whole desired state when it last asked. */
   hasState: boolean;
   /** The pages so far of each sender's next list of versions. */
@@ -61,6 +62,8 @@ export type SiteTrackerDependencies = {
   readonly sites: () => readonly Site[];
   readonly aliases: { readonly names: Pick<NameStore, "find"> };
   readonly clock: Pick<Clock, "monotonicMs">;
+  /** Called with the paths of which a site has said something new. */
+  readonly onModelChanged?: (path: Path) => void;
 };
 
 class TermState {
@@ -92,7 +95,12 @@ export class SiteTracker {
     this.#noteSender(tracked, report);
     const versions = assemble(tracked, report);
     // Without its versions, a report would vouch for outdated ones.
-    if (versions === undefined && versionsTag !== tracked.versionsTag) return tracked.versionsTag;
+    const changes = report.changes?.since === tracked.versionsTag ? report.changes : undefined;
+    if (versions === undefined && changes === undefined && versionsTag !== tracked.versionsTag)
+      return tracked.versionsTag;
+    // The site then sends the whole list, which has a limit.
+    if (tracked.versions.size > siteReportLimits.versionsMax && changes !== undefined) return "";
+    const namesBefore = tracked.health?.names;
     const isShared = ({ path }: { readonly path: Path }): boolean => covers(site, path) && path === reportedPath(path);
     const { egress, findings, waits, names, loading, deleted, ...counts } = health;
     const isValid = egress !== undefined && Object.values(egress).every(Number.isFinite);
@@ -111,19 +119,17 @@ export class SiteTracker {
       waits: waits.filter(isShared).map(withCleanTexts),
     };
     tracked.versionsTag = versionsTag;
-    if (versions !== undefined) {
-      const rows = versions
-        .filter(isShared)
-        .map((row) => ({ ...withCleanTexts(row), aliases: row.aliases.map(reportedText) }));
-      tracked.versions = Map.groupBy(rows, ({ path }) => path);
-      tracked.served = new Map(
-        rows.flatMap(({ path, commit, contents, aliases }) =>
-          aliases.map(
-            (name) => [pathOf({ series: modelOf(path), name }), { path, commit, ...defined({ contents }) }] as const,
-          ),
-        ),
-      );
-    }
+    const rows = (versions ?? changes?.versions ?? [])
+      .filter(isShared)
+      .map((row) => ({ ...withCleanTexts(row), aliases: row.aliases.map(reportedText) }));
+    const byPath = Map.groupBy(rows, ({ path }) => path);
+    const gone =
+      versions === undefined ? (changes?.gone ?? []) : [...tracked.versions.keys()].filter((path) => !byPath.has(path));
+    // The first report to a leader is news only to the rollouts that wait, which are evaluated anyway.
+    const isFirst = tracked.versions.size === 0 && versions !== undefined;
+    const changed = [...gone, ...byPath.keys()].filter((path) => replaceRows(tracked, path, byPath.get(path)));
+    for (const path of [...(isFirst ? [] : changed), ...changedNames(namesBefore, tracked.health.names)])
+      this.#deps.onModelChanged?.(path);
     return versionsTag;
   }
 
@@ -136,8 +142,8 @@ export class SiteTracker {
   cachedPaths(): Path[] {
     return this.#deps
       .sites()
-      .flatMap(({ name }) => [...this.#of(name).versions])
-      .flatMap(([path, rows]) => (rows.some(({ readyWorkers }) => readyWorkers > 0) ? path : []));
+      .flatMap(({ name }) => [...this.#of(name).versions.values()])
+      .flatMap((rows) => rows.find(({ readyWorkers }) => readyWorkers > 0)?.path ?? []);
   }
 
   /** With the versions at or below `path`, if one is given. */
@@ -145,8 +151,9 @@ export class SiteTracker {
     return this.#deps.sites().map(({ name, paths }) => {
       const tracked = this.#of(name);
       const { state, ageMs } = this.#stateOf(tracked);
-      const all = path === undefined ? [] : [...tracked.versions];
-      const versions = all.flatMap(([at, rows]) => (isWithin(at, path ?? rootPath) ? rows : []));
+      const within =
+        path === rootPath ? [...tracked.versions.values()] : path && tracked.versions.within(path).reverse();
+      const versions = within?.flat() ?? [];
       return {
         name,
         paths: [...paths],
@@ -301,7 +308,7 @@ export class SiteTracker {
       tracked = {
         atMs: this.#deps.clock.monotonicMs(),
         versionsTag: "",
-        versions: new Map(),
+        versions: new PathMap(),
         served: new Map(),
         hasState: false,
         incoming: new BoundedMap({ entriesMax: 2 }),
@@ -326,6 +333,31 @@ function assemble({ incoming }: TrackedSite, report: Report): readonly ReportedV
   if (rows.length >= page.total) return rows.slice(0, page.total);
   incoming.set(sender, { tag, rows });
   return undefined;
+}
+
+/** Returns whether the rows differ from those that the path had. */
+function replaceRows(
+  { versions, served }: TrackedSite,
+  path: Path,
+  rows: readonly ReportedVersion[] | undefined,
+): boolean {
+  const before = versions.get(path);
+  if (JSON.stringify(before) === JSON.stringify(rows)) return false;
+  const nameOf = (name: string): Path => pathOf({ series: modelOf(path), name });
+  for (const name of before?.flatMap(({ aliases }) => aliases.map(nameOf)) ?? [])
+    if (served.get(name)?.path === path) served.delete(name);
+  for (const { commit, contents, aliases } of rows ?? [])
+    for (const name of aliases) served.set(nameOf(name), { path, commit, ...defined({ contents }) });
+  versions.set(path, rows);
+  return true;
+}
+
+/** The models of the names whose rows differ. */
+function changedNames(before: SiteHealth["names"] = [], after: SiteHealth["names"] = []): Set<Path> {
+  const textsOf = (names: typeof before) => new Map(names.map((name) => [JSON.stringify(name), name.path]));
+  const [was, now] = [textsOf(before), textsOf(after)];
+  const changed = [...was, ...now].filter(([text]) => !was.has(text) || !now.has(text));
+  return new Set(changed.map(([, path]) => path.replace(/@[\w.-]+$/, "") as Path));
 }
 
 /** A site of 0.8.2 does not report `main`, which moves there as soon as home says so. */

@@ -12,7 +12,7 @@ import type { MountRow } from "../../namespace/registry.ts";
 import type { AccessNotes } from "../../under-store/under-store.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { homeCommitsAttribute } from "../models/commits.ts";
-import { HomeMirror } from "../policies/home-mirror.ts";
+import { HomeMirror, type HomeMirrorParts } from "../policies/home-mirror.ts";
 import type { StoreRequest } from "../state/silent-stores.ts";
 import { HubRecords, type MountedRepository } from "./records.ts";
 
@@ -29,13 +29,14 @@ export class RemoteAccess {
   readonly #records: HubRecords;
   readonly #mirror: HomeMirror;
 
-  constructor(parts: Parts) {
+  constructor(parts: Parts, changedSettings: HomeMirrorParts["changedSettings"]) {
     this.#parts = parts;
     this.#records = new HubRecords(parts);
     const { namespace, proposer } = parts;
     this.#mirror = new HomeMirror({
       terms: parts.terms,
       documents: () => namespace.documents,
+      changedSettings,
       proposer,
       namespace,
     });

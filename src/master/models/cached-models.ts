@@ -1,95 +1,121 @@
 /** Finds the models of which workers cache weights, starting from the block map. Other models cost nothing. */
 
-import { BoundedMap } from "../../base/bounded-map.ts";
 import { type FileVersionId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
 import { marksModel } from "../../base/models/model-roots.ts";
+import { Mutex } from "../../base/mutex.ts";
 import { baseName, type Path, parentPath, rootPath } from "../../base/path.ts";
+import { PathMap } from "../../base/path-index.ts";
+import { ReverseIndex } from "../../base/reverse-index.ts";
 import { namesMax } from "../../namespace/contents.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { ChangedPaths } from "../state/changed-paths.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
-import type { BlockMap, MappedVersion } from "../workers/block-map.ts";
+import type { BlockMap } from "../workers/block-map.ts";
 import type { TreeFiles } from "./tree-files.ts";
 
-const contentsMax = 1_000_000;
 const pageVersions = 10_000;
-/** With more changes, looking up all cached contents again is cheaper. */
-const changesMax = 2000;
+/** With more changed contents, all are looked up again. */
+const changesMax = 100_000;
 
 export type CachedModelsDependencies = {
   readonly namespace: Pick<Namespace, "places" | "find">;
   readonly files: Pick<TreeFiles, "describe">;
   readonly changes: Pick<ChangedPaths, "index" | "contentsIndex" | "since">;
-  readonly blockMap: Pick<BlockMap, "heldBy" | "holders" | "slice">;
+  readonly blockMap: Pick<BlockMap, "heldBy" | "holders" | "slice" | "onChange">;
   readonly slices: Pick<TimeSlices, "forEach">;
 };
 
+/** Some directories may no longer have their weights. Incomplete if more files share one content than the namespace searches. */
+type CachedDirectories = { readonly directories: ReadonlySet<Path>; readonly isComplete: boolean };
+
 export class CachedModels {
   readonly #deps: CachedModelsDependencies;
-  /** The directories in which each content is a weight file, or was. */
-  readonly #directories = new BoundedMap<FileVersionId, readonly Path[]>({
-    entriesMax: contentsMax,
-    isObsolete: (id) => !this.#isCached(id),
-  });
+  readonly #updating = new Mutex();
+  /** The directories in which each cached content is a weight file, or was. */
+  #contents = new ReverseIndex<FileVersionId, Path>();
+  #directories = new PathMap<true>();
+  /** Some of the files that were searched for these may have been removed. */
+  readonly #widelyShared = new Set<FileVersionId>();
+  /** The contents to look up again. Undefined: all of them. */
+  #changed: Set<FileVersionId> | undefined;
   #seenIndex = 0;
 
   constructor(dependencies: CachedModelsDependencies) {
     this.#deps = dependencies;
+    dependencies.blockMap.onChange(({ version, before, after }) => {
+      if (before.blocks === 0 || after.blocks === 0) this.#noteContent(version.id);
+    });
   }
 
-  /**
-   * The directories with weights of which this worker, or any, has a part. Some may no longer have them. The list is not
-   * complete if more files share one content than the namespace searches.
-   */
-  async find(worker?: WorkerId): Promise<{ readonly directories: ReadonlySet<Path>; readonly isComplete: boolean }> {
-    const { blockMap, slices } = this.#deps;
-    this.#noteChanges();
+  /** The directories at or below `path` with weights of which any worker has a part. */
+  async within(path: Path): Promise<CachedDirectories> {
+    await this.#update();
+    return { directories: new Set(this.#directories.paths.within(path)), isComplete: this.#widelyShared.size === 0 };
+  }
+
+  /** The directories with weights of which this worker has a part. */
+  async on(worker: WorkerId): Promise<CachedDirectories> {
+    await this.#update();
     const directories = new Set<Path>();
     let isComplete = true;
-    await slices.forEach(worker === undefined ? this.#allVersions() : blockMap.heldBy(worker), ({ id }) => {
-      const own = this.#directories.get(id) ?? this.#lookUp(id);
-      for (const directory of own) directories.add(directory);
-      // Some of the files that were searched may have been removed.
-      if (own.length > namesMax / 2) isComplete = false;
+    await this.#deps.slices.forEach(this.#deps.blockMap.heldBy(worker), ({ id }) => {
+      for (const directory of this.#contents.keysOf(id)) directories.add(directory);
+      if (this.#widelyShared.has(id)) isComplete = false;
     });
     return { directories, isComplete };
   }
 
-  *#allVersions(): Generator<MappedVersion> {
+  #update(): Promise<void> {
+    return this.#updating.run(async () => {
+      this.#noteChanges();
+      const changed = this.#changed;
+      this.#changed = new Set();
+      // A reader that is under way keeps the former index until the new one is whole.
+      const contents = changed === undefined ? new ReverseIndex<FileVersionId, Path>() : this.#contents;
+      const directories = changed === undefined ? new PathMap<true>() : this.#directories;
+      if (changed === undefined) this.#widelyShared.clear();
+      await this.#deps.slices.forEach(changed ?? this.#allContents(), (id) => {
+        const [before, after] = [contents.keysOf(id), this.#lookUp(id)];
+        contents.set(id, after);
+        for (const path of [...before, ...after]) directories.set(path, contents.has(path) || undefined);
+        if (after.length > namesMax / 2) this.#widelyShared.add(id);
+        else this.#widelyShared.delete(id);
+      });
+      [this.#contents, this.#directories] = [contents, directories];
+    });
+  }
+
+  *#allContents(): Generator<FileVersionId> {
     let cursor = 0;
     do {
       const { versions, next } = this.#deps.blockMap.slice(cursor, pageVersions);
-      yield* versions;
+      for (const { id } of versions) yield id;
       cursor = next;
     } while (cursor !== 0);
   }
 
-  #isCached(id: FileVersionId): boolean {
+  #lookUp(id: FileVersionId): Path[] {
     const { inodeId, contentVersion } = parseFileVersionId(id);
-    return this.#deps.blockMap.holders(inodeId, contentVersion).length > 0;
-  }
-
-  #lookUp(id: FileVersionId): readonly Path[] {
-    const directories = this.#deps.namespace
+    if (this.#deps.blockMap.holders(inodeId, contentVersion).length === 0) return [];
+    return this.#deps.namespace
       .places(id, Number.POSITIVE_INFINITY)
       .flatMap(({ path }) => (marksModel(baseName(path)) ? (parentPath(path) ?? rootPath) : []));
-    this.#directories.set(id, directories);
-    return directories;
   }
 
-  /** Forgets the contents that may have a new path. */
+  #noteContent(id: FileVersionId): void {
+    if ((this.#changed?.add(id).size ?? 0) > changesMax) this.#changed = undefined;
+  }
+
+  /** Notes the contents that may have a new path. */
   #noteChanges(): void {
     const { changes, namespace, files } = this.#deps;
     const all = changes.contentsIndex > this.#seenIndex ? undefined : changes.since(this.#seenIndex);
     this.#seenIndex = changes.index;
-    const weights = all?.filter(({ path }) => marksModel(baseName(path))) ?? [];
-    if (all === undefined || weights.length > changesMax || all.some(({ kind }) => kind === "tree")) {
-      return this.#directories.clear();
-    }
-    for (const { path } of weights) {
-      const status = namespace.find(path);
+    if (all === undefined || all.some(({ kind }) => kind === "tree")) this.#changed = undefined;
+    for (const { path } of all ?? []) {
+      const status = this.#changed !== undefined && marksModel(baseName(path)) ? namespace.find(path) : undefined;
       const file = status && files.describe(status);
-      if (file !== undefined) this.#directories.delete(file.id);
+      if (file !== undefined) this.#noteContent(file.id);
     }
   }
 }

@@ -85,6 +85,16 @@ export class ModelFinder {
     return (await this.#select(base, "plain", { choose, signal })).models;
   }
 
+  /** The outermost unit or long series from `base` down to `path`, whatever lies above `base`. */
+  async unitBetween(base: Path, path: Path): Promise<Path | undefined> {
+    let directory = base;
+    for (const name of [...pathNames(path).slice(pathNames(base).length), undefined]) {
+      if ((await this.#shapeOf(directory, "plain")) !== "plain") return directory;
+      if (name !== undefined) directory = joinPath(directory, name);
+    }
+    return undefined;
+  }
+
   async isLongSeries(directory: Path): Promise<boolean> {
     const { versionCount } = await this.#deps.directories.of(directory);
     return versionCount > shortSeriesMax && (await this.#shapeOf(directory, "plain")) !== "unit";

@@ -137,10 +137,10 @@ export class Models {
     );
   }
 
-  /** The models of which any worker caches weights. */
-  async cached(): Promise<Model[]> {
-    const selectionsOf = this.#deps.selections(true);
-    return (await this.#cachedWithin(rootPath)).map((model) => this.#withSubsets(model, selectionsOf(model.path)));
+  /** The models of which any worker caches weights at or below a path. */
+  async cached(path = rootPath): Promise<Model[]> {
+    const selectionsOf = this.#deps.selections(path === rootPath);
+    return (await this.#cachedWithin(path)).map((model) => this.#withSubsets(model, selectionsOf(model.path)));
   }
 
   /** All models within `path`, except the old and uncached versions of each long series. */
@@ -185,7 +185,7 @@ export class Models {
 
   async #cachedWithin(path: Path, worker?: WorkerId): Promise<ScannedModel[]> {
     const { finder, cached, wanted } = this.#deps;
-    const { directories, isComplete } = await cached.find(worker);
+    const { directories, isComplete } = await (worker === undefined ? cached.within(path) : cached.on(worker));
     const all = isComplete ? [...directories] : [...directories, ...wanted()];
     return finder.holdingEach(all.filter((directory) => isWithin(directory, path)));
   }

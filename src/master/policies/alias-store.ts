@@ -16,8 +16,9 @@ import { isRejectedIn } from "../../base/models/version-identity.ts";
 import { isWithin, joinPath, type Path, pathNames, rootPath } from "../../base/path.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { accept, mayHaveRejected } from "../rollout/commands.ts";
+import { type NameState, pathOf } from "../rollout/state.ts";
 import type { HomeMirror } from "./home-mirror.ts";
-import { aliasOf, NameStore, type NameStoreParts } from "./name-store.ts";
+import { aliasOf, NameStore, type NameStoreParts, type StoredName } from "./name-store.ts";
 
 /** A path that goes through an alias. */
 export type Followed = {
@@ -26,41 +27,33 @@ export type Followed = {
   readonly path: Path;
 };
 
-/** Derived from the names at one `revision`. */
-type Derived = {
-  revision: number;
-  tag?: string | undefined;
-  byTarget?: ReadonlyMap<Path, readonly Alias[]> | undefined;
-};
-
 export class AliasStore {
   readonly names: NameStore;
   readonly #home: Pick<HomeMirror, "covers">;
-  readonly #state: () => Derived;
+  #tag = 0n;
 
   constructor(parts: NameStoreParts, home: Pick<HomeMirror, "covers">) {
-    this.#state = parts.terms.local(() => ({ revision: -1 }));
     this.#home = home;
     this.names = new NameStore(parts);
+    this.names.onChange((before, after) => {
+      this.#tag ^= digestOf(before) ^ digestOf(after);
+    });
   }
 
   /** A digest of all aliases and rejections, equal on every leader. */
   get tag(): string {
-    const derived = this.#derived();
-    derived.tag ??= digestHex(
-      "sha1",
-      JSON.stringify([this.all().map(({ path, version, target }) => [path, version, target]), this.rejected()]),
-    );
-    return derived.tag;
+    this.names.refresh();
+    return this.#tag.toString(16);
   }
 
-  /** All aliases by their target. Only the leader sees every change, so other masters must pass `isFresh`. */
-  byTarget(isFresh: boolean): ReadonlyMap<Path, readonly Alias[]> {
-    const group = () => Map.groupBy(this.all(), ({ target }) => target.path);
-    if (isFresh) return group();
-    const derived = this.#derived();
-    derived.byTarget ??= group();
-    return derived.byTarget;
+  /** The aliases that lead to this directory. */
+  leadingTo(path: Path): Alias[] {
+    return this.near(path).filter(({ target }) => target.path === path);
+  }
+
+  /** Those that may concern the path or anything below it, also of other models. */
+  near(path: Path): Alias[] {
+    return this.names.index.near(path).flatMap((state) => aliasOf(state) ?? []);
   }
 
   get(path: Path): Alias | undefined {
@@ -82,15 +75,7 @@ export class AliasStore {
    * place has its commit.
    */
   rejected(): ModelVersion[] {
-    return this.names
-      .all()
-      .flatMap(({ series, rejected }) =>
-        rejected
-          .filter(({ path }) => isWithin(path, series))
-          .map(({ path, commit = "", isChange }) =>
-            path === series || isChange === true ? { path, commit } : { path },
-          ),
-      );
+    return this.names.all().flatMap(rejectionsOf);
   }
 
   isRejected(series: Path, version: ModelVersion): boolean {
@@ -157,16 +142,21 @@ export class AliasStore {
     const remedy = "change it there, and every site follows. This site can only pause it or roll it back";
     throw new HeadpondError("denied", `${path} is managed by this site's home: ${remedy}`);
   }
-
-  #derived(): Derived {
-    const derived = this.#state();
-    const { revision } = this.names;
-    return derived.revision === revision
-      ? derived
-      : Object.assign(derived, { revision, tag: undefined, byTarget: undefined });
-  }
 }
 
 export function absent(path: Path): HeadpondError {
   return new HeadpondError("not-found", `there is no alias ${path}: see headpond alias ls`);
+}
+
+function rejectionsOf({ series, rejected }: NameState): ModelVersion[] {
+  return rejected
+    .filter(({ path }) => isWithin(path, series))
+    .map(({ path, commit = "", isChange }) => (path === series || isChange === true ? { path, commit } : { path }));
+}
+
+function digestOf(state: StoredName | undefined): bigint {
+  if (state === undefined) return 0n;
+  const [alias, rejected] = [aliasOf(state), rejectionsOf(state)];
+  if (alias === undefined && rejected.length === 0) return 0n;
+  return BigInt(`0x${digestHex("sha1", JSON.stringify([pathOf(state), alias?.version, alias?.target, rejected]))}`);
 }

@@ -18,7 +18,8 @@ function read(serving: NameState["serving"], rollout: object): (NameState | unde
   const documents = { setting: (key: string) => settings.get(key) };
   const terms = new Terms({ clock: new ManualClock(), logger: silentLogger });
   terms.begin();
-  const store = new NameStore({ terms, documents: () => documents } as unknown as NameStoreParts);
+  const parts = { terms, documents: () => documents, changedSettings: { listen: () => {} } };
+  const store = new NameStore(parts as unknown as NameStoreParts);
   return ["/chat@prod", "/chat@main"].map((path) => store.find(path as Path));
 }
 

@@ -69,7 +69,7 @@ test("replaced versions with a pin or a replica target are not freed", () =>
   }));
 
 for (const step of ["decide", "verdicts"] as const) {
-  test(`a version that gets an alias during the step "${step}" of the pass that would free it stays`, (t) =>
+  test(`a version that gets an alias during the step "${step}" of the evaluation that would free it stays`, (t) =>
     withPolicies(async (master, worker) => {
       const v1 = "/m/chat/v1";
       const setAlias = (name: string, target: string) =>
@@ -78,11 +78,13 @@ for (const step of ["decide", "verdicts"] as const) {
       let rounds = 0;
       t.mock.method(PolicyDecider.prototype, step, async function (this: PolicyDecider, ...args: unknown[]) {
         const result = await original.apply(this, args);
-        const [first, options] = args as [{ loads?: { decisions: Decision[] } }, { isBinding?: boolean } | undefined];
-        const decisions = options?.isBinding === true ? (result as Decision[]) : (first.loads?.decisions ?? []);
+        const [first, options] = args as [{ loads?: { decisions: Decision[] } }, object | undefined];
+        // Requests decide too, with further options.
+        const isOfLoop = step === "decide" && Object.keys(options ?? {}).join() === "within";
+        const decisions = isOfLoop ? (result as Decision[]) : (first.loads?.decisions ?? []);
         if (!decisions.some(({ leaving }) => leaving.some(({ path }) => path === v1))) return result;
-        // After three rounds, a pass concludes with one more decision.
-        const isLast = ++rounds === (step === "decide" ? 4 : 1);
+        // An evaluation has three rounds.
+        const isLast = ++rounds === (step === "decide" ? 3 : 1);
         await setAlias(`r${rounds}`, isLast ? v1 : "/m/chat/v3");
         return result;
       });
@@ -95,7 +97,7 @@ for (const step of ["decide", "verdicts"] as const) {
       const { mock } = t.mock.method(worker.held, "delete");
       const weights = [...worker.held].find(([, { file }]) => file.path === `${v1}/model.safetensors`) ?? assert.fail();
       await set(master, "chat", { ...policy, freeAfterMs: 0 });
-      await leadsTo(master, `/m/chat@r${step === "decide" ? 4 : 1}`, v1);
+      await leadsTo(master, `/m/chat@r${step === "decide" ? 3 : 1}`, v1);
       publish(master, "chat/v4");
       await eventually("v2 is freed", () => !heldBy(worker).has("/m/chat/v2"));
       assert.ok(!mock.calls.some((call) => call.arguments[0] === weights[0]), "v1 was freed");

@@ -51,16 +51,16 @@ export type FactSources = {
   readonly awaitedMs: () => number;
 };
 
-/** For one pass or one request: the lists of policies and leases are read at most once. */
+/** A worker's leases, which each of its reports replaces, by model. */
+const indexedLeases = new WeakMap<readonly LeaseStatus[], ReadonlyMap<Path, readonly LeaseStatus[]>>();
+
 export function gatherFacts(sources: FactSources): RolloutFacts {
   const { proposer, namespace, trees, registry, readiness, problems, driver } = sources;
-  let rules: ReturnType<PolicyStore["rules"]> | undefined;
-  let leases: ReadonlyMap<Path, readonly LeaseStatus[]> | undefined;
   return {
     get nowMs() {
       return proposer.nowMs();
     },
-    rules: () => (rules ??= sources.policies.rules()),
+    rulesAbove: (path) => sources.policies.rules.above(path),
     restore: sources.restore.current,
     sites: sources.sites,
     home: sources.mirror,
@@ -94,7 +94,12 @@ export function gatherFacts(sources: FactSources): RolloutFacts {
     loadProblemOf: (version) => problems.of(version),
     lacksSpace: (version) => problems.lacksSpace(version),
     wasJustFreed: (version) => sources.retention.wasJustFreed(version),
-    leasesOf: (series) => (leases ??= leasesByModel(registry)).get(series) ?? [],
+    leasesOf: (series) =>
+      registry
+        .present()
+        .flatMap(
+          ({ leases }) => (leases && getOrCreate(indexedLeases, leases, () => leasesByModel(leases)).get(series)) ?? [],
+        ),
     workloadsOf: (series) =>
       sources.workloads.of(series).map((row) => ({ ...row, ageMs: row.ageMs ?? sources.awaitedMs() })),
     errorOf: (name) => driver.errorOf(name),
@@ -103,9 +108,9 @@ export function gatherFacts(sources: FactSources): RolloutFacts {
 }
 
 /** A leased path is a model that is overwritten in place, or a version of one. */
-function leasesByModel(registry: FactSources["registry"]): Map<Path, LeaseStatus[]> {
+function leasesByModel(leases: readonly LeaseStatus[]): Map<Path, LeaseStatus[]> {
   const byModel = new Map<Path, LeaseStatus[]>();
-  for (const lease of registry.present().flatMap(({ leases = [] }) => leases.filter(protectsFiles))) {
+  for (const lease of leases.filter(protectsFiles)) {
     for (const model of [lease.path, snapshotOf(lease.path)?.repository ?? parentPath(lease.path)])
       getOrCreate(byModel, model as Path, () => []).push(lease);
   }

@@ -6,9 +6,10 @@
 import type { MountInfo } from "../../base/file.ts";
 import { type HomeEntry, type HomeModel, homeStateLimits } from "../../base/models/home-state.ts";
 import { isWithin, type Path } from "../../base/path.ts";
+import { PathMap } from "../../base/path-index.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import { isClusterUri, parseClusterUri } from "../../under-store/cluster/uri.ts";
-import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.ts";
+import { type FollowedDocumentsParts, StoredDocuments } from "./stored-documents.ts";
 
 export const entryKeys = {
   paths: "paths",
@@ -20,21 +21,40 @@ export const entryKeys = {
   model: (series: Path): string => `model ${series}`,
 } as const;
 
-export type HomeMirrorParts = StoredDocumentsParts & {
+export type HomeMirrorParts = FollowedDocumentsParts & {
   readonly namespace: Pick<Namespace, "mountOf">;
   /** If it is unknown, any cluster that is mounted under its own path counts as home. */
   readonly homeAddress?: () => string | undefined;
 };
 
+type EntryListener = (before: HomeEntry | undefined, after: HomeEntry | undefined) => void;
+
 export class HomeMirror {
   readonly #parts: HomeMirrorParts;
   readonly entries: StoredDocuments<HomeEntry>;
-  /** Incremented after the site has applied a change, so that policies are evaluated again. */
-  revision = 0;
+  readonly #models = new PathMap<HomeModel>();
+  readonly #listeners: EntryListener[] = [];
+  /** Brings the index up to date, and calls the listeners. */
+  readonly refresh: () => void;
 
   constructor(parts: HomeMirrorParts) {
     this.#parts = parts;
     this.entries = new StoredDocuments(parts, "home/", homeStateLimits.entriesMax);
+    this.refresh = this.entries.follow(parts.changedSettings, (before, after) => {
+      const path = (after ?? before)?.model?.path;
+      if (path !== undefined) this.#models.set(path, after?.model);
+      for (const listener of this.#listeners) listener(before, after);
+    });
+  }
+
+  onChange(listener: EntryListener): void {
+    this.#listeners.push(listener);
+  }
+
+  /** Home's models at, above and below a path. */
+  modelsNear(path: Path): HomeModel[] {
+    this.refresh();
+    return this.#models.paths.near(path).flatMap((each) => this.#models.get(each) ?? []);
   }
 
   /** The paths that the site was invited to. */

@@ -6,7 +6,7 @@ import type { Path } from "../../base/path.ts";
 import { tooLarge } from "../../base/status/problem-codes.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
 import { sizeOf } from "../models/subsets.ts";
-import type { CopyTask, PolicyDemand } from "../replication/demand.ts";
+import type { CopyTask } from "../replication/demand.ts";
 import { nameOf } from "../rollout/demand-names.ts";
 import type { LoadProblem } from "../rollout/facts.ts";
 import { type Version, wantedFiles } from "../rollout/versions.ts";
@@ -48,18 +48,17 @@ export class LoadProblems {
     return problem?.cause === "room" && !this.#state().lacking.has(nameOf(version)) ? undefined : problem;
   }
 
-  /** Forgets the problems of all other demands. */
-  retain(unmet: readonly PolicyDemand[]): void {
-    const names = new Set(unmet.map(({ name }) => name));
-    for (const name of this.#state().problems.keys()) if (!names.has(name)) this.#state().problems.delete(name);
+  /** For demands that are met, or have ended. */
+  forget(names: Iterable<string>): void {
+    for (const name of names) this.#state().problems.delete(name);
   }
 
   onReady(version: Version): void {
     this.#state().problems.delete(nameOf(version));
   }
 
-  /** Returns whether other demands lack space than before. */
-  onShortage(tasks: readonly CopyTask[]): boolean {
+  /** Returns the demands that have begun or ceased to lack space. */
+  onShortage(tasks: readonly CopyTask[]): Iterable<string> {
     const before = this.#state().lacking;
     this.#state().lacking = new Set(tasks.flatMap(({ demand }) => demand.name ?? []));
     for (const { demand, path, bytes, lacking } of tasks) {
@@ -75,8 +74,7 @@ export class LoadProblems {
         ...(isTooLarge && { code: "model-too-large" }),
       });
     }
-    const { lacking: now } = this.#state();
-    return before.size !== now.size || [...now].some((name) => !before.has(name));
+    return before.symmetricDifference(this.#state().lacking);
   }
 
   onLoadEnded(name: string, { state, reason, failed }: JobStatus): void {

@@ -24,6 +24,7 @@ import { RevisionTrees } from "./revision-trees.ts";
 import { RolloutController, type RolloutControllerDependencies } from "./rollout-controller.ts";
 import { RolloutReports } from "./rollout-reports.ts";
 import { servedNear } from "./served-at-site.ts";
+import type { FollowedDocumentsParts } from "./stored-documents.ts";
 import { VersionCheck, type VersionCheckDependencies } from "./version-check.ts";
 import { VersionCopies, type VersionCopiesDependencies } from "./version-copies.ts";
 import { VersionStore } from "./version-store.ts";
@@ -67,6 +68,7 @@ type Parts = Omit<RolloutControllerDependencies, Made> &
   Omit<PolicyVersionsDependencies, Made> &
   Omit<PublishingDependencies, Made | "limits"> & {
     readonly mirror: HomeMirror;
+    readonly changedSettings: FollowedDocumentsParts["changedSettings"];
     readonly namespace: ConstructorParameters<typeof RevisionTrees>[0]["namespace"];
     readonly blockMap: ConstructorParameters<typeof RevisionTrees>[0]["blockMap"];
     readonly revisions: ConstructorParameters<typeof RevisionTrees>[0]["revisions"];
@@ -89,8 +91,8 @@ export function makeRollouts(parts: Parts & { readonly manifests: Pick<Manifests
   const policies = new PolicyStore(parts);
   const hasNamesFrom = (timeMs: number): boolean =>
     parts.sites.sharing(rootPath).length > 0 ||
-    policies
-      .rules()
+    policies.rules
+      .all()
       .some(({ policy }) => (policy.alias !== undefined || policy.owner === homeOwner) && policy.changedMs <= timeMs);
   const restore = new RestoreHold({ ...parts, hasNamesFrom });
   const lines = new PolicyVersions({ ...parts, trees, versions });
@@ -98,7 +100,7 @@ export function makeRollouts(parts: Parts & { readonly manifests: Pick<Manifests
   const publishing = new Publishing({ ...parts, copies, inspection, versions, limits });
   const ready = new ReadyNotices({ ...parts, quietMs: limits.quietMs ?? limitsDefault.quietMs });
   const readiness = new Readiness(parts);
-  const reports = new RolloutReports({ terms, readiness });
+  const reports = new RolloutReports({ ...parts, readiness });
   const firstAskedMs = terms.local(() => clock.monotonicMs());
   const all = {
     ...parts,
@@ -118,9 +120,10 @@ export function makeRollouts(parts: Parts & { readonly manifests: Pick<Manifests
     awaitedMs: () => clock.monotonicMs() - firstAskedMs(),
   };
   const decider = new PolicyDecider({ ...all, facts: () => gatherFacts(all) });
-  addRolloutMetrics(parts.metrics, reports);
+  const controller = new RolloutController({ ...all, decider });
+  addRolloutMetrics(parts.metrics, reports, controller);
   return {
-    controller: new RolloutController({ ...all, decider }),
+    controller,
     check: new VersionCheck({ ...all, inspection }),
     damageOf: (version: Parameters<Publishing["damageOf"]>[0]) => publishing.damageOf(version),
     earlier: parts.earlier,
@@ -141,7 +144,14 @@ export function makeRollouts(parts: Parts & { readonly manifests: Pick<Manifests
 export function addRolloutMetrics(
   metrics: Metrics,
   reports: Pick<RolloutReports, "obstacles" | "targets" | "belowTargetCount">,
+  controller: Pick<RolloutController, "evaluationCounts">,
 ): void {
+  metrics.totalVector(
+    "headpond_master_model_evaluations_total",
+    "Evaluations of a model by the leader. The cause is an event that concerns a `served` model or another (`changed`), a `waiting` rollout, a `wide` event such as a new worker, or the periodic `sweep`",
+    ["cause"],
+    () => Object.entries(controller.evaluationCounts).map(([cause, value]) => ({ labels: { cause }, value })),
+  );
   metrics.gauge(
     "headpond_master_models_below_target",
     "Model versions that are READY on fewer workers than their policies want (leader only)",

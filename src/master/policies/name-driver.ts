@@ -1,8 +1,9 @@
-/** Journals the transitions that the verdicts of a pass have found due, and remembers for how long each name has waited. */
+/** Journals the transitions that verdicts have found due, and remembers for how long each name has waited. */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
+import { ReverseIndex } from "../../base/reverse-index.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -26,10 +27,12 @@ export type NameDriverDependencies = {
 class TermState {
   /** Per name: the reason why its last transition could not be journaled. */
   readonly errors = new BoundedMap<Path, string>({ entriesMax: errorsMax });
-  /** Thousands of names may fail in every pass. */
+  /** Thousands of names may fail again and again. */
   readonly loggedCodes = new Set<string>();
   /** By name and reason: the monotonic time since which an idle site has been awaited. */
-  idleSinceMs: ReadonlyMap<string, number> = new Map();
+  readonly idleSinceMs = new Map<string, number>();
+  /** Its keys by model. */
+  readonly waits = new ReverseIndex<Path, string>();
 }
 
 export class NameDriver {
@@ -58,19 +61,20 @@ export class NameDriver {
     }
   }
 
-  /** Called with the last verdicts of each pass. */
-  recordWaits(verdicts: readonly Verdict[]): void {
-    const nowMs = this.#deps.clock.monotonicMs();
-    const before = this.#state().idleSinceMs;
-    const keys = verdicts
-      .flatMap(({ names }) => names.filter(({ state }) => state.pausedBy === undefined))
+  /** Called with each model's last verdict. */
+  recordWaits(series: Path, names: Verdict["names"]): void {
+    const { idleSinceMs, waits } = this.#state();
+    const keys = names
+      .filter(({ state }) => state.pausedBy === undefined)
       .flatMap(({ state, wait, ending }) =>
         [wait, ending].flatMap((each) => (each?.isIdle === true ? `${pathOf(state)} ${each.reason}` : [])),
       );
-    this.#state().idleSinceMs = new Map(keys.map((key) => [key, before.get(key) ?? nowMs]));
+    for (const key of waits.keysOf(series)) if (!keys.includes(key)) idleSinceMs.delete(key);
+    for (const key of keys) if (!idleSinceMs.has(key)) idleSinceMs.set(key, this.#deps.clock.monotonicMs());
+    waits.set(series, keys);
   }
 
-  /** Finds the transition again, because a command may have changed the name since the pass began. */
+  /** Finds the transition again, because a command may have changed the name since the verdict. */
   async #journal(name: Name, loads: NameLoads): Promise<void> {
     const { aliases, namespace, logger } = this.#deps;
     const { errors, loggedCodes } = this.#state();

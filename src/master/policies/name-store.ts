@@ -10,7 +10,7 @@ import { getOrCreate } from "../../base/maps.ts";
 import { type Alias, mainName, splitAlias } from "../../base/models/aliases.ts";
 import { isSameVersion, withoutContents } from "../../base/models/version-identity.ts";
 import { Mutex } from "../../base/mutex.ts";
-import type { Path } from "../../base/path.ts";
+import { type Path, rootPath } from "../../base/path.ts";
 import { eventsOf } from "../rollout/events.ts";
 import {
   assertInvariants,
@@ -24,9 +24,10 @@ import {
 } from "../rollout/state.ts";
 import type { Notices } from "../state/notices.ts";
 import { withWatch } from "./earlier-names.ts";
-import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.ts";
+import { NameIndex, type Names } from "./name-index.ts";
+import { type FollowedDocumentsParts, StoredDocuments } from "./stored-documents.ts";
 
-export const aliasesMax = 10_000;
+export const aliasesMax = 50_000;
 const otherNamesMax = 200_000;
 
 /** `version` counts the changes that `Alias` shows. */
@@ -48,11 +49,13 @@ type AliasDocument = Alias & {
   >;
 };
 
-export type NameStoreParts = StoredDocumentsParts & {
+export type NameStoreParts = FollowedDocumentsParts & {
   readonly notices: Notices;
   /** Whether `models prune` has begun to delete a version. */
   readonly isRemoved: (path: Path) => boolean;
 };
+
+type NameListener = (before: StoredName | undefined, after: StoredName | undefined) => void;
 
 export class NameStore {
   readonly #parts: NameStoreParts;
@@ -60,15 +63,36 @@ export class NameStore {
   readonly #others: StoredDocuments<StoredName>;
   readonly #states = new WeakMap<AliasDocument | StoredName, StoredName>();
   readonly #mutex = new Mutex();
-  /** Counts this master's attempts to change a name. */
-  revision = 0;
-  /** Called after each of them. */
-  onChange: (name: Pick<NameState, "series" | "name">) => void = () => {};
+  readonly #index = new NameIndex<StoredName>();
+  readonly #listeners: NameListener[] = [];
+  /** Brings the index up to date, and calls the listeners. The leader does so after each of its changes. */
+  readonly refresh: () => void;
 
   constructor(parts: NameStoreParts) {
     this.#parts = parts;
     this.#aliases = new StoredDocuments(parts, "alias/", aliasesMax);
     this.#others = new StoredDocuments(parts, "rollout/", otherNamesMax);
+    const update = (path: Path): void => {
+      const after = this.find(path);
+      const before = this.#index.set(path, after);
+      if (before !== after) for (const listener of this.#listeners) listener(before, after);
+    };
+    const refreshes = [
+      this.#aliases.follow(parts.changedSettings, (before, after) => update((after ?? before)?.path as Path)),
+      this.#others.follow(parts.changedSettings, (before, after) => update(pathOf((after ?? before) as Name))),
+    ];
+    this.refresh = () => {
+      for (const refresh of refreshes) refresh();
+    };
+  }
+
+  onChange(listener: NameListener): void {
+    this.#listeners.push(listener);
+  }
+
+  get index(): Names<StoredName> {
+    this.refresh();
+    return this.#index;
   }
 
   find(path: Path): StoredName | undefined {
@@ -82,17 +106,12 @@ export class NameStore {
     return this.find(pathOf(name)) ?? emptyName(name.series, name.name);
   }
 
-  /** Aliases first, in the order of their paths. */
-  all(begin = ""): StoredName[] {
-    const others = this.#others
-      .all(begin)
-      .filter((state) => !isAlias(state) || this.#aliases.get(pathOf(state)) === undefined)
-      .map((state) => this.#completed(state));
-    return [...this.#aliases.all(begin).map((alias) => this.#stateOf(alias)), ...others];
+  all(): StoredName[] {
+    return this.index.within(rootPath);
   }
 
   of(series: Path): StoredName[] {
-    return this.all(`${series}@`).filter((state) => state.series === series);
+    return this.index.of(series);
   }
 
   /** No name changes while `work` runs. */
@@ -115,8 +134,7 @@ export class NameStore {
       try {
         await this.#write({ ...after, version });
       } finally {
-        this.revision++;
-        this.onChange(name);
+        this.refresh();
       }
       return this.get(name);
     });

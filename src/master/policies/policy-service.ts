@@ -36,14 +36,14 @@ import type { Evaluation } from "../rollout/evaluation.ts";
 import { gatesOf, withGates } from "../rollout/gates.ts";
 import type { Obstacle } from "../rollout/obstacles.ts";
 import type { NameState } from "../rollout/state.ts";
-import { isInStore, stageOf, type Version, wantedFiles } from "../rollout/versions.ts";
+import { isInStore, type Rule, stageOf, type Version, wantedFiles } from "../rollout/versions.ts";
 import { meanings } from "../rollout/waits.ts";
 import type { AliasStore } from "./alias-store.ts";
 import type { Rollouts } from "./make-rollouts.ts";
 import { olderVersions } from "./older-versions.ts";
 import { describeChanges } from "./policy-changes.ts";
-import { governing, ownedRules } from "./policy-store.ts";
 import type { LongSeries } from "./policy-versions.ts";
+import { RuleIndex, type Rules } from "./rule-index.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
@@ -82,15 +82,18 @@ export class PolicyService {
     this.#deps = dependencies;
   }
 
-  async list(signal: AbortSignal): Promise<Reply<"policies">> {
-    const { rollouts } = this.#deps;
-    const rules = rollouts.policies.rules();
-    const decisions = await rollouts.decider.decide(signal, { rules });
-    const evaluation = rollouts.decider.evaluation(decisions);
-    await rollouts.decider.verdicts(evaluation, signal);
+  /** Reads only the models of the policies that the caller may see. */
+  async list({ name }: Request<"policies">, context: RequestContext): Promise<Reply<"policies">> {
+    const { decider, policies } = this.#deps.rollouts;
+    const { rules } = policies;
+    const named = name === undefined ? rules.all() : [rules.get(name) ?? []].flat();
+    const shown = named.filter(({ policy }) => this.#deniedPath(policy, context) === undefined);
+    const roots = shown.length === rules.size ? [rootPath] : decider.rootsOf(shown);
+    const evaluation = await this.#evaluate(roots, { rules }, context.signal);
+    const decisionsOf = byPolicy(evaluation);
     return {
-      policies: rules.map(({ policy }) => {
-        const own = decisions.filter((decision) => decision.governing?.rule.policy.name === policy.name);
+      policies: shown.map(({ policy }) => {
+        const own = decisionsOf.get(policy.name) ?? [];
         return {
           ...policy,
           models: new Set(own.map(({ series }) => series)).size,
@@ -98,6 +101,22 @@ export class PolicyService {
         };
       }),
     };
+  }
+
+  /** Of the models at or below these paths. */
+  async #evaluate(
+    roots: readonly Path[],
+    options: { readonly rules: Rules; readonly assumeValid?: boolean },
+    signal: AbortSignal,
+  ): Promise<Evaluation> {
+    const { decider } = this.#deps.rollouts;
+    const evaluation = await decider.evaluation(
+      await decider.decide(signal, { ...options, within: roots }),
+      roots,
+      signal,
+    );
+    await decider.verdicts(evaluation, signal);
+    return evaluation;
   }
 
   async set(request: Request<"setPolicy">, context: RequestContext): Promise<Reply<"setPolicy">> {
@@ -118,7 +137,7 @@ export class PolicyService {
     requireOwn(policies.get(name));
     await this.#fixGates(policies.get(name));
     if (await policies.remove(name)) return {};
-    const names = policies.rules().flatMap(({ policy }) => (this.#deniedPath(policy, context) ? [] : policy.name));
+    const names = policies.rules.all().flatMap(({ policy }) => (this.#deniedPath(policy, context) ? [] : policy.name));
     throw new HeadpondError("not-found", `there is no policy ${name}: there are ${names.join(", ") || "none"}`);
   }
 
@@ -127,36 +146,41 @@ export class PolicyService {
     const { aliases, leadership } = this.#deps;
     if (policy?.alias === undefined) return;
     const isOwn = ({ name, next }: NameState): boolean => name === policy.alias && next?.by === `policy ${policy.name}`;
-    for (const name of aliases.names
-      .all()
-      .filter((each) => isOwn(each) && each.next?.kind === "policy" && each.next.gates === undefined))
+    const { patterns } = this.#deps.rollouts.policies.ruleOf(policy);
+    for (const name of [...new Set(patterns.flatMap(({ base }) => aliases.names.index.near(base)))].filter(
+      (each) => isOwn(each) && each.next?.kind === "policy" && each.next.gates === undefined,
+    ))
       await aliases.names.change(name, (now) => withGates(now, gatesOf([policy]), leadership.proposer.nowMs()));
   }
 
   /** Previews the policies, optionally with one added or removed. */
   async plan(
-    { policy: given, without }: Request<"planPolicies">,
+    { policy: given, without, onlyItsModels = false }: Request<"planPolicies">,
     context: RequestContext,
   ): Promise<Reply<"planPolicies">> {
     const { rollouts, replication, leadership } = this.#deps;
     const { policies } = rollouts;
     const { signal } = context;
-    let rules = policies.rules().filter(({ policy }) => policy.name !== without && policy.name !== given?.name);
+    const isKept = ({ policy }: Rule): boolean => policy.name !== without && policy.name !== given?.name;
+    const changed: Rule[] = [];
     if (given !== undefined) {
       const { name, ...policy } = given;
       requireOwn(policies.get(name));
-      rules = [
-        ...rules,
+      changed.push(
         policies.ruleOf(policies.draft(name, this.#withTeam(policy, context), this.#deps.access.nameOf(context))),
-      ];
+      );
     }
+    const before = given && policies.rules.get(given.name);
+    const own = onlyItsModels ? rollouts.decider.rootsOf([...changed, ...(before === undefined ? [] : [before])]) : [];
+    const directories = await Promise.all(own.map((root) => rollouts.decider.directoryOf(root)));
+    const roots = directories.length === 0 ? [rootPath] : directories;
+    const rules = new RuleIndex([...roots.flatMap((root) => policies.rules.near(root)).filter(isKept), ...changed]);
     // Include versions that were published but not yet listed.
-    for (const base of rollouts.decider.rootsOf(rules)) {
+    for (const base of own.length > 0 ? own : rollouts.decider.rootsOf(rules.all())) {
       await rollouts.decider.poll(base, this.#deps.files.maxAgeMs(base), signal, rules).catch(ignoring("not-found"));
     }
-    const decisions = await rollouts.decider.decide(signal, { rules, assumeValid: true });
-    const evaluation = rollouts.decider.evaluation(decisions);
-    await rollouts.decider.verdicts(evaluation, signal);
+    const evaluation = await this.#evaluate(roots, { rules, assumeValid: true }, signal);
+    const { decisions } = evaluation.loads;
     const tasks = replication.plan(
       newFirst(decisions.flatMap((decision) => demandsOfPolicy(decision, evaluation.loads))),
     );
@@ -179,15 +203,16 @@ export class PolicyService {
     const sum = (kind: PlannedStep["kind"]): number =>
       steps.reduce((bytes, step) => bytes + (step.kind === kind ? step.bytes : 0), 0);
     const dollars = steps.flatMap((step) => step.dollars ?? []);
-    const counted = rules.map(({ policy }) => {
-      const own = decisions.filter((decision) => decision.governing?.rule.policy.name === policy.name);
-      return { policy, own, models: new Set(own.map(({ series }) => series)).size };
+    const decisionsOf = byPolicy(evaluation);
+    const counted = (own.length > 0 ? changed : rules.all()).map(({ policy }) => {
+      const governed = decisionsOf.get(policy.name) ?? [];
+      return { policy, governed, models: new Set(governed.map(({ series }) => series)).size };
     });
     const cut = `only ${stepsMax} of ${steps.length} steps are listed; the totals include all`;
     const problems = [
       ...(steps.length > stepsMax ? [{ code: "steps-cut", message: cut }] : []),
-      ...counted.flatMap(({ policy, own }) =>
-        this.#problemsOf(policy, own, evaluation).map((text) => ({
+      ...counted.flatMap(({ policy, governed }) =>
+        this.#problemsOf(policy, governed, evaluation).map((text) => ({
           code: "policy",
           policy: policy.name,
           message: `${policy.name}: ${text}`,
@@ -217,12 +242,10 @@ export class PolicyService {
     const { rollouts, aliases } = this.#deps;
     const before = rollouts.policies.get(name);
     if (before === undefined || this.#deniedPath(before, context) !== undefined) return [];
-    const models = new Set(
-      rollouts.reports.decisions.flatMap(({ series, governing: own }) =>
-        own?.rule.policy.name === name ? series : [],
-      ),
-    );
-    const names = aliases.names.all().filter((state) => state.name === before.alias && models.has(state.series));
+    const isOwn = (series: Path): boolean =>
+      rollouts.reports.of(series)?.decisions.some(({ governing }) => governing?.rule.policy.name === name) === true;
+    const near = rollouts.policies.ruleOf(before).patterns.flatMap(({ base }) => aliases.names.index.near(base));
+    const names = [...new Set(near)].filter((state) => state.name === before.alias && isOwn(state.series));
     return describeChanges(before, policy, names);
   }
 
@@ -251,7 +274,7 @@ export class PolicyService {
       const some = paths.slice(i, i + listingsAtOnce).map((version) => rollouts.decider.unvisited(version, signal));
       older.push(...(await Promise.all(some)).flat());
     }
-    const evaluation = rollouts.decider.evaluation(visited);
+    const evaluation = await rollouts.decider.evaluation(visited, path, signal);
     await rollouts.decider.verdicts(evaluation, signal);
     const obstaclesOf = (decision: Decision) => evaluation.obstaclesOf(decision);
     const rows = [
@@ -268,7 +291,6 @@ export class PolicyService {
     obstaclesOf: (decision: Decision) => readonly Obstacle[],
   ): VersionStatus[] {
     const { aliases, rollouts } = this.#deps;
-    const named = aliases.byTarget(false);
     const keyOf = (version: Version): string => `${version.commit} ${version.path}`;
     const governed = new Set(
       decisions.flatMap((each) => (each.governing === undefined ? [] : each.versions.map(keyOf))),
@@ -287,7 +309,8 @@ export class PolicyService {
             (version.rejection && `${version.rejection.by} has rejected it`) ??
             (version.isRollback === true ? "the next rollback returns to it" : undefined);
           const { name: policy, alias } = decision.governing?.rule.policy ?? {};
-          const names = (named.get(version.path) ?? [])
+          const names = aliases
+            .leadingTo(version.path)
             .filter((each) => isSameVersion(each.target, version, series))
             .map((each) => splitAlias(each.path).name);
           const rule =
@@ -317,13 +340,13 @@ export class PolicyService {
   }
 
   /** Adds each model's aliases and its governing policy, or else the first one with an owner. */
-  labelled(models: readonly ModelStatus[], { onAnyMaster = false } = {}): ModelStatus[] {
+  labelled(models: readonly ModelStatus[]): ModelStatus[] {
     const { aliases, rollouts } = this.#deps;
-    const rules = rollouts.policies.rules();
-    const named = aliases.byTarget(onAnyMaster);
+    const { rules } = rollouts.policies;
     return models.map((model) => {
-      const policy = (governing(model.path, rules)?.rule ?? ownedRules(model.path, rules)[0])?.policy.name;
-      const names = (named.get(model.path) ?? [])
+      const policy = (rules.governing(model.path)?.rule ?? rules.owned(model.path)[0])?.policy.name;
+      const names = aliases
+        .leadingTo(model.path)
         .filter((alias) => (rollouts.earlier.servedBy(alias) ?? model.version) === model.version)
         .map(({ path }) => splitAlias(path).name);
       return {
@@ -485,6 +508,10 @@ function leavingLater(decision: Decision, nowMs: number): readonly Version[] {
   const line = versions.map((version) => ({ ...version, ...(version === newest ? { readyMs: 0 } : {}), leftMs: 0 }));
   const { leaving } = decide({ ...decision, versions: line }, { nowMs, lacksSpace: () => false });
   return versions.filter((_, i) => leaving.includes(line[i] as Version));
+}
+
+function byPolicy({ loads }: Evaluation): ReadonlyMap<string | undefined, Decision[]> {
+  return Map.groupBy(loads.decisions, ({ governing }) => governing?.rule.policy.name);
 }
 
 function requireOwn(policy: StoredPolicy | undefined): void {

@@ -1,4 +1,4 @@
-/** Stores policies, and selects those that apply to a model. */
+/** Stores and validates policies, and keeps their index current. */
 
 import { isTeam } from "../../base/auth/quotas.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -11,26 +11,40 @@ import { normalizePolicySelection } from "../../base/models/training-state.ts";
 import { type Path, rootPath } from "../../base/path.ts";
 import { PathPattern } from "../../base/path-pattern.ts";
 import { formatDuration } from "../../base/units.ts";
-import type { Governing, Rule } from "../rollout/versions.ts";
-import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.ts";
+import type { Rule } from "../rollout/versions.ts";
+import { RuleIndex, type Rules } from "./rule-index.ts";
+import { type FollowedDocumentsParts, StoredDocuments } from "./stored-documents.ts";
 
-const policiesMax = 1000;
+const policiesMax = 20_000;
 
 export class PolicyStore {
   readonly #stored: StoredDocuments<StoredPolicy>;
   readonly #rules = new WeakMap<StoredPolicy, Rule>();
+  readonly #index = new RuleIndex();
+  readonly #listeners: ((before: Rule | undefined, after: Rule | undefined) => void)[] = [];
+  /** Brings the index up to date, and calls the listeners. */
+  readonly refresh: () => void;
 
-  constructor(parts: StoredDocumentsParts) {
+  constructor(parts: FollowedDocumentsParts) {
     this.#stored = new StoredDocuments(parts, "policy/", policiesMax);
+    this.refresh = this.#stored.follow(parts.changedSettings, (before, after) => {
+      const [was, now] = [before && this.ruleOf(before), after && this.ruleOf(after)];
+      this.#index.set((after ?? before)?.name ?? "", now);
+      for (const listener of this.#listeners) listener(was, now);
+    });
+  }
+
+  onChange(listener: (before: Rule | undefined, after: Rule | undefined) => void): void {
+    this.#listeners.push(listener);
   }
 
   get(name: string): StoredPolicy | undefined {
     return this.#stored.get(name);
   }
 
-  /** In the order of their names. */
-  rules(): Rule[] {
-    return this.#stored.all().map((policy) => this.ruleOf(policy));
+  get rules(): Rules {
+    this.refresh();
+    return this.#index;
   }
 
   /** Throws `invalid`. */
@@ -75,7 +89,7 @@ export class PolicyStore {
       const remedy = "a version is published once for all owners, so set the marker in a policy without an owner";
       throw new HeadpondError("invalid", `policy ${name} has an owner and a marker: ${remedy}`);
     }
-    for (const other of this.rules()) {
+    for (const other of new Set(patterns.flatMap(({ base }) => this.rules.above(base)))) {
       if (other.policy.name === name || other.policy.owner !== undefined) continue;
       const same = patterns.find(({ text }) => other.patterns.some((pattern) => pattern.text === text));
       if (same === undefined) continue;
@@ -110,31 +124,6 @@ export class PolicyStore {
     });
     return wasThere;
   }
-}
-
-/** The rules with an owner that match a path. They apply in addition to the governing one. */
-export function ownedRules(path: Path, rules: readonly Rule[]): Rule[] {
-  return rules.filter(
-    ({ policy, patterns }) => policy.owner !== undefined && patterns.some((each) => each.matches(path)),
-  );
-}
-
-/** The most specific rule without an owner that matches a path, if any. */
-export function governing(path: Path, rules: readonly Rule[]): Governing | undefined {
-  let best: { readonly rule: Rule; readonly pattern: PathPattern } | undefined;
-  let rivals: string[] = [];
-  for (const rule of rules) {
-    if (rule.policy.owner !== undefined) continue;
-    const matching = rule.patterns.filter((pattern) => pattern.matches(path)).sort((a, b) => a.compare(b));
-    const [pattern] = matching;
-    if (pattern === undefined) continue;
-    const order = best === undefined ? -1 : pattern.compare(best.pattern);
-    if (order < 0) {
-      best = { rule, pattern };
-      rivals = [];
-    } else if (order === 0) rivals.push(rule.policy.name);
-  }
-  return best === undefined ? undefined : { rule: best.rule, rivals };
 }
 
 function checkWaves(name: string, policy: Policy): void {

@@ -6,8 +6,10 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
-import { type Alias, type ModelVersion } from "../../base/models/aliases.ts";
+import { getOrCreate } from "../../base/maps.ts";
+import type { Alias, ModelVersion } from "../../base/models/aliases.ts";
 import { refPath } from "../../base/models/hub-layout.ts";
+import { isHubMount } from "../../base/models/hub-uri.ts";
 import { isModelWeights } from "../../base/models/model-files.ts";
 import {
   hubRootDefault,
@@ -30,7 +32,7 @@ import {
   relativePath,
   rootPath,
 } from "../../base/path.ts";
-import { isTagsDirectory } from "../../base/repository-mounts.ts";
+import { isTagsDirectory, showsTags } from "../../base/repository-mounts.ts";
 import { type Clock } from "../../io/clock.ts";
 import { selectionsLevel } from "../../namespace/feature-level.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -54,8 +56,8 @@ import { type KnownWorkers } from "../workers/known-workers.ts";
 import { type WorkerRegistry } from "../workers/worker-registry.ts";
 import type { AliasStore } from "./alias-store.ts";
 import type { HomeMirror } from "./home-mirror.ts";
-import { governing, ownedRules } from "./policy-store.ts";
 import type { RevisionTrees } from "./revision-trees.ts";
+import type { Rules } from "./rule-index.ts";
 import { type PublishedVersion, readyMsFor, type VersionStore } from "./version-store.ts";
 import { neededByAlias, visitedVersions } from "./visited-versions.ts";
 
@@ -64,22 +66,15 @@ type Waits = (model: Model, rule: Rule | undefined) => string | undefined;
 /** A series of which only some versions were visited. */
 export type LongSeries = { readonly series: Path; readonly listing: Listing; readonly visited: ReadonlySet<string> };
 export type Scope = {
-  readonly rules: readonly Rule[];
-  readonly aliases: readonly Alias[];
-  /** The versions of running rollouts, also those of a site's home, and those that sites stay on. */
-  readonly rolledOut: readonly Path[];
+  readonly rules: Rules;
   readonly waits: Waits;
   /** Only the models at or below this path, or the one that contains it. */
   readonly within?: Path | undefined;
   readonly onLongSeries?: ((series: LongSeries) => void) | undefined;
   readonly signal: AbortSignal;
 };
-/** The rules, with alias targets (`leading`), rollback targets and past switches (`left`) indexed by path. */
+/** What the aliases say of one model: their targets (`leading`), rollback targets and past switches (`left`), by path. */
 type Context = {
-  readonly rules: readonly Rule[];
-  readonly aliases: readonly Alias[];
-  /** The versions that are visited for the aliases. */
-  readonly needed: readonly Path[];
   readonly leading: ReadonlyMap<Path, readonly ModelVersion[]>;
   /** Also what sites serve, and what an abort returns to. */
   readonly served: ReadonlyMap<Path, readonly ModelVersion[]>;
@@ -87,8 +82,6 @@ type Context = {
   readonly left: ReadonlyMap<Path, readonly (ModelVersion & { readonly timeMs: number })[]>;
 };
 type Seen = {
-  readonly context: Context;
-  readonly entries: readonly PublishedVersion[];
   readonly series: Path;
   /** The versions as the governing policy sees them, and then as each policy with an owner does. */
   readonly views: readonly { readonly found: Governing | undefined; readonly versions: readonly Version[] }[];
@@ -107,10 +100,10 @@ export type PolicyVersionsDependencies = {
   readonly cached: CachedModels;
   readonly leadership: Pick<Leadership, "mountById" | "mountOf" | "mounts" | "namespace">;
   readonly namespace: Pick<Namespace, "find" | "syncedMs">;
-  readonly mirror: Pick<HomeMirror, "model">;
+  readonly mirror: Pick<HomeMirror, "model" | "modelsNear">;
   readonly trees: RevisionTrees;
   readonly versions: VersionStore;
-  readonly aliases: Pick<AliasStore, "get" | "of" | "names">;
+  readonly aliases: Pick<AliasStore, "get" | "of" | "near" | "names">;
   readonly earlier: EarlierCommits;
   readonly known: Pick<KnownWorkers, "missing">;
   readonly registry: Pick<WorkerRegistry, "all">;
@@ -124,8 +117,6 @@ export class PolicyVersions {
   readonly #hubRoot: Path;
   /** Since when no worker has had an earlier commit. */
   readonly #lostMs = new BoundedMap<string, number>({ entriesMax: lostMax });
-  #context: Context | undefined;
-  readonly #seen = new WeakMap<Model, Seen>();
 
   constructor(dependencies: PolicyVersionsDependencies) {
     this.#deps = dependencies;
@@ -133,7 +124,7 @@ export class PolicyVersions {
   }
 
   /** The outermost directories that can contain a match. In a multi-repository mount, only named repositories count. */
-  basesOf(rules: readonly Rule[], aliases: readonly Alias[] = []): Path[] {
+  #basesOf(rules: readonly Rule[], aliases: readonly Alias[] = []): Path[] {
     const named = [
       ...rules.flatMap(({ patterns }) => patterns.map(({ base }) => base)),
       ...aliases.flatMap(({ target, next }) => [target.path, ...(next === undefined ? [] : [next.path])]),
@@ -149,7 +140,43 @@ export class PolicyVersions {
     const commits = rules
       .flatMap(({ patterns }) => patterns.map(({ base }) => base))
       .filter((base) => baseName(parentPath(base) ?? base) === "snapshots");
-    return [...new Set([...this.basesOf(rules), ...commits])];
+    return [...new Set([...this.#basesOf(rules), ...commits])];
+  }
+
+  /**
+   * The directory with all versions of the model at a path, or the path itself if it lies above all models. `alsoBelow`:
+   * other directories than those of policies and aliases in which models count.
+   */
+  async directoryOf(path: Path, rules: Rules, alsoBelow: readonly Path[] = []): Promise<Path> {
+    const { finder, directories, aliases } = this.#deps;
+    const targets = aliases.near(path).flatMap(({ target, next }) => [target.path, next?.path ?? []].flat());
+    const [base] = [rules.bases.outermost(path) ?? [], targets, alsoBelow]
+      .flat()
+      .filter((each) => isWithin(path, each))
+      .sort((a, b) => a.length - b.length);
+    const model = repositoryOf(path, this.#hubRoot) ?? (base && (await finder.unitBetween(base, path)));
+    if (model === undefined) return path;
+    const series = seriesOf(model, this.#hubRoot);
+    const parent = parentPath(series) ?? rootPath;
+    const mayBeStray = isStrayName(baseName(series)) && !this.#isAboveRepositories(parent);
+    return mayBeStray && (await directories.of(parent)).versionCount > 0 ? parent : series;
+  }
+
+  /** The subdirectories of one that lies above all models. Undefined if it may be a model itself. */
+  async partsOf(directory: Path): Promise<Path[] | undefined> {
+    const { finder, directories, leadership } = this.#deps;
+    const mount = leadership.mountOf(directory);
+    if (mount?.path === directory && (isHubMount(mount) || showsTags(mount)) && (mount.repositoryDepth ?? 0) === 0)
+      return undefined;
+    const listing = await directories.of(directory);
+    if (listing.versionCount > 0 && !this.#isAboveRepositories(directory)) return undefined;
+    if ((await finder.unitBetween(directory, directory)) !== undefined) return undefined;
+    return [...[...listing.versions.values()].flat(), ...listing.others].map((name) => joinPath(directory, name));
+  }
+
+  /** No such directory is a series of versions. */
+  #isAboveRepositories(directory: Path): boolean {
+    return directory === rootPath || directory === this.#hubRoot || parentPath(directory) === this.#hubRoot;
   }
 
   /** See `IsSeries`. */
@@ -184,26 +211,28 @@ export class PolicyVersions {
   }
 
   /** The lines of one version that policies do not visit. Lists it in its store, if that was never done. */
-  async unvisited(path: Path, { rules, aliases, waits, signal }: Scope): Promise<ModelVersions[]> {
+  async unvisited(path: Path, { rules, waits, signal }: Scope): Promise<ModelVersions[]> {
     const { files, finder } = this.#deps;
     const series = parentPath(path) ?? rootPath;
     const name = baseName(path);
-    if (!rules.some(({ patterns }) => patterns.some((pattern) => pattern.matches(path)))) return [];
+    if (!rules.above(path).some(({ patterns }) => patterns.some((pattern) => pattern.matches(path)))) return [];
     await files.ensureListed(path, signal);
     const model = await finder.version(series, name, signal);
-    const views = model === undefined ? [] : this.#seenIn(this.#contextOf(rules, aliases), model, waits).views;
+    const views = model === undefined ? [] : this.#seenIn(this.#contextOf(series), model, { rules, waits }).views;
     return views.flatMap(({ found, versions }) => (found === undefined ? [] : { series, governing: found, versions }));
   }
 
   async lines(scope: Scope): Promise<ModelVersions[]> {
-    const { rules, aliases, waits, signal } = scope;
-    const context = this.#contextOf(rules, aliases);
+    const { rules, signal } = scope;
+    const contexts = new Map<Path, Context>();
     const lines = new Map<string, { readonly line: ModelVersions; readonly versions: Version[] }>();
     const models = await this.#models(scope);
     const versioned = new Set(models.flatMap(({ path }) => (isVersionName(baseName(path)) ? [parentPath(path)] : [])));
     const visit = (model: Model): void => {
       const isStray = this.#isStray(model, versioned, rules);
-      const { series, views } = isStray ? this.#stray(context, model) : this.#seenIn(context, model, waits);
+      const own = seriesOf(model.path, this.#hubRoot);
+      const context = getOrCreate(contexts, own, () => this.#contextOf(own));
+      const { series, views } = isStray ? this.#stray(context, model, rules) : this.#seenIn(context, model, scope);
       for (const { found, versions: all } of views) {
         if (found === undefined && !all.some((version) => version.isAliased)) continue;
         const key = `${found?.rule.policy.name ?? ""} ${series}`;
@@ -256,7 +285,7 @@ export class PolicyVersions {
    * Whether weights lie among the versions of a model without being one. Outside the Hub root, a directory with any
    * other name may be a model of its own, and so is one that a policy names.
    */
-  #isStray({ path, files }: Model, versioned: ReadonlySet<Path | undefined>, rules: readonly Rule[]): boolean {
+  #isStray({ path, files }: Model, versioned: ReadonlySet<Path | undefined>, rules: Rules): boolean {
     if (files[0]?.path === path) return true;
     const name = baseName(path);
     const parent = parentPath(path);
@@ -265,10 +294,10 @@ export class PolicyVersions {
     if (repositoryOf(path, this.#hubRoot) === parent) return true;
     if (isWithin(path, this.#hubRoot) && relativePath(path, this.#hubRoot).split("/").length <= 2) return false;
     if (!isTemporaryName(name) && !(isStrayName(name) && versioned.has(parent))) return false;
-    return !rules.some(({ patterns }) => patterns.some(({ base }) => base === path));
+    return !rules.above(path).some(({ patterns }) => patterns.some(({ base }) => base === path));
   }
 
-  #stray({ rules, leading }: Context, { path, commit, files }: Model): Pick<Seen, "series" | "views"> {
+  #stray({ leading }: Context, { path, commit, files }: Model, rules: Rules): Seen {
     const series = parentPath(path) ?? path;
     const waits =
       files[0]?.path === path
@@ -276,14 +305,12 @@ export class PolicyVersions {
         : `policies ignore it, because ${baseName(path)} is not a version name such as v2, step-400 or 2026-12-22`;
     const shared = { series, path, commit, files, isCurrent: true, isAliased: leading.has(path) };
     const versions = [{ ...shared, ignored: "stray", waits } as const];
-    const applying = [governing(path, rules), ...ownedRules(path, rules).map((rule) => ({ rule, rivals: [] }))];
+    const applying = [rules.governing(path), ...rules.owned(path).map((rule) => ({ rule, rivals: [] }))];
     return { series, views: applying.map((found) => ({ found, versions })) };
   }
 
-  /** Returns the same object while policies and aliases are unchanged. */
-  #contextOf(rules: readonly Rule[], aliases: readonly Alias[]): Context {
-    const last = this.#context;
-    if (last !== undefined && isSameList(last.rules, rules) && isSameList(last.aliases, aliases)) return last;
+  #contextOf(series: Path): Context {
+    const aliases = this.#deps.aliases.near(series);
     const leading = aliases.flatMap(({ target, next }) => (next === undefined ? [target] : [target, next]));
     const left = aliases.flatMap(({ history }) =>
       history.flatMap(({ from, timeMs }) => (from === undefined ? [] : { ...from, timeMs })),
@@ -295,39 +322,29 @@ export class PolicyVersions {
     );
     const states = aliases.flatMap(({ path }) => this.#deps.aliases.names.find(path) ?? []);
     const served = [...leading, ...states.flatMap((state) => neededByRollout(withoutNext(state)))];
-    this.#context = {
+    return {
       served: Map.groupBy(served, byPath),
-      rules,
-      aliases,
-      needed: aliases.flatMap(neededByAlias),
       rollbacks,
       leading: Map.groupBy(leading, byPath),
       left: Map.groupBy(left, byPath),
     };
-    return this.#context;
   }
 
-  /** Caches the result for published models without overwritten versions, because it does not depend on time. */
-  #seenIn(context: Context, model: Model, waits: Waits): Seen {
-    const last = this.#seen.get(model);
-    const series = last?.series ?? seriesOf(model.path, this.#hubRoot);
+  #seenIn(context: Context, model: Model, { rules, waits }: Pick<Scope, "rules" | "waits">): Seen {
+    const series = seriesOf(model.path, this.#hubRoot);
     const entries = this.#deps.versions.of(series);
-    if (last?.context === context && last.entries === entries) return last;
-    const found = governing(model.path, context.rules);
+    const found = rules.governing(model.path);
     // A version is published once for all policies, so the governing policy's marker applies to the owners too.
     const versions = this.#versionsOf(model, series, entries, context, () => waits(model, found?.rule));
     const level = this.#deps.leadership.namespace.featureLevel;
     const views = [
       { found, versions: versions.map((version) => withSelection(version, found?.rule.policy.selection, level)) },
-      ...ownedRules(model.path, context.rules).map((rule) => ({
+      ...rules.owned(model.path).map((rule) => ({
         found: { rule, rivals: [] },
         versions: versions.map((version) => forOwner(version, rule, this.#entryOf(version), level)),
       })),
     ];
-    const seen = { context, entries, series, views };
-    const [only, ...others] = versions;
-    if (others.length === 0 && only?.publishedMs !== undefined) this.#seen.set(model, seen);
-    return seen;
+    return { series, views };
   }
 
   #versionsOf(
@@ -448,9 +465,9 @@ export class PolicyVersions {
     scope: Scope,
     list?: (path: Path) => Promise<unknown>,
   ): Promise<Set<string>> {
-    const { finder, namespace, versions } = this.#deps;
-    const { rules, aliases, waits, signal } = scope;
-    const context = this.#contextOf(rules, aliases);
+    const { finder, namespace, versions, aliases, mirror } = this.#deps;
+    const { rules, signal } = scope;
+    const context = this.#contextOf(series);
     const isLast = async (name: string, rule: Rule): Promise<boolean> => {
       const path = joinPath(series, name);
       if (list !== undefined) await list(path);
@@ -459,15 +476,24 @@ export class PolicyVersions {
         return list === undefined;
       const model = await finder.version(series, name, signal);
       if (model === undefined || seriesOf(path, this.#hubRoot) !== series) return false;
-      const { views } = this.#seenIn(context, model, waits);
+      const { views } = this.#seenIn(context, model, scope);
       const view = views.find(({ found }) => found?.rule === rule) ?? views[0];
       return view?.versions.at(-1)?.waits === undefined;
     };
-    const named = [...context.needed, ...scope.rolledOut, ...(scope.within === undefined ? [] : [scope.within])];
+    // Also those of running rollouts, here and at a site's home, and those that sites stay on.
+    const rolledOut = [
+      ...aliases.names.index.near(series).flatMap(neededByRollout),
+      ...mirror.modelsNear(series).flatMap(({ policies, good = [] }) => [...policies, ...good]),
+    ];
+    const named = [
+      aliases.near(series).flatMap(neededByAlias),
+      rolledOut.map(({ path }) => path),
+      scope.within ?? [],
+    ].flat();
     return visitedVersions({
       series,
       listing,
-      rules,
+      rules: rules.near(series),
       published: versions.of(series),
       named,
       isLast,
@@ -486,23 +512,20 @@ export class PolicyVersions {
   }
 
   async #models(scope: Scope): Promise<Model[]> {
-    const { finder, cached } = this.#deps;
-    const { rules, aliases, within = rootPath, signal, onLongSeries } = scope;
+    const { finder, cached, aliases } = this.#deps;
+    const { rules, within = rootPath, signal, onLongSeries } = scope;
     // The versions of a model are decided together.
-    const wanted = repositoryOf(within, this.#hubRoot) ?? (await finder.holding(within))?.path ?? within;
-    const asked = seriesOf(wanted, this.#hubRoot);
-    const bases = this.basesOf(rules, aliases).flatMap((base) => {
+    const asked = await this.directoryOf(within, rules);
+    const bases = this.#basesOf(rules.near(asked), aliases.near(asked)).flatMap((base) => {
       if (isWithin(base, asked)) return base;
       return isWithin(asked, base) ? asked : [];
     });
-    let inCaches: ReturnType<typeof cached.find> | undefined;
     const choose = async (series: Path, listing: Listing): Promise<Set<string>> => {
       const names = await this.#visited(series, listing, scope);
-      if (rules.some((rule) => mayFree(rule, series))) {
-        inCaches ??= cached.find();
+      if (rules.near(series).some((rule) => mayFree(rule, series))) {
         const depth = pathNames(series).length;
-        for (const directory of (await inCaches).directories) {
-          if (directory !== series && isWithin(directory, series)) names.add(pathNames(directory)[depth] as string);
+        for (const directory of (await cached.within(series)).directories) {
+          if (directory !== series) names.add(pathNames(directory)[depth] as string);
         }
       }
       onLongSeries?.({ series, listing, visited: names });
@@ -539,8 +562,4 @@ function withSelection(version: Version, given: FileSelection | undefined, level
 function mayFree({ policy: { freeAfterMs, ttlMs, makeRoom }, patterns }: Rule, series: Path): boolean {
   const frees = freeAfterMs !== undefined || ttlMs !== undefined || makeRoom === true;
   return frees && patterns.some((pattern) => pattern.mayMatchBelow(series));
-}
-
-function isSameList<T>(one: readonly T[], other: readonly T[]): boolean {
-  return one.length === other.length && one.every((item, i) => item === other[i]);
 }

@@ -35,7 +35,7 @@ function start() {
       files: { collect: async () => [], mountsOf: () => "store" },
       inspection: { defectOf: async () => undefined },
       revisions: { find: async () => ({ commit: current }) },
-      versions: { published: async (_: Path, __: Path, commit: string) => void published.push(commit) },
+      versions: { of: () => [], published: async (_: Path, __: Path, commit: string) => void published.push(commit) },
       copies: { recognize: async () => {} },
       manifests: { isAsPublished: async () => false },
       notices: { emit: () => {} },

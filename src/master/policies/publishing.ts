@@ -11,6 +11,7 @@ import type { Inspection } from "../../base/models/inspection.ts";
 import { requirementsOf } from "../../base/models/uploads.ts";
 import { type Path } from "../../base/path.ts";
 import { Slots } from "../../base/slots.ts";
+import { loadPriority, readerPriority } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -105,7 +106,7 @@ export class Publishing {
   readonly #starts: QuietStarts;
   /** Since this master started. */
   publishedCount = 0;
-  #onPublished: () => void = () => {};
+  #onDue: (path: Path, atMs: number) => void = () => {};
   readonly #state: () => TermState;
 
   constructor(dependencies: PublishingDependencies) {
@@ -117,8 +118,9 @@ export class Publishing {
     this.#checks = new Slots({ name: "checks", limit, reserve: { perStore: 1 }, waitersMax: Number.POSITIVE_INFINITY });
   }
 
-  onPublished(listener: () => void): void {
-    this.#onPublished = listener;
+  /** Sets the only listener. It learns when a version is published, and when its quiet time will end (monotonic time). */
+  onDue(listener: (path: Path, atMs: number) => void): void {
+    this.#onDue = listener;
   }
 
   /** The reason why the version is incomplete; undefined if it appears complete. */
@@ -166,7 +168,11 @@ export class Publishing {
     const { path } = model;
     const isQueued = this.#state().due.has(path);
     this.#state().due.set(path, due);
-    if (!isQueued) void this.#checks.run({ store: this.#deps.files.mountsOf(path) }, () => this.#checkDue(path));
+    if (isQueued) return;
+    // A policy that is new to thousands of models must not delay the next version of one that is in use.
+    const priority = this.#deps.versions.of(due.series).length > 0 ? readerPriority : loadPriority(0);
+    const request = { store: this.#deps.files.mountsOf(path), priority: () => priority };
+    void this.#checks.run(request, () => this.#checkDue(path));
   }
 
   /** Never rejects. */
@@ -208,6 +214,7 @@ export class Publishing {
     } else void this.#starts.record(path, commit, nowMs - seen.sinceMs);
     // A manifest can arrive or be removed without a new commit.
     seen.inspected = { defect: await inspection.defectOf(path, model.files, signal) };
+    if (!isQuiet) this.#onDue(path, seen.nextMs);
     if (!isQuiet || isDefective || seen.inspected.defect !== undefined) return;
     // This also stores the commit's file list.
     const found = await revisions.find(path, "main", signal);
@@ -218,7 +225,7 @@ export class Publishing {
     await notices.kept;
     await versions.published(series, path, commit, requirementsOf(namesOf(model)));
     this.publishedCount++;
-    this.#onPublished();
+    this.#onDue(path, 0);
   }
 
   #see(path: Path, commit: string): Seen {

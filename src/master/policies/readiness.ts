@@ -3,6 +3,7 @@
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { PlacedWorker } from "../../base/models/placement.ts";
+import type { PolicyDemand } from "../replication/demand.ts";
 import { type Version, wantedFiles } from "../rollout/versions.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
@@ -28,6 +29,11 @@ export class Readiness {
     if (some.length === 0) return [];
     const live = new Set(this.workers().map(({ id }) => id));
     return some.filter((id) => live.has(id) && files.every((file) => this.isComplete(id, file))).sort();
+  }
+
+  /** The number of a demand's workers that have all of its files. */
+  copiesFor({ within, files }: Pick<PolicyDemand, "within" | "files">): number {
+    return [...within].filter((id) => files.every((file) => this.isComplete(id, file))).length;
   }
 
   isComplete(worker: WorkerId, { inodeId, contentVersion }: FileDescriptor): boolean {

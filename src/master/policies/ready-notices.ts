@@ -67,13 +67,16 @@ export class ReadyNotices {
     this.#deps = dependencies;
     this.#announced = new StoredDocuments(dependencies, "ready/", announcedMax);
     dependencies.blockMap.onChange(({ before, after }) => {
-      if (before.complete !== after.complete) this.#state().isDue = true;
+      if (before.complete === after.complete || this.#state().isDue) return;
+      this.#state().isDue = true;
+      dependencies.terms.current.notify();
     });
   }
 
-  /** Whether another scan is due even if nothing changes. */
+  /** Whether another scan is due. */
   get isWaiting(): boolean {
-    return this.#state().isDue && this.#deps.isSubscribed();
+    const { isDue, namespaceVersion } = this.#state();
+    return (isDue || namespaceVersion !== this.#deps.namespace.version) && this.#deps.isSubscribed();
   }
 
   /** Called before a webhook subscribes, so that it does not receive the past. */
@@ -105,8 +108,8 @@ export class ReadyNotices {
     this.#state().preexisting.delete(path);
   }
 
-  /** Announces the models that have become READY, except those that a policy is still checking or rolling out. */
-  async scan(isRollingOut: (model: Model) => boolean, signal: AbortSignal): Promise<void> {
+  /** Announces the models that have become READY, except those that a policy is still checking or rolling out, or may be. */
+  async scan(isRollingOut: (model: Model) => boolean | undefined, signal: AbortSignal): Promise<void> {
     const { namespace, models, jobs, slices, clock, isSubscribed, quietMs } = this.#deps;
     if (!isSubscribed()) return;
     const nowMs = clock.monotonicMs();
@@ -134,7 +137,11 @@ export class ReadyNotices {
         if (announced?.commit === commit && this.#areServing(announced.workers)) dropped.push(path);
         return;
       }
-      if (announced?.commit === commit || isRollingOut(model) || missingShard(namesOf(model)) !== undefined) return;
+      if (announced?.commit === commit || missingShard(namesOf(model)) !== undefined) return;
+      const standing = isRollingOut(model);
+      // It may have been decided without a change to the journal.
+      if (standing === undefined) this.#state().isDue = true;
+      if (standing !== false) return;
       const key = `${commit} ${path}`;
       const firstMs = this.#state().sinceMs.get(key) ?? nowMs;
       sinceMs.set(key, firstMs);

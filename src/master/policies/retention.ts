@@ -10,6 +10,8 @@ import { parseFileVersionId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import type { Spread } from "../../base/models/placement.ts";
 import { freeAfterMsDefault } from "../../base/models/policies.ts";
+import type { Path } from "../../base/path.ts";
+import { ReverseIndex } from "../../base/reverse-index.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -43,9 +45,10 @@ export type RetentionDependencies = {
 class TermState {
   /** The contents with a recent free order. */
   readonly freed: BoundedMap<FileVersionId, true>;
-  leaving: ReadonlySet<FileVersionId> = new Set();
+  /** By model, like the following. */
+  readonly leaving = new ReverseIndex<Path, FileVersionId>();
   /** The outgoing versions without files of their own that the workers have been told to drop. */
-  dropped: ReadonlySet<string> = new Set();
+  readonly dropped = new ReverseIndex<Path, string>();
   /** Outgoing content that was just cached again: a client loaded it and is about to open it. */
   readonly reloaded: BoundedMap<FileVersionId, true>;
 
@@ -70,17 +73,12 @@ export class Retention {
     if (this.#state().leaving.has(id)) this.#state().reloaded.set(id, true);
   }
 
-  /** Whether the last `free` marked the content for removal from all workers. */
-  isLeaving(id: FileVersionId): boolean {
-    return this.#state().leaving.has(id);
-  }
-
   wasJustFreed({ files }: Pick<Version, "files">): boolean {
     return files.some(({ id }) => this.#state().freed.has(id));
   }
 
   /** A policy retains copies within its placement. An overwritten version cannot be loaded again, so all of its count. */
-  hold(decisions: readonly Decision[]): void {
+  hold(series: Path, decisions: readonly Decision[]): void {
     const everywhere = new Set<FileVersionId>();
     const placements = new Map<FileVersionId, Map<string, Spread>>();
     for (const { held, governing } of decisions) {
@@ -93,11 +91,11 @@ export class Retention {
       }
     }
     for (const id of everywhere) placements.delete(id);
-    this.#deps.held.replace(new Set([...everywhere, ...placements.keys()]), placements);
+    this.#deps.held.set(series, [...everywhere, ...placements.keys()], placements);
   }
 
-  /** Returns whether any content remains to be freed. */
-  free(decisions: readonly Decision[]): boolean {
+  /** Returns whether any content of the model remains to be freed. What all models retain must be known. */
+  free(series: Path, decisions: readonly Decision[]): boolean {
     const { pins, drops, jobs, logger } = this.#deps;
     const { freed, reloaded } = this.#state();
     const loading = new Set(decisions.some(({ leaving }) => leaving.length > 0) ? jobs.runningVersions() : []);
@@ -136,8 +134,9 @@ export class Retention {
         }
       }
     }
-    Object.assign(this.#state(), { leaving: left, dropped });
-    pins.freeEverywhere(going);
+    this.#state().leaving.set(series, left);
+    this.#state().dropped.set(series, dropped);
+    if (going.length > 0) pins.freeEverywhere(going);
     return isEvicting;
   }
 

@@ -1,63 +1,139 @@
-/** The result of the leader's last pass over the policies: its decisions, their obstacles, and the unmet demands. */
+/** The result of the leader's last evaluation of each model: its decisions, their obstacles, and its demands. */
 
+import type { FileVersionId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
-import type { PolicyDemand } from "../replication/demand.ts";
+import { PathMap } from "../../base/path-index.ts";
+import { ReverseIndex } from "../../base/reverse-index.ts";
+import type { RetainedVersions } from "../models/retained-versions.ts";
+import type { DemandList, PolicyDemand } from "../replication/demand.ts";
 import type { Decision } from "../rollout/decisions.ts";
+import { newFirst } from "../rollout/demands.ts";
 import type { Obstacle } from "../rollout/obstacles.ts";
 import type { Terms } from "../state/term.ts";
 import type { Readiness } from "./readiness.ts";
 
-type LastPass = {
+export type ModelReport = {
   readonly decisions: readonly Decision[];
   readonly obstacles: readonly Obstacle[];
-  /** All demands, and those that were unmet. */
-  readonly demands: { readonly all: readonly PolicyDemand[]; readonly open: readonly PolicyDemand[] };
+  readonly demands: readonly PolicyDemand[];
+  /** The demands that are unmet. */
+  readonly open: readonly PolicyDemand[];
 };
 
-export type RolloutReportsDependencies = { readonly terms: Terms; readonly readiness: Readiness };
+export type RolloutReportsDependencies = {
+  readonly terms: Terms;
+  readonly readiness: Readiness;
+  readonly held: Pick<RetainedVersions, "isKnown">;
+};
+
+class TermState {
+  readonly models = new PathMap<ModelReport>();
+  /** Those with an obstacle or an unmet demand. */
+  readonly unsettled = new Map<Path, ModelReport>();
+  readonly demands = new ReverseIndex<Path, string>();
+  /** The contents whose arrival or loss changes a model's verdict. */
+  readonly contents = new ReverseIndex<Path, FileVersionId>();
+  list: (DemandList & { readonly isComplete: boolean }) | undefined;
+}
 
 export class RolloutReports {
   readonly #deps: RolloutReportsDependencies;
-  readonly #state: () => LastPass;
+  readonly #state: () => TermState;
+  #onChange: (series: Path) => void = () => {};
 
   constructor(dependencies: RolloutReportsDependencies) {
-    this.#state = dependencies.terms.local(() => ({ decisions: [], obstacles: [], demands: { all: [], open: [] } }));
+    this.#state = dependencies.terms.local(() => new TermState());
     this.#deps = dependencies;
   }
 
-  record(pass: LastPass): void {
-    Object.assign(this.#state(), pass);
+  /** Sets the only listener. */
+  onChange(listener: (series: Path) => void): void {
+    this.#onChange = listener;
   }
 
-  get decisions(): readonly Decision[] {
-    return this.#state().decisions;
+  /** Undefined: the model has ceased to matter. */
+  record(series: Path, report: ModelReport | undefined): void {
+    const state = this.#state();
+    const { decisions = [], obstacles = [], demands = [], open = [] } = report ?? {};
+    const before = state.models.get(series);
+    state.models.set(series, report);
+    if (report === undefined || obstacles.length + open.length === 0) state.unsettled.delete(series);
+    else state.unsettled.set(series, report);
+    state.demands.set(
+      series,
+      demands.map(({ name }) => name),
+    );
+    state.contents.set(series, decisions.flatMap(watchedContents));
+    const hasEnded = before?.demands.some(({ name }) => !state.demands.has(name)) === true;
+    if (hasEnded || open.length + (before?.open.length ?? 0) > 0) state.list = undefined;
+    this.#onChange(series);
+  }
+
+  /** Whether this leader has evaluated every model. */
+  get isComplete(): boolean {
+    return this.#deps.held.isKnown;
+  }
+
+  get models(): PathMap<ModelReport>["paths"] {
+    return this.#state().models.paths;
+  }
+
+  of(series: Path): ModelReport | undefined {
+    return this.#state().models.get(series);
+  }
+
+  /** About the models at or below a path. */
+  decisionsWithin(path: Path): Decision[] {
+    return this.#state()
+      .models.within(path)
+      .flatMap(({ decisions }) => decisions);
+  }
+
+  modelsDemanding(name: string): Iterable<Path> {
+    return this.#state().demands.ownersOf(name);
+  }
+
+  modelsWith(id: FileVersionId): Iterable<Path> {
+    return this.#state().contents.ownersOf(id);
   }
 
   get obstacles(): readonly Obstacle[] {
-    return this.#state().obstacles;
+    return [...this.#state().unsettled.values()].flatMap(({ obstacles }) => obstacles);
   }
 
-  /** The number of models that lacked copies in the last pass. */
+  get list(): DemandList {
+    const [state, { isComplete }] = [this.#state(), this];
+    if (state.list?.isComplete !== isComplete) {
+      const open = newFirst([...state.unsettled.values()].flatMap((report) => report.open));
+      state.list = { open, isComplete, hasEnded: (name) => isComplete && !state.demands.has(name) };
+    }
+    return state.list;
+  }
+
+  /** The number of models that lack copies. */
   get belowTargetCount(): number {
-    return new Set(this.#state().demands.open.map(({ path }) => path)).size;
+    return new Set(this.list.open.map(({ path }) => path)).size;
   }
 
   /** The copies that policies and aliases want of up to `max` models, those that lack some first. */
   targets(max: number): { readonly path: Path; readonly wanted: number; readonly ready: () => number }[] {
-    const open = new Set(this.#state().demands.open);
-    const readyOf = (demand: PolicyDemand): number => {
-      const { files, within, copies } = demand;
-      if (!open.has(demand)) return copies;
-      return Math.min(
-        copies,
-        [...within].filter((id) => files.every((file) => this.#deps.readiness.isComplete(id, file))).length,
-      );
-    };
-    const byPath = Map.groupBy(new Set([...open, ...this.#state().demands.all]), ({ path }) => path);
+    const open = new Set(this.list.open);
+    const readyOf = (demand: PolicyDemand): number =>
+      open.has(demand) ? Math.min(demand.copies, this.#deps.readiness.copiesFor(demand)) : demand.copies;
+    const all = [...this.#state().models.values()].flatMap(({ demands }) => demands);
+    const byPath = Map.groupBy(new Set([...open, ...all]), ({ path }) => path);
     return [...byPath].slice(0, max).map(([path, demands]) => ({
       path,
       wanted: demands.reduce((sum, { copies }) => sum + copies, 0),
       ready: () => demands.reduce((sum, demand) => sum + readyOf(demand), 0),
     }));
   }
+}
+
+/** An overwritten version exists only while workers have it. */
+function watchedContents({ versions, wanted, held, leaving }: Decision): FileVersionId[] {
+  const overwritten = versions.filter(({ isCurrent }) => !isCurrent);
+  return [...new Set([...wanted, ...held, ...leaving, ...overwritten])].flatMap(({ files }) =>
+    files.map(({ id }) => id),
+  );
 }

@@ -7,6 +7,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Documents } from "../../namespace/documents.ts";
+import type { ChangedSettings } from "../state/changed-settings.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { Terms } from "../state/term.ts";
 
@@ -19,6 +20,10 @@ export type StoredDocumentsParts = {
   readonly terms: Terms;
   readonly documents: () => Pick<Documents, "setting" | "settings">;
   readonly proposer: Pick<Proposer, "propose" | "nowMs">;
+};
+
+export type FollowedDocumentsParts = StoredDocumentsParts & {
+  readonly changedSettings: Pick<ChangedSettings, "listen">;
 };
 
 class TermState {
@@ -67,6 +72,39 @@ export class StoredDocuments<T extends object> {
       .documents()
       .settings(this.#prefix + begin, this.#countMax)
       .map(({ key, value }) => this.#parse(key, value));
+  }
+
+  /**
+   * For an index of the collection, on any master. The returned function calls `onChange` for each document that has
+   * changed since its last call, and the first time for all of them.
+   */
+  follow(
+    changes: Pick<ChangedSettings, "listen">,
+    onChange: (before: T | undefined, after: T | undefined) => void,
+  ): () => void {
+    const known = new Map<string, T>();
+    /** Undefined: any may have changed. */
+    let changed: Set<string> | undefined;
+    changes.listen(this.#prefix, (key) => {
+      changed = key === undefined || (changed?.size ?? 0) > this.#countMax ? undefined : changed?.add(key);
+    });
+    const update = (key: string, text: string | undefined): void => {
+      const [before, after] = [known.get(key), text === undefined ? undefined : this.#parse(key, text)];
+      if (after === undefined) known.delete(key);
+      else known.set(key, after);
+      if (before !== after) onChange(before, after);
+    };
+    return () => {
+      if (changed?.size === 0) return;
+      const [documents, keys] = [this.#parts.documents(), changed];
+      changed = new Set();
+      if (keys !== undefined) {
+        for (const key of keys) update(key, documents.setting(key));
+        return;
+      }
+      const all = new Map(documents.settings(this.#prefix, this.#countMax).map(({ key, value }) => [key, value]));
+      for (const key of new Set([...known.keys(), ...all.keys()])) update(key, all.get(key));
+    };
   }
 
   /** `step` returns the new document, the same one for no change, or undefined to remove it. Durable on resolve. */

@@ -17,7 +17,7 @@ import type { Model } from "../models/unit-scan.ts";
 import { type Expectations, whyIncomplete } from "../rollout/completeness.ts";
 import { namesOf } from "../rollout/version-order.ts";
 import type { AliasStore } from "./alias-store.ts";
-import { governing, type PolicyStore } from "./policy-store.ts";
+import type { PolicyStore } from "./policy-store.ts";
 import type { RevisionTrees } from "./revision-trees.ts";
 import type { VersionStore } from "./version-store.ts";
 
@@ -60,7 +60,7 @@ export class VersionCheck {
   whyIncomplete(model: Model, expectations: Expectations = {}): string | undefined {
     const marker = this.isPublished(model)
       ? undefined
-      : governing(model.path, this.#deps.policies.rules())?.rule.policy.marker;
+      : this.#deps.policies.rules.governing(model.path)?.rule.policy.marker;
     return whyIncomplete({ names: namesOf(model), unfinished: model.unfinished }, { marker, ...expectations });
   }
 

@@ -30,8 +30,8 @@ export type OverflowDependencies = {
 type Accounts = {
   /** Those that have a quota, with its size on each worker. */
   readonly teams: ReadonlyMap<string, (worker: WorkerId) => number | undefined>;
-  /** Leases, loads, policies and replicas. */
-  readonly firm: readonly Claim[];
+  /** A team's leases, loads, policies and replicas. */
+  readonly firmOf: (team: string) => readonly Claim[];
   readonly pins: Pick<TeamPins, "claims" | "holdersOf">;
   readonly aliases: AliasClaims;
 };
@@ -47,8 +47,14 @@ export async function applyQuotas(
   signal: AbortSignal,
 ): Promise<ReadonlyMap<string, Excess>> {
   const excesses = new Map<string, Excess>();
+  const pins = Map.groupBy(accounts.pins.claims, ({ team }) => team);
+  const aliases = Map.groupBy(accounts.aliases.claims, ({ team }) => team);
   for (const team of accounts.teams.keys()) {
-    const excess = await excessOfTeam(deps, accounts, team);
+    const excess = await excessOfTeam(deps, accounts, {
+      team,
+      pins: pins.get(team) ?? [],
+      own: aliases.get(team) ?? [],
+    });
     if (excess.size === 0) continue;
     excesses.set(team, excess);
     if (!before.has(team)) deps.logger.warn("a team has outgrown its quota; its newest files are evictable", { team });
@@ -59,13 +65,18 @@ export async function applyQuotas(
   return excesses;
 }
 
-async function excessOfTeam({ blockMap, slices }: OverflowDependencies, accounts: Accounts, team: string) {
-  const isOwn = (claim: Claim): boolean => claim.team === team;
-  const pins = accounts.pins.claims.filter(isOwn);
+async function excessOfTeam(
+  { blockMap, slices }: OverflowDependencies,
+  accounts: Accounts,
+  {
+    team,
+    pins,
+    own,
+  }: { readonly team: string; readonly pins: Accounts["pins"]["claims"]; readonly own: AliasClaims["claims"] },
+) {
   const parts = pins.map(({ files, bytes = 0 }) => splitAt(files, bytes));
-  const { firm: firmAliases = [], growing: aliases = [] } = Object.groupBy(
-    accounts.aliases.claims.filter(isOwn),
-    ({ isFirm }) => (isFirm ? "firm" : "growing"),
+  const { firm: firmAliases = [], growing: aliases = [] } = Object.groupBy(own, ({ isFirm }) =>
+    isFirm ? "firm" : "growing",
   );
   const byWorker = async (files: readonly SizedFile[]): Promise<Map<WorkerId, SizedFile[]>> => {
     const cached = new Map<WorkerId, SizedFile[]>();
@@ -84,7 +95,7 @@ async function excessOfTeam({ blockMap, slices }: OverflowDependencies, accounts
   ]);
   // A team's policy also counts the versions that only its aliases retain.
   const aliased = new Set(aliases.map(({ version }) => version));
-  const others = accounts.firm.filter((claim) => isOwn(claim) && !(claim.kind === "policy" && aliased.has(claim.path)));
+  const others = accounts.firmOf(team).filter((claim) => !(claim.kind === "policy" && aliased.has(claim.path)));
   const firm = Map.groupBy(others, ({ worker }) => worker);
   const excess = new Map<WorkerId, Map<FileVersionId, SizedFile>>();
   for (const [worker, files] of growing) {

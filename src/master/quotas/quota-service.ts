@@ -1,6 +1,8 @@
 /** The RPC handlers and metrics of quotas. */
 
-import { everyTeam, type QuotaStatus } from "../../base/auth/quotas.ts";
+import type { QuotaStatus } from "../../base/auth/quotas.ts";
+import type { WorkerId } from "../../base/ids.ts";
+import { splitAlias } from "../../base/models/aliases.ts";
 import { KeyedMutex } from "../../base/mutex.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -26,8 +28,8 @@ type Dependencies = {
   readonly quotas: Quotas;
   readonly access: Pick<Access, "teamOf">;
   readonly leadership: Pick<Leadership, "namespace" | "beforeChange">;
-  /** Starts a pass over the policies, which finds the files of aliases. */
-  readonly onAliasCharged: () => void;
+  /** Has the model evaluated, which finds the files of its aliases. */
+  readonly onAliasCharged: (model: Path) => void;
   readonly files: Pick<TreeFiles, "collect">;
   /** Resolves when the workers have reported to this leader. */
   readonly settled: () => Promise<void>;
@@ -47,16 +49,24 @@ export class QuotaService {
   }
 
   /** A team sees only itself. */
-  async list({ worker }: Request<"quotas">, context: RequestContext): Promise<Reply<"quotas">> {
-    const { quotas } = this.#deps;
-    await quotas.refresh(context.signal);
-    const own = this.teamOf(context);
-    return { quotas: quotas.statuses(worker).filter(({ team }) => [own ?? team, everyTeam].includes(team)) };
+  list({ worker }: Request<"quotas">, context: RequestContext): Promise<Reply<"quotas">> {
+    return this.#statuses(this.teamOf(context), worker, context.signal);
   }
 
-  async set({ team, limit }: Request<"setQuota">, context: RequestContext): Promise<Reply<"setQuota">> {
+  async set({ team, limit, isBrief }: Request<"setQuota">, context: RequestContext): Promise<Reply<"setQuota">> {
     await this.#deps.quotas.store.set(team, limit?.trim());
-    return this.list({}, context);
+    return this.#statuses(this.teamOf(context) ?? (isBrief === true ? team : undefined), undefined, context.signal);
+  }
+
+  /** Of one team and the default, or of all. */
+  async #statuses(
+    team: string | undefined,
+    worker: WorkerId | undefined,
+    signal: AbortSignal,
+  ): Promise<Reply<"quotas">> {
+    const { quotas } = this.#deps;
+    await quotas.refresh(team, signal);
+    return { quotas: quotas.statuses({ worker, team }) };
   }
 
   async admitLease({ workerId, lease, others }: Request<"admitLease">, { signal }: RequestContext) {
@@ -69,7 +79,10 @@ export class QuotaService {
     const { quotas } = this.#deps;
     const result = await change();
     await quotas.aliases.record(parsePath(path), context && this.teamOf(context));
-    this.#deps.onAliasCharged();
+    const alias = parsePath(path);
+    const { target, next } = quotas.aliases.find(alias) ?? {};
+    for (const model of [splitAlias(alias).series, target?.path, next?.path])
+      if (model !== undefined) this.#deps.onAliasCharged(model);
     return result;
   }
 
@@ -116,7 +129,11 @@ export function addQuotaMetrics(
     quotas,
     leads,
     clock,
-  }: { readonly quotas: Pick<Quotas, "statuses" | "refresh">; readonly leads: () => boolean; readonly clock: Clock },
+  }: {
+    readonly quotas: Pick<Quotas, "statuses" | "refreshPins">;
+    readonly leads: () => boolean;
+    readonly clock: Clock;
+  },
 ): void {
   let last = { atMs: Number.NEGATIVE_INFINITY, statuses: [] as readonly QuotaStatus[] };
   const samples = (valueOf: (status: QuotaStatus) => number | undefined) => () => {
@@ -125,7 +142,7 @@ export function addQuotaMetrics(
     if (atMs - last.atMs >= measuredForMs) {
       last = { atMs, statuses: quotas.statuses() };
       // For the next scrape, which must not wait for a listing. Requests report its errors.
-      quotas.refresh().catch(() => {});
+      quotas.refreshPins().catch(() => {});
     }
     return last.statuses.flatMap((status) => {
       const value = status.worker === undefined ? undefined : valueOf(status);

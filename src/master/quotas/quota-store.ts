@@ -4,9 +4,9 @@ import { checkTeam, everyTeam, type QuotaStatus, quotaBytes } from "../../base/a
 import type { DeclaredSource } from "../../base/declared-state.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { DeclaredSection } from "../policies/declared-section.ts";
-import { StoredDocuments, type StoredDocumentsParts } from "../policies/stored-documents.ts";
+import { type FollowedDocumentsParts, StoredDocuments } from "../policies/stored-documents.ts";
 
-const quotasMax = 10_000;
+const quotasMax = 50_000;
 
 type Quota = Pick<QuotaStatus, "limit" | "source">;
 
@@ -14,10 +14,15 @@ export class QuotaStore {
   readonly #stored: StoredDocuments<{ readonly team: string; readonly limit: string }>;
   readonly #configured: ReadonlyMap<string, string>;
   readonly #declared: DeclaredSection;
+  readonly #recount: () => void;
+  #storedCount = 0;
 
-  constructor(parts: StoredDocumentsParts, configured: Readonly<Record<string, string>>, declared?: DeclaredSource) {
+  constructor(parts: FollowedDocumentsParts, configured: Readonly<Record<string, string>>, declared?: DeclaredSource) {
     this.#declared = new DeclaredSection("quota", parts, declared);
     this.#stored = new StoredDocuments(parts, "quota/", quotasMax);
+    this.#recount = this.#stored.follow(parts.changedSettings, (before, after) => {
+      this.#storedCount += Number(after !== undefined) - Number(before !== undefined);
+    });
     this.#configured = new Map(Object.entries(configured));
   }
 
@@ -31,7 +36,8 @@ export class QuotaStore {
   }
 
   get hasLimits(): boolean {
-    return this.teams().length > 0;
+    this.#recount();
+    return this.#storedCount + this.#configured.size > 0 || Object.keys(this.#declared.entries()).length > 0;
   }
 
   of(team: string): Quota {

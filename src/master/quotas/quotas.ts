@@ -18,14 +18,18 @@ import type { DeclaredSource } from "../../base/declared-state.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
+import { teamOfPolicy } from "../../base/models/policies.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
-import type { Path } from "../../base/path.ts";
+import { isWithin, type Path, rootPath } from "../../base/path.ts";
+import { ReverseIndex } from "../../base/reverse-index.ts";
 import { problemDetails } from "../../base/status/problem-codes.ts";
 import { formatBytes } from "../../base/units.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { Reason } from "../pins/protection.ts";
 import type { AliasStore } from "../policies/alias-store.ts";
 import type { Rollouts } from "../policies/make-rollouts.ts";
+import type { FollowedDocumentsParts } from "../policies/stored-documents.ts";
 import type { Decision } from "../rollout/decisions.ts";
 import { restAfter } from "../state/loop.ts";
 import type { Claim, TeamSpace } from "../state/team-space.ts";
@@ -62,9 +66,14 @@ const countedKinds = new Set<Claim["kind"]>(["lease", "load", ...Object.values(c
 const refusingKinds: readonly Claim["kind"][] = ["lease", "policy", "pin", "load"];
 
 class TermState {
-  /** From the last pass over the policies. Absent until this leader has made one. */
-  policies: readonly PolicyClaim[] | undefined;
-  aliases: AliasClaims = { claims: [], otherwiseHeld: new Set() };
+  /** By team and model, from the last evaluation of each model. */
+  readonly policies = new Map<string, Map<Path, readonly PolicyClaim[]>>();
+  /** The teams of each model there. */
+  readonly teams = new ReverseIndex<Path, string>();
+  /** By team. They stand for the models that this leader has not evaluated yet. */
+  readonly early = new Map<string, readonly PolicyClaim[]>();
+  readonly aliases = new Map<Path, AliasClaims["claims"]>();
+  hasListedPins = false;
   storage: readonly Claim[] = [];
   excesses: ReadonlyMap<string, Excess> = new Map();
 }
@@ -72,7 +81,8 @@ class TermState {
 export type QuotasDependencies = TeamPinsDependencies &
   OverflowDependencies &
   TeamStorageDependencies & {
-    readonly aliases: () => Pick<AliasStore, "all">;
+    readonly aliases: () => Pick<AliasStore, "near">;
+    readonly changedSettings: FollowedDocumentsParts["changedSettings"];
     /** The setting `access.quotas`. */
     readonly configured: Readonly<Record<string, string>>;
     readonly declared?: DeclaredSource | undefined;
@@ -80,7 +90,7 @@ export type QuotasDependencies = TeamPinsDependencies &
     readonly blockMap: BlockMap;
     /** The claims of the running loads. */
     readonly loads: () => Iterable<Claim>;
-    readonly rollouts: () => Pick<Rollouts, "policies" | "decider">;
+    readonly rollouts: () => Pick<Rollouts, "policies" | "decider" | "reports">;
   };
 
 export class Quotas implements TeamSpace {
@@ -90,13 +100,15 @@ export class Quotas implements TeamSpace {
   readonly #deps: QuotasDependencies;
   readonly #reserved = new Set<Claim>();
   readonly #state: () => TermState;
+  /** The claims that `restrict` has found for each of its decisions. */
+  readonly #claimsOf = new WeakMap<Decision, readonly PolicyClaim[]>();
 
   constructor(dependencies: QuotasDependencies) {
     this.#deps = dependencies;
     this.store = new QuotaStore(dependencies, dependencies.configured, dependencies.declared);
     this.#state = dependencies.terms.local(() => new TermState());
     this.pins = new TeamPins(dependencies);
-    this.aliases = new TeamAliases(dependencies, () => dependencies.aliases().all());
+    this.aliases = new TeamAliases(dependencies, (path) => dependencies.aliases().near(path));
   }
 
   lead(term: Term): void {
@@ -111,15 +123,17 @@ export class Quotas implements TeamSpace {
     term.loop("quota-overflow", { everyMs: () => Math.max(passEveryMs, restAfter(costMs)), isDue }, async (signal) => {
       const beganMs = clock.monotonicMs();
       const { index } = leadership.namespace.applied;
-      await this.refresh(signal);
+      await this.refreshPins();
       if (index !== listedIndex) {
         await this.pins.refresh({ isChanged: true });
         state.storage = await storageClaims(this.#deps, (team) => this.store.isLimited(team));
         listedIndex = index;
       }
+      // A model that is not evaluated yet may protect anything.
+      if (!this.#deps.rollouts().reports.isComplete) return;
       const teams = new Map(this.#growingTeams().map((team) => [team, this.#limitOf(team)]));
-      const firm = this.#claims(["lease", "load", "policy", "replica"]);
-      const accounts = { teams, firm, pins: this.pins, aliases: state.aliases };
+      const firmOf = (team: string): Claim[] => this.#claims(["lease", "load", "policy", "replica"], team);
+      const accounts = { teams, firmOf, pins: this.pins, aliases: this.#aliasClaims() };
       state.excesses = await applyQuotas(this.#deps, accounts, state.excesses, signal);
       costMs = clock.monotonicMs() - beganMs;
     });
@@ -127,22 +141,49 @@ export class Quotas implements TeamSpace {
 
   #growingTeams(): string[] {
     if (!this.store.hasLimits) return [];
-    return [...new Set([...this.pins.teams, ...this.aliases.teams])].filter((team) => this.store.isLimited(team));
+    const ofAliases = [...this.#state().aliases.values()].flat().map(({ team }) => team);
+    return [...new Set([...this.pins.teams, ...ofAliases])].filter((team) => this.store.isLimited(team));
+  }
+
+  #aliasClaims(): AliasClaims {
+    const { reports } = this.#deps.rollouts();
+    const known = new Map<Path, AliasClaims>();
+    const ofModel = (series: Path): AliasClaims =>
+      getOrCreate(known, series, () => this.aliases.claimsIn(series, reports.of(series)?.decisions ?? []));
+    return {
+      claims: [...this.#state().aliases.values()].flat().sort((a, b) => a.setMs - b.setMs),
+      otherwiseHeld: { has: (id) => [...reports.modelsWith(id)].some((each) => ofModel(each).otherwiseHeld.has(id)) },
+    };
   }
 
   async prepare(team: string | undefined, signal: AbortSignal | undefined): Promise<void> {
-    if (team !== undefined && this.store.isLimited(team)) await this.refresh(signal);
+    if (team !== undefined && this.store.isLimited(team)) await this.refresh(team, signal);
   }
 
-  async refresh(signal = new AbortController().signal): Promise<void> {
-    const isNewTerm = this.#state().policies === undefined;
-    await this.pins.refresh({ isChanged: isNewTerm });
-    if (isNewTerm) await this.#deps.rollouts().decider.decide(signal, { isBinding: true });
+  async refreshPins(): Promise<void> {
+    const state = this.#state();
+    await this.pins.refresh({ isChanged: !state.hasListedPins });
+    state.hasListedPins = true;
+  }
+
+  /** Brings the claims of one team, or of all, up to date. */
+  async refresh(team: string | undefined, signal = new AbortController().signal): Promise<void> {
+    const { reports, decider } = this.#deps.rollouts();
+    const { early } = this.#state();
+    await this.refreshPins();
+    if (reports.isComplete) return early.clear();
+    if (early.has(team ?? everyTeam)) return;
+    const decisions = await (team === undefined ? decider.decide(signal) : decider.ofTeam(team, signal));
+    const claims = (team === undefined ? decisions : this.#restrict(decisions, [rootPath])).flatMap(
+      (each) => this.#claimsOf.get(each) ?? [],
+    );
+    early.set(team ?? everyTeam, []);
+    for (const [owner, own] of Map.groupBy(claims, (claim) => claim.team)) early.set(owner, own);
   }
 
   checker(team: string | undefined, files: readonly SizedFile[]): (worker: WorkerId) => string | undefined {
     if (team === undefined || !this.store.isLimited(team)) return () => undefined;
-    const usage = this.#usageOf(team, this.#claims(refusingKinds));
+    const usage = this.#usageOf(team, this.#claims(refusingKinds, team));
     return (worker) => usage.refusal(worker, files);
   }
 
@@ -153,7 +194,7 @@ export class Quotas implements TeamSpace {
 
   reservePin(team: string, path: Path, files: readonly SizedFile[]): Disposable {
     const workers = this.#deps.registry.live().map(({ id }) => id);
-    const refusal = this.#usageOf(team, this.#claims(refusingKinds)).refusalOnAny(workers, () => files);
+    const refusal = this.#usageOf(team, this.#claims(refusingKinds, team)).refusalOnAny(workers, () => files);
     if (refusal !== undefined)
       throw new HeadpondError("no-space", `cannot pin ${path} on every worker: ${refusal}`, {
         details: problemDetails("over-quota"),
@@ -182,7 +223,10 @@ export class Quotas implements TeamSpace {
     await this.prepare(team, signal);
     const limitBytes = this.#limitOf(team)(worker);
     if (limitBytes === undefined) return undefined;
-    const claims = [...this.#claims(["policy", "pin", "load"]), ...others.map((other) => leaseClaim(worker, other))];
+    const claims = [
+      ...this.#claims(["policy", "pin", "load"], team),
+      ...others.map((other) => leaseClaim(worker, other)),
+    ];
     const refusal = this.#usageOf(team, claims).refusal(worker, files);
     if (refusal !== undefined)
       throw new HeadpondError("no-space", `cannot lease ${path}: ${refusal}`, {
@@ -191,18 +235,64 @@ export class Quotas implements TeamSpace {
     return limitBytes;
   }
 
-  /** Takes from the decisions what exceeds a quota. `isBinding`: they will be carried out, and are no preview. */
-  async restrict(decisions: readonly Decision[], isBinding: boolean): Promise<Decision[]> {
-    await this.pins.refresh();
-    let others: Claim[] | undefined;
+  /** Takes from the decisions about the models at or below `within` what exceeds a quota. Changes nothing. */
+  async restrict(decisions: readonly Decision[], within: readonly Path[], signal: AbortSignal): Promise<Decision[]> {
+    if (within.includes(rootPath)) await this.refreshPins();
+    else {
+      for (const team of new Set(decisions.map(({ governing }) => governing && teamOfPolicy(governing.rule.policy))))
+        await this.prepare(team, signal);
+    }
+    return this.#restrict(decisions, within);
+  }
+
+  /** Counts the decisions about a model, as `restrict` has returned them, instead of its previous ones. */
+  charge(series: Path, decisions: readonly Decision[]): void {
+    const { policies, teams, aliases } = this.#state();
+    const claims = Map.groupBy(
+      decisions.flatMap((each) => this.#claimsOf.get(each) ?? []),
+      ({ team }) => team,
+    );
+    for (const team of teams.keysOf(series)) {
+      policies.get(team)?.delete(series);
+      if (policies.get(team)?.size === 0) policies.delete(team);
+    }
+    for (const [team, own] of claims) getOrCreate(policies, team, () => new Map()).set(series, own);
+    teams.set(series, claims.keys());
+    const ofAliases = this.aliases.claimsIn(series, decisions).claims;
+    if (ofAliases.length === 0) aliases.delete(series);
+    else aliases.set(series, ofAliases);
+  }
+
+  #restrict(decisions: readonly Decision[], within: readonly Path[]): Decision[] {
+    const decided = new Set(decisions.map(({ series }) => series));
+    const isOther = ({ series }: PolicyClaim): boolean =>
+      !decided.has(series) && !within.some((root) => isWithin(series, root));
+    const usedBy = (team: string): Claim[] =>
+      this.store.isLimited(team)
+        ? [...this.#claims(["lease", "pin", "load"], team), ...this.#policyClaims(team).filter(isOther)]
+        : [];
     const result = withinQuotas(decisions, {
       ...this.#deps,
-      usageOf: (team) => this.#usageOf(team, (others ??= this.#claims(["lease", "pin", "load"]))),
-      before: this.#state().policies ?? [],
+      usageOf: (team) => this.#usageOf(team, usedBy(team)),
+      before: (team, series) => this.#state().policies.get(team)?.get(series) ?? [],
     });
-    if (isBinding)
-      Object.assign(this.#state(), { policies: result.claims, aliases: this.aliases.claimsIn(result.decisions) });
+    const claims = Map.groupBy(result.claims, ({ policy, series }) => `${policy} ${series}`);
+    for (const decision of result.decisions)
+      this.#claimsOf.set(decision, claims.get(`${decision.governing?.rule.policy.name} ${decision.series}`) ?? []);
     return result.decisions;
+  }
+
+  /** Of one team, or of all. */
+  #policyClaims(team: string | undefined): PolicyClaim[] {
+    const { policies, early } = this.#state();
+    const { reports, policies: stored } = this.#deps.rollouts();
+    const { rules } = stored;
+    const teams = team === undefined ? new Set([...policies.keys(), ...early.keys()]) : [team];
+    const unevaluated = (each: string): readonly PolicyClaim[] =>
+      reports.isComplete ? [] : (early.get(each) ?? []).filter(({ series }) => reports.of(series) === undefined);
+    return [...teams]
+      .flatMap((each) => [...(policies.get(each)?.values() ?? []), unevaluated(each)].flat())
+      .filter(({ policy }) => rules.get(policy) !== undefined);
   }
 
   /** Others can read a failed load's reason, so it names no other team's models, and no user. */
@@ -221,14 +311,22 @@ export class Quotas implements TeamSpace {
     return `protected: ${named.join(", ")}; see \`headpond quota ls\``;
   }
 
-  /** The teams that have a quota or protect something, by name. Call `refresh` first. */
-  statuses(worker?: WorkerId): QuotaStatus[] {
-    const claimsOf = Map.groupBy(this.#protections(), ({ team }) => team);
+  /** The teams that have a quota or protect something, by name, or only `team` and the default. Call `refresh` first. */
+  statuses({
+    worker,
+    team: only,
+  }: {
+    readonly worker?: WorkerId | undefined;
+    readonly team?: string | undefined;
+  } = {}): QuotaStatus[] {
+    const claimsOf = Map.groupBy(this.#protections(only), ({ team }) => team);
+    const limited =
+      only === undefined ? this.store.teams() : [only].filter((each) => this.store.of(each).source !== "default");
     const workers = this.#deps.registry.serving().filter(({ id }) => id === (worker ?? id));
     if (worker !== undefined && workers.length === 0) {
       throw new HeadpondError("not-found", `no worker ${worker} is in service: see \`headpond status\``);
     }
-    return [...new Set([everyTeam, ...this.store.teams(), ...claimsOf.keys()])].sort(compareText).map((team) => {
+    return [...new Set([everyTeam, ...limited, ...claimsOf.keys()])].sort(compareText).map((team) => {
       const limitOn = this.#limitOf(team);
       const usage = new TeamUsage(team, claimsOf.get(team) ?? [], limitOn);
       const evictableOn = (id: WorkerId) => distinctBytes(this.#state().excesses.get(team)?.get(id)?.values() ?? []);
@@ -255,28 +353,31 @@ export class Quotas implements TeamSpace {
     });
   }
 
-  #claims(kinds: Iterable<Claim["kind"]>): Claim[] {
-    const { registry, loads, rollouts } = this.#deps;
-    const { policies = [], aliases, storage } = this.#state();
+  /** Of one team, or of all. */
+  #claims(kinds: Iterable<Claim["kind"]>, team: string | undefined): Claim[] {
+    const { registry, loads } = this.#deps;
+    const { aliases, storage } = this.#state();
+    const isOwn = (claim: { readonly team: string }): boolean => claim.team === (team ?? claim.team);
     const sources: Record<Claim["kind"], () => Iterable<Claim>> = {
       lease: () =>
-        registry.present().flatMap(({ id, teamLeases = [] }) => teamLeases.map((each) => leaseClaim(id, each))),
-      policy: () => policies.filter(({ policy }) => rollouts().policies.get(policy)),
+        registry
+          .present()
+          .flatMap(({ id, teamLeases = [] }) => teamLeases.filter(isOwn).map((each) => leaseClaim(id, each))),
+      policy: () => this.#policyClaims(team),
       pin: () => this.pins.claims,
       load: loads,
-      alias: () => aliases.claims,
+      alias: () => [...aliases.values()].flat(),
       replica: () => storage,
     };
-    return [...kinds].flatMap((kind) => [
-      ...sources[kind](),
-      ...[...this.#reserved].filter((each) => each.kind === kind),
-    ]);
+    return [...kinds]
+      .flatMap((kind) => [...sources[kind](), ...[...this.#reserved].filter((each) => each.kind === kind)])
+      .filter(isOwn);
   }
 
   /** All claims, without the files that are beyond their teams' quotas. */
-  #protections(): Claim[] {
+  #protections(team?: string): Claim[] {
     const { excesses } = this.#state();
-    return this.#claims(countedKinds).map((claim) => {
+    return this.#claims(countedKinds, team).map((claim) => {
       const excess = excesses.get(claim.team);
       const filesOn = (id: WorkerId) => claim.filesOn(id).filter((file) => excess?.get(id)?.has(file.id) !== true);
       return excess === undefined ? claim : { ...claim, filesOn };

@@ -4,7 +4,7 @@ import type { SizedFile } from "../../base/auth/quotas.ts";
 import { ignoring } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { appendTo } from "../../base/maps.ts";
-import type { Alias } from "../../base/models/aliases.ts";
+import { type Alias, splitAlias } from "../../base/models/aliases.ts";
 import type { Path } from "../../base/path.ts";
 import { aliasesMax } from "../policies/name-store.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "../policies/stored-documents.ts";
@@ -20,22 +20,23 @@ export type AliasClaims = {
     readonly version: Path;
     readonly files: readonly SizedFile[];
     readonly isFirm: boolean;
+    readonly setMs: number;
   })[];
   /** The contents that policies and other aliases retain. */
-  readonly otherwiseHeld: ReadonlySet<FileVersionId>;
+  readonly otherwiseHeld: Pick<ReadonlySet<FileVersionId>, "has">;
 };
 
 export class TeamAliases {
   readonly #stored: StoredDocuments<TeamAlias>;
-  readonly #aliases: () => readonly Alias[];
+  readonly #aliases: (near: Path) => readonly Alias[];
 
-  constructor(parts: StoredDocumentsParts, aliases: () => readonly Alias[]) {
+  constructor(parts: StoredDocumentsParts, aliases: (near: Path) => readonly Alias[]) {
     this.#stored = new StoredDocuments(parts, "team-alias/", aliasesMax);
     this.#aliases = aliases;
   }
 
-  get teams(): string[] {
-    return this.#stored.all().map(({ team }) => team);
+  find(path: Path): Alias | undefined {
+    return this.#aliases(splitAlias(path).series).find((alias) => alias.path === path);
   }
 
   /** Call after an alias was set. Without a team, also after it was removed. */
@@ -45,14 +46,14 @@ export class TeamAliases {
       .catch(ignoring("overloaded"));
   }
 
-  claimsIn(decisions: readonly Decision[]): AliasClaims {
-    const claims: (AliasClaims["claims"][number] & { readonly setMs: number })[] = [];
+  /** From the decisions about one model. */
+  claimsIn(series: Path, decisions: readonly Decision[]): AliasClaims {
+    const claims: AliasClaims["claims"][number][] = [];
     const otherwiseHeld = new Set<FileVersionId>();
-    if (this.teams.length === 0) return { claims, otherwiseHeld };
     const byVersion = new Map<Path, Alias[]>();
-    for (const alias of this.#aliases())
+    for (const alias of this.#aliases(series))
       for (const { path } of [alias.target, alias.next ?? []].flat()) appendTo(byVersion, path, alias);
-    for (const { held, governing, newest, series, versions } of decisions) {
+    for (const { held, governing, newest, versions } of decisions) {
       const { alias: driven, keep = 1 } = governing?.rule.policy ?? {};
       const ready = governing === undefined ? [] : versions.filter(({ readyMs }) => readyMs !== undefined);
       const ofPolicy = new Set([newest, ...ready.slice(-keep)]);
@@ -72,6 +73,6 @@ export class TeamAliases {
         }
       }
     }
-    return { claims: claims.sort((a, b) => a.setMs - b.setMs), otherwiseHeld };
+    return { claims, otherwiseHeld };
   }
 }

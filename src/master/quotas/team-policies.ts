@@ -9,6 +9,7 @@ import type { WorkerId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { areasOf } from "../../base/models/placement.ts";
 import { teamOfPolicy } from "../../base/models/policies.ts";
+import type { Path } from "../../base/path.ts";
 import { Readiness, type ReadinessDependencies } from "../policies/readiness.ts";
 import type { Decision } from "../rollout/decisions.ts";
 import { nameOf } from "../rollout/demand-names.ts";
@@ -18,6 +19,7 @@ import type { TeamUsage } from "./usage.ts";
 
 export type PolicyClaim = Claim & {
   readonly policy: string;
+  readonly series: Path;
   /** Set if the version fits on all of its targets. */
   readonly admittedName?: string;
 };
@@ -31,10 +33,10 @@ type Retained = {
 };
 
 export type PolicyQuotaInputs = ReadinessDependencies & {
-  /** The team's usage apart from policies. */
+  /** The team's usage apart from the policies of these models. */
   readonly usageOf: (team: string) => TeamUsage;
-  /** The claims of the last pass. Its versions go first, so that a new policy cannot displace a running rollout. */
-  readonly before: readonly PolicyClaim[];
+  /** The claims of a model's last evaluation. Their versions go first, so that a new policy cannot displace a running rollout. */
+  readonly before: (team: string, series: Path) => readonly PolicyClaim[];
 };
 
 export function withinQuotas(
@@ -50,8 +52,8 @@ export function withinQuotas(
     usageOf(claim.team).add(claim);
   };
   for (const { version, cached } of all) if (isInUse(version)) charge(cached);
-  const admitted = new Set(inputs.before.map(({ admittedName }) => admittedName));
-  const rank = ({ version }: Retained): number => (admitted.has(nameOf(version)) ? 0 : 1);
+  const rank = ({ version, cached }: Retained): number =>
+    inputs.before(cached.team, cached.series).some(({ admittedName }) => admittedName === nameOf(version)) ? 0 : 1;
   const workers = all.length === 0 ? [] : new Readiness(inputs).workers();
   const refused = new Map<Decision, Map<Version, string>>();
   for (const { decision, version, cached, holders } of all.toSorted((a, b) => rank(a) - rank(b))) {
@@ -76,7 +78,14 @@ function retainedBy(decision: Decision, { blockMap }: ReadinessDependencies): Re
     const holders = new Set(files.flatMap((file) => blockMap.holders(file.inodeId, file.contentVersion)));
     const filesOn = (worker: WorkerId): readonly SizedFile[] =>
       files.filter((file) => blockMap.isComplete(worker, file.inodeId, file.contentVersion));
-    const cached = { team, kind: "policy", path: version.path, policy: policy.name, filesOn } as const;
+    const cached = {
+      team,
+      kind: "policy",
+      path: version.path,
+      policy: policy.name,
+      series: decision.series,
+      filesOn,
+    } as const;
     return { decision, version, cached, holders: [...holders] };
   });
 }

@@ -54,19 +54,19 @@ export type PolicyDemand = Demand &
     readonly isEverywhere?: boolean;
   };
 
-export type PolicyPass = {
-  /** The names of all current demands. Loads for other names are cancelled. */
-  readonly names: ReadonlySet<string>;
+export type DemandList = {
+  /** Whether no policy or alias has a demand of this name. Its load is then cancelled. */
+  readonly hasEnded: (name: string) => boolean;
   /** The unmet demands, most important first. */
   readonly open: readonly PolicyDemand[];
 };
 
 /** Policies and aliases, as the replication manager sees them. Their own loop decides what they demand. */
 export interface PolicyDemands {
-  /** The last one of this term, if there has been any. */
-  readonly pass: PolicyPass | undefined;
-  /** Sets the only listener, which is called after each pass. */
-  onPass(listener: () => void): void;
+  /** The same object until a demand is unmet, met or ended. */
+  readonly list: DemandList;
+  /** Sets the only listener, which is called after models were evaluated. */
+  onEvaluated(listener: () => void): void;
   /** Directories to poll for new versions. */
   readonly roots: readonly Path[];
   poll(root: Path, maxAgeMs: number, signal: AbortSignal): Promise<void>;

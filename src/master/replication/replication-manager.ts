@@ -33,11 +33,11 @@ import { CorruptLoads } from "./corrupt-loads.ts";
 import {
   type CopyTask,
   type Demand,
+  type DemandList,
   fileDemand,
   healPriority,
   isForDrain,
   type PolicyDemands,
-  type PolicyPass,
 } from "./demand.ts";
 import type { Drains } from "./drain.ts";
 import type { WorkerStorageReplicas } from "./worker-storage-replicas.ts";
@@ -110,8 +110,8 @@ class TermState {
   /** Paths with their own replica target. */
   targetRoots: readonly Path[] = [];
   hasChanged = true;
-  /** The pass of the policies whose loads were last planned. */
-  planned: PolicyPass | undefined;
+  /** The demands of policies whose loads were last planned. */
+  planned: DemandList | undefined;
   lostMs = 0;
   readonly jobs = new Map<JobId, StartedLoad>();
   /** Paths whose lack of space is already logged. */
@@ -163,10 +163,10 @@ export class ReplicationManager {
       every(policies, () => this.#hasPolicyWork()),
       () => policies.measure(() => this.#applyPolicies()),
     );
-    demands.onPass(() => {
+    demands.onEvaluated(() => {
       // It may have changed what aliases and policies keep.
       if (drains.hasServingWorker) this.#noteChange();
-      if (policies.restMs === 0) policyLoads.wake();
+      if (policies.restMs === 0 && demands.list !== this.#state().planned) policyLoads.wake();
       else term.notify();
     });
     const currentRoots = (): Path[] => [...this.#state().targetRoots, ...demands.roots];
@@ -239,11 +239,11 @@ export class ReplicationManager {
     );
   }
 
-  /** An unmet demand may get a slot, space or its retry without another pass of the policies. */
+  /** An unmet demand may get a slot, space or its retry without another evaluation. */
   #hasPolicyWork(): boolean {
-    const { pass } = this.#deps.demands;
+    const { list } = this.#deps.demands;
     const { planned, jobs } = this.#state();
-    return pass !== planned || jobs.size > 0 || (pass?.open.length ?? 0) > 0;
+    return list !== planned || jobs.size > 0 || list.open.length > 0;
   }
 
   async #pass(signal: AbortSignal): Promise<void> {
@@ -292,16 +292,16 @@ export class ReplicationManager {
     const { demands: policies, jobs, logger } = this.#deps;
     await this.#reapLoads(({ name }) => name !== undefined);
     for (const { id, demand } of jobs.demanded()) {
-      if (policies.pass?.names.has(demand) !== false) continue;
+      if (!policies.list.hasEnded(demand)) continue;
       logger.info("cancelling a load that no policy or alias needs", { jobId: id, demand });
       await jobs.cancel(id);
       // It has not failed, and its demand may return.
       const { retries } = this.#state();
       for (const [key, { name }] of retries) if (name === demand) retries.delete(key);
     }
-    const { open = [] } = policies.pass ?? {};
+    const { open } = policies.list;
     const isHealTime = this.isSteady;
-    this.#state().planned = policies.pass;
+    this.#state().planned = policies.list;
     const tasks = this.plan(open.filter(({ isNew, isEverywhere = false }) => isNew || isEverywhere || isHealTime));
     policies.onShortage(tasks.filter(({ lacking }) => lacking > 0));
     await this.#startLoads(tasks, this.#pacing().policies);

@@ -54,8 +54,12 @@ function commitToLoad({ path, commit, isImmutable }: Version): PolicyDemand["ver
   return isImmutable === true ? { path, commit } : undefined;
 }
 
-/** The demands of policies, those of new versions first. A version that is only preloaded comes after the served one. */
+/**
+ * The demands of policies, those of new versions first. A version that is only preloaded comes after the served one, and
+ * the first version of a model after the next one of another.
+ */
 export function newFirst(demands: readonly PolicyDemand[]): PolicyDemand[] {
-  const rank = ({ isServed, isNew }: PolicyDemand): number => (isServed === true ? 0 : isNew ? 1 : 2);
+  const rank = ({ isServed, isNew, base }: PolicyDemand): number =>
+    [isServed === true, isNew && base !== undefined, isNew, true].indexOf(true);
   return demands.toSorted((a, b) => rank(a) - rank(b));
 }

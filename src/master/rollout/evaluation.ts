@@ -14,8 +14,13 @@ export class Evaluation {
   readonly #names: ReadonlyMap<Path, readonly NameState[]>;
   readonly #verdicts = new Map<Path, Verdict>();
 
-  constructor(decisions: readonly Decision[], names: readonly NameState[], facts: RolloutFacts) {
-    this.loads = new NameLoads(decisions, facts);
+  constructor(
+    decisions: readonly Decision[],
+    names: readonly NameState[],
+    facts: RolloutFacts,
+    foreign: readonly Decision[] = [],
+  ) {
+    this.loads = new NameLoads(decisions, facts, foreign);
     this.#names = Map.groupBy(names, ({ series }) => series);
   }
 

@@ -61,7 +61,8 @@ export type HomeFacts = {
 
 export type RolloutFacts = {
   readonly nowMs: number;
-  readonly rules: () => readonly Rule[];
+  /** Those that may match a path. */
+  readonly rulesAbove: (path: Path) => readonly Rule[];
   /** Present while a restore holds names. `sinceMs` is in cluster time. */
   readonly restore: { readonly epoch: string; readonly sinceMs: number; readonly sinceWallMs: number } | undefined;
   readonly sites: SiteFacts;

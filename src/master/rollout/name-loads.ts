@@ -1,4 +1,4 @@
-/** Finds, in the decisions of one pass, which files a name's next version needs on which workers. */
+/** Finds, in the decisions about its model, which files a name's next version needs on which workers. */
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
@@ -27,12 +27,15 @@ export type NameLoad = View & {
 export class NameLoads {
   readonly decisions: readonly Decision[];
   readonly facts: RolloutFacts;
+  readonly #foreign: readonly Decision[];
   readonly #bySeries: ReadonlyMap<Path, readonly Decision[]>;
   #byPath: ReadonlyMap<Path, readonly View[]> | undefined;
   #workers: readonly PlacedWorker[] | undefined;
 
-  constructor(decisions: readonly Decision[], facts: RolloutFacts) {
+  /** `foreign`: those of other models, into which a name points. */
+  constructor(decisions: readonly Decision[], facts: RolloutFacts, foreign: readonly Decision[] = []) {
     this.decisions = decisions;
+    this.#foreign = foreign;
     this.facts = facts;
     this.#bySeries = Map.groupBy(decisions, ({ series }) => series);
   }
@@ -49,7 +52,9 @@ export class NameLoads {
   /** The version may belong to another model than `series`. */
   views(wanted: ModelVersion, series: Path): View[] {
     this.#byPath ??= Map.groupBy(
-      this.decisions.flatMap((decision) => decision.versions.map((version) => ({ decision, version }))),
+      [...this.decisions, ...this.#foreign].flatMap((decision) =>
+        decision.versions.map((version) => ({ decision, version })),
+      ),
       ({ version }) => version.path,
     );
     const isPresent = wanted.path !== series && wanted.contents === undefined;

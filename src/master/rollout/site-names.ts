@@ -58,7 +58,7 @@ export function stepAtSite(state: NameState, others: readonly NameState[], loads
       isSince(changedMs) || loads.views(to, series).some(({ version }) => isSince(modifiedMsOf(version))),
     isDriven: () =>
       serving?.path !== series &&
-      isDrivenByHome(alias.target.path, facts.rules()) &&
+      isDrivenByHome(alias.target.path, facts.rulesAbove(alias.target.path)) &&
       placements().some((areas) => areas > 0),
     // If all workers run and none matches, the site reads the model on demand.
     lacksWorkers: () =>
@@ -85,7 +85,7 @@ function mainOf(
   const directory = model.main === undefined ? undefined : joinPath(series, model.main);
   const atHome =
     model.versions.find(({ path, isOverwritten }) => path === directory && isOverwritten !== true) ?? serving;
-  if (atHome === undefined || !isDrivenByHome(atHome.path, loads.facts.rules())) return undefined;
+  if (atHome === undefined || !isDrivenByHome(atHome.path, loads.facts.rulesAbove(atHome.path))) return undefined;
   const rejected = [...rejectedBy([state, ...others]), ...(model.rejected ?? [])];
   // `main` shares the loads of the policies. A policy may still be loading a version that home has skipped, so the orders
   // of the aliases count too. While a restore holds names, a version on the way may have been rolled back since the backup.

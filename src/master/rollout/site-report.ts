@@ -66,11 +66,10 @@ export function reportedVersions(
   });
 }
 
+export type OpenRollouts = Required<Pick<SiteHealth, "names" | "loading">>;
+
 /** The details of what is not settled, and of names with workloads. The other names are among the versions. */
-export function reportedRollouts(
-  verdicts: readonly Verdict[],
-  loads: NameLoads,
-): Pick<SiteHealth, "names" | "loading" | "hasMoreWorkloads"> {
+export function openRollouts(verdicts: readonly Verdict[], loads: NameLoads): OpenRollouts {
   const names = verdicts
     .flatMap((verdict) => {
       const states = verdict.names.map(({ state }) => state);
@@ -78,8 +77,7 @@ export function reportedRollouts(
         .filter(({ state }) => state.isFromHome === true)
         .map((name) => ({ path: pathOf(name.state), row: ownRow(name, states, loads) }));
     })
-    .filter(({ row }) => row.state !== "current" || row.outdated.length > 0 || row.workloads !== undefined)
-    .sort((a, b) => rankOf(a.row) - rankOf(b.row));
+    .filter(({ row }) => row.state !== "current" || row.outdated.length > 0 || row.workloads !== undefined);
   const loading = verdicts
     .flatMap(({ policies }) => policies)
     .flatMap(({ decision }) => {
@@ -88,14 +86,21 @@ export function reportedRollouts(
         governing?.rule.policy.owner === homeOwner && version !== undefined && version.readyMs === undefined;
       return isOpen ? { decision, version } : [];
     })
-    .slice(0, reportedMax)
     .map((view) => {
       const { bytesDone, bytesTotal } = loads.facts.progressOf(loads.ofPolicy(view));
       return { path: view.version.path, commit: view.version.commit, bytesDone, bytesTotal };
     });
+  return { names, loading };
+}
+
+/** As many of the open rollouts as a report takes, the most important first. */
+export function reportedRollouts(
+  open: readonly OpenRollouts[],
+): Pick<SiteHealth, "names" | "loading" | "hasMoreWorkloads"> {
+  const names = open.flatMap((each) => each.names).sort((a, b) => rankOf(a.row) - rankOf(b.row));
   return {
     names: names.slice(0, reportedMax).map(({ path, row }) => ({ path, row: shortened(row) })),
-    loading,
+    loading: open.flatMap((each) => each.loading).slice(0, reportedMax),
     ...(names.slice(reportedMax).some(({ row }) => hasOpenWorkloads(row)) && { hasMoreWorkloads: true }),
   };
 }

@@ -251,6 +251,7 @@ export function makeServices(context: MasterContext, parts: Components) {
   };
   const mounts: MountService = new MountService({
     hubAccess,
+    changedSettings: parts.state.changedSettings,
     hubSettings: context.hub,
     vacantNames: new VacantNames({
       leadership,
@@ -450,7 +451,7 @@ export function makeServices(context: MasterContext, parts: Components) {
       files,
       leadership,
       settled: () => orders.settled,
-      onAliasCharged: () => parts.rollouts.controller.wake(),
+      onAliasCharged: (series) => parts.rollouts.controller.wake(series),
     }),
     models,
     leases: new LeaseService({ registry, access, clock, files, separator: parts.models.separator }),

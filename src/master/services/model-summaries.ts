@@ -55,7 +55,7 @@ export class ModelSummaries {
     const holding = await Promise.all(wanted.map((path) => models.holding(path as Path)));
     const found = holding.flatMap((model, i) => (model !== undefined && model.path === wanted[i] ? model : []));
     const statuses = found.map((model) => models.statusOf(model));
-    return policies.labelled(statuses, { onAnyMaster: true }).map(({ places, ...model }, i) => {
+    return policies.labelled(statuses).map(({ places, ...model }, i) => {
       const loading = jobs.workersLoading(found[i]?.files ?? []);
       const regions = new Map<string, ModelSummary["regions"][number]>();
       const behind: NonNullable<ModelSummary["behind"]> = [];

@@ -26,6 +26,7 @@ import type { HubAccess } from "../hub/access.ts";
 import { RemoteAccess } from "../hub/remote-access.ts";
 import type { VacantNames } from "../hub/vacant-names.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";
+import type { ChangedSettings } from "../state/changed-settings.ts";
 import {
   originBudget,
   refusesChanges,
@@ -50,6 +51,7 @@ export type StoreNames = {
 
 export type MountServiceDependencies = {
   readonly leadership: Leadership;
+  readonly changedSettings: Pick<ChangedSettings, "listen">;
   readonly stores: UnderStores;
   readonly names: StoreNames;
   readonly secrets: Pick<MountSecrets, "seal" | "open">;
@@ -86,7 +88,7 @@ export class MountService {
 
   constructor(dependencies: MountServiceDependencies) {
     this.#leadership = dependencies.leadership;
-    this.#remoteAccess = new RemoteAccess(dependencies.leadership);
+    this.#remoteAccess = new RemoteAccess(dependencies.leadership, dependencies.changedSettings);
     this.#stores = dependencies.stores;
     this.#names = dependencies.names;
     this.#vacantNames = dependencies.vacantNames;

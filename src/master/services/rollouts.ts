@@ -188,15 +188,17 @@ export class RolloutService {
       ? splitAlias(path)
       : { series: path, name: undefined };
     const { decider, reports } = rollouts;
-    const fresh = within === rootPath ? [] : await decider.decide(signal, { within });
-    const isFresh = (series: Path): boolean => within !== rootPath && isWithin(series, within);
-    const evaluation = decider.evaluation([
-      ...fresh.filter(({ series }) => isFresh(series)),
-      ...reports.decisions.filter(({ series }) => !isFresh(series)),
-    ]);
+    const isRecorded = within === rootPath && reports.isComplete;
+    const decisions = isRecorded ? reports.decisionsWithin(within) : await decider.decide(signal, { within });
+    const evaluation = await decider.evaluation(
+      decisions.filter(({ series }) => isWithin(series, within)),
+      within,
+      signal,
+    );
     // A workload may follow the `main` of a model that has neither a policy nor an alias.
-    const models = [...new Set([...evaluation.models, ...workloads.all().map(({ model }) => model)])].filter(
-      (series) => (name === undefined ? isWithin(series, within) : series === within),
+    const followed = name === undefined ? workloads.all() : [];
+    const models = [...new Set([...evaluation.models, ...followed.map(({ model }) => model)])].filter((series) =>
+      name === undefined ? isWithin(series, within) : series === within,
     );
     return { within, name, evaluation, models: models.length === 0 ? [within] : models };
   }

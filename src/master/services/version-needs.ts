@@ -23,7 +23,7 @@ import { type RecordedUse, type RecordedUses, usedBySite } from "./recorded-uses
 export type NeedOf = (version: Model) => VersionNeed | undefined;
 
 export type VersionNeedsDependencies = {
-  readonly aliases: Pick<AliasStore, "all" | "names" | "isRejected">;
+  readonly aliases: Pick<AliasStore, "all" | "near" | "names" | "isRejected">;
   readonly rollouts: Pick<Rollouts, "decider" | "reports">;
   readonly versionDirectories: Pick<VersionDirectories, "main">;
   readonly registry: Pick<WorkerRegistry, "all">;
@@ -79,9 +79,9 @@ export class VersionNeeds {
       ...shown.filter(({ inUse }) => inUse !== undefined),
     ]);
     const ofNames = aliases.names.all().flatMap((name) => [name.serving ?? [], neededByRollout(name)].flat());
-    const kept = rollouts.reports.decisions.flatMap(({ held, wanted, newest, latest }) =>
-      [held, wanted, newest ?? [], latest ?? []].flat(),
-    );
+    const kept = rollouts.reports
+      .decisionsWithin(rootPath)
+      .flatMap(({ held, wanted, newest, latest }) => [held, wanted, newest ?? [], latest ?? []].flat());
     const atSites = sites
       .views(rootPath)
       .flatMap((site) => (site.health === undefined ? (recorded.ofSite(site.name)?.paths ?? []) : usedBySite(site)));
@@ -95,7 +95,7 @@ export class VersionNeeds {
 
   /** The alias may belong to another model. */
   #ofAliases(version: Path): VersionNeed | undefined {
-    const all = this.#deps.aliases.all();
+    const all = this.#deps.aliases.near(version);
     const alias = all.find((each) => neededByAlias(each).some((path) => isWithin(path, version)));
     if (alias === undefined) return undefined;
     const { series, name } = splitAlias(alias.path);

@@ -144,7 +144,6 @@ export class ChangedPaths {
       }
       case "share-contents":
         for (const { path } of command.files) add("entry", path);
-        this.#contentsIndex = index;
         return;
       case "separate-contents":
         this.#contentsIndex = index;

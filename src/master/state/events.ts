@@ -13,6 +13,7 @@ import type { Intent } from "../../namespace/registry.ts";
 import type { ChangeEvent } from "../../rpc/master/namespace-reads.ts";
 import { ChangeRing } from "./change-ring.ts";
 import { ChangedPaths } from "./changed-paths.ts";
+import { ChangedSettings } from "./changed-settings.ts";
 import { PushQueue } from "./push-queue.ts";
 import { countWrite, type WriteCounts } from "./write-counts.ts";
 
@@ -39,6 +40,7 @@ export class EventLog {
   readonly writeCounts: WriteCounts = { staged: 0, committed: 0, aborted: 0, conditionFailed: 0 };
   /** Fed from here, because the namespace has one observer. */
   readonly changes: ChangedPaths;
+  readonly settings = new ChangedSettings();
   readonly #limits: EventLimits;
   readonly #namespace: Namespace;
   #ring: ChangeRing;
@@ -70,6 +72,7 @@ export class EventLog {
       },
       reset: () => {
         this.changes.reset();
+        this.settings.reset();
         this.#begin();
       },
     });
@@ -118,6 +121,8 @@ export class EventLog {
     if ("intentId" in result && result.intentId !== undefined) return;
     const inodeId = "inodeId" in result ? result.inodeId : 0;
     switch (command.kind) {
+      case "set-setting":
+        return this.settings.applied(command.key);
       case "create":
       case "mkdir":
         if ("created" in result && result.created) this.#add(index, command.timeMs, "created", command.path, inodeId);

@@ -68,6 +68,7 @@ export function makeState(context: MasterContext) {
   return {
     terms,
     documents,
+    changedSettings: events.settings,
     secretKeys,
     secrets,
     events,

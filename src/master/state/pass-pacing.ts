@@ -8,6 +8,7 @@ const owedMsMax = 2000;
 
 export class PassPacing {
   readonly #clock: Pick<Clock, "monotonicMs">;
+  readonly #restOf: (costMs: number) => number;
   /** The last three passes. Their median ignores an outlier caused by a busy machine. */
   #costsMs: readonly number[] = [0, 0, 0];
   /** A new leader's first passes fill its caches, and say nothing about the later ones. */
@@ -15,8 +16,10 @@ export class PassPacing {
   #restUntilMs = 0;
   #waitedMs = 0;
 
-  constructor(clock: Pick<Clock, "monotonicMs">) {
+  /** `restOf`: the rest after a pass of that cost. */
+  constructor(clock: Pick<Clock, "monotonicMs">, restOf: (costMs: number) => number = restAfter) {
     this.#clock = clock;
+    this.#restOf = restOf;
   }
 
   /** 0 once the rest is over. */
@@ -30,11 +33,16 @@ export class PassPacing {
     try {
       await pass();
     } finally {
-      const costMs = this.#coldPasses-- > 0 ? 0 : this.#clock.monotonicMs() - beganMs - this.#waitedMs;
-      this.#costsMs = [...this.#costsMs.slice(1), costMs];
-      const [, usualMs = 0] = this.#costsMs.toSorted((a, b) => a - b);
-      this.#restUntilMs = Math.max(this.#restUntilMs + costMs, this.#clock.monotonicMs()) + restAfter(usualMs);
+      this.add(this.#clock.monotonicMs() - beganMs - this.#waitedMs);
     }
+  }
+
+  /** Counts a pass that has just ended. */
+  add(measuredMs: number): void {
+    const costMs = this.#coldPasses-- > 0 ? 0 : measuredMs;
+    this.#costsMs = [...this.#costsMs.slice(1), costMs];
+    const [, usualMs = 0] = this.#costsMs.toSorted((a, b) => a - b);
+    this.#restUntilMs = Math.max(this.#restUntilMs + costMs, this.#clock.monotonicMs()) + this.#restOf(usualMs);
   }
 
   /** For a wait on an under store or the journal, which does not count as cost. */

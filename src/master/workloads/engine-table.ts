@@ -6,7 +6,7 @@
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
-import { splitAlias } from "../../base/models/aliases.ts";
+import { mainName, splitAlias } from "../../base/models/aliases.ts";
 import { type EngineReply, type EngineReport, engineLimits } from "../../base/models/engine-report.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
 import { type WorkloadRow, workloadLimits } from "../../base/models/workload-report.ts";
@@ -26,7 +26,7 @@ type Dependencies = StoredDocumentsParts & {
   readonly metrics: Metrics;
   readonly registry: Pick<WorkerRegistry, "get">;
   readonly aliases: Pick<AliasStore, "get" | "names">;
-  readonly onChange: () => void;
+  readonly onChange: (model: Path) => void;
 };
 
 type Followed = Pick<EngineReport, "path" | "alias">;
@@ -63,9 +63,10 @@ export class EngineTable {
       phaseSeconds,
       ["phase", "outcome"],
     );
-    aliases.names.onChange = ({ series, name }) => {
+    aliases.names.onChange((before, after) => {
+      const { series, name } = after ?? before ?? {};
       for (const wake of this.#waiters.get(`${series}@${name}` as Path) ?? []) wake();
-    };
+    });
   }
 
   lead(term: Term): void {
@@ -73,7 +74,7 @@ export class EngineTable {
       const fleets = this.#fleets();
       const isLeased = (engine: Engine): boolean => this.#leaseOf(engine) !== undefined;
       for (const [alias, fleet] of fleets) {
-        if (fleet.expire(this.#deps.clock.monotonicMs(), isLeased)) this.#deps.onChange();
+        if (fleet.expire(this.#deps.clock.monotonicMs(), isLeased)) this.#deps.onChange(modelOf(alias));
         await this.#journal(alias, fleet);
         if (fleet.size === 0) fleets.delete(alias);
       }
@@ -82,10 +83,14 @@ export class EngineTable {
 
   /** Of one model, or of all. */
   rows(model?: Path): WorkloadRow[] {
-    return [...this.#fleets()].flatMap(([path, fleet]) => {
-      if (model !== undefined && !path.startsWith(`${model}@`)) return [];
-      const at = path.lastIndexOf("@");
-      return fleet.rows().map((row) => ({ model: path.slice(0, at) as Path, alias: path.slice(at + 1), ...row }));
+    const fleets = this.#fleets();
+    if (fleets.size === 0) return [];
+    const names = model && [mainName, ...this.#deps.aliases.names.of(model).map(({ name }) => name)];
+    const paths =
+      names === undefined ? [...fleets.keys()] : [...new Set(names)].map((name) => `${model}@${name}` as Path);
+    return paths.flatMap((path) => {
+      const alias = path.slice(path.lastIndexOf("@") + 1);
+      return (fleets.get(path)?.rows() ?? []).map((row) => ({ model: modelOf(path), alias, ...row }));
     });
   }
 
@@ -106,7 +111,7 @@ export class EngineTable {
     const result =
       standing &&
       fleet.report(key, { engine, worker, lease, version, commit, ...standing, ...defined({ team }) }, nowMs);
-    if (result?.hasChanged !== false) this.#deps.onChange();
+    if (result?.hasChanged !== false) this.#deps.onChange(modelOf(alias));
     if (!isKnown) await this.#journal(alias, fleet);
     return {
       isCounted: true,
@@ -184,4 +189,8 @@ function pathOf({ path, alias }: Followed): Path {
   const joined = parsePath(`${parsePath(path)}@${alias}`);
   if (splitAlias(joined).name !== alias) throw new HeadpondError("invalid", `${alias} is not the name of an alias`);
   return joined;
+}
+
+function modelOf(alias: Path): Path {
+  return alias.slice(0, alias.lastIndexOf("@")) as Path;
 }

@@ -11,7 +11,12 @@ export const quotaMethods = {
   /** Without `limit`, removes the team's own quota. Idempotent. */
   setQuota: unary(
     "setQuota",
-    Type.Object({ team: TeamName, limit: Type.Optional(Type.String({ maxLength: 64 })) }),
+    Type.Object({
+      team: TeamName,
+      limit: Type.Optional(Type.String({ maxLength: 64 })),
+      /** The reply has only this team and the default. */
+      isBrief: Type.Optional(Type.Boolean()),
+    }),
     QuotaList,
   ),
   /** A worker asks whether a team may take a lease, beside its `others` there. Throws `no-space`. */

@@ -115,7 +115,11 @@ export const versionMethods = {
     Type.Object({ path: PathText, versions: Type.Array(VersionName, { maxItems: pruneLimits.deletedMax }) }),
     Type.Object({ versions: Type.Array(OldVersion) }),
   ),
-  policies: unary("policies", Empty, Type.Object({ policies: Type.Array(PolicyStatus) })),
+  policies: unary(
+    "policies",
+    Type.Object({ name: Type.Optional(Type.String({ maxLength: 256 })) }),
+    Type.Object({ policies: Type.Array(PolicyStatus) }),
+  ),
   /** Idempotent. Throws `invalid`, or `already-exists` if another policy has the pattern. */
   setPolicy: unary(
     "setPolicy",
@@ -135,6 +139,8 @@ export const versionMethods = {
     Type.Object({
       policy: Type.Optional(Type.Object({ name: StoredPolicy.properties.name, ...Policy.properties })),
       without: Type.Optional(Type.String({ maxLength: 64 })),
+      /** Plans only for the models that `policy` matches or has matched. */
+      onlyItsModels: Type.Optional(Type.Boolean()),
     }),
     PolicyPlan,
   ),

@@ -59,7 +59,7 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
   Master: (metrics) => [
     addMasterMetrics(inert({ metrics }), inert()),
     addAccessMetrics(metrics, inert()),
-    addRolloutMetrics(metrics, inert()),
+    addRolloutMetrics(metrics, inert(), inert()),
     differenceCounter(metrics),
     addRolloutStateMetrics(metrics, inert()),
     new EngineTable(inert({ metrics })),

@@ -292,7 +292,7 @@ export abstract class SimulatedCluster {
     return {
       ...this.links,
       nowMs,
-      rules: () => (rule === undefined ? [] : [rule]),
+      rulesAbove: () => (rule === undefined ? [] : [rule]),
       restore: this.restore,
       entriesIn: (path) => (path === series || this.listed.includes(numberOf({ path })) ? 1 : undefined),
       filesOf: () => undefined,

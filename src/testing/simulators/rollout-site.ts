@@ -95,7 +95,13 @@ export class Site extends SimulatedCluster {
     const findings = workers === 0 ? [{ code: "workers", state: "problem", message: "no worker runs" } as const] : [];
     return {
       versions: [...driven, ...others],
-      health: { workers, pendingModels: 0, findings, waits: [], ...core.reportedRollouts([verdict], loads) },
+      health: {
+        workers,
+        pendingModels: 0,
+        findings,
+        waits: [],
+        ...core.reportedRollouts([core.openRollouts([verdict], loads)]),
+      },
     };
   }
 }
