@@ -25,8 +25,9 @@ type Options = {
 };
 
 const commandTimeoutMs = 15 * 60_000;
-/** For `fleet-sim` with 1,000 workers. */
-const simulationTimeoutMs = 60 * 60_000;
+/** They simulate 1,000 workers, or add 5,000 customers. */
+const longBenchmarks = ["fleet-sim", "many-teams"];
+const longTimeoutMs = 90 * 60_000;
 const productPaths = ["src", "bin", "package-lock.json", "scripts/build.mjs", ":!src/testing", ":!*.test.ts"];
 /** `fleet-sim` uses their results, so it is repeated with them. */
 const simulatorInputs = ["load-unshaped", "load-rates", "fast-links"];
@@ -97,7 +98,7 @@ async function measure(command: string, outputPath: string): Promise<void> {
   await runInOwnProcess(
     command.split(" "),
     output.fd,
-    benchmarkOf(command) === "fleet-sim" ? simulationTimeoutMs : commandTimeoutMs,
+    longBenchmarks.includes(benchmarkOf(command)) ? longTimeoutMs : commandTimeoutMs,
   );
 }
 

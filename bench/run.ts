@@ -31,6 +31,7 @@ import { repeated } from "./lib/repeated.ts";
 import { loadRates } from "./load-rates.ts";
 import { loadSmall } from "./load-small.ts";
 import { loadUnshaped } from "./load-unshaped.ts";
+import { manyTeams } from "./many-teams.ts";
 import { manyVersions } from "./many-versions.ts";
 import { metaLocal } from "./meta-local.ts";
 import { metaRaft } from "./meta-raft.ts";
@@ -100,6 +101,7 @@ const benchmarks: readonly Benchmark[] = [
   encoding,
   loadSmall,
   adapters,
+  manyTeams,
   manyVersions,
   versionChurn,
   fullCache,
@@ -118,10 +120,13 @@ const benchmarks: readonly Benchmark[] = [
   tracingCost,
 ];
 
+const ownOptions = Object.fromEntries(benchmarks.flatMap(({ options = {} }) => Object.entries(options)));
+
 async function main(): Promise<number> {
   const { values, positionals } = parseArgs({
     allowPositionals: true,
     options: {
+      ...ownOptions,
       quick: { type: "boolean" },
       smoke: { type: "boolean" },
       publish: { type: "boolean" },
@@ -139,6 +144,10 @@ async function main(): Promise<number> {
   if (values.help === true || (name === undefined && size !== "smoke")) {
     for (const benchmark of benchmarks) process.stdout.write(`${benchmark.name.padEnd(18)}${benchmark.description}\n`);
     process.stdout.write("\nnpm run bench NAME [-- --quick] [--only METRIC] [--runs N]\n");
+    for (const each of benchmarks) {
+      const usages = Object.values(each.options ?? {}).map(({ usage }) => `[${usage}]`);
+      if (usages.length > 0) process.stdout.write(`npm run bench ${each.name} -- ${usages.join(" ")}\n`);
+    }
     process.stdout.write("npm run bench -- --publish [NAME...] [--commit COMMIT]    writes docs/benchmarks.md\n");
     return 0;
   }
@@ -154,8 +163,13 @@ async function main(): Promise<number> {
     process.stderr.write(`--runs needs a positive whole number, not "${values.runs}"\n`);
     return 2;
   }
+  const foreign = Object.keys(values).find((option) => option in ownOptions && chosen.options?.[option] === undefined);
+  if (foreign !== undefined) {
+    process.stderr.write(`${name} has no option --${foreign}\n`);
+    return 2;
+  }
   const runs = values.runs === undefined ? undefined : Number(values.runs);
-  return (await succeeds(repeated(chosen, runs), { size, only: values.only })) ? 0 : 1;
+  return (await succeeds(repeated(chosen, runs), { size, only: values.only, options: values })) ? 0 : 1;
 }
 
 async function succeeds(benchmark: Benchmark, options: Omit<BenchmarkContext, "emit" | "note">): Promise<boolean> {

@@ -26,6 +26,8 @@ export type BenchmarkContext = {
   readonly only: string | undefined;
   /** `--runs`, if the benchmark repeats itself. */
   readonly runs?: number;
+  /** The values of the benchmark's own options. */
+  readonly options?: Readonly<Record<string, string | boolean | undefined>>;
   readonly emit: (result: Result) => void;
   /** Progress, for people. */
   readonly note: (text: string) => void;
@@ -38,6 +40,8 @@ export type Benchmark = {
   readonly isAlwaysSlow?: boolean;
   /** It takes `--runs` from its context, so that the runs share their set-up. */
   readonly repeatsItself?: boolean;
+  /** Command-line options of its own, by name. */
+  readonly options?: Readonly<Record<string, { readonly type: "string" | "boolean"; readonly usage: string }>>;
   run(context: BenchmarkContext): Promise<void>;
 };
 
