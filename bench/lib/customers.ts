@@ -127,7 +127,7 @@ export class Customers {
       });
     await admit(home, "admin");
     await admit(site, "load");
-    await home.admin.quotas.set(`user:${name}`, "1GiB");
+    await home.admin.quotas.set(`user:${name}`, "1GiB", { isBrief: true });
     return home.as(token, async (client) => {
       await client.policies.set(name, { match: [`/models/${name}/sql`], to: "all", keep: 2, alias: "prod" });
       return { name, token, prod: await this.#publish(client, name) };
