@@ -54,6 +54,8 @@ const timed = {
   add_customer_ms: "token, grant, quota, policy and publish, until a start of `prod` at home has read it",
 };
 const addedAtOnce = 4;
+/** Except for those beside which a publish is timed. */
+const addedPerBatch = 50;
 const addedBesidePublishes = 1000;
 const progressMs = 10_000;
 const idleAttemptsMax = 3;
@@ -155,8 +157,9 @@ async function growTo(rig: Rig, size: number, onAdded?: (share: number) => void)
     note(`growing to ${size}: ${customers.all.length} added, ${served} seen served, after ${seconds} s`);
   };
   using _progress = setInterval(report, progressMs).unref();
-  await runOutstanding(size - before, addedAtOnce, async () => {
-    await customers.add();
+  const batch = onAdded === undefined ? addedPerBatch : 1;
+  await runOutstanding(Math.ceil((size - before) / batch), addedAtOnce, async (i) => {
+    await customers.addMany(Math.min(batch, size - before - i * batch));
     onAdded?.((customers.all.length - before) / (size - before));
   });
   await runOutstanding(size - before, addedAtOnce, async (i) => {
@@ -254,7 +257,7 @@ async function measureIdle(rig: Rig, size: number, attempt = 1): Promise<void> {
   const sample = () => ({
     seconds: performance.now() / 1000,
     cpu: cpuSeconds(leader),
-    requests: buckets.requests.values().reduce((sum, count) => sum + count, 0),
+    requests: [...buckets.requests.values()].reduce((sum, count) => sum + count, 0),
   });
   const requestsBefore = new Map(buckets.requests);
   const [cores, memory, requests]: [number[], number[], number[]] = [[], [], []];

@@ -6,6 +6,7 @@
 import { mkdir, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
+import { present } from "../../src/base/assert.ts";
 import { isHeadpondError } from "../../src/base/errors.ts";
 import type { WorkerId } from "../../src/base/ids.ts";
 import { parsePath } from "../../src/base/path.ts";
@@ -71,6 +72,22 @@ export class Customers {
     return customer;
   }
 
+  /**
+   * Like `add`, at less cost: one request admits them all, and their adapters are uploaded to the bucket
+   * directly, as a training job does.
+   */
+  async addMany(count: number): Promise<void> {
+    const { buckets } = this.#parts;
+    const admitted = await this.#admit(Array.from({ length: count }, () => `c${++this.#names}`));
+    for (const { name, token } of admitted) {
+      const prod = { path: `/models/${name}/sql/v1`, weights: this.#newWeights() };
+      buckets.put(`${sharedBucket}/${name}/sql/v1/${configName}`, config);
+      buckets.put(`${sharedBucket}/${name}/sql/v1/${weightsName}`, prod.weights);
+      await this.#parts.home.as(token, (client) => setPolicy(client, name));
+      this.all.push({ name, token, prod });
+    }
+  }
+
   /** Does not wait for the rollout. */
   async publish(customer: Customer): Promise<void> {
     customer.prod = await this.#parts.home.as(customer.token, (client) => this.#publish(client, customer.name));
@@ -118,20 +135,26 @@ export class Customers {
   }
 
   async #create(name: string): Promise<Customer> {
+    const { token } = present((await this.#admit([name]))[0], "one was admitted");
+    return this.#parts.home.as(token, async (client) => {
+      await setPolicy(client, name);
+      return { name, token, prod: await this.#publish(client, name) };
+    });
+  }
+
+  /** Gives each a token, a grant and a quota. */
+  async #admit(names: readonly string[]): Promise<Omit<Customer, "prod">[]> {
     const { home, site } = this.#parts;
-    const { secret: token, credential } = drawToken();
+    const drawn = names.map((name) => ({ name, ...drawToken() }));
     const admit = ({ admin }: SecureCluster, right: "admin" | "load") =>
       admin.permissions.change({
-        addCredentials: [{ ...credential, name }],
-        grant: [{ to: name, right, path: parsePath(`/models/${name}`) }],
+        addCredentials: drawn.map(({ name, credential }) => ({ ...credential, name })),
+        grant: names.map((name) => ({ to: name, right, path: parsePath(`/models/${name}`) })),
       });
     await admit(home, "admin");
     await admit(site, "load");
-    await home.admin.quotas.set(`user:${name}`, "1GiB", { isBrief: true });
-    return home.as(token, async (client) => {
-      await client.policies.set(name, { match: [`/models/${name}/sql`], to: "all", keep: 2, alias: "prod" });
-      return { name, token, prod: await this.#publish(client, name) };
-    });
+    for (const name of names) await home.admin.quotas.set(`user:${name}`, "1GiB", { isBrief: true });
+    return drawn.map(({ name, secret }) => ({ name, token: secret }));
   }
 
   async #publish(client: HeadpondClient, name: string): Promise<Version> {
@@ -150,6 +173,10 @@ export class Customers {
     const number = ++this.#adapters;
     return safetensors([tensorBytes + number], number % 256);
   }
+}
+
+function setPolicy(client: HeadpondClient, name: string): Promise<unknown> {
+  return client.policies.set(name, { match: [`/models/${name}/sql`], to: "all", keep: 2, alias: "prod" });
 }
 
 function prodOf({ name }: Customer): string {

@@ -51,13 +51,14 @@ export class Aliases {
   }
 
   /**
-   * All aliases without their history, and the versions that were rolled back.
+   * All aliases without their history, and the versions that were rolled back. With `path`, only its aliases.
    * @internal
    */
   withRejected(
     options: CallOptions,
+    path?: string,
   ): Promise<{ readonly aliases: readonly Alias[]; readonly rejected?: readonly ModelVersion[] }> {
-    return this.#masters.call(methods.aliases, { historyMax: 0 }, { ...options, readOnly: true });
+    return this.#masters.call(methods.aliases, { historyMax: 0, ...defined({ path }) }, { ...options, readOnly: true });
   }
 
   /** Points the alias `path` to `target`, a model directory or another alias, on all gateways. */

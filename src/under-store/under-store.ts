@@ -5,7 +5,7 @@
  *
  * Keys are relative to the mount and `/`-separated, without a leading or trailing slash; `""` is the mount root. Each
  * component is a valid Headpond name; listings skip and count other names. Not supported: modes, owners, links,
- * appends, recursive listings.
+ * appends.
  */
 
 import { type ArchiveEntry, type BlobPart, type IndexOrder, type StoredBlob } from "../base/blobs.ts";
@@ -49,6 +49,14 @@ export type ListPage = {
   /** The listing may be incomplete, so a missing name does not mean that it was deleted. */
   readonly partial?: true;
 };
+
+/** All entries of one directory, in the order of `list`. Unlike those of `list`, their names may be invalid. */
+export type ListedDirectory = { readonly key: string; readonly entries: readonly ListEntry[] };
+
+/** Requests the next page of a recursive listing. Undefined if the store does not sort its keys. */
+export type NextTreePage = (
+  signal: AbortSignal | undefined,
+) => Promise<{ readonly directories: readonly ListedDirectory[]; readonly isLast: boolean } | undefined>;
 
 export type ListOptions = {
   /** Treats every symbolic link as an empty directory. Only file systems have those. */
@@ -255,6 +263,9 @@ export interface UnderStore {
    * missing directory throws `not-found`, or gives an empty page if the store has no real directories (S3).
    */
   list(directoryKey: string, options?: ListOptions): Promise<ListPage>;
+
+  /** For an object store: lists the directories with files at and below a key, many with each request. */
+  listTree?(directoryKey: string): NextTreePage;
 
   /** Undefined if the key does not exist. */
   head(key: string, options?: HeadOptions): Promise<ListEntry | undefined>;

@@ -51,8 +51,8 @@ export function listenToCache(cache: BlockCache, listeners: Listeners): void {
       // The start that has found the drive failed or hung loads its model again at once.
       if (isGone && !file.directory.isUsable) links.reportNow();
       if (!isGone) held.noteCached(file.id);
-      if (isGone) files?.noteChange();
-      else if (change.complete === true) files?.noteNewIds();
+      if (isGone) files?.noteChange(file.descriptor.path);
+      else if (change.complete === true) files?.noteNewIds(file.descriptor.path);
       if (isGone || change.complete !== undefined || change.removed !== undefined) files?.noteFile(file.id);
       if (!isGone && change.complete === true) repairs.noteSuspect(file);
     },

@@ -17,6 +17,16 @@ export type ReadyModel = {
   readonly selections?: readonly Pick<SelectionStatus, "selection" | "subset">[];
 };
 
+/** The leader's tag for all aliases and Hub refs. With `models`, only their aliases have changed since the tag `since`. */
+export type AliasNews = {
+  readonly tag: string;
+  readonly since?: string | undefined;
+  readonly models?: readonly Path[] | undefined;
+};
+
+/** `commit` is set if the target at `path` has since been overwritten. */
+export type NamedVersion = { readonly name: Path; readonly path: Path; readonly commit?: string };
+
 /** The masters' view of models. */
 export type ModelCatalogue = {
   /** The masters find them from the files that this worker holds: all of them, or those of one repository. */
@@ -27,13 +37,10 @@ export type ModelCatalogue = {
     version: string,
     selection?: FileSelection,
   ): Promise<readonly (readonly [path: string, id: FileVersionId])[]>;
-  /**
-   * Aliases of model versions. `commit` is set if the target at `path` has since been overwritten.
-   * `onRejected` gets the versions that were rolled back, in the same form.
-   */
-  aliases(
-    onRejected: (versions: readonly ModelVersion[]) => Promise<void>,
-  ): Promise<readonly { readonly name: Path; readonly path: Path; readonly commit?: string }[]>;
+  /** All aliases. `onRejected` gets the versions that were rolled back, in the same form. */
+  aliases(onRejected: (versions: readonly ModelVersion[]) => Promise<void>): Promise<readonly NamedVersion[]>;
+  /** The aliases of one model. */
+  aliasesOf?(model: Path): Promise<readonly NamedVersion[]>;
   /** The commit of `main` in the Hub repository whose snapshot is at `path`, if known. */
   main(path: Path): Promise<string | undefined>;
   /** That repository's other branches and tags that clients have requested, with their commits. */

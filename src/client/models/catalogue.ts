@@ -6,8 +6,8 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import { defined } from "../../base/defined.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { splitAlias } from "../../base/models/aliases.ts";
-import type { ModelCatalogue } from "../../base/models/catalogue.ts";
+import { type Alias, splitAlias } from "../../base/models/aliases.ts";
+import type { ModelCatalogue, NamedVersion } from "../../base/models/catalogue.ts";
 import { refPath, snapshotOf } from "../../base/models/hub-layout.ts";
 import { commitPattern } from "../../base/models/name.ts";
 import { usable } from "../../base/models/published-files.ts";
@@ -62,11 +62,9 @@ export function modelCatalogue(client: ModelsApi, worker: WorkerId): ModelCatalo
       });
       aliased = new Set(aliases.flatMap(({ path, target }) => [path, target.path]));
       await onRejected(rejected);
-      return aliases.map(({ path: name, target: { path, commit }, servedCommit }) => {
-        const isOverwritten = commit !== undefined && splitAlias(name).series === path;
-        return { name, path, ...defined({ commit: isOverwritten ? commit : servedCommit }) };
-      });
+      return aliases.map(namedVersion);
     },
+    aliasesOf: async (model) => (await client.aliases.withRejected({ timeoutMs }, model)).aliases.map(namedVersion),
     refs: async (path) => {
       const directory = refsOf(path);
       const refs = new Map<string, string>();
@@ -108,6 +106,11 @@ export function modelCatalogue(client: ModelsApi, worker: WorkerId): ModelCatalo
       }
     },
   };
+}
+
+function namedVersion({ path: name, target: { path, commit }, servedCommit }: Alias): NamedVersion {
+  const isOverwritten = commit !== undefined && splitAlias(name).series === path;
+  return { name, path, ...defined({ commit: isOverwritten ? commit : servedCommit }) };
 }
 
 function refsOf(snapshot: Path): Path {

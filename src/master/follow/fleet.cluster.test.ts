@@ -23,6 +23,8 @@ import type { SiteLinks } from "./make-follow.ts";
 
 type Cluster = Pick<TestMaster, "connect">;
 
+import { knownWorkersLimits } from "../workers/known-workers.ts";
+
 const { methods } = masterService;
 const clock = new PausingClock();
 const chat = "/models/acme/chat";
@@ -102,6 +104,8 @@ async function reaches(version: string, clusters: readonly Cluster[]): Promise<v
 }
 
 test("a rollout survives a Raft failover at home and at the site, and switches the alias once", async (t) => {
+  // A new leader waits only for the workers that it knows of.
+  for (const delay of ["steadyMs", "writeIntervalMs"] as const) t.mock.property(knownWorkersLimits, delay, 0);
   const store = new MemoryUnderStore({ clock });
   put(store, "v1");
   const home = await RaftMasters.start({

@@ -18,6 +18,8 @@ import type { UnderStores } from "../state/under-stores.ts";
 import { supplierAttribute } from "../sync/removal-check.ts";
 
 const timeoutMs = 10_000;
+/** The other cluster looks up each directory, and may have many sites. */
+const restPerDirectoryMs = 10;
 
 type Dependencies = {
   readonly leadership: Pick<Leadership, "mounts" | "mountOf" | "namespace" | "proposer" | "sync">;
@@ -31,12 +33,12 @@ type Dependencies = {
 export function followRemovals(term: Term, deps: Dependencies): void {
   const { leadership, deleted, clock, logger } = deps;
   const clusters = (): MountRow[] => leadership.mounts().filter(({ uri }) => uri.startsWith("headpond://"));
-  let costMs = 0;
-  const everyMs = (): number => Math.max(deps.everyMs, restAfter(costMs));
+  let restMs = 0;
+  const everyMs = (): number => Math.max(deps.everyMs, restMs);
   term.loop("removals", { everyMs, isDue: () => clusters().length > 0 }, async (signal) => {
     const beganMs = clock.monotonicMs();
     const cached = [...deleted.directories()].filter((path) => leadership.namespace.find(path) !== undefined);
-    costMs = clock.monotonicMs() - beganMs;
+    restMs = Math.max(restAfter(clock.monotonicMs() - beganMs), cached.length * restPerDirectoryMs);
     for (const mount of clusters()) {
       const own = cached.filter((path) => isWithin(path, mount.path) && leadership.mountOf(path)?.id === mount.id);
       await check(deps, mount, own, signal).catch((error: unknown) => {

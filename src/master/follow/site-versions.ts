@@ -125,7 +125,7 @@ export class SiteVersions {
       await this.#read(state.stale.pop() as Path, used, signal);
     if (beganMs >= state.roundMs) {
       state.roundCostMs += clock.monotonicMs() - beganMs;
-      if (state.stale.length === 0) state.roundMs = clock.monotonicMs() + restAfter(state.roundCostMs);
+      if (state.stale.length === 0) state.roundMs = clock.monotonicMs() + restAfter(state.roundCostMs, "sweep");
     }
     return reportedRollouts([...state.open.values()]);
   }

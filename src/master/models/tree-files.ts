@@ -148,6 +148,12 @@ export class TreeFiles implements JobFiles {
     return oldestMs;
   }
 
+  /** See `BulkListing.confirm`. It leaves out the mounts below the path. */
+  async confirmListings(path: Path, pagesMax: number, signal: AbortSignal): Promise<boolean> {
+    const mount = this.#leadership.mountOf(path);
+    return mount !== undefined && this.#leadership.sync.bulk.confirm(path, mount, pagesMax, signal);
+  }
+
   leftOutBelow(path: Path): number {
     return this.#leadership.sync.leftOutBelow(path);
   }

@@ -9,11 +9,12 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import { type FileVersionId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
 import { appendTo } from "../../base/maps.ts";
 import { type Path, parentPath } from "../../base/path.ts";
+import { PathIndex } from "../../base/path-index.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { RetainedVersions } from "../models/retained-versions.ts";
 import type { SeparatedCopies } from "../sharing/separated-copies.ts";
-import type { ChangedPaths } from "../state/changed-paths.ts";
+import type { ChangedPaths, PathChange } from "../state/changed-paths.ts";
 import { restAfter } from "../state/loop.ts";
 import type { Term, Terms } from "../state/term.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
@@ -39,7 +40,7 @@ export const deletionLimits: DeletionLimits = {
 };
 
 const pathsMax = 1_000_000;
-const pageVersions = 2000;
+const pageVersions = 500;
 /** Beyond this, overwritten contents are left to a later round of the scan. */
 const waitingMax = 100_000;
 
@@ -74,6 +75,7 @@ class TermState {
   /** The log index up to which all removals are known. */
   checkedIndex = -1;
   restUntilMs = 0;
+  sweepMs = 0;
 }
 
 export class DeletedCopies {
@@ -81,13 +83,19 @@ export class DeletedCopies {
   readonly #limits: DeletionLimits;
   readonly #state: () => TermState;
   readonly #paths: BoundedMap<FileVersionId, { readonly path: Path; readonly sizeBytes: number }>;
+  /** The keys of `#paths`, at their directories. */
+  readonly #byDirectory = new PathIndex<FileVersionId>();
 
   constructor(dependencies: Dependencies) {
     const { terms, blockMap } = dependencies;
     this.#deps = dependencies;
     this.#limits = { ...deletionLimits, ...dependencies.limits };
     this.#state = terms.local(() => new TermState());
-    this.#paths = new BoundedMap({ entriesMax: pathsMax, isObsolete: (id) => this.#holders(id).length === 0 });
+    this.#paths = new BoundedMap({
+      entriesMax: pathsMax,
+      isObsolete: (id) => this.#holders(id).length === 0,
+      onEvict: ({ path }, id) => this.#byDirectory.delete(directoryOf(path), id),
+    });
     blockMap.onChange(({ version: { id }, before, after }) => {
       const isNew = after.complete ? !before.complete : before.blocks === 0 && after.blocks > 0;
       if (!isNew || !terms.isLeading || this.#paths.has(id)) return;
@@ -111,14 +119,17 @@ export class DeletedCopies {
     });
   }
 
-  /** Makes `all` include every removal so far. That takes a whole round of the scan, which otherwise advances by a page. */
+  /** Makes `all` include every removal so far. */
   async refresh(signal: AbortSignal): Promise<void> {
-    const { changes, namespace, clock, slices } = this.#deps;
+    const { changes, clock, slices } = this.#deps;
     const state = this.#state();
     const [{ index }, beganMs] = [changes, clock.monotonicMs()];
-    const mayHaveRemoval =
-      changes.since(state.checkedIndex)?.some(({ kind, path }) => kind !== "note" && !namespace.find(path)) ?? true;
-    for (const id of mayHaveRemoval ? this.#cached() : [...state.added, ...this.all.keys(), ...this.#nextDead(state)]) {
+    const changed = changes.since(state.checkedIndex);
+    const ids =
+      changed === undefined
+        ? this.#cached()
+        : new Set([...state.added, ...this.all.keys(), ...this.#concernedBy(changed), ...this.#nextDead(state)]);
+    for (const id of ids) {
       await slices.pauseIfDue();
       signal.throwIfAborted();
       this.#check(state, id);
@@ -133,7 +144,7 @@ export class DeletedCopies {
     const directories = new Set<Path>();
     for (const id of ids) {
       const path = (this.#paths.get(id) ?? this.#deps.namespace.current(id))?.path;
-      if (path !== undefined) directories.add(parentPath(path) ?? path);
+      if (path !== undefined) directories.add(directoryOf(path));
     }
     return directories;
   }
@@ -149,11 +160,36 @@ export class DeletedCopies {
     } while (cursor !== 0);
   }
 
+  /** The contents that were last seen at these paths, in them, or anywhere below one that is gone. */
+  *#concernedBy(changes: readonly PathChange[]): Generator<FileVersionId> {
+    const paths = new Set(changes.map(({ path }) => path));
+    for (const directory of new Set([...paths].map(directoryOf)))
+      yield* this.#byDirectory.at(directory).filter((id) => paths.has(this.#paths.get(id)?.path as Path));
+    const moved = new Set(changes.flatMap(({ kind, path }) => (kind === "tree" ? path : [])));
+    for (const path of paths) {
+      const isGone = moved.has(path) || this.#deps.namespace.find(path) === undefined;
+      yield* isGone ? this.#byDirectory.within(path) : this.#byDirectory.at(path);
+    }
+  }
+
+  /** A step of the sweep, which finds the contents whose last revision or write has ended. */
   #nextDead(state: TermState): FileVersionId[] {
-    const { blockMap, namespace } = this.#deps;
+    const { blockMap, namespace, clock } = this.#deps;
+    const beganMs = clock.monotonicMs();
+    if (beganMs < state.sweepMs) return [];
     const { versions, next } = blockMap.slice(state.cursor, pageVersions);
+    const dead = versions.flatMap((version) => (lifeOf(version, namespace) === "dead" ? version.id : []));
+    const isOnePage = state.cursor === 0 && next === 0;
     state.cursor = next;
-    return versions.flatMap((version) => (lifeOf(version, namespace) === "dead" ? version.id : []));
+    state.sweepMs = beganMs + restAfter(clock.monotonicMs() - beganMs, isOnePage ? "background" : "sweep");
+    return dead;
+  }
+
+  #remember(id: FileVersionId, { path, sizeBytes }: { readonly path: Path; readonly sizeBytes: number }): void {
+    const before = this.#paths.get(id);
+    if (before !== undefined) this.#byDirectory.delete(directoryOf(before.path), id);
+    this.#paths.set(id, { path, sizeBytes });
+    this.#byDirectory.add(directoryOf(path), id);
   }
 
   #check({ added, unwanted }: TermState, id: FileVersionId): void {
@@ -180,11 +216,12 @@ export class DeletedCopies {
     const version = parseFileVersionId(id);
     const current = namespace.current(id);
     if (current !== undefined) {
-      this.#paths.set(id, { path: current.path, sizeBytes: current.sizeBytes });
+      this.#remember(id, current);
       return undefined;
     }
     const life = lifeOf(version, namespace);
     const { path, sizeBytes = 0 } = this.#paths.get(id) ?? namespace.places(id, 1)[0] ?? {};
+    if (path !== undefined) this.#remember(id, { path, sizeBytes });
     const isOverwritten = (path === undefined ? namespace.get(version.inodeId) : namespace.find(path)) !== undefined;
     if (life === "dead") return { isOverwritten, path, sizeBytes, keptBy: undefined };
     if (life === "uncommitted" || isOverwritten) return undefined;
@@ -216,4 +253,8 @@ export class DeletedCopies {
     const { inodeId, contentVersion } = parseFileVersionId(id);
     return this.#deps.blockMap.holders(inodeId, contentVersion);
   }
+}
+
+function directoryOf(path: Path): Path {
+  return parentPath(path) ?? path;
 }

@@ -8,11 +8,13 @@ import { contentKeyOf, type FileStatus } from "../../base/file.ts";
 import { type FileVersionId, fileVersionId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
 import { appendTo, getOrCreate } from "../../base/maps.ts";
 import type { Path } from "../../base/path.ts";
+import type { Clock } from "../../io/clock.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
 import type { RetainedVersions } from "../models/retained-versions.ts";
 import type { EventLog } from "../state/events.ts";
-import type { Loop } from "../state/loop.ts";
+import { type Loop, restAfter } from "../state/loop.ts";
+import { PassPacing } from "../state/pass-pacing.ts";
 import type { Term, Terms } from "../state/term.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { BlockMap } from "../workers/block-map.ts";
@@ -44,6 +46,7 @@ export type PinReconcilerDependencies = {
   readonly registry: Pick<WorkerRegistry, "get">;
   readonly orders: Pick<WorkerOrders, "pin" | "free">;
   readonly slices: Pick<TimeSlices, "pause">;
+  readonly clock: Pick<Clock, "monotonicMs">;
 };
 
 class Marks {
@@ -89,9 +92,13 @@ export class PinReconciler {
       scans: term.loop("pin-scans", whenWoken, (signal) => this.#reconcileAll(this.#markedScans(marks), signal)),
     };
     let sweep = this.#everything();
-    term.loop("pin-sweep", every, () => {
+    const pacing = new PassPacing(this.#deps.clock, (costMs) => restAfter(costMs, "sweep"));
+    term.loop("pin-sweep", every, async () => {
       this.#sendDeferredFrees();
-      if (this.#reconcileSlice(sweep, { isSweep: true })) sweep = this.#everything();
+      if (pacing.restMs > 0) return;
+      await pacing.measure(async () => {
+        if (this.#reconcileSlice(sweep, { isSweep: true })) sweep = this.#everything();
+      });
     });
   }
 

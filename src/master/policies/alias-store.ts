@@ -27,16 +27,25 @@ export type Followed = {
   readonly path: Path;
 };
 
+const changesMax = 256;
+
 export class AliasStore {
   readonly names: NameStore;
   readonly #home: Pick<HomeMirror, "covers">;
   #tag = 0n;
+  /** The latest changes, oldest first, each with the tag before it. One that has changed a rejection has no model. */
+  readonly #changes: { readonly tag: string; readonly series: Path | undefined }[] = [];
 
   constructor(parts: NameStoreParts, home: Pick<HomeMirror, "covers">) {
     this.#home = home;
     this.names = new NameStore(parts);
     this.names.onChange((before, after) => {
-      this.#tag ^= digestOf(before) ^ digestOf(after);
+      const difference = digestOf(before) ^ digestOf(after);
+      if (difference === 0n) return;
+      const [was, is] = [before, after].map((state) => JSON.stringify(state ? rejectionsOf(state) : []));
+      const series = was === is ? (after ?? before)?.series : undefined;
+      if (this.#changes.push({ tag: this.#tag.toString(16), series }) > changesMax) this.#changes.shift();
+      this.#tag ^= difference;
     });
   }
 
@@ -44,6 +53,14 @@ export class AliasStore {
   get tag(): string {
     this.names.refresh();
     return this.#tag.toString(16);
+  }
+
+  /** The models whose aliases have changed since `tag`. Undefined if that is not known, or if rejections have changed. */
+  changedSince(tag: string): Path[] | undefined {
+    if (tag === this.tag) return [];
+    const first = this.#changes.findLastIndex((change) => change.tag === tag);
+    const models = this.#changes.slice(first).map(({ series }) => series);
+    return first >= 0 && models.every((series) => series !== undefined) ? [...new Set(models)] : undefined;
   }
 
   /** The aliases that lead to this directory. */

@@ -43,7 +43,7 @@ export class EvaluationQueue {
     this.#lanePacing = {
       waiting: new PassPacing(clock),
       wide: new PassPacing(clock, (costMs) => (isFirstSweep() ? costMs : restAfter(costMs, "mostly-io"))),
-      sweep: new PassPacing(clock),
+      sweep: new PassPacing(clock, (costMs) => restAfter(costMs, "sweep")),
     };
     const expiry = { afterMs: pacedMs, nowMs: () => clock.monotonicMs() };
     this.#modelPacing = new BoundedMap({ entriesMax: pacedModelsMax, expiry });

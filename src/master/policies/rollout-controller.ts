@@ -110,7 +110,7 @@ export class RolloutController implements PolicyDemands {
   get roots(): readonly Path[] {
     const { rules } = this.#deps.policies;
     const state = this.#state();
-    state.roots ??= this.#deps.decider.rootsOf(rules.all());
+    state.roots ??= this.#deps.decider.rootsOf([...rules.values()]);
     return state.roots;
   }
 

@@ -46,6 +46,11 @@ export class RuleIndex {
     return inOrder(this.#byName.values());
   }
 
+  /** In no order. */
+  values(): Iterable<Rule> {
+    return this.#byName.values();
+  }
+
   /** Those that may match the path, or anything below it. */
   near(path: Path): Rule[] {
     return path === rootPath ? this.all() : inOrder(this.#byBase.near(path));

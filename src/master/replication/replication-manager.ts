@@ -86,7 +86,7 @@ export type ReplicationManagerDependencies = {
   readonly files: TreeFiles;
   readonly orders: Pick<WorkerOrders, "settled">;
   readonly pins: Pick<PinReconciler, "free">;
-  readonly namespace: Pick<Namespace, "version" | "replicaRoots">;
+  readonly namespace: Pick<Namespace, "version" | "replicaRoots" | "mountChanges">;
   readonly demands: PolicyDemands;
   /** Files under `workers://` mounts. */
   readonly kept: Pick<WorkerStorageReplicas, "scan" | "isWaiting">;

@@ -12,6 +12,7 @@ import type { Jobs } from "../jobs/jobs.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { OriginRateLimits } from "../origin/rate-limits.ts";
 import type { VersionDrops } from "../pins/version-drops.ts";
+import type { AliasStore } from "../policies/alias-store.ts";
 import type { WriteTargets } from "../replication/write-targets.ts";
 import type { MachineClocks } from "../state/machine-clocks.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
@@ -31,8 +32,9 @@ export type WorkerServiceDependencies = {
   readonly owners: Pick<WorkerOwners, "record">;
   readonly egress: Pick<EgressRecorder, "take">;
   readonly prices: Pick<PriceStore, "updateFor">;
-  /** Changes when an alias, a file selection or a Hub ref may have changed. */
-  readonly namesTag: () => string;
+  readonly aliases: Pick<AliasStore, "tag" | "changedSince">;
+  /** Changes when a file selection or a Hub ref may have changed. */
+  readonly otherNamesTag: () => string;
 };
 
 export class WorkerService {
@@ -64,8 +66,15 @@ export class WorkerService {
       nextMs: registry.beatMs("leader"),
       access: access.updates(),
       ...(prices === undefined ? {} : { prices: { ...prices, links: [...prices.links] } }),
-      aliases: this.#deps.namesTag(),
+      ...this.#names(request.aliases ?? ""),
     };
+  }
+
+  #names(known: string): Pick<Reply<"heartbeat">, "aliases" | "changedModels"> {
+    const { aliases, otherNamesTag } = this.#deps;
+    const rest = ` ${otherNamesTag()}`;
+    const changedModels = known.endsWith(rest) ? aliases.changedSince(known.slice(0, -rest.length)) : undefined;
+    return { aliases: aliases.tag + rest, ...(changedModels?.length && { changedModels }) };
   }
 
   reportLoad(request: Request<"reportLoad">): Reply<"reportLoad"> {

@@ -22,8 +22,11 @@ export const loopLimits = {
   logAgainMs: 60_000,
 } as const;
 
-/** How many times longer than a scan its caller rests after it. Scans that others wait for rest less. */
-const restPerCost = { background: 20, awaited: 10, "mostly-io": 4 } as const;
+/**
+ * How many times longer than a scan its caller rests after it. Scans that others wait for rest less, and a sweep that
+ * only finds what events have missed rests more.
+ */
+const restPerCost = { sweep: 200, background: 20, awaited: 10, "mostly-io": 4 } as const;
 
 /** The pause that keeps a repeated scan to a small share of the master's time. */
 export function restAfter(costMs: number, kind: keyof typeof restPerCost = "background"): number {

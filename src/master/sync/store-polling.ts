@@ -1,10 +1,12 @@
 /**
  * Polls directories in their under stores, so that new files are found even if no client reads there. Each is polled
- * at most as often as its mount's sync interval, and a slow store does not delay the others.
+ * at most as often as its mount's sync interval, and a slow store does not delay the others. Where a mount has many, one
+ * recursive listing comes first, so that only those that have changed cost a request.
  */
 
 import { toHeadpondError } from "../../base/errors.ts";
-import type { Path } from "../../base/path.ts";
+import { getOrCreate } from "../../base/maps.ts";
+import { isWithin, type Path, parentPath, rootPath } from "../../base/path.ts";
 import { Slots } from "../../base/slots.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -13,14 +15,24 @@ import type { Term } from "../state/term.ts";
 
 /** Concurrent polls. A mount that has none may always start one. */
 const pollsAtOnce = 8;
+/** Polls of one mount between two passes. Most need no request, and would otherwise take all of the leader's time. */
+const pollsPerPass = 64;
+/** A page of a recursive listing costs as much as the polls of several roots, so it must stand for this many. */
+const rootsPerPage = 16;
+const bulkRootsMin = 4 * rootsPerPage;
+/** After a recursive listing that was too long, the mount goes without one for this many intervals. */
+const bulkPauseIntervals = 12;
 
 type PolledFiles = {
   maxAgeMs(root: Path): number;
   mountsOf(root: Path): string;
+  /** See `BulkListing.confirm`. */
+  confirmListings(path: Path, pagesMax: number, signal: AbortSignal): Promise<boolean>;
 };
 
 type PollingDependencies = {
   readonly files: PolledFiles;
+  readonly namespace: { readonly mountChanges: number };
   /** Refreshes a root to at most this age. */
   readonly refresh: (root: Path, maxAgeMs: number, signal: AbortSignal) => Promise<unknown>;
   /** When it changes, all roots are polled for directories that could not be listed before. */
@@ -32,49 +44,144 @@ type PollingDependencies = {
   readonly logger: Logger;
 };
 
-export function pollStores(
-  term: Term,
-  { files, refresh, currentRoots, indexedCount, everyMs, clock, logger }: PollingDependencies,
-): void {
-  const { signal } = term;
-  /** Per root: the start of its last poll, the end of the pause after it, and its `stateOf` at that time. */
-  let polled = new Map<Path, { readonly atMs: number; readonly restMs: number; readonly state: string }>();
-  const stateOf = (root: Path): string => `${files.mountsOf(root)} ${indexedCount?.()}`;
-  const busy = new Set<Path>();
-  const slots = new Slots({ name: "polls", limit: pollsAtOnce, reserve: { perStore: 1 } });
-  const poll = async (root: Path, maxAgeMs: number): Promise<void> => {
-    const state = stateOf(root);
-    const atMs = clock.monotonicMs();
-    busy.add(root);
+/** Times are monotonic. */
+type Root = { readonly path: Path; readonly group: Group; dueMs: number; isBusy: boolean };
+
+/** The roots that have the same mounts. */
+type Group = {
+  readonly store: string;
+  maxAgeMs: number;
+  readonly roots: Set<Root>;
+  /** The polls that may start before the next pass, the first one last. */
+  turn: Root[];
+  /** The earliest time of the next recursive listing. */
+  bulkMs: number;
+  isListing: boolean;
+};
+
+export function pollStores(term: Term, dependencies: PollingDependencies): void {
+  const polling = new StorePolling(term, dependencies);
+  term.loop("store-polling", { everyMs: dependencies.everyMs, dueInMs: () => polling.dueInMs() }, () => polling.pass());
+}
+
+class StorePolling {
+  readonly #term: Term;
+  readonly #deps: PollingDependencies;
+  readonly #roots = new Map<Path, Root>();
+  readonly #groups = new Map<string, Group>();
+  readonly #slots = new Slots({ name: "polls", limit: pollsAtOnce, reserve: { perStore: 1 } });
+  #mountChanges: number | undefined;
+  #indexedCount: number | undefined;
+
+  constructor(term: Term, dependencies: PollingDependencies) {
+    this.#term = term;
+    this.#deps = dependencies;
+  }
+
+  dueInMs(): number {
+    this.#update();
+    let dueMs = never;
+    for (const root of this.#roots.values()) dueMs = Math.min(dueMs, dueMsOf(root));
+    return dueMs - this.#deps.clock.monotonicMs();
+  }
+
+  pass(): void {
+    this.#update();
+    const nowMs = this.#deps.clock.monotonicMs();
+    for (const group of this.#groups.values()) {
+      const due = [...group.roots].filter((root) => dueMsOf(root) <= nowMs).sort((a, b) => a.dueMs - b.dueMs);
+      const isMany = group.roots.size >= bulkRootsMin && group.maxAgeMs > 0;
+      if (isMany && due.length > 0 && nowMs >= group.bulkMs) {
+        void this.#listAll(group);
+        continue;
+      }
+      group.turn = due.slice(0, pollsPerPass).reverse();
+      this.#start(group);
+    }
+  }
+
+  #update(): void {
+    const { files, namespace, currentRoots, indexedCount } = this.#deps;
+    const paths = new Set(currentRoots());
+    const [hasNewMounts, indexed] = [namespace.mountChanges !== this.#mountChanges, indexedCount?.()];
+    for (const root of this.#roots.values()) {
+      const { path, group } = root;
+      if (indexed !== this.#indexedCount) root.dueMs = 0;
+      if (paths.has(path) && !(hasNewMounts && files.mountsOf(path) !== group.store)) {
+        if (hasNewMounts) group.maxAgeMs = files.maxAgeMs(path);
+        continue;
+      }
+      this.#roots.delete(path);
+      group.roots.delete(root);
+      if (group.roots.size === 0) this.#groups.delete(group.store);
+    }
+    [this.#mountChanges, this.#indexedCount] = [namespace.mountChanges, indexed];
+    for (const path of paths) {
+      if (this.#roots.has(path)) continue;
+      const store = files.mountsOf(path);
+      const group = getOrCreate(this.#groups, store, () => {
+        const maxAgeMs = files.maxAgeMs(path);
+        return { store, maxAgeMs, roots: new Set<Root>(), turn: [], bulkMs: 0, isListing: false };
+      });
+      const root = { path, group, dueMs: 0, isBusy: false };
+      group.roots.add(root);
+      this.#roots.set(path, root);
+    }
+  }
+
+  #start(group: Group): void {
+    for (let root = group.turn.at(-1); root !== undefined && !this.#term.signal.aborted; root = group.turn.at(-1)) {
+      const release = this.#slots.tryTake({ store: group.store });
+      if (release === undefined) return;
+      group.turn.pop();
+      void this.#poll(root).finally(() => {
+        release();
+        this.#start(group);
+      });
+    }
+  }
+
+  async #poll(root: Root): Promise<void> {
+    const { refresh, clock, logger } = this.#deps;
+    const [{ signal }, { maxAgeMs }, atMs] = [this.#term, root.group, clock.monotonicMs()];
+    Object.assign(root, { isBusy: true, dueMs: never });
     try {
       // Reuse a listing that another caller has just made.
-      await refresh(root, maxAgeMs / 2, signal);
+      await refresh(root.path, maxAgeMs / 2, signal);
     } catch (thrown) {
       const error = toHeadpondError(thrown);
-      if (!signal.aborted && error.code !== "not-found") logger.warn("could not poll a directory", { root, error });
+      if (!signal.aborted && error.code !== "not-found")
+        logger.warn("could not poll a directory", { root: root.path, error });
     }
     const nowMs = clock.monotonicMs();
-    polled.set(root, { atMs, restMs: nowMs + restAfter(nowMs - atMs, "mostly-io"), state });
-    busy.delete(root);
-    term.notify();
-  };
-  const pollInMs = (root: Path): number => {
-    const maxAgeMs = files.maxAgeMs(root);
-    const last = polled.get(root);
-    if (maxAgeMs === never || busy.has(root)) return never;
-    return last?.state === stateOf(root) ? Math.max(last.atMs + maxAgeMs, last.restMs) - clock.monotonicMs() : 0;
-  };
-  const dueInMs = (): number => {
-    const roots = new Set(currentRoots());
-    polled = new Map([...polled].filter(([root]) => roots.has(root)));
-    return [...roots].reduce((least, root) => Math.min(least, pollInMs(root)), never);
-  };
-  term.loop("store-polling", { everyMs, dueInMs }, () => {
-    for (const root of currentRoots()) {
-      if (pollInMs(root) > 0) continue;
-      const mounts = files.mountsOf(root);
-      const release = slots.tryTake({ store: mounts });
-      if (release !== undefined) void poll(root, files.maxAgeMs(root)).finally(release);
+    // It may have become due again meanwhile.
+    root.dueMs = Math.min(root.dueMs, Math.max(atMs + maxAgeMs, nowMs + restAfter(nowMs - atMs, "mostly-io")));
+    root.isBusy = false;
+    this.#term.notify();
+  }
+
+  async #listAll(group: Group): Promise<void> {
+    const { files, clock, logger } = this.#deps;
+    const [{ signal }, atMs, roots] = [this.#term, clock.monotonicMs(), [...group.roots]];
+    const directory = roots.map(({ path }) => path).reduce(commonAncestor);
+    Object.assign(group, { isListing: true, turn: [], bulkMs: atMs + group.maxAgeMs });
+    try {
+      if (await files.confirmListings(directory, Math.floor(roots.length / rootsPerPage), signal))
+        for (const root of roots) root.dueMs = Math.min(root.dueMs, atMs);
+      else group.bulkMs = atMs + bulkPauseIntervals * group.maxAgeMs;
+    } catch (error) {
+      // The polls report a store that fails.
+      logger.debug("could not list a directory recursively", { directory, error });
     }
-  });
+    group.isListing = false;
+    this.#term.notify();
+  }
+}
+
+function dueMsOf({ isBusy, group, dueMs }: Root): number {
+  return isBusy || group.isListing || group.maxAgeMs === never ? never : dueMs;
+}
+
+function commonAncestor(one: Path, other: Path): Path {
+  return isWithin(other, one) ? one : commonAncestor(parentPath(one) ?? rootPath, other);
 }

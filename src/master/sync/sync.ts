@@ -28,6 +28,7 @@ import type { SilentStores, StoreRequest } from "../state/silent-stores.ts";
 import type { Terms } from "../state/term.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { AbsentNames } from "./absent-names.ts";
+import { BulkListing } from "./bulk-listing.ts";
 import { DirectorySync, noCounts } from "./directory-sync.ts";
 import { ListedDigests } from "./listed-digests.ts";
 import { differs, rowOf } from "./listing-merge.ts";
@@ -102,6 +103,7 @@ export class MetadataSync {
   readonly #directories: DirectorySync;
   /** Consulted before files are loaded or listed. */
   readonly digests: ListedDigests;
+  readonly bulk: BulkListing;
   readonly #policies = new WeakMap<object, SyncPolicy>();
   /** Monotonic expiry times of negative lookups. */
   readonly #absent: () => BoundedMap<Path, number>;
@@ -129,6 +131,7 @@ export class MetadataSync {
     this.silence = dependencies.silence;
     const onListed = ({ id }: SyncedMount): void => void this.listedWallMs.set(id, Math.round(clock.wallMs()));
     this.#directories = new DirectorySync({ ...dependencies, ask: (...request) => this.ask(...request), onListed });
+    this.bulk = new BulkListing({ ...dependencies, ask: (...request) => this.ask(...request) });
     const lookUp = (path: Path, mount: SyncedMount): Promise<void> => this.#lookUp(path, mount);
     this.digests = new ListedDigests({ ...dependencies, lookUp, timeoutMs: this.#limits.digestTimeoutMs });
   }

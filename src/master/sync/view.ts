@@ -27,6 +27,7 @@ export type SyncedInode = {
   readonly childCount?: number | undefined;
   /** The inode is a mount point, so its subtree comes from another under store. */
   readonly isMount: boolean;
+  readonly mountPath: Path | undefined;
 };
 
 export interface SyncView {
@@ -62,7 +63,7 @@ export class NamespaceSyncView implements SyncView {
     if (status === undefined) return undefined;
     const { inodeId, kind, complete, childCount } = status;
     const syncedMs = kind === "directory" ? this.#namespace.syncedMs(inodeId) : 0;
-    return { inodeId, kind, complete, childCount, syncedMs, isMount: status.mount === path };
+    return { inodeId, kind, complete, childCount, syncedMs, isMount: status.mount === path, mountPath: status.mount };
   }
 
   isChanging(path: Path): boolean {

@@ -9,6 +9,7 @@ import { ExportProblem } from "../../base/models/export-problems.ts";
 import { LeaseStatus, workerLeasesMax } from "../../base/models/leases.ts";
 import { ShownModel } from "../../base/models/model-status.ts";
 import { OriginDemand, OriginLease } from "../../base/origin-lease.ts";
+import type { Path } from "../../base/path.ts";
 import {
   BytesSchema,
   Count,
@@ -134,6 +135,8 @@ export const workerMethods = {
       notices: Type.Optional(TransferNotices),
       /** Separated files whose former content did not have their SHA-256. Since 0.12.0. */
       wrongCopies: Type.Optional(Type.Array(FileVersionIdSchema, { maxItems: wrongCopiesMax })),
+      /** That of this master's last reply. Since 0.13.0. */
+      aliases: Type.Optional(Type.String({ maxLength: 256 })),
     }),
     Type.Object({
       workersVersion: Count,
@@ -144,6 +147,8 @@ export const workerMethods = {
       prices: Type.Optional(PriceTableSchema),
       /** Changes whenever an alias is switched or a Hub ref may have moved. */
       aliases: Type.Optional(Type.String()),
+      /** Only the aliases of these models have changed since the request's `aliases`. Since 0.13.0. */
+      changedModels: Type.Optional(Type.Array(Type.Unsafe<Path>(Type.String()))),
     }),
   ),
   /** Leader only. Takes the worker's demand for each under store and returns time-limited quotas. */

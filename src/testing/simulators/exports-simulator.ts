@@ -351,7 +351,7 @@ export class ExportsSimulator {
       }),
       [`alias ${number}`]: () => {
         aliases.set(version.path, version);
-        node.files.noteAliases(String(this.history.length));
+        node.files.noteAliases({ tag: String(this.history.length) });
       },
     };
   }

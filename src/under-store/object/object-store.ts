@@ -31,6 +31,7 @@ import {
   type ListOptions,
   type ListPage,
   lastName,
+  type NextTreePage,
   type ObjectInfo,
   pageLimit,
   type ReadOptions,
@@ -41,6 +42,7 @@ import {
 } from "../under-store.ts";
 import { isFaithfulCopy, readObjectRange } from "../verified-copies.ts";
 import { KeyListing, type ListedKey } from "./key-listing.ts";
+import { TreeListing } from "./tree-listing.ts";
 
 /** `mark` identifies the write that made the object; it is stored in the object's metadata. */
 export type StoredObject = ListedKey & { readonly etag: string; readonly mark?: string | undefined };
@@ -170,6 +172,19 @@ export class ObjectUnderStore implements UnderStore {
     const asked = { limit: pageLimit(limit), isDeep: false, signal };
     const page = await this.#protocol.list(prefix, { ...asked, from: position.from });
     return this.#listing.page({ directoryKey, prefix }, page, position);
+  }
+
+  listTree(directoryKey: string): NextTreePage {
+    checkKey(directoryKey);
+    const prefix = this.#directory(directoryKey);
+    const listing = new TreeListing(this.#directory(""), prefix);
+    let from: string | undefined;
+    return async (signal) => {
+      const { files, next } = await this.#protocol.list(prefix, { limit: pageLimit(), isDeep: true, from, signal });
+      from = next;
+      const directories = listing.page(files, next === undefined);
+      return directories && { directories, isLast: next === undefined };
+    };
   }
 
   async head(key: string, { signal }: CallOptions = {}): Promise<ListEntry | undefined> {

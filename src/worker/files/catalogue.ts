@@ -2,12 +2,12 @@
 
 import { ignoring } from "../../base/errors.ts";
 import { commitPath, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
-import type { ModelCatalogue, ReadyModel } from "../../base/models/catalogue.ts";
-import { linkOfRef } from "../../base/models/hub-layout.ts";
+import type { AliasNews, ModelCatalogue, NamedVersion, ReadyModel } from "../../base/models/catalogue.ts";
+import { linkOfRef, snapshotOf } from "../../base/models/hub-layout.ts";
 import { repositoryOf } from "../../base/models/model-roots.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { Mutex } from "../../base/mutex.ts";
-import { isWithin, type Path, relativePath } from "../../base/path.ts";
+import { isWithin, joinPath, type Path, relativePath } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -47,8 +47,19 @@ type Dependencies = {
 
 type Listed = ReadyModel & Asked;
 
+/** `byPath`: the first tree of each model. */
+type Exported = { readonly ready: Set<Tree>; readonly byPath: Map<Path, Tree> };
+type Change = { readonly atMs: number; readonly repositories: Set<Path> };
+
 /** Repositories that are asked for one by one. For more, one comparison of all is cheaper. */
 const changedMax = 32;
+const treesPerChanged = 20;
+/**
+ * A comparison of all models waits 1 ms per tree. Unless a change is wide, it is only a safety net, and waits longer for
+ * each tree beyond `fewTrees`.
+ */
+const fewTrees = 200;
+const restPerTreeMs = 60;
 const confirmWaitMs = 2000;
 
 export class Catalogue {
@@ -58,7 +69,9 @@ export class Catalogue {
   readonly #names: TreeNames;
   readonly #passes = new Mutex();
   /** Set while the masters have not been asked about a change. */
-  #change: { readonly atMs: number; readonly repositories: Set<Path> } | undefined;
+  #change: Change | undefined;
+  /** Set until the comparison of all models that a wide change needs. */
+  #isWide = false;
   #aliasesTag: string | undefined;
   #passedMs = -Infinity;
   #followedMs = -Infinity;
@@ -73,18 +86,21 @@ export class Catalogue {
     this.#schedule(0);
   }
 
-  /** `completed`: the path of a file that has become complete. */
-  noteChange(completed?: Path): void {
+  /** `file`: the path of one that has become complete, or has left the cache. */
+  noteChange(file?: Path): void {
     const { clock, hubRoot, limits } = this.#deps;
     const repositories = this.#change?.repositories ?? new Set();
-    const repository = completed && repositoryOf(completed, hubRoot);
-    if (repository !== undefined && repositories.size <= changedMax) repositories.add(repository);
+    const repository = file && repositoryOf(file, hubRoot);
+    if (repository === undefined || repositories.size > this.#changedMax) this.#isWide = true;
+    else repositories.add(repository);
     this.#change = { atMs: clock.monotonicMs(), repositories };
     this.#schedule(limits.settleMs);
   }
 
-  noteAliases(tag: string): void {
-    if (tag !== this.#aliasesTag) this.noteChange();
+  noteAliases({ tag, since, models }: AliasNews): void {
+    if (tag === this.#aliasesTag) return;
+    if (models === undefined || since !== this.#aliasesTag) this.noteChange();
+    else for (const model of models) this.noteChange(joinPath(model, "file"));
     this.#aliasesTag = tag;
   }
 
@@ -160,33 +176,75 @@ export class Catalogue {
     this.#followDueMs = clock.monotonicMs() + Math.min(limits.followMs, changed ? 2 * limits.settleMsMax : Infinity);
     await reported();
     if (this.#isClosed) return;
-    const isFew = (changed?.size ?? 0) <= changedMax;
-    for (const repository of (isFew && changed) || []) {
-      for (const model of await this.#list(repository)) await this.#exportPresent(model);
+    const isFew = (changed?.size ?? 0) <= this.#changedMax;
+    try {
+      for (const repository of (isFew && changed) || []) await this.#followOne(repository);
+    } catch (error) {
+      this.#isWide = true;
+      throw error;
     }
-    // A comparison of all of this worker's models waits 1 ms per tree.
-    const dueMs = this.#followedMs + reconciler.state.trees.size;
+    const { size } = reconciler.state.trees;
+    const dueMs = this.#followedMs + size + (this.#isWide ? 0 : restPerTreeMs * Math.max(0, size - fewTrees));
     if (isFew && clock.monotonicMs() < dueMs) {
       this.#followDueMs = dueMs;
       return this.#schedule(dueMs - clock.monotonicMs());
     }
-    await this.#follow();
+    this.#isWide = false;
+    await this.#follow().catch((error: unknown) => {
+      this.#isWide = true;
+      throw error;
+    });
     this.#followedMs = clock.monotonicMs();
   }
 
-  async #follow(): Promise<void> {
+  get #changedMax(): number {
+    return Math.max(changedMax, this.#deps.reconciler.state.trees.size / treesPerChanged);
+  }
+
+  /** Leaves the refs of the Hub, and an alias that leads to another model, to a comparison of all. */
+  async #followOne(repository: Path): Promise<void> {
     const { masters, reconciler, hubRoot } = this.#deps;
-    const ready = new Set<Tree>();
-    const byPath = new Map<Path, Tree>();
-    for (const model of await this.#list()) {
-      const trees = await this.#exportPresent(model);
-      for (const tree of trees) ready.add(tree);
-      if (trees[0] !== undefined) byPath.set(model.path, trees[0]);
+    const { ready, byPath } = await this.#exportListed(await this.#ready(repository));
+    if (reconciler.state.trees.size <= fewTrees) return;
+    const named = snapshotOf(repository) === undefined ? await masters.aliasesOf?.(repository) : undefined;
+    const isOwn = ({ name, path }: NamedVersion): boolean =>
+      isWithin(splitAlias(name).series, repository) && isWithin(path, repository) && snapshotOf(path) === undefined;
+    if (named?.every(isOwn) !== true) {
+      this.#isWide = true;
+      return;
     }
+    const aliases = new Map<string, Tree>();
+    await this.#followAliases(named, { ready, byPath, aliases });
+    reconciler.note({ kind: "aliased", prefix: `${relativePath(repository, hubRoot)}@`, aliases });
+  }
+
+  async #follow(): Promise<void> {
+    const { masters, reconciler } = this.#deps;
+    const { ready, byPath } = await this.#exportListed(await this.#list());
     const aliases = await this.#followRefs(byPath);
     const lineOf = ({ path, commit }: ModelVersion): string =>
       commit === undefined ? `${path}\n` : `${path} ${commit}\n`;
     const named = await masters.aliases((rejected) => reconciler.listRejected(rejected.map(lineOf).join("")));
+    await this.#followAliases(named, { ready, byPath, aliases });
+    reconciler.note({ kind: "followed", ready, aliases });
+  }
+
+  async #exportListed(models: readonly Listed[]): Promise<Exported> {
+    const [ready, byPath] = [new Set<Tree>(), new Map<Path, Tree>()];
+    for (const model of models) {
+      const trees = await this.#exportPresent(model);
+      for (const tree of trees) ready.add(tree);
+      if (trees[0] !== undefined) byPath.set(model.path, trees[0]);
+    }
+    return { ready, byPath };
+  }
+
+  /** Adds the targets of these aliases to `ready`, and their links to `aliases`. */
+  async #followAliases(
+    named: readonly NamedVersion[],
+    { ready, byPath, aliases }: Exported & { readonly aliases: Map<string, Tree> },
+  ): Promise<void> {
+    const { hubRoot } = this.#deps;
     for (const { name: alias, path, commit } of named.filter((each) => this.#isExported(each.path))) {
       const model = this.#names.of(path);
       const { series, name: ref } = splitAlias(alias);
@@ -200,7 +258,6 @@ export class Catalogue {
       if (trees[0] === undefined) aliases.delete(name);
       else if (hasLink) aliases.set(name, trees[0]);
     }
-    reconciler.note({ kind: "followed", ready, aliases });
   }
 
   /** Points the name of each Hub repository at its `main`, and returns the targets of the other refs. */

@@ -282,7 +282,7 @@ test("versions and aliases have names of their own, and an alias leads to its ve
     assert.equal(readFileSync(join(hub, "refs/prod"), "utf8"), commits[0]);
     assert.equal(readFileSync(join(hub, "refs/v1"), "utf8"), commits[0]);
     alias.path = v2.path as Path;
-    worker.files?.noteAliases("switched");
+    worker.files?.noteAliases({ tag: "switched" });
     await cluster.until("it leads to nothing that is here", () => !existsSync(prod));
     await load(cluster, worker, v2);
     catalogue.models.push(v2);

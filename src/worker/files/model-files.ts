@@ -10,7 +10,7 @@
 import { defined } from "../../base/defined.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
-import type { ModelCatalogue } from "../../base/models/catalogue.ts";
+import type { AliasNews, ModelCatalogue } from "../../base/models/catalogue.ts";
 import type { ExportProblem } from "../../base/models/export-problems.ts";
 import type { ShownModel } from "../../base/models/model-status.ts";
 import { isWithin, type Path } from "../../base/path.ts";
@@ -56,6 +56,8 @@ export const modelFilesLimits: ModelFilesLimits = {
 };
 
 const treesNotifiedPerMs = 10;
+/** A sweep asks the disk about each tree. */
+const sweepRestPerTreeMs = 10;
 
 export type ModelFilesDependencies = {
   readonly cache: BlockCache;
@@ -189,19 +191,20 @@ export class ModelFiles implements CacheExports {
     if (file?.isComplete === true) this.#catalogue?.noteChange(file.descriptor.path);
   }
 
-  noteChange(): void {
-    this.#catalogue?.noteChange();
+  /** `file`: the one that has left the cache. */
+  noteChange(file?: Path): void {
+    this.#catalogue?.noteChange(file);
   }
 
-  /** The cache has gained a file, or the masters have announced other ids. */
-  noteNewIds(): void {
+  /** The cache has gained this file, or the masters have announced other ids. */
+  noteNewIds(file?: Path): void {
     this.#lists.generation++;
-    this.#catalogue?.noteChange();
+    this.#catalogue?.noteChange(file);
   }
 
   /** A changed tag means that an alias or a Hub ref may have moved. */
-  noteAliases(tag: string): void {
-    this.#catalogue?.noteAliases(tag);
+  noteAliases(news: AliasNews): void {
+    this.#catalogue?.noteAliases(news);
   }
 
   /** Returns the same object until something changes. */
@@ -359,11 +362,12 @@ export class ModelFiles implements CacheExports {
     const { state } = this.#reconciler;
     if (clock.monotonicMs() < this.#sweepDueMs) return;
     this.#sweepDueMs = Infinity;
+    const { size } = state.trees;
     for (const tree of [...state.trees.values()]) if (!this.#isClosed) await this.#reconciler.remove(tree, "sweep");
     if (!this.#isClosed) await this.#reconciler.removeStrayParts();
     for (const [id, file] of this.#linkedElsewhere)
       if (cache.get(id) !== file || !(await isLinkedElsewhere(state, links, file))) this.#linkedElsewhere.delete(id);
-    this.#sweepDueMs = clock.monotonicMs() + limits.checkMs / 2;
+    this.#sweepDueMs = clock.monotonicMs() + Math.max(limits.checkMs / 2, size * sweepRestPerTreeMs);
     if (!this.#isClosed) cache.freeAgain();
   }
 

@@ -20,7 +20,7 @@ export function makeMasters(opened: OpenedWorker, admission: WorkerContext["admi
     onAccess: (update) => admission.learn(update),
     onFailure: (master, isRefusal) => opened.access.noteFailure(master, isRefusal),
     onPrices: (table) => prices.learn(table),
-    onAliases: (tag) => opened.files?.noteAliases(tag),
+    onAliases: (news) => opened.files?.noteAliases(news),
   });
   const descriptors = new Descriptors({
     cache,

@@ -11,6 +11,7 @@ import { toHeadpondError } from "../../base/errors.ts";
 import { newestFeatureLevel } from "../../base/feature-level-max.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { Labels } from "../../base/labels.ts";
+import type { AliasNews } from "../../base/models/catalogue.ts";
 import type { Random } from "../../base/random.ts";
 import type { Holding, WorkerOrder } from "../../base/worker-messages.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -125,8 +126,7 @@ export type MasterLinkDependencies = {
   /** An attempt to attach has failed. `isRefusal`: the master's access control rejected this worker. */
   readonly onFailure?: ((master: string, isRefusal: boolean) => void) | undefined;
   readonly onPrices?: ((table: PriceTable) => void) | undefined;
-  /** Receives the leader's tag for the state of all aliases. */
-  readonly onAliases?: ((tag: string) => void) | undefined;
+  readonly onAliases?: ((news: AliasNews) => void) | undefined;
   /** Attaching failed, or the link was lost. */
   readonly onDetached: () => void;
 };
@@ -335,6 +335,7 @@ export class MasterLink {
   async #beat(signal: AbortSignal): Promise<void> {
     const { master, worker, clock, random, limits } = this.#deps;
     let sent: Pick<HeartbeatRequest, "shown" | "leases"> = {};
+    let known: Pick<HeartbeatRequest, "aliases"> = {};
     while (!signal.aborted) {
       const { id: workerId, incarnation } = worker;
       const { shown, leases, teamLeases = [], ...beat } = worker.heartbeat();
@@ -348,16 +349,19 @@ export class MasterLink {
         access,
         prices,
         aliases,
+        changedModels,
       } = await master.heartbeat({
         workerId,
         incarnation,
         ...beat,
         ...changed,
+        ...known,
         wallMs: clock.wallMs(),
       });
       this.#deps.onAccess?.(access);
       if (prices !== undefined) this.#deps.onPrices?.(prices);
-      if (aliases !== undefined) this.#deps.onAliases?.(aliases);
+      if (aliases !== undefined) this.#deps.onAliases?.({ tag: aliases, since: known.aliases, models: changedModels });
+      known = aliases === undefined ? {} : { aliases };
       sent = { ...sent, ...changed };
       for (const resolve of this.#awaitingBeat.splice(0, awaiting)) resolve();
       // Jitter, so that workers that attached together do not stay synchronized.

@@ -32,6 +32,8 @@ export type Event =
   | { readonly kind: "drive failed"; readonly drive: string }
   /** The complete answer of the masters. */
   | { readonly kind: "followed"; readonly ready: ReadonlySet<Tree>; readonly aliases: ReadonlyMap<string, Tree> }
+  /** All aliases of one model. Their names begin with `prefix`. */
+  | { readonly kind: "aliased"; readonly prefix: string; readonly aliases: ReadonlyMap<string, Tree> }
   | ({ readonly tree: Tree } & TreeEvent);
 
 export type TreeEvent =
@@ -78,10 +80,16 @@ export function step(state: State, event: Event, context: Context): Action[] {
     case "followed": {
       for (const tree of state.trees.values() as Iterable<TreeData>)
         tree.replacedMs = event.ready.has(tree) ? undefined : (tree.replacedMs ?? context.nowMs);
-      const known = [...state.targets].flatMap(([name, { isAlias }]) => (isAlias ? name : []));
-      return [...known, ...event.aliases.keys()].flatMap((name) => aim(state, name, event.aliases.get(name), true));
+      return aimAliases(state, "", event.aliases);
     }
+    case "aliased":
+      return aimAliases(state, event.prefix, event.aliases);
   }
+}
+
+function aimAliases(state: State, prefix: string, aliases: ReadonlyMap<string, Tree>): Action[] {
+  const known = [...state.targets.keys()].filter((name) => name.startsWith(prefix) && state.targets.get(name)?.isAlias);
+  return [...known, ...aliases.keys()].flatMap((name) => aim(state, name, aliases.get(name), true));
 }
 
 function stepTree(state: State, tree: TreeData, event: TreeEvent, context: Context): Action[] {

@@ -1,0 +1,66 @@
+/**
+ * Compares a whole tree with one recursive listing of its store, and records the directories that have not changed as just
+ * listed. It changes no name: a directory that differs stays as old as it was, for directory-sync.ts.
+ */
+
+import { ignoring } from "../../base/errors.ts";
+import { type Path, parsePath } from "../../base/path.ts";
+import { keyOf } from "../../namespace/registry.ts";
+import { isValidName, type ListedDirectory } from "../../under-store/under-store.ts";
+import { restAfter } from "../state/loop.ts";
+import type { StoreRequest } from "../state/silent-stores.ts";
+import { ListingMerge } from "./listing-merge.ts";
+import type { MetadataSyncDependencies } from "./sync.ts";
+import type { SyncedMount } from "./view.ts";
+
+/** Limits the time between a listing and its record, and the memory for a directory's entries. */
+const pagesMax = 500;
+const directoriesAtOnce = 50;
+
+type Dependencies = Pick<MetadataSyncDependencies, "view" | "proposer" | "storeOf" | "clock"> & {
+  readonly ask: <T>(mount: SyncedMount, request: StoreRequest<T>, signal: AbortSignal) => Promise<T>;
+};
+
+export class BulkListing {
+  readonly #deps: Dependencies;
+
+  constructor(dependencies: Dependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** Returns false if the store has no recursive listing, or the tree has more than this many pages. */
+  async confirm(path: Path, mount: SyncedMount, pages: number, signal: AbortSignal): Promise<boolean> {
+    const { view, storeOf, ask, proposer, clock } = this.#deps;
+    const nextPage = (await storeOf(mount)).listTree?.(keyOf(mount, path));
+    const listingBeganVersion = view.version;
+    for (let left = Math.min(pages, pagesMax); nextPage !== undefined && left > 0; left--) {
+      const page = await ask(mount, nextPage, signal);
+      if (page === undefined) return false;
+      for (let at = 0; at < page.directories.length; at += directoriesAtOnce) {
+        const beganMs = clock.monotonicMs();
+        const ids = page.directories.slice(at, at + directoriesAtOnce).flatMap((each) => this.#ifSame(mount, each));
+        const end = { kind: "sync-end", listingBeganVersion, goneNames: [], finished: true } as const;
+        const recording = ids.map((directoryInodeId) =>
+          proposer
+            .propose({ ...end, directoryInodeId, timeMs: proposer.nowMs() })
+            .catch(ignoring("not-found", "no-mount")),
+        );
+        await Promise.all([...recording, clock.sleep(restAfter(clock.monotonicMs() - beganMs, "mostly-io"), signal)]);
+      }
+      if (page.isLast) return true;
+    }
+    return false;
+  }
+
+  /** The directory's inode, if it was listed before and has exactly these entries. */
+  #ifSame(mount: SyncedMount, { key, entries }: ListedDirectory) {
+    const { view } = this.#deps;
+    if (key !== "" && !key.split("/").every(isValidName)) return [];
+    const directory = parsePath(`${mount.path}/${key}`);
+    const inode = view.inode(directory);
+    if (inode?.kind !== "directory" || inode.syncedMs === 0 || inode.mountPath !== mount.path) return [];
+    const merge = new ListingMerge((afterName, limit) => view.children(directory, afterName, limit));
+    const { rows, goneNames } = merge.page(entries);
+    return rows.length + goneNames.length + merge.rest(1).length === 0 ? [inode.inodeId] : [];
+  }
+}
