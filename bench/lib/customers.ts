@@ -60,6 +60,7 @@ export class Customers {
     const options = { endpoint: buckets.endpoint, region: "us-east-1", accessKeyId: "a", secretAccessKey: "b" };
     await home.admin.mount("/models", `s3://${sharedBucket}`, { options });
     await home.admin.mount("/models/hanging", "s3://hanging", { options });
+    while (!(await site.admin.mounts()).some(({ path }) => path === "/models")) await sleep(20 * pollMsMin);
     const customer = await this.#create("hanging");
     for (const cluster of [home, site]) await this.startWhenMoved(cluster, customer);
     buckets.hanging.add("hanging");
