@@ -47,7 +47,8 @@ export class SiteReporter {
     const facts = await collectFacts(
       cluster,
       clock.wallMs(),
-      (name, request) => handlers[name](request, context) as never,
+      // Home judges the rollouts.
+      (name, request) => (name === "rollouts" ? { rollouts: [] } : handlers[name](request, context)) as never,
     );
     const { total: egress } = await handlers.egress({ by: [] }, context);
     const { jobs } = await handlers.jobs({}, context);
@@ -61,7 +62,7 @@ export class SiteReporter {
     );
     const seconds = ((measured?.finishedMs ?? 0) - (measured?.startedMs ?? 0)) / 1000;
     return {
-      findings: [...this.#overflow(), ...worstFindings(checkCluster({ ...facts, rollouts: undefined }))]
+      findings: [...this.#overflow(), ...worstFindings(checkCluster(facts))]
         .slice(0, listedMax)
         .map(({ code = "", check, state, message }) => ({
           code,

@@ -248,5 +248,8 @@ export class ModelFinder {
 
 /** Name by name, so that a directory's contents are adjacent. */
 export function comparePaths(a: Path, b: Path): number {
-  return compareCodePoints(a.replaceAll("/", "\0"), b.replaceAll("/", "\0"));
+  let at = 0;
+  while (at < a.length && a[at] === b[at]) at++;
+  if (at === a.length || at === b.length) return a.length - b.length;
+  return a[at] === "/" ? -1 : b[at] === "/" ? 1 : compareCodePoints(a, b);
 }

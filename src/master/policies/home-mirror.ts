@@ -34,6 +34,8 @@ export class HomeMirror {
   readonly entries: StoredDocuments<HomeEntry>;
   readonly #models = new PathMap<HomeModel>();
   readonly #listeners: EntryListener[] = [];
+  /** The last URI that was parsed. */
+  #home: ({ readonly uri: string } & ReturnType<typeof parseClusterUri>) | undefined;
   /** Brings the index up to date, and calls the listeners. */
   readonly refresh: () => void;
 
@@ -87,7 +89,8 @@ export class HomeMirror {
 
   #isOfHome({ path, uri }: MountInfo): boolean {
     if (!isClusterUri(uri)) return false;
-    const { masters, directory } = parseClusterUri(uri);
+    if (this.#home?.uri !== uri) this.#home = { uri, ...parseClusterUri(uri) };
+    const { masters, directory } = this.#home;
     const address = this.#parts.homeAddress?.();
     return directory === path && (address === undefined || masters.join() === address);
   }

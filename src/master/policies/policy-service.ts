@@ -84,20 +84,23 @@ export class PolicyService {
 
   /** Reads only the models of the policies that the caller may see. */
   async list({ name }: Request<"policies">, context: RequestContext): Promise<Reply<"policies">> {
-    const { decider, policies } = this.#deps.rollouts;
+    const { decider, policies, reports } = this.#deps.rollouts;
     const { rules } = policies;
     const named = name === undefined ? rules.all() : [rules.get(name) ?? []].flat();
     const shown = named.filter(({ policy }) => this.#deniedPath(policy, context) === undefined);
-    const roots = shown.length === rules.size ? [rootPath] : decider.rootsOf(shown);
-    const evaluation = await this.#evaluate(roots, { rules }, context.signal);
-    const decisionsOf = byPolicy(evaluation);
+    const isAll = shown.length === rules.size;
+    const evaluation =
+      isAll && reports.isLarge
+        ? undefined
+        : await this.#evaluate(isAll ? [rootPath] : decider.rootsOf(shown), { rules }, context.signal);
+    const decisionsOf = byPolicy(evaluation?.loads.decisions ?? reports.decisionsWithin(rootPath));
     return {
       policies: shown.map(({ policy }) => {
         const own = decisionsOf.get(policy.name) ?? [];
         return {
           ...policy,
           models: new Set(own.map(({ series }) => series)).size,
-          problems: this.#problemsOf(policy, own, evaluation),
+          problems: this.#problemsOf(policy, own, evaluation ?? reports),
         };
       }),
     };
@@ -138,7 +141,8 @@ export class PolicyService {
     await this.#fixGates(policies.get(name));
     if (await policies.remove(name)) return {};
     const names = policies.rules.all().flatMap(({ policy }) => (this.#deniedPath(policy, context) ? [] : policy.name));
-    throw new HeadpondError("not-found", `there is no policy ${name}: there are ${names.join(", ") || "none"}`);
+    const known = names.length > problemsMax ? "see headpond policy ls" : `there are ${names.join(", ") || "none"}`;
+    throw new HeadpondError("not-found", `there is no policy ${name}: ${known}`);
   }
 
   /** A rollout that a leader of 0.9.0 has started gets its gates in the first pass, which a change may precede. */
@@ -203,7 +207,7 @@ export class PolicyService {
     const sum = (kind: PlannedStep["kind"]): number =>
       steps.reduce((bytes, step) => bytes + (step.kind === kind ? step.bytes : 0), 0);
     const dollars = steps.flatMap((step) => step.dollars ?? []);
-    const decisionsOf = byPolicy(evaluation);
+    const decisionsOf = byPolicy(decisions);
     const counted = (own.length > 0 ? changed : rules.all()).map(({ policy }) => {
       const governed = decisionsOf.get(policy.name) ?? [];
       return { policy, governed, models: new Set(governed.map(({ series }) => series)).size };
@@ -427,7 +431,11 @@ export class PolicyService {
     }
   }
 
-  #problemsOf(policy: StoredPolicy, decisions: readonly Decision[], evaluation: Evaluation): string[] {
+  #problemsOf(
+    policy: StoredPolicy,
+    decisions: readonly Decision[],
+    evaluation: Pick<Evaluation, "obstaclesOf">,
+  ): string[] {
     if (decisions.length === 0 && policy.owner === homeOwner) return [];
     if (decisions.length === 0)
       return ["it matches no model yet, and applies once there is one (patterns match paths and are case-sensitive)"];
@@ -451,6 +459,7 @@ export class PolicyService {
   }
 
   #unknownSites({ sites = [], waves = [] }: Policy): string[] {
+    if (sites.length + waves.length === 0) return [];
     const joined = this.#deps.sites.views().map(({ name }) => name);
     const inWaves = waves.flatMap((wave) => wave.sites);
     const known =
@@ -510,8 +519,8 @@ function leavingLater(decision: Decision, nowMs: number): readonly Version[] {
   return versions.filter((_, i) => leaving.includes(line[i] as Version));
 }
 
-function byPolicy({ loads }: Evaluation): ReadonlyMap<string | undefined, Decision[]> {
-  return Map.groupBy(loads.decisions, ({ governing }) => governing?.rule.policy.name);
+function byPolicy(decisions: readonly Decision[]): ReadonlyMap<string | undefined, Decision[]> {
+  return Map.groupBy(decisions, ({ governing }) => governing?.rule.policy.name);
 }
 
 function requireOwn(policy: StoredPolicy | undefined): void {

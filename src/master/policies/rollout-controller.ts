@@ -13,7 +13,7 @@ import type { CopyTask, DemandList, PolicyDemands } from "../replication/demand.
 import type { Decision } from "../rollout/decisions.ts";
 import type { Version } from "../rollout/versions.ts";
 import type { EventLog } from "../state/events.ts";
-import { loopLimits, never } from "../state/loop.ts";
+import { loopLimits, never, restAfter } from "../state/loop.ts";
 import type { Term } from "../state/term.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { BlockMap } from "../workers/block-map.ts";
@@ -47,7 +47,10 @@ export type RolloutControllerDependencies = ModelEvaluatorDependencies & {
 
 class TermState {
   wake: () => void = () => {};
-  roots: readonly Path[] | undefined;
+  /** The directories to poll. They may include some that are no longer needed until `rootsMs`, a monotonic time. */
+  roots: Set<Path> | undefined;
+  rootsMs = never;
+  rootsRestMs = 0;
   /** The log index up to which changed paths are queued. Undefined before the first pass. */
   seenIndex: number | undefined;
   /** See `#conditions`. */
@@ -90,7 +93,9 @@ export class RolloutController implements PolicyDemands {
       if (after.complete) dependencies.retention.onCached(id);
     });
     policies.onChange((...rules) => {
-      this.#state().roots = undefined;
+      const state = this.#state();
+      state.rootsMs = Math.min(state.rootsMs, clock.monotonicMs() + state.rootsRestMs);
+      if (rules[1] !== undefined) for (const root of dependencies.decider.rootsOf([rules[1]])) state.roots?.add(root);
       for (const { base } of rules.flatMap((rule) => rule?.patterns ?? [])) this.#noteOutdating(base);
     });
     aliases.names.onChange((...states) => {
@@ -107,10 +112,12 @@ export class RolloutController implements PolicyDemands {
     return this.#deps.reports.list;
   }
 
-  get roots(): readonly Path[] {
-    const { rules } = this.#deps.policies;
-    const state = this.#state();
-    state.roots ??= this.#deps.decider.rootsOf([...rules.values()]);
+  get roots(): ReadonlySet<Path> {
+    const { policies, decider, clock } = this.#deps;
+    const [{ rules }, state, beganMs] = [policies, this.#state(), clock.monotonicMs()];
+    if (state.roots !== undefined && beganMs < state.rootsMs) return state.roots;
+    state.roots = new Set(decider.rootsOf([...rules.values()]));
+    [state.rootsMs, state.rootsRestMs] = [never, restAfter(clock.monotonicMs() - beganMs, "sweep")];
     return state.roots;
   }
 

@@ -26,6 +26,8 @@ export type RolloutReportsDependencies = {
   readonly held: Pick<RetainedVersions, "isKnown">;
 };
 
+export const reportLimits = { evaluatedMax: 200 };
+
 class TermState {
   readonly models = new PathMap<ModelReport>();
   /** Those with an obstacle or an unmet demand. */
@@ -74,6 +76,14 @@ export class RolloutReports {
     return this.#deps.held.isKnown;
   }
 
+  /**
+   * Whether a request about the whole cluster should use these reports, and evaluate only the models that are unsettled.
+   * Evaluating all of them afresh would take seconds.
+   */
+  get isLarge(): boolean {
+    return this.isComplete && this.#state().models.size > reportLimits.evaluatedMax;
+  }
+
   get models(): PathMap<ModelReport>["paths"] {
     return this.#state().models.paths;
   }
@@ -97,6 +107,10 @@ export class RolloutReports {
     return this.#state().contents.ownersOf(id);
   }
 
+  obstaclesOf({ series, versions }: Decision): readonly Obstacle[] {
+    return this.of(series)?.obstacles.filter(({ version }) => versions.includes(version)) ?? [];
+  }
+
   get obstacles(): readonly Obstacle[] {
     return [...this.#state().unsettled.values()].flatMap(({ obstacles }) => obstacles);
   }
@@ -104,8 +118,16 @@ export class RolloutReports {
   get list(): DemandList {
     const [state, { isComplete }] = [this.#state(), this];
     if (state.list?.isComplete !== isComplete) {
-      const open = newFirst([...state.unsettled.values()].flatMap((report) => report.open));
-      state.list = { open, isComplete, hasEnded: (name) => isComplete && !state.demands.has(name) };
+      let open: readonly PolicyDemand[] | undefined;
+      state.list = {
+        // Most lists are replaced before anything is planned from them.
+        get open() {
+          open ??= newFirst([...state.unsettled.values()].flatMap((report) => report.open));
+          return open;
+        },
+        isComplete,
+        hasEnded: (name) => isComplete && !state.demands.has(name),
+      };
     }
     return state.list;
   }

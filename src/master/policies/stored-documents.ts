@@ -20,6 +20,8 @@ export type StoredDocumentsParts = {
   readonly terms: Terms;
   readonly documents: () => Pick<Documents, "setting" | "settings">;
   readonly proposer: Pick<Proposer, "propose" | "nowMs">;
+  /** With it, a document that was read is not read again until it changes. */
+  readonly changedSettings?: Pick<ChangedSettings, "listen">;
 };
 
 export type FollowedDocumentsParts = StoredDocumentsParts & {
@@ -37,6 +39,9 @@ export class StoredDocuments<T extends object> {
   readonly #prefix: string;
   readonly #countMax: number;
   readonly #parsed = new Map<string, { readonly text: string; readonly document: T }>();
+  /** The keys whose entries in `#parsed` are known to be up to date, and the whole list if that is. */
+  readonly #current = new Set<string>();
+  #all: readonly T[] | undefined;
   readonly #mutex = new Mutex();
   readonly #state: () => TermState;
 
@@ -45,6 +50,11 @@ export class StoredDocuments<T extends object> {
     this.#parts = parts;
     this.#prefix = prefix;
     this.#countMax = countMax;
+    parts.changedSettings?.listen(prefix, (key) => {
+      if (key === undefined) this.#current.clear();
+      else this.#current.delete(key);
+      this.#all = undefined;
+    });
   }
 
   get isFull(): boolean {
@@ -62,16 +72,22 @@ export class StoredDocuments<T extends object> {
 
   get(name: string): T | undefined {
     const key = this.#keyOf(name);
+    if (this.#current.has(key)) return this.#parsed.get(key)?.document;
     const text = this.#parts.documents().setting(key);
-    return text === undefined ? undefined : this.#parse(key, text);
+    const document = text === undefined ? undefined : this.#parse(key, text);
+    if (document !== undefined && this.#parts.changedSettings !== undefined) this.#current.add(key);
+    return document;
   }
 
   /** The documents whose names start with `begin`, in name order. */
   all(begin = ""): T[] {
-    return this.#parts
+    if (begin === "" && this.#all !== undefined) return [...this.#all];
+    const found = this.#parts
       .documents()
       .settings(this.#prefix + begin, this.#countMax)
       .map(({ key, value }) => this.#parse(key, value));
+    if (begin === "" && this.#parts.changedSettings !== undefined) this.#all = [...found];
+    return found;
   }
 
   /**
@@ -128,7 +144,7 @@ export class StoredDocuments<T extends object> {
         value,
         timeMs: proposer.nowMs(),
       });
-      if (following === undefined) this.#parsed.delete(this.#keyOf(name));
+      if (following === undefined) for (const each of [this.#parsed, this.#current]) each.delete(this.#keyOf(name));
       if (now === undefined) this.#state().freeEntries--;
       else if (following === undefined) this.#state().freeEntries++;
       return following;
@@ -147,7 +163,7 @@ export class StoredDocuments<T extends object> {
     const known = this.#parsed.get(key);
     if (known?.text === text) return known.document;
     const document = JSON.parse(text) as T;
-    if (this.#parsed.size >= this.#countMax) this.#parsed.clear();
+    if (this.#parsed.size >= this.#countMax) for (const each of [this.#parsed, this.#current]) each.clear();
     this.#parsed.set(key, { text, document });
     return document;
   }

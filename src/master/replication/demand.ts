@@ -68,7 +68,7 @@ export interface PolicyDemands {
   /** Sets the only listener, which is called after models were evaluated. */
   onEvaluated(listener: () => void): void;
   /** Directories to poll for new versions. */
-  readonly roots: readonly Path[];
+  readonly roots: ReadonlySet<Path>;
   poll(root: Path, maxAgeMs: number, signal: AbortSignal): Promise<void>;
   /** Receives the tasks that currently have too few workers with space. */
   onShortage(tasks: readonly CopyTask[]): void;

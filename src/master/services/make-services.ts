@@ -315,6 +315,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     finder: parts.models.finder,
     workloads: { all: () => [...parts.workloads.all(), ...parts.engines.rows()] },
     versionDirectories: parts.models.versionDirectories,
+    sites: parts.follow.tracker,
     leadership,
     access,
     slices: parts.state.slices,

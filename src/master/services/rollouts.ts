@@ -7,17 +7,20 @@ import { verdicts } from "../../base/models/engine-counts.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
 import { describeLaggards, type RolloutStatus, rolloutStates, versionText } from "../../base/models/rollouts.ts";
 import { baseName, isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
+import { siteReportLimits } from "../../base/status/site-reports.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import type { Access } from "../auth/access.ts";
+import type { SiteTracker } from "../follow/site-tracker.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { ModelFinder } from "../models/model-finder.ts";
 import type { VersionDirectories } from "../models/version-directories.ts";
 import { type AliasStore, absent } from "../policies/alias-store.ts";
 import type { Rollouts } from "../policies/make-rollouts.ts";
 import { abort, accept, noRollout, type Operator, pause, promote, resume, retry } from "../rollout/commands.ts";
+import type { Decision } from "../rollout/decisions.ts";
 import { isNewer } from "../rollout/holds.ts";
 import type { NameLoads } from "../rollout/name-loads.ts";
 import { isUsable, stepOf } from "../rollout/names.ts";
@@ -38,6 +41,7 @@ export type RolloutServiceDependencies = {
   readonly versionDirectories: Pick<VersionDirectories, "main">;
   readonly finder: Pick<ModelFinder, "version">;
   readonly workloads: Pick<WorkloadTable, "all">;
+  readonly sites: Pick<SiteTracker, "views">;
   readonly leadership: Leadership;
   readonly access: Pick<Access, "nameOf">;
   readonly slices: Pick<TimeSlices, "pauseIfDue">;
@@ -46,6 +50,7 @@ export type RolloutServiceDependencies = {
 export class RolloutService {
   readonly #deps: RolloutServiceDependencies;
   #unsettled: readonly RolloutStatus[] = [];
+  #atRest = { tag: "", reports: new WeakSet<object>() };
 
   constructor(dependencies: RolloutServiceDependencies) {
     this.#deps = dependencies;
@@ -57,8 +62,44 @@ export class RolloutService {
   }
 
   async list(request: Request<"rollouts">, signal: AbortSignal): Promise<Reply<"rollouts">> {
-    const { rollouts, slices } = this.#deps;
-    const { within, name, evaluation, models } = await this.#find(parsePath(request.path ?? rootPath), signal);
+    const { reports, restore } = this.#deps.rollouts;
+    const path = parsePath(request.path ?? rootPath);
+    const isBrief = path === rootPath && request.isUnsettled === true && reports.isLarge;
+    const all = await (isBrief ? this.#possiblyUnsettled(signal) : this.#statuses(path, signal));
+    const unsettled = all.filter(isUnsettled);
+    if (path === rootPath) this.#unsettled = unsettled;
+    return {
+      rollouts: request.isUnsettled === true ? unsettled : all,
+      ...(restore.epoch !== undefined && { isRestored: true }),
+    };
+  }
+
+  /** Leaves out the models that were at rest, unless the loop has evaluated them since, or a site has changed its state. */
+  async #possiblyUnsettled(signal: AbortSignal): Promise<RolloutStatus[]> {
+    const { rollouts, workloads, sites } = this.#deps;
+    const { reports } = rollouts;
+    const tag = JSON.stringify(
+      sites.views().map(({ name, ageMs, health }) => [name, !health || ageMs >= siteReportLimits.silentMs]),
+    );
+    if (this.#atRest.tag !== tag) this.#atRest = { tag, reports: new WeakSet() };
+    const atRest = this.#atRest.reports;
+    const followed = new Set(workloads.all().map(({ model }) => model));
+    const found = new Map<Path, RolloutStatus>();
+    for (const series of new Set([...reports.models.within(rootPath), ...followed])) {
+      const report = reports.of(series);
+      const isIdle = report?.decisions.length === 0 && this.#deps.aliases.names.of(series).length === 0;
+      if (!followed.has(series) && (report === undefined || isIdle || atRest.has(report))) continue;
+      signal.throwIfAborted();
+      const own = await this.#statuses(series, signal, reports.decisionsWithin(series));
+      for (const status of own) found.set(status.path, status);
+      if (report !== undefined && own.every(isAtRest)) atRest.add(report);
+    }
+    return [...found.values()];
+  }
+
+  async #statuses(path: Path, signal: AbortSignal, recorded?: readonly Decision[]): Promise<RolloutStatus[]> {
+    const { slices } = this.#deps;
+    const { name, evaluation, models } = await this.#find(path, signal, recorded);
     const { loads } = evaluation;
     const all: RolloutStatus[] = [];
     for (const series of models) {
@@ -73,20 +114,7 @@ export class RolloutService {
       if (hasOwnMain) all.push(...(await this.#latestUpload(series, states, loads)));
       await slices.pauseIfDue();
     }
-    const unsettled = all.filter(
-      (status) =>
-        status.state !== "complete" ||
-        rejectedCount(status) > 0 ||
-        status.aborted !== undefined ||
-        status.armedMs !== undefined ||
-        describeLaggards(status).length > 0 ||
-        (status.defect ?? status.warning) !== undefined,
-    );
-    if (within === rootPath) this.#unsettled = unsettled;
-    return {
-      rollouts: request.isUnsettled === true ? unsettled : all,
-      ...(rollouts.restore.epoch !== undefined && { isRestored: true }),
-    };
+    return all;
   }
 
   async change(request: Request<"changeRollout">, context: RequestContext): Promise<Reply<"changeRollout">> {
@@ -182,14 +210,15 @@ export class RolloutService {
   }
 
   /** One model is decided afresh, so that a version which was just uploaded counts. */
-  async #find(path: Path, signal: AbortSignal) {
+  async #find(path: Path, signal: AbortSignal, recorded?: readonly Decision[]) {
     const { rollouts, workloads } = this.#deps;
     const { series: within, name } = mayHaveAlias(baseName(path))
       ? splitAlias(path)
       : { series: path, name: undefined };
     const { decider, reports } = rollouts;
     const isRecorded = within === rootPath && reports.isComplete;
-    const decisions = isRecorded ? reports.decisionsWithin(within) : await decider.decide(signal, { within });
+    const decisions =
+      recorded ?? (isRecorded ? reports.decisionsWithin(within) : await decider.decide(signal, { within }));
     const evaluation = await decider.evaluation(
       decisions.filter(({ series }) => isWithin(series, within)),
       within,
@@ -200,7 +229,7 @@ export class RolloutService {
     const models = [...new Set([...evaluation.models, ...followed.map(({ model }) => model)])].filter((series) =>
       name === undefined ? isWithin(series, within) : series === within,
     );
-    return { within, name, evaluation, models: models.length === 0 ? [within] : models };
+    return { name, evaluation, models: models.length === 0 ? [within] : models };
   }
 
   /** The status of a `main` that no policy drives. Empty unless `headpond publish` has made one. */
@@ -237,6 +266,22 @@ function isCalled({ path, commit }: ModelVersion, text: string | undefined): boo
   if (text === undefined || [path, modelLabel(path), baseName(path)].includes(text)) return true;
   const digits = text.replace(/^@/, "").toLowerCase();
   return digits.length >= 7 && commit?.startsWith(digits) === true;
+}
+
+function isUnsettled(status: RolloutStatus): boolean {
+  return (
+    status.state !== "complete" ||
+    rejectedCount(status) > 0 ||
+    status.aborted !== undefined ||
+    status.armedMs !== undefined ||
+    describeLaggards(status).length > 0 ||
+    (status.defect ?? status.warning) !== undefined
+  );
+}
+
+/** Whether only an event can unsettle it. A lease on a rejected version, and the silence of a workload, are no events. */
+function isAtRest(status: RolloutStatus): boolean {
+  return !isUnsettled(status) && status.rejected.length === 0 && status.rows.every((row) => !row.workloads);
 }
 
 function rejectedCount({ rows }: RolloutStatus): number {

@@ -7,8 +7,8 @@ import type { Namespace } from "../../namespace/namespace.ts";
 
 export type ServedVersions = {
   readonly namespace: Pick<Namespace, "get" | "find">;
-  /** The served version directories at, above or below a directory. */
-  readonly servedNear: (directory: Path) => readonly Path[];
+  /** The served version directories at, above or below a path. */
+  readonly servedNear: (path: Path) => readonly Path[];
 };
 
 /** Returns other commands unchanged. A later sync catches up, once the name has moved. */
@@ -16,18 +16,19 @@ export function sparingServed<Given extends Command>(given: Given, { namespace, 
   const command: Command = given;
   if (command.kind !== "sync-rows" && (command.kind !== "sync-end" || command.goneNames.length === 0)) return given;
   const directory = namespace.get(command.directoryInodeId as InodeId)?.path;
-  const served = directory === undefined ? [] : servedNear(directory);
-  if (directory === undefined || served.length === 0) return given;
-  const isServed = (path: Path): boolean =>
-    served.some((version) => isWithin(path, version) || isWithin(version, path));
+  if (directory === undefined) return given;
+  // The directory may have the models of thousands of customers.
+  const isServed = (path: Path): boolean => servedNear(path).length > 0;
   // A model that is deleted as a whole has no next version to wait for.
-  const isInServed = (path: Path): boolean => served.some((version) => isWithin(path, version));
+  const isInServed = (path: Path): boolean => servedNear(path).some((version) => isWithin(path, version));
   if (command.kind === "sync-end")
     return { ...given, goneNames: command.goneNames.filter((name) => !isInServed(joinPath(directory, name))) };
   const rows = command.rows.filter(({ name, kind, etag }) => {
     const path = joinPath(directory, name);
-    const known = isServed(path) ? namespace.find(path) : undefined;
-    return known === undefined || (known.kind === kind && (kind === "directory" || known.etag === etag));
+    const known = namespace.find(path);
+    return (
+      known === undefined || (known.kind === kind && (kind === "directory" || known.etag === etag)) || !isServed(path)
+    );
   });
   return { ...given, rows };
 }

@@ -45,7 +45,14 @@ type PollingDependencies = {
 };
 
 /** Times are monotonic. */
-type Root = { readonly path: Path; readonly group: Group; dueMs: number; isBusy: boolean };
+type Root = {
+  readonly path: Path;
+  readonly group: Group;
+  dueMs: number;
+  isBusy: boolean;
+  /** It was added during this term, and has yet to be polled. Somebody waits for that, so no recursive listing delays it. */
+  isNew: boolean;
+};
 
 /** The roots that have the same mounts. */
 type Group = {
@@ -89,13 +96,15 @@ class StorePolling {
     this.#update();
     const nowMs = this.#deps.clock.monotonicMs();
     for (const group of this.#groups.values()) {
-      const due = [...group.roots].filter((root) => dueMsOf(root) <= nowMs).sort((a, b) => a.dueMs - b.dueMs);
+      const due = [...group.roots]
+        .filter((root) => dueMsOf(root) <= nowMs)
+        .sort((a, b) => Number(b.isNew) - Number(a.isNew) || a.dueMs - b.dueMs);
       const isMany = group.roots.size >= bulkRootsMin && group.maxAgeMs > 0;
-      if (isMany && due.length > 0 && nowMs >= group.bulkMs) {
-        void this.#listAll(group);
-        continue;
-      }
-      group.turn = due.slice(0, pollsPerPass).reverse();
+      if (isMany && nowMs >= group.bulkMs && due.some(({ isNew }) => !isNew)) void this.#listAll(group);
+      group.turn = due
+        .filter((root) => dueMsOf(root) <= nowMs)
+        .slice(0, pollsPerPass)
+        .reverse();
       this.#start(group);
     }
   }
@@ -115,6 +124,7 @@ class StorePolling {
       group.roots.delete(root);
       if (group.roots.size === 0) this.#groups.delete(group.store);
     }
+    const isNew = this.#mountChanges !== undefined;
     [this.#mountChanges, this.#indexedCount] = [namespace.mountChanges, indexed];
     for (const path of paths) {
       if (this.#roots.has(path)) continue;
@@ -123,7 +133,7 @@ class StorePolling {
         const maxAgeMs = files.maxAgeMs(path);
         return { store, maxAgeMs, roots: new Set<Root>(), turn: [], bulkMs: 0, isListing: false };
       });
-      const root = { path, group, dueMs: 0, isBusy: false };
+      const root = { path, group, dueMs: 0, isBusy: false, isNew };
       group.roots.add(root);
       this.#roots.set(path, root);
     }
@@ -144,7 +154,7 @@ class StorePolling {
   async #poll(root: Root): Promise<void> {
     const { refresh, clock, logger } = this.#deps;
     const [{ signal }, { maxAgeMs }, atMs] = [this.#term, root.group, clock.monotonicMs()];
-    Object.assign(root, { isBusy: true, dueMs: never });
+    Object.assign(root, { isBusy: true, isNew: false, dueMs: never });
     try {
       // Reuse a listing that another caller has just made.
       await refresh(root.path, maxAgeMs / 2, signal);
@@ -164,7 +174,7 @@ class StorePolling {
     const { files, clock, logger } = this.#deps;
     const [{ signal }, atMs, roots] = [this.#term, clock.monotonicMs(), [...group.roots]];
     const directory = roots.map(({ path }) => path).reduce(commonAncestor);
-    Object.assign(group, { isListing: true, turn: [], bulkMs: atMs + group.maxAgeMs });
+    Object.assign(group, { isListing: true, bulkMs: atMs + group.maxAgeMs });
     try {
       if (await files.confirmListings(directory, Math.floor(roots.length / rootsPerPage), signal))
         for (const root of roots) root.dueMs = Math.min(root.dueMs, atMs);
@@ -178,8 +188,8 @@ class StorePolling {
   }
 }
 
-function dueMsOf({ isBusy, group, dueMs }: Root): number {
-  return isBusy || group.isListing || group.maxAgeMs === never ? never : dueMs;
+function dueMsOf({ isBusy, isNew, group, dueMs }: Root): number {
+  return isBusy || (group.isListing && !isNew) || group.maxAgeMs === never ? never : dueMs;
 }
 
 function commonAncestor(one: Path, other: Path): Path {
