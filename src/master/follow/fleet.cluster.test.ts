@@ -24,6 +24,7 @@ import type { SiteLinks } from "./make-follow.ts";
 type Cluster = Pick<TestMaster, "connect">;
 
 import { knownWorkersLimits } from "../workers/known-workers.ts";
+import { HomeModels } from "./home-models.ts";
 
 const { methods } = masterService;
 const clock = new PausingClock();
@@ -153,6 +154,37 @@ test("a rollout survives a Raft failover at home and at the site, and switches t
   mayFinish.resolve();
   await reaches("v2", [home, site]);
   for (const each of [home, site]) assert.equal((await prodAt(each))?.history.length, 2);
+});
+
+test("a site gets a new version from a new leader at home that has yet to evaluate another model, and keeps that one", async (t) => {
+  const home = await TestMaster.start({ clusterId: "home", limits, siteLinks: homeOf(["eu"]) });
+  const other = "/models/acme/other";
+  put(home.memory, "v1");
+  home.memory.put("acme/other/v1/model.safetensors", safetensors([200]));
+  await mount(home, home.memory.uri, "always");
+  const siteLinks = siteOf(t, "eu", () => home.master.rpcAddress.port);
+  const site = await TestMaster.start({ clusterId: "eu", limits, siteLinks, openUnderStore: openHome });
+  await mount(site, `headpond://${home.master.addresses.rpc}/models`, "1h");
+  const workers = [await FakeWorker.attach(home, { id: "w1" }), await FakeWorker.attach(site, { id: "w1" })] as const;
+  t.after(async () => {
+    await Promise.all(workers.map((worker) => worker.close()));
+    await site.close();
+    await home.close();
+  });
+  await govern(home, 600_000);
+  await home.client.call(methods.setAlias, { path: `${other}@prod`, target: `${other}/v1` });
+  const atSite = async () => (await site.client.call(methods.aliases, {})).aliases.map(({ target }) => target.path);
+  await eventually("the site has both", async () => (await atSite()).length === 2);
+
+  const { within } = HomeModels.prototype;
+  t.mock.method(HomeModels.prototype, "within", function (this: HomeModels, ...args: Parameters<typeof within>) {
+    return args[0] === other ? Promise.reject(new Error("a planted bug")) : within.apply(this, args);
+  });
+  await home.restart({ samePort: true });
+  await workers[0].reattach();
+  put(home.memory, "v2");
+  await reaches("v2", [home, site]);
+  assert.deepEqual(await atSite(), [`${chat}/v2`, `${other}/v1`]);
 });
 
 test("of 15 sites, a silent one holds the alias only for the policy's time, and catches up later", async (t) => {

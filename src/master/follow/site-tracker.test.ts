@@ -120,3 +120,15 @@ it("takes a list of versions only when it has every page", () => {
     tracker.receive(site, { health, versionsTag: "t", versions: [row], page: { first, total: 3 } });
   assert.deepEqual([0, 2, 0, 1, 1, 2].map(send), ["", "", "", "", "", "t"]);
 });
+
+it("applies a site's changes only to the list that they follow, and otherwise asks for the whole list", () => {
+  const { tracker } = start();
+  const other = { ...row, path: "/models/b/v1" as Path };
+  const known = () => tracker.views("/" as Path)[0]?.versions.map(({ path, state }) => `${path} ${state}`);
+  tracker.receive(site, { health, versionsTag: "1", versions: [row, other] });
+  const changes = { since: "1", versions: [{ ...row, state: "ready" } as const], gone: [other.path] };
+  assert.equal(tracker.receive(site, { health, versionsTag: "3", changes: { ...changes, since: "2" } }), "1");
+  assert.deepEqual(known(), ["/models/a/v1 loading", "/models/b/v1 loading"]);
+  assert.equal(tracker.receive(site, { health, versionsTag: "2", changes }), "2");
+  assert.deepEqual(known(), ["/models/a/v1 ready"]);
+});

@@ -28,6 +28,8 @@ export type CatalogueLimits = {
   readonly checkMs: number;
   /** Interval at which the masters are polled when nothing has changed here. */
   readonly followMs: number;
+  /** With more trees, a change of one model does not make the worker ask for all. */
+  readonly fewTrees: number;
 };
 
 type Dependencies = {
@@ -56,9 +58,8 @@ const changedMax = 32;
 const treesPerChanged = 20;
 /**
  * A comparison of all models waits 1 ms per tree. Unless a change is wide, it is only a safety net, and waits longer for
- * each tree beyond `fewTrees`.
+ * each tree beyond `limits.fewTrees`.
  */
-const fewTrees = 200;
 const restPerTreeMs = 60;
 const confirmWaitMs = 2000;
 
@@ -184,7 +185,7 @@ export class Catalogue {
       throw error;
     }
     const { size } = reconciler.state.trees;
-    const dueMs = this.#followedMs + size + (this.#isWide ? 0 : restPerTreeMs * Math.max(0, size - fewTrees));
+    const dueMs = this.#followedMs + size + (this.#isWide ? 0 : restPerTreeMs * Math.max(0, size - limits.fewTrees));
     if (isFew && clock.monotonicMs() < dueMs) {
       this.#followDueMs = dueMs;
       return this.#schedule(dueMs - clock.monotonicMs());
@@ -205,7 +206,7 @@ export class Catalogue {
   async #followOne(repository: Path): Promise<void> {
     const { masters, reconciler, hubRoot } = this.#deps;
     const { ready, byPath } = await this.#exportListed(await this.#ready(repository));
-    if (reconciler.state.trees.size <= fewTrees) return;
+    if (reconciler.state.trees.size <= this.#deps.limits.fewTrees) return;
     const named = snapshotOf(repository) === undefined ? await masters.aliasesOf?.(repository) : undefined;
     const isOwn = ({ name, path }: NamedVersion): boolean =>
       isWithin(splitAlias(name).series, repository) && isWithin(path, repository) && snapshotOf(path) === undefined;

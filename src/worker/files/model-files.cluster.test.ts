@@ -263,6 +263,49 @@ test("a commit that was replaced keeps its name until the next one is complete, 
   });
 });
 
+test("a worker with many models moves and removes one model's alias without asking for the others", async (t) => {
+  await withCluster(async (cluster) => {
+    // As if it had 10,000 trees.
+    const files = { ...modelFilesLimits, settleMs: 1, fewTrees: -10_000 };
+    const worker = await cluster.addWorker("w1", { ...quick, limits: { files } });
+    const catalogue = new Catalogue();
+    const versions = ["a/v1", "a/v2", "b/v1"].map((name, i) =>
+      addModel(cluster, `/models/org/${name}`, `${i}`.repeat(40)),
+    );
+    for (const version of versions) await load(cluster, worker, version);
+    catalogue.models.push(...versions);
+    const aliasOf = (model: string, version: string) =>
+      ({ name: `/models/org/${model}@prod`, path: `/models/org/${model}/${version}` }) as Catalogue["named"][number];
+    catalogue.named.push(aliasOf("b", "v1"), aliasOf("a", "v1"));
+    const aliasesOf = async (model: Path) => catalogue.named.filter(({ name }) => name.startsWith(model));
+    worker.showModels(Object.assign(catalogue, { aliasesOf }));
+    const targetOf = (name: string) => {
+      const link = join(cluster.directory, "w1/files/org", name);
+      return existsSync(link) ? realpathSync(link) : undefined;
+    };
+    const { mock } = t.mock.method(catalogue, "aliases");
+    worker.files?.noteAliases({ tag: "1" });
+    await cluster.until(
+      "both aliases are there",
+      () => mock.callCount() > 0 && !!targetOf("a@prod") && !!targetOf("b@prod"),
+    );
+    mock.resetCalls();
+    const models = ["/models/org/a" as Path];
+    catalogue.named[1] = aliasOf("a", "v2");
+    worker.files?.noteAliases({ tag: "2", since: "1", models });
+    await cluster.until("it has moved", () => targetOf("a@prod") === (targetOf("a/v2") ?? "absent"));
+    catalogue.named.pop();
+    worker.files?.noteAliases({ tag: "3", since: "2", models });
+    await cluster.until("it is gone", () => targetOf("a@prod") === undefined);
+    assert.equal(targetOf("b@prod"), targetOf("b/v1"));
+    assert.equal(mock.callCount(), 0);
+    catalogue.named.pop();
+    // The worker has missed a change.
+    worker.files?.noteAliases({ tag: "5", since: "4", models });
+    await cluster.until("the other is gone too", () => targetOf("b@prod") === undefined);
+  });
+});
+
 test("versions and aliases have names of their own, and an alias leads to its version or is not there", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1", quick);

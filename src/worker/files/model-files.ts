@@ -52,6 +52,7 @@ export const modelFilesLimits: ModelFilesLimits = {
   settleMsMax: 1000,
   checkMs: 10_000,
   followMs: 30_000,
+  fewTrees: 200,
   replacedKeptMs: 600_000,
 };
 

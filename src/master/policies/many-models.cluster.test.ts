@@ -1,0 +1,166 @@
+/** What one model costs the leader does not depend on the other models. These tests count work, and measure no time. */
+
+import assert from "node:assert/strict";
+import { type TestContext, test } from "node:test";
+import { compareCodePoints } from "../../base/compare.ts";
+import { masterService } from "../../rpc/master-service.ts";
+import { eventually, FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
+import { TreeListing } from "../../under-store/object/tree-listing.ts";
+import type { UnderStore } from "../../under-store/under-store.ts";
+import { ModelEvaluator } from "./model-evaluator.ts";
+import { PolicyDecider } from "./policy-decider.ts";
+import { reportLimits } from "./rollout-reports.ts";
+
+const { methods } = masterService;
+
+async function start(t: TestContext, count: number, sync = "never") {
+  const limits = { settleMs: 10, jobs: { tickMs: 10 }, replication: { intervalMs: 10 }, publishing: { quietMs: 10 } };
+  const master = await TestMaster.start({ limits });
+  const keys: string[] = [];
+  const put = (version: string): void => {
+    for (const name of ["config.json", "model.safetensors"]) {
+      keys.push(`${version}/${name}`);
+      master.memory.put(`${version}/${name}`, Buffer.from(name === "config.json" ? "{}" : `weights of ${version}`));
+    }
+  };
+  for (let i = 0; i < count; i++) put(`c${i}/v1`);
+  await master.mount({ sync });
+  const failing = new Set<string>();
+  const worker = await FakeWorker.attach(master, {
+    id: "w1",
+    onLoad: ({ path }) => ({ ok: ![...failing].some((each) => path.startsWith(each)) }),
+  });
+  t.after(async () => {
+    await worker.close();
+    await master.close();
+  });
+  const syncNow = async (path: string): Promise<void> => {
+    for await (const _ of master.client.openStream(methods.sync, { path, recursive: true }));
+  };
+  await syncNow("/m");
+  for (let i = 0; i < count; i++)
+    await master.client.call(methods.setPolicy, { name: `c${i}`, match: [`/m/c${i}`], to: "all", alias: "prod" });
+  const targets = async () => (await master.client.call(methods.aliases, {})).aliases.map(({ target }) => target.path);
+  await eventually("all are served", async () => (await targets()).length === count);
+  const serves = (version: string) =>
+    eventually(`${version} is served`, async () => (await targets()).some((path) => path === `/m/${version}`));
+  const publish = async (version: string): Promise<void> => {
+    put(version);
+    await syncNow(`/m/${version}`);
+  };
+  return { master, worker, keys, failing, put, publish, serves };
+}
+
+test("a publish, a rollback and a policy's change evaluate only their own model", async (t) => {
+  const { master, publish, serves } = await start(t, 20);
+  await publish("c0/v2");
+  await serves("c0/v2");
+  const { mock } = t.mock.method(ModelEvaluator.prototype, "evaluate");
+  await publish("c7/v2");
+  await serves("c7/v2");
+  await master.client.call(methods.setAlias, { path: "/m/c7@prod", target: "/m/c7/v1", rollback: true, check: false });
+  await master.client.call(methods.setPolicy, { name: "c7", match: ["/m/c7"], to: "all", alias: "prod", keep: 3 });
+  await publish("c7/v3");
+  await serves("c7/v3");
+  const evaluated = mock.calls.map(({ arguments: [{ directory }] }) => directory);
+  assert.deepEqual(
+    [...new Set(evaluated)].filter((path) => path !== "/m/c0"),
+    ["/m/c7"],
+  );
+});
+
+test("a model whose evaluation fails delays no other", async (t) => {
+  const { publish, serves } = await start(t, 3);
+  const { decide } = PolicyDecider.prototype;
+  const { mock } = t.mock.method(
+    PolicyDecider.prototype,
+    "decide",
+    function (this: PolicyDecider, ...args: Parameters<typeof decide>) {
+      return args[1]?.within === "/m/c0" ? Promise.reject(new Error("a planted bug")) : decide.apply(this, args);
+    },
+  );
+  for (const model of ["c0", "c1"]) await publish(`${model}/v2`);
+  await serves("c1/v2");
+  await serves("c0/v1");
+  mock.restore();
+  await serves("c0/v2");
+});
+
+test("the checks of a large cluster skip the models at rest, and still find the one that is stuck", async (t) => {
+  const { master, failing, publish, serves } = await start(t, 10);
+  const check = async () => {
+    const { rollouts } = await master.client.call(methods.rollouts, { isUnsettled: true });
+    const { policies } = await master.client.call(methods.policies, {});
+    return { unsettled: rollouts.map(({ path }) => path), policies };
+  };
+  const exact = await check();
+  t.mock.property(reportLimits, "evaluatedMax", 0);
+  assert.deepEqual(await check(), exact);
+  const { mock } = t.mock.method(PolicyDecider.prototype, "evaluation");
+  await eventually("a check evaluates nothing", async () => {
+    mock.resetCalls();
+    await check();
+    return mock.callCount() === 0;
+  });
+  failing.add("/m/c4/v2");
+  await publish("c4/v2");
+  await eventually("the policy names its problem", async () =>
+    (await check()).policies.some(({ name, problems }) => name === "c4" && problems.length === 1),
+  );
+  assert.deepEqual((await check()).unsettled, ["/m/c4@prod"]);
+  await publish("c4/v3");
+  await serves("c4/v3");
+  await eventually("all is settled", async () => (await check()).unsettled.length === 0);
+});
+
+test("a heartbeat names the models whose aliases have changed, but not after a rollback or for an unknown tag", async (t) => {
+  const { master, worker, publish, serves } = await start(t, 3);
+  const idle = { usedBytes: 0, capacityBytes: 2 ** 40, originBytes: 0, originRate: 0, peerRate: 0, problems: [] };
+  const beat = (aliases = "") =>
+    master.client.call(methods.heartbeat, { workerId: worker.id, incarnation: worker.incarnation, ...idle, aliases });
+  const first = await beat();
+  assert.equal(first.changedModels, undefined);
+  await publish("c1/v2");
+  await serves("c1/v2");
+  const second = await beat(first.aliases);
+  assert.deepEqual(second.changedModels, ["/m/c1"]);
+  await master.client.call(methods.setAlias, { path: "/m/c1@prod", target: "/m/c1/v1", rollback: true, check: false });
+  const third = await beat(second.aliases);
+  assert.notEqual(third.aliases, second.aliases);
+  assert.equal(third.changedModels, undefined);
+});
+
+test("among many policies, a recursive listing spares the polls of all but the model that has changed", async (t) => {
+  const count = 64;
+  let rounds = 0;
+  let onRound = (): void => {};
+  const { master, keys, put, serves } = await start(t, 0, "3s");
+  const listTree: UnderStore["listTree"] = () => async () => {
+    rounds++;
+    onRound();
+    const heads = await Promise.all(keys.toSorted(compareCodePoints).map((key) => master.memory.head(key)));
+    const files = heads.flatMap((entry) =>
+      entry?.kind === "file" ? { ...entry.info, objectKey: entry.info.key } : [],
+    );
+    return { directories: new TreeListing("", "").page(files, true) ?? [], isLast: true };
+  };
+  Object.assign(master.store, { listTree });
+  for (let i = 0; i < count; i++) {
+    put(`c${i}/v1`);
+    await master.client.call(methods.setPolicy, { name: `c${i}`, match: [`/m/c${i}`], to: "all", alias: "prod" });
+  }
+  await serves(`c${count - 1}/v1`);
+  const { mock } = t.mock.method(master.memory, "list");
+  const before = rounds;
+  onRound = () => {
+    if (rounds !== before + 2) return;
+    mock.resetCalls();
+    put("c7/v2");
+  };
+  await serves("c7/v2");
+  const models = new Set(mock.calls.map(({ arguments: [key] }) => key.split("/")[0]));
+  assert.deepEqual(
+    [...models].filter((name) => name !== ""),
+    ["c7"],
+  );
+});

@@ -1,0 +1,43 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { compareCodePoints } from "../../base/compare.ts";
+import { Random } from "../../base/random.ts";
+import { testSeed } from "../../testing/seed.ts";
+import type { ListEntry } from "../under-store.ts";
+import { TreeListing } from "./tree-listing.ts";
+
+const listed = (objectKey: string) => ({ objectKey, sizeBytes: 1, etag: "e", modifiedMs: 0 });
+const textOf = (entry: ListEntry): string => (entry.kind === "file" ? entry.info.key : `${entry.key}/`);
+
+test("each directory is returned once and whole, wherever the pages end", () => {
+  const random = new Random(testSeed());
+  for (let round = 0; round < 200; round++) {
+    const drawKey = () =>
+      Array.from({ length: random.between(1, 4) }, () => random.pick(["a", "a-b", "a0", "é"])).join("/");
+    const keys = [...new Set(Array.from({ length: random.between(0, 30) }, drawKey))].sort(compareCodePoints);
+    const expected = new Map([["", new Set<string>()]]);
+    for (const names of keys.map((key) => key.split("/"))) {
+      for (let depth = 0; depth < names.length; depth++) {
+        const directory = names.slice(0, depth).join("/");
+        const entry = names.slice(0, depth + 1).join("/") + (depth + 1 < names.length ? "/" : "");
+        expected.set(directory, (expected.get(directory) ?? new Set<string>()).add(entry));
+      }
+    }
+    const prefix = random.pick(["", "mount/"]);
+    const listing = new TreeListing(prefix, prefix);
+    const found = [];
+    for (const rest = keys.map((key) => listed(prefix + key)); ; ) {
+      const page = rest.splice(0, random.between(0, 5));
+      found.push(...(listing.page(page, rest.length === 0) ?? assert.fail("the keys are sorted")));
+      if (rest.length === 0) break;
+    }
+    assert.deepEqual(
+      found.map(({ key, entries }) => [key, entries.map(textOf)]).sort(),
+      [...expected].map(([key, entries]) => [key, [...entries]]).sort(),
+    );
+  }
+});
+
+test("a store that does not sort its keys has no recursive listing", () => {
+  assert.equal(new TreeListing("", "").page(["a/1", "b/1", "a/2"].map(listed), true), undefined);
+});
