@@ -95,7 +95,6 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
       "The oldest are not reported, and `doctor` says so",
     ],
     ["master/quotas/quota-store.ts#quotasMax", "Quotas set by command", "`overloaded`"],
-    ["master/quotas/quota-store.ts#quotasMax", "Quotas", "`overloaded`"],
     ["master/quotas/team-pins.ts#pinsMax", "Pins of all teams", "`overloaded`"],
     ["base/models/leases.ts#workerLeasesMax", "Leases on one worker", "`overloaded`"],
     ["base/models/leases.ts#leaseDurationMaxMs", "A lease's duration without renewal", "`invalid`"],
