@@ -108,7 +108,7 @@ class TermState {
   targets: readonly Target[] = [];
   targetsVersion = -1;
   /** Paths with their own replica target. */
-  targetRoots: readonly Path[] = [];
+  targetRoots: ReadonlySet<Path> = new Set();
   hasChanged = true;
   /** The demands of policies whose loads were last planned. */
   planned: DemandList | undefined;
@@ -169,10 +169,10 @@ export class ReplicationManager {
       if (policies.restMs === 0 && demands.list !== this.#state().planned) policyLoads.wake();
       else term.notify();
     });
-    const currentRoots = (): Path[] => [...this.#state().targetRoots, ...demands.roots];
+    const currentRoots = () => [this.#state().targetRoots, demands.roots];
     // A replica target applies to every file below it.
     const refresh = (root: Path, maxAgeMs: number, signal: AbortSignal): Promise<unknown> =>
-      this.#state().targetRoots.includes(root)
+      this.#state().targetRoots.has(root)
         ? this.#deps.files.follow(root, signal, { maxAgeMs })
         : demands.poll(root, maxAgeMs, signal);
     pollStores(term, { ...this.#deps, refresh, currentRoots, everyMs: intervalMs });
@@ -354,7 +354,8 @@ export class ReplicationManager {
       else if (targets.size < this.#limits.filesMax) targets.set(file.id, { file, min, max });
       else leftOut++;
     };
-    this.#state().targetRoots = await namespace.replicaRoots(() => clock.sleep(searchPauseMs, signal));
+    const roots = new Set(await namespace.replicaRoots(() => clock.sleep(searchPauseMs, signal)));
+    if (roots.symmetricDifference(this.#state().targetRoots).size > 0) this.#state().targetRoots = roots;
     for (const root of this.#state().targetRoots) {
       await files.forEach(root, visit, signal).catch((error: unknown) => {
         // The root was removed meanwhile.

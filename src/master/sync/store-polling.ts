@@ -37,7 +37,8 @@ type PollingDependencies = {
   readonly refresh: (root: Path, maxAgeMs: number, signal: AbortSignal) => Promise<unknown>;
   /** When it changes, all roots are polled for directories that could not be listed before. */
   readonly indexedCount?: () => number;
-  readonly currentRoots: () => readonly Path[];
+  /** A set may grow, and is otherwise replaced when it changes. */
+  readonly currentRoots: () => readonly ReadonlySet<Path>[];
   /** The shortest pause between two checks of which roots are due. */
   readonly everyMs: number;
   readonly clock: Clock;
@@ -79,6 +80,8 @@ class StorePolling {
   readonly #slots = new Slots({ name: "polls", limit: pollsAtOnce, reserve: { perStore: 1 } });
   #mountChanges: number | undefined;
   #indexedCount: number | undefined;
+  /** The sets that `#roots` was made from, with their sizes at that time. */
+  #seen = new Map<ReadonlySet<Path>, number>();
 
   constructor(term: Term, dependencies: PollingDependencies) {
     this.#term = term;
@@ -111,12 +114,15 @@ class StorePolling {
 
   #update(): void {
     const { files, namespace, currentRoots, indexedCount } = this.#deps;
-    const paths = new Set(currentRoots());
+    const sets = currentRoots().filter(({ size }) => size > 0);
     const [hasNewMounts, indexed] = [namespace.mountChanges !== this.#mountChanges, indexedCount?.()];
-    for (const root of this.#roots.values()) {
+    const seen = this.#seen;
+    this.#seen = new Map(sets.map((set) => [set, set.size]));
+    const mayHaveEnded = [...seen.keys()].some((set) => !this.#seen.has(set));
+    for (const root of mayHaveEnded || hasNewMounts || indexed !== this.#indexedCount ? this.#roots.values() : []) {
       const { path, group } = root;
       if (indexed !== this.#indexedCount) root.dueMs = 0;
-      if (paths.has(path) && !(hasNewMounts && files.mountsOf(path) !== group.store)) {
+      if (sets.some((set) => set.has(path)) && !(hasNewMounts && files.mountsOf(path) !== group.store)) {
         if (hasNewMounts) group.maxAgeMs = files.maxAgeMs(path);
         continue;
       }
@@ -126,7 +132,8 @@ class StorePolling {
     }
     const isNew = this.#mountChanges !== undefined;
     [this.#mountChanges, this.#indexedCount] = [namespace.mountChanges, indexed];
-    for (const path of paths) {
+    const grown = sets.filter((set) => hasNewMounts || seen.get(set) !== set.size);
+    for (const path of grown.flatMap((set) => [...set].slice(hasNewMounts ? 0 : seen.get(set)))) {
       if (this.#roots.has(path)) continue;
       const store = files.mountsOf(path);
       const group = getOrCreate(this.#groups, store, () => {
