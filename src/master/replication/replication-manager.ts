@@ -22,7 +22,7 @@ import type { RetainedVersions } from "../models/retained-versions.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { PinReconciler } from "../pins/reconciler.ts";
 import { baseFields } from "../state/job-document.ts";
-import { never } from "../state/loop.ts";
+import { never, restAfter } from "../state/loop.ts";
 import { PassPacing } from "../state/pass-pacing.ts";
 import type { Term, Terms } from "../state/term.ts";
 import { pollStores } from "../sync/store-polling.ts";
@@ -73,6 +73,8 @@ export const replicationLimits: ReplicationLimits = {
 /** Pause between 1 ms steps of the search for replica targets, so a new leader can serve reconnecting clients. */
 const searchPauseMs = 5;
 const retriesRememberedMax = 100_000;
+/** Of more unmet demands of policies, most passes plan only the first ones, because few loads can start at a time. */
+const plannedMax = 64;
 
 export type ReplicationManagerDependencies = {
   /** See `pollStores`. */
@@ -112,6 +114,8 @@ class TermState {
   hasChanged = true;
   /** The demands of policies whose loads were last planned. */
   planned: DemandList | undefined;
+  /** The demands that had nothing to start, since all were last planned. */
+  readonly passed = new Set<string>();
   lostMs = 0;
   readonly jobs = new Map<JobId, StartedLoad>();
   /** Paths whose lack of space is already logged. */
@@ -124,7 +128,7 @@ export class ReplicationManager {
   readonly #deps: ReplicationManagerDependencies;
   readonly #limits: ReplicationLimits;
   readonly #starts: () => Starts;
-  readonly #pacing: () => { readonly copies: PassPacing; readonly policies: PassPacing };
+  readonly #pacing: () => Record<"copies" | "policies" | "wholePlans", PassPacing>;
   readonly #corrupt: () => CorruptLoads;
   readonly #state: () => TermState;
 
@@ -135,7 +139,11 @@ export class ReplicationManager {
     this.#limits = { ...replicationLimits, ...dependencies.limits };
     this.#starts = dependencies.terms.local(() => newStarts(this.#limits));
     const { clock } = dependencies;
-    this.#pacing = dependencies.terms.local(() => ({ copies: new PassPacing(clock), policies: new PassPacing(clock) }));
+    this.#pacing = dependencies.terms.local(() => ({
+      copies: new PassPacing(clock),
+      policies: new PassPacing(clock),
+      wholePlans: new PassPacing(clock, (costMs) => restAfter(costMs, "sweep")),
+    }));
     dependencies.blockMap.onChange(() => {
       this.#noteChange();
     });
@@ -302,9 +310,20 @@ export class ReplicationManager {
     const { open } = policies.list;
     const isHealTime = this.isSteady;
     this.#state().planned = policies.list;
-    const tasks = this.plan(open.filter(({ isNew, isEverywhere = false }) => isNew || isEverywhere || isHealTime));
-    policies.onShortage(tasks.filter(({ lacking }) => lacking > 0));
-    await this.#startLoads(tasks, this.#pacing().policies);
+    const due = open.filter(({ isNew, isEverywhere = false }) => isNew || isEverywhere || isHealTime);
+    const [{ passed }, pacing] = [this.#state(), this.#pacing()];
+    const isWhole = due.length <= plannedMax || pacing.wholePlans.restMs === 0;
+    const planned = isWhole ? due : due.filter(({ name }) => !passed.has(name)).slice(0, plannedMax);
+    const beganMs = this.#deps.clock.monotonicMs();
+    const tasks = this.plan(planned);
+    if (isWhole) {
+      passed.clear();
+      policies.onShortage(tasks.filter(({ lacking }) => lacking > 0));
+      pacing.wholePlans.add(this.#deps.clock.monotonicMs() - beganMs);
+    }
+    const startable = new Set(tasks.flatMap((task) => (this.#workersFor(task).length > 0 ? task.demand.name : [])));
+    for (const { name } of planned) if (!startable.has(name)) passed.add(name);
+    await this.#startLoads(tasks, pacing.policies);
   }
 
   /**
@@ -393,10 +412,7 @@ export class ReplicationManager {
     }
     const { slots, planning } = this.#starts();
     for (const task of tasks) {
-      const beganMs = clock.monotonicMs();
-      const workers = this.#corrupt()
-        .eligible(task)
-        .filter((id) => (this.#state().retries.get(`${id} ${task.key}`)?.atMs ?? 0) <= beganMs);
+      const workers = this.#workersFor(task);
       if (workers.length === 0) continue;
       const store = files.mountsOf(task.path);
       const release = planning.has(store) ? undefined : slots.tryTake({ store });
@@ -411,6 +427,14 @@ export class ReplicationManager {
         over.abort();
       }
     }
+  }
+
+  /** Those of the task's workers on which its load may start now. */
+  #workersFor(task: CopyTask): WorkerId[] {
+    const nowMs = this.#deps.clock.monotonicMs();
+    return this.#corrupt()
+      .eligible(task)
+      .filter((id) => (this.#state().retries.get(`${id} ${task.key}`)?.atMs ?? 0) <= nowMs);
   }
 
   /** Rejects only with `not-leader`. */
