@@ -19,6 +19,23 @@ export function appendTo<Key, Value>(lists: Map<Key, Value[]>, key: Key, value: 
   else list.push(value);
 }
 
+/** Adds `value` to the set of `key`. */
+export function addTo<Key, Value>(sets: Map<Key, Set<Value>>, key: Key, value: Value): void {
+  getOrCreate(sets, key, () => new Set()).add(value);
+}
+
+/** Removes `value` from the set of `key`, and the key with its last value. */
+export function removeFrom<Key, Value>(sets: Map<Key, Set<Value>>, key: Key, value: Value): void {
+  const set = sets.get(key);
+  if (set?.delete(value) === true && set.size === 0) sets.delete(key);
+}
+
+/** Like `Array.some`, without a copy. */
+export function some<Item>(items: Iterable<Item>, test: (item: Item) => boolean): boolean {
+  for (const item of items) if (test(item)) return true;
+  return false;
+}
+
 /** `getOrCreate` for a cache of requests: callers share the result, and a failure is not cached. */
 export function getOrRequest<Key, Value>(
   cache: MapLike<Key, Promise<Value>> & { delete(key: Key): unknown },

@@ -6,6 +6,7 @@ import { HeadpondError, isHeadpondError } from "./errors.ts";
 export const linkTargetBytesMax = 4095;
 /** Links followed in one path, as on Linux. */
 export const linksFollowedMax = 40;
+const linksNamedMax = 3;
 
 /** A link, relative to a directory, and an entry of that directory without which it would break. */
 export type LinkUse = { readonly link: string; readonly entry: string };
@@ -76,4 +77,18 @@ export function refusedLink({ key, use }: Omit<FollowedLink, "target">): Headpon
 
 export function isRefusedLink(error: unknown): boolean {
   return isHeadpondError(error, "denied") && error.details?.["isLink"] === true;
+}
+
+/** For a token that asks for a whole model. */
+export function hiddenLink(path: string): HeadpondError {
+  const remedy = "use a token whose --only includes the target, or one that cannot write";
+  return new HeadpondError("denied", `this token may not read the target of the symbolic link ${path}: ${remedy}`);
+}
+
+/** For links that grants hide from everybody. Undefined if there are none. */
+export function lostLinksWarning(paths: readonly string[]): string | undefined {
+  if (paths.length === 0) return undefined;
+  const more = paths.length > linksNamedMax ? ` and ${paths.length - linksNamedMax} more` : "";
+  const cause = "a symbolic link is hidden from everybody unless all who may read it are granted its target";
+  return `models start without ${paths.slice(0, linksNamedMax).join(", ")}${more}, because ${cause}: grant the target too, or replace the link with a copy`;
 }

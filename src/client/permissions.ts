@@ -29,7 +29,16 @@ export class Permissions {
   }
 
   /** Applies the change atomically and returns the new version of the access state. */
-  async change(change: AccessChange, options: CallOptions = {}): Promise<number> {
-    return (await this.#session.change(methods.changeAccess, change, options)).version;
+  async change(
+    change: AccessChange,
+    options: CallOptions & {
+      /** Gets the symbolic links that a new grant hides from everybody. */
+      readonly onWarning?: (message: string) => void;
+    } = {},
+  ): Promise<number> {
+    const { onWarning, ...call } = options;
+    const { version, warning } = await this.#session.change(methods.changeAccess, change, call);
+    if (warning !== undefined) onWarning?.(warning);
+    return version;
   }
 }

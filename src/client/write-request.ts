@@ -43,6 +43,11 @@ export type WriteOptions = CallOptions & {
    * called after the body has ended.
    */
   readonly metadata?: ContentMetadata | (() => ContentMetadata);
+  /**
+   * For a gateway: the team of its caller.
+   * @internal
+   */
+  readonly team?: string | undefined;
   /** A second etag for `ifEtag` to match, such as the content's MD5 (`entityTagOf`). Committed like `metadata`. */
   readonly entityTag?: string | (() => string);
   /**

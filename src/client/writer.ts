@@ -207,6 +207,7 @@ class StagedWrite {
       modifiedMs,
       sha256: digest?.value ?? "",
       metadata: metadataToCommit(options),
+      ...(options.team === undefined ? {} : { team: options.team }),
       ...(receipt === undefined ? {} : { receipt }),
       ...(requestId === undefined ? {} : { requestId: `${requestId}/commit` }),
     };

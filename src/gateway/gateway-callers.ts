@@ -9,18 +9,21 @@
 import {
   anonymousCaller,
   type Credential,
+  hiddenWithin,
   type Identification,
   mayDo,
   maySee,
   type Right,
 } from "../base/auth/access.ts";
 import type { CallerRates } from "../base/auth/caller-rates.ts";
+import { teamOf } from "../base/auth/quotas.ts";
 import { BoundedMap } from "../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError, isOutage, toHeadpondError } from "../base/errors.ts";
 import type { MountId } from "../base/ids.ts";
 import { mayHaveAlias } from "../base/models/aliases.ts";
 import { type Path, rootPath } from "../base/path.ts";
 import { SingleFlight } from "../base/single-flight.ts";
+import { hiddenLink } from "../base/symlinks.ts";
 import type { HeadpondClient } from "../client/connect.ts";
 import { MetadataCache } from "../client/metadata-cache.ts";
 import type { Clock } from "../io/clock.ts";
@@ -70,6 +73,8 @@ type Shared = {
   readonly hub: HubConsents;
   readonly running: RunningRequests;
   readonly rates: CallerRates | undefined;
+  /** Asks the masters again. */
+  identifyAfterLookup(credential: Credential): Promise<GatewayCaller>;
 };
 
 type Known = { readonly caller: GatewayCaller; readonly atMs: number };
@@ -96,7 +101,8 @@ export class GatewayCallers {
     const identify = async (credential: Credential) => (await this.find(credential)).identity;
     const running = new RunningRequests({ access, identify, clock });
     this.#access = access;
-    this.#shared = { client, hub: new HubConsents(parts), running, rates };
+    const identifyAfterLookup = (credential: Credential) => this.#identify(keyOf(credential), credential, true);
+    this.#shared = { client, hub: new HubConsents(parts), running, rates, identifyAfterLookup };
     access.onChange(() => {
       this.#known.clear();
       if (access.isOn) this.#sharedEntry = undefined;
@@ -127,7 +133,7 @@ export class GatewayCallers {
     return this.#pending.run(key, () => this.#identify(key, credential));
   }
 
-  async #identify(key: string, credential: Credential): Promise<GatewayCaller> {
+  async #identify(key: string, credential: Credential, isAfterLookup = false): Promise<GatewayCaller> {
     const { client, clock } = this.#parts;
     // An empty credential would identify the gateway itself, which has all permissions.
     const isNobody = credential.token === undefined && credential.accessKeyId === undefined;
@@ -139,7 +145,7 @@ export class GatewayCallers {
       identity = await fallback.answer<Identification>(key, (last) => {
         const isFirst = last === undefined && this.#sharedEntry === undefined;
         const options = { timeoutMs: isFirst ? firstTimeoutMs : timeoutMs };
-        return client.identify(isNobody ? { isNobody } : credential, options);
+        return client.identify(isNobody ? { isNobody } : { ...credential, hidesLinks: true, isAfterLookup }, options);
       });
       if (this.#isOutdated(identity)) {
         throw new HeadpondError(
@@ -263,6 +269,25 @@ export class GatewayCaller implements Permissions {
     return this.#identity === undefined || maySee(this.#identity.caller, path, this.#identity.grants);
   }
 
+  get team(): string | undefined {
+    return this.#identity && teamOf(this.#identity.caller, this.#identity.grants);
+  }
+
+  get isScoped(): boolean {
+    return this.#identity?.caller.hidden !== undefined;
+  }
+
+  afterLookup(): Promise<GatewayCaller> | undefined {
+    return this.isScoped ? this.#shared.identifyAfterLookup(this.#authenticated?.credential ?? {}) : undefined;
+  }
+
+  /** Throws `denied` if a link at or below the path is hidden from the caller. */
+  async requireWhole(path: Path): Promise<void> {
+    const caller = (await this.afterLookup())?.identity?.caller;
+    const link = caller && hiddenWithin(caller, path);
+    if (link !== undefined) throw hiddenLink(link);
+  }
+
   /** Throws if the caller has no grant in this cluster. */
   requireMember(): void {
     if (this.maySee(rootPath)) return;
@@ -271,7 +296,7 @@ export class GatewayCaller implements Permissions {
 
   /** Requires `read`, and the Hub's consent for a file from there. The path need not have this file any more. */
   async requireBytes(path: Path, mount: MountId, hubToken: string | undefined): Promise<void> {
-    this.require("read", path);
+    ((await this.afterLookup()) ?? this).require("read", path);
     if (this.#identity !== undefined) await this.#shared.hub.of(hubToken).require(path, mount, "bytes");
   }
 

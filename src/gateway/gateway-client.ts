@@ -26,6 +26,12 @@ export type Permissions = {
   readonly name: string;
   mayDo(right: Right, path: Path): boolean;
   maySee(path: Path): boolean;
+  /** It is a token from which links can be hidden. */
+  readonly isScoped?: boolean;
+  /** If `isScoped`: its permissions with the links that lookups have found so far. */
+  afterLookup?(): Promise<Permissions> | undefined;
+  /** The team for which its writes count. */
+  readonly team?: string | undefined;
 };
 
 /** The Hub's authorization for files that come from it. Both the cluster and the Hub must allow access. */
@@ -38,6 +44,9 @@ export type HubConsent = {
    */
   require(path: Path, mount: MountId | Path | undefined, to: "names" | "bytes"): Promise<void> | undefined;
 };
+
+/** Rows of a listing for which a scoped token is identified again. */
+const rowsAtOnce = 256;
 
 export function clientFor(permissions: Permissions, hub: HubConsent, client: HeadpondClient): GatewayClient {
   const writable = (text: string): void => {
@@ -70,7 +79,9 @@ export function clientFor(permissions: Permissions, hub: HubConsent, client: Hea
     const isMaybeAlias = mayHaveAlias(path);
     if (!isMaybeAlias && !permissions.maySee(path)) throw hidden(path, permissions);
     const status = await orHidden(client.stat(path, options), path);
-    if (isMaybeAlias && !permissions.maySee(status.target ?? path)) throw hidden(path, permissions);
+    const later = permissions.afterLookup?.();
+    if ((isMaybeAlias || later) && !(later ? await later : permissions).maySee(status.target ?? path))
+      throw hidden(path, permissions);
     const consent = hub.require(status.target ?? path, status.mount, "names");
     if (consent !== undefined) await orHidden(consent, path);
     return shown(status);
@@ -84,15 +95,20 @@ export function clientFor(permissions: Permissions, hub: HubConsent, client: Hea
       if (isMaybeAlias) await stat(path);
       else if (path !== rootPath && !permissions.maySee(path)) throw hidden(path, permissions);
       const isOfHub = await hub.isWanted();
-      if (!isOfHub && !isMaybeAlias && permissions.mayDo("read", path)) return yield* client.list(path, options);
+      const { isScoped = false } = permissions;
+      if (!isOfHub && !isMaybeAlias && !isScoped && permissions.mayDo("read", path))
+        return yield* client.list(path, options);
       if (isOfHub && path !== rootPath) await stat(path);
       const { limit = Number.POSITIVE_INFINITY, ...rest } = options ?? {};
       let count = 0;
-      for await (const row of client.list(path, rest)) {
-        if (count >= limit) return;
-        if (!permissions.maySee(row.target ?? row.path) || (isOfHub && !(await isGranted(hub, row)))) continue;
-        yield shown(row);
-        count++;
+      for await (const rows of inBatches(client.list(path, rest), isScoped ? rowsAtOnce : 1)) {
+        const current = isScoped ? ((await permissions.afterLookup?.()) ?? permissions) : permissions;
+        for (const row of rows) {
+          if (count >= limit) return;
+          if (!current.maySee(row.target ?? row.path) || (isOfHub && !(await isGranted(hub, row)))) continue;
+          yield shown(row);
+          count++;
+        }
       }
     },
     open: async (text, options) => {
@@ -105,14 +121,19 @@ export function clientFor(permissions: Permissions, hub: HubConsent, client: Hea
       }
       const file = await orHidden(client.open(path, options), path);
       // The permissions of an alias are those of its target.
-      if (isMaybeAlias && !permissions.mayDo("read", file.descriptor.path)) throw hidden(path, permissions);
+      const later = permissions.afterLookup?.();
+      if (
+        (isMaybeAlias || later) &&
+        !(later ? await later : permissions).mayDo("read", isMaybeAlias ? file.descriptor.path : path)
+      )
+        throw hidden(path, permissions);
       const consent = hub.require(isMaybeAlias ? file.descriptor.path : path, file.descriptor.mountId, "bytes");
       if (consent !== undefined) await orHidden(consent, path);
       return file;
     },
     write: async (path, body, options) => {
       writable(path);
-      return orRedacted(client.write(path, body, options), path);
+      return orRedacted(client.write(path, body, { ...options, team: permissions.team }), path);
     },
     mkdir: async (path, options) => {
       writable(path);
@@ -146,6 +167,16 @@ export function hidden(path: string, { name }: Pick<Permissions, "name">): Headp
 export function refused(right: Right, path: string, { name }: Pick<Permissions, "name">): HeadpondError {
   const remedy = "an administrator can allow it (headpond access grant)";
   return new HeadpondError("denied", `${name} may not ${right} ${JSON.stringify(path)}: ${remedy}`);
+}
+
+async function* inBatches<T>(items: AsyncIterable<T>, size: number): AsyncGenerator<T[]> {
+  let batch: T[] = [];
+  for await (const item of items) {
+    if (batch.push(item) < size) continue;
+    yield batch;
+    batch = [];
+  }
+  if (batch.length > 0) yield batch;
 }
 
 async function isGranted(hub: HubConsent, { path, target = path, mount }: FileStatus): Promise<boolean> {

@@ -59,6 +59,7 @@ import type { Sites } from "./sites/make-sites.ts";
 import type { EventLog } from "./state/events.ts";
 import type { ReadLeases } from "./state/read-leases.ts";
 import type { StoreLinks } from "./state/store-links.ts";
+import type { LinkReview } from "./sync/link-review.ts";
 import type { RemovalCheck } from "./sync/removal-check.ts";
 import type { MasterLists } from "./workers/master-lists.ts";
 import type { EngineTable } from "./workloads/engine-table.ts";
@@ -104,6 +105,7 @@ export type Services = {
   readonly archiver: Archiver;
   readonly events: EventLog;
   readonly storeLinks: StoreLinks;
+  readonly linkReview: Pick<LinkReview, "beforeRename">;
   readonly readLeases: ReadLeases;
   readonly orders: WorkerOrders;
   readonly workers: WorkerService;
@@ -176,12 +178,16 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     renewWrite: read((request) => services.writes.renew(request)),
     copyWrite: read((request, context) => services.storeCopies.copy(request, context)),
     storedObject: read((request, context) => services.storeCopies.describe(request, context)),
-    commitWrite: change((request, context) => services.writes.commit(request, context)),
+    commitWrite: change((request, context) =>
+      services.writes.commit(request, context, services.leases.teamOf(context) ?? request.team),
+    ),
     abortWrite: change((request) => services.writes.abort(request)),
     mkdir: change((request, context) => changes.mkdir(request, context)),
     symlink: change((request, context) => changes.symlink(request, context)),
     remove: change((request, context) => changes.remove(request, context)),
-    rename: change((request, context) => changes.rename(request, context)),
+    rename: change((request, context) =>
+      changes.rename(request, context, (from, to) => services.linkReview.beforeRename(from, to, context.signal)),
+    ),
     setAttributes: change((request) => changes.setAttributes(request)),
     pin: change((request, context) => quotas.pin(request, context, () => changes.pin(request))),
     ttl: change((request) => changes.ttl(request)),

@@ -54,6 +54,7 @@ import { makeSites } from "./sites/make-sites.ts";
 import { makeState } from "./state/make-state.ts";
 import type { LeaderDuty } from "./state/term.ts";
 import { LinkReview } from "./sync/link-review.ts";
+import { forgetStaleLinkNotes } from "./sync/stale-link-notes.ts";
 import { makeWorkers } from "./workers/make-workers.ts";
 import { EngineTable } from "./workloads/engine-table.ts";
 import { WorkloadTable } from "./workloads/workload-table.ts";
@@ -118,6 +119,7 @@ export function makeMaster(context: MasterContext) {
       return { model: path, version: unfinished === undefined ? commit : "" };
     },
   });
+  const linkReview = new LinkReview(core);
   const orders = new WorkerOrders({ ...core, egress: egress.budgets, listDelayMs: limits.listDelayMs });
   const isSteady = (): boolean => replication.manager.isSteady;
   const { protection, pins, drops } = makePins({ ...core, ...models, orders, isSteady });
@@ -236,6 +238,7 @@ export function makeMaster(context: MasterContext) {
   });
   const uses = new RecordedUses({ ...core, forgotten, sites: follow.tracker });
   const parts = {
+    linkReview,
     deleted,
     absent,
     uses,
@@ -328,7 +331,8 @@ export function makeMaster(context: MasterContext) {
     rollouts.controller,
     replication.manager,
     housekeeping,
-    new LinkReview(core),
+    linkReview,
+    { lead: (term) => forgetStaleLinkNotes(term, core) },
     uses,
     archiver,
     hooks.refresh,

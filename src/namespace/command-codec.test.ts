@@ -146,6 +146,8 @@ const samples: readonly Command[] = [
     removeCredentials: ["c"],
     grant: [{ to: "ann", right: "read", path: at("/a") }],
     revoke: [{ to: "bo", path: at("/") }],
+    noteLinks: [{ path: at("/a/link"), targets: [at("/b/file")] }],
+    forgetLinks: [at("/a/file")],
   },
 ];
 

@@ -12,7 +12,7 @@ import type { ErrorDocument } from "../base/errors.ts";
 import type { Attributes, ContentDigest, FileKind, ListedRow, TtlAction } from "../base/file.ts";
 import type { FileVersionId, InodeId, JobId, MountId, SessionId } from "../base/ids.ts";
 import type { Path } from "../base/path.ts";
-import type { StoredCredential } from "./policy.ts";
+import type { NotedLink, StoredCredential } from "./access-rows.ts";
 
 /**
  * The requester, for exactly-once execution. The state stores a session's results above `acknowledged` (the sequence up
@@ -94,6 +94,8 @@ export type CommitWrite = Stamp &
     readonly stored: StoredContent;
     /** The token that the under store needs to publish the staged object. */
     readonly receipt?: string;
+    /** On `workers://`, the team for whose quota the content counts. */
+    readonly writer?: string;
   };
 
 /** `isDiscarded`: the leader has freed the space of an aborted write, so its row can go. */
@@ -382,6 +384,9 @@ export type ChangeAccess = Stamp & {
   readonly revoke?: readonly Pick<Grant, "to" | "path">[];
   /** The secrets of access keys, by id, encrypted again with another key. */
   readonly sealAgain?: Readonly<Record<string, string>>;
+  /** Each replaces the earlier note on its path. */
+  readonly noteLinks?: readonly NotedLink[];
+  readonly forgetLinks?: readonly Path[];
 };
 
 /** A meter's reservation of a budget, in the budget's unit. It counts as spent until the meter reports it. */

@@ -10,6 +10,8 @@
 
 import type { ContentDigest } from "../base/file.ts";
 import { type FileVersionId, fileVersionId, type InodeId, type MountId, parseFileVersionId } from "../base/ids.ts";
+import { some } from "../base/maps.ts";
+import type { Path } from "../base/path.ts";
 import type { RevisionFile } from "./command.ts";
 import { contentsLevel, teamsLevel } from "./feature-level.ts";
 import type { Inode } from "./inode.ts";
@@ -39,9 +41,9 @@ export const namesMax = 1000;
 export class Contents {
   readonly #state: State;
   readonly #registry: Registry;
-  readonly #policies: Pick<PolicyTable, "grantedPaths">;
+  readonly #policies: Pick<PolicyTable, "current">;
 
-  constructor(state: State, registry: Registry, policies: Pick<PolicyTable, "grantedPaths">) {
+  constructor(state: State, registry: Registry, policies: Pick<PolicyTable, "current">) {
     this.#policies = policies;
     this.#state = state;
     this.#registry = registry;
@@ -168,7 +170,8 @@ export class Contents {
     let at = inodes.parentOf(file);
     const mountId = at === undefined ? (0 as MountId) : inodes.mountIdBelow(at);
     const { repositoryDepth = 0, path = "" } = this.#registry.mount(mountId) ?? {};
-    const granted = this.#state.header.featureLevel >= teamsLevel ? this.#policies.grantedPaths : undefined;
+    const { isOn, index } = this.#policies.current;
+    const granted = isOn && this.#state.header.featureLevel >= teamsLevel ? index : undefined;
     if (repositoryDepth === 0 && granted === undefined) return { mountId, directoryId: 0 };
     for (; at !== undefined && at.mountId === 0; at = inodes.parentOf(at)) directories.push(at);
     // A file outside all repositories shares nothing.
@@ -177,7 +180,7 @@ export class Contents {
     let [directoryId, below] = [0, path as string];
     for (const { id, name } of directories.reverse()) {
       below += `/${name}`;
-      if (granted?.has(below)) directoryId = id;
+      if (granted && some(granted.grantsByPath.eachAt(below as Path), () => true)) directoryId = id;
     }
     return { mountId, directoryId };
   }

@@ -88,6 +88,12 @@ export const teamsLevel = 17;
 /** From this level on, a merge also changes the ids in retained revisions. Workers that support it know which versions hold a file. */
 export const heldVersionsLevel = 18;
 
+/**
+ * From this level on, a cluster can have thousands of customers: the limits on grants, tokens and mounts are higher, a
+ * `workers://` file names its writer, and a symbolic link can be hidden from single tokens.
+ */
+export const customersLevel = 19;
+
 /** The level that introduced each kind after the first release. New fields of old kinds are checked per command. */
 const levelsOfKinds: Partial<Record<CommandKind, number>> = {
   "share-contents": contentsLevel,
@@ -131,6 +137,8 @@ export function featureLevelOf(command: Command): number {
   if (command.kind === "record-revision" && command.files.some(({ inodeId }) => inodeId === 0)) return registriesLevel;
   if (command.kind === "share-contents" && command.files.some(({ sameAs }) => sameAs !== undefined)) return reuseLevel;
   if (command.kind === "sync-rows" && command.keepsIds) return teamsLevel;
+  if (command.kind === "change-access" && (command.noteLinks ?? command.forgetLinks)) return customersLevel;
+  if (command.kind === "commit-write" && command.writer !== undefined) return customersLevel;
   if (setsSiteRoute(command)) return siteRoutesLevel;
   if (concernsSites(command)) return sitesLevel;
   if (command.kind === "record-egress" && command.rows.some((row) => encodingAmountNames.some((name) => name in row)))

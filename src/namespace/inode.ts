@@ -76,6 +76,8 @@ export class Inode {
   cachedVersion = 0;
   /** If not empty, the file is a symbolic link and has no content. */
   linkTarget = "";
+  /** On `workers://`, the team that wrote the content; empty if there is none, or it is not known. */
+  writer = "";
 
   // Directories only.
   /** `version` of the state when a child last went other than by a sync: an older listing must not bring it back. */
@@ -107,8 +109,9 @@ export class Inode {
     return this.isDirectory ? "directory" : "file";
   }
 
-  /** Call when the inode gets content. A symbolic link then becomes a regular file. */
+  /** Call when the inode gets content. A symbolic link then becomes a regular file, and the former writer no longer counts. */
   clearLink(): void {
+    this.writer = "";
     if (this.linkTarget === "") return;
     this.linkTarget = "";
     this.mode = 0o644;
@@ -130,6 +133,7 @@ const syncedFlag = 2048;
 const ttlDeleteFlag = 4096;
 const cachedFlag = 8192;
 const linkFlag = 16_384;
+const writerFlag = 32_768;
 
 export function writeInode(w: ByteWriter, inode: Inode): void {
   const hasAttributes = inode.attributes !== noAttributes;
@@ -147,7 +151,8 @@ export function writeInode(w: ByteWriter, inode: Inode): void {
       (inode.childRemovedVersion !== 0 ? childRemovedFlag : 0) |
       (inode.syncedMs !== 0 ? syncedFlag : 0) |
       (inode.cachedInodeId !== 0 ? cachedFlag : 0) |
-      (inode.linkTarget !== "" ? linkFlag : 0),
+      (inode.linkTarget !== "" ? linkFlag : 0) |
+      (inode.writer !== "" ? writerFlag : 0),
   );
   w.varint(inode.parentId);
   w.string(inode.name);
@@ -176,6 +181,7 @@ export function writeInode(w: ByteWriter, inode: Inode): void {
       w.varint(inode.cachedVersion);
     }
     if (inode.linkTarget !== "") w.string(inode.linkTarget);
+    if (inode.writer !== "") w.string(inode.writer);
   }
   if (inode.ttlExpiresMs !== 0) w.uint48(inode.ttlExpiresMs);
   if (inode.replicasMax !== 0) {
@@ -257,6 +263,7 @@ function readFields(r: ByteReader, inode: Inode, flags: number): void {
     inode.cachedInodeId = (flags & cachedFlag) !== 0 ? r.varint() : 0;
     inode.cachedVersion = (flags & cachedFlag) !== 0 ? r.varint() : 0;
     inode.linkTarget = (flags & linkFlag) !== 0 ? r.string() : "";
+    inode.writer = (flags & writerFlag) !== 0 ? r.string() : "";
   }
   inode.ttlExpiresMs = (flags & ttlFlag) !== 0 ? r.uint48() : 0;
   inode.ttlAction = (flags & ttlDeleteFlag) !== 0 ? "delete" : "free";

@@ -26,6 +26,8 @@ export const requestIdPrefix = Buffer.from("Q");
 export const policyKey = Buffer.from("A");
 export const grantPrefix = Buffer.from("G");
 export const credentialPrefix = Buffer.from("W");
+/** Symbolic links that are hidden from some or all readers. */
+export const notedLinkPrefix = Buffer.from("l");
 /** The egress ledger (`ledger.ts`). */
 export const egressPrefix = Buffer.from("E");
 /** Request ids by time. */

@@ -16,12 +16,12 @@ import {
   parseFileVersionId,
   type SessionId,
 } from "../base/ids.ts";
-import { baseName, joinPath, lastSlash, type Path, parentPath, rootPath } from "../base/path.ts";
+import { baseName, isWithin, joinPath, lastSlash, type Path, parentPath, rootPath } from "../base/path.ts";
 import { quote } from "../base/quote.ts";
 import { MiB } from "../base/units.ts";
 import { type ApplyObserver, applyPayload } from "./apply/apply.ts";
 import type { ArchiveBacklog } from "./archive-backlog.ts";
-import type { CommandResult } from "./command.ts";
+import type { CommandResult, RevisionFile } from "./command.ts";
 import { type ContentName, namedContents, namesOf } from "./content-names.ts";
 import { idOf, type KnownContent, type Repository } from "./contents.ts";
 import { describeAtPath, describeFiles, describeKept, describeUnarchived, descriptorOf, statusOf } from "./describe.ts";
@@ -367,7 +367,7 @@ export class Namespace {
     const open: { path: Path; id: number; rows: FileStatus[]; next: number; ended: boolean }[] = [];
     const first = this.#tree.directory(path);
     // Walk the roots that the mounts have now, even if they move meanwhile.
-    const rooted = this.#tree.registry.mounts().filter(({ root }) => root !== undefined);
+    const rooted = this.#tree.registry.mountsWithin(path).filter(({ root }) => root !== undefined);
     const roots = new Map(rooted.map((mount) => [mount.path, mount.inodeId]));
     if (first !== undefined) open.push({ path, id: first.id, rows: [], next: 0, ended: false });
     let page: FileStatus[] = [];
@@ -460,6 +460,37 @@ export class Namespace {
     return namedContents(this.#tree);
   }
 
+  /** The contents that have a name at or below `path`, in a file or in a revision. Some may be repeated. */
+  *contentsWithin(path: Path): Generator<FileVersionId | undefined> {
+    const idOfFile = (file: FileStatus) => file.cachedAs ?? fileVersionId(file.inodeId, file.contentVersion);
+    const idOfRetained = (file: RevisionFile) => fileVersionId(file.inodeId, file.contentVersion);
+    yield* this.retainedAround(path).map(idOfRetained);
+    const top = this.find(path);
+    if (top?.kind === "file") yield idOfFile(top);
+    for (const page of this.walk(path, listPageMax)) {
+      for (const status of page) {
+        if (status.kind === "file") yield idOfFile(status);
+        else yield* [undefined, ...this.revisions(status.inodeId).flatMap(({ files }) => files.map(idOfRetained))];
+      }
+    }
+  }
+
+  /** The files at or below `path` in the revisions of that directory and its ancestors, with their whole paths. */
+  retainedAround(path: Path): RevisionFile[] {
+    const found: RevisionFile[] = [];
+    for (let at: Path | undefined = path; at !== undefined; at = parentPath(at)) {
+      const directory = this.#tree.directory(at);
+      for (const { files } of directory === undefined ? [] : this.revisions(directory.id))
+        for (const file of files) found.push({ ...file, path: joinPath(at, file.path) });
+    }
+    return found.filter((file) => isWithin(file.path as Path, path));
+  }
+
+  /** The team that wrote the current content of a `workers://` file, if that is known. */
+  writerOf(inodeId: InodeId): string | undefined {
+    return this.#state.inodes.get(inodeId)?.writer || undefined;
+  }
+
   /** Contents of the same digest and size, by repository: they may be cached under several ids. */
   contentsLike({ digest, sizeBytes }: Pick<FileDescriptor, "digest" | "sizeBytes">): KnownContent[] {
     return digest === undefined ? [] : this.#tree.contents.known(digest, sizeBytes);
@@ -515,6 +546,16 @@ export class Namespace {
   mountOf(path: Path): MountInfo | undefined {
     const mount = this.#tree.registry.mountHolding(path);
     return mount === undefined ? undefined : withoutSecrets(mount);
+  }
+
+  /** The same array until a mount changes. */
+  mountsWithSecrets(): readonly MountRow[] {
+    return this.#tree.registry.mounts();
+  }
+
+  /** The mounts at or below `path`, with their secrets. */
+  mountsWithin(path: Path): MountRow[] {
+    return this.#tree.registry.mountsWithin(path);
   }
 
   /** Includes the secret values: for opening the under store, never for a response. */

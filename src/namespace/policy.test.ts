@@ -6,7 +6,8 @@ import type { Grant } from "../base/auth/access.ts";
 import type { Path } from "../base/path.ts";
 import { code, NamespaceHarness, ok } from "../testing/namespace-harness.ts";
 import { verifyStore } from "../testing/verify-store.ts";
-import { accessLevel } from "./feature-level.ts";
+import { accessLevel, customersLevel } from "./feature-level.ts";
+import type { Policy } from "./policy.ts";
 
 const at = (text: string): Path => text as Path;
 const token = (id: string, name: string, more = {}) => ({
@@ -16,6 +17,12 @@ const token = (id: string, name: string, more = {}) => ({
   hash: "0".repeat(64),
   madeBy: "anonymous",
   ...more,
+});
+const contentOf = ({ version, isOn, grants, credentials }: Policy) => ({
+  version,
+  isOn,
+  grants,
+  credentials: new Map(credentials),
 });
 const admin: Grant = { to: "root", right: "admin", path: at("/") };
 const reader: Grant = { to: "ann", right: "read", path: at(`/${"deep/".repeat(700)}end`) };
@@ -33,8 +40,9 @@ for (const kind of ["memory", "lmdb"] as const) {
     const { policy } = harness.namespace;
     assert.ok(policy.version > version);
     assert.deepEqual(policy.grants, [admin, { ...reader, right: "write" }]);
+    const before = contentOf(policy);
     await harness.crash();
-    assert.deepEqual(harness.namespace.policy, policy);
+    assert.deepEqual(contentOf(harness.namespace.policy), before);
     ok(harness.run("change-access", { removeCredentials: ["two"], revoke: [reader] }));
     assert.deepEqual(harness.namespace.policy.grants, [admin]);
     assert.deepEqual([...harness.namespace.policy.credentials.keys()], ["one"]);
@@ -54,7 +62,12 @@ test("a change is atomic, and cannot lock out every administrator", async () => 
   assert.equal(run({ isOn: true, grant: [admin], addCredentials: [limited] }), "invalid");
   const over = token("o", "root", { expiresMs: 1 });
   assert.equal(run({ isOn: true, grant: [admin], addCredentials: [over] }), "invalid");
-  assert.deepEqual(harness.namespace.policy, { version: 0, isOn: false, grants: [], credentials: new Map() });
+  assert.deepEqual(contentOf(harness.namespace.policy), {
+    version: 0,
+    isOn: false,
+    grants: [],
+    credentials: new Map(),
+  });
 
   ok(harness.run("change-access", { isOn: true, grant: [admin], addCredentials: [token("one", "root")] }));
   const { policy } = harness.namespace;
@@ -67,8 +80,46 @@ test("a change is atomic, and cannot lock out every administrator", async () => 
     assert.equal(run({ grant: [{ ...reader, to }] }), "invalid", to);
   for (const name of ["everyone", "group:admins"]) assert.equal(run({ addCredentials: [token("n", name)] }), "invalid");
   assert.equal(harness.namespace.policy, policy, "nothing of a refused change is there");
+  assert.deepEqual([policy.grants, [...policy.credentials.keys()]], [[admin], ["one"]]);
 
   ok(harness.run("change-access", { removeCredentials: ["one"], addCredentials: [token("two", "root")] }));
   ok(harness.run("change-access", { isOn: false, removeCredentials: ["two"] }));
+  await harness.close();
+});
+
+test("the higher limits on grants and mounts apply only from their feature level on", async () => {
+  const harness = await NamespaceHarness.open("memory");
+  ok(harness.run("set-feature-level", { level: customersLevel - 1 }));
+  const grants = (from: number, length: number) =>
+    Array.from({ length }, (_, i): Grant => ({ to: `u${from + i}`, right: "read", path: at(`/m/u${from + i}`) }));
+  const mount = (i: number) =>
+    harness.run("mount", { path: `/m${i}`, uri: `memory://m${i}`, options: {}, readOnly: false });
+  ok(harness.run("change-access", { grant: grants(0, 10_000) }));
+  for (let i = 0; i < 1000; i++) ok(mount(i));
+  const more = () => [code(harness.run("change-access", { grant: grants(10_000, 1) })), code(mount(1000))];
+  assert.deepEqual(more(), ["overloaded", "overloaded"]);
+  ok(harness.run("set-feature-level", { level: customersLevel }));
+  ok(harness.run("change-access", { grant: grants(10_000, 40_000) }));
+  ok(mount(1000));
+  assert.equal(code(harness.run("change-access", { grant: grants(50_000, 1) })), "overloaded");
+  await harness.close();
+});
+
+test("noted links survive a crash, until they are forgotten", async () => {
+  const harness = await NamespaceHarness.open("lmdb");
+  ok(harness.run("set-feature-level", { level: customersLevel }));
+  const links = [
+    { path: at("/a/one"), targets: [at("/b/one")] },
+    { path: reader.path, targets: [] },
+  ];
+  ok(harness.run("change-access", { noteLinks: links }));
+  await harness.namespace.flush();
+  await harness.crash();
+  assert.deepEqual([...harness.namespace.policy.index.links.values()], links);
+  ok(harness.run("change-access", { forgetLinks: ["/a/one"] }));
+  await harness.namespace.flush();
+  await harness.crash();
+  assert.deepEqual([...harness.namespace.policy.index.links.values()], links.slice(1));
+  assert.deepEqual(verifyStore(harness.store), []);
   await harness.close();
 });

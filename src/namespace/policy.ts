@@ -1,135 +1,106 @@
 /**
- * The access policy: whether access control is on, the grants, and the credentials. A policy is immutable and commands
- * replace it, so one comparison shows whether a cached decision is still valid.
+ * The access policy: whether access control is on, the grants, and the credentials. Each change makes a new `Policy`, so
+ * one comparison shows whether a cached decision is still valid. All of them read the same index, which is current.
  */
 
-import type { Grant, Limit } from "../base/auth/access.ts";
+import { getOrCreate } from "../base/maps.ts";
 import type { Path } from "../base/path.ts";
-import { credentialPrefix, grantPrefix, policyKey } from "./keys.ts";
+import { type AccessDelta, AccessIndex } from "./access-index.ts";
+import { grantName, type NotedLink, type StoredCredential, type StoredGrant } from "./access-rows.ts";
+import { credentialPrefix, grantPrefix, notedLinkPrefix, policyKey } from "./keys.ts";
 import type { RowTable } from "./row-table.ts";
 
-/** A credential. It stores a hash or an encrypted copy of the secret, never the plaintext. */
-export type StoredCredential = {
-  /** Shown wherever the credential is spoken of: of a token `hp_ID_SECRET`, or the access key id of an S3 client. */
-  readonly id: string;
-  readonly name: string;
-  readonly groups: readonly string[];
-  /** SHA-256 of the secret, hexadecimal. */
-  readonly hash?: string;
-  /** The secret itself, sealed: of keys that sign and are never sent. */
-  readonly sealed?: string;
-  readonly expiresMs?: number;
-  /** Restricts the credential to these permissions, whatever its name is granted. */
-  readonly within?: readonly Limit[];
-  /** For masters and workers of a cluster without certificates. */
-  readonly isPart?: boolean;
-  readonly madeMs: number;
-  /** Name of its creator. */
-  readonly madeBy: string;
-  /** Id of the token that created it, and with which it ends. */
-  readonly madeWith?: string;
-  /** Set if a user of this external issuer created it for itself. */
-  readonly issuer?: string;
-};
+type PolicyRow = { readonly version: number; readonly isOn: boolean };
 
-/** A grant with the fields that master/auth/stored-grants.ts adds. The state machine stores them without reading them. */
-export type StoredGrant = Grant & {
-  readonly spelled?: string;
-  readonly isLocal?: boolean;
-  /** It comes from `access.grants`, and is revoked when it leaves that setting. */
-  readonly isConfigured?: boolean;
-};
-
-export type Policy = {
+export class Policy {
   /** The state's version at the last change. It increases with each change. */
   readonly version: number;
   /** False: access control is off. */
   readonly isOn: boolean;
-  /** At most one for a name and path. */
-  readonly grants: readonly StoredGrant[];
-  readonly credentials: ReadonlyMap<string, StoredCredential>;
-};
+  readonly index: Omit<AccessIndex, "apply" | "setLink">;
 
-type PolicyRow = Pick<Policy, "version" | "isOn">;
+  constructor({ version, isOn }: PolicyRow, index = new AccessIndex({ version, grants: [], credentials: [] })) {
+    this.version = version;
+    this.isOn = isOn;
+    this.index = index;
+  }
+
+  /** Of all users, at most one for a name and path. To decide on a request, ask `index`. */
+  get grants(): readonly StoredGrant[] {
+    return this.index.allGrants();
+  }
+
+  get credentials(): ReadonlyMap<string, StoredCredential> {
+    return this.index.credentials;
+  }
+
+  /** Undefined if they are not known: there were too many, or the state was replaced. */
+  changesSince(earlier: Policy): AccessDelta[] | undefined {
+    return earlier.index === this.index ? this.index.changesSince(earlier.version) : undefined;
+  }
+}
 
 /** The policy beside its rows. */
 export class PolicyTable {
-  readonly #rows: RowTable;
-  readonly #grants = new Map<string, { readonly key: Buffer; readonly grant: Grant }>();
   current: Policy;
-  #grantedPaths: ReadonlySet<string> | undefined;
+  readonly #rows: RowTable;
+  readonly #index: AccessIndex;
+  /** Paths can be longer than keys, so these rows have the number of the change that made them. */
+  readonly #grantKeys = new Map<string, Buffer>();
+  readonly #linkKeys = new Map<string, Buffer>();
 
   constructor(rows: RowTable) {
     this.#rows = rows;
     const row = rows.get(policyKey);
-    const { version, isOn }: PolicyRow =
-      row === undefined ? { version: 0, isOn: false } : (JSON.parse(row.toString("utf8")) as PolicyRow);
-    for (const { key, value } of rows.list(grantPrefix, Number.POSITIVE_INFINITY)) {
-      const grant = JSON.parse(value.toString("utf8")) as Grant;
-      this.#grants.set(grantName(grant), { key, grant });
+    const header = row === undefined ? { version: 0, isOn: false } : (JSON.parse(row.toString("utf8")) as PolicyRow);
+    const read = <T>(prefix: Buffer): (readonly [Buffer, T])[] =>
+      rows.list(prefix, Number.POSITIVE_INFINITY).map(({ key, value }) => [key, JSON.parse(value.toString("utf8"))]);
+    const grants = read<StoredGrant>(grantPrefix);
+    for (const [key, grant] of grants) this.#grantKeys.set(grantName(grant), key);
+    this.#index = new AccessIndex({
+      version: header.version,
+      grants: grants.map(([, grant]) => grant),
+      credentials: read<StoredCredential>(credentialPrefix).map(([, credential]) => credential),
+    });
+    for (const [key, link] of read<NotedLink>(notedLinkPrefix)) {
+      this.#linkKeys.set(link.path, key);
+      this.#index.setLink(link.path, link);
     }
-    const credentials = rows
-      .list(credentialPrefix, Number.POSITIVE_INFINITY)
-      .map(({ value }) => JSON.parse(value.toString("utf8")) as StoredCredential);
-    this.current = {
-      version,
-      isOn,
-      grants: [...this.#grants.values()].map(({ grant }) => grant),
-      credentials: new Map(credentials.map((credential) => [credential.id, credential])),
-    };
+    this.current = new Policy(header, this.#index);
   }
 
-  /** Undefined while access control is off. */
-  get grantedPaths(): ReadonlySet<string> | undefined {
-    const { isOn, grants } = this.current;
-    return isOn ? (this.#grantedPaths ??= new Set(grants.map(({ path }) => path))) : undefined;
-  }
-
-  /** Replaces the current policy with `next`, and writes the rows that differ. */
-  replace(next: Policy): void {
-    const { credentials } = this.current;
-    for (const id of credentials.keys()) {
-      if (!next.credentials.has(id)) this.#rows.set(credentialKey(id), undefined);
-    }
-    for (const [id, credential] of next.credentials) {
-      if (credentials.get(id) !== credential) this.#rows.set(credentialKey(id), json(credential));
-    }
-    const names = new Set(next.grants.map(grantName));
-    for (const [name, { key }] of this.#grants) {
-      if (names.has(name)) continue;
-      this.#rows.set(key, undefined);
-      this.#grants.delete(name);
-    }
+  /** Writes only the rows that change. An undefined link is removed. */
+  apply(delta: AccessDelta, isOn: boolean, links: ReadonlyMap<Path, NotedLink | undefined>): void {
+    const { version } = delta;
     let number = 0;
-    for (const grant of next.grants) {
-      const name = grantName(grant);
-      const known = this.#grants.get(name);
-      if (known?.grant === grant) continue;
-      // Paths can be longer than keys: a grant has the number of the change that made it.
-      const key = known?.key ?? grantKey(next.version, number++);
-      this.#grants.set(name, { key, grant });
-      this.#rows.set(key, json(grant));
+    const store = (prefix: Buffer, keys: Map<string, Buffer>, name: string, value: object | undefined): void => {
+      const key = value ? getOrCreate(keys, name, () => numberedKey(prefix, version, number++)) : keys.get(name);
+      if (key !== undefined) this.#rows.set(key, value && json(value));
+      if (value === undefined) keys.delete(name);
+    };
+    for (const { before, after } of delta.credentials)
+      this.#rows.set(credentialKey((after ?? (before as StoredCredential)).id), after && json(after));
+    for (const { before, after } of delta.grants)
+      store(grantPrefix, this.#grantKeys, grantName(after ?? (before as StoredGrant)), after);
+    for (const [path, link] of links) {
+      store(notedLinkPrefix, this.#linkKeys, path, link);
+      this.#index.setLink(path, link);
     }
-    this.#rows.set(policyKey, json({ version: next.version, isOn: next.isOn } satisfies PolicyRow));
-    this.current = next;
-    this.#grantedPaths = undefined;
+    this.#rows.set(policyKey, json({ version, isOn } satisfies PolicyRow));
+    this.#index.apply(delta);
+    this.current = new Policy({ version, isOn }, this.#index);
   }
-}
-
-/** A grant's unique key. */
-export function grantName({ to, path }: { readonly to: string; readonly path: Path }): string {
-  return `${to}\0${path}`;
 }
 
 function credentialKey(id: string): Buffer {
   return Buffer.concat([credentialPrefix, Buffer.from(id)]);
 }
 
-function grantKey(version: number, number: number): Buffer {
-  const key = Buffer.alloc(grantPrefix.length + 12);
-  grantPrefix.copy(key);
-  key.writeUIntBE(version, grantPrefix.length, 6);
-  key.writeUIntBE(number, grantPrefix.length + 6, 6);
+function numberedKey(prefix: Buffer, version: number, number: number): Buffer {
+  const key = Buffer.alloc(prefix.length + 12);
+  prefix.copy(key);
+  key.writeUIntBE(version, prefix.length, 6);
+  key.writeUIntBE(number, prefix.length + 6, 6);
   return key;
 }
 

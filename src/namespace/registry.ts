@@ -1,10 +1,11 @@
 /**
- * Mounts and open intents, decoded and in memory beside their rows: few, and asked for by every change.
+ * Mounts and open intents, decoded and in memory beside their rows, because every change asks for them.
  */
 
 import type { ErrorDocument } from "../base/errors.ts";
 import type { FileVersionId, InodeId, MountId } from "../base/ids.ts";
 import { isWithin, type Path, parentPath, relativePath } from "../base/path.ts";
+import { PathMap } from "../base/path-index.ts";
 import type { Origin, WrittenContent } from "./command.ts";
 import { detachedPrefix, intentPrefix, mountPrefix, pastRootPrefix, rowKey } from "./keys.ts";
 import type { RowTable } from "./row-table.ts";
@@ -93,6 +94,10 @@ export class Registry {
   mountChanges = 0;
   readonly #rows: RowTable;
   readonly #mounts = new Map<number, MountRow>();
+  readonly #byPath = new PathMap<MountRow>();
+  readonly #byInode = new Map<number, MountRow>();
+  readonly #byRevisions = new Map<number, MountRow>();
+  #sorted: readonly MountRow[] | undefined;
   /** By inode, the oldest first. */
   readonly #pastRoots = new Map<number, PastRoot>();
   readonly #intents = new Map<number, Intent>();
@@ -102,8 +107,7 @@ export class Registry {
   constructor(rows: RowTable) {
     this.#rows = rows;
     for (const { value } of rows.list(mountPrefix, Number.POSITIVE_INFINITY)) {
-      const mount = JSON.parse(value.toString("utf8")) as MountRow;
-      this.#mounts.set(mount.id, mount);
+      this.#rememberMount(JSON.parse(value.toString("utf8")) as MountRow);
     }
     for (const { value } of rows.list(pastRootPrefix, Number.POSITIVE_INFINITY)) {
       const past = JSON.parse(value.toString("utf8")) as PastRoot;
@@ -118,9 +122,10 @@ export class Registry {
     return this.#mounts.size;
   }
 
-  /** In the order of their ids. */
-  mounts(): MountRow[] {
-    return [...this.#mounts.values()].sort((a, b) => a.id - b.id);
+  /** In the order of their ids. The same array until a mount changes. */
+  mounts(): readonly MountRow[] {
+    this.#sorted ??= [...this.#mounts.values()].sort((a, b) => a.id - b.id);
+    return this.#sorted;
   }
 
   mount(id: number): MountRow | undefined {
@@ -128,40 +133,59 @@ export class Registry {
   }
 
   mountAt(path: Path): MountRow | undefined {
-    for (const mount of this.#mounts.values()) if (mount.path === path) return mount;
-    return undefined;
+    return this.#byPath.get(path);
   }
 
   /** The innermost mount that holds `path`, which need not exist. */
   mountHolding(path: Path): MountRow | undefined {
-    let best: MountRow | undefined;
-    for (const mount of this.#mounts.values()) {
-      if (isWithin(path, mount.path) && (best === undefined || mount.path.length > best.path.length)) best = mount;
+    for (let at: Path | undefined = path; at !== undefined && this.#byPath.size > 0; at = parentPath(at)) {
+      const mount = this.#byPath.get(at);
+      if (mount !== undefined) return mount;
     }
-    return best;
+    return undefined;
   }
 
   /** A mount at or below `path`: such a directory can be neither moved nor removed. */
   mountWithin(path: Path): MountRow | undefined {
-    let first: MountRow | undefined;
-    for (const mount of this.#mounts.values()) {
-      if (isWithin(mount.path, path) && (first === undefined || mount.id < first.id)) first = mount;
-    }
-    return first;
+    return this.mountsWithin(path)[0];
+  }
+
+  /** The mounts at or below `path`, in the order of their ids. */
+  mountsWithin(path: Path): MountRow[] {
+    return this.#byPath.within(path).sort((a, b) => a.id - b.id);
   }
 
   /** Adds or replaces a mount. */
   setMount(mount: MountRow): void {
     this.mountChanges++;
-    this.#mounts.set(mount.id, mount);
+    this.#forgetMount(mount.id);
+    this.#rememberMount(mount);
     this.#rows.set(rowKey(mountPrefix, mount.id), Buffer.from(JSON.stringify(mount)));
   }
 
   removeMount(id: MountId): void {
     for (const past of this.pastRootsOf(id)) this.leavePastRoot(past);
     this.mountChanges++;
-    this.#mounts.delete(id);
+    this.#forgetMount(id);
     this.#rows.set(rowKey(mountPrefix, id), undefined);
+  }
+
+  #rememberMount(mount: MountRow): void {
+    this.#sorted = undefined;
+    this.#mounts.set(mount.id, mount);
+    this.#byPath.set(mount.path, mount);
+    this.#byInode.set(mount.inodeId, mount);
+    if (mount.revisionsId !== undefined) this.#byRevisions.set(mount.revisionsId, mount);
+  }
+
+  #forgetMount(id: MountId): void {
+    const mount = this.#mounts.get(id);
+    if (mount === undefined) return;
+    this.#sorted = undefined;
+    this.#mounts.delete(id);
+    this.#byPath.set(mount.path, undefined);
+    this.#byInode.delete(mount.inodeId);
+    if (mount.revisionsId !== undefined) this.#byRevisions.delete(mount.revisionsId);
   }
 
   pastRoot(inodeId: number): PastRoot | undefined {
@@ -192,17 +216,13 @@ export class Registry {
 
   /** The id under which a directory's revisions are stored. */
   revisionsId(directoryId: InodeId): InodeId {
-    const mountId = this.#pastRoots.get(directoryId)?.mountId;
-    for (const mount of this.#mounts.values()) {
-      if (mount.inodeId === directoryId || mount.id === mountId) return mount.revisionsId ?? directoryId;
-    }
-    return directoryId;
+    const mount = this.#byInode.get(directoryId) ?? this.#mounts.get(this.#pastRoots.get(directoryId)?.mountId ?? 0);
+    return mount?.revisionsId ?? directoryId;
   }
 
   /** The directory whose revisions are stored under this id. */
   directoryOfRevisions(revisionsId: number): number {
-    for (const mount of this.#mounts.values()) if (mount.revisionsId === revisionsId) return mount.inodeId;
-    return revisionsId;
+    return this.#byRevisions.get(revisionsId)?.inodeId ?? revisionsId;
   }
 
   get intentCount(): number {

@@ -1,6 +1,7 @@
 /** Wire schemas of access control: identities, grants, tokens and keys. base/auth/access.ts defines the types. */
 
 import { type Credential, type Grant, type Identification, type Limit, rights } from "../base/auth/access.ts";
+import type { Path } from "../base/path.ts";
 import { Count, oneOf, PathSchema, type Static, TimeMs, Type } from "../base/schema.ts";
 
 const RightSchema = oneOf(...rights);
@@ -19,6 +20,8 @@ const CallerSchema = Type.Object({
   groups: Names,
   isPart: Type.Boolean(),
   within: Type.Optional(Limits),
+  /** Since 0.14.0. */
+  hidden: Type.Optional(Type.Unsafe<readonly Path[]>(Type.Array(PathSchema))),
 });
 
 /** A credential to identify; empty means the sender's own. Gateways forward their clients' credentials. */
@@ -27,6 +30,9 @@ export const CredentialSchema = Type.Unsafe<Credential>(
     isNobody: Type.Optional(Type.Boolean()),
     token: Type.Optional(Type.String({ maxLength: 16_384 })),
     accessKeyId: Type.Optional(CredentialIdText),
+    /** Since 0.14.0, like the following. */
+    hidesLinks: Type.Optional(Type.Boolean()),
+    isAfterLookup: Type.Optional(Type.Boolean()),
   }),
 );
 

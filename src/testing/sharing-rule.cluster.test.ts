@@ -146,6 +146,47 @@ test("a grant separates files and their commits, and every worker keeps both wit
   assert.deepEqual(await stage.findings("wrong-bytes"), []);
 });
 
+test("a new reader separates nothing and keeps no later file apart, but a new writer separates", async (context) => {
+  const { cluster, node, accessOn, load, idOf, fetchedBytes } = await start(context);
+  const [v1, v2, v3] = ["/models/a/v1/w.bin", "/models/a/v2/w.bin", "/models/a/v3/w.bin"];
+  const issue = (right: "read" | "write") =>
+    node.call(methods.changeAccess, {
+      addCredentials: [
+        { id: right, name: "a", hash: digestHex("sha256", "s"), within: [{ right, path: "/models/a/v1" as Path }] },
+      ],
+    });
+  await accessOn();
+  for (const path of [v1, v2]) cluster.put(path, weights, { digest });
+  for (const path of [v1, v2]) await load(path);
+  await issue("read");
+  await node.call(methods.changeAccess, { grant: [{ to: "b", right: "read", path: "/models/a/v1" }] });
+  cluster.put(v3, weights, { digest });
+  for (const path of [v1, v2, v3]) await load(path);
+  assert.deepEqual([idOf(v1), idOf(v3), fetchedBytes()], [idOf(v2), idOf(v2), weights.length]);
+  await issue("write");
+  await cluster.until("the writer's file is apart", () => idOf(v1) !== idOf(v2));
+  assert.equal(idOf(v2), idOf(v3));
+});
+
+test("a file with other readers takes no content, unless their token has expired", async (context) => {
+  const { cluster, node, accessOn, load, idOf } = await start(context);
+  const [v1, v2, v3] = ["/models/a/v1/w.bin", "/models/a/v2/w.bin", "/models/a/v3/w.bin"];
+  const token = (id: string) => ({
+    ...{ id, name: "a", hash: digestHex("sha256", "s") },
+    within: [{ right: "read" as const, path: `/models/a/${id}` as Path }],
+  });
+  await accessOn();
+  const expiresMs = Date.now() + 200;
+  await node.call(methods.changeAccess, { addCredentials: [token("v2"), { ...token("v3"), expiresMs }] });
+  await cluster.until("it has expired", () => Date.now() > expiresMs);
+  for (const path of [v1, v2, v3]) {
+    cluster.put(path, weights, { digest });
+    await load(path);
+  }
+  assert.notEqual(idOf(v2), idOf(v1));
+  assert.equal(idOf(v3), idOf(v1));
+});
+
 test("a rename into another team's directory separates a file, and one within the team does not", async (context) => {
   const { cluster, client, accessOn, load, idOf, reads } = await start(context);
   await accessOn();

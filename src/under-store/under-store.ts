@@ -359,6 +359,9 @@ export interface UnderStore {
   /** For a store with links: the names in a directory that the guard refuses. Cheaper than `list`. */
   refusedLinks?(directoryKey: string): Promise<string[]>;
 
+  /** For a store with links: whether a key is a link, or lies behind one. Throws `not-found`, or the guard's refusal. */
+  isBehindLink?(key: string): Promise<boolean>;
+
   /** For a store with links: the path of a key on this machine. */
   localPath?(key: string): string;
 
@@ -484,4 +487,4 @@ export function pageLimit(limit = listPageMax): number {
 }
 
 /** Files may share cached bytes only if their `scopes` are equal. `tag` changes whenever a scope may have. */
-export type SharingScopes = { readonly scopes: string[]; readonly tag: string };
+export type SharingScopes = { readonly scopes: string[]; readonly tag: string; readonly writerScopes?: string[] };

@@ -1,7 +1,7 @@
 /**
  * Callers, grants and permission checks. Each gateway authenticates in its own way (token, signature, certificate), and
  * all check here whether the caller has a right on a path. Grants are additive: nothing revokes a right further down
- * the tree, so each grant can be understood by itself. Pure.
+ * the tree, so each grant can be understood by itself. Only a link can be hidden from a scoped token. Pure.
  */
 
 import { isWithin, type Path, rootPath } from "../path.ts";
@@ -32,6 +32,11 @@ export type Caller = {
   readonly isPart: boolean;
   /** The token's scope, which can be narrower than its owner's grants. Absent: unrestricted. */
   readonly within?: readonly Limit[];
+  /**
+   * The known symbolic links of `file://` stores that lead out of the token's scope. It can neither see nor read them.
+   * Present, even if empty, for every token that can have such links: any lookup may find another.
+   */
+  readonly hidden?: readonly Path[];
 };
 
 export const anonymousCaller: Caller = { name: "anonymous", groups: [], isPart: false };
@@ -43,6 +48,10 @@ export type Credential = {
   /** A token of this cluster (`hp_…`), or a JWT of a trusted issuer. */
   readonly token?: string;
   readonly accessKeyId?: string;
+  /** The sender enforces `Caller.hidden`. */
+  readonly hidesLinks?: boolean;
+  /** The reply must have the links that earlier requests have found, so no lagging master may give it. */
+  readonly isAfterLookup?: boolean;
 };
 
 /** A trusted external issuer of tokens (JWT). */
@@ -91,6 +100,7 @@ export function contains(right: Right, wanted: Right): boolean {
 
 export function mayDo(caller: Caller, right: Right, path: Path, grants: readonly Grant[]): boolean {
   if (caller.isPart) return true;
+  if (!contains(right, "write") && isHidden(caller, path)) return false;
   const covers = (grant: Limit): boolean => contains(grant.right, right) && isWithin(path, grant.path);
   return grants.some((grant) => isFor(grant, caller) && covers(grant)) && (caller.within?.some(covers) ?? true);
 }
@@ -107,6 +117,7 @@ export function reachOf(caller: Caller, right: Right, grants: readonly Grant[]):
 /** Whether listings show the path: the caller may read it or something below it. */
 export function maySee(caller: Caller, path: Path, grants: readonly Grant[]): boolean {
   if (caller.isPart || mayDo(caller, "read", path, grants)) return true;
+  if (isHidden(caller, path)) return false;
   return grants.some((grant) => {
     if (!isFor(grant, caller)) return false;
     // The intersection of a grant and a token scope is the deeper of the two paths.
@@ -118,6 +129,21 @@ export function maySee(caller: Caller, path: Path, grants: readonly Grant[]): bo
 export function isFor({ to }: Pick<Grant, "to">, { name, groups }: Pick<Caller, "name" | "groups">): boolean {
   // Caller names are untrusted and must not match a group.
   return to.startsWith("group:") ? groups.includes(to.slice("group:".length)) : to === "everyone" || to === name;
+}
+
+/** The grantees whose grants may be for this caller. */
+export function granteesOf({ name, groups }: Pick<Caller, "name" | "groups">): string[] {
+  return ["everyone", name, ...groups.map((group) => `group:${group}`)];
+}
+
+/** Whether the path is, or lies behind, a link that the caller may not follow. */
+function isHidden({ hidden }: Caller, path: Path): boolean {
+  return hidden?.some((link) => isWithin(path, link)) === true;
+}
+
+/** A link at or below the path that the caller may not follow. */
+export function hiddenWithin({ hidden }: Caller, path: Path): Path | undefined {
+  return hidden?.find((link) => isWithin(link, path));
 }
 
 /** Names appear in lists and logs, so they have no spaces or control characters, and cannot look like a group. */

@@ -2,15 +2,17 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Path } from "../path.ts";
 import type { Grant, Right } from "./access.ts";
-import { Audiences, formatAudience, type ScopedToken } from "./audiences.ts";
+import { Audiences, type ScopedToken } from "./audiences.ts";
 
 function areEqual(grants: string, ...tokens: ScopedToken[]): boolean {
   const parsed = grants.split(", ").map((text) => text.split(" "));
-  const audiences = new Audiences(
-    parsed.map(([to, right, path]) => ({ to, right, path }) as Grant),
-    tokens,
-  );
-  return formatAudience(audiences.of("/m/x/f" as Path)) === formatAudience(audiences.of("/m/y/f" as Path));
+  const audiences = new Audiences(({ id }) => (id === "expired" ? 5 : 6));
+  for (const [to, right, path] of parsed) audiences.changeGrant("add", { to, right, path } as Grant);
+  for (const each of tokens) audiences.changeToken("add", each);
+  const [x, y] = [audiences.of("/m/x/f" as Path, 5), audiences.of("/m/y/f" as Path, 5)];
+  const hasEqualText = (["readers", "writers"] as const).every((role) => x.format(role) === y.format(role));
+  assert.deepEqual([x.hasUsersOf(y), y.hasUsersOf(x)], [hasEqualText, hasEqualText]);
+  return hasEqualText;
 }
 
 const token = (name: string, madeBy: string, right: Right): ScopedToken => ({
@@ -37,10 +39,11 @@ test("one more reader or writer is another audience", () => {
     assert.ok(!areEqual(grants), grants);
 });
 
-test("a scoped token divides an audience, unless a reader or an outsider has made it", () => {
+test("a scoped token divides an audience, unless it has expired, or a reader or an outsider has made it", () => {
   const grants = "a write /m, b read /m";
   assert.ok(!areEqual(grants, token("a", "a", "write")));
   assert.ok(!areEqual(grants, token("b", "admin", "read")));
+  assert.ok(areEqual(grants, { ...token("a", "a", "write"), id: "expired" }));
   assert.ok(areEqual(grants, token("b", "b", "write")));
   assert.ok(areEqual(grants, token("c", "admin", "write")));
 });

@@ -25,15 +25,14 @@ export function expiryOf(lineage: readonly Descendant[]): number {
 /** All credentials that were created with `ids`, directly or indirectly, except the subtrees that `isSpared` selects. */
 export function descendantsOf<T extends Descendant>(
   ids: readonly string[],
-  all: Iterable<T>,
+  childrenOf: (id: string) => Iterable<T>,
   isSpared: (credential: T) => boolean = () => false,
 ): T[] {
-  const children = Map.groupBy(all, ({ madeWith }) => madeWith);
   const ended = new Set(ids);
   const found: T[] = [];
   // A set's iterator also visits the ids that are added meanwhile.
   for (const id of ended) {
-    for (const child of children.get(id) ?? []) {
+    for (const child of childrenOf(id)) {
       if (ended.has(child.id) || isSpared(child)) continue;
       ended.add(child.id);
       found.push(child);

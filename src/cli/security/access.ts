@@ -41,7 +41,8 @@ export function addAccess({ program, signal }: Commands): void {
     .argument("<path>", "Path to grant it on")
     .run(signal, async (context, _flags, who: string, given: string, at: string) => {
       const grant = { to: who, right: parseRight(given), path: parsePath(at) };
-      await context.client().permissions.change({ grant: [grant] }, { signal });
+      const onWarning = (message: string): void => context.output.note(`warning: ${message}`);
+      await context.client().permissions.change({ grant: [grant] }, { signal, onWarning });
       context.output.message(grant, `${who} may ${grant.right} ${grant.path}`);
     });
   leaf(access, "revoke", "Revoke a grant", "headpond access revoke group:research /models")

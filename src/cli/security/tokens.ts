@@ -86,7 +86,9 @@ export function addTokens({ program, signal }: Commands): void {
       const removed = ids.map((text) => /^hp_([^_]+)_/.exec(text)?.[1] ?? text);
       const { permissions } = context.client();
       const keepCreated = flags["keepCreated"] === true;
-      const created = keepCreated ? [] : descendantsOf(removed, (await permissions.state({ signal })).credentials);
+      const credentials = keepCreated ? [] : (await permissions.state({ signal })).credentials;
+      const children = Map.groupBy(credentials, ({ madeWith }) => madeWith);
+      const created = descendantsOf(removed, (id) => children.get(id) ?? []);
       await permissions.change({ removeCredentials: removed, keepCreated }, { signal });
       // This fails if the caller has revoked its own token, in which case none was kept.
       const left = created.length === 0 ? undefined : await permissions.state({ signal }).catch(() => undefined);

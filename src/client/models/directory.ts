@@ -62,6 +62,8 @@ const retryMs = 100;
 export class ModelDirectories {
   readonly #parts: DirectoryParts;
   readonly #call: CallOptions;
+  /** The last one that the user has got. */
+  #warning: string | undefined;
 
   constructor(parts: DirectoryParts) {
     this.#parts = parts;
@@ -82,6 +84,10 @@ export class ModelDirectories {
     if (upload === "unfinished") throw unfinishedUpload(path);
     const models = upload === "finished" ? await list() : listed;
     const model = theModel(models, path);
+    if (model?.warning !== undefined && model.warning !== this.#warning) {
+      this.#warning = model.warning;
+      this.#parts.onNote?.(`warning: ${model.warning}`);
+    }
     if (model !== undefined) return model;
     if (models[0] !== undefined) throw ambiguous(models, path);
     throw new HeadpondError("not-found", `${path} is not a model: it has no weight files, or is a part of one`);

@@ -188,7 +188,8 @@ export class HubRepositories {
     if (!candidates.some(mayRead)) throw hidden();
     try {
       const commit = await this.#commit(repository, revision);
-      if (mayRead(commit.directory)) return commit;
+      // A commit names every file, so none can be left out.
+      if (mayRead(commit.directory)) return await identity.requireWhole(commit.directory).then(() => commit);
     } catch (error) {
       if (!(error instanceof HubError)) throw error;
       // An error such as a missing revision would reveal that the repository exists.

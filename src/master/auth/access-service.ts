@@ -4,24 +4,26 @@
  * and end with it.
  */
 
-import { anonymousCaller, type Caller, contains, type Limit } from "../../base/auth/access.ts";
+import { anonymousCaller, type Caller, contains, type Limit, reachOf } from "../../base/auth/access.ts";
 import { descendantsOf, expiryOf, generationsMax, lineageOf } from "../../base/auth/lineage.ts";
 import type { DeclaredSource } from "../../base/declared-state.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { isWithin, parsePath, rootPath } from "../../base/path.ts";
+import { lostLinksWarning } from "../../base/symlinks.ts";
 import type { SecretKeys } from "../../io/crypto/seal.ts";
-import type { ChangeAccess, NamedCredential } from "../../namespace/command.ts";
-import { grantName, type StoredCredential } from "../../namespace/policy.ts";
+import { grantName, type StoredCredential } from "../../namespace/access-rows.ts";
+import { type ChangeAccess, type NamedCredential } from "../../namespace/command.ts";
 import type { CredentialInfo, NewCredential } from "../../rpc/access-schemas.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";
+import type { LinkReview } from "../sync/link-review.ts";
 import { type Access, accessKeyContext, type Requester } from "./access.ts";
 import { type ConfiguredAccess, changeToConfigured, refuseConfigured, restrictionsOf } from "./configured-access.ts";
-import { grantsLeftBy, storedGrant, storedGrantee } from "./stored-grants.ts";
+import { decodeGrant, grantsLeftBy, storedGrant, storedGrantee } from "./stored-grants.ts";
 import type { WorkerOwners } from "./worker-owners.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
@@ -34,6 +36,7 @@ export type AccessServiceDependencies = {
   readonly access: Access;
   readonly leadership: Leadership;
   readonly owners: Pick<WorkerOwners, "unauthenticated" | "older">;
+  readonly links: Pick<LinkReview, "beforeScopes" | "lostWithin">;
   readonly secrets: Pick<SecretKeys, "seal">;
   readonly configured?: ConfiguredAccess | undefined;
   readonly declared?: DeclaredSource | undefined;
@@ -43,17 +46,20 @@ export class AccessService {
   readonly #deps: AccessServiceDependencies;
   /** A command is derived from the current policy, so changes run one at a time. */
   readonly #changing = new Mutex();
+  /** The last policy and declarations that were found to match. */
+  #matching: readonly unknown[] = [];
 
   constructor(dependencies: AccessServiceDependencies) {
     this.#deps = dependencies;
   }
 
   identify(request: Request<"identify">, context: RequestContext): Reply<"identify"> | Promise<Reply<"identify">> {
-    const { access } = this.#deps;
+    const { access, leadership } = this.#deps;
     const learnt = access.policy.isOn ? access.learn(request.token) : undefined;
-    return learnt === undefined
+    const before = learnt ?? (request.isAfterLookup === true ? leadership.barrier({}) : undefined);
+    return before === undefined
       ? access.identify(request, context)
-      : learnt.then(() => access.identify(request, context));
+      : before.then(() => access.identify(request, context));
   }
 
   mayRead(context: RequestContext, path: string): boolean {
@@ -63,45 +69,72 @@ export class AccessService {
 
   state(context: RequestContext): Reply<"access"> {
     const { access } = this.#deps;
-    const { isOn, version, grants, credentials } = access.policy;
+    const { policy } = access;
+    const { isOn, version, index, credentials } = policy;
     const requester = isOn ? access.requesterOf(context) : undefined;
-    const shown = [...credentials.values()].filter(
-      (credential) => requester === undefined || mayManage(requester, credential),
+    const limited = requester?.may("admin", rootPath) === false ? requester : undefined;
+    const shown = [...(limited ? index.credentialsOf(limited.caller.name) : credentials.values())].filter(
+      (credential) => limited === undefined || mayManage(limited, credential),
     );
+    const grants =
+      limited &&
+      index.sorted([
+        ...limited.grants.map(storedGrant),
+        ...reachOf(limited.caller, "admin", limited.grants).flatMap((path) => index.grantsByPath.within(path)),
+      ]);
     return {
       isOn,
       version,
-      grants: grants.filter(
-        (grant) => requester === undefined || requester.may("admin", grant.path) || requester.grants.includes(grant),
-      ),
+      grants: (grants ?? policy.grants).map(decodeGrant),
       credentials: shown.map((credential) => infoOf(credential, credentials, access.usedMs(credential.id))),
     };
   }
 
-  change(request: Request<"changeAccess">, context: RequestContext): Promise<Reply<"changeAccess">> {
-    const { access, leadership } = this.#deps;
-    return this.#changing.run(async () => {
-      const requester = access.policy.isOn ? access.requesterOf(context) : undefined;
-      if (requester !== undefined) this.#check(request, requester);
+  async change(request: Request<"changeAccess">, context: RequestContext): Promise<Reply<"changeAccess">> {
+    const { access, links } = this.#deps;
+    const admit = (): Requester | undefined => {
+      const asking = access.policy.isOn ? access.requesterOf(context) : undefined;
+      if (asking !== undefined) this.#check(request, asking);
       else if (request.isOn === true) this.#checkWorkers();
-      const command = this.#commandOf(request, requester);
-      const { version } = await leadership.proposer.propose(command);
-      await access.refresh();
-      return { version };
-    });
+      return asking;
+    };
+    const scopes = (request.addCredentials ?? [])
+      .flatMap(({ within = [] }) => within)
+      .flatMap(({ right, path }) => (contains(right, "write") ? parsePath(path) : []));
+    if (scopes.length > 0) admit();
+    const { version, requester } = await links.beforeScopes(scopes, context.signal, () =>
+      this.#changing.run(async () => {
+        const asking = admit();
+        return { version: await this.#propose(this.#commandOf(request, asking)), requester: asking };
+      }),
+    );
+    const lost = await links.lostWithin((request.grant ?? []).map(({ path }) => parsePath(path)));
+    const warning = lostLinksWarning(lost.filter((path) => requester?.may("admin", path) !== false));
+    return { version, ...defined({ warning }) };
+  }
+
+  /** Returns the new version. */
+  async #propose(command: ChangeAccess): Promise<number> {
+    const { access, leadership } = this.#deps;
+    const { version } = await leadership.proposer.propose(command);
+    await access.refresh();
+    return version;
   }
 
   /** Makes the stored policy match the settings. For a leader that has caught up. */
   applyConfigured(): Promise<void> {
     const { access, leadership, configured } = this.#deps;
     return this.#changing.run(async () => {
-      const change =
-        configured === undefined ? undefined : changeToConfigured(access.storedPolicy, configured, this.#deps.declared);
-      if (change === undefined) return;
-      const apply = async (part: typeof change): Promise<void> => {
-        await leadership.proposer.propose({ kind: "change-access", ...part, timeMs: leadership.proposer.nowMs() });
-        await access.refresh();
-      };
+      const { declared } = this.#deps;
+      const inputs = [access.storedPolicy, declared?.current];
+      if (configured === undefined || inputs.every((input, at) => input === this.#matching[at])) return;
+      const change = changeToConfigured(access.storedPolicy, configured, declared);
+      if (change === undefined) {
+        this.#matching = inputs;
+        return;
+      }
+      const apply = (part: typeof change): Promise<number> =>
+        this.#propose({ kind: "change-access", ...part, timeMs: leadership.proposer.nowMs() });
       await apply(change).catch(async (error: unknown) => {
         // A change is refused as a whole, for example if it removes the last administrator.
         const restrictions = restrictionsOf(change, access.storedPolicy);
@@ -150,7 +183,8 @@ export class AccessService {
   ): { readonly ended: readonly string[]; readonly kept: readonly StoredCredential[] } {
     const presented = requester?.may("admin", rootPath) === true ? requester.source.credentialId : undefined;
     const kept: StoredCredential[] = [];
-    const ended = descendantsOf(removeCredentials, this.#deps.access.policy.credentials.values(), (child) => {
+    const childrenOf = (id: string) => this.#deps.access.policy.index.childrenOf(id);
+    const ended = descendantsOf(removeCredentials, childrenOf, (child) => {
       const isKept = keepCreated === true || child.id === presented;
       if (isKept) kept.push(child);
       return isKept;

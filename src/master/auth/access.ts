@@ -8,8 +8,8 @@ import {
   type Caller,
   type Credential,
   type Grant,
+  hiddenWithin,
   type Identification,
-  isFor,
   mayDo,
   maySee,
   type Right,
@@ -20,6 +20,7 @@ import { hasOwnNames, type TokenOwner } from "../../base/auth/issuers.ts";
 import { expiryOf, lineageOf } from "../../base/auth/lineage.ts";
 import { teamOf } from "../../base/auth/quotas.ts";
 import type { Visibility } from "../../base/auth/redaction.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { isWithin, parsePath, rootPath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -27,7 +28,8 @@ import type { SecretKeys } from "../../io/crypto/seal.ts";
 import { digestHex, equalSecrets } from "../../io/hash/hash.ts";
 import type { TokenIssuers } from "../../io/http/token-issuers.ts";
 import type { Logger } from "../../io/logger.ts";
-import type { Policy, StoredCredential } from "../../namespace/policy.ts";
+import type { StoredCredential } from "../../namespace/access-rows.ts";
+import type { Policy } from "../../namespace/policy.ts";
 import type { AccessUpdates } from "../../rpc/access-updates.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import {
@@ -39,9 +41,10 @@ import {
   type TicketTerms,
   ticketMs,
 } from "../../rpc/tickets.ts";
+import { hiddenLinksOf } from "../state/hidden-links.ts";
 import { type AccessMemory, EnforcedPolicy } from "./enforced-policy.ts";
 import { credentialBasis, grantBasis, Revocations } from "./revocations.ts";
-import { localGrantees } from "./stored-grants.ts";
+import { grantsFor, isLocalGrantee } from "./stored-grants.ts";
 
 /** The stored token or key that a caller presented, and the external issuer that vouches for its name. */
 type CallerSource = { readonly credentialId?: string; readonly issuer?: string | undefined };
@@ -64,21 +67,27 @@ export class Requester {
     this.source = source;
     this.policy = policy;
     this.expiresMs = expiresMs;
-    this.grants = policy.grants.filter((grant) => isFor(grant, caller) && isInScope(grant, caller));
+    this.grants = grantsFor(caller, policy).filter((grant) => isInScope(grant, caller));
+    const hasHidden = hiddenWithin(caller, rootPath) !== undefined;
     const prefixes = (right: Right): string[] =>
-      reachOf(caller, right, this.grants).map((path) => (path === rootPath ? "/" : `${path}/`));
+      (hasHidden ? [] : reachOf(caller, right, this.grants)).map((path) => (path === rootPath ? "/" : `${path}/`));
     this.#prefixes = {
       read: prefixes("read"),
       load: prefixes("load"),
       write: prefixes("write"),
       admin: prefixes("admin"),
     };
-    this.seesAll = mayDo(caller, "read", rootPath, this.grants);
+    this.seesAll = !hasHidden && mayDo(caller, "read", rootPath, this.grants);
   }
 
   /** `path` is unparsed. Throws `invalid` if it is malformed. */
   may(right: Right, path: string): boolean {
     return this.#isBelow(right, path) || mayDo(this.caller, right, parsePath(path), this.grants);
+  }
+
+  /** For requests that take a tree as a whole: a link at or below the path that the caller may not follow. */
+  hiddenWithin(path: string): string | undefined {
+    return this.caller.hidden && hiddenWithin(this.caller, parsePath(path));
   }
 
   /** Whether listings show the path to the caller. */
@@ -158,7 +167,6 @@ export class Access {
   readonly #watchers = new Set<() => void>();
   /** The policy up to which revocations were noted. */
   #noted: Policy;
-  #local: { readonly policy: Policy; readonly grantees: ReadonlySet<string> } | undefined;
 
   constructor(dependencies: AccessDependencies) {
     this.#deps = dependencies;
@@ -241,7 +249,14 @@ export class Access {
   }
 
   /** Only cluster nodes may look up access keys. Any holder of a token may look that token up. */
-  identify({ isNobody, token, accessKeyId }: Credential, context: RequestContext): Identification {
+  identify(credential: Credential, context: RequestContext): Identification {
+    const identity = this.#identify(credential, context);
+    const link = credential.hidesLinks === true ? undefined : hiddenWithin(identity.caller, rootPath);
+    if (link === undefined || !this.isNode(context)) return identity;
+    throw new HeadpondError("unsupported", "this worker's release cannot hide symbolic links from a token: update it");
+  }
+
+  #identify({ isNobody, token, accessKeyId }: Credential, context: RequestContext): Identification {
     this.#requireCurrent();
     if (!this.policy.isOn || isNobody === true)
       return this.#identification(new Requester(anonymousCaller, this.policy));
@@ -355,10 +370,7 @@ export class Access {
 
   /** Local users and groups take precedence over an issuer whose names look like theirs. */
   #byIssuer({ name, groups, expiresMs, issuer }: TokenOwner): Requester {
-    const policy = this.storedPolicy;
-    if (this.#local?.policy !== policy) this.#local = { policy, grantees: localGrantees(policy) };
-    const { grantees } = this.#local;
-    const isLocal = (grantee: string): boolean => !hasOwnNames(issuer) && grantees.has(grantee);
+    const isLocal = (grantee: string): boolean => !hasOwnNames(issuer) && isLocalGrantee(grantee, this.storedPolicy);
     if (isLocal(name)) {
       throw new HeadpondError(
         "unauthenticated",
@@ -389,8 +401,10 @@ export class Access {
     if (this.#isExpired(expiresMs)) {
       throw new HeadpondError("unauthenticated", `${id} of ${name} expired at ${new Date(expiresMs).toISOString()}`);
     }
-    this.#usedMs.set(id, this.#deps.clock.wallMs());
-    return new Requester(callerOf(credential), this.policy, expiresMs, { credentialId: id, issuer });
+    const nowMs = this.#deps.clock.wallMs();
+    this.#usedMs.set(id, nowMs);
+    const caller = { ...callerOf(credential), ...defined({ hidden: hiddenLinksOf(lineage, this.policy, nowMs) }) };
+    return new Requester(caller, this.policy, expiresMs, { credentialId: id, issuer });
   }
 
   /** Whether the caller's credential has expired. */

@@ -12,6 +12,7 @@ import type { RpcClient } from "../../rpc/client.ts";
 import { type MasterMethods, masterService } from "../../rpc/master-service.ts";
 import type { AnyMethod, ItemOf, Method, StreamMethod } from "../../rpc/method.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
+import { policyOf } from "../../testing/fixtures/access-policy.ts";
 import { FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { Access, Requester } from "./access.ts";
@@ -229,7 +230,7 @@ test("a watcher receives only visible changes, and none after its grant is revok
 });
 
 test("a watcher that may see none of the changes still gets the log's position", () => {
-  const requester = new Requester(anonymousCaller, { version: 1, isOn: true, grants: [], credentials: new Map() });
+  const requester = new Requester(anonymousCaller, policyOf({ version: 1, isOn: true }));
   const view = rules.watch.view?.(requester, { path: "/" });
   const event = { kind: "created", path: "/secret", index: 1, timeMs: 0, inodeId: 1 } as const;
   const events = Array.from({ length: 7 }, () => event) as unknown as Item["events"];
@@ -254,7 +255,7 @@ test("a watcher receives nothing after its token has expired", async () => {
     madeBy: "root",
   };
   const grants = [{ to: "ann", right: "read", path: rootPath } as const];
-  const policy = { version: 1, isOn: true, grants, credentials: new Map([["ann", ann]]) };
+  const policy = policyOf({ version: 1, isOn: true }, grants, [ann]);
   const access = new Access({
     namespace: { policy },
     secrets: new SecretKeys(),

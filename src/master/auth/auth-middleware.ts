@@ -46,10 +46,15 @@ class Guard {
     const { access } = this.#deps;
     const answer = (request: unknown, context: RequestContext, requester: Requester): unknown => {
       const { asks, ticketed } = rule;
-      const view = requester.seesAll ? undefined : rule.view?.(requester, request);
-      if (view === undefined && ticketed === undefined) return handler(request, context);
+      const viewOf = (asking: Requester) => (asking.seesAll ? undefined : rule.view?.(asking, request));
+      const view = viewOf(requester);
+      // The handler may find a link that the token may not follow. A change that was made must not be reported as failed.
+      const mayFindLinks = requester.caller.hidden !== undefined && rule.audit !== "change";
+      if (view === undefined && ticketed === undefined && !mayFindLinks) return handler(request, context);
       const finish = (reply: unknown): unknown => {
-        const shown = view === undefined ? reply : view.show(reply);
+        const isOutdated = mayFindLinks && access.policy.isOn && access.policy !== requester.policy;
+        const current = isOutdated ? viewOf(this.#admitNow(rule, request, context)) : view;
+        const shown = current === undefined ? reply : current.show(reply);
         return ticketed === undefined
           ? shown
           : ticketed(shown, (subject, path, terms) =>

@@ -5,6 +5,7 @@ import { rootPath } from "../../base/path.ts";
 import { silentLogger } from "../../io/logger.ts";
 import type { RpcClient } from "../../rpc/client.ts";
 import { masterService } from "../../rpc/master-service.ts";
+import { policyOf } from "../../testing/fixtures/access-policy.ts";
 import { nodeToken, TestMaster } from "../../testing/fixtures/master.ts";
 import { parseInitialToken } from "./configured-access.ts";
 import { EnforcedPolicy } from "./enforced-policy.ts";
@@ -73,10 +74,10 @@ test("configured grants follow the setting, and other grants are left alone", as
 
 test("until the journal says that access control is on, a master with an initial token admits only nodes", () => {
   const grants = [{ to: "everyone", right: "admin", path: rootPath } as const];
-  const namespace = { policy: { version: 0, isOn: false, grants, credentials: new Map() } };
+  const namespace = { policy: policyOf({ version: 0, isOn: false }, grants) };
   const policy = new EnforcedPolicy({ namespace, isRequired: true, hasCaughtUp: () => true, logger: silentLogger });
   assert.deepEqual([policy.isBehind, policy.current.isOn, policy.current.grants], [true, true, []]);
-  namespace.policy = { ...namespace.policy, version: 1, isOn: true };
+  namespace.policy = policyOf({ version: 1, isOn: true }, grants);
   assert.deepEqual([policy.isBehind, policy.current.grants], [false, grants]);
 });
 

@@ -8,8 +8,9 @@ import type { DeclaredSource } from "../../base/declared-state.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { rootPath } from "../../base/path.ts";
 import { digestHex } from "../../io/hash/hash.ts";
+import { grantName, type StoredGrant } from "../../namespace/access-rows.ts";
 import type { ChangeAccess } from "../../namespace/command.ts";
-import { grantName, type Policy, type StoredGrant } from "../../namespace/policy.ts";
+import type { Policy } from "../../namespace/policy.ts";
 import { storedGrant } from "./stored-grants.ts";
 
 export type ConfiguredAccess = {
@@ -44,12 +45,11 @@ export function changeToConfigured(
   const { initialToken } = configured;
   const grants = [...configured.grants, ...(declared?.current?.grants ?? [])];
   const isComplete = declared === undefined || declared.current !== undefined;
-  const stored = new Map(policy.grants.map((grant) => [grantName(grant), grant]));
   const wanted = new Map<string, StoredGrant>(
     grants.map(storedGrant).map((grant) => [grantName(grant), { ...grant, isConfigured: true }]),
   );
   const grant = [...wanted].flatMap(([name, each]) => {
-    const present = stored.get(name);
+    const present = policy.index.grant(name);
     if (!isComplete && present?.isConfigured === true && contains(each.right, present.right)) return [];
     return present?.right === each.right && present.isConfigured === true ? [] : [{ ...present, ...each }];
   });
@@ -89,8 +89,10 @@ export function refuseConfigured(
       "access.initialTokenFile keeps access control on: remove that setting from all masters first",
     );
   }
-  const changed = new Set([...(change.grant ?? []), ...(change.revoke ?? [])].map(grantName));
-  const owned = policy.grants.find((grant) => grant.isConfigured === true && changed.has(grantName(grant)));
+  const changed = [...(change.grant ?? []), ...(change.revoke ?? [])].map((each) =>
+    policy.index.grant(grantName(each)),
+  );
+  const owned = changed.find((grant) => grant?.isConfigured === true);
   if (owned === undefined) return;
   throw new HeadpondError(
     "invalid",

@@ -10,19 +10,17 @@ import { silentLogger } from "../../io/logger.ts";
 import type { Policy } from "../../namespace/policy.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
+import { policyOf } from "../../testing/fixtures/access-policy.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { Access } from "./access.ts";
 import { guarded } from "./auth-middleware.ts";
 import type { IdResolver } from "./rules/rule.ts";
 
-const off: Policy = { version: 0, isOn: false, grants: [], credentials: new Map() };
+const off = policyOf({ version: 0, isOn: false });
 const ann = { id: "ann", name: "ann", groups: [], hash: digestHex("sha256", "secret"), madeMs: 0, madeBy: "root" };
-const on: Policy = {
-  version: 5,
-  isOn: true,
-  grants: [{ to: "ann", right: "read", path: rootPath }],
-  credentials: new Map([["ann", ann]]),
-};
+const onAt = (version: number) =>
+  policyOf({ version, isOn: true }, [{ to: "ann", right: "read", path: rootPath }], [ann]);
+const on = onAt(5);
 
 function start(policy: Policy, record: AccessRecord | undefined, isExpected = false) {
   const state = { policy, hasCaughtUp: false, saved: [] as object[] };
@@ -59,7 +57,7 @@ test("a state that is older than the stored setting admits only nodes, and does 
     assert.equal(access.updates().isBehind, true);
     await access.refresh();
     assert.deepEqual(state.saved, []);
-    state.policy = { ...on, version: 7 };
+    state.policy = onAt(7);
     assert.deepEqual(await answers(), ["unauthenticated", "ok", "ok"], what);
     await access.refresh();
     assert.deepEqual(state.saved, [{ isOn: true, version: 7 }]);

@@ -9,8 +9,7 @@ import { toHeadpondError } from "../../base/errors.ts";
 import { Mutex } from "../../base/mutex.ts";
 import type { AccessRecord } from "../../io/access-record.ts";
 import type { Logger } from "../../io/logger.ts";
-import type { Policy } from "../../namespace/policy.ts";
-import { decodePolicy } from "./stored-grants.ts";
+import { Policy } from "../../namespace/policy.ts";
 
 /** The access setting on a master's disk. */
 export type AccessMemory = {
@@ -32,33 +31,24 @@ export type EnforcedPolicyDependencies = {
   readonly logger: Logger;
 };
 
-const nodesOnly: Policy = { version: 0, isOn: true, grants: [], credentials: new Map() };
+const nodesOnly = new Policy({ version: 0, isOn: true });
 
 export class EnforcedPolicy {
   readonly #deps: EnforcedPolicyDependencies;
   readonly #saving = new Mutex();
-  #stored: Policy;
-  #decoded: Policy;
   #isTrusted: boolean;
   #failedVersion: number | undefined;
   #saved: Pick<Policy, "isOn" | "version">;
 
   constructor(dependencies: EnforcedPolicyDependencies) {
     this.#deps = dependencies;
-    this.#stored = dependencies.namespace.policy;
-    this.#decoded = decodePolicy(this.#stored);
     this.#isTrusted = dependencies.memory === undefined;
     this.#saved = dependencies.memory?.record ?? { isOn: false, version: 0 };
   }
 
   /** The same object until the policy changes. */
   get current(): Policy {
-    if ((!this.#isTrusted || !this.stored.isOn) && this.isBehind) return nodesOnly;
-    if (this.#stored !== this.stored) {
-      this.#stored = this.stored;
-      this.#decoded = decodePolicy(this.#stored);
-    }
-    return this.#decoded;
+    return (!this.#isTrusted || !this.stored.isOn) && this.isBehind ? nodesOnly : this.stored;
   }
 
   /** The policy as the state has it. */

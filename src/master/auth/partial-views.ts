@@ -103,6 +103,12 @@ export function shownLease(lease: LeaseStatus, requester: Requester): LeaseStatu
 }
 
 export function shownModel(model: ModelStatus, requester: Requester): ModelStatus {
+  // The directory has all files, also those behind a link that the caller may not follow.
+  if (requester.hiddenWithin(model.path) !== undefined)
+    return {
+      ...model,
+      places: model.places.map(({ worker, place, state, bytes }) => ({ worker, place, state, bytes })),
+    };
   const places = model.places.map((place) =>
     place.leases === undefined
       ? place

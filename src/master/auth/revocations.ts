@@ -6,9 +6,11 @@
 import { contains, type Grant } from "../../base/auth/access.ts";
 import type { Clock } from "../../io/clock.ts";
 import { digestHex } from "../../io/hash/hash.ts";
-import { grantName, type Policy } from "../../namespace/policy.ts";
+import { grantName } from "../../namespace/access-rows.ts";
+import type { Policy } from "../../namespace/policy.ts";
 import { everyBasis, type Revocation } from "../../rpc/access-updates.ts";
 import { ticketMs } from "../../rpc/tickets.ts";
+import { decodeGrant } from "./stored-grants.ts";
 
 /** A longer list is replaced by one entry that revokes all older tickets. Clients that still have access get new ones. */
 const revocationsMax = 256;
@@ -25,15 +27,20 @@ export class Revocations {
 
   /** Records what `before` allowed and `after` does not. */
   note(before: Policy, after: Policy): void {
-    const rights = new Map(after.grants.map((grant) => [grantName(grant), grant.right]));
-    const grants = before.grants.filter((grant) => {
-      const right = rights.get(grantName(grant));
-      return right === undefined || !contains(right, grant.right);
-    });
-    const ids = [...before.credentials.keys()].filter((id) => !after.credentials.has(id));
+    // Version 0 allows nothing.
+    if (before.version === 0 || after.version <= before.version) return;
+    const changes = after.changesSince(before);
+    const grants = (changes ?? [])
+      .flatMap((change) => change.grants)
+      .flatMap(({ before: was, after: now }) =>
+        was && !(now && contains(now.right, was.right)) ? decodeGrant(was) : [],
+      );
+    const ids = (changes ?? [])
+      .flatMap((change) => change.credentials)
+      .flatMap(({ before: was, after: now }) => (was && !now ? was.id : []));
     const { version } = after;
     const atMs = this.#clock.monotonicMs();
-    const isTooLong = this.list().length + grants.length + ids.length > revocationsMax;
+    const isTooLong = changes === undefined || this.list().length + grants.length + ids.length > revocationsMax;
     if (isTooLong) this.#entries = [];
     const bases = isTooLong ? [everyBasis] : [...grants.map(grantBasis), ...ids.map(credentialBasis)];
     this.#entries.push(...bases.map((basis) => ({ basis, version, atMs })));

@@ -7,9 +7,19 @@
  *   name does not inherit them.
  */
 
-import { anonymousCaller, type Grant, isGrantee, isPrintableName } from "../../base/auth/access.ts";
+import {
+  anonymousCaller,
+  type Caller,
+  type Grant,
+  granteesOf,
+  isFor,
+  isGrantee,
+  isPrintableName,
+} from "../../base/auth/access.ts";
+import { some } from "../../base/maps.ts";
 import { digestHex } from "../../io/hash/hash.ts";
-import type { Policy, StoredCredential, StoredGrant } from "../../namespace/policy.ts";
+import type { StoredCredential, StoredGrant } from "../../namespace/access-rows.ts";
+import type { Policy } from "../../namespace/policy.ts";
 
 /** A malformed name stays as it is, and the state machine rejects it. */
 export function storedGrantee(to: string): string {
@@ -22,26 +32,29 @@ export function storedGrant(grant: Grant): StoredGrant {
   return to === grant.to ? grant : { ...grant, to, spelled: grant.to };
 }
 
-export function decodePolicy(policy: Policy): Policy {
-  return {
-    ...policy,
-    grants: policy.grants.map(({ to, spelled = to, right, path }) => ({ to: spelled, right, path })),
-  };
+export function decodeGrant({ to, spelled = to, right, path }: StoredGrant): Grant {
+  return { to: spelled, right, path };
 }
 
-/** The local users and groups (`group:NAME`) of a stored policy. An issuer cannot claim these names. */
-export function localGrantees({ credentials, grants }: Policy): ReadonlySet<string> {
-  return new Set([
-    ...[...credentials.values()].flatMap(localGranteesOf),
-    ...grants.filter(({ isLocal }) => isLocal === true).map(({ to }) => to),
-  ]);
+/** The grants for a caller, the oldest first. */
+export function grantsFor(caller: Pick<Caller, "name" | "groups">, { index }: Policy): Grant[] {
+  const stored = index.grantsTo(granteesOf(caller).map(storedGrantee));
+  return stored.map(decodeGrant).filter((grant) => isFor(grant, caller));
+}
+
+/** Whether it is a local user or group (`group:NAME`). An issuer cannot claim these names. */
+export function isLocalGrantee(to: string, { index }: Policy): boolean {
+  return (
+    some(index.credentialsOf(to), (credential) => localGranteesOf(credential).includes(to)) ||
+    index.grantsTo([to]).some(({ isLocal }) => isLocal === true)
+  );
 }
 
 /** The grants to mark as local when `removed` are revoked. */
-export function grantsLeftBy(removed: readonly StoredCredential[], { grants }: Policy): StoredGrant[] {
-  const names = new Set(removed.flatMap(localGranteesOf));
-  return grants
-    .filter(({ to, isLocal }) => names.has(to) && isLocal !== true)
+export function grantsLeftBy(removed: readonly StoredCredential[], { index }: Policy): StoredGrant[] {
+  return index
+    .grantsTo(removed.flatMap(localGranteesOf))
+    .filter(({ isLocal }) => isLocal !== true)
     .map((grant) => ({ ...grant, isLocal: true }));
 }
 

@@ -1,6 +1,6 @@
 /** Builds the load job manager, with the prices and rate limits that its plans use. */
 
-import { ownNetwork, type PriceLocation } from "../../base/egress/prices.ts";
+import { ownNetwork } from "../../base/egress/prices.ts";
 import { type EgressParts } from "../egress/make-egress.ts";
 import { Leadership } from "../leader/leadership.ts";
 import { type LeaderParts } from "../leader/make-leadership.ts";
@@ -56,12 +56,13 @@ export function makeJobs(parts: Parts): Jobs {
 
 function loadPrices(leadership: Leadership, { prices, budgets }: EgressParts): LoadPrices {
   prices.table();
-  const stores = new Map<number, PriceLocation>(leadership.mounts().map((mount) => [mount.id, locationOfMount(mount)]));
-  const clusters = new Set<number>(leadership.mounts().flatMap(({ id, uri }) => (/^headpond:/i.test(uri) ? id : [])));
   return {
     prices: prices.current,
-    storeOf: (mountId) => stores.get(mountId) ?? ownNetwork,
-    isCluster: (mountId) => clusters.has(mountId),
+    storeOf: (mountId) => {
+      const mount = leadership.namespace.mountWithSecrets(mountId);
+      return mount === undefined ? ownNetwork : locationOfMount(mount);
+    },
+    isCluster: (mountId) => /^headpond:/i.test(leadership.namespace.mountWithSecrets(mountId)?.uri ?? ""),
     budgets: budgets.checkAndNotify(),
   };
 }

@@ -6,7 +6,7 @@
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import type { MasterId, MountId } from "../../base/ids.ts";
-import { isWithin, type Path, parentPath } from "../../base/path.ts";
+import { type Path, parentPath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Journal } from "../../journal/journal.ts";
 import type { CommandResult, Origin, Stamp } from "../../namespace/command.ts";
@@ -166,8 +166,9 @@ export class Leadership {
   /** The mounts that back the tree at `path`: the enclosing mount first, then nested ones, each with its own path. */
   mountsWithin(path: Path): readonly { readonly path: Path; readonly mount: MountRow }[] {
     const mount = this.mountOf(path);
-    const inside = this.mounts()
-      .filter((each) => each.id !== mount?.id && isWithin(each.path, path))
+    const inside = this.namespace
+      .mountsWithin(path)
+      .filter((each) => each.id !== mount?.id)
       .map((each) => ({ path: each.path, mount: each }));
     return mount === undefined ? inside : [{ path, mount }, ...inside];
   }
@@ -198,11 +199,8 @@ export class Leadership {
     return this.namespace.mountWithSecrets(id);
   }
 
-  mounts(): MountRow[] {
-    return this.namespace
-      .mounts()
-      .map(({ id }) => this.namespace.mountWithSecrets(id))
-      .filter((mount) => mount !== undefined);
+  mounts(): readonly MountRow[] {
+    return this.namespace.mountsWithSecrets();
   }
 
   /**

@@ -16,7 +16,7 @@ import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { CommittedFile, CommitWrite } from "../../namespace/command.ts";
-import { stagedWritesLevel } from "../../namespace/feature-level.ts";
+import { customersLevel, stagedWritesLevel } from "../../namespace/feature-level.ts";
 import { keyOf, type MountRow } from "../../namespace/registry.ts";
 import type { StagedWrite } from "../../namespace/staged-writes.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -136,9 +136,12 @@ export class StagedWriteService {
     return { isOpen: write !== undefined && write.state !== "aborted" };
   }
 
-  async commit(request: Request<"commitWrite">, context: RequestContext): Promise<Reply<"commitWrite">> {
+  /** `team`: that of the writer, if it has one. */
+  async commit(request: Request<"commitWrite">, context: RequestContext, team?: string): Promise<Reply<"commitWrite">> {
     const { id, sha256, sizeBytes, etag, modifiedMs, receipt, metadata = {}, recursive = true } = request;
     const path = parsePath(request.path);
+    const { leadership } = this.#deps;
+    const isCharged = leadership.namespace.featureLevel >= customersLevel && isWorkerStorage(leadership.mountOf(path));
     const command = {
       kind: "commit-write",
       id,
@@ -147,6 +150,7 @@ export class StagedWriteService {
       content: { sha256, metadata },
       stored: { sizeBytes, etag, modifiedMs },
       ...(receipt === undefined ? {} : { receipt }),
+      ...(isCharged && team !== undefined && { writer: team }),
       ...conditionOf(request),
       ...stampOf(request, 0),
     } as const;

@@ -1,6 +1,5 @@
-/** The files from which a content may be fetched for one of its paths: that file, then those of the same team. */
+/** The files from which a content may be fetched for one of its paths: that file, then those with the same writers. */
 
-import { formatAudience } from "../../base/auth/audiences.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
@@ -10,7 +9,7 @@ import type { SharingRule } from "../state/sharing-rule.ts";
 
 type Dependencies = {
   readonly leadership: Pick<Leadership, "namespace" | "mountOf">;
-  readonly sharing: Pick<SharingRule, "audiences">;
+  readonly sharing: Pick<SharingRule, "audienceOf">;
 };
 
 /** `places` are those of the content. `path` may have been removed. Without access control, all are one team. */
@@ -24,9 +23,9 @@ export function sourcesFor(
   const mount = leadership.mountOf(path);
   const others = places.filter((place) => place !== own);
   const near = others.filter(({ mountId }) => mountId === mount?.id);
-  const teamOf = (at: Path): string => formatAudience(sharing.audiences.of(at));
+  const isOfTeam = (at: Path): boolean => sharing.audienceOf(at).hasWritersOf(sharing.audienceOf(path));
   const standIns = namespace.policy.isOn
-    ? near.filter((place) => isWorkerStorage(mount) || teamOf(place.path) === teamOf(path))
+    ? near.filter((place) => isWorkerStorage(mount) || isOfTeam(place.path))
     : [...new Set([...near, ...others])];
   return own === undefined ? standIns : [own, ...standIns];
 }

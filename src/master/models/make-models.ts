@@ -166,6 +166,7 @@ export function makeModels(
     }),
     models: new Models({
       sharing,
+      linkNotes: parts.linkNotes,
       separated: shared.separated,
       finder,
       cached,

@@ -64,7 +64,7 @@ type RevisionsDependencies = {
   readonly files: TreeFiles;
   readonly logger: Logger;
   readonly earlier: EarlierCommits;
-  readonly scopes: Pick<ClusterScopes, "mayShare">;
+  readonly scopes: Pick<ClusterScopes, "mayJoin">;
   readonly unchanged: Pick<UnchangedWeights, "reuseRewritten">;
   readonly changes: Pick<ChangedPaths, "isUnchanged" | "contentsIndex">;
   readonly finder: Pick<ModelFinder, "isLongSeries">;
@@ -228,7 +228,7 @@ export class Revisions {
     for (const file of listed) {
       const twin = known.get(contentOf(file));
       const isSameObject = twin?.path === file.path && twin.etag === file.etag;
-      const mayShare = twin && (isSameObject || (await this.#deps.scopes.mayShare(located(file), [located(twin)])));
+      const mayShare = twin && (isSameObject || (await this.#deps.scopes.mayJoin(located(file), [located(twin)])));
       const { inodeId = 0 as InodeId, contentVersion = 0, sameAs } = mayShare ? twin : {};
       files.push({ ...file, inodeId, contentVersion, ...(sameAs === undefined ? {} : { sameAs }) });
     }

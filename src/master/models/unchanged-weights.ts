@@ -46,7 +46,7 @@ type Dependencies = {
   readonly manifests: Pick<ManifestReader, "entriesOf" | "checksumsOf">;
   readonly sharing: SharingRule;
   readonly silence: StorePauses;
-  readonly scopes: Pick<ClusterScopes, "mayShare">;
+  readonly scopes: Pick<ClusterScopes, "mayJoin">;
   readonly reader: Pick<FileReader, "read" | "readCached">;
   readonly slices: Pick<TimeSlices, "forEach">;
   /** For the requests about one pair of files. */
@@ -179,7 +179,7 @@ export class UnchangedWeights {
     const paths = { path: file.path, other: other.path };
     const [own, cached] = [sha256Of(file), sha256Of(other)];
     if (own !== undefined && cached !== undefined && own !== cached) return false;
-    if (!sharing.mayReuse(file, other) || !(await scopes.mayShare(file, [other]))) return false;
+    if (!sharing.mayReuse(file, other) || !(await scopes.mayJoin(file, [other]))) return false;
     using deadline = timeoutSignal(leadership.clock, timeoutMs, { message: `no response within ${timeoutMs} ms` });
     const { signal } = deadline;
     try {

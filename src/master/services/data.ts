@@ -41,7 +41,7 @@ export type DataServiceDependencies = {
   readonly leadership: Leadership;
   readonly files: TreeFiles;
   readonly manifests: Pick<Manifests, "answer" | "compareBriefly">;
-  readonly sharing: Pick<SharingRule, "audiences">;
+  readonly sharing: Pick<SharingRule, "audienceOf">;
   readonly revisions: Revisions;
   readonly blockMap: BlockMap;
   readonly registry: WorkerRegistry;

@@ -53,6 +53,7 @@ import type { Quotas } from "../quotas/quotas.ts";
 import type { ReplicationParts } from "../replication/make-replication.ts";
 import type { Sites } from "../sites/make-sites.ts";
 import type { StateParts } from "../state/make-state.ts";
+import type { LinkReview } from "../sync/link-review.ts";
 import type { WorkerParts } from "../workers/make-workers.ts";
 import type { EngineTable } from "../workloads/engine-table.ts";
 import type { WorkloadTable } from "../workloads/workload-table.ts";
@@ -111,6 +112,7 @@ export type Components = {
   readonly models: ModelParts;
   readonly egress: EgressParts;
   readonly replication: ReplicationParts;
+  readonly linkReview: LinkReview;
   readonly orders: WorkerOrders;
   readonly pins: PinReconciler;
   readonly drops: VersionDrops;
@@ -293,6 +295,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     access,
     leadership,
     owners,
+    links: parts.linkReview,
     secrets: secretKeys,
     configured: context.configuredAccess,
     declared: context.declared,
@@ -386,7 +389,14 @@ export function makeServices(context: MasterContext, parts: Components) {
     links,
     needs,
     dependentsOf: (series, signal) =>
-      new VersionDependents(series, signal, { ...parts.models, needs, links, bases, slices: parts.state.slices }),
+      new VersionDependents(series, signal, {
+        ...parts.models,
+        needs,
+        links,
+        bases,
+        namespace,
+        slices: parts.state.slices,
+      }),
     begun: new BegunDeletions(parts.state, namespace),
     hubRoot: context.hubRoot,
     onRemoved: () => housekeeping.removed(),
@@ -468,6 +478,7 @@ export function makeServices(context: MasterContext, parts: Components) {
       files,
     }),
     storeLinks: parts.state.storeLinks,
+    linkReview: parts.linkReview,
     separator: parts.models.separator,
     scopes: parts.models.scopes,
     follow: parts.follow.service,

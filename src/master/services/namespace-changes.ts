@@ -192,12 +192,17 @@ export class NamespaceChanges {
     return {};
   }
 
-  async rename(request: Request<"rename">, context: RequestContext): Promise<InodeRef> {
+  async rename(
+    request: Request<"rename">,
+    context: RequestContext,
+    prepare: (from: Path, to: Path) => Promise<void>,
+  ): Promise<InodeRef> {
     const leadership = this.#leadership;
     const from = parsePath(request.from);
     const to = parsePath(request.to);
     await leadership.beforeChange(from);
     await leadership.beforeChange(to);
+    await prepare(from, to);
     const done = await leadership.proposer.propose({
       kind: "rename",
       from,

@@ -24,6 +24,11 @@ type Dependencies = {
   readonly timeoutMs: number;
 };
 
+/** A file's scope in another cluster, and the wider one that only its writers define. */
+export type RemoteScope = { readonly users: string; readonly writers: string };
+
+const common: RemoteScope = { users: commonScope, writers: commonScope };
+
 export class ClusterScopes {
   readonly #deps: Dependencies;
   /** The last tag of each mounted cluster that has several scopes, or `unknown` after it has failed to name a scope. */
@@ -39,11 +44,14 @@ export class ClusterScopes {
   }
 
   /** The whole rule: here, and in the clusters that the files come from. False if one of those does not answer. */
-  async mayShare(file: Located, others: readonly Located[]): Promise<boolean> {
-    const mayHere = (): boolean => others.every((other) => this.#deps.sharing.mayShare(file, other));
+  async mayJoin(file: Located, others: readonly Located[]): Promise<boolean> {
+    const mayHere = (): boolean => this.#deps.sharing.mayJoin(file, others);
     if (!mayHere()) return false;
     if (others.every(({ path }) => path === file.path)) return true;
-    return new Set(await this.of([file, ...others]).catch(() => [])).size === 1 && mayHere();
+    const [own, ...rest] = await this.of([file, ...others]).catch(() => []);
+    const isAllowed =
+      rest.every(({ writers }) => writers === own?.writers) && rest.some(({ users }) => users === own?.users);
+    return isAllowed && mayHere();
   }
 
   /** Never rejects. */
@@ -54,8 +62,8 @@ export class ClusterScopes {
   }
 
   /** The scope of each file in the cluster that it comes from. Throws if that does not answer. */
-  async of(files: readonly Located[]): Promise<string[]> {
-    const scopes = new Map<Path, string>();
+  async of(files: readonly Located[]): Promise<RemoteScope[]> {
+    const scopes = new Map<Path, RemoteScope>();
     for (const [id, own] of Map.groupBy(files, ({ mountId }) => mountId)) {
       const mount = this.#deps.leadership.mountById(id);
       if (mount === undefined || !isCluster(mount)) continue;
@@ -66,10 +74,10 @@ export class ClusterScopes {
           this.#tags.set(id, "unknown");
           throw error;
         });
-        for (const [position, path] of page.entries()) scopes.set(path, answer[position] ?? commonScope);
+        for (const [position, path] of page.entries()) scopes.set(path, answer[position] ?? common);
       }
     }
-    return files.map(({ path }) => scopes.get(path) ?? commonScope);
+    return files.map(({ path }) => scopes.get(path) ?? common);
   }
 
   /** For a cluster that mounts this one. */
@@ -81,13 +89,15 @@ export class ClusterScopes {
     const remote = await this.of(files);
     const opaque = (own: string, other = ""): string =>
       own + other === "" ? "" : digestHex("sha256", `${clusterId}\0${own}\0${other}`).slice(0, 32);
+    const [byUsers, byWriters] = [sharing.scopesBy("readers", "writers"), sharing.scopesBy("writers")];
     return {
-      scopes: files.map((file, at) => opaque(sharing.scopeOf(file), remote[at])),
+      scopes: files.map((file, at) => opaque(byUsers(file), remote[at]?.users)),
       tag: opaque(sharing.tag, this.tag),
+      writerScopes: files.map((file, at) => opaque(byWriters(file), remote[at]?.writers)),
     };
   }
 
-  async #ask(mount: MountRow, paths: readonly Path[]): Promise<readonly string[]> {
+  async #ask(mount: MountRow, paths: readonly Path[]): Promise<readonly RemoteScope[]> {
     const { leadership, stores, timeoutMs } = this.#deps;
     const message = `the cluster at ${mount.path} does not respond`;
     if (stores.silence.isPaused(mount.id, "scopes") || stores.silence.isSilent(mount.id))
@@ -96,10 +106,10 @@ export class ClusterScopes {
     const keys = paths.map((path) => relativePath(path, mount.path));
     try {
       const asking = stores.of(mount).then((store) => store.sharingScopes?.(keys, deadline.signal));
-      const { scopes = [], tag = "" } = (await untilAborted(asking, deadline.signal)) ?? {};
+      const { scopes = [], tag = "", writerScopes = scopes } = (await untilAborted(asking, deadline.signal)) ?? {};
       if (tag === "") this.#tags.delete(mount.id);
       else this.#tags.set(mount.id, tag);
-      return scopes;
+      return scopes.map((users, at) => ({ users, writers: writerScopes[at] ?? users }));
     } catch (error) {
       if (paths.length > 0) stores.silence.pause(mount.id, "scopes");
       throw error;

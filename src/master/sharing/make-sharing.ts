@@ -35,7 +35,7 @@ export function makeSharing(parts: Parts) {
     storeOf: (mount) => stores.of(mount),
     silence: stores.silence,
   });
-  events.onRename((from, to) => sharing.noteRename(from, to));
+  events.onRename((from, to) => sharing.noteRename(from, to, separator.isChecking));
   addSharingMetrics(metrics, separator);
   const sharingStatus = (): SharingStatus | undefined => {
     const status = { unseparated: separator.waitingCount, mismatches: separated.mismatches() };

@@ -1,6 +1,6 @@
 /**
  * Separates files that share a content although the sharing rule forbids it: after an upgrade, a change of grants or
- * mounts, or a rename. A loop checks all contents. Until it has finished, each load and open checks its own files.
+ * mounts, or a rename. A loop checks the contents below the changed paths. Until it has finished, each load and open checks its own files.
  * separation-plan.ts decides, and separated-copies.ts brings the workers up to date.
  */
 
@@ -11,7 +11,7 @@ import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import { type FileVersionId, parseFileVersionId } from "../../base/ids.ts";
 import { appendTo } from "../../base/maps.ts";
 import { isHubMount } from "../../base/models/hub-uri.ts";
-import { rootPath } from "../../base/path.ts";
+import { type Path, rootPath } from "../../base/path.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
@@ -20,7 +20,7 @@ import { separationKeys } from "../../namespace/command.ts";
 import type { ContentName } from "../../namespace/content-names.ts";
 import { teamsLevel } from "../../namespace/feature-level.ts";
 import type { Leadership } from "../leader/leadership.ts";
-import { commonScope, type SharingRule } from "../state/sharing-rule.ts";
+import type { SharingRule } from "../state/sharing-rule.ts";
 import type { Term } from "../state/term.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { ClusterScopes } from "./cluster-scopes.ts";
@@ -54,18 +54,22 @@ const namesMax = 2000;
 const recordedPathsMax = 8;
 const askClustersEveryMs = 30_000;
 
-/** One check of all contents, under the rule that `tag` names. */
+/** One check of the contents at and below some paths. */
 class Sweep {
+  /** Of what applies to all paths. */
   readonly tag: string;
-  readonly checked = new BoundedMap<FileVersionId, true>({ entriesMax: checkedMax });
-  /** Undefined when it has finished. */
-  rest: Iterator<FileVersionId | undefined> | undefined;
+  readonly roots = new Set<Path>();
+  /** Replaced when the rule changes. */
+  checked = new BoundedMap<FileVersionId, true>({ entriesMax: checkedMax });
+  /** Counts the changes of the rule. */
+  changes = 0;
+  /** Empty when it has finished. */
+  readonly rest: Iterator<FileVersionId | undefined>[] = [];
   /** Contents that it has found in several scopes. */
   found = 0;
 
-  constructor(tag: string, rest: Sweep["rest"]) {
+  constructor(tag: string) {
     this.tag = tag;
-    this.rest = rest;
   }
 }
 
@@ -83,14 +87,20 @@ export class Separator {
 
   lead(term: Term): void {
     const { scopes } = this.#deps;
-    const isDue = (): boolean => this.#sweep.rest !== undefined;
+    const isDue = (): boolean => this.#sweep.rest.length > 0;
     term.loop("separation", { everyMs: passEveryMs, isDue }, (signal) => this.#pass(signal));
     term.loop("cluster-scopes", { everyMs: askClustersEveryMs }, () => scopes.refresh().then(() => term.notify()));
   }
 
   /** Whether every content is known to be in one scope. */
   get isComplete(): boolean {
-    return this.#sweep.rest === undefined && this.#sweep.found === 0;
+    const { rest, found } = this.#sweep;
+    return rest.length + found === 0;
+  }
+
+  /** Whether this master leads, and has contents left to check. */
+  get isChecking(): boolean {
+    return this.#deps.leadership.terms.isLeading && this.#sweep.rest.length > 0;
   }
 
   /** Contents of several teams that only a higher feature level can separate. */
@@ -135,38 +145,65 @@ export class Separator {
   get #sweep(): Sweep {
     const { leadership, sharing, scopes } = this.#deps;
     const state = this.#state();
-    const tag = `${sharing.tag} ${sharing.doubts} ${scopes.tag} ${this.#canSeparate}`;
-    if (state.sweep?.tag === tag) return state.sweep;
+    const tag = `${leadership.namespace.policy.isOn} ${scopes.tag} ${this.#canSeparate}`;
+    const doubts = sharing.takeDoubts();
+    if (state.sweep?.tag === tag) return this.#extend(state.sweep, doubts);
     const isNeeded = sharing.tag + scopes.tag !== "" || (this.#canSeparate && this.#hasEarlierMerges);
-    state.sweep = new Sweep(tag, isNeeded ? leadership.namespace.namedContents() : undefined);
-    leadership.terms.current.notify();
-    return state.sweep;
+    state.sweep = new Sweep(tag);
+    return this.#extend(state.sweep, isNeeded ? [rootPath] : []);
+  }
+
+  #extend(sweep: Sweep, paths: readonly Path[]): Sweep {
+    if (paths.length === 0) return sweep;
+    const { namespace, terms } = this.#deps.leadership;
+    // The files of a mount's earlier roots are not in the tree.
+    const isWhole = (path: Path): boolean =>
+      path === rootPath ||
+      [namespace.mountOf(path), ...namespace.mountsWithin(path)].some((mount) => mount?.root !== undefined);
+    const roots = !this.#canSeparate || paths.some(isWhole) ? [rootPath] : paths;
+    if (roots[0] === rootPath) {
+      sweep.rest.length = 0;
+      sweep.found = 0;
+    }
+    for (const path of roots) {
+      sweep.roots.add(path);
+      sweep.rest.push(path === rootPath ? namespace.namedContents() : namespace.contentsWithin(path));
+    }
+    sweep.checked = new BoundedMap({ entriesMax: checkedMax });
+    sweep.changes++;
+    terms.current.notify();
+    return sweep;
   }
 
   async #pass(signal: AbortSignal): Promise<void> {
     const { clock, proposer } = this.#deps.leadership;
     const sweep = this.#sweep;
     const untilMs = clock.monotonicMs() + passMs;
-    while (sweep.rest !== undefined && clock.monotonicMs() < untilMs) {
+    for (let [rest] = sweep.rest; rest !== undefined && clock.monotonicMs() < untilMs; [rest] = sweep.rest) {
       signal.throwIfAborted();
-      const { rest } = sweep;
-      const next = Array.from({ length: 4 * contentsAtOnce }, () => rest.next());
       try {
+        const next = Array.from({ length: 4 * contentsAtOnce }, () => rest.next());
         await this.#checkAll(
           next.flatMap(({ value }) => (value as FileVersionId | undefined) ?? []),
           sweep,
         );
         if (next.at(-1)?.done !== true) continue;
-        // A revision that was being recorded may have brought a former id back, so only a clean sweep is the last.
-        if (this.#canSeparate && sweep.found > 0) this.#state().sweep = undefined;
-        else if (this.#canSeparate && this.#hasEarlierMerges && sweep === this.#sweep)
-          await proposer.propose({
-            kind: "set-setting",
-            key: separationKeys.unchecked,
-            value: null,
-            timeMs: proposer.nowMs(),
-          });
-        sweep.rest = undefined;
+        const isLast = sweep === this.#sweep && sweep.rest.length === 1 && sweep.rest[0] === rest;
+        if (isLast && this.#canSeparate) {
+          const [roots, isClean] = [[...sweep.roots], sweep.found === 0];
+          sweep.roots.clear();
+          sweep.found = 0;
+          // A revision that was being recorded may have brought a former id back, so only a clean sweep is the last.
+          if (!isClean) this.#extend(sweep, roots);
+          else if (this.#hasEarlierMerges)
+            await proposer.propose({
+              kind: "set-setting",
+              key: separationKeys.unchecked,
+              value: null,
+              timeMs: proposer.nowMs(),
+            });
+        }
+        if (sweep.rest[0] === rest) sweep.rest.shift();
       } catch (error) {
         this.#state().sweep = undefined;
         throw error;
@@ -182,10 +219,11 @@ export class Separator {
     };
     return forEachConcurrently(ids, contentsAtOnce, async (id) => {
       await this.#deps.slices.pauseIfDue();
-      if (sweep.checked.has(id)) return;
-      const isFound = await this.#checking.run(`${id} ${sweep.tag}`, () => check(id));
-      if (isFound && !sweep.checked.has(id)) sweep.found++;
-      sweep.checked.set(id, true);
+      const { checked, tag, changes } = sweep;
+      if (checked.has(id)) return;
+      const isFound = await this.#checking.run(`${id} ${tag} ${changes}`, () => check(id));
+      if (isFound && !checked.has(id)) sweep.found++;
+      checked.set(id, true);
     });
   }
 
@@ -199,12 +237,17 @@ export class Separator {
     if (mounts.some((mountId) => isWorkerStorage(leadership.mountById(mountId)))) return undefined;
     // The tag of a silent cluster changes when it answers, which starts another sweep.
     const remote = names.some(({ path }) => path !== names[0]?.path) ? await scopes.of(names).catch(() => []) : [];
+    // Earlier releases merged without regard to readers.
+    const isStrict = this.#hasEarlierMerges;
+    const abroad = remote.map((scope) => (isStrict ? scope.users : scope.writers));
+    const scopeOf = isStrict ? sharing.scopesBy("readers", "writers") : sharing.scopesBy("writers");
     const byScope = new Map<string, ContentName[]>();
+    const isOnePath = mounts.length === 1 && names.every(({ path }) => path === names[0]?.path);
     await slices.forEach(names.entries(), ([at, name]) =>
-      appendTo(byScope, `${sharing.scopeOf(name)} ${remote[at]}`, name),
+      appendTo(byScope, isOnePath ? "" : `${scopeOf(name)} ${abroad[at]}`, name),
     );
     const groups = [...byScope.values()];
-    if (groups.length > 1) return { groups, isSuspect: this.#hasEarlierMerges || new Set(remote).size > 1 };
+    if (groups.length > 1) return { groups, isSuspect: isStrict || new Set(abroad).size > 1 };
     const file = this.#hasEarlierMerges ? names[0]?.describe() : undefined;
     if (file?.id !== id) return undefined;
     // The index of digests still has the mounts of files that were removed since.
@@ -262,8 +305,7 @@ export class Separator {
     return {
       sample: sampled === undefined ? "unknown" : await proofs.sample({ ...sampled, ...parseFileVersionId(id) }),
       fileCount: files.length,
-      isHashed:
-        first !== undefined && mount !== undefined && isHubMount(mount) && sharing.scopeOf(first) === commonScope,
+      isHashed: first !== undefined && mount !== undefined && isHubMount(mount) && sharing.isCommon(first),
     };
   }
 }

@@ -34,13 +34,13 @@ const requestsAtOnce = 32;
 const confirmationsMax = 100_000;
 /** Paths of one content that are searched for a given repository. */
 const pathsMax = 1000;
-/** While all names of each content are in one scope, a few of them speak for it. */
+/** While all names of each content have the same writers, a few of them speak for it. */
 const namesAskedMax = 16;
 
 export type SharedContentsDependencies = {
   readonly namespace: Pick<Namespace, "contentsLike" | "places" | "repositoryOf" | "namesOf">;
   readonly sharing: SharingRule;
-  readonly scopes: Pick<ClusterScopes, "mayShare">;
+  readonly scopes: Pick<ClusterScopes, "mayJoin">;
   readonly proofs: Pick<ContentProofs, "isVerifiedFor">;
   readonly separator: Pick<Separator, "check" | "isComplete">;
   readonly blockMap: Pick<BlockMap, "cachedBytes">;
@@ -87,21 +87,21 @@ export class SharedContents {
   async #join(files: readonly FileDescriptor[], signal: AbortSignal | undefined): Promise<boolean> {
     const { scopes, proofs, unchanged, slices, sharing } = this.#deps;
     const { tag } = sharing;
-    const shared: ShareContents["files"][number][] = [];
+    const shared: (readonly [FileDescriptor, ShareContents["files"][number]])[] = [];
     const rest: FileDescriptor[] = [];
     const confirmAll = (all: readonly Twin[]): Promise<void> =>
       forEachConcurrently(all, requestsAtOnce, async (twin) => {
         signal?.throwIfAborted();
         const found = await twin.confirm();
         if (found === undefined) rest.push(twin.file);
-        else shared.push({ path: twin.file.path, id: twin.file.id, ...found });
+        else shared.push([twin.file, { path: twin.file.path, id: twin.file.id, ...found }]);
       });
     const twins: Twin[] = [];
     const findTwin = (file: FileDescriptor): void => {
       const other = file.digest === undefined ? undefined : this.#twinOf(file);
       if (other === undefined) return void rest.push(file);
       const mayJoin = async (): Promise<boolean> =>
-        (await scopes.mayShare(file, other.names)) &&
+        (await scopes.mayJoin(file, other.names)) &&
         (await this.#isVouchedFor(file, other, signal)) &&
         proofs.isVerifiedFor({ ...file, ...parseFileVersionId(other.id) }, other.names);
       twins.push({ file, confirm: async () => ((await mayJoin()) ? { as: other.id } : undefined) });
@@ -109,7 +109,8 @@ export class SharedContents {
     await slices.forEach(files, findTwin, signal);
     await confirmAll(twins);
     await confirmAll(await unchanged.twinsOf(rest, signal));
-    return sharing.tag === tag && this.#share(shared);
+    const allowed = shared.filter(([file, { as }]) => sharing.tag === tag || sharing.mayJoin(file, this.#namesOf(as)));
+    return this.#share(allowed.map(([, merge]) => merge));
   }
 
   /** A file that cannot be deduplicated now is cached separately. Readers see no error. */
@@ -133,7 +134,7 @@ export class SharedContents {
 
   /** The equal content in the file's scope of which most is cached, if that is more than of its own. */
   #twinOf(file: FileDescriptor): (KnownContent & { readonly names: readonly ContentName[] }) | undefined {
-    const { namespace, sharing, separator, blockMap } = this.#deps;
+    const { namespace, sharing, blockMap } = this.#deps;
     const heldBytes = (id: FileVersionId): number => {
       const { inodeId, contentVersion } = parseFileVersionId(id);
       return blockMap.cachedBytes(inodeId, contentVersion, file.sizeBytes, file.blockSizeBytes);
@@ -145,12 +146,17 @@ export class SharedContents {
     // Among equals, the file's own repository needs no confirmation, and is likelier to be cached on the same workers.
     const rank = (other: KnownContent): number => (own !== undefined && isSame(own, other) ? 0 : 1);
     for (const other of better.sort((a, b) => heldBytes(b.id) - heldBytes(a.id) || rank(a) - rank(b))) {
-      const names: ContentName[] = [];
-      for (const name of namespace.namesOf(other.id))
-        if (names.push(name) === namesAskedMax && separator.isComplete) break;
-      if (names.length > 0 && names.every((name) => sharing.mayShare(file, name))) return { ...other, names };
+      const names = this.#namesOf(other.id);
+      if (sharing.mayJoin(file, names)) return { ...other, names };
     }
     return undefined;
+  }
+
+  #namesOf(id: FileVersionId): ContentName[] {
+    const { namespace, separator } = this.#deps;
+    const names: ContentName[] = [];
+    for (const name of namespace.namesOf(id)) if (names.push(name) === namesAskedMax && separator.isComplete) break;
+    return names;
   }
 
   async #isVouchedFor(file: FileDescriptor, other: KnownContent, signal: AbortSignal | undefined): Promise<boolean> {

@@ -67,20 +67,18 @@ export class SiteTokens {
 
   /** False also if an operator has removed the site's grant by hand. */
   mayRead(site: string, path: Path): boolean {
-    return this.#deps
-      .access()
-      .storedPolicy.grants.some((grant) => grant.to === userPrefix + site && isWithin(path, grant.path));
+    const grants = this.#deps.access().storedPolicy.index.grantsTo([userPrefix + site]);
+    return grants.some((grant) => isWithin(path, grant.path));
   }
 
   /** The oldest token first. */
   #ownedBy(user: string): { readonly ids: string[]; readonly grants: { to: string; path: Path }[] } {
-    const { credentials, grants } = this.#deps.access().storedPolicy;
+    const { index } = this.#deps.access().storedPolicy;
     return {
-      ids: [...credentials.values()]
-        .filter(({ name }) => name === user)
+      ids: [...index.credentialsOf(user)]
         .toSorted((a, b) => (a.expiresMs ?? 0) - (b.expiresMs ?? 0))
         .map(({ id }) => id),
-      grants: grants.filter(({ to }) => to === user).map(({ to, path }) => ({ to, path })),
+      grants: index.grantsTo([user]).map(({ to, path }) => ({ to, path })),
     };
   }
 

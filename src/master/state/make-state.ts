@@ -7,6 +7,7 @@ import { changeTimeOptions } from "./change-times.ts";
 import { EventLog } from "./events.ts";
 import { FeatureLevels } from "./feature-levels.ts";
 import { LeaderClock } from "./leader-clock.ts";
+import { LinkNotes } from "./link-notes.ts";
 import { MachineClocks } from "./machine-clocks.ts";
 import { MountSecrets } from "./mount-secrets.ts";
 import { NewestNotices } from "./notices.ts";
@@ -56,13 +57,14 @@ export function makeState(context: MasterContext) {
   const stores = new UnderStores({
     open: openUnderStore,
     secrets,
-    allowsLink: (mountId, link): Promise<boolean> => storeLinks.allows(mountId, link),
+    allowsLink: (mountId, link): Promise<boolean> => storeLinks.follow(mountId, link),
     defaultsOf: (mount) => changeTimeOptions(namespace, mount),
     clock,
     logger,
   });
-  const sharing = new SharingRule({ namespace, hub: context.hub, hubRoot: context.hubRoot });
-  const storeLinks: StoreLinks = new StoreLinks({ namespace, stores, sharing });
+  const sharing = new SharingRule({ namespace, clock, hub: context.hub, hubRoot: context.hubRoot });
+  const linkNotes = new LinkNotes({ namespace, proposer, logger });
+  const storeLinks: StoreLinks = new StoreLinks({ namespace, stores, sharing, notes: linkNotes });
   const notices = new NewestNotices({ logger });
   const documents = () => namespace.documents;
   return {
@@ -81,5 +83,6 @@ export function makeState(context: MasterContext) {
     notices,
     sharing,
     storeLinks,
+    linkNotes,
   };
 }

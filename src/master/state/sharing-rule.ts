@@ -5,19 +5,24 @@
  *     access control is off                 one scope
  *     mounts with sharing=trusted, the Hub  one scope
  *     any other mount                       one scope for each set of readers and writers
+ *
+ * Files that already share a content stay together while they have the same writers, because a new reader cannot have
+ * stated an old digest.
  */
 
-import { type Audience, Audiences, formatAudience, mainReaders } from "../../base/auth/audiences.ts";
+import { contains } from "../../base/auth/access.ts";
+import { type Audience, hasInScope, type Role, type ScopedToken } from "../../base/auth/audiences.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
+import { getOrCreate, some } from "../../base/maps.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
 import { type HubSettings, hubSettingsDefault, isAutomaticHubMount } from "../../base/models/hub-settings.ts";
 import { isHubMount } from "../../base/models/hub-uri.ts";
 import { hubRootDefault } from "../../base/models/model-roots.ts";
 import type { ModelStatus } from "../../base/models/model-status.ts";
-import { baseName, isWithin, type Path, parentPath, rootPath } from "../../base/path.ts";
+import { baseName, type Path, parentPath, rootPath } from "../../base/path.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
+import type { Clock } from "../../io/clock.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Policy } from "../../namespace/policy.ts";
@@ -26,102 +31,151 @@ import { sharingOf, verifiesBeforeRead } from "./mount-options.ts";
 
 export type Located = Pick<FileDescriptor, "path" | "mountId">;
 
+type LinkUse = "read" | "write" | "read-own-blob";
+
 type Dependencies = {
-  readonly namespace: Pick<Namespace, "policy" | "mountWithSecrets" | "mounts" | "mountChanges">;
+  readonly namespace: Pick<Namespace, "policy" | "mountWithSecrets" | "mountsWithSecrets" | "mountChanges">;
+  readonly clock: Pick<Clock, "wallMs">;
   readonly hub?: Pick<HubSettings, "endpoint" | "path"> | undefined;
   readonly hubRoot?: Path | undefined;
 };
 
 /** The scope of all files whose digests count everywhere. */
 export const commonScope = "";
+/** More doubts are replaced by one about the root. */
+const doubtsMax = 10_000;
 
 export class SharingRule {
-  /** Counts the events that may have put one content into two scopes although `tag` is the same. */
-  doubts = 0;
-  #renames = 0;
-  #tagged: { readonly policy: Policy; readonly mountChanges: number; readonly tag: string } | undefined;
   readonly #deps: Dependencies;
-  readonly #audiences = new WeakMap<Policy, Audiences>();
-  readonly #names = new WeakMap<Audience, string>();
+  readonly #doubts = new Set<Path>();
+  /** The doubts that have arisen during each merge that is being proposed. */
+  readonly #merges = new Set<Set<Path>>();
+  /** The state up to which doubts were noted. */
+  #noted: { readonly policy: Policy; readonly trusted: string } | undefined;
+  #trusted = { mountChanges: -1, ids: "" };
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
   }
 
   /** Under the current grants, whether or not access control is on. */
-  get audiences(): Audiences {
-    const { policy } = this.#deps.namespace;
-    return getOrCreate(this.#audiences, policy, () => new Audiences(policy.grants, policy.credentials.values()));
+  audienceOf(path: Path): Audience {
+    return this.#deps.namespace.policy.index.audiences.of(path, this.#deps.clock.wallMs());
   }
 
-  /** Changes whenever the scope of an existing file does. Empty while there is only one scope. */
+  /** Changes whenever the scope of an existing file may have. Empty while there is only one scope. */
   get tag(): string {
-    const { namespace } = this.#deps;
-    const { policy, mountChanges } = namespace;
-    if (!policy.isOn) return "";
-    if (this.#tagged?.policy === policy && this.#tagged.mountChanges === mountChanges) return this.#tagged.tag;
-    const scoped = [...policy.credentials.values()].flatMap(({ id, within }) => (within === undefined ? [] : id));
-    const trusted = namespace.mounts().filter(({ id }) => this.#isTrusted(namespace.mountWithSecrets(id)));
-    const tag = digestHex("sha256", JSON.stringify([policy.grants, scoped.sort(), trusted.map(({ id }) => id)]));
-    this.#tagged = { policy, mountChanges, tag };
-    return tag;
+    const { isOn, version } = this.#deps.namespace.policy;
+    return isOn ? `${version} ${this.#trustedIds}` : "";
+  }
+
+  /** The paths at and below which files may have to be separated, since the last call. */
+  takeDoubts(): Path[] {
+    this.#noteChanges();
+    const doubts = [...this.#doubts];
+    this.#doubts.clear();
+    return doubts;
   }
 
   /** Wraps the proposal of a merge, which a change of the rule can overtake. */
   merging<T>(proposal: Promise<T>): Promise<T> {
-    const { tag } = this;
-    const renames = this.#renames;
+    this.#noteChanges();
+    const meanwhile = new Set<Path>();
+    this.#merges.add(meanwhile);
     return proposal.finally(() => {
-      if (this.tag !== tag || this.#renames !== renames) this.doubts++;
+      this.#merges.delete(meanwhile);
+      for (const path of meanwhile) this.#doubt(path);
     });
   }
 
-  /** Grants stay with their paths, so the moved files may be in another scope now. */
-  noteRename(from: Path, to: Path): void {
-    if (!this.#deps.namespace.policy.isOn) return;
-    const { audiences } = this;
-    const hasBoundary = audiences.boundaries.some((path) => isWithin(path, from) || isWithin(path, to));
-    if (!hasBoundary && audiences.of(from) === audiences.of(to)) return;
-    this.#renames++;
-    this.doubts++;
+  /** Grants stay with their paths, so the moved files may have other writers now. A running check may miss them too. */
+  noteRename(from: Path, to: Path, isChecking: boolean): void {
+    const { isOn, index } = this.#deps.namespace.policy;
+    if (!isOn) return;
+    const hasBoundary = [from, to].some((path) => index.audiences.someBoundaryWithin(path, () => true));
+    const isMoved = hasBoundary || this.audienceOf(from).boundary !== this.audienceOf(to).boundary;
+    if (isMoved || isChecking) this.#doubt(to);
   }
 
   /** Whether any two equal files of the mount may share. */
   isUndivided(mountId: MountId): boolean {
-    const mount = this.#deps.namespace.mountWithSecrets(mountId);
+    const { namespace } = this.#deps;
+    const mount = namespace.mountWithSecrets(mountId);
     if (mount === undefined || sharingOf(mount.options) === "off") return false;
-    const scope = this.scopeOf({ path: mount.path, mountId });
-    const differs = (path: Path): boolean => isWithin(path, mount.path) && this.scopeOf({ path, mountId }) !== scope;
-    return scope === commonScope || !this.audiences.boundaries.some(differs);
+    if (this.isCommon({ mountId })) return true;
+    const top = this.audienceOf(mount.path);
+    return !namespace.policy.index.audiences.someBoundaryWithin(
+      mount.path,
+      (at) => !top.hasUsersOf(this.audienceOf(at)),
+    );
   }
 
   /** Whether one content may have files in all of these mounts. */
   maySpan(mountIds: readonly MountId[]): boolean {
-    return new Set(mountIds.map((mountId) => this.scopeOf({ path: rootPath, mountId }))).size <= 1;
+    return new Set(mountIds).size <= 1 || mountIds.every((mountId) => this.isCommon({ mountId }));
   }
 
-  scopeOf({ path, mountId }: Located): string {
+  /** Whether the file's digest counts everywhere. */
+  isCommon({ mountId }: Pick<Located, "mountId">): boolean {
     const { namespace } = this.#deps;
-    if (!namespace.policy.isOn || this.#isTrusted(namespace.mountWithSecrets(mountId))) return commonScope;
-    return `${mountId} ${this.#usersOf(path)}`;
+    return !namespace.policy.isOn || this.#isTrusted(namespace.mountWithSecrets(mountId));
   }
 
-  mayShare(one: Located, other: Located): boolean {
-    return !this.keepsOwnIds(one) && !this.keepsOwnIds(other) && this.scopeOf(one) === this.scopeOf(other);
+  /** Names the scopes of files, as far as these roles define them. The result is valid until the next change. */
+  scopesBy(...roles: readonly Role[]): (file: Located) => string {
+    const names = new Map<Path, string>();
+    return (file) => {
+      if (this.isCommon(file)) return commonScope;
+      const audience = this.audienceOf(file.path);
+      const users = () => digestHex("sha256", roles.map((role) => audience.format(role)).join());
+      return `${file.mountId} ${getOrCreate(names, audience.boundary, users)}`;
+    };
+  }
+
+  /** Whether two files that share a content may continue to. */
+  mayStay(one: Located, other: Located): boolean {
+    return this.#haveEqual("hasWritersOf", one, other);
+  }
+
+  /** Whether `file` may take the content of `others`: it gets no new writer, and shows its readers nothing new. */
+  mayJoin(file: Located, others: readonly Located[]): boolean {
+    return (
+      ![file, ...others].some((each) => this.keepsOwnIds(each)) &&
+      others.every((other) => this.mayStay(file, other)) &&
+      others.some((other) => this.#haveEqual("hasUsersOf", file, other))
+    );
   }
 
   /**
-   * Whether a symbolic link gives its users nothing new. `targets` are the paths of the place that it leads to. A
-   * snapshot's own blob is its content, so there only writers count, which could choose another blob.
+   * Whether a link can give its users something new at all. `targets` are the paths of the place that it leads to. With
+   * `links=all`, an administrator has opened what no mount shows.
    */
-  mayFollow(link: Located, targets: readonly Located[], use: "read" | "write" | "read-own-blob"): boolean {
-    if (targets.some((target) => this.scopeOf(target) === this.scopeOf(link))) return true;
-    const own = this.audiences.of(link.path);
-    const others = targets.map(({ path }) => this.audiences.of(path));
-    const areAmong = (role: keyof Audience, names: Iterable<string>) =>
-      [...names].every((name) => others.some((other) => other[role].has(name) || other[role].has("everyone")));
-    if (use === "read-own-blob") return areAmong("readers", own.writers);
-    return areAmong("readers", mainReaders(own)) && (use === "read" || areAmong("writers", own.writers));
+  guardsLink(link: Located, targets: readonly Located[]): boolean {
+    return targets.length > 0 && !(this.isCommon(link) && targets.some((target) => this.isCommon(target)));
+  }
+
+  /**
+   * Whether a symbolic link gives those who are granted it nothing new. A snapshot's own blob is its content, so there
+   * only writers count, which could choose another blob.
+   */
+  grantsAllowLink(link: Located, targets: readonly Located[], use: LinkUse): boolean {
+    const own = this.audienceOf(link.path);
+    const others = targets.map(({ path }) => this.audienceOf(path));
+    const areAmong = (role: Role, atTarget: Role): boolean =>
+      !some(own.grantees(role, others), (name) => !others.some((other) => other.has(atTarget, name)));
+    if (use === "read-own-blob") return areAmong("writers", "readers");
+    return areAmong("readers", "readers") && (use === "read" || areAmong("writers", "writers"));
+  }
+
+  /** The same for the scoped tokens that could have made the link. */
+  tokensAllowLink(link: Located, targets: readonly Located[], use: LinkUse): boolean {
+    const reaches = (token: ScopedToken, { path }: Located): boolean => {
+      const audience = this.audienceOf(path);
+      if (use === "write") return audience.has("writers", "everyone") || audience.hasToken("writers", token);
+      return audience.has("readers", "everyone") || hasInScope(token, path);
+    };
+    const tokens = this.audienceOf(link.path).tokens("writers");
+    return !some(tokens, (token) => !targets.some((target) => reaches(token, target)));
   }
 
   /** A directory `models--org--name` only states its name, which counts where Hub clients would look for it. */
@@ -130,13 +184,13 @@ export class SharingRule {
     if (!namespace.policy.isOn) return undefined;
     const repository = snapshotOf(model.path)?.repository as Path | undefined;
     const cache = repository && baseName(repository).startsWith("models--") ? parentPath(repository) : undefined;
-    if (cache === hub.path || this.scopeOf(model) === commonScope) return "trusted";
+    if (cache === hub.path || this.isCommon(model)) return "trusted";
     return cache === undefined || cache === hubRoot ? "own" : "none";
   }
 
   /** Without a common digest, grants count also in a trusted mount, and before access control is turned on. */
   mayReuse(one: Located, other: Located): boolean {
-    return this.mayShare(one, other) && this.#usersOf(one.path) === this.#usersOf(other.path);
+    return this.mayJoin(one, [other]) && this.audienceOf(one.path).hasUsersOf(this.audienceOf(other.path));
   }
 
   /** Workers pin a `workers://` file by its id, and find the option `verify=before-read` by the mount of an id. */
@@ -146,9 +200,45 @@ export class SharingRule {
     return isWorkerStorage(mount) || verifiesBeforeRead(options) || sharingOf(options) === "off";
   }
 
-  #usersOf(path: Path): string {
-    const audience = this.audiences.of(path);
-    return getOrCreate(this.#names, audience, () => digestHex("sha256", formatAudience(audience)));
+  #haveEqual(users: "hasWritersOf" | "hasUsersOf", one: Located, other: Located): boolean {
+    if (this.isCommon(one) && this.isCommon(other)) return true;
+    return one.mountId === other.mountId && this.audienceOf(one.path)[users](this.audienceOf(other.path));
+  }
+
+  get #trustedIds(): string {
+    const { namespace } = this.#deps;
+    const { mountChanges } = namespace;
+    if (this.#trusted.mountChanges !== mountChanges) {
+      const ids = namespace.mountsWithSecrets().flatMap((mount) => (this.#isTrusted(mount) ? mount.id : []));
+      this.#trusted = { mountChanges, ids: ids.join() };
+    }
+    return this.#trusted.ids;
+  }
+
+  /** A token that is revoked or expires leaves all its paths at once, which divides nothing. */
+  #noteChanges(): void {
+    const { policy } = this.#deps.namespace;
+    const [before, trusted] = [this.#noted, this.#trustedIds];
+    if (before?.policy === policy && before.trusted === trusted) return;
+    this.#noted = { policy, trusted };
+    if (!policy.isOn) return;
+    const changes = before?.policy.isOn && before.trusted === trusted ? policy.changesSince(before.policy) : undefined;
+    if (changes?.some(({ isSwitched }) => isSwitched) !== false) this.#doubt(rootPath);
+    for (const { grants, credentials } of changes ?? []) {
+      const limits = [
+        ...grants.flatMap((grant) => [grant.before ?? [], grant.after ?? []].flat()),
+        ...credentials.flatMap(({ after }) => after?.within ?? []),
+      ];
+      for (const { right, path } of limits) if (contains(right, "write")) this.#doubt(path);
+    }
+  }
+
+  #doubt(path: Path): void {
+    for (const doubts of [this.#doubts, ...this.#merges]) {
+      const isFull = doubts.size === doubtsMax;
+      if (isFull) doubts.clear();
+      doubts.add(isFull ? rootPath : path);
+    }
   }
 
   /** The public Hub computes its digests itself, and the cluster's own Hub is its administrator's choice. */

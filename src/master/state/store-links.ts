@@ -1,42 +1,67 @@
 /**
  * Decides whether a key of a `file://` mount may lead, through symbolic links, to another place on the file system. It
- * finds the paths under which the namespace shows that place, and asks the sharing rule.
+ * finds the paths under which the namespace shows that place, and asks the sharing rule. Only grants hide a link
+ * from everybody. A link that leaves a token's scope is noted first, and then hidden from that token alone.
  */
 
+import { isHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
-import { isWithin, joinPath, type Path, relativePath } from "../../base/path.ts";
-import type { FollowedLink } from "../../base/symlinks.ts";
+import { getOrCreate } from "../../base/maps.ts";
+import { isWithin, joinPath, type Path, parentPath, relativePath } from "../../base/path.ts";
+import { type FollowedLink, isRefusedLink } from "../../base/symlinks.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
-import type { MountRow } from "../../namespace/registry.ts";
+import { keyOf, type MountRow } from "../../namespace/registry.ts";
 import { parseFileUri } from "../../under-store/local/scheme.ts";
 import { isFileSystem } from "./change-times.ts";
+import type { LinkNotes } from "./link-notes.ts";
 import type { Located, SharingRule } from "./sharing-rule.ts";
 import type { UnderStores } from "./under-stores.ts";
 
 type Dependencies = {
-  readonly namespace: Pick<Namespace, "policy" | "mounts" | "mountWithSecrets">;
+  readonly namespace: Pick<Namespace, "policy" | "mountsWithSecrets" | "mountWithSecrets">;
+  readonly notes: LinkNotes;
   readonly stores: Pick<UnderStores, "of">;
   readonly sharing: SharingRule;
 };
 
 export class StoreLinks {
   readonly #deps: Dependencies;
+  readonly #fileSystems = new WeakMap<readonly MountRow[], readonly MountRow[]>();
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
   }
 
   /** The mounts whose stores can have links. */
-  mounts(): MountRow[] {
-    const { namespace } = this.#deps;
-    return namespace
-      .mounts()
-      .filter(isFileSystem)
-      .flatMap(({ id }) => namespace.mountWithSecrets(id) ?? []);
+  mounts(): readonly MountRow[] {
+    const all = this.#deps.namespace.mountsWithSecrets();
+    return getOrCreate(this.#fileSystems, all, () => all.filter(isFileSystem));
   }
 
-  async allows(mountId: MountId, { key, target, use }: FollowedLink): Promise<boolean> {
-    const { namespace, sharing } = this.#deps;
+  /** For a worker. Its clients were admitted earlier, so a note would come too late for them. */
+  allows(mountId: MountId, link: FollowedLink): Promise<boolean> {
+    return this.#decide(mountId, link, false);
+  }
+
+  /** For the leader's own stores. A link is noted before anything is listed through it. */
+  follow(mountId: MountId, link: FollowedLink): Promise<boolean> {
+    return this.#decide(mountId, link, link.use === "read" && this.#deps.notes.isSupported);
+  }
+
+  /** Whether a path of the mount leads through a link now. A missing one is `plain`. */
+  async kindOf(mount: MountRow, path: Path): Promise<"plain" | "followed" | "refused"> {
+    const store = await this.#deps.stores.of(mount);
+    try {
+      return (await store.isBehindLink?.(keyOf(mount, path))) === true ? "followed" : "plain";
+    } catch (error) {
+      if (isRefusedLink(error)) return "refused";
+      if (isHeadpondError(error, "not-found", "not-a-directory", "denied", "invalid")) return "plain";
+      throw error;
+    }
+  }
+
+  async #decide(mountId: MountId, { key, target, use }: FollowedLink, mayNote: boolean): Promise<boolean> {
+    const { namespace, sharing, notes } = this.#deps;
     if (!namespace.policy.isOn) return true;
     const mount = namespace.mountWithSecrets(mountId);
     if (mount === undefined) return false;
@@ -46,12 +71,30 @@ export class StoreLinks {
     const { targets, below } = isOutside
       ? await this.#pathsOf(target as Path)
       : { targets: [located(mount, target)], below: [] };
-    // Renaming a directory moves the mounted ones in it.
-    if (use === "write" && !below.every((top) => sharing.mayFollow(link, [top], use))) return false;
-    // With `links=all`, an administrator has opened what no mount shows.
-    if (targets.length === 0) return true;
-    const isOwnBlob = use === "read" && isBlobOf(joinPath(root, key), isOutside ? target : joinPath(root, target));
-    return sharing.mayFollow(link, targets, isOwnBlob ? "read-own-blob" : use);
+    if (use === "write") {
+      // Renaming a directory moves the mounted ones in it.
+      return [targets, ...below.map((top) => [top])]
+        .filter((paths) => sharing.guardsLink(link, paths))
+        .every((paths) => sharing.grantsAllowLink(link, paths, use) && sharing.tokensAllowLink(link, paths, use));
+    }
+    const isGuarded = sharing.guardsLink(link, targets);
+    const isOwnBlob = isBlobOf(joinPath(root, key), isOutside ? target : joinPath(root, target));
+    if (isGuarded && !sharing.grantsAllowLink(link, targets, isOwnBlob ? "read-own-blob" : use)) {
+      if (mayNote) await this.#noteLost(mount, link.path);
+      return false;
+    }
+    const note = { path: link.path, targets: targets.map(({ path }) => path) };
+    const isLost = notes.has({ path: link.path, targets: [] });
+    if (mayNote && isGuarded && notes.leavesScope(note)) await notes.add([note]);
+    else if (mayNote && isLost) await notes.forget(link.path);
+    return !isGuarded || notes.has(note) || sharing.tokensAllowLink(link, targets, use);
+  }
+
+  /** Only the link itself is noted, because the names behind it are another team's. */
+  async #noteLost(mount: MountRow, path: Path): Promise<void> {
+    const { notes } = this.#deps;
+    const note = { path, targets: [] };
+    if (!notes.has(note) && (await this.kindOf(mount, parentPath(path) ?? path)) !== "refused") await notes.add([note]);
   }
 
   /** The paths of a place in all mounts, and those of the mounts whose directories it contains. */

@@ -1,92 +1,171 @@
 /**
- * Removes from the namespace what was listed through a link that may no longer be followed (state/store-links.ts), also
- * from mounts that never sync. It reads each known directory of the `file://` mounts once after the upgrade, and after a
- * change of these mounts or their grants. A setting records what was reviewed, so that an election repeats nothing.
+ * Applies the rule for symbolic links (state/store-links.ts) to what the namespace already has, also in mounts that never
+ * sync. It removes what was listed through a link that nobody may follow any more, and has the other links noted. A new
+ * grant or token concerns only its own path. A revoked grant, an upgrade and a change of the `file://` mounts concern all
+ * known directories. A setting records what was reviewed, so that an election repeats nothing.
  */
 
-import { formatAudience } from "../../base/auth/audiences.ts";
+import { contains } from "../../base/auth/access.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
-import { baseName, isWithin, joinPath, type Path } from "../../base/path.ts";
+import { baseName, isWithin, joinPath, type Path, relativePath, rootPath } from "../../base/path.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import { digestHex } from "../../io/hash/hash.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 import { teamsLevel } from "../../namespace/feature-level.ts";
-import type { Policy } from "../../namespace/policy.ts";
 import { keyOf, type MountRow } from "../../namespace/registry.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import { isFileSystem } from "../state/change-times.ts";
 import type { BaseParts } from "../state/make-state.ts";
 import type { Term } from "../state/term.ts";
 import type { MetadataSync } from "./sync.ts";
 
 type Dependencies = Pick<
   BaseParts,
-  "namespace" | "proposer" | "stores" | "storeLinks" | "sharing" | "slices" | "clock" | "logger"
-> & { readonly sync: Pick<MetadataSync, "refreshPath"> };
+  "namespace" | "proposer" | "stores" | "storeLinks" | "linkNotes" | "slices" | "clock" | "logger"
+> & { readonly sync: Pick<MetadataSync, "refreshPath">; readonly leadership: Pick<Leadership, "mountsWithin"> };
 
 const settingKey = "links-reviewed";
 const intervalMs = 250;
 const retryMs = 30_000;
 const pageSize = 1000;
+/** A grant waits this long for its warning. */
+const warningWaitMs = 2000;
 /** The fingerprint while all links are followed. */
 const unrestricted = "";
 
 export class LinkReview {
   readonly #deps: Dependencies;
-  #last: { readonly policy: Policy; readonly layout: string; readonly fingerprint: string } | undefined;
+  #layout = { mountChanges: -1, digest: "" };
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
   }
 
   lead(term: Term): void {
-    const { namespace, proposer, storeLinks, clock, logger } = this.#deps;
+    const { namespace, proposer, clock, logger } = this.#deps;
     const saved = () => namespace.documents.setting(settingKey) ?? unrestricted;
+    let queued: string | undefined;
     let finished: string | undefined;
-    const reviewed = new Map<MountId, string>();
-    const running = new Set<MountId>();
+    const queues = new Map<MountId, Set<Path>>();
     // Each mount runs by itself until the term ends, because a file system may hang.
-    const begin = async (mount: MountRow, fingerprint: string): Promise<void> => {
-      running.add(mount.id);
-      try {
-        await this.#review(mount, term.signal);
-        reviewed.set(mount.id, fingerprint);
-      } catch (error) {
-        if (!term.signal.aborted) logger.warn("could not check the links of a mount", { mount: mount.path, error });
-        await clock.sleep(retryMs, term.signal).catch(() => {});
+    const drain = async (mount: MountRow, queue: Set<Path>): Promise<void> => {
+      for (const path of queue) {
+        queue.delete(path);
+        try {
+          await this.#reviewAt(mount, path, term.signal);
+        } catch (error) {
+          if (term.signal.aborted) return;
+          logger.warn("could not check the links of a mount", { mount: mount.path, error });
+          queue.add(path);
+          await clock.sleep(retryMs, term.signal).catch(() => {});
+        }
       }
-      running.delete(mount.id);
+      queues.delete(mount.id);
     };
-    const isDue = () => this.#fingerprint() !== (finished ?? saved()) || reviewed.size + running.size > 0;
+    const isDue = () => this.#fingerprint() !== (finished ?? saved()) || queues.size > 0;
     term.loop("link-review", { everyMs: intervalMs, isDue }, async () => {
       if (!isDue()) return;
       const value = this.#fingerprint();
-      const left = value === unrestricted ? [] : storeLinks.mounts().filter(({ id }) => reviewed.get(id) !== value);
-      for (const mount of left) if (!running.has(mount.id)) void begin(mount, value);
-      if (left.length > 0) return;
+      const paths = value === unrestricted ? [] : this.#changedSince(queued ?? saved(), value);
+      for (const { mount, path } of this.#onFileSystems(paths)) {
+        const queue = queues.get(mount.id);
+        const added = (queue ?? new Set<Path>()).add(path);
+        queues.set(mount.id, added);
+        if (queue === undefined) void drain(mount, added);
+      }
+      queued = value;
+      if (queues.size > 0) return;
       // Below this level, an older master may lead next and list the links again.
       if (namespace.featureLevel >= teamsLevel && value !== saved())
         await proposer.propose({ kind: "set-setting", key: settingKey, value, timeMs: proposer.nowMs() });
       finished = value;
-      reviewed.clear();
     });
   }
 
-  /** Of everything that the verdict on a link depends on. */
-  #fingerprint(): string {
-    const { namespace, storeLinks, sharing } = this.#deps;
-    const { policy } = namespace;
-    const mounts = policy.isOn ? storeLinks.mounts() : [];
-    if (mounts.length === 0) return unrestricted;
-    const layout = JSON.stringify(mounts.map(({ id, path, uri, options }) => [id, path, uri, options["sharing"]]));
-    if (this.#last?.policy !== policy || this.#last.layout !== layout) {
-      const { audiences } = sharing;
-      const tops = mounts.map(({ path }) => path);
-      const paths = [...tops, ...audiences.boundaries.filter((path) => tops.some((top) => isWithin(path, top)))].sort();
-      const text = JSON.stringify([layout, paths.map((path) => [path, formatAudience(audiences.of(path))])]);
-      this.#last = { policy, layout, fingerprint: digestHex("sha256", text) };
-    }
-    return this.#last.fingerprint;
+  /** Runs a change that gives a token these write scopes, after the links that leave them have been noted. */
+  async beforeScopes<T>(scopes: readonly Path[], signal: AbortSignal, change: () => Promise<T>): Promise<T> {
+    const { namespace, linkNotes } = this.#deps;
+    if (!namespace.policy.isOn || !linkNotes.isSupported) return change();
+    using _expected = linkNotes.expect(scopes);
+    await this.#reviewNow(scopes, signal);
+    return await change();
   }
 
-  async #review(mount: MountRow, signal: AbortSignal, directory: Path = mount.path): Promise<void> {
+  /** Files keep their cached contents when they move, so the notes on their links must be at the new path first. */
+  async beforeRename(from: Path, to: Path, signal: AbortSignal): Promise<void> {
+    const { namespace, linkNotes } = this.#deps;
+    const { isOn, index } = namespace.policy;
+    if (!isOn || !linkNotes.isSupported || this.#onFileSystems([from]).length === 0) return;
+    const { audiences } = index;
+    const entered = audiences.writeScopesWithin(to).map((scope) => moved(scope, to, from));
+    const around = audiences.writeScopeOf(to);
+    if (around !== undefined && around !== audiences.writeScopeOf(from)) entered.push(from);
+    await this.beforeScopes(entered, signal, async () => {});
+    const renamed = (path: Path): Path => moved(path, from, to);
+    const links = index.links.within(from).filter(({ targets }) => targets.length > 0);
+    await linkNotes.add(links.map(({ path, targets }) => ({ path: renamed(path), targets: targets.map(renamed) })));
+  }
+
+  /** The links that nobody may follow at the paths of new grants, as far as a short review finds them. */
+  async lostWithin(paths: readonly Path[]): Promise<Path[]> {
+    const { namespace, linkNotes, clock } = this.#deps;
+    if (!namespace.policy.isOn || this.#onFileSystems(paths).length === 0) return [];
+    using deadline = timeoutSignal(clock, warningWaitMs);
+    // The loop repeats this review, and logs its failure.
+    await this.#reviewNow(paths, deadline.signal).catch(() => {});
+    return [...new Set(paths.flatMap((path) => linkNotes.lostWithin(path)))];
+  }
+
+  async #reviewNow(paths: readonly Path[], signal: AbortSignal): Promise<void> {
+    for (const { mount, path } of this.#onFileSystems(paths))
+      await untilAborted(this.#reviewAt(mount, path, signal), signal);
+  }
+
+  #onFileSystems(paths: readonly Path[]) {
+    return paths.flatMap((path) => this.#deps.leadership.mountsWithin(path)).filter(({ mount }) => isFileSystem(mount));
+  }
+
+  /** The policy's version, and a digest of all else that the verdict on a link depends on. */
+  #fingerprint(): string {
+    const { namespace, storeLinks, linkNotes } = this.#deps;
+    const { policy, mountChanges } = namespace;
+    const mounts = policy.isOn ? storeLinks.mounts() : [];
+    if (mounts.length === 0) return unrestricted;
+    if (this.#layout.mountChanges !== mountChanges) {
+      const layout = mounts.map(({ id, path, uri, options }) => [id, path, uri, options["sharing"]]);
+      this.#layout = { mountChanges, digest: digestHex("sha256", JSON.stringify(layout)) };
+    }
+    return `${policy.version} ${linkNotes.isSupported}-${this.#layout.digest}`;
+  }
+
+  /** The paths at and below which a link may have become forbidden. */
+  #changedSince(earlier: string, now: string): Path[] {
+    const [version, layout] = earlier.split(" ");
+    const changes =
+      layout === now.split(" ")[1] ? this.#deps.namespace.policy.index.changesSince(Number(version)) : undefined;
+    const paths = new Set(changes === undefined ? [rootPath] : []);
+    for (const { grants, credentials, isSwitched } of changes ?? []) {
+      if (isSwitched) paths.add(rootPath);
+      for (const { before, after } of grants)
+        paths.add(after && (before === undefined || contains(after.right, before.right)) ? after.path : rootPath);
+      for (const { right, path } of credentials.flatMap(({ after }) => after?.within ?? []))
+        if (contains(right, "write")) paths.add(path);
+    }
+    return paths.has(rootPath) ? [rootPath] : [...paths];
+  }
+
+  /** The path itself, and everything below it. */
+  async #reviewAt(mount: MountRow, path: Path, signal: AbortSignal): Promise<void> {
+    const { namespace, storeLinks, sync } = this.#deps;
+    const current = namespace.mountWithSecrets(mount.id);
+    if (current === undefined || namespace.find(path) === undefined) return;
+    if (path !== mount.path && (await storeLinks.kindOf(current, path)) === "refused")
+      await sync.refreshPath(path, current);
+    if (namespace.find(path)?.kind === "directory") await this.#review(mount, signal, path);
+  }
+
+  async #review(mount: MountRow, signal: AbortSignal, directory: Path): Promise<void> {
     const { namespace, stores, sync, slices } = this.#deps;
     const current = namespace.mountWithSecrets(mount.id);
     if (current === undefined) return;
@@ -107,4 +186,9 @@ export class LinkReview {
       afterName = baseName(last.path);
     }
   }
+}
+
+function moved(path: Path, from: Path, to: Path): Path {
+  if (!isWithin(path, from)) return path;
+  return path === from ? to : joinPath(to, relativePath(path, from));
 }

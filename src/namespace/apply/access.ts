@@ -4,85 +4,119 @@
  */
 
 import { contains, type Grant, isCallerName, isFor, isGrantee, rights } from "../../base/auth/access.ts";
-import { isWithin, rootPath } from "../../base/path.ts";
+import { some } from "../../base/maps.ts";
+import { isWithin, type Path, rootPath } from "../../base/path.ts";
 import { quote } from "../../base/quote.ts";
+import { grantName, type NotedLink, type StoredCredential, type StoredGrant } from "../access-rows.ts";
 import type { CommandOf, Failed, NamedCredential, ResultOf } from "../command.ts";
 import { fail, isFailed, pathProblem } from "../failure.ts";
-import { grantName, type Policy, type StoredCredential } from "../policy.ts";
+import { customersLevel } from "../feature-level.ts";
+import type { Policy } from "../policy.ts";
 import type { Header } from "../state.ts";
 import type { Tree } from "../tree.ts";
 
-export const grantsMax = 10_000;
-export const credentialsMax = 20_000;
+export const grantsMax = 50_000;
+export const credentialsMax = 50_000;
+export const notedLinksMax = 200_000;
+/** Below `customersLevel`. */
+const earlierLimits = { grantsMax: 10_000, credentialsMax: 20_000 };
 const credentialIdPattern = /^[A-Za-z0-9][A-Za-z0-9-]{0,62}$/;
 const credentialBytesMax = 16 * 1024;
 
+/** What a command changes, by grant name and by id. Undefined removes it. */
+type Draft = {
+  readonly grants: Map<string, StoredGrant | undefined>;
+  readonly credentials: Map<string, StoredCredential | undefined>;
+};
+
 export function applyChangeAccess(tree: Tree, command: CommandOf<"change-access">): ResultOf<"change-access"> {
-  const { header } = tree.state;
+  const { version, nowMs, featureLevel } = tree.state.header;
   const before = tree.policies.current;
-  const next = changed(before, command, header);
-  if (isFailed(next)) return next;
-  const isSafe = !next.isOn || hasAdmin(next, header.nowMs) || (before.isOn && !hasAdmin(before, header.nowMs));
+  const { index } = before;
+  const draft = drafted(before, command, tree.state.header);
+  if (isFailed(draft)) return draft;
+  const grants = Array.from(draft.grants, ([name, after]) => ({ before: index.grant(name), after }));
+  const credentials = Array.from(draft.credentials, ([id, after]) => ({ before: index.credentials.get(id), after }));
+  const links = new Map<Path, NotedLink | undefined>(command.forgetLinks?.map((path) => [path, undefined]));
+  for (const link of command.noteLinks ?? []) links.set(link.path, link);
+  const limits = featureLevel >= customersLevel ? { grantsMax, credentialsMax } : earlierLimits;
+  if (index.grantCount + growthBy(grants) > limits.grantsMax)
+    return fail("overloaded", `more than ${limits.grantsMax} grants: give them to groups`);
+  if (index.credentials.size + growthBy(credentials) > limits.credentialsMax)
+    return fail("overloaded", `more than ${limits.credentialsMax} tokens and keys: revoke old ones`);
+  const linkGrowth = growthBy(Array.from(links, ([path, after]) => ({ before: index.links.get(path), after })));
+  if (index.links.size + linkGrowth > notedLinksMax)
+    return fail("overloaded", `more than ${notedLinksMax} symbolic links are hidden: replace some with copies`);
+  const isOn = command.isOn ?? before.isOn;
+  const unchanged: Draft = { grants: new Map(), credentials: new Map() };
+  const isSafe = !isOn || hasAdmin(before, draft, nowMs) || (before.isOn && !hasAdmin(before, unchanged, nowMs));
   if (!isSafe) {
     return fail(
       "invalid",
       "nobody could change permissions any more: first give another user `admin` on / and a token without limits",
     );
   }
-  tree.policies.replace(next);
-  return { ok: true, version: next.version };
+  tree.policies.apply({ version, isSwitched: isOn !== before.isOn, grants, credentials }, isOn, links);
+  return { ok: true, version };
 }
 
-function changed(
-  before: Policy,
-  command: CommandOf<"change-access">,
-  { version, nowMs }: Pick<Header, "version" | "nowMs">,
-): Policy | Failed {
-  const credentials = new Map(before.credentials);
+function drafted({ index }: Policy, command: CommandOf<"change-access">, { nowMs }: Header): Draft | Failed {
+  const { grants, credentials }: Draft = { grants: new Map(), credentials: new Map() };
+  const credentialOf = (id: string) => (credentials.has(id) ? credentials : index.credentials).get(id);
   for (const id of command.removeCredentials ?? []) {
-    if (!credentials.delete(id)) return fail("not-found", `there is no token or key ${quote(id)}`);
+    if (credentialOf(id) === undefined) return fail("not-found", `there is no token or key ${quote(id)}`);
+    credentials.set(id, undefined);
   }
   for (const credential of command.addCredentials ?? []) {
     const problem = credentialProblem(credential);
     if (problem !== undefined) return fail("invalid", problem);
-    if (credentials.has(credential.id)) {
+    if (credentialOf(credential.id) !== undefined) {
       return fail("already-exists", `there is a token or key ${quote(credential.id)} already`);
     }
     credentials.set(credential.id, { ...credential, madeMs: nowMs });
   }
   for (const [id, sealed] of Object.entries(command.sealAgain ?? {})) {
-    const credential = credentials.get(id);
+    const credential = credentialOf(id);
     if (credential?.sealed !== undefined) credentials.set(id, { ...credential, sealed });
   }
-  const grants = new Map(before.grants.map((grant) => [grantName(grant), grant]));
   for (const revoked of command.revoke ?? []) {
-    if (!grants.delete(grantName(revoked))) {
+    const name = grantName(revoked);
+    if (grants.has(name) || index.grant(name) === undefined) {
       return fail("not-found", `${quote(revoked.to)} has been given nothing on ${quote(revoked.path)} itself`);
     }
+    grants.set(name, undefined);
   }
   for (const grant of command.grant ?? []) {
     const problem = grantProblem(grant);
     if (problem !== undefined) return fail("invalid", problem);
     grants.set(grantName(grant), grant);
   }
-  if (grants.size > grantsMax) return fail("overloaded", `more than ${grantsMax} grants: give them to groups`);
-  if (credentials.size > credentialsMax) {
-    return fail("overloaded", `more than ${credentialsMax} tokens and keys: revoke old ones`);
-  }
-  return { version, isOn: command.isOn ?? before.isOn, grants: [...grants.values()], credentials };
+  return { grants, credentials };
 }
 
-/** Whether some credential that has not expired gives full admin permissions. */
-function hasAdmin({ grants, credentials }: Policy, nowMs: number): boolean {
-  const admins = grants.filter(({ right, path }) => contains(right, "admin") && path === rootPath);
+function growthBy(changes: readonly { readonly before: unknown; readonly after: unknown }[]): number {
+  return changes.reduce(
+    (sum, { before, after }) => sum + Number(after !== undefined) - Number(before !== undefined),
+    0,
+  );
+}
+
+/** Whether, after the change, some credential that has not expired gives full admin permissions. */
+function hasAdmin({ index }: Policy, { grants, credentials }: Draft, nowMs: number): boolean {
   // An S3 access key works only at the S3 gateway.
-  const isWhole = ({ hash, within, expiresMs = Number.POSITIVE_INFINITY }: StoredCredential): boolean =>
+  const isWhole = ({ hash, within, isPart, expiresMs = Number.POSITIVE_INFINITY }: StoredCredential): boolean =>
+    isPart !== true &&
     hash !== undefined &&
     expiresMs > nowMs &&
     (within?.some((limit) => contains(limit.right, "admin") && isWithin(rootPath, limit.path)) ?? true);
-  return [...credentials.values()].some(
-    (credential) =>
-      credential.isPart !== true && isWhole(credential) && admins.some((grant) => isFor(grant, credential)),
+  const isUsable = (grant: StoredGrant | undefined): boolean =>
+    grant?.path === rootPath &&
+    contains(grant.right, "admin") &&
+    (some(index.credentialsOf(grant.to), (kept) => !credentials.has(kept.id) && isWhole(kept)) ||
+      some(credentials.values(), (added) => added !== undefined && isFor(grant, added) && isWhole(added)));
+  return (
+    some(index.grantsByPath.eachAt(rootPath), (kept) => !grants.has(grantName(kept)) && isUsable(kept)) ||
+    some(grants.values(), isUsable)
   );
 }
 

@@ -2,20 +2,22 @@
 
 import type { ListedRow } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
-import { isWithin, joinPath, type Path, rootPath } from "../../base/path.ts";
+import { joinPath, type Path, rootPath } from "../../base/path.ts";
 import { quote } from "../../base/quote.ts";
 import { isSameRepository } from "../../base/repository-mounts.ts";
 import { showsSameHome } from "../../base/site-mount.ts";
 import { archiveOf, copiesOf, isWorkerStorage } from "../../base/worker-storage.ts";
 import { type CommandOf, type Failed, type ResultOf, syncRowsMax } from "../command.ts";
 import { fail, isFailed, nameProblem, pathProblem } from "../failure.ts";
-import { registriesLevel } from "../feature-level.ts";
+import { customersLevel, registriesLevel } from "../feature-level.ts";
 import type { Inode } from "../inode.ts";
 import type { MountRow } from "../registry.ts";
 import type { Tree } from "../tree.ts";
 import { changeArchive, refuseArchiveUnmount } from "./archives.ts";
 
-export const mountsMax = 1000;
+export const mountsMax = 10_000;
+/** Below `customersLevel`. */
+const earlierMountsMax = 1000;
 const optionsBytesMax = 64 * 1024;
 
 export function applyMount(tree: Tree, command: CommandOf<"mount">): ResultOf<"mount"> {
@@ -24,7 +26,8 @@ export function applyMount(tree: Tree, command: CommandOf<"mount">): ResultOf<"m
   if (path === rootPath) return fail("invalid", "nothing can be mounted at /: mount at a directory, e.g. /data");
   const present = registry.mountAt(path);
   if (present !== undefined) return changeMount(tree, present, command);
-  if (registry.mounts().length >= mountsMax) return fail("overloaded", `there are ${mountsMax} mounts already`);
+  const countMax = state.header.featureLevel >= customersLevel ? mountsMax : earlierMountsMax;
+  if (registry.mountCount >= countMax) return fail("overloaded", `there are ${countMax} mounts already`);
   if (Buffer.byteLength(uri) + Buffer.byteLength(JSON.stringify(options)) > optionsBytesMax) {
     return fail("invalid", `URI and options of the mount have more than ${optionsBytesMax} bytes`);
   }
@@ -104,7 +107,7 @@ export function applyUnmount(
   const { path, force } = command;
   const mount = registry.mountAt(path);
   if (mount === undefined) return fail("not-found", `${quote(path)} is no mount`);
-  const inner = registry.mounts().find((other) => other.id !== mount.id && isWithin(other.path, path));
+  const inner = registry.mountsWithin(path).find((other) => other.id !== mount.id);
   if (inner !== undefined) return fail("invalid", `the mount ${quote(inner.path)} lies inside: unmount that first`);
   const backlog = force ? undefined : refuseArchiveUnmount(tree, mount);
   if (backlog !== undefined) return backlog;

@@ -57,7 +57,7 @@ export function applyCommitWrite(tree: Tree, command: CommandOf<"commit-write">)
     tree.registry.removeIntent(direct);
     undoContent(tree, direct);
   }
-  if (write.handle === undefined) return install(tree, write, content, stored);
+  if (write.handle === undefined) return install(tree, write, content, stored, command.writer);
   tree.writes.set({ ...write, state: "publishing" });
   const replaced = ifEtag === undefined || ifEtag === "*" ? undefined : tree.resolve(path)?.etag;
   const intentId = beginIntent(tree, command, {
@@ -141,6 +141,7 @@ function install(
   { id, path }: StagedWrite,
   { sha256, metadata }: WrittenContent,
   { sizeBytes, etag, modifiedMs }: StoredContent,
+  writer = "",
 ): ResultOf<"commit-write"> {
   const { header, inodes } = tree.state;
   tree.writes.delete(id);
@@ -153,6 +154,7 @@ function install(
   inodes.touch(inode);
   tree.contents.leave(inode);
   inode.clearLink();
+  inode.writer = writer;
   header.sizeBytes += sizeBytes - inode.sizeBytes;
   inode.contentVersionIssued = tree.state.nextContentVersion(inode);
   inode.contentVersion = inode.contentVersionIssued;

@@ -18,6 +18,7 @@ export const accessMethods = {
   changeAccess: unary(
     "changeAccess",
     Type.Object({ ...AccessChange.properties, ...mutation, ...AccessChangeOptions.properties }),
-    Type.Object({ version: Count }),
+    // `warning` (since 0.14.0) names the symbolic links that the change hides from everybody.
+    Type.Object({ version: Count, warning: Type.Optional(Type.String()) }),
   ),
 };

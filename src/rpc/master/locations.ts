@@ -183,7 +183,12 @@ export const locationMethods = {
   sharingScopes: unary(
     "sharingScopes",
     Type.Object({ paths: Type.Array(PathText, { maxItems: scopedPathsMax }) }),
-    Type.Object({ scopes: Type.Array(Type.String()), tag: Type.String() }),
+    Type.Object({
+      scopes: Type.Array(Type.String()),
+      tag: Type.String(),
+      /** Files that already share a content may continue to if these are equal. Since 0.14.0. */
+      writerScopes: Type.Optional(Type.Array(Type.String())),
+    }),
   ),
   /**
    * For a cluster that mounts this one: those of the paths that the namespace lacks, or their topmost missing ancestors.

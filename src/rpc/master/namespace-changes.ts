@@ -1,6 +1,7 @@
 /** Methods that change the namespace, and the sessions that make each change apply once. */
 
 import type { Static } from "typebox";
+import { TeamName } from "../../base/auth/quotas.ts";
 import { ClusterLink } from "../../base/cluster-chain.ts";
 import { Attributes, ContentDigest, FileKind, MountInfo, TtlAction } from "../../base/file.ts";
 import {
@@ -170,6 +171,8 @@ export const namespaceChangeMethods = {
       /** Stored with the content (base/content-metadata.ts). */
       metadata: Type.Optional(Type.Record(Type.String(), Attributes)),
       ...mutation,
+      /** For a caller without a team, such as a gateway: the team for which a `workers://` file counts. Since 0.14.0. */
+      team: Type.Optional(TeamName),
     }),
     Type.Object({ ...InodeRef.properties, sizeBytes: Count, etag: Type.String() }),
   ),

@@ -203,6 +203,11 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
     ["io/http/limits.ts#connectionsMax", "Connections to one HTTP port", "Further ones are closed"],
     ["master/http/admin.ts#requestBytesMax", "A request to the JSON API", "The request is refused"],
     ["namespace/apply/access.ts#grantsMax", "Grants", "`overloaded`: grant to groups"],
+    [
+      "namespace/apply/access.ts#notedLinksMax",
+      "Symbolic links that are hidden from a token",
+      "Further ones are hidden from everybody",
+    ],
     ["namespace/apply/access.ts#credentialsMax", "Tokens and S3 keys", "`overloaded`: revoke old ones"],
   ],
 };

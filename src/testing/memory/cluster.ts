@@ -8,6 +8,7 @@ import type { HubSettings } from "../../base/models/hub-settings.ts";
 import type { Place } from "../../base/place.ts";
 import { Random } from "../../base/random.ts";
 import { GiB } from "../../base/units.ts";
+import type { SecretKeys } from "../../io/crypto/seal.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { IoThreads } from "../../io/io-threads.ts";
@@ -58,6 +59,8 @@ export type MemoryClusterOptions = {
   readonly featureLevel?: number;
   /** The master's `hub.*` settings. */
   readonly hub?: HubSettings;
+  /** Needed for S3 access keys. */
+  readonly secrets?: SecretKeys;
   /** Has the files that options of mounts name. */
   readonly disk?: Disk;
   /** Options of the stores at some mounts. A store that is not in `mounts` is left unmounted. */
@@ -103,6 +106,7 @@ export class MemoryCluster {
     const master = await TestMaster.start({
       ...level,
       ...hub,
+      ...(options.secrets && { secrets: options.secrets }),
       siteLinks: options.siteLinks,
       limits,
       clusterId,

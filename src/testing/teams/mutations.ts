@@ -11,8 +11,8 @@ type TeamMutation = {
 
 const oneScope = edit(
   "master/state/sharing-rule",
-  "if (!namespace.policy.isOn || this.#isTrusted(",
-  "if (true || this.#isTrusted(",
+  "return !namespace.policy.isOn || this.#isTrusted(",
+  "return true || this.#isTrusted(",
 );
 const firstManifest = edit(
   "master/models/manifests",

@@ -262,6 +262,15 @@ export class LocalUnderStore implements UnderStore {
     }
   }
 
+  async isBehindLink(key: string): Promise<boolean> {
+    checkKey(key);
+    try {
+      return this.#root.keyOf(await this.#root.resolve(key)) !== key;
+    } catch (error) {
+      throw this.#root.failure(error, key);
+    }
+  }
+
   localPath(key: string): string {
     return `${this.#root.path}/${key}`;
   }

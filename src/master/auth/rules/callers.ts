@@ -2,6 +2,8 @@
 
 import type { Right } from "../../../base/auth/access.ts";
 import { rootPath } from "../../../base/path.ts";
+import { hiddenLink } from "../../../base/symlinks.ts";
+import type { Requester } from "../access.ts";
 import type { Check } from "./rule.ts";
 
 type OnPath = { readonly path: string };
@@ -25,6 +27,12 @@ export const administrator: Check<unknown> = {
 
 export function to(right: Right): Check<OnPath> {
   return { allows: (requester, { path }) => requester.may(right, path), names: ({ path }) => `${right} ${path}` };
+}
+
+/** For a request that gives the caller a model's directory, in which no file can be left out. */
+export function requireNoHiddenLink(requester: Requester, path: string): void {
+  const link = requester.hiddenWithin(path);
+  if (link !== undefined) throw hiddenLink(link);
 }
 
 /** A caller that may read the path, or something below it. */

@@ -4,11 +4,12 @@ import type { Right } from "../../../base/auth/access.ts";
 import { redactProblems } from "../../../base/auth/redaction.ts";
 import type { JobId } from "../../../base/ids.ts";
 import type { JobStatus } from "../../../base/jobs.ts";
+import { mayHaveAlias } from "../../../base/models/aliases.ts";
 import { waitLimits } from "../../../base/status/waits.ts";
 import type { jobMethods } from "../../../rpc/master/jobs.ts";
 import { rightFor } from "../../../rpc/tickets.ts";
 import { shownArchive, shownJob, shownLease, shownModel, shownWait } from "../partial-views.ts";
-import { administrator, member, to } from "./callers.ts";
+import { administrator, member, requireNoHiddenLink, to } from "./callers.ts";
 import type { Check, Rule, RulesOf } from "./rule.ts";
 
 /** Maximum entries before filtering. */
@@ -79,11 +80,13 @@ export const jobRules: RulesOf<typeof jobMethods> = {
     audit: "quiet",
     workerCertificate: "allow",
     aliases: "pin",
-    view: (requester) => ({
-      show: ({ models, ...page }) => ({
-        ...page,
-        models: models.filter(({ path }) => requester.may("read", path)).map((model) => shownModel(model, requester)),
-      }),
+    view: (requester, { path: asked = "" }) => ({
+      show: ({ models, ...page }) => {
+        const shown = models.filter(({ path }) => requester.may("read", path));
+        // A start asks for its model by name.
+        for (const { path } of shown) if (path === asked || mayHaveAlias(asked)) requireNoHiddenLink(requester, path);
+        return { ...page, models: shown.map((model) => shownModel(model, requester)) };
+      },
     }),
   },
   modelPaths: {
@@ -172,7 +175,11 @@ export const jobRules: RulesOf<typeof jobMethods> = {
     }),
   },
   prepareLease: {
-    allows: (requester, { path, isPermanent }) => requester.may(rightFor({ lease: path, isPermanent }), path),
+    allows: (requester, { path, isPermanent }) => {
+      if (!requester.may(rightFor({ lease: path, isPermanent }), path)) return false;
+      requireNoHiddenLink(requester, path);
+      return true;
+    },
     names: ({ path, isPermanent }) => `${rightFor({ lease: path, isPermanent })} ${path}`,
     audit: "change",
     workerCertificate: "allow",

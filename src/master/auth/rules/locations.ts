@@ -3,8 +3,18 @@
 import { HeadpondError } from "../../../base/errors.ts";
 import { type locationMethods, placesMax } from "../../../rpc/master/locations.ts";
 import { pathQuery } from "../../../rpc/worker-service.ts";
-import { member, node, to } from "./callers.ts";
-import type { RulesOf } from "./rule.ts";
+import { member, node, requireNoHiddenLink, to } from "./callers.ts";
+import type { Check, RulesOf } from "./rule.ts";
+
+/** A commit names every file, and the CSI driver mounts what a pod is authorized for. */
+const wholeTree: Check<{ readonly path: string }> = {
+  ...to("read"),
+  allows: (requester, { path }) => {
+    if (!requester.may("read", path)) return false;
+    requireNoHiddenLink(requester, path);
+    return true;
+  },
+};
 
 export const locationRules: RulesOf<typeof locationMethods> = {
   open: {
@@ -51,7 +61,7 @@ export const locationRules: RulesOf<typeof locationMethods> = {
   releaseReadLeases: { ...node, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
   location: { ...to("read"), audit: "quiet", workerCertificate: "allow", aliases: "pin" },
   workers: { ...member, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
-  authorize: { ...to("read"), audit: "quiet", workerCertificate: "allow", aliases: "follow" },
+  authorize: { ...wholeTree, audit: "quiet", workerCertificate: "allow", aliases: "follow" },
   confirm: { ...to("read"), audit: "quiet", workerCertificate: "allow", aliases: "follow" },
   sharingScopes: {
     allows: (requester, request, state) =>
@@ -70,5 +80,5 @@ export const locationRules: RulesOf<typeof locationMethods> = {
     workerCertificate: "deny",
     aliases: "ignore",
   },
-  revision: { ...to("read"), audit: "read", workerCertificate: "allow", aliases: "custom" },
+  revision: { ...wholeTree, audit: "read", workerCertificate: "allow", aliases: "custom" },
 };
