@@ -285,6 +285,46 @@ test("the base that a served adapter names stays, however the trainer wrote its 
   assert.deepEqual(await planned(), ["v5"]);
 });
 
+test("only an adapter whose users may read the model keeps its base, or stops pruning when its store fails", async (t) => {
+  const { master } = await start(t);
+  const config = Buffer.from(JSON.stringify({ base_model_name_or_path: "/m/rl/v1" }));
+  master.memory.put("a/lora/adapter_config.json", config);
+  master.memory.put("a/lora/adapter_model.safetensors", safetensors([10]));
+  await master.client.call(methods.setAlias, { path: "/m/a/lora@prod", target: "/m/a/lora" });
+  const node = master.connect(nodeToken);
+  t.after(() => node.close());
+  const grant = (to: string, at: string) =>
+    node.call(methods.changeAccess, { grant: [{ to, right: "read", path: at }] });
+  const planned = async () =>
+    (await node.call(methods.planPrune, { path, keep: 1 })).versions.flatMap((version) =>
+      version.neededBy === undefined ? baseName(version.path) : [],
+    );
+  await node.call(methods.changeAccess, {
+    isOn: true,
+    addCredentials: [{ id: "root", name: "root", hash: "0".repeat(64) }],
+    grant: [
+      { to: "root", right: "admin", path: "/" },
+      { to: "a", right: "admin", path: "/m/a" },
+      { to: "b", right: "admin", path },
+    ],
+  });
+  const original = master.memory.read.bind(master.memory);
+  master.memory.read = (key, options) =>
+    key.startsWith("a/") ? Promise.reject(new HeadpondError("denied", "it fails")) : original(key, options);
+  assert.deepEqual((await planned()).sort(), ["v1", "v2"]);
+  // Only an issuer knows whether a member of this group may read the model.
+  await grant("group:lab", "/m/a");
+  assert.deepEqual((await planned()).sort(), ["v1", "v2"]);
+  await grant("a", path);
+  await assert.rejects(planned(), { code: "unavailable" });
+  master.memory.read = original;
+  assert.deepEqual(await planned(), ["v2"]);
+  await node.call(methods.changeAccess, { revoke: [{ to: "a", path }] });
+  assert.deepEqual(await planned(), ["v2"]);
+  await node.call(methods.changeAccess, { revoke: [{ to: "group:lab", path: "/m/a" }] });
+  assert.deepEqual((await planned()).sort(), ["v1", "v2"]);
+});
+
 test("a base stays that a trainer has read from a worker's directory or its cache of Hub clients", async (t) => {
   const { master, planned } = await start(t, ["v1", "v2", "v3", "v4", "v5"]);
   const commitOf = async (name: string) =>

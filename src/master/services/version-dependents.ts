@@ -1,16 +1,18 @@
 /**
  * Finds the versions of one model that a version in use needs, in whatever model that is: through a symbolic link, or as
- * the base of an adapter.
+ * the base of an adapter. It asks only models whose users may read that model, so another team's store cannot stop it.
  */
 
 import type { VersionNeed } from "../../base/models/pruning.ts";
 import { isVersionName } from "../../base/models/version-names.ts";
 import { baseName, isWithin, joinPath, type Path, parentPath, pathNames, rootPath } from "../../base/path.ts";
+import type { Namespace } from "../../namespace/namespace.ts";
 import type { ModelFinder } from "../models/model-finder.ts";
 import type { Model } from "../models/unit-scan.ts";
 import type { VersionDirectories } from "../models/version-directories.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { AdapterBases } from "./adapter-bases.ts";
+import { CommonReaders } from "./common-readers.ts";
 import type { VersionLinks } from "./version-links.ts";
 import type { VersionNeeds } from "./version-needs.ts";
 
@@ -20,6 +22,7 @@ export type VersionDependentsDependencies = {
   readonly needs: Pick<VersionNeeds, "usedPaths">;
   readonly links: Pick<VersionLinks, "passedBy">;
   readonly bases: AdapterBases;
+  readonly namespace: Pick<Namespace, "policy">;
   readonly finder: Pick<ModelFinder, "holdingEach" | "select">;
   readonly versionDirectories: Pick<VersionDirectories, "main">;
   readonly slices: Pick<TimeSlices, "pauseIfDue">;
@@ -30,6 +33,7 @@ export class VersionDependents {
   readonly #deps: VersionDependentsDependencies;
   readonly #series: Path;
   readonly #signal: AbortSignal;
+  readonly #readers: CommonReaders;
   readonly #asked = new Set<Path>();
   readonly #examined = new Set<Path>();
   readonly #needs = new Map<Path, VersionNeed>();
@@ -38,6 +42,7 @@ export class VersionDependents {
     this.#deps = dependencies;
     this.#series = series;
     this.#signal = signal;
+    this.#readers = new CommonReaders(series, dependencies.namespace.policy);
   }
 
   needOf(version: Path): VersionNeed | undefined {
@@ -48,7 +53,7 @@ export class VersionDependents {
   async search(kept: readonly Model[]): Promise<void> {
     const { finder, versionDirectories, slices } = this.#deps;
     const onlyMain = async (series: Path): Promise<string[]> =>
-      [(await versionDirectories.main(series)) ?? []].flat().map(baseName);
+      this.#readers.with(series) === "none" ? [] : [(await versionDirectories.main(series)) ?? []].flat().map(baseName);
     const served: Model[] = [];
     for (const model of await finder.select(rootPath, onlyMain, this.#signal)) {
       const { path, files } = model;
@@ -78,6 +83,11 @@ export class VersionDependents {
     const examineOne = async (model: Model): Promise<void> => {
       if (this.#examined.has(model.path)) return;
       this.#examined.add(model.path);
+      const readers = this.#readers.with(model.path);
+      if (readers === "some") await ask(model);
+      if (readers === "unknown") await ask(model).catch(() => this.#signal.throwIfAborted());
+    };
+    const ask = async (model: Model): Promise<void> => {
       // The caller may have no right to see names outside the model, and released clients know no other kind.
       const user = isWithin(model.path, this.#series) ? baseName(model.path) : "a version of another model";
       const note = (version: Path, detail: string): void => {
