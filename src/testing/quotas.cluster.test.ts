@@ -13,6 +13,7 @@ import { checkCluster } from "../base/status/checks.ts";
 import { KiB, MiB } from "../base/units.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { modelCatalogue } from "../client/models/catalogue.ts";
+import { GatewayCallers } from "../gateway/gateway-callers.ts";
 import { NodeLinks } from "../io/disk/links.ts";
 import { NodeDisk } from "../io/disk/node-disk.ts";
 import { digestHex } from "../io/hash/hash.ts";
@@ -252,12 +253,40 @@ test("aliases that a team sets by hand count, protect only within its quota, and
   assert.equal(await isProtected(root, b), true);
 });
 
-test("the replicas of workers:// files count for the teams that may write them", async (t) => {
-  const { root, alice, protectedBy } = await start(t);
-  await root.mount("/models/scratch", "workers://", { options: { copies: "1" } });
+test("the replicas of workers:// files count for their writer, or else for the teams that may write them", async (t) => {
+  const { root, alice, node, protectedBy } = await start(t);
+  const counts = (ofAlice: number, ofChat: number) =>
+    eventually("they count", async () => {
+      const bytes = [await protectedBy("user:alice"), await protectedBy("chat")];
+      return (bytes[0] === ofAlice * KiB && bytes[1] === ofChat * KiB) || undefined;
+    });
+  for (const path of ["/models/scratch", "/open"]) await root.mount(path, "workers://", { options: { copies: "1" } });
+  await root.permissions.change({ grant: [{ to: "everyone", right: "write", path: parsePath("/open") }] });
   for (const name of ["one", "two"]) await alice.write(`/models/scratch/${name}`, Buffer.alloc(MiB, name));
-  await eventually("they count", async () => (await protectedBy("user:alice")) === 2 * MiB || undefined);
+  await counts(2048, 0);
+  await alice.write("/open/own", Buffer.alloc(KiB), { team: "chat" });
+  await counts(2049, 0);
+  const gateway = await new GatewayCallers({ client: node, clock }).find({ token: "hp_chat_secret" });
+  await gateway.client.write("/open/own", Buffer.alloc(2 * KiB));
+  await counts(2048, 2);
+  await root.write("/models/scratch/three", Buffer.alloc(KiB));
+  await counts(2049, 3);
   await acquire(alice, a);
+});
+
+test("an administrator's patch keeps a policy's team, and a new policy in its place has none", async (t) => {
+  const { root, alice, protectedBy } = await start(t);
+  const counts = (bytes: number) =>
+    eventually("the quota follows", async () => (await protectedBy("user:alice")) === bytes || undefined);
+  const { version } = await alice.policies.set("own", { match: [a], to: "all" });
+  await counts(modelBytes);
+  await root.policies.set("own", { match: [b], to: "all" }, { ifVersion: version });
+  await eventually("the new model counts", async () => {
+    const own = (await root.quotas.list()).find(({ team }) => team === "user:alice");
+    return own?.protections.find(({ path }) => path === b);
+  });
+  await root.policies.set("own", { match: [b], to: "all" });
+  await counts(0);
 });
 
 test("a team removes only its own pin, however often it tries, and the last holder ends it", async (t) => {

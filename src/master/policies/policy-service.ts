@@ -109,7 +109,8 @@ export class PolicyService {
       throw new HeadpondError("invalid", `the owner ${homeOwner} is reserved for policies from home: choose another`);
     }
     await this.#fixGates(policies.get(name));
-    return policies.set(name, this.#withTeam(policy, context), this.#deps.access.nameOf(context), ifVersion);
+    const patched = ifVersion === undefined ? undefined : policies.get(name);
+    return policies.set(name, this.#withTeam(policy, context, patched), this.#deps.access.nameOf(context), ifVersion);
   }
 
   async remove({ name }: Request<"removePolicy">, context: RequestContext): Promise<Reply<"removePolicy">> {
@@ -463,9 +464,13 @@ export class PolicyService {
     return rollouts.policies.ruleOf(policy).patterns.find(({ base }) => !requester.may("admin", base))?.base;
   }
 
-  /** The JSON API passes unknown fields on, so a team in the request is dropped. */
-  #withTeam({ team: _given, ...policy }: Policy & PolicyTeam, context: RequestContext): Policy & PolicyTeam {
-    const team = this.#deps.access.teamOf(context);
+  /** The JSON API passes unknown fields on, so a team in the request is dropped. An administrator's patch keeps it. */
+  #withTeam(
+    { team: _given, ...policy }: Policy & PolicyTeam,
+    context: RequestContext,
+    patched?: StoredPolicy & PolicyTeam,
+  ): Policy & PolicyTeam {
+    const team = this.#deps.access.teamOf(context) ?? patched?.team;
     return team === undefined ? policy : { ...policy, team };
   }
 }

@@ -1,8 +1,11 @@
-/** Charges the replicas of `workers://` files to the teams that may write them, because a file does not name its writer. */
+/** Charges the replicas of `workers://` files to their writers. A file that names none counts for the teams that may write it. */
 
+import { contains } from "../../base/auth/access.ts";
 import { teamOfGrantee } from "../../base/auth/quotas.ts";
 import { ignoring } from "../../base/errors.ts";
-import { isWithin } from "../../base/path.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import { appendTo, getOrCreate } from "../../base/maps.ts";
+import { isWithin, type Path, parentPath } from "../../base/path.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
@@ -11,27 +14,50 @@ import type { BlockMap } from "../workers/block-map.ts";
 
 export type TeamStorageDependencies = {
   readonly leadership: Pick<Leadership, "namespace" | "mounts">;
-  readonly files: Pick<TreeFiles, "known" | "isInWorkerStorage">;
+  readonly files: Pick<TreeFiles, "known">;
   readonly blockMap: Pick<BlockMap, "isPinned">;
 };
 
-/** Only of the teams that `isLimited` selects, since it lists their files. */
+type Charge = Pick<Claim, "team" | "path">;
+
+/** Only of the teams that `isLimited` selects. */
 export async function storageClaims(
   { leadership, files, blockMap }: TeamStorageDependencies,
   isLimited: (team: string) => boolean,
 ): Promise<Claim[]> {
-  const { isOn, grants } = leadership.namespace.policy;
+  const { namespace } = leadership;
+  const { isOn, index } = namespace.policy;
   const claims: Claim[] = [];
   for (const mount of isOn ? leadership.mounts().filter(isWorkerStorage) : []) {
-    for (const grant of grants) {
-      const team = grant.right === "write" || grant.right === "admin" ? teamOfGrantee(grant.to, grants) : undefined;
-      const path = isWithin(grant.path, mount.path) ? grant.path : mount.path;
-      if (team === undefined || !isLimited(team) || !isWithin(path, grant.path)) continue;
-      const known = await files.known(path, Number.POSITIVE_INFINITY, undefined).catch(ignoring("not-found"));
-      const stored = (known ?? []).filter((file) => files.isInWorkerStorage(file));
-      const filesOn: Claim["filesOn"] = (worker) =>
-        stored.filter(({ inodeId, contentVersion }) => blockMap.isPinned(worker, inodeId, contentVersion));
-      claims.push({ team, kind: "replica", path, filesOn });
+    const chargedIn = new Map<Path, readonly Charge[]>();
+    const granted = (at: Path): readonly Charge[] =>
+      index.grantsByPath.above(at).flatMap(({ to, right, path }) => {
+        const team = contains(right, "write") ? teamOfGrantee(to, index.grantsTo([to, "everyone"])) : undefined;
+        return team === undefined ? [] : { team, path: isWithin(path, mount.path) ? path : mount.path };
+      });
+    const chargesOf = ({ path }: FileDescriptor): readonly Charge[] => {
+      const status = namespace.find(path);
+      const writer = status && namespace.writerOf(status.inodeId);
+      const directory = index.grantsByPath.at(path).length > 0 ? path : (parentPath(path) ?? path);
+      const charges = getOrCreate(chargedIn, directory, () => granted(directory));
+      if (writer === undefined) return charges;
+      return [charges.find(({ team }) => team === writer) ?? { team: writer, path: mount.path }];
+    };
+    const known = await files.known(mount.path, Number.POSITIVE_INFINITY, undefined).catch(ignoring("not-found"));
+    const byTeam = new Map<string, Map<Path, FileDescriptor[]>>();
+    for (const file of (known ?? []).filter(({ mountId }) => mountId === mount.id))
+      for (const { team, path } of chargesOf(file).filter((charge) => isLimited(charge.team)))
+        appendTo(
+          getOrCreate(byTeam, team, () => new Map()),
+          path,
+          file,
+        );
+    for (const [team, byPath] of byTeam) {
+      for (const [path, stored] of byPath) {
+        const filesOn: Claim["filesOn"] = (worker) =>
+          stored.filter(({ inodeId, contentVersion }) => blockMap.isPinned(worker, inodeId, contentVersion));
+        claims.push({ team, kind: "replica", path, filesOn });
+      }
     }
   }
   return claims;
