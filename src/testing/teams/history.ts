@@ -52,6 +52,13 @@ export type StepOfOperator = Readonly<
   | { kind: "evict"; workers: readonly string[] }
   | { kind: "restart" | "add worker" }
   | { kind: "grant" | "revoke"; path: string }
+  | {
+      kind: "issue token" | "revoke token" | "expire token";
+      id: string;
+      owner: "a" | "b";
+      right: "read" | "write";
+      path: string;
+    }
 >;
 export type Step =
   | ({ readonly actor: "A" } & StepOfA)
@@ -65,7 +72,9 @@ export function historyOf(seed: number): History {
   const seeds = new Random(seed);
   const [ofB, ofA] = [new Random(seeds.uint32()), new Random(seeds.uint32())];
   const steps = withStepsOfA(ofA, layout, stepsWithoutA(ofB, layout));
-  steps.push(...stepsOnSharedModels(new Random(seeds.uint32())));
+  const last = stepsOnSharedModels(new Random(seeds.uint32()));
+  addTokens(new Random(seeds.uint32()), layout, steps);
+  steps.push(...last);
   return { layout, tensorBytes: seed % 10 === 0 ? 4 * MiB : 20 * KiB, steps };
 }
 
@@ -151,6 +160,27 @@ function stepsWithoutA(random: Random, layout: Layout): Step[] {
   const late = random.shuffle(moves).splice(random.between(moves.length >> 1, moves.length - 2));
   for (const move of [publish, publish, ...moves, ...random.shuffle([...late, ...protections]), start]) move();
   return steps;
+}
+
+/** A token that may write separates equal files, which would hide faults, so B gets one only near the end. */
+function addTokens(random: Random, layout: Layout, steps: Step[]): void {
+  const tokens = [
+    { owner: "b", right: "read", from: 0 },
+    { owner: "a", right: random.pick(["read", "write"] as const), from: 0 },
+    { owner: "b", right: "write", from: Math.floor(0.9 * steps.length) },
+  ] as const;
+  for (const [number, { from, ...token }] of tokens.entries()) {
+    // Team A has no grant there, so its token must give it nothing.
+    const path = `${layout.b}/chat/v${random.between(1, 2)}`;
+    const step = (kind: "issue token" | "revoke token" | "expire token", id: string): Step => ({
+      ...{ actor: "operator", kind, id },
+      ...{ ...token, path },
+    });
+    const at = random.between(from, steps.length);
+    steps.splice(at, 0, step("issue token", `t${number}`));
+    steps.splice(random.between(at + 1, steps.length), 0, step("revoke token", `t${number}`));
+    steps.splice(random.between(from, steps.length), 0, step("expire token", `e${number}`));
+  }
 }
 
 /** Only archiving leaves the listing as it is, so that the version keeps its shared files. */

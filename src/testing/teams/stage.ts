@@ -40,6 +40,7 @@ import {
 } from "./history.ts";
 import { Pool, shardNames } from "./pool.ts";
 import { StoreLink } from "./store-link.ts";
+import { changeToken } from "./tokens.ts";
 
 type User = "a" | "b" | "root";
 
@@ -199,6 +200,8 @@ export class Stage implements AsyncDisposable {
       });
     } else if (step.kind === "add worker") {
       await this.#addWorker();
+    } else if ("id" in step) {
+      await changeToken(this, step);
     } else if ("path" in step) {
       await this.rpc("root").call(methods.changeAccess, {
         [step.kind]: [{ to: "auditor", right: "read", path: step.path }],

@@ -222,7 +222,7 @@ export class TeamB {
 
 function mayUncache(step: Step, { path, worker }: Copy): boolean {
   if (step.kind === "evict") return step.workers.includes(worker);
-  // Workers copy separated files in the background.
-  if (step.kind === "grant" || step.kind === "revoke") return true;
+  // Workers copy separated files in the background. Only a new writer separates any.
+  if ("right" in step) return step.right === "write" && step.owner === "b" && step.kind !== "revoke token";
   return (step.kind === "free" || step.kind === "prune" || step.kind === "damage") && isWithin(path, step.path);
 }
