@@ -1,7 +1,7 @@
 /** Issues, revokes and expires the scoped tokens of the checker, and checks what each may read afterwards. */
 
 import { isHeadpondError } from "../../base/errors.ts";
-import type { Path } from "../../base/path.ts";
+import { type Path, rootPath } from "../../base/path.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { RpcClient } from "../../rpc/client.ts";
 import { masterService } from "../../rpc/master-service.ts";
@@ -19,7 +19,9 @@ const shortLifeMs = 20;
 
 export async function changeToken(stage: Stage, step: Extract<StepOfOperator, { id: string }>): Promise<void> {
   const { kind, id, owner, right, path } = step;
-  const token = { id, name: owner, hash: digestHex("sha256", id), within: [{ right, path: path as Path }] };
+  // Team A can list its own tokens, so their scopes must not name team B.
+  const scope = owner === "a" ? rootPath : (path as Path);
+  const token = { id, name: owner, hash: digestHex("sha256", id), within: [{ right, path: scope }] };
   const expiresMs = Date.now() + shortLifeMs;
   const added = kind === "issue token" ? token : { ...token, expiresMs };
   await stage
