@@ -1,4 +1,4 @@
-/** What the access policy stores: credentials, grants and noted links. */
+/** The rows of the access policy: credentials, grants and noted links. */
 
 import type { Grant, Limit } from "../base/auth/access.ts";
 import type { Path } from "../base/path.ts";

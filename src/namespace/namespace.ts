@@ -548,6 +548,11 @@ export class Namespace {
     return mount === undefined ? undefined : withoutSecrets(mount);
   }
 
+  mountById(id: number): MountInfo | undefined {
+    const mount = this.#tree.registry.mount(id);
+    return mount === undefined ? undefined : withoutSecrets(mount);
+  }
+
   /** The same array until a mount changes. */
   mountsWithSecrets(): readonly MountRow[] {
     return this.#tree.registry.mounts();

@@ -321,3 +321,22 @@ test("a cluster without access control keeps apart the teams of a cluster that i
   assert.equal(site.idOf(copy), site.idOf(b));
   assert.equal(await site.reads(a, weights), false);
 });
+
+test("a new reader in a mounted cluster separates nothing here, but a new writer does", async (context) => {
+  const home = await start(context);
+  const site = await start(context, { clusterId: "site", mounts: [] });
+  await home.accessOn();
+  await site.client.mount("/models", `headpond://${home.cluster.masters[0]}/models`, { options: { token: nodeToken } });
+  const fileOf = (version: string) => `/models/b/${version}/w.bin`;
+  for (const version of ["v1", "v2", "v3", "v4"]) home.cluster.put(fileOf(version), weights, { digest });
+  const grant = (right: "read" | "write") =>
+    home.node.call(methods.changeAccess, { grant: [{ to: "a", right, path: "/models/b/v1" }] });
+  for (const version of ["v1", "v2"]) await site.load(fileOf(version));
+  // Each merge asks the other cluster, which tells of its change.
+  await grant("read");
+  for (const version of ["v3", "v1"]) await site.load(fileOf(version));
+  assert.equal(new Set(["v1", "v2", "v3"].map(fileOf).map(site.idOf)).size, 1);
+  await grant("write");
+  await site.load(fileOf("v4"));
+  await site.cluster.until("they are separated", () => site.idOf(fileOf("v1")) !== site.idOf(fileOf("v2")));
+});

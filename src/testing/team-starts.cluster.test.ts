@@ -124,7 +124,7 @@ test("a grant on one version moves no alias, and a reader starts it while its we
   );
   const load = ann.load.bind(ann);
   ann.load = (...request) => load(...request).finally(asked.resolve);
-  await grant(v2, "read", "bob");
+  await grant(v2, "write", "bob");
   await cluster.until("they are separated", () => !isShared());
   for (const options of [{ to: "all" }, { to: "worker=w1", pin: true }])
     await assert.rejects(load(v2, options), { code: "denied" });
@@ -150,7 +150,7 @@ for (const hasElection of [false, true]) {
     const fault = { kind: "wait", until: separated.promise } as const;
     cluster.store(v2).inject({ operation: "read", key: "acme/chat/v2/model.onnx", fault });
     const job = await client.load(v2, { to: "all" });
-    await grant(v2, "read");
+    await grant(v2, "write");
     await cluster.until("they are separated", () => !isShared());
     if (hasElection) {
       const { port } = cluster.master.master.rpcAddress;
@@ -216,7 +216,7 @@ for (const isRemoved of [false, true]) {
     await client.stat(`${v1}/model.onnx`);
     const [open, replaced] = [await client.open(`${v2}/model.onnx`), await client.open(`${v2}/model.onnx`)];
     assert.ok(isShared());
-    await grant(v2, "read");
+    await grant(v2, "write");
     await cluster.until("they are separated", () => !isShared());
     await cluster.until("the worker checks tickets", () => cluster.workers[0]?.worker.access.isOn === true);
     if (isRemoved) await client.remove(v1, { recursive: true });

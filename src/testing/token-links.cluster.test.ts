@@ -216,9 +216,8 @@ test("before the upgrade is confirmed, a token hides the link from everybody unt
   await owner.permissions.change({ addCredentials: [{ id: "old", name: "a", hash, within: writesA, expiresMs }] });
   await assert.rejects(read(as("ci"), linked), { code: "not-found" });
   await owner.permissions.change({ removeCredentials: ["ci"] });
-  await cluster.until("the owner has the file", async () => {
-    await owner.sync(model);
-    return (await read(owner, linked).catch(String)) === template;
-  });
+  await cluster.until("the other token has expired", () => Date.now() > expiresMs);
+  await Array.fromAsync(owner.sync(model));
+  assert.equal(await read(owner, linked), template);
   assert.equal(cluster.master.namespace.featureLevel, 18);
 });

@@ -1,4 +1,4 @@
-/** The files from which a content may be fetched for one of its paths: that file, then those with the same writers. */
+/** The files from which a content may be fetched for one of its paths: that file, then those of the same team. */
 
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
@@ -23,7 +23,7 @@ export function sourcesFor(
   const mount = leadership.mountOf(path);
   const others = places.filter((place) => place !== own);
   const near = others.filter(({ mountId }) => mountId === mount?.id);
-  const isOfTeam = (at: Path): boolean => sharing.audienceOf(at).hasWritersOf(sharing.audienceOf(path));
+  const isOfTeam = (at: Path): boolean => sharing.audienceOf(at).hasUsersOf(sharing.audienceOf(path));
   const standIns = namespace.policy.isOn
     ? near.filter((place) => isWorkerStorage(mount) || isOfTeam(place.path))
     : [...new Set([...near, ...others])];

@@ -147,10 +147,7 @@ export class MountService {
     };
     const done = await leadership.proposer.propose(command);
     this.#onChanged();
-    const mount = present(
-      leadership.namespace.mounts().find(({ id }) => id === done.mountId),
-      `mount ${done.mountId} is in the table`,
-    );
+    const mount = present(leadership.namespace.mountById(done.mountId), `mount ${done.mountId} is in the table`);
     const aboutLayers =
       needsIndex === true ? await this.#index(path, facts.root ?? "", updated === undefined) : undefined;
     const warning = [aboutStore, aboutReplaced, aboutLayers].filter((text) => text !== undefined).join("; ");
@@ -262,7 +259,7 @@ export class MountService {
     { mountId, key, etag, range }: Request<"signpost">,
     { signal }: RequestContext,
   ): Promise<Reply<"signpost">> {
-    const mount = this.#leadership.namespace.mounts().find(({ id }) => id === mountId);
+    const mount = this.#leadership.namespace.mountById(mountId);
     const store = mount === undefined ? undefined : await this.#stores.of(mount);
     if (range !== undefined) {
       return store?.usesCallerToken?.(key) === true
