@@ -88,6 +88,19 @@ export class PathIndex<Item> {
     parent.children.add(path);
     return node;
   }
+
+  /** Whether `within` finds an item that passes the test. Stops at the first. */
+  someWithin(path: Path, test: (item: Item) => boolean): boolean {
+    const node = this.#nodes.get(path);
+    for (const item of node?.items ?? []) if (test(item)) return true;
+    for (const child of node?.children ?? []) if (this.someWithin(child, test)) return true;
+    return false;
+  }
+
+  /** Like `at`, without a copy. */
+  eachAt(path: Path): Iterable<Item> {
+    return this.#nodes.get(path)?.items ?? [];
+  }
 }
 
 /** A map whose keys can also be found by the paths above and below them. */
