@@ -93,7 +93,13 @@ test("the higher limits on grants and mounts apply only from their feature level
   const grants = (from: number, length: number) =>
     Array.from({ length }, (_, i): Grant => ({ to: `u${from + i}`, right: "read", path: at(`/m/u${from + i}`) }));
   const mount = (i: number) =>
-    harness.run("mount", { path: at(`/m${i}`), uri: `memory://m${i}`, options: {}, readOnly: false });
+    harness.run("mount", {
+      path: at(`/m${i}`),
+      uri: `memory://m${i}`,
+      options: {},
+      secretOptions: [],
+      readOnly: false,
+    });
   ok(harness.run("change-access", { grant: grants(0, 10_000) }));
   for (let i = 0; i < 1000; i++) ok(mount(i));
   const more = () => [code(harness.run("change-access", { grant: grants(10_000, 1) })), code(mount(1000))];

@@ -217,7 +217,7 @@ test("before the upgrade is confirmed, a token hides the link from everybody unt
   await assert.rejects(read(as("ci"), linked), { code: "not-found" });
   await owner.permissions.change({ removeCredentials: ["ci"] });
   await cluster.until("the other token has expired", () => Date.now() > expiresMs);
-  await Array.fromAsync(owner.sync(model));
+  for await (const _ of owner.sync(model));
   assert.equal(await read(owner, linked), template);
   assert.equal(cluster.master.namespace.featureLevel, 18);
 });
