@@ -96,7 +96,9 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
   const customers = new Customers({ home, site, buckets, directory });
   const measured = measure({ ...plan, emit, note, home, site, buckets, customers });
   if (options["keep"] === true) {
-    const ended = measured.catch((error: unknown) => void note(`failed: ${messageOf(error)}`));
+    const ended = measured.catch((error: unknown) => {
+      note(`failed: ${messageOf(error)}`);
+    });
     if ((await Promise.race([ended, stopped])) === undefined) {
       describe();
       note(`the cluster keeps running; to stop it and remove its files: kill ${process.pid}`);

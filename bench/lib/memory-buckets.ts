@@ -19,7 +19,7 @@ export type MemoryBuckets = AsyncDisposable & {
   readonly requests: ReadonlyMap<string, number>;
   /** Buckets that accept requests and never answer. */
   readonly hanging: Set<string>;
-  /** Stores an object as another S3 client would. `path` is `BUCKET/KEY`. */
+  /** Stores an object with its SHA-256, as another S3 client would. `path` is `BUCKET/KEY`. */
   put(path: string, bytes: Buffer): void;
 };
 
@@ -51,7 +51,8 @@ export async function startMemoryBuckets(): Promise<MemoryBuckets> {
     endpoint: `http://127.0.0.1:${(server.address() as AddressInfo).port}`,
     requests,
     hanging,
-    put: (path, bytes) => void objects.put(path, bytes, {}),
+    put: (path, bytes) =>
+      void objects.put(path, bytes, { "x-amz-checksum-sha256": createHash("sha256").update(bytes).digest("base64") }),
     [Symbol.asyncDispose]: async () => server.close().closeAllConnections(),
   };
 }

@@ -315,7 +315,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     setAlias: change((request, context) =>
       quotas.alias(request.path, context, () => services.aliases.set(request, context)),
     ),
-    rollouts: settled((request, context) => services.rollouts.list(request, context.signal)),
+    rollouts: settled((request, context) => services.rollouts.list(request, context)),
     changeRollout: change((request, context) => services.rollouts.change(request, context)),
     removeAlias: change((request, { signal }) =>
       quotas.alias(request.path, undefined, () => services.aliases.remove(request, signal)),

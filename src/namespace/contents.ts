@@ -13,7 +13,7 @@ import { type FileVersionId, fileVersionId, type InodeId, type MountId, parseFil
 import { some } from "../base/maps.ts";
 import type { Path } from "../base/path.ts";
 import type { RevisionFile } from "./command.ts";
-import { contentsLevel, teamsLevel } from "./feature-level.ts";
+import { contentsLevel, customersLevel, teamsLevel } from "./feature-level.ts";
 import type { Inode } from "./inode.ts";
 import { contentNamePrefix, contentPrefix, keptVersionPrefix, keyNumber, rowKey } from "./keys.ts";
 import type { PolicyTable } from "./policy.ts";
@@ -137,11 +137,18 @@ export class Contents {
     if (inode.cachedInodeId !== 0 || this.#isCounted(inode)) this.#leave(inode);
   }
 
-  /** Records that a retained revision names this version. */
-  recorded({ digest, sizeBytes, ...id }: RecordedContent): void {
-    if (digest !== undefined && this.#areCounted && isShareable(digest, sizeBytes)) {
-      this.#noteOthers(digest, sizeBytes, id);
-    }
+  /** Records that a retained revision of a directory names this version. */
+  recorded({ digest, sizeBytes, ...id }: RecordedContent, directory: Inode): void {
+    if (digest === undefined || !this.#areCounted || !isShareable(digest, sizeBytes)) return;
+    const { rows, header } = this.#state;
+    // One marked row is enough, and thousands of customers may each have a row for this digest.
+    const key =
+      header.featureLevel >= customersLevel && contentKey({ digest, sizeBytes }, this.repositoryOf(directory));
+    const own = key ? rows.get(key) : undefined;
+    const known = own && decodeId(own);
+    if (key && known?.inodeId === id.inodeId && known.contentVersion === id.contentVersion)
+      rows.replace(key, own, encodeContent(id, true));
+    else this.#noteOthers(digest, sizeBytes, id);
   }
 
   /** Records that a revision which named this version is no longer retained. */
@@ -151,11 +158,14 @@ export class Contents {
     }
   }
 
-  /** By repository, the ids under which contents with this digest are cached. */
-  known(digest: ContentDigest, sizeBytes: number): KnownContent[] {
+  /** By repository, the ids under which contents with this digest are cached. Beyond `limit`, only that of `own`. */
+  known(digest: ContentDigest, sizeBytes: number, limit = Number.POSITIVE_INFINITY, own?: Repository): KnownContent[] {
     if (!isShareable(digest, sizeBytes)) return [];
     const prefix = digestKey(digest, sizeBytes);
-    return this.#state.rows.list(prefix, Number.POSITIVE_INFINITY).map(({ key, value }) => {
+    const found = this.#state.rows.list(prefix, limit);
+    const ownKey = own && found.length === limit ? contentKey({ digest, sizeBytes }, own) : undefined;
+    const further = ownKey && !found.some(({ key }) => key.equals(ownKey)) ? this.#state.rows.list(ownKey, 1) : [];
+    return [...found, ...further].map(({ key, value }) => {
       const { inodeId, contentVersion } = decodeId(value);
       const mountId = key.readUIntBE(prefix.length, 6) as MountId;
       const directoryId = key.readUIntBE(prefix.length + 6, 6);
@@ -302,7 +312,10 @@ function digestKey({ value }: ContentDigest, sizeBytes: number): Buffer {
   return key;
 }
 
-function contentKey({ digest, sizeBytes }: Inode, { mountId, directoryId }: Repository): Buffer {
+function contentKey(
+  { digest, sizeBytes }: Pick<Inode, "digest" | "sizeBytes">,
+  { mountId, directoryId }: Repository,
+): Buffer {
   const repository = Buffer.alloc(12);
   repository.writeUIntBE(mountId, 0, 6);
   repository.writeUIntBE(directoryId, 6, 6);

@@ -89,7 +89,7 @@ export const teamsLevel = 17;
 export const heldVersionsLevel = 18;
 
 /**
- * From this level on, a cluster can have thousands of customers: the limits on grants, tokens and mounts are higher, a
+ * From this level on, a cluster can have thousands of customers: the limits on what each needs are higher, a
  * `workers://` file names its writer, and a symbolic link can be hidden from single tokens.
  */
 export const customersLevel = 19;

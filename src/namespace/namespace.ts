@@ -496,6 +496,12 @@ export class Namespace {
     return digest === undefined ? [] : this.#tree.contents.known(digest, sizeBytes);
   }
 
+  /** Like `contentsLike`, at a bounded cost: those of the file's own repository, and of up to `limit` others. */
+  someContentsLike(file: FileDescriptor, limit: number): KnownContent[] {
+    const { digest, sizeBytes } = file;
+    return digest === undefined ? [] : this.#tree.contents.known(digest, sizeBytes, limit, this.repositoryOf(file));
+  }
+
   /** The repository of a descriptor's file; undefined if its path no longer has a file. */
   repositoryOf({ path }: Pick<FileDescriptor, "path">): Repository | undefined {
     const inode = this.#tree.resolve(path);

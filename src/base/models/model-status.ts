@@ -75,7 +75,7 @@ export const ModelStatus = Type.Object({
   naming: Type.Optional(oneOf("trusted", "own", "none")),
   /** For workers: changes when the files get other ids. Since 0.13.0. */
   idsDigest: Type.Optional(Type.String()),
-  /** Names the files that the model lacks, because grants hide their symbolic links. Since 0.14.0. */
+  /** Names the files that the model lacks, because grants hide their symbolic links. Since 0.13.0. */
   warning: Type.Optional(Type.String()),
 });
 export type ModelStatus = Static<typeof ModelStatus>;

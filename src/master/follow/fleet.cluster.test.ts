@@ -176,7 +176,7 @@ test("a site gets a new version from a new leader at home that has yet to evalua
   const atSite = async () => (await site.client.call(methods.aliases, {})).aliases.map(({ target }) => target.path);
   await eventually("the site has both", async () => (await atSite()).length === 2);
 
-  const { within } = HomeModels.prototype;
+  const within = Reflect.get(HomeModels.prototype, "within");
   t.mock.method(HomeModels.prototype, "within", function (this: HomeModels, ...args: Parameters<typeof within>) {
     return args[0] === other ? Promise.reject(new Error("a planted bug")) : within.apply(this, args);
   });

@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { compareCodePoints } from "../../base/compare.ts";
+import { customersLevel } from "../../namespace/feature-level.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { eventually, FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
 import { TreeListing } from "../../under-store/object/tree-listing.ts";
@@ -69,9 +70,19 @@ test("a publish, a rollback and a policy's change evaluate only their own model"
   );
 });
 
+test("policy 1,001 needs feature level 19, because an older leader would not read it", async (t) => {
+  const master = await TestMaster.start({ featureLevel: customersLevel - 1 });
+  t.after(() => master.close());
+  const set = (i: number) => master.client.call(methods.setPolicy, { name: `c${i}`, match: [`/m/c${i}`] });
+  for (let i = 0; i < 1000; i++) await set(i);
+  await assert.rejects(set(1000), { code: "overloaded", message: /confirm the upgrade/ });
+  await master.client.call(methods.raiseFeatureLevel, { level: customersLevel });
+  await eventually("it is accepted", () => set(1000).catch((error) => assert.equal(error.code, "overloaded")));
+});
+
 test("a model whose evaluation fails delays no other", async (t) => {
   const { publish, serves } = await start(t, 3);
-  const { decide } = PolicyDecider.prototype;
+  const decide = Reflect.get(PolicyDecider.prototype, "decide");
   const { mock } = t.mock.method(
     PolicyDecider.prototype,
     "decide",

@@ -70,7 +70,7 @@ export class NameStore {
 
   constructor(parts: NameStoreParts) {
     this.#parts = parts;
-    this.#aliases = new StoredDocuments(parts, "alias/", aliasesMax);
+    this.#aliases = new StoredDocuments(parts, "alias/", aliasesMax, 10_000);
     this.#others = new StoredDocuments(parts, "rollout/", otherNamesMax);
     const update = (path: Path): void => {
       const after = this.find(path);
@@ -141,9 +141,8 @@ export class NameStore {
   }
 
   #requirePossible(before: NameState, after: NameState): void {
-    if (isAlias(after) && before.serving === undefined && after.serving !== undefined && this.#aliases.isFull) {
-      throw new HeadpondError("overloaded", `cannot store more than ${aliasesMax} entries of kind alias: remove some`);
-    }
+    if (isAlias(after) && before.serving === undefined && after.serving !== undefined && this.#aliases.isFull)
+      throw this.#aliases.fullError();
     // A site may not have listed home's version yet.
     if (after.isFromHome === true) return;
     const known = [before.serving ?? [], before.next?.to ?? []].flat();

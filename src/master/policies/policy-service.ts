@@ -265,10 +265,12 @@ export class PolicyService {
       const mayRead = !access.policy.isOn || access.requesterOf(context).may("read", each.series);
       if (mayRead && isWithin(each.series, path)) long.push(each);
     };
-    const visited = await rollouts.decider.decide(signal, {
-      within: path,
-      onLongSeries,
-    });
+    const { reports } = rollouts;
+    const within = reports.seenWithin(path, access, context) ?? path;
+    const isRecorded = within === rootPath && request.olderMax === 0 && reports.isLarge;
+    const visited = isRecorded
+      ? reports.decisionsWithin(within)
+      : await rollouts.decider.decide(signal, { within, onLongSeries });
     const { paths, hasMore } = olderVersions(
       long,
       after,
@@ -279,9 +281,9 @@ export class PolicyService {
       const some = paths.slice(i, i + listingsAtOnce).map((version) => rollouts.decider.unvisited(version, signal));
       older.push(...(await Promise.all(some)).flat());
     }
-    const evaluation = await rollouts.decider.evaluation(visited, path, signal);
-    await rollouts.decider.verdicts(evaluation, signal);
-    const obstaclesOf = (decision: Decision) => evaluation.obstaclesOf(decision);
+    const evaluation = isRecorded ? undefined : await rollouts.decider.evaluation(visited, within, signal);
+    if (evaluation !== undefined) await rollouts.decider.verdicts(evaluation, signal);
+    const obstaclesOf = (decision: Decision) => (evaluation ?? reports).obstaclesOf(decision);
     const rows = [
       ...(after === undefined ? this.#rowsOf(visited, path, obstaclesOf) : []),
       ...this.#rowsOf(older, path, () => []),

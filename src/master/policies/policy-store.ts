@@ -26,7 +26,7 @@ export class PolicyStore {
   readonly refresh: () => void;
 
   constructor(parts: FollowedDocumentsParts) {
-    this.#stored = new StoredDocuments(parts, "policy/", policiesMax);
+    this.#stored = new StoredDocuments(parts, "policy/", policiesMax, 1000);
     this.refresh = this.#stored.follow(parts.changedSettings, (before, after) => {
       const [was, now] = [before && this.ruleOf(before), after && this.ruleOf(after)];
       this.#index.set((after ?? before)?.name ?? "", now);

@@ -4,6 +4,8 @@ import type { FileVersionId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { PathMap } from "../../base/path-index.ts";
 import { ReverseIndex } from "../../base/reverse-index.ts";
+import type { RequestContext } from "../../rpc/server.ts";
+import type { Access } from "../auth/access.ts";
 import type { RetainedVersions } from "../models/retained-versions.ts";
 import type { DemandList, PolicyDemand } from "../replication/demand.ts";
 import type { Decision } from "../rollout/decisions.ts";
@@ -86,6 +88,14 @@ export class RolloutReports {
 
   get models(): PathMap<ModelReport>["paths"] {
     return this.#state().models.paths;
+  }
+
+  /** The outermost models at or below a path of which a caller sees anything. Undefined if evaluating the path costs little. */
+  seenWithin(path: Path, access: Pick<Access, "policy" | "requesterOf">, context: RequestContext): Path[] | undefined {
+    const caller = this.isLarge && access.policy.isOn ? access.requesterOf(context) : undefined;
+    const within = caller === undefined || caller.may("read", path) ? [] : this.models.within(path);
+    if (within.length <= reportLimits.evaluatedMax) return undefined;
+    return within.filter((series) => caller?.sees(series) === true && this.models.outermost(series) === series);
   }
 
   of(series: Path): ModelReport | undefined {

@@ -7,6 +7,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Documents } from "../../namespace/documents.ts";
+import { customersLevel } from "../../namespace/feature-level.ts";
 import type { ChangedSettings } from "../state/changed-settings.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { Terms } from "../state/term.ts";
@@ -20,6 +21,7 @@ export type StoredDocumentsParts = {
   readonly terms: Terms;
   readonly documents: () => Pick<Documents, "setting" | "settings">;
   readonly proposer: Pick<Proposer, "propose" | "nowMs">;
+  readonly featureLevel?: () => number;
   /** With it, a document that was read is not read again until it changes. */
   readonly changedSettings?: Pick<ChangedSettings, "listen">;
 };
@@ -38,6 +40,7 @@ export class StoredDocuments<T extends object> {
   readonly #parts: StoredDocumentsParts;
   readonly #prefix: string;
   readonly #countMax: number;
+  readonly #earlierMax: number;
   readonly #parsed = new Map<string, { readonly text: string; readonly document: T }>();
   /** The keys whose entries in `#parsed` are known to be up to date, and the whole list if that is. */
   readonly #current = new Set<string>();
@@ -45,7 +48,9 @@ export class StoredDocuments<T extends object> {
   readonly #mutex = new Mutex();
   readonly #state: () => TermState;
 
-  constructor(parts: StoredDocumentsParts, prefix: string, countMax: number) {
+  /** `earlierMax` applies below `customersLevel`, because an older leader reads no more than that. */
+  constructor(parts: StoredDocumentsParts, prefix: string, countMax: number, earlierMax = countMax) {
+    this.#earlierMax = earlierMax;
     this.#state = parts.terms.local(() => new TermState());
     this.#parts = parts;
     this.#prefix = prefix;
@@ -60,10 +65,20 @@ export class StoredDocuments<T extends object> {
   get isFull(): boolean {
     const { nowMs } = this;
     if (this.#state().freeEntries <= 0 && Math.abs(nowMs - this.#state().countedMs) >= countAgainMs) {
-      this.#state().freeEntries = this.#countMax - this.all().length;
+      this.#state().freeEntries = this.#limit - this.all().length;
       this.#state().countedMs = nowMs;
     }
     return this.#state().freeEntries <= 0;
+  }
+
+  fullError(): HeadpondError {
+    const remedy = this.#limit < this.#countMax ? "confirm the upgrade, or remove some" : "remove some";
+    const kind = this.#prefix.replace(/\/$/, "");
+    return new HeadpondError("overloaded", `cannot store more than ${this.#limit} entries of kind ${kind}: ${remedy}`);
+  }
+
+  get #limit(): number {
+    return (this.#parts.featureLevel?.() ?? 0) >= customersLevel ? this.#countMax : this.#earlierMax;
   }
 
   get nowMs(): number {
@@ -129,13 +144,7 @@ export class StoredDocuments<T extends object> {
       const now = this.get(name);
       const following = step(now);
       if (following === now) return now;
-      if (now === undefined && this.isFull) {
-        const kind = this.#prefix.replace(/\/$/, "");
-        throw new HeadpondError(
-          "overloaded",
-          `cannot store more than ${this.#countMax} entries of kind ${kind}: remove some`,
-        );
-      }
+      if (now === undefined && this.isFull) throw this.fullError();
       const value = following === undefined ? null : JSON.stringify(following);
       const { proposer } = this.#parts;
       await proposer.propose({

@@ -43,7 +43,7 @@ export type RolloutServiceDependencies = {
   readonly workloads: Pick<WorkloadTable, "all">;
   readonly sites: Pick<SiteTracker, "views">;
   readonly leadership: Leadership;
-  readonly access: Pick<Access, "nameOf">;
+  readonly access: Pick<Access, "nameOf" | "policy" | "requesterOf">;
   readonly slices: Pick<TimeSlices, "pauseIfDue">;
 };
 
@@ -61,13 +61,16 @@ export class RolloutService {
     return this.#deps.leadership.leads ? this.#unsettled : [];
   }
 
-  async list(request: Request<"rollouts">, signal: AbortSignal): Promise<Reply<"rollouts">> {
-    const { reports, restore } = this.#deps.rollouts;
+  async list(request: Request<"rollouts">, context: RequestContext): Promise<Reply<"rollouts">> {
+    const { rollouts, access } = this.#deps;
+    const [{ reports, restore }, { signal }] = [rollouts, context];
     const path = parsePath(request.path ?? rootPath);
     const isBrief = path === rootPath && request.isUnsettled === true && reports.isLarge;
-    const all = await (isBrief ? this.#possiblyUnsettled(signal) : this.#statuses(path, signal));
+    const own = isBrief ? undefined : reports.seenWithin(path, access, context);
+    const all = isBrief ? await this.#possiblyUnsettled(signal) : [];
+    for (const each of isBrief ? [] : (own ?? [path])) all.push(...(await this.#statuses(each, signal)));
     const unsettled = all.filter(isUnsettled);
-    if (path === rootPath) this.#unsettled = unsettled;
+    if (path === rootPath && own === undefined) this.#unsettled = unsettled;
     return {
       rollouts: request.isUnsettled === true ? unsettled : all,
       ...(restore.epoch !== undefined && { isRestored: true }),

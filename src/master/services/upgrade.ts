@@ -58,6 +58,12 @@ export const featureLevels: readonly { readonly level: number; readonly release:
       enables: "separating the cached files of different teams, the mount option sharing",
     },
     { level: 18, release: "0.13.0", enables: "earlier commits that keep their cached files when those are shared" },
+    {
+      level: 19,
+      release: "0.13.0",
+      enables:
+        "higher limits for many customers, hiding a symbolic link from one token only, charging `workers://` files to their writer",
+    },
   ];
 
 /** Maximum nodes named in one message. */

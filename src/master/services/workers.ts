@@ -59,12 +59,13 @@ export class WorkerService {
       const { address } = registry.check(workerId, incarnation);
       clocks.record(workerId, parseAddress(address.data).host, wallMs);
     }
-    if (!leadership.leads) return { workersVersion: 0, nextMs: registry.beatMs("standby"), access: access.updates() };
+    const common = { access: access.updates(), takesShownChanges: true };
+    if (!leadership.leads) return { ...common, workersVersion: 0, nextMs: registry.beatMs("standby") };
     const prices = this.#deps.prices.updateFor(request.pricesVersion);
     return {
+      ...common,
       workersVersion: registry.listVersion,
       nextMs: registry.beatMs("leader"),
-      access: access.updates(),
       ...(prices === undefined ? {} : { prices: { ...prices, links: [...prices.links] } }),
       ...this.#names(request.aliases ?? ""),
     };

@@ -32,13 +32,15 @@ import type { Separator } from "./separator.ts";
 const requestsAtOnce = 32;
 /** Cached confirmations. An evicted one is requested again. */
 const confirmationsMax = 100_000;
+/** Other repositories that are searched for a twin. Every customer may have a copy of a common tokenizer. */
+const repositoriesMax = 32;
 /** Paths of one content that are searched for a given repository. */
 const pathsMax = 1000;
 /** While all names of each content have the same writers, a few of them speak for it. */
 const namesAskedMax = 16;
 
 export type SharedContentsDependencies = {
-  readonly namespace: Pick<Namespace, "contentsLike" | "places" | "repositoryOf" | "namesOf">;
+  readonly namespace: Pick<Namespace, "someContentsLike" | "places" | "repositoryOf" | "namesOf">;
   readonly sharing: SharingRule;
   readonly scopes: Pick<ClusterScopes, "mayJoin">;
   readonly proofs: Pick<ContentProofs, "isVerifiedFor">;
@@ -141,7 +143,7 @@ export class SharedContents {
     };
     const ownBytes = heldBytes(file.id);
     if (ownBytes === file.sizeBytes || sharing.keepsOwnIds(file)) return undefined;
-    const better = namespace.contentsLike(file).filter(({ id }) => heldBytes(id) > ownBytes);
+    const better = namespace.someContentsLike(file, repositoriesMax).filter(({ id }) => heldBytes(id) > ownBytes);
     const own = better.length > 1 ? namespace.repositoryOf(file) : undefined;
     // Among equals, the file's own repository needs no confirmation, and is likelier to be cached on the same workers.
     const rank = (other: KnownContent): number => (own !== undefined && isSame(own, other) ? 0 : 1);

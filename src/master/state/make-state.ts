@@ -71,6 +71,7 @@ export function makeState(context: MasterContext) {
     terms,
     documents,
     changedSettings: events.settings,
+    featureLevel: () => namespace.featureLevel,
     secretKeys,
     secrets,
     events,

@@ -8,18 +8,15 @@ import { type Path, parsePath } from "../../base/path.ts";
 import { keyOf } from "../../namespace/registry.ts";
 import { isValidName, type ListedDirectory } from "../../under-store/under-store.ts";
 import { restAfter } from "../state/loop.ts";
-import type { StoreRequest } from "../state/silent-stores.ts";
+import type { DirectorySyncDependencies } from "./directory-sync.ts";
 import { ListingMerge } from "./listing-merge.ts";
-import type { MetadataSyncDependencies } from "./sync.ts";
 import type { SyncedMount } from "./view.ts";
 
 /** Limits the time between a listing and its record, and the memory for a directory's entries. */
 const pagesMax = 500;
 const directoriesAtOnce = 50;
 
-type Dependencies = Pick<MetadataSyncDependencies, "view" | "proposer" | "storeOf" | "clock"> & {
-  readonly ask: <T>(mount: SyncedMount, request: StoreRequest<T>, signal: AbortSignal) => Promise<T>;
-};
+type Dependencies = Pick<DirectorySyncDependencies, "view" | "proposer" | "storeOf" | "clock" | "ask">;
 
 export class BulkListing {
   readonly #deps: Dependencies;

@@ -50,7 +50,7 @@ type ListingOptions = {
   readonly mustBeCurrent?: boolean;
 };
 
-type DirectorySyncDependencies = {
+export type DirectorySyncDependencies = {
   readonly view: SyncView;
   readonly proposer: Pick<Proposer, "propose" | "nowMs">;
   readonly storeOf: (mount: SyncedMount) => Promise<UnderStore>;

@@ -14,7 +14,6 @@ import { digestHex } from "../../io/hash/hash.ts";
 import { timeoutSignal } from "../../io/timeout-signal.ts";
 import { teamsLevel } from "../../namespace/feature-level.ts";
 import { keyOf, type MountRow } from "../../namespace/registry.ts";
-import type { Leadership } from "../leader/leadership.ts";
 import { isFileSystem } from "../state/change-times.ts";
 import type { BaseParts } from "../state/make-state.ts";
 import type { Term } from "../state/term.ts";
@@ -23,7 +22,10 @@ import type { MetadataSync } from "./sync.ts";
 type Dependencies = Pick<
   BaseParts,
   "namespace" | "proposer" | "stores" | "storeLinks" | "linkNotes" | "slices" | "clock" | "logger"
-> & { readonly sync: Pick<MetadataSync, "refreshPath">; readonly leadership: Pick<Leadership, "mountsWithin"> };
+> & {
+  readonly sync: Pick<MetadataSync, "refreshPath">;
+  readonly leadership: { mountsWithin(path: Path): readonly { readonly path: Path; readonly mount: MountRow }[] };
+};
 
 const settingKey = "links-reviewed";
 const intervalMs = 250;

@@ -1,7 +1,7 @@
 /** Removes the note on a path that is no longer a link, for example because a file has replaced it. */
 
 import { type Path, parentPath } from "../../base/path.ts";
-import type { Leadership } from "../leader/leadership.ts";
+import type { MountRow } from "../../namespace/registry.ts";
 import { isFileSystem } from "../state/change-times.ts";
 import type { BaseParts } from "../state/make-state.ts";
 import type { Term } from "../state/term.ts";
@@ -9,7 +9,7 @@ import type { MetadataSync } from "./sync.ts";
 
 type Dependencies = Pick<BaseParts, "namespace" | "storeLinks" | "linkNotes" | "slices" | "clock" | "logger"> & {
   readonly sync: Pick<MetadataSync, "refreshPath">;
-  readonly leadership: Pick<Leadership, "mountOf">;
+  readonly leadership: { mountOf(path: Path): MountRow | undefined };
 };
 
 const intervalMs = 2000;

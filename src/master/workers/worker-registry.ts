@@ -20,6 +20,7 @@ import { checkLabels, type Labels, leavingLabel } from "../../base/labels.ts";
 import type { ExportProblem } from "../../base/models/export-problems.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
 import type { ShownModel } from "../../base/models/model-status.ts";
+import { type ShownChanges, withShownChanges } from "../../base/models/shown-changes.ts";
 import type { StagedUploads } from "../../base/staged-uploads.ts";
 import type { MountRequests } from "../../base/status/store-requests.ts";
 import type { Eviction } from "../../base/status/summaries.ts";
@@ -28,6 +29,7 @@ import type { TransferNotices } from "../../base/transfer-notices.ts";
 import type { Holding, WorkerList, WorkerOrder } from "../../base/worker-messages.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
+import { shownModelsMax } from "../../rpc/master/workers.ts";
 import type { BlockMap } from "./block-map.ts";
 
 export type WorkerRegistryLimits = {
@@ -88,6 +90,7 @@ export type HoldingsReport = {
 };
 
 export type Heartbeat = {
+  readonly shownChanges?: ShownChanges;
   readonly workerId: WorkerId;
   readonly incarnation: string;
   readonly usedBytes: number;
@@ -475,7 +478,8 @@ export class WorkerRegistry {
     // These are sent first in full, and then only when they change. A worker without exports never sends them.
     const unchanged = worker.hasRestarted === true ? undefined : worker;
     worker.hasRestarted = false;
-    worker.shown = beat.shown ?? unchanged?.shown;
+    const changed = beat.shownChanges && withShownChanges(unchanged?.shown ?? [], beat.shownChanges);
+    worker.shown = beat.shown ?? changed?.slice(-shownModelsMax) ?? unchanged?.shown;
     worker.leases = beat.leases ?? unchanged?.leases;
     worker.teamLeases = beat.teamLeases ?? unchanged?.teamLeases;
   }

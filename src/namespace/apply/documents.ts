@@ -92,7 +92,7 @@ export function applyRecordRevision(tree: Tree, command: CommandOf<"record-revis
   for (const file of files) {
     const key = rowKey(keptVersionPrefix, file.inodeId, file.contentVersion, directoryInodeId, header.version);
     rows.set(key, Buffer.from(JSON.stringify(file)));
-    tree.contents.recorded(file);
+    tree.contents.recorded(file, directory);
   }
   tree.dropRevisions(directoryInodeId, revisionsKeptMax);
   return { ok: true };

@@ -186,7 +186,7 @@ export const locationMethods = {
     Type.Object({
       scopes: Type.Array(Type.String()),
       tag: Type.String(),
-      /** Files that already share a content may continue to if these are equal. Since 0.14.0. */
+      /** Files that already share a content may continue to if these are equal. Since 0.13.0. */
       writerScopes: Type.Optional(Type.Array(Type.String())),
     }),
   ),

@@ -171,7 +171,7 @@ export const namespaceChangeMethods = {
       /** Stored with the content (base/content-metadata.ts). */
       metadata: Type.Optional(Type.Record(Type.String(), Attributes)),
       ...mutation,
-      /** For a caller without a team, such as a gateway: the team for which a `workers://` file counts. Since 0.14.0. */
+      /** For a caller without a team, such as a gateway: the team for which a `workers://` file counts. Since 0.13.0. */
       team: Type.Optional(TeamName),
     }),
     Type.Object({ ...InodeRef.properties, sizeBytes: Count, etag: Type.String() }),

@@ -8,6 +8,7 @@ import { EgressReport } from "../../base/egress/egress.ts";
 import { ExportProblem } from "../../base/models/export-problems.ts";
 import { LeaseStatus, workerLeasesMax } from "../../base/models/leases.ts";
 import { ShownModel } from "../../base/models/model-status.ts";
+import { ShownChanges } from "../../base/models/shown-changes.ts";
 import { OriginDemand, OriginLease } from "../../base/origin-lease.ts";
 import type { Path } from "../../base/path.ts";
 import {
@@ -137,6 +138,8 @@ export const workerMethods = {
       wrongCopies: Type.Optional(Type.Array(FileVersionIdSchema, { maxItems: wrongCopiesMax })),
       /** That of this master's last reply. Since 0.13.0. */
       aliases: Type.Optional(Type.String({ maxLength: 256 })),
+      /** Instead of `shown`, once a reply has had `takesShownChanges`. Since 0.13.0. */
+      shownChanges: Type.Optional(ShownChanges),
     }),
     Type.Object({
       workersVersion: Count,
@@ -149,6 +152,7 @@ export const workerMethods = {
       aliases: Type.Optional(Type.String()),
       /** Only the aliases of these models have changed since the request's `aliases`. Since 0.13.0. */
       changedModels: Type.Optional(Type.Array(Type.Unsafe<Path>(Type.String()))),
+      takesShownChanges: Type.Optional(Type.Boolean()),
     }),
   ),
   /** Leader only. Takes the worker's demand for each under store and returns time-limited quotas. */

@@ -87,19 +87,22 @@ export function holdsUnderStoreContract(harness: StoreHarness): void {
     for (const limit of [1, 2, 7, 23, 24, 25]) assert.deepEqual(await listAll(store, "d", limit), whole);
   });
 
-  holds("a recursive listing, if there is one, shows each directory as its own listing does", async ({ store, seed: put }) => {
-    const nextPage = store.listTree?.("tree");
-    if (nextPage === undefined) return;
-    for (const key of ["tree/a/1", "tree/a/b/2", "tree/c", "trees/3"]) await put(key, Buffer.from(key));
-    const directories = [];
-    for (let isLast = false; !isLast; ) {
-      const page = (await nextPage(undefined)) ?? assert.fail("the keys are sorted");
-      directories.push(...page.directories);
-      ({ isLast } = page);
-    }
-    assert.deepEqual(directories.map(({ key }) => key).sort(), ["tree", "tree/a", "tree/a/b"]);
-    for (const { key, entries } of directories) assert.deepEqual(entries, await listAll(store, key, 10));
-  });
+  holds(
+    "a recursive listing, if there is one, shows each directory as its own listing does",
+    async ({ store, seed: put }) => {
+      const nextPage = store.listTree?.("tree");
+      if (nextPage === undefined) return;
+      for (const key of ["tree/a/1", "tree/a/b/2", "tree/c", "trees/3"]) await put(key, Buffer.from(key));
+      const directories = [];
+      for (let isLast = false; !isLast; ) {
+        const page = (await nextPage(undefined)) ?? assert.fail("the keys are sorted");
+        directories.push(...page.directories);
+        ({ isLast } = page);
+      }
+      assert.deepEqual(directories.map(({ key }) => key).sort(), ["tree", "tree/a", "tree/a/b"]);
+      for (const { key, entries } of directories) assert.deepEqual(entries, await listAll(store, key, 10));
+    },
+  );
 
   holds("a listing shows one level only, and the same facts as head", async ({ store, seed: put }) => {
     await put("one/two/three.bin", bytesOf("3"));

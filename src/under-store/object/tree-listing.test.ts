@@ -32,8 +32,8 @@ test("each directory is returned once and whole, wherever the pages end", () => 
       if (rest.length === 0) break;
     }
     assert.deepEqual(
-      found.map(({ key, entries }) => [key, entries.map(textOf)]).sort(),
-      [...expected].map(([key, entries]) => [key, [...entries]]).sort(),
+      found.map(({ key, entries }) => `${key}: ${entries.map(textOf).join()}`).sort(),
+      [...expected].map(([key, entries]) => `${key}: ${[...entries].join()}`).sort(),
     );
   }
 });

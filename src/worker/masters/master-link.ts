@@ -12,6 +12,8 @@ import { newestFeatureLevel } from "../../base/feature-level-max.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { Labels } from "../../base/labels.ts";
 import type { AliasNews } from "../../base/models/catalogue.ts";
+import type { ShownModel } from "../../base/models/model-status.ts";
+import { shownChanges, withShownChanges } from "../../base/models/shown-changes.ts";
 import type { Random } from "../../base/random.ts";
 import type { Holding, WorkerOrder } from "../../base/worker-messages.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -336,6 +338,8 @@ export class MasterLink {
     const { master, worker, clock, random, limits } = this.#deps;
     let sent: Pick<HeartbeatRequest, "shown" | "leases"> = {};
     let known: Pick<HeartbeatRequest, "aliases"> = {};
+    /** The exports in the master's order, if it takes their changes. */
+    let atMaster: readonly ShownModel[] | undefined;
     while (!signal.aborted) {
       const { id: workerId, incarnation } = worker;
       const { shown, leases, teamLeases = [], ...beat } = worker.heartbeat();
@@ -343,6 +347,8 @@ export class MasterLink {
         ...(shown === undefined || shown === sent.shown ? {} : { shown }),
         ...(leases === undefined || leases === sent.leases ? {} : { leases, teamLeases }),
       };
+      const changes = atMaster && changed.shown && shownChanges(atMaster, changed.shown);
+      const { shown: _, ...withoutShown } = changed;
       const awaiting = this.#awaitingBeat.length;
       const {
         nextMs = 0,
@@ -350,11 +356,12 @@ export class MasterLink {
         prices,
         aliases,
         changedModels,
+        takesShownChanges = false,
       } = await master.heartbeat({
         workerId,
         incarnation,
         ...beat,
-        ...changed,
+        ...(changes ? { ...withoutShown, shownChanges: changes } : changed),
         ...known,
         wallMs: clock.wallMs(),
       });
@@ -363,6 +370,8 @@ export class MasterLink {
       if (aliases !== undefined) this.#deps.onAliases?.({ tag: aliases, since: known.aliases, models: changedModels });
       known = aliases === undefined ? {} : { aliases };
       sent = { ...sent, ...changed };
+      if (takesShownChanges)
+        atMaster = changes ? withShownChanges(atMaster ?? [], changes) : (changed.shown ?? atMaster);
       for (const resolve of this.#awaitingBeat.splice(0, awaiting)) resolve();
       // Jitter, so that workers that attached together do not stay synchronized.
       const restMs = nextMs <= limits.heartbeatMs ? 0 : Math.min(nextMs, heartbeatMsMax) - limits.heartbeatMs;
