@@ -130,6 +130,11 @@ export class PathMap<Value> {
     this.#values.set(path, value);
   }
 
+  /** The values at the path and at its ancestors. */
+  above(path: Path): Value[] {
+    return this.#index.above(path).map((each) => this.#values.get(each) as Value);
+  }
+
   /** The values at the path and at its descendants. */
   within(path: Path): Value[] {
     return this.#index.within(path).map((each) => this.#values.get(each) as Value);

@@ -85,6 +85,11 @@ export function hiddenLink(path: string): HeadpondError {
   return new HeadpondError("denied", `this token may not read the target of the symbolic link ${path}: ${remedy}`);
 }
 
+/** For a new token with a write scope on a file system that fails or hangs. */
+export function uncheckedLinksWarning(path: string): string {
+  return `the token cannot read ${path} until its file system responds and its symbolic links have been checked`;
+}
+
 /** For links that grants hide from everybody. Undefined if there are none. */
 export function lostLinksWarning(paths: readonly string[]): string | undefined {
   if (paths.length === 0) return undefined;

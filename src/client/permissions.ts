@@ -32,7 +32,7 @@ export class Permissions {
   async change(
     change: AccessChange,
     options: CallOptions & {
-      /** Gets the symbolic links that a new grant hides from everybody. */
+      /** Gets the symbolic links that a new grant hides from everybody, or a path that a new token cannot read yet. */
       readonly onWarning?: (message: string) => void;
     } = {},
   ): Promise<number> {

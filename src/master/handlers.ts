@@ -186,7 +186,9 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     symlink: change((request, context) => changes.symlink(request, context)),
     remove: change((request, context) => changes.remove(request, context)),
     rename: change((request, context) =>
-      changes.rename(request, context, (from, to) => services.linkReview.beforeRename(from, to, context.signal)),
+      changes.rename(request, context, (from, to, rename) =>
+        services.linkReview.beforeRename(from, to, context.signal, rename),
+      ),
     ),
     setAttributes: change((request) => changes.setAttributes(request)),
     pin: change((request, context) => quotas.pin(request, context, () => changes.pin(request))),

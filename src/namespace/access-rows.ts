@@ -40,6 +40,11 @@ export type NotedLink = {
   readonly path: Path;
   /** The paths of the place that it leads to. Empty if the grants hide the link from everybody. */
   readonly targets: readonly Path[];
+  /**
+   * The links below the path could not be checked for a new token, so it is hidden from those made at or after this time.
+   * If the path is no link, it is its own target.
+   */
+  readonly uncheckedSinceMs?: number;
 };
 
 /** A grant's unique key. */

@@ -15,6 +15,7 @@ import { NodeLinks } from "../io/disk/links.ts";
 import { NodeDisk } from "../io/disk/node-disk.ts";
 import { digestHex } from "../io/hash/hash.ts";
 import { masterService } from "../rpc/master-service.ts";
+import { LocalUnderStore } from "../under-store/local/local.ts";
 import { nodeToken } from "./fixtures/master.ts";
 import { temporaryDirectory } from "./fixtures/temporary-directory.ts";
 import { safetensors } from "./fixtures/weight-files.ts";
@@ -172,6 +173,68 @@ test("a link stays hidden when its directory is renamed, by the token or into it
   await as("ci").rename("/models/a/ci/one", "/models/a/ci/two");
   await assert.rejects(read(as("ci"), "/models/a/ci/two/chat_template.jinja"));
   assert.equal(await read(as("ci"), "/models/a/ci/two/config.json"), "{}");
+});
+
+test("a rename that fails reveals no link at its destination", async (t) => {
+  const { owner, as, issue, onDisk } = await start(t);
+  const other = "/models/a/other/chat_template.jinja";
+  fs.writeFileSync(onDisk("models/base/open/template"), "open");
+  fs.symlinkSync("../../base/open/template", onDisk(other));
+  await issue("ci", [...writesA, { right: "read", path: "/models/base/open" as Path }]);
+  assert.deepEqual([await read(owner, linked), await read(as("ci"), other)], [template, "open"]);
+  const ci = as("ci");
+  await assert.rejects(ci.rename("/models/a/other", model));
+  await assert.rejects(read(ci, linked));
+  assert.deepEqual([await read(owner, linked), await read(ci, other)], [template, "open"]);
+});
+
+test("a link to a directory needs one note, however many files it has", async (t) => {
+  const { cluster, owner, as, issue, onDisk } = await start(t);
+  for (const name of ["one", "two", "sub/three"]) fs.writeFileSync(onDisk(`models/base/data/${name}`), name);
+  fs.symlinkSync("../base/data", onDisk("models/a/data"));
+  await issue("ci", writesA);
+  for await (const _ of owner.sync("/models/a", { recursive: true }));
+  const noted = () => cluster.master.namespace.policy.index.links.within("/models/a/data" as Path);
+  assert.equal(noted().length, 1);
+  const below: Limit = { right: "write", path: "/models/a/data/sub" as Path };
+  await issue("below", [below]);
+  await issue("both", [below, { right: "read", path: "/models/base/data/sub" as Path }]);
+  const three = "/models/a/data/sub/three";
+  for (const id of ["a", "both"]) assert.equal(await read(as(id), three), "sub/three");
+  for (const id of ["ci", "below"]) await assert.rejects(read(as(id), three));
+  fs.unlinkSync(onDisk("models/a/data"));
+  fs.writeFileSync(onDisk("models/a/data/own"), "own");
+  await owner.write("/models/a/change", Buffer.from("x"));
+  await cluster.until("the note is gone", () => noted().length === 0);
+  await assert.rejects(read(as("ci"), three));
+  assert.equal(await read(as("ci"), "/models/a/data/own"), "own");
+});
+
+test("a token is issued while its file system is gone, and reads there once the links have been checked", async (t) => {
+  const { cluster, owner, as, issue, onDisk } = await start(t);
+  assert.equal(await read(owner, linked), template);
+  await issue("earlier", [{ right: "write", path: "/models" as Path }]);
+  const [present, gone] = [onDisk("models"), onDisk("gone")];
+  fs.renameSync(present, gone);
+  await issue("ci", writesA);
+  await assert.rejects(read(as("ci"), linked));
+  for (const id of ["a", "earlier"]) assert.equal(await read(as(id), linked), template);
+  fs.renameSync(gone, present);
+  await cluster.master.restart({ samePort: true });
+  const ci = as("ci");
+  await cluster.until("the token reads", async () => (await read(ci, `${model}/config.json`).catch(String)) === "{}");
+  await assert.rejects(read(ci, linked));
+});
+
+test("a token is issued while its file system hangs, without the links there", async (t) => {
+  const { owner, as, issue } = await start(t);
+  assert.equal(await read(owner, linked), template);
+  const hang = Promise.withResolvers<string[]>();
+  t.mock.method(LocalUnderStore.prototype, "refusedLinks", () => hang.promise);
+  await issue("ci", writesA);
+  await assert.rejects(read(as("ci"), linked));
+  assert.equal(await read(owner, linked), template);
+  hang.reject(new Error("the test has ended"));
 });
 
 test("a token reads the file with which it has replaced a link", async (t) => {

@@ -59,7 +59,7 @@ export function addTokens({ program, signal }: Commands): void {
             },
           ],
         },
-        { signal },
+        { signal, onWarning: (message) => context.output.note(`warning: ${message}`) },
       );
       const { id } = credential;
       context.output.result(

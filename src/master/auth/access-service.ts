@@ -11,7 +11,7 @@ import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { isWithin, parsePath, rootPath } from "../../base/path.ts";
-import { lostLinksWarning } from "../../base/symlinks.ts";
+import { lostLinksWarning, uncheckedLinksWarning } from "../../base/symlinks.ts";
 import type { SecretKeys } from "../../io/crypto/seal.ts";
 import { grantName, type StoredCredential } from "../../namespace/access-rows.ts";
 import { type ChangeAccess, type NamedCredential } from "../../namespace/command.ts";
@@ -36,7 +36,7 @@ export type AccessServiceDependencies = {
   readonly access: Access;
   readonly leadership: Leadership;
   readonly owners: Pick<WorkerOwners, "unauthenticated" | "older">;
-  readonly links: Pick<LinkReview, "beforeScopes" | "lostWithin">;
+  readonly links: Pick<LinkReview, "beforeScopes" | "lostWithin" | "uncheckedWithin">;
   readonly secrets: Pick<SecretKeys, "seal">;
   readonly configured?: ConfiguredAccess | undefined;
   readonly declared?: DeclaredSource | undefined;
@@ -109,7 +109,10 @@ export class AccessService {
       }),
     );
     const lost = await links.lostWithin((request.grant ?? []).map(({ path }) => parsePath(path)));
-    const warning = lostLinksWarning(lost.filter((path) => requester?.may("admin", path) !== false));
+    const unchecked = links.uncheckedWithin(scopes).find((path) => requester?.sees(path) !== false);
+    const warning =
+      lostLinksWarning(lost.filter((path) => requester?.may("admin", path) !== false)) ??
+      (unchecked && uncheckedLinksWarning(unchecked));
     return { version, ...defined({ warning }) };
   }
 

@@ -195,14 +195,18 @@ export class NamespaceChanges {
   async rename(
     request: Request<"rename">,
     context: RequestContext,
-    prepare: (from: Path, to: Path) => Promise<void>,
+    prepared: (from: Path, to: Path, rename: () => Promise<InodeRef>) => Promise<InodeRef>,
   ): Promise<InodeRef> {
     const leadership = this.#leadership;
     const from = parsePath(request.from);
     const to = parsePath(request.to);
     await leadership.beforeChange(from);
     await leadership.beforeChange(to);
-    await prepare(from, to);
+    return prepared(from, to, () => this.#rename(from, to, request, context));
+  }
+
+  async #rename(from: Path, to: Path, request: Request<"rename">, context: RequestContext): Promise<InodeRef> {
+    const leadership = this.#leadership;
     const done = await leadership.proposer.propose({
       kind: "rename",
       from,

@@ -6,10 +6,16 @@
 import { contains, granteesOf, reachOf } from "../../base/auth/access.ts";
 import { hasInScope, type ScopedToken } from "../../base/auth/audiences.ts";
 import type { Path } from "../../base/path.ts";
+import type { StoredCredential } from "../../namespace/access-rows.ts";
 import type { Policy } from "../../namespace/policy.ts";
+import { notedAbove } from "./link-notes.ts";
 
 /** Of the noted links, for a token and its ancestors. Undefined if none of them has a scope in which it could write. */
-export function hiddenLinksOf(lineage: readonly ScopedToken[], { index }: Policy, nowMs: number): Path[] | undefined {
+export function hiddenLinksOf(
+  lineage: readonly StoredCredential[],
+  { index }: Policy,
+  nowMs: number,
+): Path[] | undefined {
   const writing = lineage.filter(({ within }) => within?.some(({ right }) => contains(right, "write")));
   if (writing.length === 0) return undefined;
   // That the token's owner may read the target follows from the rule for grants.
@@ -17,8 +23,11 @@ export function hiddenLinksOf(lineage: readonly ScopedToken[], { index }: Policy
     hasInScope(token, target) || index.audiences.of(target, nowMs).has("readers", "everyone");
   const hidden = writing.flatMap((token) =>
     reachOf({ ...token, isPart: false }, "write", index.grantsTo(granteesOf(token)))
-      .flatMap((path) => index.links.within(path))
-      .filter(({ targets }) => !targets.some((target) => mayRead(token, target))),
+      .flatMap((path) => [...notedAbove(index.links, path), ...index.links.within(path)])
+      .filter(
+        ({ targets, uncheckedSinceMs = Number.POSITIVE_INFINITY }) =>
+          uncheckedSinceMs <= token.madeMs || !targets.some((target) => mayRead(token, target)),
+      ),
   );
   return [...new Set(hidden.map(({ path }) => path))];
 }

@@ -3,12 +3,16 @@
  * hide a link from a token (hidden-links.ts), and a start can say which files it lacks.
  */
 
+import { defined } from "../../base/defined.ts";
 import { isHeadpondError } from "../../base/errors.ts";
+import { some } from "../../base/maps.ts";
+import { movedPath } from "../../base/models/aliases.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { NotedLink } from "../../namespace/access-rows.ts";
 import { customersLevel } from "../../namespace/feature-level.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
+import type { Policy } from "../../namespace/policy.ts";
 import type { Proposer } from "./proposer.ts";
 
 type Dependencies = {
@@ -19,9 +23,16 @@ type Dependencies = {
 
 const linksAtOnce = 500;
 
+/** Where `path` leads, according to each note on it or on a directory above it. */
+export function notedAbove(links: Policy["index"]["links"], path: Path): NotedLink[] {
+  return links
+    .above(path)
+    .map((link) => ({ path, targets: link.targets.map((top) => movedPath(path, link.path, top)) }));
+}
+
 export class LinkNotes {
   readonly #deps: Dependencies;
-  /** Write scopes that a token is about to get. */
+  /** Write scopes that a token is about to get, and the destinations of renames. */
   readonly #expected = new Set<readonly Path[]>();
 
   constructor(dependencies: Dependencies) {
@@ -32,10 +43,14 @@ export class LinkNotes {
     return this.#deps.namespace.featureLevel >= customersLevel;
   }
 
-  /** Until the result is disposed of, links that leave one of these paths are noted. */
+  /** Until the result is disposed of, links that leave one of these paths are noted, and their notes stay. */
   expect(scopes: readonly Path[]): Disposable {
     this.#expected.add(scopes);
     return { [Symbol.dispose]: () => void this.#expected.delete(scopes) };
+  }
+
+  isExpected(path: Path): boolean {
+    return some(this.#expected, (scopes) => scopes.some((scope) => isWithin(path, scope)));
   }
 
   /** Whether the link leads out of a token's write scope. */
@@ -45,8 +60,30 @@ export class LinkNotes {
   }
 
   has({ path, targets }: NotedLink): boolean {
-    const noted = this.#deps.namespace.policy.index.links.get(path)?.targets;
-    return noted?.length === targets.length && noted.every((target, at) => target === targets[at]);
+    return isEqual(this.#links.get(path)?.targets, targets);
+  }
+
+  /** Like `has`, but the note on a link to a directory also stands for what is behind it. */
+  covers({ path, targets }: NotedLink): boolean {
+    const isWrong = this.#links.get(path) !== undefined && !this.has({ path, targets });
+    return !isWrong && notedAbove(this.#links, path).some((noted) => isEqual(noted.targets, targets));
+  }
+
+  /** The paths at and below `path` whose links are still to be checked for a token. */
+  uncheckedWithin(path: Path): Path[] {
+    return this.#links.within(path).flatMap((link) => (link.uncheckedSinceMs === undefined ? [] : link.path));
+  }
+
+  /** Hides the path from the write-scoped tokens that are made from now on. */
+  markUnchecked(path: Path): Promise<void> {
+    const note = { path, targets: [path], uncheckedSinceMs: this.#deps.proposer.nowMs(), ...this.#links.get(path) };
+    return this.#propose({ noteLinks: [note] });
+  }
+
+  async markChecked(path: Path): Promise<void> {
+    const { targets = [], uncheckedSinceMs } = this.#links.get(path) ?? {};
+    if (uncheckedSinceMs === undefined) return;
+    await (targets[0] === path ? this.forget(path) : this.#propose({ noteLinks: [{ path, targets }] }));
   }
 
   /** The links at and below `path` that the grants hide from everybody. */
@@ -57,7 +94,9 @@ export class LinkNotes {
 
   /** Notes nothing beyond the limit. A link that is not noted is refused if a token may not follow it. */
   async add(links: readonly NotedLink[]): Promise<void> {
-    const added = links.filter((link) => !this.has(link));
+    const added = links
+      .filter((link) => !this.has(link))
+      .map((link) => ({ ...link, ...defined({ uncheckedSinceMs: this.#links.get(link.path)?.uncheckedSinceMs }) }));
     try {
       for (let at = 0; at < added.length; at += linksAtOnce)
         await this.#propose({ noteLinks: added.slice(at, at + linksAtOnce) });
@@ -71,8 +110,16 @@ export class LinkNotes {
     return this.#propose({ forgetLinks: [path] });
   }
 
+  get #links(): Policy["index"]["links"] {
+    return this.#deps.namespace.policy.index.links;
+  }
+
   async #propose(change: { readonly noteLinks: NotedLink[] } | { readonly forgetLinks: Path[] }): Promise<void> {
     const { proposer } = this.#deps;
     if (this.isSupported) await proposer.propose({ kind: "change-access", ...change, timeMs: proposer.nowMs() });
   }
+}
+
+function isEqual(noted: readonly Path[] | undefined, targets: readonly Path[]): boolean {
+  return noted?.length === targets.length && noted.every((target, at) => target === targets[at]);
 }

@@ -84,10 +84,11 @@ export class StoreLinks {
       return false;
     }
     const note = { path: link.path, targets: targets.map(({ path }) => path) };
-    const isLost = notes.has({ path: link.path, targets: [] });
-    if (mayNote && isGuarded && notes.leavesScope(note)) await notes.add([note]);
-    else if (mayNote && isLost) await notes.forget(link.path);
-    return !isGuarded || notes.has(note) || sharing.tokensAllowLink(link, targets, use);
+    const isLost = (): boolean => notes.has({ path: link.path, targets: [] });
+    if (mayNote && isGuarded && notes.leavesScope(note)) await notes.add(notes.covers(note) ? [] : [note]);
+    else if (mayNote && isLost()) await notes.forget(link.path);
+    // A note without targets hides the link from every token that could have made it.
+    return !isGuarded || notes.covers(note) || isLost() || sharing.tokensAllowLink(link, targets, use);
   }
 
   /** Only the link itself is noted, because the names behind it are another team's. */

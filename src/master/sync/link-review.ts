@@ -8,10 +8,12 @@
 import { contains } from "../../base/auth/access.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
-import { baseName, isWithin, joinPath, type Path, relativePath, rootPath } from "../../base/path.ts";
+import { movedPath } from "../../base/models/aliases.ts";
+import { baseName, isWithin, joinPath, type Path, rootPath } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { timeoutSignal } from "../../io/timeout-signal.ts";
+import type { NotedLink } from "../../namespace/access-rows.ts";
 import { teamsLevel } from "../../namespace/feature-level.ts";
 import { keyOf, type MountRow } from "../../namespace/registry.ts";
 import { isFileSystem } from "../state/change-times.ts";
@@ -24,7 +26,10 @@ type Dependencies = Pick<
   "namespace" | "proposer" | "stores" | "storeLinks" | "linkNotes" | "slices" | "clock" | "logger"
 > & {
   readonly sync: Pick<MetadataSync, "refreshPath">;
-  readonly leadership: { mountsWithin(path: Path): readonly { readonly path: Path; readonly mount: MountRow }[] };
+  readonly leadership: {
+    mountsWithin(path: Path): readonly { readonly path: Path; readonly mount: MountRow }[];
+    mountOf(path: Path): MountRow | undefined;
+  };
 };
 
 const settingKey = "links-reviewed";
@@ -33,6 +38,8 @@ const retryMs = 30_000;
 const pageSize = 1000;
 /** A grant waits this long for its warning. */
 const warningWaitMs = 2000;
+/** A new token waits this long for one directory. */
+const directoryWaitMs = 3000;
 /** The fingerprint while all links are followed. */
 const unrestricted = "";
 
@@ -85,28 +92,43 @@ export class LinkReview {
     });
   }
 
-  /** Runs a change that gives a token these write scopes, after the links that leave them have been noted. */
+  /**
+   * Runs a change that gives a token these write scopes, after the links that leave them have been noted. Where a file
+   * system fails or hangs, the token reads nothing until the loop has noted them.
+   */
   async beforeScopes<T>(scopes: readonly Path[], signal: AbortSignal, change: () => Promise<T>): Promise<T> {
     const { namespace, linkNotes } = this.#deps;
     if (!namespace.policy.isOn || !linkNotes.isSupported) return change();
     using _expected = linkNotes.expect(scopes);
-    await this.#reviewNow(scopes, signal);
+    // No link leaves the root.
+    const places = this.#onFileSystems(scopes.filter((scope) => scope !== rootPath));
+    await Promise.all(places.map(({ mount, path }) => this.#reviewOrHide(mount, path, signal)));
     return await change();
   }
 
   /** Files keep their cached contents when they move, so the notes on their links must be at the new path first. */
-  async beforeRename(from: Path, to: Path, signal: AbortSignal): Promise<void> {
+  async beforeRename<T>(from: Path, to: Path, signal: AbortSignal, rename: () => Promise<T>): Promise<T> {
     const { namespace, linkNotes } = this.#deps;
     const { isOn, index } = namespace.policy;
-    if (!isOn || !linkNotes.isSupported || this.#onFileSystems([from]).length === 0) return;
+    if (!isOn || !linkNotes.isSupported || this.#onFileSystems([from]).length === 0) return rename();
     const { audiences } = index;
     const entered = audiences.writeScopesWithin(to).map((scope) => moved(scope, to, from));
     const around = audiences.writeScopeOf(to);
     if (around !== undefined && around !== audiences.writeScopeOf(from)) entered.push(from);
-    await this.beforeScopes(entered, signal, async () => {});
+    using _expected = linkNotes.expect([...entered, to]);
+    await this.#reviewNow([...entered, ...linkNotes.uncheckedWithin(from)], signal);
     const renamed = (path: Path): Path => moved(path, from, to);
     const links = index.links.within(from).filter(({ targets }) => targets.length > 0);
-    await linkNotes.add(links.map(({ path, targets }) => ({ path: renamed(path), targets: targets.map(renamed) })));
+    const notes = links.map(({ path, targets }) => ({ path: renamed(path), targets: targets.map(renamed) }));
+    // The rename may fail. Where two notes differ, the link is hidden from scoped tokens until it is read again.
+    const isTaken = (note: NotedLink): boolean => index.links.get(note.path) !== undefined && !linkNotes.has(note);
+    await linkNotes.add(notes.map((note) => (isTaken(note) ? { ...note, targets: [] } : note)));
+    return await rename();
+  }
+
+  /** The parts of these write scopes that a new token cannot read yet. */
+  uncheckedWithin(scopes: readonly Path[]): Path[] {
+    return [...new Set(scopes.flatMap((scope) => this.#deps.linkNotes.uncheckedWithin(scope)))];
   }
 
   /** The links that nobody may follow at the paths of new grants, as far as a short review finds them. */
@@ -122,6 +144,29 @@ export class LinkReview {
   async #reviewNow(paths: readonly Path[], signal: AbortSignal): Promise<void> {
     for (const { mount, path } of this.#onFileSystems(paths))
       await untilAborted(this.#reviewAt(mount, path, signal), signal);
+  }
+
+  async #reviewOrHide(mount: MountRow, path: Path, given: AbortSignal): Promise<void> {
+    const { linkNotes, clock } = this.#deps;
+    // Each further request to a file system that hangs would block another thread.
+    if (linkNotes.uncheckedWithin(path).includes(path)) return;
+    const stalled = new AbortController();
+    const signal = AbortSignal.any([given, stalled.signal]);
+    const wait = () => clock.timer(directoryWaitMs, () => stalled.abort());
+    let timer = wait();
+    const onProgress = (): void => {
+      timer.clear();
+      if (!signal.aborted) timer = wait();
+    };
+    try {
+      await untilAborted(this.#reviewAt(mount, path, signal, onProgress), signal);
+    } catch {
+      given.throwIfAborted();
+      // The loop repeats this review, and logs its failure.
+      await linkNotes.markUnchecked(path);
+    } finally {
+      timer.clear();
+    }
   }
 
   #onFileSystems(paths: readonly Path[]) {
@@ -158,16 +203,23 @@ export class LinkReview {
   }
 
   /** The path itself, and everything below it. */
-  async #reviewAt(mount: MountRow, path: Path, signal: AbortSignal): Promise<void> {
-    const { namespace, storeLinks, sync } = this.#deps;
+  async #reviewAt(mount: MountRow, path: Path, signal: AbortSignal, onProgress = () => {}): Promise<void> {
+    const { namespace, storeLinks, linkNotes, leadership, sync } = this.#deps;
     const current = namespace.mountWithSecrets(mount.id);
-    if (current === undefined || namespace.find(path) === undefined) return;
-    if (path !== mount.path && (await storeLinks.kindOf(current, path)) === "refused")
+    if (current === undefined) return;
+    const unchecked = linkNotes.uncheckedWithin(path).filter((at) => leadership.mountOf(at)?.id === mount.id);
+    using _expected = linkNotes.expect(unchecked);
+    if (
+      path !== mount.path &&
+      namespace.find(path) !== undefined &&
+      (await storeLinks.kindOf(current, path)) === "refused"
+    )
       await sync.refreshPath(path, current);
-    if (namespace.find(path)?.kind === "directory") await this.#review(mount, signal, path);
+    if (namespace.find(path)?.kind === "directory") await this.#review(mount, signal, path, onProgress);
+    for (const at of unchecked) await linkNotes.markChecked(at);
   }
 
-  async #review(mount: MountRow, signal: AbortSignal, directory: Path): Promise<void> {
+  async #review(mount: MountRow, signal: AbortSignal, directory: Path, onProgress: () => void): Promise<void> {
     const { namespace, stores, sync, slices } = this.#deps;
     const current = namespace.mountWithSecrets(mount.id);
     if (current === undefined) return;
@@ -176,13 +228,15 @@ export class LinkReview {
       // One team's unreadable directory must not end the review of the others.
       if (!isHeadpondError(error, "not-found", "not-a-directory", "denied", "invalid")) throw error;
     });
+    onProgress();
     for (const path of (refused ?? []).map((name) => joinPath(directory, name)))
       if (namespace.find(path)?.mount === mount.path) await sync.refreshPath(path, current);
     for (let afterName: string | undefined; namespace.find(directory)?.kind === "directory"; ) {
       const page = namespace.list(directory, { limit: pageSize, afterName });
       await slices.pause(signal);
       for (const { kind, path, mount: top, childCount } of page)
-        if (kind === "directory" && top === mount.path && childCount !== 0) await this.#review(mount, signal, path);
+        if (kind === "directory" && top === mount.path && childCount !== 0)
+          await this.#review(mount, signal, path, onProgress);
       const last = page[pageSize - 1];
       if (last === undefined) return;
       afterName = baseName(last.path);
@@ -191,6 +245,5 @@ export class LinkReview {
 }
 
 function moved(path: Path, from: Path, to: Path): Path {
-  if (!isWithin(path, from)) return path;
-  return path === from ? to : joinPath(to, relativePath(path, from));
+  return isWithin(path, from) ? movedPath(path, from, to) : path;
 }

@@ -8,17 +8,18 @@ import type { Term } from "../state/term.ts";
 import type { MetadataSync } from "./sync.ts";
 
 type Dependencies = Pick<BaseParts, "namespace" | "storeLinks" | "linkNotes" | "slices" | "clock" | "logger"> & {
-  readonly sync: Pick<MetadataSync, "refreshPath">;
+  readonly sync: Pick<MetadataSync, "refreshPath" | "sync">;
   readonly leadership: { mountOf(path: Path): MountRow | undefined };
 };
 
 const intervalMs = 2000;
+const pageSize = 1000;
 /** A link that nobody may follow has no entry, so the namespace does not show its removal. */
 const lostCheckedMs = 60_000;
 
 /** Runs only after changes, and asks the store only about paths whose entries may have changed. */
 export function forgetStaleLinkNotes(term: Term, dependencies: Dependencies): void {
-  const { namespace, slices, logger } = dependencies;
+  const { namespace, linkNotes, slices, logger } = dependencies;
   let seen = new Map<Path, string>();
   let seenIndex = -1;
   const asking = new Set<Path>();
@@ -31,12 +32,17 @@ export function forgetStaleLinkNotes(term: Term, dependencies: Dependencies): vo
       await slices.pauseIfDue();
       signal.throwIfAborted();
       if (asking.has(path)) continue;
+      if (linkNotes.isExpected(path)) {
+        // Its file may be about to arrive, so the next pass asks again.
+        seenIndex = -1;
+        continue;
+      }
       const state = stateOf(path, dependencies);
       seen.set(path, state);
       if (before.get(path) === state) continue;
       // A file system may hang, and must not hold up the links of others.
       asking.add(path);
-      void forgetIfStale(path, dependencies)
+      void forgetIfStale(path, term.signal, dependencies)
         .catch((error: unknown) => logger.debug("could not check a noted link", { path, error }))
         .finally(() => asking.delete(path));
     }
@@ -52,18 +58,28 @@ function stateOf(path: Path, { namespace, clock }: Dependencies): string {
   return JSON.stringify([period, inodeId, etag, directory?.inodeId, directory?.childCount, commits]);
 }
 
-async function forgetIfStale(path: Path, dependencies: Dependencies): Promise<void> {
+async function forgetIfStale(path: Path, signal: AbortSignal, dependencies: Dependencies): Promise<void> {
   const { namespace, leadership, storeLinks, linkNotes, sync } = dependencies;
   const note = namespace.policy.index.links.get(path);
   const mount = leadership.mountOf(path);
   if (mount !== undefined && isFileSystem(mount)) {
-    if ((await storeLinks.kindOf(mount, path)) !== "plain") return;
-    // The entry may still be the one that was listed through the link.
+    if (note?.uncheckedSinceMs !== undefined || (await storeLinks.kindOf(mount, path)) !== "plain") return;
+    // The entries may still be those that were listed through the link.
     if (namespace.find(path) !== undefined) await sync.refreshPath(path, mount);
+    if (namespace.find(path)?.kind === "directory") for await (const _ of sync.sync(path, mount, true, signal));
     if ((await storeLinks.kindOf(mount, path)) !== "plain") return;
   }
-  const isRetained = namespace
-    .retainedAround(path)
-    .some((file) => namespace.find(file.path as Path)?.etag !== file.etag);
-  if (!isRetained && namespace.policy.index.links.get(path) === note) await linkNotes.forget(path);
+  if (await isRetained(path, dependencies)) return;
+  if (!linkNotes.isExpected(path) && namespace.policy.index.links.get(path) === note) await linkNotes.forget(path);
+}
+
+/** Whether an earlier commit has a file at or below the path that the namespace no longer has. */
+async function isRetained(path: Path, { namespace, slices }: Dependencies): Promise<boolean> {
+  const hasEarlier = (at: Path): boolean =>
+    namespace.retainedAround(at).some((file) => namespace.find(file.path as Path)?.etag !== file.etag);
+  for (const page of namespace.find(path)?.kind === "directory" ? namespace.walk(path, pageSize) : []) {
+    if (page.some((status) => status.kind === "directory" && hasEarlier(status.path))) return true;
+    await slices.pauseIfDue();
+  }
+  return hasEarlier(path);
 }

@@ -256,8 +256,10 @@ export class LocalUnderStore implements UnderStore {
   async refusedLinks(directoryKey: string): Promise<string[]> {
     checkKey(directoryKey);
     try {
+      if (directoryKey === "") await this.#root.checkPresent();
       return await findRefusedLinks(this.#disk, this.#root, directoryKey);
     } catch (error) {
+      if (isMissingFile(error)) await this.#root.checkPresent();
       throw this.#root.failure(error, directoryKey);
     }
   }
@@ -267,6 +269,8 @@ export class LocalUnderStore implements UnderStore {
     try {
       return this.#root.keyOf(await this.#root.resolve(key)) !== key;
     } catch (error) {
+      // A file system that is gone says nothing about its links.
+      if (isMissingFile(error)) await this.#root.checkPresent();
       throw this.#root.failure(error, key);
     }
   }
