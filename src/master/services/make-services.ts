@@ -397,6 +397,7 @@ export function makeServices(context: MasterContext, parts: Components) {
         links,
         bases,
         namespace,
+        clock,
         slices: parts.state.slices,
       }),
     begun: new BegunDeletions(parts.state, namespace),

@@ -325,6 +325,43 @@ test("only an adapter whose users may read the model keeps its base, or stops pr
   assert.deepEqual((await planned()).sort(), ["v1", "v2"]);
 });
 
+test("a base stays for a customer's adapter that only the host serves, and a hanging bucket stops no other customer", async (t) => {
+  const { master } = await start(t);
+  const config = Buffer.from(JSON.stringify({ base_model_name_or_path: "/m/rl/v1" }));
+  master.memory.put("a/lora/adapter_config.json", config);
+  master.memory.put("a/lora/adapter_model.safetensors", safetensors([10]));
+  await master.client.call(methods.setAlias, { path: "/m/a/lora@prod", target: "/m/a/lora" });
+  const node = master.connect(nodeToken);
+  t.after(() => node.close());
+  const planned = async () =>
+    (await node.call(methods.planPrune, { path, keep: 1 })).versions
+      .flatMap((version) => (version.neededBy === undefined ? baseName(version.path) : []))
+      .sort();
+  await node.call(methods.changeAccess, {
+    isOn: true,
+    addCredentials: [{ id: "root", name: "root", hash: "0".repeat(64) }],
+    grant: [
+      { to: "root", right: "admin", path: "/" },
+      { to: "serving", right: "load", path: "/m" },
+      { to: "a", right: "admin", path: "/m/a" },
+      { to: "b", right: "admin", path },
+    ],
+  });
+  const original = master.memory.read.bind(master.memory);
+  const hang = Promise.withResolvers<void>();
+  master.memory.read = (key, options) =>
+    key.startsWith("a/") ? hang.promise.then(() => original(key, options)) : original(key, options);
+  const plan = planned();
+  await master.clock.sleep(10_000);
+  assert.deepEqual(await plan, ["v1", "v2"]);
+  hang.resolve();
+  assert.deepEqual(await planned(), ["v2"]);
+  await node.call(methods.changeAccess, { revoke: [{ to: "serving", path: "/m" }] });
+  assert.deepEqual(await planned(), ["v1", "v2"]);
+  await node.call(methods.changeAccess, { revoke: [{ to: "b", path }] });
+  assert.deepEqual(await planned(), ["v2"]);
+});
+
 test("a base stays that a trainer has read from a worker's directory or its cache of Hub clients", async (t) => {
   const { master, planned } = await start(t, ["v1", "v2", "v3", "v4", "v5"]);
   const commitOf = async (name: string) =>

@@ -6,10 +6,14 @@
 import type { VersionNeed } from "../../base/models/pruning.ts";
 import { isVersionName } from "../../base/models/version-names.ts";
 import { baseName, isWithin, joinPath, type Path, parentPath, pathNames, rootPath } from "../../base/path.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
+import type { Clock } from "../../io/clock.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { ModelFinder } from "../models/model-finder.ts";
 import type { Model } from "../models/unit-scan.ts";
 import type { VersionDirectories } from "../models/version-directories.ts";
+import { sharingOf } from "../state/mount-options.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { AdapterBases } from "./adapter-bases.ts";
 import { CommonReaders } from "./common-readers.ts";
@@ -17,12 +21,15 @@ import type { VersionLinks } from "./version-links.ts";
 import type { VersionNeeds } from "./version-needs.ts";
 
 const examinedAtOnce = 16;
+/** For a model that may be another team's. */
+const otherTeamWaitMs = 5000;
 
 export type VersionDependentsDependencies = {
   readonly needs: Pick<VersionNeeds, "usedPaths">;
   readonly links: Pick<VersionLinks, "passedBy">;
   readonly bases: AdapterBases;
-  readonly namespace: Pick<Namespace, "policy">;
+  readonly namespace: Pick<Namespace, "policy" | "mountOf">;
+  readonly clock: Clock;
   readonly finder: Pick<ModelFinder, "holdingEach" | "select">;
   readonly versionDirectories: Pick<VersionDirectories, "main">;
   readonly slices: Pick<TimeSlices, "pauseIfDue">;
@@ -42,7 +49,9 @@ export class VersionDependents {
     this.#deps = dependencies;
     this.#series = series;
     this.#signal = signal;
-    this.#readers = new CommonReaders(series, dependencies.namespace.policy);
+    const { namespace } = dependencies;
+    const isTrusted = sharingOf(namespace.mountOf(series)?.options ?? {}) === "trusted";
+    this.#readers = new CommonReaders(series, namespace.policy, isTrusted);
   }
 
   needOf(version: Path): VersionNeed | undefined {
@@ -78,14 +87,16 @@ export class VersionDependents {
   }
 
   async #examine(models: readonly Model[]): Promise<void> {
-    const { links, bases, slices } = this.#deps;
+    const { links, bases, slices, clock } = this.#deps;
     const needed: Path[] = [];
     const examineOne = async (model: Model): Promise<void> => {
       if (this.#examined.has(model.path)) return;
       this.#examined.add(model.path);
       const readers = this.#readers.with(model.path);
       if (readers === "some") await ask(model);
-      if (readers === "unknown") await ask(model).catch(() => this.#signal.throwIfAborted());
+      if (readers !== "unknown") return;
+      using wait = timeoutSignal(clock, otherTeamWaitMs, { signal: this.#signal });
+      await untilAborted(ask(model), wait.signal).catch(() => this.#signal.throwIfAborted());
     };
     const ask = async (model: Model): Promise<void> => {
       // The caller may have no right to see names outside the model, and released clients know no other kind.
