@@ -70,7 +70,8 @@ export function isNotFollowed(error: unknown): boolean {
 
 /** Does not name the target, which may be another team's. */
 export function refusedLink({ key, use }: Omit<FollowedLink, "target">): HeadpondError {
-  const cause = `${key} leads through a symbolic link to a place that not all of its users may ${use}`;
+  const users = use === "write" ? "users and scoped tokens" : "users";
+  const cause = `${key} leads through a symbolic link to a place that not all of its ${users} may ${use}`;
   const remedy = "replace the link with a copy, grant them its target too, or mount with sharing=trusted";
   return new HeadpondError("denied", `${cause}: ${remedy}`, { details: { isLink: true } });
 }

@@ -52,6 +52,7 @@ export async function serveFuse(
         return {
           client: caller.clientWith(hubToken),
           require: (right, path) => caller.require(right, path),
+          requireWhole: (path) => caller.requireWhole(path),
           requireBytes: (path, { mountId }) => caller.requireBytes(path, mountId, hubToken),
         };
       },

@@ -10,12 +10,18 @@ import type { WorkerId } from "../base/ids.ts";
 import type { Path } from "../base/path.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { modelCatalogue } from "../client/models/catalogue.ts";
+import type { MountCaller } from "../gateway/fuse/tree.ts";
+import { VersionedTree } from "../gateway/fuse/versioned-tree.ts";
 import { newSecretKey, SecretKeys } from "../io/crypto/seal.ts";
 import { NodeLinks } from "../io/disk/links.ts";
 import { NodeDisk } from "../io/disk/node-disk.ts";
 import { digestHex } from "../io/hash/hash.ts";
+import { silentLogger } from "../io/logger.ts";
+import { NodeClock } from "../io/node-clock.ts";
+import { ModelAccess } from "../kubernetes/csi/model-access.ts";
 import { masterService } from "../rpc/master-service.ts";
 import { LocalUnderStore } from "../under-store/local/local.ts";
+import { mountParts } from "./fixtures/lazy-mount.ts";
 import { nodeToken } from "./fixtures/master.ts";
 import { temporaryDirectory } from "./fixtures/temporary-directory.ts";
 import { safetensors } from "./fixtures/weight-files.ts";
@@ -102,6 +108,16 @@ async function start(t: TestContext, featureLevel?: number) {
     await settled();
   };
   return { cluster, gateways, root, owner, as, s3, get, surfaces, issue, onDisk };
+}
+
+/** The tree of a mount of `/models` that a worker serves. */
+function fuseTree(client: HeadpondClient, checks: Partial<MountCaller>, warnings: string[] = []): VersionedTree {
+  const parts = mountParts(client, new NodeClock(), new Map());
+  const caller = async () => ({ ...(await parts.access.caller()), ...checks });
+  return new VersionedTree({
+    ...{ ...parts, access: { client, caller }, root: "/models" as Path, hubRoot: "/models" as Path, cacheMs: 1 },
+    ...{ isInUse: () => false, exported: async () => undefined, onWarning: (text) => void warnings.push(text) },
+  });
 }
 
 async function read(client: HeadpondClient, path: string): Promise<string> {
@@ -270,6 +286,48 @@ test("a grant that hides a link from everybody warns, and so does each start unt
   assert.equal(await grant("/models/base"), "");
   assert.equal(await read(owner, linked), template);
   assert.equal(await starts(model), "");
+});
+
+test("the Hub mirror, the CSI driver and a FUSE mount warn of a link that grants hide, and only then", async (t) => {
+  const { root, gateways, cluster, as, onDisk } = await start(t);
+  fs.symlinkSync("../../base/llm/chat_template.jinja", onDisk(`${model}/说明.md`));
+  const { client } = gateways;
+  const driver = new ModelAccess({
+    ...{ node: client, connectAs: () => as("a"), worker: async () => worker },
+    ...{ hubRoot: "/models" as Path, clock: new NodeClock(), logger: silentLogger },
+  });
+  const header = async (path: string) => {
+    const response = await fetch(gateways.hub + path, { headers: { authorization: "Bearer hp_a_s" } });
+    await response.text();
+    return response.headers.get("x-hf-warning") ?? undefined;
+  };
+  const warnings = async () => {
+    const spec = { model: "a/chat", layout: "flat", waits: true } as const;
+    const logged: string[] = [];
+    await fuseTree(client, {}, logged).readLink("/a/chat" as Path, t.signal);
+    return [
+      await header("/api/models/a/chat"),
+      await header("/a/chat/resolve/main/chat_template.jinja"),
+      (await driver.admit(spec, { token: "hp_a_s" }, t.signal)).linkWarning,
+      logged[0],
+    ];
+  };
+  assert.deepEqual(await warnings(), [undefined, undefined, undefined, undefined]);
+  await root.permissions.change({ grant: [{ to: "b", right: "read", path: "/models/a" as Path }] });
+  for (const warning of await warnings())
+    assert.match(warning ?? "", /without .*\/models\/a\/chat\/chat_template.jinja/);
+  assert.equal(cluster.master.namespace.find(linked as Path), undefined);
+});
+
+test("a FUSE mount shows a token no commit with a link that is hidden from it", async (t) => {
+  const { gateways, as, issue } = await start(t);
+  await issue("ci", writesA);
+  const resolves = (id: string) => {
+    const requireWhole = async (path: Path) => void (await as(id).authorize(path, { to: "names" }));
+    return fuseTree(gateways.client, { requireWhole }).readLink("/a/chat" as Path, t.signal);
+  };
+  await assert.rejects(resolves("ci"), { code: "denied" });
+  assert.match(await resolves("a"), /\.versions\/a\/chat\//);
 });
 
 test("before the upgrade is confirmed, a token hides the link from everybody until it expires", async (t) => {

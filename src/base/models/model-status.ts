@@ -104,4 +104,6 @@ export type Revision = Static<typeof Revision> & {
   defect?: string;
   /** For the user: files have changed since they were published, or a newer version was passed over. */
   warning?: string;
+  /** For the user: names the files that it lacks, because grants hide their symbolic links. */
+  linkWarning?: string;
 };

@@ -1,5 +1,6 @@
 /** Serves the mounts that keepers hand to this process: a worker, or the keeper itself on a machine without one. */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { hubRootDefault, marksModel } from "../../base/models/model-roots.ts";
 import { usable } from "../../base/models/published-files.ts";
@@ -138,10 +139,11 @@ export class FuseServer {
     }
     if (!isModel) return { kind: "tree", path: named, hubRoot };
     caller.require("read", target ?? named);
-    const { path, commit } = usable(
+    const { path, commit, linkWarning } = usable(
       await client.revision(named, model.revision === undefined ? undefined : model.version),
     );
-    return { kind: "commit", path, commit };
+    await caller.requireWhole?.(path);
+    return { kind: "commit", path, commit, ...defined({ linkWarning }) };
   }
 
   /** A worker that read its own files through its own mount would wait for itself. */

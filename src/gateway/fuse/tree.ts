@@ -42,6 +42,8 @@ export type MountCaller = {
   require(right: Right, path: Path): void;
   /** Set if `require` leaves the check to the masters. Asks them now, so that a writer is refused before it writes. */
   readonly requireWrite?: (path: Path) => Promise<void>;
+  /** Throws `denied` if a link at or below the path is hidden from the caller. Unset if the masters check that. */
+  readonly requireWhole?: (path: Path) => Promise<void>;
   /** Like `require("read")`, for a version that the path may no longer have. Also asks the Hub about gated files. */
   requireBytes(path: Path, file: FileDescriptor): Promise<void>;
 };

@@ -48,6 +48,8 @@ type Admission = {
   readonly cached: CachedModel | undefined;
   /** Its store is silent, so it may be outdated. */
   readonly warning: string | undefined;
+  /** Names the files that it lacks, because grants hide their symbolic links. */
+  readonly linkWarning: string | undefined;
 };
 
 type Dependencies = {
@@ -136,7 +138,7 @@ export class ModelAccess {
       // The worker's id is unknown before its first start, when it has nothing.
       const worker = await this.#deps.worker().catch(ignoring("unavailable"));
       const found = cachedVersion(wantedOf(spec, admitted), model, worker);
-      return { model: admitted, cached: mountable(spec, found), warning };
+      return { model: admitted, cached: mountable(spec, found), warning, linkWarning: model.warning };
     }).catch((error: unknown) => {
       throw credentials.hubToken === undefined ? withSecretHint(error) : error;
     });

@@ -338,8 +338,9 @@ export class Volume {
   async #admit(signal: AbortSignal): Promise<void> {
     const { access, known, followName, isRejectedOnNode, logger } = this.#deps;
     try {
-      const { warning, ...admitted } = await access.admit(this.#record.spec, this.#credentials, signal);
+      const { warning, linkWarning, ...admitted } = await access.admit(this.#record.spec, this.#credentials, signal);
       if (warning !== undefined) this.#event("Warning", "ModelMayBeOutdated", `${this.#record.spec.model}: ${warning}`);
+      if (linkWarning !== undefined) this.warn("ModelLacksFiles", `${this.#record.spec.model}: ${linkWarning}`);
       await this.#update(admitted);
     } catch (error) {
       const earlier = isOutage(error) ? known(this.#record.accessHash) : undefined;

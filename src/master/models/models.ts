@@ -16,7 +16,6 @@ import { type IsSeries, modelRoots } from "../../base/models/model-roots.ts";
 import { isExportOf, type ModelStatus, type SelectionStatus } from "../../base/models/model-status.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { isWithin, type Path, rootPath } from "../../base/path.ts";
-import { lostLinksWarning } from "../../base/symlinks.ts";
 import { idsDigest } from "../../io/hash/ids-digest.ts";
 import type { SeparatedCopies } from "../sharing/separated-copies.ts";
 import type { LinkNotes } from "../state/link-notes.ts";
@@ -66,7 +65,7 @@ type Place = ModelStatus["places"][number];
 
 export type ModelsDependencies = {
   readonly sharing: Pick<SharingRule, "namingOf">;
-  readonly linkNotes: Pick<LinkNotes, "lostWithin">;
+  readonly linkNotes: Pick<LinkNotes, "warningFor">;
   readonly separated: Pick<SeparatedCopies, "isIdle" | "isCaching">;
   readonly finder: ModelFinder;
   readonly cached: CachedModels;
@@ -241,10 +240,8 @@ export class Models {
       if (lacking.length > 0 && lacking.every(({ id }) => separated.isCaching(place.worker, id)))
         place.isSeparating = true;
     }
-    const lost = this.#deps.linkNotes
-      .lostWithin(model.path)
-      .filter((path) => !model.files.some((file) => isWithin(file.path, path)));
-    return { ...statusAt(model, places), ...defined({ warning: lostLinksWarning(lost) }) };
+    const warning = this.#deps.linkNotes.warningFor(model.path, () => model.files);
+    return { ...statusAt(model, places), ...defined({ warning }) };
   }
 
   #placeOf(

@@ -1,5 +1,6 @@
 /** Resolves paths to contents and their holders for readers, gateways and workers. */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { type MasterId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
@@ -23,6 +24,7 @@ import type { Revisions } from "../models/revisions.ts";
 import { selectedFiles } from "../models/subsets.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import { readableBy } from "../state/change-times.ts";
+import type { LinkNotes } from "../state/link-notes.ts";
 import type { SharingRule } from "../state/sharing-rule.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
 import type { KnownWorkers } from "../workers/known-workers.ts";
@@ -42,6 +44,7 @@ export type DataServiceDependencies = {
   readonly files: TreeFiles;
   readonly manifests: Pick<Manifests, "answer" | "compareBriefly">;
   readonly sharing: Pick<SharingRule, "audienceOf">;
+  readonly linkNotes: Pick<LinkNotes, "warningFor">;
   readonly revisions: Revisions;
   readonly blockMap: BlockMap;
   readonly registry: WorkerRegistry;
@@ -208,7 +211,8 @@ export class DataService {
     const tag = getOrCreate(this.#listTags, listed.files, () =>
       idsDigest(listed.files.map(({ file }) => `${file.id} ${file.mountId} ${file.path}`)),
     );
-    const found = { ...listed, separation: tag };
+    const linkWarning = this.#deps.linkNotes.warningFor(listed.path, () => listed.files.map(({ file }) => file));
+    const found = { ...listed, separation: tag, ...defined({ linkWarning }) };
     const isKnown = found.commit === request.known && request.separation === tag;
     // An earlier commit may have lost files that no engine needs.
     if (isKnown && found.current) return { ...found, files: [], unchanged: true };

@@ -158,6 +158,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     pins,
   });
   const data = new DataService({
+    linkNotes: parts.state.linkNotes,
     sharing: parts.state.sharing,
     manifests: parts.models.manifests,
     id,

@@ -8,6 +8,7 @@ import { isHeadpondError } from "../../base/errors.ts";
 import { some } from "../../base/maps.ts";
 import { movedPath } from "../../base/models/aliases.ts";
 import { isWithin, type Path } from "../../base/path.ts";
+import { lostLinksWarning } from "../../base/symlinks.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { NotedLink } from "../../namespace/access-rows.ts";
 import { customersLevel } from "../../namespace/feature-level.ts";
@@ -90,6 +91,11 @@ export class LinkNotes {
   lostWithin(path: Path): Path[] {
     const { isOn, index } = this.#deps.namespace.policy;
     return isOn ? index.links.within(path).flatMap((link) => (link.targets.length === 0 ? link.path : [])) : [];
+  }
+
+  /** Names those of them that a model with these files lacks. */
+  warningFor(path: Path, files: () => readonly { readonly path: Path }[]): string | undefined {
+    return lostLinksWarning(this.lostWithin(path).filter((link) => !files().some((file) => isWithin(file.path, link))));
   }
 
   /** Notes nothing beyond the limit. A link that is not noted is refused if a token may not follow it. */
