@@ -70,7 +70,8 @@ export function isNotFollowed(error: unknown): boolean {
 
 /** Does not name the target, which may be another team's. */
 export function refusedLink({ key, use }: Omit<FollowedLink, "target">): HeadpondError {
-  const cause = `${key} leads through a symbolic link to a place that not all of its users may ${use}`;
+  const users = use === "write" ? "users and scoped tokens" : "users";
+  const cause = `${key} leads through a symbolic link to a place that not all of its ${users} may ${use}`;
   const remedy = "replace the link with a copy, grant them its target too, or mount with sharing=trusted";
   return new HeadpondError("denied", `${cause}: ${remedy}`, { details: { isLink: true } });
 }
@@ -83,6 +84,11 @@ export function isRefusedLink(error: unknown): boolean {
 export function hiddenLink(path: string): HeadpondError {
   const remedy = "use a token whose --only includes the target, or one that cannot write";
   return new HeadpondError("denied", `this token may not read the target of the symbolic link ${path}: ${remedy}`);
+}
+
+/** For a new token with a write scope on a file system that fails or hangs. */
+export function uncheckedLinksWarning(path: string): string {
+  return `the token cannot read ${path} until its file system responds and its symbolic links have been checked`;
 }
 
 /** For links that grants hide from everybody. Undefined if there are none. */

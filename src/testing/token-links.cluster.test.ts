@@ -10,11 +10,18 @@ import type { WorkerId } from "../base/ids.ts";
 import type { Path } from "../base/path.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { modelCatalogue } from "../client/models/catalogue.ts";
+import type { MountCaller } from "../gateway/fuse/tree.ts";
+import { VersionedTree } from "../gateway/fuse/versioned-tree.ts";
 import { newSecretKey, SecretKeys } from "../io/crypto/seal.ts";
 import { NodeLinks } from "../io/disk/links.ts";
 import { NodeDisk } from "../io/disk/node-disk.ts";
 import { digestHex } from "../io/hash/hash.ts";
+import { silentLogger } from "../io/logger.ts";
+import { NodeClock } from "../io/node-clock.ts";
+import { ModelAccess } from "../kubernetes/csi/model-access.ts";
 import { masterService } from "../rpc/master-service.ts";
+import { LocalUnderStore } from "../under-store/local/local.ts";
+import { mountParts } from "./fixtures/lazy-mount.ts";
 import { nodeToken } from "./fixtures/master.ts";
 import { temporaryDirectory } from "./fixtures/temporary-directory.ts";
 import { safetensors } from "./fixtures/weight-files.ts";
@@ -103,6 +110,16 @@ async function start(t: TestContext, featureLevel?: number) {
   return { cluster, gateways, root, owner, as, s3, get, surfaces, issue, onDisk };
 }
 
+/** The tree of a mount of `/models` that a worker serves. */
+function fuseTree(client: HeadpondClient, checks: Partial<MountCaller>, warnings: string[] = []): VersionedTree {
+  const parts = mountParts(client, new NodeClock(), new Map());
+  const caller = async () => ({ ...(await parts.access.caller()), ...checks });
+  return new VersionedTree({
+    ...{ ...parts, access: { client, caller }, root: "/models" as Path, hubRoot: "/models" as Path, cacheMs: 1 },
+    ...{ isInUse: () => false, exported: async () => undefined, onWarning: (text) => void warnings.push(text) },
+  });
+}
+
 async function read(client: HeadpondClient, path: string): Promise<string> {
   await using file = await client.open(path);
   return Buffer.from(await file.read({ position: 0, length: file.sizeBytes })).toString();
@@ -174,6 +191,68 @@ test("a link stays hidden when its directory is renamed, by the token or into it
   assert.equal(await read(as("ci"), "/models/a/ci/two/config.json"), "{}");
 });
 
+test("a rename that fails reveals no link at its destination", async (t) => {
+  const { owner, as, issue, onDisk } = await start(t);
+  const other = "/models/a/other/chat_template.jinja";
+  fs.writeFileSync(onDisk("models/base/open/template"), "open");
+  fs.symlinkSync("../../base/open/template", onDisk(other));
+  await issue("ci", [...writesA, { right: "read", path: "/models/base/open" as Path }]);
+  assert.deepEqual([await read(owner, linked), await read(as("ci"), other)], [template, "open"]);
+  const ci = as("ci");
+  await assert.rejects(ci.rename("/models/a/other", model));
+  await assert.rejects(read(ci, linked));
+  assert.deepEqual([await read(owner, linked), await read(ci, other)], [template, "open"]);
+});
+
+test("a link to a directory needs one note, however many files it has", async (t) => {
+  const { cluster, owner, as, issue, onDisk } = await start(t);
+  for (const name of ["one", "two", "sub/three"]) fs.writeFileSync(onDisk(`models/base/data/${name}`), name);
+  fs.symlinkSync("../base/data", onDisk("models/a/data"));
+  await issue("ci", writesA);
+  for await (const _ of owner.sync("/models/a", { recursive: true }));
+  const noted = () => cluster.master.namespace.policy.index.links.within("/models/a/data" as Path);
+  assert.equal(noted().length, 1);
+  const below: Limit = { right: "write", path: "/models/a/data/sub" as Path };
+  await issue("below", [below]);
+  await issue("both", [below, { right: "read", path: "/models/base/data/sub" as Path }]);
+  const three = "/models/a/data/sub/three";
+  for (const id of ["a", "both"]) assert.equal(await read(as(id), three), "sub/three");
+  for (const id of ["ci", "below"]) await assert.rejects(read(as(id), three));
+  fs.unlinkSync(onDisk("models/a/data"));
+  fs.writeFileSync(onDisk("models/a/data/own"), "own");
+  await owner.write("/models/a/change", Buffer.from("x"));
+  await cluster.until("the note is gone", () => noted().length === 0);
+  await assert.rejects(read(as("ci"), three));
+  assert.equal(await read(as("ci"), "/models/a/data/own"), "own");
+});
+
+test("a token is issued while its file system is gone, and reads there once the links have been checked", async (t) => {
+  const { cluster, owner, as, issue, onDisk } = await start(t);
+  assert.equal(await read(owner, linked), template);
+  await issue("earlier", [{ right: "write", path: "/models" as Path }]);
+  const [present, gone] = [onDisk("models"), onDisk("gone")];
+  fs.renameSync(present, gone);
+  await issue("ci", writesA);
+  await assert.rejects(read(as("ci"), linked));
+  for (const id of ["a", "earlier"]) assert.equal(await read(as(id), linked), template);
+  fs.renameSync(gone, present);
+  await cluster.master.restart({ samePort: true });
+  const ci = as("ci");
+  await cluster.until("the token reads", async () => (await read(ci, `${model}/config.json`).catch(String)) === "{}");
+  await assert.rejects(read(ci, linked));
+});
+
+test("a token is issued while its file system hangs, without the links there", async (t) => {
+  const { owner, as, issue } = await start(t);
+  assert.equal(await read(owner, linked), template);
+  const hang = Promise.withResolvers<string[]>();
+  t.mock.method(LocalUnderStore.prototype, "refusedLinks", () => hang.promise);
+  await issue("ci", writesA);
+  await assert.rejects(read(as("ci"), linked));
+  assert.equal(await read(owner, linked), template);
+  hang.reject(new Error("the test has ended"));
+});
+
 test("a token reads the file with which it has replaced a link", async (t) => {
   const { cluster, owner, as, issue } = await start(t);
   await issue("ci", writesA);
@@ -207,6 +286,48 @@ test("a grant that hides a link from everybody warns, and so does each start unt
   assert.equal(await grant("/models/base"), "");
   assert.equal(await read(owner, linked), template);
   assert.equal(await starts(model), "");
+});
+
+test("the Hub mirror, the CSI driver and a FUSE mount warn of a link that grants hide, and only then", async (t) => {
+  const { root, gateways, cluster, as, onDisk } = await start(t);
+  fs.symlinkSync("../../base/llm/chat_template.jinja", onDisk(`${model}/说明.md`));
+  const { client } = gateways;
+  const driver = new ModelAccess({
+    ...{ node: client, connectAs: () => as("a"), worker: async () => worker },
+    ...{ hubRoot: "/models" as Path, clock: new NodeClock(), logger: silentLogger },
+  });
+  const header = async (path: string) => {
+    const response = await fetch(gateways.hub + path, { headers: { authorization: "Bearer hp_a_s" } });
+    await response.text();
+    return response.headers.get("x-hf-warning") ?? undefined;
+  };
+  const warnings = async () => {
+    const spec = { model: "a/chat", layout: "flat", waits: true } as const;
+    const logged: string[] = [];
+    await fuseTree(client, {}, logged).readLink("/a/chat" as Path, t.signal);
+    return [
+      await header("/api/models/a/chat"),
+      await header("/a/chat/resolve/main/chat_template.jinja"),
+      (await driver.admit(spec, { token: "hp_a_s" }, t.signal)).linkWarning,
+      logged[0],
+    ];
+  };
+  assert.deepEqual(await warnings(), [undefined, undefined, undefined, undefined]);
+  await root.permissions.change({ grant: [{ to: "b", right: "read", path: "/models/a" as Path }] });
+  for (const warning of await warnings())
+    assert.match(warning ?? "", /without .*\/models\/a\/chat\/chat_template.jinja/);
+  assert.equal(cluster.master.namespace.find(linked as Path), undefined);
+});
+
+test("a FUSE mount shows a token no commit with a link that is hidden from it", async (t) => {
+  const { gateways, as, issue } = await start(t);
+  await issue("ci", writesA);
+  const resolves = (id: string) => {
+    const requireWhole = async (path: Path) => void (await as(id).authorize(path, { to: "names" }));
+    return fuseTree(gateways.client, { requireWhole }).readLink("/a/chat" as Path, t.signal);
+  };
+  await assert.rejects(resolves("ci"), { code: "denied" });
+  assert.match(await resolves("a"), /\.versions\/a\/chat\//);
 });
 
 test("before the upgrade is confirmed, a token hides the link from everybody until it expires", async (t) => {

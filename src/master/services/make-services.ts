@@ -158,6 +158,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     pins,
   });
   const data = new DataService({
+    linkNotes: parts.state.linkNotes,
     sharing: parts.state.sharing,
     manifests: parts.models.manifests,
     id,
@@ -397,6 +398,7 @@ export function makeServices(context: MasterContext, parts: Components) {
         links,
         bases,
         namespace,
+        clock,
         slices: parts.state.slices,
       }),
     begun: new BegunDeletions(parts.state, namespace),
