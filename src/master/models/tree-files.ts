@@ -13,6 +13,7 @@ import { descriptorOf } from "../../namespace/describe.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { SharedContents } from "../sharing/shared-contents.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
+import type { BulkOptions } from "../sync/bulk-listing.ts";
 import { omitsDigests } from "../sync/listed-digests.ts";
 import type { TreeChoice } from "../sync/tree-sync.ts";
 import type { BlockMap } from "../workers/block-map.ts";
@@ -149,9 +150,9 @@ export class TreeFiles implements JobFiles {
   }
 
   /** See `BulkListing.confirm`. It leaves out the mounts below the path. */
-  async confirmListings(path: Path, pagesMax: number, signal: AbortSignal): Promise<boolean> {
+  async confirmListings(path: Path, options: BulkOptions): Promise<boolean> {
     const mount = this.#leadership.mountOf(path);
-    return mount !== undefined && this.#leadership.sync.bulk.confirm(path, mount, pagesMax, signal);
+    return mount !== undefined && this.#leadership.sync.bulk.confirm(path, mount, options);
   }
 
   leftOutBelow(path: Path): number {

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { compareCodePoints } from "../../base/compare.ts";
 import { customersLevel } from "../../namespace/feature-level.ts";
 import { masterService } from "../../rpc/master-service.ts";
@@ -27,9 +28,13 @@ async function start(t: TestContext, count: number, sync = "never") {
   for (let i = 0; i < count; i++) put(`c${i}/v1`);
   await master.mount({ sync });
   const failing = new Set<string>();
+  const hanging = new Set<string>();
   const worker = await FakeWorker.attach(master, {
     id: "w1",
-    onLoad: ({ path }) => ({ ok: ![...failing].some((each) => path.startsWith(each)) }),
+    onLoad: ({ path }) =>
+      [...hanging].some((each) => path.startsWith(each))
+        ? new Promise(() => {})
+        : { ok: ![...failing].some((each) => path.startsWith(each)) },
   });
   t.after(async () => {
     await worker.close();
@@ -49,7 +54,27 @@ async function start(t: TestContext, count: number, sync = "never") {
     put(version);
     await syncNow(`/m/${version}`);
   };
-  return { master, worker, keys, failing, put, publish, serves };
+  const add = async (model: string): Promise<void> => {
+    put(`${model}/v1`);
+    await master.client.call(methods.setPolicy, { name: model, match: [`/m/${model}`], to: "all", alias: "prod" });
+  };
+  const addEmpty = async (policies: number): Promise<void> => {
+    for (let i = 0; i < policies; i++)
+      await master.client.call(methods.setPolicy, { name: `empty${i}`, match: [`/m/empty${i}`] });
+  };
+  /** Gives the store a recursive listing of one page. */
+  const listTreeAfter = (before: () => Promise<void> | void): void => {
+    const listTree: UnderStore["listTree"] = () => async () => {
+      await before();
+      const heads = await Promise.all(keys.toSorted(compareCodePoints).map((key) => master.memory.head(key)));
+      const files = heads.flatMap((entry) =>
+        entry?.kind === "file" ? { ...entry.info, objectKey: entry.info.key } : [],
+      );
+      return { directories: new TreeListing("", "").page(files, true) ?? [], isLast: true };
+    };
+    Object.assign(master.store, { listTree });
+  };
+  return { master, worker, failing, hanging, put, add, addEmpty, publish, serves, syncNow, listTreeAfter };
 }
 
 test("a publish, a rollback and a policy's change evaluate only their own model", async (t) => {
@@ -145,21 +170,12 @@ test("among many policies, a recursive listing spares the polls of all but the m
   const count = 64;
   let rounds = 0;
   let onRound = (): void => {};
-  const { master, keys, put, serves } = await start(t, 0, "3s");
-  const listTree: UnderStore["listTree"] = () => async () => {
+  const { master, put, add, serves, listTreeAfter } = await start(t, 0, "3s");
+  listTreeAfter(() => {
     rounds++;
     onRound();
-    const heads = await Promise.all(keys.toSorted(compareCodePoints).map((key) => master.memory.head(key)));
-    const files = heads.flatMap((entry) =>
-      entry?.kind === "file" ? { ...entry.info, objectKey: entry.info.key } : [],
-    );
-    return { directories: new TreeListing("", "").page(files, true) ?? [], isLast: true };
-  };
-  Object.assign(master.store, { listTree });
-  for (let i = 0; i < count; i++) {
-    put(`c${i}/v1`);
-    await master.client.call(methods.setPolicy, { name: `c${i}`, match: [`/m/c${i}`], to: "all", alias: "prod" });
-  }
+  });
+  for (let i = 0; i < count; i++) await add(`c${i}`);
   await serves(`c${count - 1}/v1`);
   const { mock } = t.mock.method(master.memory, "list");
   const before = rounds;
@@ -174,4 +190,47 @@ test("among many policies, a recursive listing spares the polls of all but the m
     [...models].filter((name) => name !== ""),
     ["c7"],
   );
+});
+
+test("polls go on although a recursive listing takes longer than the mount's interval", async (t) => {
+  const { put, add, addEmpty, serves, listTreeAfter } = await start(t, 0, "200ms");
+  let rounds = 0;
+  listTreeAfter(async () => {
+    rounds++;
+    await setTimeout(300);
+  });
+  await add("c7");
+  await serves("c7/v1");
+  await addEmpty(63);
+  await eventually("the listings have begun", () => rounds > 1);
+  put("c7/v2");
+  await serves("c7/v2");
+});
+
+test("a directory that a recursive listing finds changed is polled before that listing ends", async (t) => {
+  const { master, put, add, addEmpty, serves, listTreeAfter } = await start(t, 0, "1s");
+  await add("c7");
+  await serves("c7/v1");
+  await addEmpty(63);
+  listTreeAfter(() => put("c7/v2"));
+  const first = (master.store as UnderStore).listTree?.("");
+  const pages = [first, () => new Promise<never>(() => {})];
+  const listTree: UnderStore["listTree"] = () => async (signal) => {
+    const page = await pages.shift()?.(signal);
+    return page && { ...page, isLast: false };
+  };
+  Object.assign(master.store, { listTree });
+  await serves("c7/v2");
+});
+
+test("a mount's shorter interval applies at once to the directories that are polled", async (t) => {
+  const { master, put, serves } = await start(t, 1, "1h");
+  await master.client.call(methods.mount, {
+    path: "/m",
+    uri: "memory://test",
+    options: { sync: "50ms" },
+    update: true,
+  });
+  put("c0/v2");
+  await serves("c0/v2");
 });

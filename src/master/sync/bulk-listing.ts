@@ -16,6 +16,13 @@ import type { SyncedMount } from "./view.ts";
 const pagesMax = 500;
 const directoriesAtOnce = 50;
 
+export type BulkOptions = {
+  readonly pagesMax: number;
+  /** Gets each directory that differs from its last listing. */
+  readonly onChanged: (directory: Path) => void;
+  readonly signal: AbortSignal;
+};
+
 type Dependencies = Pick<DirectorySyncDependencies, "view" | "proposer" | "storeOf" | "clock" | "ask">;
 
 export class BulkListing {
@@ -25,17 +32,20 @@ export class BulkListing {
     this.#deps = dependencies;
   }
 
-  /** Returns false if the store has no recursive listing, or the tree has more than this many pages. */
-  async confirm(path: Path, mount: SyncedMount, pages: number, signal: AbortSignal): Promise<boolean> {
+  /** Returns false if the store has no recursive listing, or the tree has too many pages. */
+  async confirm(path: Path, mount: SyncedMount, options: BulkOptions): Promise<boolean> {
+    const { onChanged, signal } = options;
     const { view, storeOf, ask, proposer, clock } = this.#deps;
     const nextPage = (await storeOf(mount)).listTree?.(keyOf(mount, path));
     const listingBeganVersion = view.version;
-    for (let left = Math.min(pages, pagesMax); nextPage !== undefined && left > 0; left--) {
+    for (let left = Math.min(options.pagesMax, pagesMax); nextPage !== undefined && left > 0; left--) {
       const page = await ask(mount, nextPage, signal);
       if (page === undefined) return false;
       for (let at = 0; at < page.directories.length; at += directoriesAtOnce) {
         const beganMs = clock.monotonicMs();
-        const ids = page.directories.slice(at, at + directoriesAtOnce).flatMap((each) => this.#ifSame(mount, each));
+        const ids = page.directories
+          .slice(at, at + directoriesAtOnce)
+          .flatMap((each) => this.#ifSame(mount, each, onChanged));
         const end = { kind: "sync-end", listingBeganVersion, goneNames: [], finished: true } as const;
         const recording = ids.map((directoryInodeId) =>
           proposer
@@ -50,7 +60,7 @@ export class BulkListing {
   }
 
   /** The directory's inode, if it was listed before and has exactly these entries. */
-  #ifSame(mount: SyncedMount, { key, entries }: ListedDirectory) {
+  #ifSame(mount: SyncedMount, { key, entries }: ListedDirectory, onChanged: BulkOptions["onChanged"]) {
     const { view } = this.#deps;
     if (key !== "" && !key.split("/").every(isValidName)) return [];
     const directory = parsePath(`${mount.path}/${key}`);
@@ -58,6 +68,8 @@ export class BulkListing {
     if (inode?.kind !== "directory" || inode.syncedMs === 0 || inode.mountPath !== mount.path) return [];
     const merge = new ListingMerge((afterName, limit) => view.children(directory, afterName, limit));
     const { rows, goneNames } = merge.page(entries);
-    return rows.length + goneNames.length + merge.rest(1).length === 0 ? [inode.inodeId] : [];
+    if (rows.length + goneNames.length + merge.rest(1).length === 0) return [inode.inodeId];
+    onChanged(directory);
+    return [];
   }
 }

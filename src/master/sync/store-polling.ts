@@ -12,6 +12,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import { never, restAfter } from "../state/loop.ts";
 import type { Term } from "../state/term.ts";
+import type { BulkOptions } from "./bulk-listing.ts";
 
 /** Concurrent polls. A mount that has none may always start one. */
 const pollsAtOnce = 8;
@@ -27,7 +28,7 @@ type PolledFiles = {
   maxAgeMs(root: Path): number;
   mountsOf(root: Path): string;
   /** See `BulkListing.confirm`. */
-  confirmListings(path: Path, pagesMax: number, signal: AbortSignal): Promise<boolean>;
+  confirmListings(path: Path, options: BulkOptions): Promise<boolean>;
 };
 
 type PollingDependencies = {
@@ -51,14 +52,14 @@ type Root = {
   readonly group: Group;
   dueMs: number;
   isBusy: boolean;
-  /** It was added during this term, and has yet to be polled. Somebody waits for that, so no recursive listing delays it. */
-  isNew: boolean;
+  /** It was added during this term, or is known to have changed. It goes first, and no recursive listing delays it. */
+  isUrgent: boolean;
 };
 
 /** The roots that have the same mounts. */
 type Group = {
   readonly store: string;
-  maxAgeMs: number;
+  readonly maxAgeMs: number;
   readonly roots: Set<Root>;
   /** The polls that may start before the next pass, the first one last. */
   turn: Root[];
@@ -101,9 +102,9 @@ class StorePolling {
     for (const group of this.#groups.values()) {
       const due = [...group.roots]
         .filter((root) => dueMsOf(root) <= nowMs)
-        .sort((a, b) => Number(b.isNew) - Number(a.isNew) || a.dueMs - b.dueMs);
+        .sort((a, b) => Number(b.isUrgent) - Number(a.isUrgent) || a.dueMs - b.dueMs);
       const isMany = group.roots.size >= bulkRootsMin && group.maxAgeMs > 0;
-      if (isMany && nowMs >= group.bulkMs && due.some(({ isNew }) => !isNew)) void this.#listAll(group);
+      if (isMany && nowMs >= group.bulkMs && due.some(({ isUrgent }) => !isUrgent)) void this.#listAll(group);
       group.turn = due
         .filter((root) => dueMsOf(root) <= nowMs)
         .slice(0, pollsPerPass)
@@ -122,15 +123,14 @@ class StorePolling {
     for (const root of mayHaveEnded || hasNewMounts || indexed !== this.#indexedCount ? this.#roots.values() : []) {
       const { path, group } = root;
       if (indexed !== this.#indexedCount) root.dueMs = 0;
-      if (sets.some((set) => set.has(path)) && !(hasNewMounts && files.mountsOf(path) !== group.store)) {
-        if (hasNewMounts) group.maxAgeMs = files.maxAgeMs(path);
-        continue;
-      }
+      const hasMoved =
+        hasNewMounts && (files.mountsOf(path) !== group.store || files.maxAgeMs(path) !== group.maxAgeMs);
+      if (!hasMoved && sets.some((set) => set.has(path))) continue;
       this.#roots.delete(path);
       group.roots.delete(root);
       if (group.roots.size === 0) this.#groups.delete(group.store);
     }
-    const isNew = this.#mountChanges !== undefined;
+    const isUrgent = this.#mountChanges !== undefined;
     [this.#mountChanges, this.#indexedCount] = [namespace.mountChanges, indexed];
     const grown = sets.filter((set) => hasNewMounts || seen.get(set) !== set.size);
     for (const path of grown.flatMap((set) => [...set].slice(hasNewMounts ? 0 : seen.get(set)))) {
@@ -140,7 +140,7 @@ class StorePolling {
         const maxAgeMs = files.maxAgeMs(path);
         return { store, maxAgeMs, roots: new Set<Root>(), turn: [], bulkMs: 0, isListing: false };
       });
-      const root = { path, group, dueMs: 0, isBusy: false, isNew };
+      const root = { path, group, dueMs: 0, isBusy: false, isUrgent };
       group.roots.add(root);
       this.#roots.set(path, root);
     }
@@ -161,7 +161,7 @@ class StorePolling {
   async #poll(root: Root): Promise<void> {
     const { refresh, clock, logger } = this.#deps;
     const [{ signal }, { maxAgeMs }, atMs] = [this.#term, root.group, clock.monotonicMs()];
-    Object.assign(root, { isBusy: true, isNew: false, dueMs: never });
+    Object.assign(root, { isBusy: true, isUrgent: false, dueMs: never });
     try {
       // Reuse a listing that another caller has just made.
       await refresh(root.path, maxAgeMs / 2, signal);
@@ -182,21 +182,36 @@ class StorePolling {
     const [{ signal }, atMs, roots] = [this.#term, clock.monotonicMs(), [...group.roots]];
     const directory = roots.map(({ path }) => path).reduce(commonAncestor);
     Object.assign(group, { isListing: true, bulkMs: atMs + group.maxAgeMs });
+    const onChanged = (changed: Path): void => this.#noteChanged(changed);
     try {
-      if (await files.confirmListings(directory, Math.floor(roots.length / rootsPerPage), signal))
+      if (
+        await files.confirmListings(directory, { pagesMax: Math.floor(roots.length / rootsPerPage), onChanged, signal })
+      )
         for (const root of roots) root.dueMs = Math.min(root.dueMs, atMs);
       else group.bulkMs = atMs + bulkPauseIntervals * group.maxAgeMs;
     } catch (error) {
       // The polls report a store that fails.
       logger.debug("could not list a directory recursively", { directory, error });
     }
+    // The polls that have waited get as much time as the listing has taken.
+    group.bulkMs = Math.max(group.bulkMs, 2 * clock.monotonicMs() - atMs);
     group.isListing = false;
     this.#term.notify();
   }
+
+  #noteChanged(directory: Path): void {
+    const nowMs = this.#deps.clock.monotonicMs();
+    for (let at: Path | undefined = directory; at !== undefined; at = parentPath(at)) {
+      const root = this.#roots.get(at);
+      if (root === undefined || root.isUrgent) continue;
+      Object.assign(root, { isUrgent: true, dueMs: Math.min(root.dueMs, nowMs) });
+      this.#term.notify();
+    }
+  }
 }
 
-function dueMsOf({ isBusy, isNew, group, dueMs }: Root): number {
-  return isBusy || (group.isListing && !isNew) || group.maxAgeMs === never ? never : dueMs;
+function dueMsOf({ isBusy, isUrgent, group, dueMs }: Root): number {
+  return isBusy || (group.isListing && !isUrgent) || group.maxAgeMs === never ? never : dueMs;
 }
 
 function commonAncestor(one: Path, other: Path): Path {
