@@ -9,6 +9,7 @@ import { masterService } from "../../rpc/master-service.ts";
 import { eventually, FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
 import { TreeListing } from "../../under-store/object/tree-listing.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
+import { WorkerOrders } from "../leader/worker-orders.ts";
 import { ModelEvaluator } from "./model-evaluator.ts";
 import { PolicyDecider } from "./policy-decider.ts";
 import { reportLimits } from "./rollout-reports.ts";
@@ -233,4 +234,19 @@ test("a mount's shorter interval applies at once to the directories that are pol
   });
   put("c0/v2");
   await serves("c0/v2");
+});
+
+test("a publish before a new leader's first pass does not wait for the evaluation of all models", async (t) => {
+  const { master, worker, publish, serves } = await start(t, 20);
+  const settled = Promise.withResolvers<void>();
+  t.mock.getter(WorkerOrders.prototype, "settled", () => settled.promise);
+  t.after(() => settled.resolve());
+  await master.restart();
+  await worker.reattach();
+  const { mock } = t.mock.method(ModelEvaluator.prototype, "evaluate");
+  await publish("c7/v2");
+  settled.resolve();
+  await serves("c7/v2");
+  const [first] = mock.calls.map(({ arguments: [{ directory, isAfterEvent }] }) => ({ directory, isAfterEvent }));
+  assert.deepEqual(first, { directory: "/m/c7", isAfterEvent: true });
 });

@@ -53,6 +53,8 @@ class TermState {
   rootsRestMs = 0;
   /** The log index up to which changed paths are queued. Undefined before the first pass. */
   seenIndex: number | undefined;
+  /** The log index at the start of the term. */
+  firstIndex = 0;
   /** See `#conditions`. */
   conditions = "";
   /** All models are to be evaluated once the `wide` lane is empty. */
@@ -128,8 +130,9 @@ export class RolloutController implements PolicyDemands {
   }
 
   lead(term: Term): void {
-    const { held, policies, aliases, restore, ready, orders, intervalMs } = this.#deps;
+    const { held, policies, aliases, restore, ready, orders, events, intervalMs } = this.#deps;
     restore.lead();
+    this.#state().firstIndex = events.changes.index;
     // Without policies and aliases, the retained set is known to be empty.
     if (policies.rules.size === 0 && !aliases.names.index.touches(rootPath)) held.markKnown();
     const options = { everyMs: intervalMs, after: orders.settled };
@@ -245,7 +248,7 @@ export class RolloutController implements PolicyDemands {
       names.touches(path) ||
       reports.models.touches(path) ||
       shared.some((each) => overlap(each, path));
-    const changes = state.seenIndex === undefined || !matters(rootPath) ? [] : events.changes.since(state.seenIndex);
+    const changes = matters(rootPath) ? events.changes.since(state.seenIndex ?? state.firstIndex) : [];
     state.seenIndex = index;
     if (changes === undefined) state.isAllDue = true;
     // A policy for all mounts has each of them polled.
