@@ -250,3 +250,16 @@ test("a publish before a new leader's first pass does not wait for the evaluatio
   const [first] = mock.calls.map(({ arguments: [{ directory, isAfterEvent }] }) => ({ directory, isAfterEvent }));
   assert.deepEqual(first, { directory: "/m/c7", isAfterEvent: true });
 });
+
+test("customers whose directories are numbers are evaluated one by one", async (t) => {
+  const { master, add, serves, syncNow } = await start(t, 0);
+  for (let i = 1001; i <= 1020; i++) await add(`${i}`);
+  await syncNow("/m");
+  for (let i = 1001; i <= 1020; i++) await serves(`${i}/v1`);
+  const { mock } = t.mock.method(ModelEvaluator.prototype, "evaluate");
+  const second = await FakeWorker.attach(master, { id: "w2" });
+  t.after(() => second.close());
+  await eventually("the new worker has all models", () => second.held.size === 40);
+  const evaluated = mock.calls.map(({ arguments: [{ directory }] }) => directory);
+  assert.equal(evaluated.filter((path) => path === "/m").length, 0);
+});

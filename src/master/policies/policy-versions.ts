@@ -162,14 +162,17 @@ export class PolicyVersions {
     return mayBeStray && (await directories.of(parent)).versionCount > 0 ? parent : series;
   }
 
-  /** The subdirectories of one that lies above all models. Undefined if it may be a model itself. */
-  async partsOf(directory: Path): Promise<Path[] | undefined> {
+  /**
+   * The subdirectories of one that lies above all models. Undefined if it may be a model itself. `isWide`: so many of them
+   * have policies or names of their own that their names do not make it a series.
+   */
+  async partsOf(directory: Path, isWide: boolean): Promise<Path[] | undefined> {
     const { finder, directories, leadership } = this.#deps;
     const mount = leadership.mountOf(directory);
     if (mount?.path === directory && (isHubMount(mount) || showsTags(mount)) && (mount.repositoryDepth ?? 0) === 0)
       return undefined;
     const listing = await directories.of(directory);
-    if (listing.versionCount > 0 && !this.#isAboveRepositories(directory)) return undefined;
+    if (listing.versionCount > 0 && !isWide && !this.#isAboveRepositories(directory)) return undefined;
     if ((await finder.unitBetween(directory, directory)) !== undefined) return undefined;
     return [...[...listing.versions.values()].flat(), ...listing.others].map((name) => joinPath(directory, name));
   }

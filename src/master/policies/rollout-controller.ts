@@ -301,7 +301,7 @@ export class RolloutController implements PolicyDemands {
       directory = await this.#directoryOf(path);
       const restMs = queue.restMsOf({ path: directory, lane });
       if (restMs > 0) return queue.addAt(directory, lane, clock.monotonicMs() + restMs);
-      const parts = await this.#partsOf(directory);
+      const parts = directory === path ? await this.#partsOf(directory) : undefined;
       const isWide = (lane === "served" || lane === "changed") && (parts?.length ?? 0) > narrowMax;
       for (const part of parts ?? []) queue.add(part, isWide ? "wide" : lane);
       state.failures.delete(path);
@@ -378,9 +378,11 @@ export class RolloutController implements PolicyDemands {
   async #partsOf(directory: Path): Promise<Path[] | undefined> {
     const { lines, policies, aliases, reports, offers } = this.#deps;
     if (reports.of(directory) !== undefined || aliases.names.of(directory).length > 0) return undefined;
-    const all = await lines.partsOf(directory);
-    if (all === undefined) return undefined;
     const [{ bases }, names, shared] = [policies.rules, aliases.names.index, offers.paths()];
+    // The directories of customers may be numbers, like those of versions.
+    const isWide = [bases, names.models].some((index) => index.childrenOf(directory).length > narrowMax);
+    const all = await lines.partsOf(directory, isWide);
+    if (all === undefined) return undefined;
     const mayHaveModels = (path: Path): boolean =>
       bases.touches(path) || names.touches(path) || shared.some((each) => overlap(each, path));
     return [
