@@ -10,8 +10,11 @@ import { eventually, FakeWorker, TestMaster } from "../../testing/fixtures/maste
 import { TreeListing } from "../../under-store/object/tree-listing.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
 import { WorkerOrders } from "../leader/worker-orders.ts";
+import { ReplicationManager } from "../replication/replication-manager.ts";
+import { PassPacing } from "../state/pass-pacing.ts";
 import { ModelEvaluator } from "./model-evaluator.ts";
 import { PolicyDecider } from "./policy-decider.ts";
+import { RolloutController } from "./rollout-controller.ts";
 import { reportLimits } from "./rollout-reports.ts";
 
 const { methods } = masterService;
@@ -262,4 +265,29 @@ test("customers whose directories are numbers are evaluated one by one", async (
   await eventually("the new worker has all models", () => second.held.size === 40);
   const evaluated = mock.calls.map(({ arguments: [{ directory }] }) => directory);
   assert.equal(evaluated.filter((path) => path === "/m").length, 0);
+});
+
+test("many loads that wait for one bucket do not keep another's from being planned", async (t) => {
+  const { master, hanging, put, syncNow } = await start(t, 0);
+  await master.client.call(methods.mount, { path: "/n", uri: "memory://test", options: { sync: "never" } });
+  hanging.add("/m/");
+  for (let i = 0; i < 80; i++) put(`c${i}/v1`);
+  await syncNow("/m");
+  await master.client.call(methods.setPolicy, { name: "m", match: ["/m/*"], to: "all" });
+  const { mock } = t.mock.method(ReplicationManager.prototype, "plan");
+  await eventually("all wait", () => mock.calls.some(({ arguments: [demands] }) => demands.length === 80));
+  // As with thousands of demands, a plan of all is rare.
+  const add = Reflect.get(PassPacing.prototype, "add");
+  const shortage = t.mock.method(RolloutController.prototype, "onShortage");
+  let wholePlans = 0;
+  t.mock.method(PassPacing.prototype, "add", function (this: PassPacing, costMs: number) {
+    const isOfWholePlan = shortage.mock.callCount() > wholePlans;
+    wholePlans = shortage.mock.callCount();
+    add.call(this, isOfWholePlan ? 3_600_000 : costMs);
+  });
+  await eventually("they have begun to rest", () => wholePlans > 0);
+  put("other/v1");
+  await master.client.call(methods.setPolicy, { name: "n", match: ["/n/other"], to: "all", alias: "prod" });
+  await syncNow("/n/other");
+  await eventually("it is served", async () => (await master.client.call(methods.aliases, {})).aliases.length === 1);
 });

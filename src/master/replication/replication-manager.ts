@@ -11,6 +11,7 @@ import { defined } from "../../base/defined.ts";
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { type FileVersionId, type JobId, type WorkerId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import { type Release, Slots } from "../../base/slots.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -37,6 +38,7 @@ import {
   fileDemand,
   healPriority,
   isForDrain,
+  type PolicyDemand,
   type PolicyDemands,
 } from "./demand.ts";
 import type { Drains } from "./drain.ts";
@@ -102,8 +104,8 @@ export type ReplicationManagerDependencies = {
 
 /** A running load, with the retry keys of its task. */
 type StartedLoad = { readonly keys: readonly string[]; readonly demand: Demand; readonly release: Release };
-/** `planning`: the mounts for which a load is being planned. */
-type Starts = { readonly slots: Slots; readonly planning: Set<string> };
+/** `planning`: the mounts for which a load is being planned. `stores`: the mounts of each demand. */
+type Starts = { readonly slots: Slots; readonly planning: Set<string>; readonly stores: WeakMap<Demand, string> };
 type Target = { readonly file: FileDescriptor; readonly min: number; readonly max: number };
 
 class TermState {
@@ -313,7 +315,7 @@ export class ReplicationManager {
     const due = open.filter(({ isNew, isEverywhere = false }) => isNew || isEverywhere || isHealTime);
     const [{ passed }, pacing] = [this.#state(), this.#pacing()];
     const isWhole = due.length <= plannedMax || pacing.wholePlans.restMs === 0;
-    const planned = isWhole ? due : due.filter(({ name }) => !passed.has(name)).slice(0, plannedMax);
+    const planned = isWhole ? due : this.#firstToStart(due);
     const beganMs = this.#deps.clock.monotonicMs();
     const tasks = this.plan(planned);
     if (isWhole) {
@@ -324,6 +326,18 @@ export class ReplicationManager {
     const startable = new Set(tasks.flatMap((task) => (this.#workersFor(task).length > 0 ? task.demand.name : [])));
     for (const { name } of planned) if (!startable.has(name)) passed.add(name);
     await this.#startLoads(tasks, pacing.policies);
+  }
+
+  /** Leaves out those whose mount has no slot: they would take the place of the others for as long as its loads hang. */
+  #firstToStart(due: readonly PolicyDemand[]): PolicyDemand[] {
+    const [{ passed }, { slots, planning, stores }] = [this.#state(), this.#starts()];
+    const first: PolicyDemand[] = [];
+    for (const demand of due) {
+      if (passed.has(demand.name)) continue;
+      const store = getOrCreate(stores, demand, () => this.#deps.files.mountsOf(demand.path));
+      if (!planning.has(store) && slots.hasSlotFor(store) && first.push(demand) === plannedMax) break;
+    }
+    return first;
   }
 
   /**
@@ -535,5 +549,6 @@ function spaceAfterEviction({ capacityBytes, keptBytes }: RegisteredWorker): num
 }
 
 function newStarts({ loadsMax: limit, loadsPerMount: perStore }: ReplicationLimits): Starts {
-  return { slots: new Slots({ name: "replication loads", limit, reserve: { perStore } }), planning: new Set() };
+  const slots = new Slots({ name: "replication loads", limit, reserve: { perStore } });
+  return { slots, planning: new Set(), stores: new WeakMap() };
 }
