@@ -19,6 +19,7 @@ import { NodeDisk } from "../io/disk/node-disk.ts";
 import { digestHex } from "../io/hash/hash.ts";
 import { silentLogger as logger } from "../io/logger.ts";
 import { TcpNetwork } from "../io/tcp-network.ts";
+import { TeamPins } from "../master/quotas/team-pins.ts";
 import { RpcClient } from "../rpc/client.ts";
 import { masterService } from "../rpc/master-service.ts";
 import { workerService } from "../rpc/worker-service.ts";
@@ -434,4 +435,16 @@ test("the setting is checked", () => {
   for (const bad of [{ Chat: "1GiB" }, { chat: "101%" }, { chat: "-1%" }, { chat: "lots" }, { "user:": "1GiB" }]) {
     assert.throws(() => parse(bad), { code: "invalid" });
   }
+});
+
+test("a team without pins does not wait while those of others are listed", async (t) => {
+  const { chat, search, preload } = await start(t);
+  await search.pin(b);
+  await preload(a);
+  const listed = Promise.withResolvers<void>();
+  t.mock.method(TeamPins.prototype, "refresh", () => listed.promise);
+  let isLeased = false;
+  const leasing = acquire(chat, a).then(() => (isLeased = true));
+  await eventually("it has its lease", () => isLeased).finally(listed.resolve);
+  await leasing;
 });

@@ -170,7 +170,8 @@ export class Quotas implements TeamSpace {
   async refresh(team: string | undefined, signal = new AbortController().signal): Promise<void> {
     const { reports, decider } = this.#deps.rollouts();
     const { early } = this.#state();
-    await this.refreshPins();
+    // This lists the files of all teams' pins.
+    if (team === undefined || this.pins.concerns(team)) await this.refreshPins();
     if (reports.isComplete) return early.clear();
     if (early.has(team ?? everyTeam)) return;
     const decisions = await (team === undefined ? decider.decide(signal) : decider.ofTeam(team, signal));

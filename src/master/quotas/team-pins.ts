@@ -61,6 +61,12 @@ export class TeamPins {
     return this.#stored.all().map(({ team }) => team);
   }
 
+  /** Whether `refresh` may change the team's claims. */
+  concerns(team: string): boolean {
+    const isOwn = (pin: { readonly team: string }): boolean => pin.team === team;
+    return this.claims.some(isOwn) || this.#stored.all().some(isOwn);
+  }
+
   /** Call before the path is pinned. A pin without a team needs a record only beside that of a team. */
   async record(team: string | undefined, path: Path, selection: FileSelection | undefined): Promise<void> {
     const pin = { inodeId: this.#deps.namespace.stat(path).inodeId, ...defined({ selection }) };
