@@ -73,6 +73,8 @@ export class Catalogue {
   #change: Change | undefined;
   /** Set until the comparison of all models that a wide change needs. */
   #isWide = false;
+  /** The repositories into which an alias of another model led at the last comparison of all. */
+  #sharedTargets: ReadonlySet<Path | undefined> = new Set();
   #aliasesTag: string | undefined;
   #passedMs = -Infinity;
   #followedMs = -Infinity;
@@ -210,7 +212,7 @@ export class Catalogue {
     const named = snapshotOf(repository) === undefined ? await masters.aliasesOf?.(repository) : undefined;
     const isOwn = ({ name, path }: NamedVersion): boolean =>
       isWithin(splitAlias(name).series, repository) && isWithin(path, repository) && snapshotOf(path) === undefined;
-    if (named?.every(isOwn) !== true) {
+    if (named?.every(isOwn) !== true || this.#sharedTargets.has(repository)) {
       this.#isWide = true;
       return;
     }
@@ -220,12 +222,15 @@ export class Catalogue {
   }
 
   async #follow(): Promise<void> {
-    const { masters, reconciler } = this.#deps;
+    const { masters, reconciler, hubRoot } = this.#deps;
     const { ready, byPath } = await this.#exportListed(await this.#list());
     const aliases = await this.#followRefs(byPath);
     const lineOf = ({ path, commit }: ModelVersion): string =>
       commit === undefined ? `${path}\n` : `${path} ${commit}\n`;
     const named = await masters.aliases((rejected) => reconciler.listRejected(rejected.map(lineOf).join("")));
+    const repositoryAt = (path: Path) => repositoryOf(joinPath(path, "file"), hubRoot);
+    const foreign = named.filter(({ name, path }) => repositoryAt(path) !== repositoryAt(splitAlias(name).series));
+    this.#sharedTargets = new Set(foreign.map(({ path }) => repositoryAt(path)));
     await this.#followAliases(named, { ready, byPath, aliases });
     reconciler.note({ kind: "followed", ready, aliases });
   }

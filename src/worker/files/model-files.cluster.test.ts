@@ -303,6 +303,25 @@ test("a worker with many models moves and removes one model's alias without aski
     // The worker has missed a change.
     worker.files?.noteAliases({ tag: "5", since: "4", models });
     await cluster.until("the other is gone too", () => targetOf("b@prod") === undefined);
+    mock.resetCalls();
+    worker.files?.noteAliases({ tag: "6", since: "5", models: [...models, "/" as Path] });
+    await cluster.until("it asks for the rejections", () => mock.callCount() > 0);
+  });
+});
+
+test("a worker with many models links an alias into another model as soon as it has the version", async (t) => {
+  await withCluster(async (cluster) => {
+    const files = { ...modelFilesLimits, settleMs: 1, fewTrees: -10_000 };
+    const worker = await cluster.addWorker("w1", { ...quick, limits: { files } });
+    const catalogue = new Catalogue();
+    const version = addModel(cluster, "/models/org/a/v1", "0".repeat(40));
+    catalogue.named.push({ name: "/models/org/b@prod", path: version.path } as Catalogue["named"][number]);
+    const { mock } = t.mock.method(catalogue, "aliases");
+    worker.showModels(Object.assign(catalogue, { aliasesOf: async () => [] }));
+    await cluster.until("it has asked for all", () => mock.callCount() > 0);
+    catalogue.models.push(version);
+    await load(cluster, worker, version);
+    await cluster.until("the alias is there", () => existsSync(join(cluster.directory, "w1/files/org/b@prod")));
   });
 });
 
