@@ -17,7 +17,10 @@ export type ReadyModel = {
   readonly selections?: readonly Pick<SelectionStatus, "selection" | "subset">[];
 };
 
-/** The leader's tag for all aliases and Hub refs. With `models`, only their aliases have changed since the tag `since`. */
+/**
+ * The leader's tag for all aliases and Hub refs. With `models`, only their aliases have changed since the tag `since`. The
+ * root among them asks for a comparison of all as well.
+ */
 export type AliasNews = {
   readonly tag: string;
   readonly since?: string | undefined;

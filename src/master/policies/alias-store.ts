@@ -33,8 +33,8 @@ export class AliasStore {
   readonly names: NameStore;
   readonly #home: Pick<HomeMirror, "covers">;
   #tag = 0n;
-  /** The latest changes, oldest first, each with the tag before it. One that has changed a rejection has no model. */
-  readonly #changes: { readonly tag: string; readonly series: Path | undefined }[] = [];
+  /** The latest changes, oldest first, each with the tag before it. */
+  readonly #changes: { readonly tag: string; readonly paths: readonly Path[] }[] = [];
 
   constructor(parts: NameStoreParts, home: Pick<HomeMirror, "covers">) {
     this.#home = home;
@@ -43,8 +43,8 @@ export class AliasStore {
       const difference = digestOf(before) ^ digestOf(after);
       if (difference === 0n) return;
       const [was, is] = [before, after].map((state) => JSON.stringify(state ? rejectionsOf(state) : []));
-      const series = was === is ? (after ?? before)?.series : undefined;
-      if (this.#changes.push({ tag: this.#tag.toString(16), series }) > changesMax) this.#changes.shift();
+      const paths = [(after ?? before)?.series ?? rootPath, ...(was === is ? [] : [rootPath])];
+      if (this.#changes.push({ tag: this.#tag.toString(16), paths }) > changesMax) this.#changes.shift();
       this.#tag ^= difference;
     });
   }
@@ -55,12 +55,11 @@ export class AliasStore {
     return this.#tag.toString(16);
   }
 
-  /** The models whose aliases have changed since `tag`. Undefined if that is not known, or if rejections have changed. */
+  /** The models whose aliases have changed since `tag`, and the root if rejections have. Undefined if that is not known. */
   changedSince(tag: string): Path[] | undefined {
     if (tag === this.tag) return [];
     const first = this.#changes.findLastIndex((change) => change.tag === tag);
-    const models = this.#changes.slice(first).map(({ series }) => series);
-    return first >= 0 && models.every((series) => series !== undefined) ? [...new Set(models)] : undefined;
+    return first < 0 ? undefined : [...new Set(this.#changes.slice(first).flatMap(({ paths }) => paths))];
   }
 
   /** The aliases that lead to this directory. */

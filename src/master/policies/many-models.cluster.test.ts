@@ -153,7 +153,7 @@ test("the checks of a large cluster skip the models at rest, and still find the 
   await eventually("all is settled", async () => (await check()).unsettled.length === 0);
 });
 
-test("a heartbeat names the models whose aliases have changed, but not after a rollback or for an unknown tag", async (t) => {
+test("a heartbeat names the models whose aliases have changed, and also the root after a rollback", async (t) => {
   const { master, worker, publish, serves } = await start(t, 3);
   const idle = { usedBytes: 0, capacityBytes: 2 ** 40, originBytes: 0, originRate: 0, peerRate: 0, problems: [] };
   const beat = (aliases = "") =>
@@ -167,7 +167,7 @@ test("a heartbeat names the models whose aliases have changed, but not after a r
   await master.client.call(methods.setAlias, { path: "/m/c1@prod", target: "/m/c1/v1", rollback: true, check: false });
   const third = await beat(second.aliases);
   assert.notEqual(third.aliases, second.aliases);
-  assert.equal(third.changedModels, undefined);
+  assert.deepEqual(third.changedModels, ["/m/c1", "/"]);
 });
 
 test("among many policies, a recursive listing spares the polls of all but the model that has changed", async (t) => {

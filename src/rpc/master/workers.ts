@@ -150,7 +150,7 @@ export const workerMethods = {
       prices: Type.Optional(PriceTableSchema),
       /** Changes whenever an alias is switched or a Hub ref may have moved. */
       aliases: Type.Optional(Type.String()),
-      /** Only the aliases of these models have changed since the request's `aliases`. Since 0.13.0. */
+      /** Only the aliases of these models have changed since the request's `aliases`. `/`: rejections too. Since 0.13.0. */
       changedModels: Type.Optional(Type.Array(Type.Unsafe<Path>(Type.String()))),
       takesShownChanges: Type.Optional(Type.Boolean()),
     }),
