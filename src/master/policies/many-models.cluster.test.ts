@@ -291,3 +291,13 @@ test("many loads that wait for one bucket do not keep another's from being plann
   await syncNow("/n/other");
   await eventually("it is served", async () => (await master.client.call(methods.aliases, {})).aliases.length === 1);
 });
+
+test("the models of a cache that is lost do not queue before the next publish", async (t) => {
+  const { worker, hanging } = await start(t, 24);
+  hanging.add("/m/");
+  const { mock } = t.mock.method(ModelEvaluator.prototype, "evaluate");
+  await worker.drop([...worker.held.keys()]);
+  const turns = () => Map.groupBy(mock.calls, ({ arguments: [{ directory }] }) => directory);
+  await eventually("all are evaluated", () => turns().size === 24);
+  assert.ok([...turns().values()].some(([first]) => first?.arguments[0].isAfterEvent === false));
+});

@@ -91,7 +91,7 @@ export class RolloutController implements PolicyDemands {
     });
     blockMap.onChange(({ version: { id }, before, after }) => {
       if (before.complete === after.complete || !terms.isLeading) return;
-      for (const series of reports.modelsWith(id)) this.noteChange(series);
+      for (const series of reports.modelsWith(id)) this.#noteCached(series);
       if (after.complete) dependencies.retention.onCached(id);
     });
     policies.onChange((...rules) => {
@@ -182,6 +182,14 @@ export class RolloutController implements PolicyDemands {
     const models = [...this.#deps.reports.modelsDemanding(name)];
     if (models.length > 0) this.#deps.problems.onLoadEnded(name, job);
     for (const series of models) this.noteChange(series);
+  }
+
+  /** A worker that restarts or is lost changes the copies of all models at once. Only a new version is awaited then. */
+  #noteCached(series: Path): void {
+    const [queue, lane] = [this.#queue(), this.#laneOf(series)];
+    const isAwaited = this.#deps.reports.of(series)?.open.some(({ isNew }) => isNew) === true;
+    queue.add(series, isAwaited || queue.sizeOf(lane) < narrowMax ? lane : "wide");
+    this.#deps.terms.current.notify();
   }
 
   #noteOutdating(path: Path): void {
