@@ -2,14 +2,19 @@
 
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { compareCodePoints } from "../../base/compare.ts";
 import { customersLevel } from "../../namespace/feature-level.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { eventually, FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
 import { TreeListing } from "../../under-store/object/tree-listing.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
+import { WorkerOrders } from "../leader/worker-orders.ts";
+import { ReplicationManager } from "../replication/replication-manager.ts";
+import { PassPacing } from "../state/pass-pacing.ts";
 import { ModelEvaluator } from "./model-evaluator.ts";
 import { PolicyDecider } from "./policy-decider.ts";
+import { RolloutController } from "./rollout-controller.ts";
 import { reportLimits } from "./rollout-reports.ts";
 
 const { methods } = masterService;
@@ -27,9 +32,13 @@ async function start(t: TestContext, count: number, sync = "never") {
   for (let i = 0; i < count; i++) put(`c${i}/v1`);
   await master.mount({ sync });
   const failing = new Set<string>();
+  const hanging = new Set<string>();
   const worker = await FakeWorker.attach(master, {
     id: "w1",
-    onLoad: ({ path }) => ({ ok: ![...failing].some((each) => path.startsWith(each)) }),
+    onLoad: ({ path }) =>
+      [...hanging].some((each) => path.startsWith(each))
+        ? new Promise(() => {})
+        : { ok: ![...failing].some((each) => path.startsWith(each)) },
   });
   t.after(async () => {
     await worker.close();
@@ -49,7 +58,27 @@ async function start(t: TestContext, count: number, sync = "never") {
     put(version);
     await syncNow(`/m/${version}`);
   };
-  return { master, worker, keys, failing, put, publish, serves };
+  const add = async (model: string): Promise<void> => {
+    put(`${model}/v1`);
+    await master.client.call(methods.setPolicy, { name: model, match: [`/m/${model}`], to: "all", alias: "prod" });
+  };
+  const addEmpty = async (policies: number): Promise<void> => {
+    for (let i = 0; i < policies; i++)
+      await master.client.call(methods.setPolicy, { name: `empty${i}`, match: [`/m/empty${i}`] });
+  };
+  /** Gives the store a recursive listing of one page. */
+  const listTreeAfter = (before: () => Promise<void> | void): void => {
+    const listTree: UnderStore["listTree"] = () => async () => {
+      await before();
+      const heads = await Promise.all(keys.toSorted(compareCodePoints).map((key) => master.memory.head(key)));
+      const files = heads.flatMap((entry) =>
+        entry?.kind === "file" ? { ...entry.info, objectKey: entry.info.key } : [],
+      );
+      return { directories: new TreeListing("", "").page(files, true) ?? [], isLast: true };
+    };
+    Object.assign(master.store, { listTree });
+  };
+  return { master, worker, failing, hanging, put, add, addEmpty, publish, serves, syncNow, listTreeAfter };
 }
 
 test("a publish, a rollback and a policy's change evaluate only their own model", async (t) => {
@@ -124,7 +153,7 @@ test("the checks of a large cluster skip the models at rest, and still find the 
   await eventually("all is settled", async () => (await check()).unsettled.length === 0);
 });
 
-test("a heartbeat names the models whose aliases have changed, but not after a rollback or for an unknown tag", async (t) => {
+test("a heartbeat names the models whose aliases have changed, and also the root after a rollback", async (t) => {
   const { master, worker, publish, serves } = await start(t, 3);
   const idle = { usedBytes: 0, capacityBytes: 2 ** 40, originBytes: 0, originRate: 0, peerRate: 0, problems: [] };
   const beat = (aliases = "") =>
@@ -138,28 +167,19 @@ test("a heartbeat names the models whose aliases have changed, but not after a r
   await master.client.call(methods.setAlias, { path: "/m/c1@prod", target: "/m/c1/v1", rollback: true, check: false });
   const third = await beat(second.aliases);
   assert.notEqual(third.aliases, second.aliases);
-  assert.equal(third.changedModels, undefined);
+  assert.deepEqual(third.changedModels, ["/m/c1", "/"]);
 });
 
 test("among many policies, a recursive listing spares the polls of all but the model that has changed", async (t) => {
   const count = 64;
   let rounds = 0;
   let onRound = (): void => {};
-  const { master, keys, put, serves } = await start(t, 0, "3s");
-  const listTree: UnderStore["listTree"] = () => async () => {
+  const { master, put, add, serves, listTreeAfter } = await start(t, 0, "3s");
+  listTreeAfter(() => {
     rounds++;
     onRound();
-    const heads = await Promise.all(keys.toSorted(compareCodePoints).map((key) => master.memory.head(key)));
-    const files = heads.flatMap((entry) =>
-      entry?.kind === "file" ? { ...entry.info, objectKey: entry.info.key } : [],
-    );
-    return { directories: new TreeListing("", "").page(files, true) ?? [], isLast: true };
-  };
-  Object.assign(master.store, { listTree });
-  for (let i = 0; i < count; i++) {
-    put(`c${i}/v1`);
-    await master.client.call(methods.setPolicy, { name: `c${i}`, match: [`/m/c${i}`], to: "all", alias: "prod" });
-  }
+  });
+  for (let i = 0; i < count; i++) await add(`c${i}`);
   await serves(`c${count - 1}/v1`);
   const { mock } = t.mock.method(master.memory, "list");
   const before = rounds;
@@ -174,4 +194,110 @@ test("among many policies, a recursive listing spares the polls of all but the m
     [...models].filter((name) => name !== ""),
     ["c7"],
   );
+});
+
+test("polls go on although a recursive listing takes longer than the mount's interval", async (t) => {
+  const { put, add, addEmpty, serves, listTreeAfter } = await start(t, 0, "200ms");
+  let rounds = 0;
+  listTreeAfter(async () => {
+    rounds++;
+    await setTimeout(300);
+  });
+  await add("c7");
+  await serves("c7/v1");
+  await addEmpty(63);
+  await eventually("the listings have begun", () => rounds > 1);
+  put("c7/v2");
+  await serves("c7/v2");
+});
+
+test("a directory that a recursive listing finds changed is polled before that listing ends", async (t) => {
+  const { master, put, add, addEmpty, serves, listTreeAfter } = await start(t, 0, "1s");
+  await add("c7");
+  await serves("c7/v1");
+  await addEmpty(63);
+  listTreeAfter(() => put("c7/v2"));
+  const first = (master.store as UnderStore).listTree?.("");
+  const pages = [first, () => new Promise<never>(() => {})];
+  const listTree: UnderStore["listTree"] = () => async (signal) => {
+    const page = await pages.shift()?.(signal);
+    return page && { ...page, isLast: false };
+  };
+  Object.assign(master.store, { listTree });
+  await serves("c7/v2");
+});
+
+test("a mount's shorter interval applies at once to the directories that are polled", async (t) => {
+  const { master, put, serves } = await start(t, 1, "1h");
+  await master.client.call(methods.mount, {
+    path: "/m",
+    uri: "memory://test",
+    options: { sync: "50ms" },
+    update: true,
+  });
+  put("c0/v2");
+  await serves("c0/v2");
+});
+
+test("a publish before a new leader's first pass does not wait for the evaluation of all models", async (t) => {
+  const { master, worker, publish, serves } = await start(t, 20);
+  const settled = Promise.withResolvers<void>();
+  t.mock.getter(WorkerOrders.prototype, "settled", () => settled.promise);
+  t.after(() => settled.resolve());
+  await master.restart();
+  await worker.reattach();
+  const { mock } = t.mock.method(ModelEvaluator.prototype, "evaluate");
+  await publish("c7/v2");
+  settled.resolve();
+  await serves("c7/v2");
+  const [first] = mock.calls.map(({ arguments: [{ directory, isAfterEvent }] }) => ({ directory, isAfterEvent }));
+  assert.deepEqual(first, { directory: "/m/c7", isAfterEvent: true });
+});
+
+test("customers whose directories are numbers are evaluated one by one", async (t) => {
+  const { master, add, serves, syncNow } = await start(t, 0);
+  for (let i = 1001; i <= 1020; i++) await add(`${i}`);
+  await syncNow("/m");
+  for (let i = 1001; i <= 1020; i++) await serves(`${i}/v1`);
+  const { mock } = t.mock.method(ModelEvaluator.prototype, "evaluate");
+  const second = await FakeWorker.attach(master, { id: "w2" });
+  t.after(() => second.close());
+  await eventually("the new worker has all models", () => second.held.size === 40);
+  const evaluated = mock.calls.map(({ arguments: [{ directory }] }) => directory);
+  assert.equal(evaluated.filter((path) => path === "/m").length, 0);
+});
+
+test("many loads that wait for one bucket do not keep another's from being planned", async (t) => {
+  const { master, hanging, put, syncNow } = await start(t, 0);
+  await master.client.call(methods.mount, { path: "/n", uri: "memory://test", options: { sync: "never" } });
+  hanging.add("/m/");
+  for (let i = 0; i < 80; i++) put(`c${i}/v1`);
+  await syncNow("/m");
+  await master.client.call(methods.setPolicy, { name: "m", match: ["/m/*"], to: "all" });
+  const { mock } = t.mock.method(ReplicationManager.prototype, "plan");
+  await eventually("all wait", () => mock.calls.some(({ arguments: [demands] }) => demands.length === 80));
+  // As with thousands of demands, a plan of all is rare.
+  const add = Reflect.get(PassPacing.prototype, "add");
+  const shortage = t.mock.method(RolloutController.prototype, "onShortage");
+  let wholePlans = 0;
+  t.mock.method(PassPacing.prototype, "add", function (this: PassPacing, costMs: number) {
+    const isOfWholePlan = shortage.mock.callCount() > wholePlans;
+    wholePlans = shortage.mock.callCount();
+    add.call(this, isOfWholePlan ? 3_600_000 : costMs);
+  });
+  await eventually("they have begun to rest", () => wholePlans > 0);
+  put("other/v1");
+  await master.client.call(methods.setPolicy, { name: "n", match: ["/n/other"], to: "all", alias: "prod" });
+  await syncNow("/n/other");
+  await eventually("it is served", async () => (await master.client.call(methods.aliases, {})).aliases.length === 1);
+});
+
+test("the models of a cache that is lost do not queue before the next publish", async (t) => {
+  const { worker, hanging } = await start(t, 24);
+  hanging.add("/m/");
+  const { mock } = t.mock.method(ModelEvaluator.prototype, "evaluate");
+  await worker.drop([...worker.held.keys()]);
+  const turns = () => Map.groupBy(mock.calls, ({ arguments: [{ directory }] }) => directory);
+  await eventually("all are evaluated", () => turns().size === 24);
+  assert.ok([...turns().values()].some(([first]) => first?.arguments[0].isAfterEvent === false));
 });

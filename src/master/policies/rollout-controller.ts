@@ -53,6 +53,8 @@ class TermState {
   rootsRestMs = 0;
   /** The log index up to which changed paths are queued. Undefined before the first pass. */
   seenIndex: number | undefined;
+  /** The log index at the start of the term. */
+  firstIndex = 0;
   /** See `#conditions`. */
   conditions = "";
   /** All models are to be evaluated once the `wide` lane is empty. */
@@ -89,7 +91,7 @@ export class RolloutController implements PolicyDemands {
     });
     blockMap.onChange(({ version: { id }, before, after }) => {
       if (before.complete === after.complete || !terms.isLeading) return;
-      for (const series of reports.modelsWith(id)) this.noteChange(series);
+      for (const series of reports.modelsWith(id)) this.#noteCached(series);
       if (after.complete) dependencies.retention.onCached(id);
     });
     policies.onChange((...rules) => {
@@ -128,8 +130,9 @@ export class RolloutController implements PolicyDemands {
   }
 
   lead(term: Term): void {
-    const { held, policies, aliases, restore, ready, orders, intervalMs } = this.#deps;
+    const { held, policies, aliases, restore, ready, orders, events, intervalMs } = this.#deps;
     restore.lead();
+    this.#state().firstIndex = events.changes.index;
     // Without policies and aliases, the retained set is known to be empty.
     if (policies.rules.size === 0 && !aliases.names.index.touches(rootPath)) held.markKnown();
     const options = { everyMs: intervalMs, after: orders.settled };
@@ -179,6 +182,14 @@ export class RolloutController implements PolicyDemands {
     const models = [...this.#deps.reports.modelsDemanding(name)];
     if (models.length > 0) this.#deps.problems.onLoadEnded(name, job);
     for (const series of models) this.noteChange(series);
+  }
+
+  /** A worker that restarts or is lost changes the copies of all models at once. Only a new version is awaited then. */
+  #noteCached(series: Path): void {
+    const [queue, lane] = [this.#queue(), this.#laneOf(series)];
+    const isAwaited = this.#deps.reports.of(series)?.open.some(({ isNew }) => isNew) === true;
+    queue.add(series, isAwaited || queue.sizeOf(lane) < narrowMax ? lane : "wide");
+    this.#deps.terms.current.notify();
   }
 
   #noteOutdating(path: Path): void {
@@ -245,7 +256,7 @@ export class RolloutController implements PolicyDemands {
       names.touches(path) ||
       reports.models.touches(path) ||
       shared.some((each) => overlap(each, path));
-    const changes = state.seenIndex === undefined || !matters(rootPath) ? [] : events.changes.since(state.seenIndex);
+    const changes = matters(rootPath) ? events.changes.since(state.seenIndex ?? state.firstIndex) : [];
     state.seenIndex = index;
     if (changes === undefined) state.isAllDue = true;
     // A policy for all mounts has each of them polled.
@@ -298,7 +309,7 @@ export class RolloutController implements PolicyDemands {
       directory = await this.#directoryOf(path);
       const restMs = queue.restMsOf({ path: directory, lane });
       if (restMs > 0) return queue.addAt(directory, lane, clock.monotonicMs() + restMs);
-      const parts = await this.#partsOf(directory);
+      const parts = directory === path ? await this.#partsOf(directory) : undefined;
       const isWide = (lane === "served" || lane === "changed") && (parts?.length ?? 0) > narrowMax;
       for (const part of parts ?? []) queue.add(part, isWide ? "wide" : lane);
       state.failures.delete(path);
@@ -375,9 +386,11 @@ export class RolloutController implements PolicyDemands {
   async #partsOf(directory: Path): Promise<Path[] | undefined> {
     const { lines, policies, aliases, reports, offers } = this.#deps;
     if (reports.of(directory) !== undefined || aliases.names.of(directory).length > 0) return undefined;
-    const all = await lines.partsOf(directory);
-    if (all === undefined) return undefined;
     const [{ bases }, names, shared] = [policies.rules, aliases.names.index, offers.paths()];
+    // The directories of customers may be numbers, like those of versions.
+    const isWide = [bases, names.models].some((index) => index.childrenOf(directory).length > narrowMax);
+    const all = await lines.partsOf(directory, isWide);
+    if (all === undefined) return undefined;
     const mayHaveModels = (path: Path): boolean =>
       bases.touches(path) || names.touches(path) || shared.some((each) => overlap(each, path));
     return [
