@@ -177,12 +177,15 @@ export class Master {
   async #startLeading(): Promise<void> {
     if (this.#isLeading() || this.#state === "closed") return;
     const { journal } = this.#options;
+    const { state, workers, orders, duties } = this.#parts;
+    using held = new DisposableStack();
     // If the master was deposed and re-elected meanwhile, it needs a barrier in the new term.
     for (let term = -1; journal.status().term !== term; ) {
       term = journal.status().term;
-      if (!(await this.#catchUp()) || !(await this.#settleTime())) return;
+      if (!(await this.#catchUp())) return;
+      held.use(await state.storedJobs.hold());
+      if (!(await this.#settleTime())) return;
     }
-    const { state, workers, orders, duties } = this.#parts;
     const term = state.terms.begin();
     workers.registry.beginTerm(journal.status().term);
     workers.lists.refresh();
@@ -195,6 +198,7 @@ export class Master {
     // First, because it reads the quotas that the other duties enforce.
     const declared = this.#parts.declarations.lead(term);
     for (const duty of duties) duty.lead(term);
+    held.dispose();
     await declared;
   }
 
@@ -268,7 +272,10 @@ export class Master {
       if (signal.aborted) return;
       registry.tick();
       this.#logFault();
-      if (!this.#isLeading()) this.#parts.declarations.follow();
+      if (!this.#isLeading()) {
+        this.#parts.declarations.follow();
+        this.#parts.rollouts.controller.prepare();
+      }
       this.#parts.activity.tick(this.#isLeading());
       this.#parts.waits.tick();
       void this.#parts.access.refresh();

@@ -26,8 +26,10 @@ export class Documents {
   }
 
   /** In the order of their ids. */
-  jobs(limit: number): JobRow[] {
-    return this.#rows.list(jobPrefix, limit).map(({ key, value }) => this.#jobRow(keyNumber(key, 0) as JobId, value));
+  jobs(limit: number, from = 0 as JobId): JobRow[] {
+    return this.#rows
+      .list(jobPrefix, limit, rowKey(jobPrefix, from))
+      .map(({ key, value }) => this.#jobRow(keyNumber(key, 0) as JobId, value));
   }
 
   /** A directory's revisions, oldest first. */

@@ -14,6 +14,7 @@ import type { Leadership } from "../leader/leadership.ts";
 import type { DeletedCopies } from "../pins/deleted-copies.ts";
 import { restAfter } from "../state/loop.ts";
 import type { Term } from "../state/term.ts";
+import type { TimeSlices } from "../state/time-slices.ts";
 import type { UnderStores } from "../state/under-stores.ts";
 import { supplierAttribute } from "../sync/removal-check.ts";
 
@@ -25,6 +26,7 @@ type Dependencies = {
   readonly leadership: Pick<Leadership, "mounts" | "mountOf" | "namespace" | "proposer" | "sync">;
   readonly stores: Pick<UnderStores, "of" | "silence">;
   readonly deleted: Pick<DeletedCopies, "directories">;
+  readonly slices: Pick<TimeSlices, "forEach">;
   readonly everyMs: number;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -37,7 +39,13 @@ export function followRemovals(term: Term, deps: Dependencies): void {
   const everyMs = (): number => Math.max(deps.everyMs, restMs);
   term.loop("removals", { everyMs, isDue: () => clusters().length > 0 }, async (signal) => {
     const beganMs = clock.monotonicMs();
-    const cached = [...deleted.directories()].filter((path) => leadership.namespace.find(path) !== undefined);
+    if (clusters().length === 0) return;
+    const directories = new Set<Path>();
+    const visit = (path: Path): void => {
+      if (!directories.has(path) && leadership.namespace.find(path) !== undefined) directories.add(path);
+    };
+    await deps.slices.forEach(deleted.directories(), visit, signal);
+    const cached = [...directories];
     restMs = Math.max(restAfter(clock.monotonicMs() - beganMs), cached.length * restPerDirectoryMs);
     for (const mount of clusters()) {
       const own = cached.filter((path) => isWithin(path, mount.path) && leadership.mountOf(path)?.id === mount.id);

@@ -26,17 +26,17 @@ import type { RequestOf } from "../../rpc/method.ts";
 import { stampOf } from "../leader/leadership.ts";
 import type { SeparatedCopies } from "../sharing/separated-copies.ts";
 import {
-  isLoad,
   type JobDocument,
   type JobSeed,
+  parseStored,
   planOf,
   readJobDocument,
   readJobMark,
   readJobSeed,
-  type StoredJob,
   unplanned,
   writeJobDocument,
 } from "../state/job-document.ts";
+import type { ParsedJob } from "../state/stored-jobs.ts";
 import type { Term, Terms } from "../state/term.ts";
 import { isServing, type RegisteredWorker } from "../workers/worker-registry.ts";
 import {
@@ -104,7 +104,7 @@ export type JobsDependencies = JobPlannerDependencies &
   OrderSenderDependencies & {
     readonly terms: Terms;
     readonly separated: Pick<SeparatedCopies, "isIdle" | "addedCount" | "hasLeft">;
-    readonly stored: () => Iterable<StoredJob>;
+    readonly stored: () => Iterable<ParsedJob>;
     /** The reason why loads of a path are waiting, if it is not caused by a worker. */
     readonly waitsFor?: (path: Path) => string | undefined;
     /** Identifies the under store of a path, for rate measurements. */
@@ -231,7 +231,7 @@ export class Jobs extends LoadQueries {
 
   /** Resumes the stored jobs of earlier leaders. When the term ends, workers continue with their orders. */
   lead(term: Term): void {
-    for (const stored of this.#deps.stored()) if (isLoad(stored.document)) this.#resume(stored);
+    for (const stored of this.#deps.stored()) this.#resume(stored);
     for (const worker of this.#deps.registry.serving()) this.#history().cancelOn(worker);
     const isDue = (): boolean => this.#running().size > 0;
     this.#state().loop = term.loop("loads", { everyMs: this.#limits.tickMs, isDue }, (signal) => this.#tick(signal));
@@ -490,7 +490,7 @@ export class Jobs extends LoadQueries {
   #document(id: JobId): JobDocument {
     const stored = [...this.#deps.stored()].find((job) => job.id === id);
     if (stored === undefined) throw new HeadpondError("not-found", `there is no job ${id}: see headpond jobs ls`);
-    return readJobDocument(id, stored.document);
+    return readJobDocument(id, parseStored(stored.document));
   }
 
   #begin(id: JobId, document: JobDocument, files: readonly FileDescriptor[], trustComplete: boolean): void {
@@ -513,17 +513,17 @@ export class Jobs extends LoadQueries {
     }
   }
 
-  #resume(stored: StoredJob): void {
+  #resume(stored: ParsedJob): void {
     const { clock, logger, proposer, runLimits = {} } = this.#deps;
     try {
-      const seed = readJobSeed(stored.document);
+      const seed = readJobSeed(stored.value);
       if (seed !== undefined) {
         this.#planAndBegin(stored.id, seed).catch((error: unknown) => {
           logger.warn("could not plan a requested load", { jobId: stored.id, error });
         });
         return;
       }
-      const document = readJobDocument(stored.id, stored.document);
+      const document = readJobDocument(stored.id, stored.value);
       if (document.state !== "running" && document.state !== "planning") {
         this.#history().add(stored.id, document);
         this.#history().measureLater(document);

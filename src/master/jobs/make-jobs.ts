@@ -7,7 +7,6 @@ import { type LeaderParts } from "../leader/make-leadership.ts";
 import { committedFiles } from "../models/committed-files.ts";
 import { FileReader, type FileReaderDependencies } from "../models/file-reader.ts";
 import { type ModelParts } from "../models/make-models.ts";
-import { storedJobs } from "../state/job-document.ts";
 import { type BaseParts } from "../state/make-state.ts";
 import { locationOfMount, originBudget } from "../state/mount-options.ts";
 import { type WorkerParts } from "../workers/make-workers.ts";
@@ -43,7 +42,7 @@ export function makeJobs(parts: Parts): Jobs {
     commits: new CommitFiles(parts),
     waitsFor: (path) => egress.budgets.waitsFor(path),
     rootsOf: (descriptors) => models.rootsOf(descriptors),
-    stored: () => storedJobs(namespace),
+    stored: () => parts.storedJobs.loads(),
     prices: () => loadPrices(leadership, egress),
     storeOf: (path) => leadership.mountOf(path)?.uri,
     originBudgetOf: (path) => originBudget(leadership.mountOf(path)?.options ?? {}).bytesPerSecond,

@@ -138,15 +138,13 @@ export class DeletedCopies {
     state.restUntilMs = clock.monotonicMs() + restAfter(clock.monotonicMs() - beganMs, "mostly-io");
   }
 
-  /** The directories of the files that this worker, or any, caches. */
-  directories(worker?: WorkerId): Set<Path> {
+  /** The directories of the files that this worker, or any, caches, once for each file. */
+  *directories(worker?: WorkerId): Generator<Path> {
     const ids = worker === undefined ? this.#cached() : this.#deps.blockMap.heldBy(worker).map(({ id }) => id);
-    const directories = new Set<Path>();
     for (const id of ids) {
       const path = (this.#paths.get(id) ?? this.#deps.namespace.current(id))?.path;
-      if (path !== undefined) directories.add(directoryOf(path));
+      if (path !== undefined) yield directoryOf(path);
     }
-    return directories;
   }
 
   *#cached(): Generator<FileVersionId> {

@@ -25,6 +25,7 @@ import { type Protection, setsPin } from "./protection.ts";
 const sweepEveryMs = 1000;
 /** The work of one time slice, and of one step of the sweep, counted in copies. */
 const sliceCost = 5000;
+const sliceMs = 20;
 /** Finding a version's reasons takes as long as comparing this many copies. */
 const versionCost = 25;
 const pageRows = 200;
@@ -224,9 +225,15 @@ export class PinReconciler {
   #reconcileSlice(checks: Iterator<Check>, { isSweep }: { readonly isSweep: boolean }): boolean {
     const { protection } = this.#deps;
     const orders: Record<"pin" | "unpin", ByWorker> = { pin: new Map(), unpin: new Map() };
-    let cost = 0;
-    for (; cost < sliceCost; cost += versionCost) {
+    const endMs = this.#deps.clock.monotonicMs() + sliceMs;
+    let isDone = false;
+    for (
+      let cost = 0;
+      cost < sliceCost && (cost === 0 || this.#deps.clock.monotonicMs() < endMs);
+      cost += versionCost
+    ) {
       const next = checks.next();
+      isDone = next.done === true;
       if (next.done === true) break;
       const { version, workers = this.#holdersOf(version) } = next.value;
       let reasonOn: ReturnType<Protection["reasonFor"]> | undefined;
@@ -242,7 +249,7 @@ export class PinReconciler {
     }
     this.#send("pin", orders.pin);
     this.#send("unpin", orders.unpin);
-    return cost < sliceCost;
+    return isDone;
   }
 
   #send(order: keyof PinReconciler["orderCounts"], copies: ByWorker, isRequested = false): void {

@@ -64,7 +64,12 @@ export class AliasStore {
 
   /** The aliases that lead to this directory. */
   leadingTo(path: Path): Alias[] {
-    return this.near(path).filter(({ target }) => target.path === path);
+    return this.above(path).filter(({ target }) => target.path === path);
+  }
+
+  /** Those that may lead to the path, or to a directory that contains it. */
+  above(path: Path): Alias[] {
+    return this.names.index.above(path).flatMap((state) => aliasOf(state) ?? []);
   }
 
   /** Those that may concern the path or anything below it, also of other models. */

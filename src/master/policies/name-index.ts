@@ -55,6 +55,11 @@ export class NameIndex<State extends NameState> {
     return inOrder(new Set([...this.#byModel.near(path), ...this.#byForeign.near(path)]));
   }
 
+  /** Those that may point at the path or above it. */
+  above(path: Path): State[] {
+    return inOrder(new Set([...this.#byModel.above(path), ...this.#byForeign.above(path)]));
+  }
+
   touches(path: Path): boolean {
     return this.#byModel.touches(path) || this.#byForeign.touches(path);
   }

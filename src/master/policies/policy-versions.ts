@@ -103,7 +103,7 @@ export type PolicyVersionsDependencies = {
   readonly mirror: Pick<HomeMirror, "model" | "modelsNear">;
   readonly trees: RevisionTrees;
   readonly versions: VersionStore;
-  readonly aliases: Pick<AliasStore, "get" | "of" | "near" | "names">;
+  readonly aliases: Pick<AliasStore, "get" | "of" | "near" | "above" | "names">;
   readonly earlier: EarlierCommits;
   readonly known: Pick<KnownWorkers, "missing">;
   readonly registry: Pick<WorkerRegistry, "all">;
@@ -149,7 +149,7 @@ export class PolicyVersions {
    */
   async directoryOf(path: Path, rules: Rules, alsoBelow: readonly Path[] = []): Promise<Path> {
     const { finder, directories, aliases } = this.#deps;
-    const targets = aliases.near(path).flatMap(({ target, next }) => [target.path, next?.path ?? []].flat());
+    const targets = aliases.above(path).flatMap(({ target, next }) => [target.path, next?.path ?? []].flat());
     const [base] = [rules.bases.outermost(path) ?? [], targets, alsoBelow]
       .flat()
       .filter((each) => isWithin(path, each))

@@ -13,7 +13,7 @@ import type { CopyTask, DemandList, PolicyDemands } from "../replication/demand.
 import type { Decision } from "../rollout/decisions.ts";
 import type { Version } from "../rollout/versions.ts";
 import type { EventLog } from "../state/events.ts";
-import { loopLimits, never, restAfter } from "../state/loop.ts";
+import { loopLimits, never } from "../state/loop.ts";
 import type { Term } from "../state/term.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { BlockMap } from "../workers/block-map.ts";
@@ -23,6 +23,7 @@ import type { HomeMirror } from "./home-mirror.ts";
 import { ModelEvaluator, type ModelEvaluatorDependencies, type Turn } from "./model-evaluator.ts";
 import { foreignPaths } from "./name-index.ts";
 import type { PolicyVersions } from "./policy-versions.ts";
+import { PolledRoots } from "./polled-roots.ts";
 import type { RestoreHold } from "./restore-hold.ts";
 
 /** An event that concerns more directories than this counts as wide. */
@@ -32,7 +33,7 @@ const sliceMs = 5;
 const passMs = 1000;
 
 export type RolloutControllerDependencies = ModelEvaluatorDependencies & {
-  readonly namespace: Pick<Namespace, "featureLevel">;
+  readonly namespace: Pick<Namespace, "featureLevel" | "mountChanges">;
   readonly events: Pick<EventLog, "changes" | "onPlacement">;
   readonly lines: Pick<PolicyVersions, "directoryOf" | "partsOf">;
   readonly restore: RestoreHold;
@@ -47,10 +48,6 @@ export type RolloutControllerDependencies = ModelEvaluatorDependencies & {
 
 class TermState {
   wake: () => void = () => {};
-  /** The directories to poll. They may include some that are no longer needed until `rootsMs`, a monotonic time. */
-  roots: Set<Path> | undefined;
-  rootsMs = never;
-  rootsRestMs = 0;
   /** The log index up to which changed paths are queued. Undefined before the first pass. */
   seenIndex: number | undefined;
   /** The log index at the start of the term. */
@@ -73,6 +70,7 @@ export class RolloutController implements PolicyDemands {
   readonly #evaluator: ModelEvaluator;
   readonly #state: () => TermState;
   readonly #queue: () => EvaluationQueue;
+  readonly #roots: PolledRoots;
   #onEvaluated: () => void = () => {};
   /** Since this master started. */
   readonly evaluationCounts = Object.fromEntries(lanes.map((lane) => [lane, 0])) as Record<Lane, number>;
@@ -80,6 +78,7 @@ export class RolloutController implements PolicyDemands {
   constructor(dependencies: RolloutControllerDependencies) {
     const { terms, clock, held, events, publishing, blockMap, policies, aliases, mirror, reports } = dependencies;
     this.#deps = dependencies;
+    this.#roots = new PolledRoots(dependencies);
     this.#evaluator = new ModelEvaluator(dependencies);
     this.#state = terms.local(() => new TermState());
     this.#queue = terms.local(() => new EvaluationQueue(clock, () => !held.isKnown));
@@ -95,9 +94,6 @@ export class RolloutController implements PolicyDemands {
       if (after.complete) dependencies.retention.onCached(id);
     });
     policies.onChange((...rules) => {
-      const state = this.#state();
-      state.rootsMs = Math.min(state.rootsMs, clock.monotonicMs() + state.rootsRestMs);
-      if (rules[1] !== undefined) for (const root of dependencies.decider.rootsOf([rules[1]])) state.roots?.add(root);
       for (const { base } of rules.flatMap((rule) => rule?.patterns ?? [])) this.#noteOutdating(base);
     });
     aliases.names.onChange((...states) => {
@@ -115,12 +111,14 @@ export class RolloutController implements PolicyDemands {
   }
 
   get roots(): ReadonlySet<Path> {
-    const { policies, decider, clock } = this.#deps;
-    const [{ rules }, state, beganMs] = [policies, this.#state(), clock.monotonicMs()];
-    if (state.roots !== undefined && beganMs < state.rootsMs) return state.roots;
-    state.roots = new Set(decider.rootsOf([...rules.values()]));
-    [state.rootsMs, state.rootsRestMs] = [never, restAfter(clock.monotonicMs() - beganMs, "sweep")];
-    return state.roots;
+    return this.#roots.current;
+  }
+
+  /** Keeps a standby's indexes up to date. Building them would block a new leader for so long that it is deposed. */
+  prepare(): void {
+    this.#deps.aliases.names.refresh();
+    this.#deps.mirror.refresh();
+    this.#roots.refresh();
   }
 
   /** Version counts since this master started. */
@@ -259,8 +257,6 @@ export class RolloutController implements PolicyDemands {
     const changes = matters(rootPath) ? events.changes.since(state.seenIndex ?? state.firstIndex) : [];
     state.seenIndex = index;
     if (changes === undefined) state.isAllDue = true;
-    // A policy for all mounts has each of them polled.
-    if (changes?.some(({ kind }) => kind === "tree") !== false) state.roots = undefined;
     const paths = new Set(
       changes?.flatMap(({ path }) => (matters(path) ? (reports.models.outermost(path) ?? path) : [])),
     );

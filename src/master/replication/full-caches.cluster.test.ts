@@ -6,7 +6,6 @@ import { setTimeout as sleep } from "node:timers/promises";
 import type { WorkerId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
 import { clusterWithClient } from "../../testing/fixtures/published.ts";
-import { storedJobs } from "../state/job-document.ts";
 import { knownWorkersLimits, readWorkers } from "../workers/known-workers.ts";
 
 const pathOf = (name: string): string => `/models/acme/${name}`;
@@ -50,7 +49,7 @@ async function start(context: TestContext, letters: readonly string[], healAfter
 test("a drain fills the free space of its receivers once, and names the rest, also under new leaders", async (context) => {
   const { cluster, client, cached, drain, copyCount } = await start(context, ["abc", "de", "fg", "hij"]);
   await cluster.until("a new leader would know the workers", () =>
-    [...storedJobs(cluster.master.namespace)].some(({ document }) => readWorkers(document)?.length === 4),
+    [...cluster.master.namespace.documents.jobs(1000)].some(({ document }) => readWorkers(document)?.length === 4),
   );
   await client.drain("w1");
   await cluster.until("a copy has begun", async () => (await copyCount()) > 0);

@@ -5,7 +5,6 @@ import { type LeaderParts } from "../leader/make-leadership.ts";
 import { WorkerOrders } from "../leader/worker-orders.ts";
 import { type ModelParts } from "../models/make-models.ts";
 import type { PinParts } from "../pins/make-pins.ts";
-import { storedJobs } from "../state/job-document.ts";
 import { type BaseParts } from "../state/make-state.ts";
 import { type WorkerParts } from "../workers/make-workers.ts";
 import type { PolicyDemands } from "./demand.ts";
@@ -30,10 +29,10 @@ type Parts = BaseParts &
   };
 
 export function makeReplication(parts: Parts) {
-  const { namespace, proposer, limits } = parts;
+  const { proposer, limits } = parts;
   const writeTargets = new WriteTargets(parts);
   const kept = new WorkerStorageReplicas(parts);
-  const requests = new DrainRequests({ stored: () => storedJobs(namespace), proposer });
+  const requests = new DrainRequests({ stored: () => parts.storedJobs.others(), proposer });
   const drains = new Drains({ ...parts, requests });
   const manager = new ReplicationManager({ ...parts, copiers: writeTargets, kept, drains, limits: limits.replication });
   return { writeTargets, kept, manager };

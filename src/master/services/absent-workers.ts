@@ -54,7 +54,7 @@ export class AbsentWorkers {
     const { id } = worker;
     const earlier = this.#state().unsaved.get(id) ?? this.#stored.get(id);
     const directories = isServing(worker.state)
-      ? [...deleted.directories(id), ...(earlier?.directories ?? [])]
+      ? [...new Set(deleted.directories(id)), ...(earlier?.directories ?? [])]
       : undefined;
     if (directories?.length === 0 || (directories === undefined && earlier !== undefined)) return;
     const record = { worker: id, ...(directories && { directories: fitted(directories) }), timeMs: this.#stored.nowMs };

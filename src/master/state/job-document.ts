@@ -11,18 +11,8 @@ import type { InodeId, JobId } from "../../base/ids.ts";
 import { JobFailure, JobState, JobWorkerProgress, LoadPlan, WireTraffic } from "../../base/jobs.ts";
 import { FileSelection } from "../../base/models/selection-schema.ts";
 import { Count, FileVersionIdSchema, PathSchema, TimeMs, Type } from "../../base/schema.ts";
-import type { Namespace } from "../../namespace/namespace.ts";
 
 export type StoredJob = { readonly id: JobId; readonly document: string; readonly progress: string | undefined };
-
-const storedJobsMax = 50_000;
-
-/** All job documents: loads, and the other kinds that share their table. */
-export function storedJobs(namespace: Namespace): StoredJob[] {
-  return namespace.documents
-    .jobs(storedJobsMax)
-    .map(({ jobId, document, progress }) => ({ id: jobId, document, progress }));
-}
 
 /** A journal command is limited to 1 MiB. */
 export const jobDocumentBytesMax = 1_000_000;
@@ -122,15 +112,13 @@ const markCheck = Compile(JobMark);
 const seedCheck = Compile(JobSeed);
 
 /** Whether a job document is a load, readable or not. */
-export function isLoad(text: string): boolean {
-  const value = parseStored(text);
+export function isLoad(value: unknown): boolean {
   if (typeof value !== "object" || value === null || !("kind" in value)) return true;
   return value.kind !== "drain" && value.kind !== "workers";
 }
 
 /** Undefined if the job already has a plan. */
-export function readJobSeed(text: string): JobSeed | undefined {
-  const value = parseStored(text);
+export function readJobSeed(value: unknown): JobSeed | undefined {
   return seedCheck.Check(value) && !Object.hasOwn(value, "plan") ? value : undefined;
 }
 
@@ -156,8 +144,7 @@ export function writeJobDocument(document: JobDocument): string {
 }
 
 /** Throws `corrupt` if this release cannot read it. */
-export function readJobDocument(id: JobId, text: string): JobDocument {
-  const value = parseStored(text);
+export function readJobDocument(id: JobId, value: unknown): JobDocument {
   if (!documentCheck.Check(value)) throw new HeadpondError("corrupt", `job ${id} cannot be read by this version`);
   return value;
 }

@@ -15,6 +15,7 @@ import { Proposer } from "./proposer.ts";
 import { ReadLeases } from "./read-leases.ts";
 import { SharingRule } from "./sharing-rule.ts";
 import { StoreLinks } from "./store-links.ts";
+import { StoredJobs } from "./stored-jobs.ts";
 import { Terms } from "./term.ts";
 import { TimeSlices } from "./time-slices.ts";
 import { UnderStores } from "./under-stores.ts";
@@ -81,6 +82,7 @@ export function makeState(context: MasterContext) {
     proposer,
     readLeases,
     slices,
+    storedJobs: new StoredJobs({ namespace, slices }),
     stores,
     notices,
     sharing,

@@ -20,6 +20,7 @@ const pollsAtOnce = 8;
 const pollsPerPass = 64;
 /** A page of a recursive listing costs as much as the polls of several roots, so it must stand for this many. */
 const rootsPerPage = 16;
+const joinsAtOnce = 250;
 const bulkRootsMin = 4 * rootsPerPage;
 /** After a recursive listing that was too long, the mount goes without one for this many intervals. */
 const bulkPauseIntervals = 12;
@@ -79,6 +80,8 @@ class StorePolling {
   readonly #roots = new Map<Path, Root>();
   readonly #groups = new Map<string, Group>();
   readonly #slots = new Slots({ name: "polls", limit: pollsAtOnce, reserve: { perStore: 1 } });
+  /** The paths that are not in `#roots` yet: those from before this term, and later ones. */
+  readonly #joining = [new Set<Path>(), new Set<Path>()] as const;
   #mountChanges: number | undefined;
   #indexedCount: number | undefined;
   /** The sets that `#roots` was made from, with their sizes at that time. */
@@ -91,6 +94,7 @@ class StorePolling {
 
   dueInMs(): number {
     this.#update();
+    if (this.#joining.some(({ size }) => size > 0)) return 0;
     let dueMs = never;
     for (const root of this.#roots.values()) dueMs = Math.min(dueMs, dueMsOf(root));
     return dueMs - this.#deps.clock.monotonicMs();
@@ -99,9 +103,11 @@ class StorePolling {
   pass(): void {
     this.#update();
     const nowMs = this.#deps.clock.monotonicMs();
+    // Only whole groups show whether a recursive listing is worthwhile.
+    const isWhole = this.#joining[0].size === 0;
     for (const group of this.#groups.values()) {
       const due = [...group.roots]
-        .filter((root) => dueMsOf(root) <= nowMs)
+        .filter((root) => dueMsOf(root) <= nowMs && (isWhole || root.isUrgent))
         .sort((a, b) => Number(b.isUrgent) - Number(a.isUrgent) || a.dueMs - b.dueMs);
       const isMany = group.roots.size >= bulkRootsMin && group.maxAgeMs > 0;
       if (isMany && nowMs >= group.bulkMs && due.some(({ isUrgent }) => !isUrgent)) void this.#listAll(group);
@@ -132,9 +138,22 @@ class StorePolling {
     }
     const isUrgent = this.#mountChanges !== undefined;
     [this.#mountChanges, this.#indexedCount] = [namespace.mountChanges, indexed];
-    const grown = sets.filter((set) => hasNewMounts || seen.get(set) !== set.size);
-    for (const path of grown.flatMap((set) => [...set].slice(hasNewMounts ? 0 : seen.get(set)))) {
-      if (this.#roots.has(path)) continue;
+    for (const set of sets.filter((each) => hasNewMounts || seen.get(each) !== each.size)) {
+      for (const path of [...set].slice(hasNewMounts ? 0 : seen.get(set)))
+        if (!this.#roots.has(path) && !this.#joining[0].has(path)) this.#joining[isUrgent ? 1 : 0].add(path);
+    }
+    this.#join(this.#joining[1], sets, true);
+    this.#join(this.#joining[0], sets, false);
+  }
+
+  /** Takes only some, because a new leader has thousands. */
+  #join(paths: Set<Path>, sets: readonly ReadonlySet<Path>[], isUrgent: boolean): void {
+    const { files } = this.#deps;
+    let left = joinsAtOnce;
+    for (const path of paths) {
+      if (left-- === 0) return;
+      paths.delete(path);
+      if (!sets.some((set) => set.has(path))) continue;
       const store = files.mountsOf(path);
       const group = getOrCreate(this.#groups, store, () => {
         const maxAgeMs = files.maxAgeMs(path);

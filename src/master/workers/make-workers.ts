@@ -1,6 +1,5 @@
 /** Builds the worker registry and the block map. Standbys maintain them too, so a new leader starts with both. */
 
-import { storedJobs } from "../state/job-document.ts";
 import { type BaseParts } from "../state/make-state.ts";
 import { BlockMap } from "./block-map.ts";
 import { KnownWorkers } from "./known-workers.ts";
@@ -17,7 +16,7 @@ export function makeWorkers(parts: BaseParts & { readonly leads: () => boolean }
   const registry = new WorkerRegistry({ blockMap, clock, logger, limits: { ...lossTimeoutMs, ...limits.workers } });
   const lists = new MasterLists({ journal, id, leads, rpc: () => lifecycle.addresses().rpc });
   const known = new KnownWorkers({
-    stored: () => storedJobs(namespace),
+    stored: () => parts.storedJobs.others(),
     proposer,
     registry,
     clock,
