@@ -51,14 +51,14 @@ export class Aliases {
   }
 
   /**
-   * All aliases without their history, and the versions that were rolled back. With `path`, only its aliases.
+   * All aliases without their history, and the versions that were rolled back. `only` narrows that.
    * @internal
    */
   withRejected(
     options: CallOptions,
-    path?: string,
+    only: { readonly path?: string; readonly onlyRejected?: boolean } = {},
   ): Promise<{ readonly aliases: readonly Alias[]; readonly rejected?: readonly ModelVersion[] }> {
-    return this.#masters.call(methods.aliases, { historyMax: 0, ...defined({ path }) }, { ...options, readOnly: true });
+    return this.#masters.call(methods.aliases, { historyMax: 0, ...only }, { ...options, readOnly: true });
   }
 
   /** Points the alias `path` to `target`, a model directory or another alias, on all gateways. */

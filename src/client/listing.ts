@@ -2,6 +2,7 @@
 
 import { toHeadpondError } from "../base/errors.ts";
 import type { FileStatus } from "../base/file.ts";
+import type { Path } from "../base/path.ts";
 import { type MasterMethods, masterService } from "../rpc/master-service.ts";
 import type { RequestOf } from "../rpc/method.ts";
 import type { MasterCalls } from "./master-calls.ts";
@@ -15,7 +16,10 @@ const failuresMax = 10;
 export async function* listRows(
   masters: MasterCalls,
   request: Request,
-  options: ReadOptions & { readonly onUnindexed?: ((path: string) => void) | undefined },
+  options: ReadOptions & {
+    readonly onUnindexed?: ((path: string) => void) | undefined;
+    readonly onStale?: ((directories: readonly Path[]) => void) | undefined;
+  },
 ): AsyncGenerator<FileStatus, void, undefined> {
   let { afterName, limit } = request;
   let failures = 0;
@@ -26,6 +30,7 @@ export async function* listRows(
     try {
       for await (const page of masters.openStream(masterService.methods.list, rest, options)) {
         if (page.unindexed !== undefined) options.onUnindexed?.(page.unindexed);
+        if (page.stale !== undefined) options.onStale?.(page.stale);
         for (const row of reportReadInfo(page, options).entries) {
           yield row;
           failures = 0;

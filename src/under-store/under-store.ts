@@ -53,7 +53,7 @@ export type ListPage = {
 /** All entries of one directory, in the order of `list`. Unlike those of `list`, their names may be invalid. */
 export type ListedDirectory = { readonly key: string; readonly entries: readonly ListEntry[] };
 
-/** Requests the next page of a recursive listing. Undefined if the store does not sort its keys. */
+/** Requests the next page of a recursive listing. Undefined if this store turns out to have none. */
 export type NextTreePage = (
   signal: AbortSignal | undefined,
 ) => Promise<{ readonly directories: readonly ListedDirectory[]; readonly isLast: boolean } | undefined>;
@@ -264,8 +264,8 @@ export interface UnderStore {
    */
   list(directoryKey: string, options?: ListOptions): Promise<ListPage>;
 
-  /** For an object store: lists the directories with files at and below a key, many with each request. */
-  listTree?(directoryKey: string): NextTreePage;
+  /** Lists directories at and below a key, many with each request. It may leave some out. The caller aborts `done`. */
+  listTree?(directoryKey: string, done?: AbortSignal): NextTreePage;
 
   /** Undefined if the key does not exist. */
   head(key: string, options?: HeadOptions): Promise<ListEntry | undefined>;

@@ -19,7 +19,7 @@ export type ReadyModel = {
 
 /**
  * The leader's tag for all aliases and Hub refs. With `models`, only their aliases have changed since the tag `since`. The
- * root among them asks for a comparison of all as well.
+ * root among them means that the rejected versions have changed.
  */
 export type AliasNews = {
   readonly tag: string;
@@ -44,6 +44,7 @@ export type ModelCatalogue = {
   aliases(onRejected: (versions: readonly ModelVersion[]) => Promise<void>): Promise<readonly NamedVersion[]>;
   /** The aliases of one model. */
   aliasesOf?(model: Path): Promise<readonly NamedVersion[]>;
+  rejected?(): Promise<readonly ModelVersion[]>;
   /** The commit of `main` in the Hub repository whose snapshot is at `path`, if known. */
   main(path: Path): Promise<string | undefined>;
   /** That repository's other branches and tags that clients have requested, with their commits. */

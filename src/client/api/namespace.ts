@@ -5,6 +5,7 @@ import { etagMismatch } from "../../base/content-metadata.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Attributes, FileKind, FileStatus, MountInfo, TtlAction } from "../../base/file.ts";
+import type { Path } from "../../base/path.ts";
 import { parsePath } from "../../base/path.ts";
 import type { ArchiveStatus } from "../../base/status/archives.ts";
 import type { RemainingCopy } from "../../base/status/remaining-copies.ts";
@@ -59,6 +60,11 @@ export type ListOptions = ReadOptions & {
    * path of each. The root of a recursive listing is always read.
    */
   readonly onUnindexed?: ((path: string) => void) | undefined;
+  /**
+   * For a recursive listing: gets the directories that the masters would have to list again in their stores.
+   * @internal
+   */
+  readonly onStale?: ((directories: readonly Path[]) => void) | undefined;
 };
 /** Options of `create`. */
 export type CreateOptions = ChangeOptions & {
@@ -243,7 +249,7 @@ export abstract class NamespaceApi {
     const skipsUnindexed = options.onUnindexed && true;
     const request = {
       path,
-      ...defined({ recursive, afterName, limit, forVersion, skipsUnindexed }),
+      ...defined({ recursive, afterName, limit, forVersion, skipsUnindexed, namesStale: options.onStale && true }),
       ...readFields(options),
     };
     yield* listRows(this.#core.masters, request, options);

@@ -64,7 +64,9 @@ export function modelCatalogue(client: ModelsApi, worker: WorkerId): ModelCatalo
       await onRejected(rejected);
       return aliases.map(namedVersion);
     },
-    aliasesOf: async (model) => (await client.aliases.withRejected({ timeoutMs }, model)).aliases.map(namedVersion),
+    aliasesOf: async (model) =>
+      (await client.aliases.withRejected({ timeoutMs }, { path: model })).aliases.map(namedVersion),
+    rejected: async () => (await client.aliases.withRejected({ timeoutMs }, { onlyRejected: true })).rejected ?? [],
     refs: async (path) => {
       const directory = refsOf(path);
       const refs = new Map<string, string>();

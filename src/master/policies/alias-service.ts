@@ -57,7 +57,9 @@ export class AliasService {
     const path = request.path === undefined ? rootPath : parsePath(request.path);
     const isMeant = (alias: Path): boolean => isWithin(alias, path) || splitAlias(alias).series === path;
     // Workers of 0.8.2 refuse an alias called main.
-    const found = aliases.near(path).filter((alias) => isMeant(alias.path) && splitAlias(alias.path).name !== mainName);
+    const found = (request.onlyRejected === true ? [] : aliases.near(path)).filter(
+      (alias) => isMeant(alias.path) && splitAlias(alias.path).name !== mainName,
+    );
     const { historyMax = Number.POSITIVE_INFINITY } = request;
     const rejected = request.path === undefined ? aliases.rejected() : [];
     return {

@@ -33,6 +33,8 @@ export class AliasStore {
   readonly names: NameStore;
   readonly #home: Pick<HomeMirror, "covers">;
   #tag = 0n;
+  /** By name. */
+  readonly #rejecting = new Map<Path, ModelVersion[]>();
   /** The latest changes, oldest first, each with the tag before it. */
   readonly #changes: { readonly tag: string; readonly paths: readonly Path[] }[] = [];
 
@@ -42,6 +44,8 @@ export class AliasStore {
     this.names.onChange((before, after) => {
       const difference = digestOf(before) ^ digestOf(after);
       if (difference === 0n) return;
+      if (before !== undefined) this.#rejecting.delete(pathOf(before));
+      if (after !== undefined && after.rejected.length > 0) this.#rejecting.set(pathOf(after), rejectionsOf(after));
       const [was, is] = [before, after].map((state) => JSON.stringify(state ? rejectionsOf(state) : []));
       const paths = [(after ?? before)?.series ?? rootPath, ...(was === is ? [] : [rootPath])];
       if (this.#changes.push({ tag: this.#tag.toString(16), paths }) > changesMax) this.#changes.shift();
@@ -96,7 +100,8 @@ export class AliasStore {
    * place has its commit.
    */
   rejected(): ModelVersion[] {
-    return this.names.all().flatMap(rejectionsOf);
+    this.names.refresh();
+    return [...this.#rejecting.keys()].sort().flatMap((path) => this.#rejecting.get(path) ?? []);
   }
 
   isRejected(series: Path, version: ModelVersion): boolean {

@@ -76,7 +76,9 @@ export class NamespaceReads {
       else if (!(await omits(path))) await this.#syncDirectory(path, context.signal);
     }
     if (request.recursive === true || unindexed.size > 0) {
-      yield* this.#listTree(path, left, context.signal);
+      if (request.namesStale === true) yield { entries: [], stale: this.#stale([status]) };
+      for await (const page of this.#listTree(path, left, context.signal))
+        yield request.namesStale === true ? { ...page, stale: this.#stale(page.entries) } : page;
       for (const directory of unindexed) yield { entries: [], unindexed: directory };
       return;
     }
@@ -143,6 +145,14 @@ export class NamespaceReads {
       if (left <= 0) return;
       signal.throwIfAborted();
     }
+  }
+
+  #stale(rows: readonly FileStatus[]): Path[] {
+    const leadership = this.#leadership;
+    return rows.flatMap((row) => {
+      const mount = row.kind === "directory" ? leadership.mountOfStatus(row) : undefined;
+      return mount === undefined || leadership.sync.isListingFresh(row.path, mount) ? [] : row.path;
+    });
   }
 
   async #syncDirectory(path: Path, signal: AbortSignal): Promise<void> {

@@ -3,7 +3,7 @@
  * listed. It changes no name: a directory that differs stays as old as it was, for directory-sync.ts.
  */
 
-import { ignoring } from "../../base/errors.ts";
+import { HeadpondError, ignoring } from "../../base/errors.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import { keyOf } from "../../namespace/registry.ts";
 import { isValidName, type ListedDirectory } from "../../under-store/under-store.ts";
@@ -36,7 +36,9 @@ export class BulkListing {
   async confirm(path: Path, mount: SyncedMount, options: BulkOptions): Promise<boolean> {
     const { onChanged, signal } = options;
     const { view, storeOf, ask, proposer, clock } = this.#deps;
-    const nextPage = (await storeOf(mount)).listTree?.(keyOf(mount, path));
+    const done = new AbortController();
+    using _ = { [Symbol.dispose]: () => done.abort(new HeadpondError("cancelled", "the listing was closed")) };
+    const nextPage = (await storeOf(mount)).listTree?.(keyOf(mount, path), done.signal);
     const listingBeganVersion = view.version;
     for (let left = Math.min(options.pagesMax, pagesMax); nextPage !== undefined && left > 0; left--) {
       const page = await ask(mount, nextPage, signal);

@@ -54,8 +54,15 @@ export const namespaceReadMethods = {
       skipsUnindexed: Type.Optional(Type.Boolean()),
       /** Fail after waiting this long for a silent under store. A deadline would also end a stream that advances. */
       storeTimeoutMs: Type.Optional(Count),
+      /** Each page of a recursive listing names, in `stale`, its directories that are due for a sync. Since 0.13.0. */
+      namesStale: Type.Optional(Type.Boolean()),
     }),
-    Type.Object({ entries: Type.Array(FileStatus), ...readInfo, unindexed: Type.Optional(PathSchema) }),
+    Type.Object({
+      entries: Type.Array(FileStatus),
+      ...readInfo,
+      unindexed: Type.Optional(PathSchema),
+      stale: Type.Optional(Type.Array(PathSchema)),
+    }),
   ),
   mounts: unary("mounts", Type.Object(read), Type.Object({ mounts: Type.Array(MountInfo), ...readInfo })),
   /** Any master. Namespace changes from `fromIndex` (default: now). Throws `compacted` if they are gone. */

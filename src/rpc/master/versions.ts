@@ -26,6 +26,8 @@ export const versionMethods = {
       path: Type.Optional(PathText),
       /** Maximum history entries per alias, keeping the newest. Absent: all. */
       historyMax: Type.Optional(Count),
+      /** The reply may leave out the aliases. Since 0.13.0. */
+      onlyRejected: Type.Optional(Type.Boolean()),
     }),
     /** `rejected`, without `path`: the versions that were rolled back, with a commit if overwritten in place. Since 0.9.0. */
     Type.Object({ aliases: Type.Array(Alias), rejected: Type.Optional(Type.Array(ModelVersion)) }),

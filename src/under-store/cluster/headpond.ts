@@ -6,6 +6,7 @@
  * versions never mix. Remote modes, attributes and pins are not exposed.
  */
 
+import { addAbortListener } from "node:events";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { ClusterLink } from "../../base/cluster-chain.ts";
 import { shareLineage } from "../../base/cluster-lineage.ts";
@@ -42,6 +43,7 @@ import {
   type ListEntry,
   type ListOptions,
   type ListPage,
+  type NextTreePage,
   type ObjectInfo,
   pageLimit,
   type ReadOptions,
@@ -59,6 +61,7 @@ import type { RelaySites } from "./relay-sites.ts";
 import { RelayedReads } from "./relayed-reads.ts";
 import type { RemoteMasters } from "./remote.ts";
 import { RemoteBases } from "./remote-bases.ts";
+import { treePages } from "./tree-listing.ts";
 import { type ClusterPlace, formatClusterUri } from "./uri.ts";
 
 export type HeadpondUnderStoreDependencies = {
@@ -186,6 +189,23 @@ export class HeadpondUnderStore implements UnderStore {
         throw error;
       }
     });
+  }
+
+  listTree(directoryKey: string, done?: AbortSignal): NextTreePage {
+    const root = this.#pathOf(directoryKey);
+    const stop = new AbortController();
+    const signal = AbortSignal.any([stop.signal, ...(done ? [done] : [])]);
+    const nextPage = treePages({
+      root,
+      list: (onStale) => this.#client.list(root, { recursive: true, consistency: "local", onStale, signal }),
+      keyOf: (path) => relativePath(path, this.#root),
+      entryOf,
+    });
+    return (own) =>
+      this.#call("list", own, async (options) => {
+        using _ = addAbortListener(options.signal ?? signal, () => stop.abort(options.signal?.reason));
+        return await nextPage(undefined);
+      });
   }
 
   listCommit(directoryKey: string, commit: string, { signal }: CallOptions = {}): Promise<ObjectInfo[]> {

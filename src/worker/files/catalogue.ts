@@ -7,7 +7,7 @@ import { linkOfRef, snapshotOf } from "../../base/models/hub-layout.ts";
 import { repositoryOf } from "../../base/models/model-roots.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { Mutex } from "../../base/mutex.ts";
-import { isWithin, joinPath, type Path, relativePath } from "../../base/path.ts";
+import { isWithin, joinPath, type Path, relativePath, rootPath } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -73,6 +73,7 @@ export class Catalogue {
   #change: Change | undefined;
   /** Set until the comparison of all models that a wide change needs. */
   #isWide = false;
+  #hasNewRejections = false;
   /** The repositories into which an alias of another model led at the last comparison of all. */
   #sharedTargets: ReadonlySet<Path | undefined> = new Set();
   #aliasesTag: string | undefined;
@@ -103,7 +104,8 @@ export class Catalogue {
   noteAliases({ tag, since, models }: AliasNews): void {
     if (tag === this.#aliasesTag) return;
     if (models === undefined || since !== this.#aliasesTag) this.noteChange();
-    else for (const model of models) this.noteChange(joinPath(model, "file"));
+    else for (const model of models.filter((each) => each !== rootPath)) this.noteChange(joinPath(model, "file"));
+    this.#hasNewRejections ||= models?.includes(rootPath) === true;
     this.#aliasesTag = tag;
   }
 
@@ -181,6 +183,12 @@ export class Catalogue {
     if (this.#isClosed) return;
     const isFew = (changed?.size ?? 0) <= this.#changedMax;
     try {
+      if (this.#hasNewRejections) {
+        this.#hasNewRejections = false;
+        const rejected = await this.#deps.masters.rejected?.();
+        if (rejected === undefined) this.#isWide = true;
+        else await this.#listRejected(rejected);
+      }
       for (const repository of (isFew && changed) || []) await this.#followOne(repository);
     } catch (error) {
       this.#isWide = true;
@@ -225,14 +233,17 @@ export class Catalogue {
     const { masters, reconciler, hubRoot } = this.#deps;
     const { ready, byPath } = await this.#exportListed(await this.#list());
     const aliases = await this.#followRefs(byPath);
-    const lineOf = ({ path, commit }: ModelVersion): string =>
-      commit === undefined ? `${path}\n` : `${path} ${commit}\n`;
-    const named = await masters.aliases((rejected) => reconciler.listRejected(rejected.map(lineOf).join("")));
+    const named = await masters.aliases((rejected) => this.#listRejected(rejected));
     const repositoryAt = (path: Path) => repositoryOf(joinPath(path, "file"), hubRoot);
     const foreign = named.filter(({ name, path }) => repositoryAt(path) !== repositoryAt(splitAlias(name).series));
     this.#sharedTargets = new Set(foreign.map(({ path }) => repositoryAt(path)));
     await this.#followAliases(named, { ready, byPath, aliases });
     reconciler.note({ kind: "followed", ready, aliases });
+  }
+
+  #listRejected(versions: readonly ModelVersion[]): Promise<void> {
+    const lines = versions.map(({ path, commit }) => (commit === undefined ? `${path}\n` : `${path} ${commit}\n`));
+    return this.#deps.reconciler.listRejected(lines.join(""));
   }
 
   async #exportListed(models: readonly Listed[]): Promise<Exported> {

@@ -304,8 +304,11 @@ test("a worker with many models moves and removes one model's alias without aski
     worker.files?.noteAliases({ tag: "5", since: "4", models });
     await cluster.until("the other is gone too", () => targetOf("b@prod") === undefined);
     mock.resetCalls();
+    const rejected = t.mock.fn(async () => []);
+    Object.assign(catalogue, { rejected });
     worker.files?.noteAliases({ tag: "6", since: "5", models: [...models, "/" as Path] });
-    await cluster.until("it asks for the rejections", () => mock.callCount() > 0);
+    await cluster.until("it asks for the rejections", () => rejected.mock.callCount() > 0);
+    assert.equal(mock.callCount(), 0);
   });
 });
 

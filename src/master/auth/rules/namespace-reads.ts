@@ -35,7 +35,8 @@ export const namespaceReadRules: RulesOf<typeof namespaceReadMethods> = {
       const show = (page: ItemOf<MasterMethods["list"]>): typeof page => {
         const entries = page.entries.filter(({ path }) => requester.sees(path)).slice(0, left);
         left -= entries.length;
-        return { ...page, entries: entries.map((status) => shownStatus(status, requester)) };
+        const stale = page.stale && { stale: page.stale.filter((path) => requester.sees(path)) };
+        return { ...page, ...stale, entries: entries.map((status) => shownStatus(status, requester)) };
       };
       return { show, isFull: () => left === 0 };
     },
