@@ -66,7 +66,7 @@ export const manyTeams: Benchmark = {
   repeatsItself: true,
   options: {
     customers: { type: "string", usage: "--customers 10,1000,5000" },
-    "idle-seconds": { type: "string", usage: "--idle-seconds 60" },
+    "idle-seconds": { type: "string", usage: "--idle-seconds 300" },
     inspect: { type: "boolean", usage: "--inspect" },
     keep: { type: "boolean", usage: "--keep" },
   },
@@ -115,7 +115,7 @@ function planOf({ size, runs: givenRuns, options = {} }: BenchmarkContext): Plan
   // Timing a new customer adds one for each run.
   if (!sizes.every((count, i) => Number.isInteger(count) && count > (i === 0 ? 1 : (sizes[i - 1] as number) + runs)))
     throw new Error(`--customers needs numbers from 2 that rise by more than the ${runs} runs, not "${given}"`);
-  const idleSeconds = Number(options["idle-seconds"] ?? bySize(size, { full: 60, quick: 60, smoke: 1 }));
+  const idleSeconds = Number(options["idle-seconds"] ?? bySize(size, { full: 300, quick: 60, smoke: 1 }));
   if (!(idleSeconds > 0)) throw new Error(`--idle-seconds needs a positive number, not "${options["idle-seconds"]}"`);
   const [warmUps, pauseMsMax] = size === "smoke" ? [0, 0] : [3, 1000];
   return { sizes, runs, warmUps, idleMs: 1000 * idleSeconds, pauseMsMax };

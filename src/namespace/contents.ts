@@ -141,14 +141,13 @@ export class Contents {
   recorded({ digest, sizeBytes, ...id }: RecordedContent, directory: Inode): void {
     if (digest === undefined || !this.#areCounted || !isShareable(digest, sizeBytes)) return;
     const { rows, header } = this.#state;
-    // One marked row is enough, and thousands of customers may each have a row for this digest.
-    const key =
-      header.featureLevel >= customersLevel && contentKey({ digest, sizeBytes }, this.repositoryOf(directory));
-    const own = key ? rows.get(key) : undefined;
+    // Thousands of customers may each have a row for this digest. An unmarked row elsewhere is only forgotten too early.
+    const key = contentKey({ digest, sizeBytes }, this.repositoryOf(directory));
+    const own = header.featureLevel >= customersLevel ? rows.get(key) : undefined;
     const known = own && decodeId(own);
-    if (key && known?.inodeId === id.inodeId && known.contentVersion === id.contentVersion)
+    if (known === undefined) this.#noteOthers(digest, sizeBytes, id);
+    else if (known.inodeId === id.inodeId && known.contentVersion === id.contentVersion)
       rows.replace(key, own, encodeContent(id, true));
-    else this.#noteOthers(digest, sizeBytes, id);
   }
 
   /** Records that a revision which named this version is no longer retained. */

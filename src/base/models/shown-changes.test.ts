@@ -17,7 +17,10 @@ test("the changes turn a master's list into the worker's, and are empty if it is
   const sorted = (models: readonly ShownModel[]) => models.map((model) => JSON.stringify(model)).sort();
   let atMaster: ShownModel[] = [];
   for (let step = 0; step < 500; step++) {
-    const shown = Array.from({ length: random.between(0, 8) }, draw);
+    const shown = random.shuffle([
+      ...atMaster.filter(() => random.chance(0.7)),
+      ...Array.from({ length: random.between(0, 3) }, draw),
+    ]);
     atMaster = withShownChanges(atMaster, shownChanges(atMaster, shown));
     assert.deepEqual(sorted(atMaster), sorted(shown));
     assert.deepEqual(shownChanges(atMaster, shown), { gone: [], added: [] });

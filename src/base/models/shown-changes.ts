@@ -8,20 +8,15 @@ import { ShownModel } from "./model-status.ts";
 export const ShownChanges = Type.Object({ gone: Type.Array(Type.Integer()), added: Type.Array(ShownModel) });
 export type ShownChanges = Static<typeof ShownChanges>;
 
+/** An unchanged export should be the same object in both lists. */
 export function shownChanges(before: readonly ShownModel[], after: readonly ShownModel[]): ShownChanges {
-  const unmatched = Map.groupBy(after, ({ directory }) => directory);
-  const gone = before.flatMap((model, position) => {
-    const others = unmatched.get(model.directory) ?? [];
-    const at = others.findIndex((other) => fields.every((field) => other[field] === model[field]));
-    if (at >= 0) others.splice(at, 1);
-    return at >= 0 ? [] : position;
-  });
-  return { gone, added: [...unmatched.values()].flat() };
+  const added = new Set(after);
+  const gone: number[] = [];
+  for (const [position, model] of before.entries()) if (!added.delete(model)) gone.push(position);
+  return { gone, added: [...added] };
 }
 
 export function withShownChanges(before: readonly ShownModel[], { gone, added }: ShownChanges): ShownModel[] {
   const removed = new Set(gone);
   return [...before.filter((_, position) => !removed.has(position)), ...added];
 }
-
-const fields = Object.keys(ShownModel.properties) as (keyof ShownModel)[];

@@ -36,7 +36,7 @@ function start() {
   const terms = leadingTerms();
   const tracker = new SiteTracker({
     terms,
-    aliases: { names: { find: () => undefined } },
+    aliases: { names: { find: () => undefined, refresh: () => {}, onChange: () => {} } },
     sites: () => [site],
     clock: { monotonicMs: () => time.nowMs },
   });

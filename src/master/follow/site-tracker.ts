@@ -41,15 +41,19 @@ type TrackedSite = {
   versions: PathMap<readonly ReportedVersion[]>;
   /** The version of each name, according to `versions`. */
   readonly served: Map<Path, ModelVersion>;
+  /** The names of `served` that may differ from what home wants. */
+  readonly unconfirmed: Set<Path>;
   /** Whether the site had the whole desired state when it last asked. */
   hasState: boolean;
   /** The pages so far of each sender's next list of versions. */
-  readonly incoming: BoundedMap<string, { readonly tag: string; readonly rows: ReportedVersion[] }>;
+  readonly incoming: BoundedMap<string, { readonly tag: string; readonly rows: CleanRows }>;
   /** The senders of the latest reports, without repeats in a row. */
   senders: readonly string[];
   /** Monotonic time. */
   clonedUntilMs: number;
 };
+/** Undefined stands for a row that was dropped. */
+type CleanRows = readonly (ReportedVersion | undefined)[];
 type Report = RequestOf<MasterMethods["reportSite"]>;
 
 const sendersMax = 8;
@@ -60,7 +64,7 @@ export type SiteTrackerDependencies = {
   readonly terms: Terms;
   /** The sites that have joined and are not revoked. */
   readonly sites: () => readonly Site[];
-  readonly aliases: { readonly names: Pick<NameStore, "find"> };
+  readonly aliases: { readonly names: Pick<NameStore, "find" | "refresh" | "onChange"> };
   readonly clock: Pick<Clock, "monotonicMs">;
   /** Called with the paths of which a site has said something new. */
   readonly onModelChanged?: (path: Path) => void;
@@ -77,6 +81,11 @@ export class SiteTracker {
   constructor(dependencies: SiteTrackerDependencies) {
     this.#state = dependencies.terms.local(() => new TermState());
     this.#deps = dependencies;
+    dependencies.aliases.names.onChange((_, after) => {
+      const path = after && pathOf(after);
+      for (const { served, unconfirmed } of this.#state().tracked.values())
+        if (path && served.has(path)) unconfirmed.add(path);
+    });
   }
 
   /** A site's silence counts from now. */
@@ -93,7 +102,11 @@ export class SiteTracker {
     const { health, versionsTag } = report;
     const tracked = this.#of(site.name);
     this.#noteSender(tracked, report);
-    const versions = assemble(tracked, report);
+    const isShared = ({ path }: { readonly path: Path }): boolean => covers(site, path) && path === reportedPath(path);
+    // Page by page, because a whole list would block the leader.
+    const clean = (row: ReportedVersion) =>
+      isShared(row) ? { ...withCleanTexts(row), aliases: row.aliases.map(reportedText) } : undefined;
+    const versions = assemble(tracked, report, report.versions?.map(clean));
     // Without its versions, a report would vouch for outdated ones.
     const changes = report.changes?.since === tracked.versionsTag ? report.changes : undefined;
     if (versions === undefined && changes === undefined && versionsTag !== tracked.versionsTag)
@@ -101,7 +114,6 @@ export class SiteTracker {
     // The site then sends the whole list, which has a limit.
     if (tracked.versions.size > siteReportLimits.versionsMax && changes !== undefined) return "";
     const namesBefore = tracked.health?.names;
-    const isShared = ({ path }: { readonly path: Path }): boolean => covers(site, path) && path === reportedPath(path);
     const { egress, findings, waits, names, loading, deleted, ...counts } = health;
     const isValid = egress !== undefined && Object.values(egress).every(Number.isFinite);
     tracked.atMs = this.#deps.clock.monotonicMs();
@@ -119,9 +131,7 @@ export class SiteTracker {
       waits: waits.filter(isShared).map(withCleanTexts),
     };
     tracked.versionsTag = versionsTag;
-    const rows = (versions ?? changes?.versions ?? [])
-      .filter(isShared)
-      .map((row) => ({ ...withCleanTexts(row), aliases: row.aliases.map(reportedText) }));
+    const rows = (versions ?? changes?.versions.map(clean) ?? []).filter((row) => row !== undefined);
     const byPath = Map.groupBy(rows, ({ path }) => path);
     const gone =
       versions === undefined ? (changes?.gone ?? []) : [...tracked.versions.keys()].filter((path) => !byPath.has(path));
@@ -249,14 +259,17 @@ export class SiteTracker {
   }
 
   /** Whether a name at the site is not where home wants it. */
-  #lags(site: string, { health, served }: TrackedSite): boolean {
+  #lags(site: string, { health, served, unconfirmed }: TrackedSite): boolean {
     if (health?.names?.some(({ row }) => row.state !== "current") === true) return true;
-    return [...served].some(([path, version]) => {
-      const state = this.#deps.aliases.names.find(path);
+    this.#deps.aliases.names.refresh();
+    for (const path of unconfirmed) {
+      const [version, state] = [served.get(path), this.#deps.aliases.names.find(path)];
       const wanted = state && targetAt(state, site);
-      if (state === undefined || wanted === undefined || isSameVersion(version, wanted, state.series)) return false;
-      return !isSameVersion(this.reportOf(site, state).serving, wanted, state.series);
-    });
+      if (!version || !state || wanted === undefined || isSameVersion(version, wanted, state.series))
+        unconfirmed.delete(path);
+      else if (!isSameVersion(this.reportOf(site, state).serving, wanted, state.series)) return true;
+    }
+    return false;
   }
 
   /** The sites' waits that concern a path, for `why`. A silent site is a wait itself, and its old ones are left out. */
@@ -310,6 +323,7 @@ export class SiteTracker {
         versionsTag: "",
         versions: new PathMap(),
         served: new Map(),
+        unconfirmed: new Set(),
         hasState: false,
         incoming: new BoundedMap({ entriesMax: 2 }),
         senders: [],
@@ -322,8 +336,8 @@ export class SiteTracker {
 }
 
 /** The whole list of versions, once its last page has arrived. Pages may be repeated; after a gap they are dropped. */
-function assemble({ incoming }: TrackedSite, report: Report): readonly ReportedVersion[] | undefined {
-  const { versions, page, versionsTag: tag, sender = "" } = report;
+function assemble({ incoming }: TrackedSite, report: Report, versions: CleanRows | undefined): CleanRows | undefined {
+  const { page, versionsTag: tag, sender = "" } = report;
   if (versions === undefined || page === undefined) return versions;
   const known = incoming.get(sender);
   const before = known?.tag === tag ? known.rows : [];
@@ -337,17 +351,21 @@ function assemble({ incoming }: TrackedSite, report: Report): readonly ReportedV
 
 /** Returns whether the rows differ from those that the path had. */
 function replaceRows(
-  { versions, served }: TrackedSite,
+  { versions, served, unconfirmed }: TrackedSite,
   path: Path,
   rows: readonly ReportedVersion[] | undefined,
 ): boolean {
   const before = versions.get(path);
-  if (JSON.stringify(before) === JSON.stringify(rows)) return false;
+  if (before === undefined ? rows === undefined : JSON.stringify(before) === JSON.stringify(rows)) return false;
   const nameOf = (name: string): Path => pathOf({ series: modelOf(path), name });
   for (const name of before?.flatMap(({ aliases }) => aliases.map(nameOf)) ?? [])
     if (served.get(name)?.path === path) served.delete(name);
-  for (const { commit, contents, aliases } of rows ?? [])
-    for (const name of aliases) served.set(nameOf(name), { path, commit, ...defined({ contents }) });
+  for (const { commit, contents, aliases } of rows ?? []) {
+    for (const name of aliases.map(nameOf)) {
+      served.set(name, { path, commit, ...defined({ contents }) });
+      unconfirmed.add(name);
+    }
+  }
   versions.set(path, rows);
   return true;
 }

@@ -21,6 +21,7 @@ import { choose, chooseUpload, goesBack, type Operator, remove } from "../rollou
 import { isNewer } from "../rollout/holds.ts";
 import { latestOf, planOf } from "../rollout/plan.ts";
 import { pathOf } from "../rollout/state.ts";
+import type { TimeSlices } from "../state/time-slices.ts";
 import { type AliasStore, absent } from "./alias-store.ts";
 import type { HomeMirror } from "./home-mirror.ts";
 import type { Rollouts } from "./make-rollouts.ts";
@@ -43,6 +44,7 @@ export type AliasServiceDependencies = {
   readonly finder: Pick<ModelFinder, "holding">;
   readonly mirror: Pick<HomeMirror, "isOwnStore">;
   readonly files: Pick<TreeFiles, "follow">;
+  readonly slices: Pick<TimeSlices, "forEach">;
 };
 
 export class AliasService {
@@ -62,12 +64,17 @@ export class AliasService {
     );
     const { historyMax = Number.POSITIVE_INFINITY } = request;
     const rejected = request.path === undefined ? aliases.rejected() : [];
-    return {
-      aliases: found.map((alias) => ({
+    const shown: Reply<"aliases">["aliases"][number][] = [];
+    await this.#deps.slices.forEach(found, (alias) => {
+      const history = alias.history.toReversed().slice(0, historyMax).reverse();
+      shown.push({
         ...alias,
         ...defined({ servedCommit: this.#deps.rollouts.earlier.overwritten(alias.target) }),
-        history: alias.history.toReversed().slice(0, historyMax).reverse(),
-      })),
+        history,
+      });
+    });
+    return {
+      aliases: shown,
       ...(rejected.length > 0 && { rejected }),
     };
   }

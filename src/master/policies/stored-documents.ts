@@ -45,6 +45,7 @@ export class StoredDocuments<T extends object> {
   /** The keys whose entries in `#parsed` are known to be up to date, and the whole list if that is. */
   readonly #current = new Set<string>();
   #all: readonly T[] | undefined;
+  #followedCount: (() => number) | undefined;
   readonly #mutex = new Mutex();
   readonly #state: () => TermState;
 
@@ -65,7 +66,7 @@ export class StoredDocuments<T extends object> {
   get isFull(): boolean {
     const { nowMs } = this;
     if (this.#state().freeEntries <= 0 && Math.abs(nowMs - this.#state().countedMs) >= countAgainMs) {
-      this.#state().freeEntries = this.#limit - this.all().length;
+      this.#state().freeEntries = this.#limit - (this.#followedCount?.() ?? this.all().length);
       this.#state().countedMs = nowMs;
     }
     return this.#state().freeEntries <= 0;
@@ -125,7 +126,7 @@ export class StoredDocuments<T extends object> {
       else known.set(key, after);
       if (before !== after) onChange(before, after);
     };
-    return () => {
+    const refresh = (): void => {
       if (changed?.size === 0) return;
       const [documents, keys] = [this.#parts.documents(), changed];
       changed = new Set();
@@ -136,6 +137,11 @@ export class StoredDocuments<T extends object> {
       const all = new Map(documents.settings(this.#prefix, this.#countMax).map(({ key, value }) => [key, value]));
       for (const key of new Set([...known.keys(), ...all.keys()])) update(key, all.get(key));
     };
+    this.#followedCount = () => {
+      refresh();
+      return known.size;
+    };
+    return refresh;
   }
 
   /** `step` returns the new document, the same one for no change, or undefined to remove it. Durable on resolve. */

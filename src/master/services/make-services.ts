@@ -470,6 +470,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     leases: new LeaseService({ registry, access, clock, files, separator: parts.models.separator }),
     rollouts: rolloutService,
     aliases: new AliasService({
+      slices: parts.state.slices,
       finder: parts.models.finder,
       versionDirectories,
       aliases,

@@ -117,11 +117,23 @@ export class RecordedUses {
 
   /** Returns `known` if it says the same. */
   #updated(known: RecordedUse | undefined, name: string, used: readonly string[]): RecordedUse {
-    const all = [...new Set(used)].filter((path) => path.split("/").some(isOrderedName)).sort();
-    const paths = Buffer.byteLength(JSON.stringify(all)) > pathsBytesMax ? undefined : all;
+    const paths = recordedPaths(used);
     const isSame = known !== undefined && known.isAway !== true && known.paths?.join("\0") === paths?.join("\0");
     return isSame ? known : { name, ...(paths && { paths }), timeMs: this.#workers.nowMs };
   }
+}
+
+/** Undefined if they exceed the limit. */
+function recordedPaths(used: readonly string[]): string[] | undefined {
+  const paths = new Set<string>();
+  let bytes = 1;
+  for (const path of used) {
+    if (paths.has(path) || !path.split("/").some(isOrderedName)) continue;
+    paths.add(path);
+    bytes += Buffer.byteLength(JSON.stringify(path)) + 1;
+    if (bytes > pathsBytesMax) return undefined;
+  }
+  return [...paths].sort();
 }
 
 /** The paths that a site serves, keeps, loads or waits for. */

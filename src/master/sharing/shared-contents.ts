@@ -11,6 +11,7 @@ import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import { type FileVersionId, type MountId, parseFileVersionId } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
+import { reusedBytesMin } from "../../io/hash/version-manifest.ts";
 import type { Logger } from "../../io/logger.ts";
 import { timeoutSignal } from "../../io/timeout-signal.ts";
 import { type ShareContents, syncRowsMax } from "../../namespace/command.ts";
@@ -143,7 +144,10 @@ export class SharedContents {
     };
     const ownBytes = heldBytes(file.id);
     if (ownBytes === file.sizeBytes || sharing.keepsOwnIds(file)) return undefined;
-    const better = namespace.someContentsLike(file, repositoriesMax).filter(({ id }) => heldBytes(id) > ownBytes);
+    const alike = namespace.someContentsLike(file, repositoriesMax);
+    // A merge reads the rows of all repositories, which a small file is not worth.
+    if (alike.length >= repositoriesMax && file.sizeBytes < reusedBytesMin) return undefined;
+    const better = alike.filter(({ id }) => heldBytes(id) > ownBytes);
     const own = better.length > 1 ? namespace.repositoryOf(file) : undefined;
     // Among equals, the file's own repository needs no confirmation, and is likelier to be cached on the same workers.
     const rank = (other: KnownContent): number => (own !== undefined && isSame(own, other) ? 0 : 1);

@@ -39,7 +39,13 @@ export class Home extends SimulatedCluster {
     this.#tracker = new world.core.SiteTracker({
       terms: this.#terms,
       sites: () => sites,
-      aliases: { names: { find: (path) => this.journal.names.get(path.slice(series.length + 1)) } },
+      aliases: {
+        names: {
+          find: (path) => this.journal.names.get(path.slice(series.length + 1)),
+          refresh: () => {},
+          onChange: () => {},
+        },
+      },
       clock: { monotonicMs: () => world.nowMs },
     });
   }

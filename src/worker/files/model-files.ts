@@ -27,6 +27,7 @@ import type { CachedFile } from "../cache/cached-file.ts";
 import { isLeftover } from "../cache/leftovers.ts";
 import type { CacheExports } from "../cache/space.ts";
 import { Catalogue, type CatalogueLimits } from "./catalogue.ts";
+import type { Tree } from "./core/state.ts";
 import { FileLists } from "./file-lists.ts";
 import { cachedFiles, hasDisplacedFiles, namedFiles } from "./findings.ts";
 import type { LeaseQuotas } from "./lease-quotas.ts";
@@ -83,6 +84,7 @@ export class ModelFiles implements CacheExports {
   readonly #uses = new Map<string, { readonly tree: Lease["tree"]; readonly ends: readonly (() => void)[] }>();
   #catalogue: Catalogue | undefined;
   #shown: ShownModel[] | undefined;
+  readonly #shownRows = new WeakMap<Tree, Pick<Tree, "record" | "roots" | "use"> & { readonly rows: ShownModel[] }>();
   #onShown: () => void = () => {};
   #notifiedMs = -Infinity;
   #notifyTimer: Timer | undefined;
@@ -212,11 +214,24 @@ export class ModelFiles implements CacheExports {
   shown(): ShownModel[] {
     this.#shown ??= [...this.#reconciler.state.trees.values()]
       .filter(({ isListed }) => isListed)
-      .flatMap(({ record: { commit, subset }, directory, roots, use }) =>
-        roots.map((path) => ({ path, commit, directory, ...defined({ inUse: use, subset }) })),
-      )
+      .flatMap((tree) => this.#rowsOf(tree))
       .slice(-shownModelsMax);
     return this.#shown;
+  }
+
+  /** The same objects until the tree changes, so that a heartbeat has only the others. */
+  #rowsOf(tree: Tree): readonly ShownModel[] {
+    const { record, directory, roots, use } = tree;
+    const known = this.#shownRows.get(tree);
+    if (known?.record === record && known.roots === roots && known.use === use) return known.rows;
+    const rows = roots.map((path) => ({
+      path,
+      commit: record.commit,
+      directory,
+      ...defined({ inUse: use, subset: record.subset }),
+    }));
+    this.#shownRows.set(tree, { record, roots, use, rows });
+    return rows;
   }
 
   /** Verifications that take long or have failed. */

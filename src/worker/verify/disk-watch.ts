@@ -34,6 +34,8 @@ export const diskWatchLimits: DiskWatchLimits = {
 
 /** Files that are checked at once. */
 const batchFiles = 16;
+/** A packed file needs no system call, and counts as this much of a data file. */
+const packedFileCost = 0.125;
 
 export type DiskWatchDependencies = {
   readonly cache: Pick<BlockCache, "list" | "get" | "directories" | "limits">;
@@ -131,7 +133,10 @@ export class DiskWatch {
         const next = turn.next();
         if (next.done === true) this.#turn = undefined;
         else if (next.value.hasDataFile) batch.push(next.value);
-        else if (this.#deps.isExported(next.value.id)) this.#refreshIfAging(next.value);
+        else {
+          left -= packedFileCost;
+          if (this.#deps.isExported(next.value.id)) this.#refreshIfAging(next.value);
+        }
       }
       const wasSuspect = batch.map(({ isSuspect }) => isSuspect);
       await this.#inspect(batch);
