@@ -1,6 +1,7 @@
 /** Routes each RPC method of the master to its service, and marks the methods that need the leader (leader/fence.ts). */
 
 import { HeadpondError } from "../base/errors.ts";
+import type { ModelStatus } from "../base/models/model-status.ts";
 import { normalizeSelection } from "../base/models/selection.ts";
 import { type Path, parentPath, parsePath, rootPath } from "../base/path.ts";
 import type { RemainingCopy } from "../base/status/remaining-copies.ts";
@@ -59,6 +60,7 @@ import type { Sites } from "./sites/make-sites.ts";
 import type { EventLog } from "./state/events.ts";
 import type { ReadLeases } from "./state/read-leases.ts";
 import type { StoreLinks } from "./state/store-links.ts";
+import type { TimeSlices } from "./state/time-slices.ts";
 import type { LinkReview } from "./sync/link-review.ts";
 import type { RemovalCheck } from "./sync/removal-check.ts";
 import type { MasterLists } from "./workers/master-lists.ts";
@@ -90,6 +92,7 @@ export type Services = {
   readonly absent: Pick<AbsentWorkers, "forget">;
   readonly remaining: (path: Path, signal: AbortSignal) => Promise<RemainingCopy[]>;
   readonly aliases: AliasService;
+  readonly slices: Pick<TimeSlices, "forEach">;
   readonly rollouts: RolloutService;
   readonly pruning: Pruning;
   readonly policies: PolicyService;
@@ -279,7 +282,9 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
         selection: normalizeSelection(selection),
         mayRead: (model) => access.mayRead(context, model),
       });
-      return { ...page, models: services.policies.labelled(page.models) };
+      const labelled: ModelStatus[] = [];
+      await services.slices.forEach(page.models, (model) => void labelled.push(...services.policies.labelled([model])));
+      return { ...page, models: labelled };
     }),
 
     modelPaths: async ({ search }) => {

@@ -67,6 +67,7 @@ export class ModelFinder {
     const shapes = new Map<Path, Shape>();
     const found = new Map<Path, Model>();
     for (const path of paths) {
+      await this.#deps.slices.pauseIfDue();
       const models = await this.#ofUnitAbove(path, shapes);
       const model = models?.find((each) => each.isFragment !== true && isWithin(path, each.path));
       if (model !== undefined) found.set(model.path, model);

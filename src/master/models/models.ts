@@ -71,7 +71,7 @@ export type ModelsDependencies = {
   readonly cached: CachedModels;
   readonly blockMap: BlockMap;
   readonly registry: WorkerRegistry;
-  readonly slices: Pick<TimeSlices, "forEach">;
+  readonly slices: Pick<TimeSlices, "forEach" | "pauseIfDue">;
   /** Namespace path of the Hub's repositories. Default: `hubRootDefault`. */
   readonly hubRoot?: Path | undefined;
   readonly isSeries: IsSeries;
@@ -107,6 +107,7 @@ export class Models {
     let hasWeights = after !== undefined;
     let problem: HeadpondError | undefined;
     for await (const found of await this.#candidates(path, query)) {
+      await this.#deps.slices.pauseIfDue();
       if (!mayRead(found.path)) continue;
       const model = narrowed(this.#withSubsets(found, selectionsOf(found.path)), selection);
       if (model instanceof HeadpondError) {

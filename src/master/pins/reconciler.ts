@@ -25,7 +25,7 @@ import { type Protection, setsPin } from "./protection.ts";
 const sweepEveryMs = 1000;
 /** The work of one time slice, and of one step of the sweep, counted in copies. */
 const sliceCost = 5000;
-const sliceMs = 20;
+const sliceMs = 10;
 /** Finding a version's reasons takes as long as comparing this many copies. */
 const versionCost = 25;
 const pageRows = 200;

@@ -469,6 +469,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     models,
     leases: new LeaseService({ registry, access, clock, files, separator: parts.models.separator }),
     rollouts: rolloutService,
+    slices: parts.state.slices,
     aliases: new AliasService({
       slices: parts.state.slices,
       finder: parts.models.finder,

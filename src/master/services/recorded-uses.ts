@@ -128,7 +128,7 @@ function recordedPaths(used: readonly string[]): string[] | undefined {
   const paths = new Set<string>();
   let bytes = 1;
   for (const path of used) {
-    if (paths.has(path) || !path.split("/").some(isOrderedName)) continue;
+    if (paths.has(path) || !path.split("/").reverse().some(isOrderedName)) continue;
     paths.add(path);
     bytes += Buffer.byteLength(JSON.stringify(path)) + 1;
     if (bytes > pathsBytesMax) return undefined;

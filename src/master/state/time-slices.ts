@@ -3,6 +3,8 @@
 import type { Clock } from "../../io/clock.ts";
 
 const sortedAtOnce = 1024;
+/** A step may take a millisecond, and several tasks run their slices in one turn. */
+const stepsPerCheck = 16;
 
 export class TimeSlices {
   readonly #clock: Clock;
@@ -21,7 +23,7 @@ export class TimeSlices {
     let count = 0;
     for (const item of items) {
       visit(item);
-      if (++count % 64 !== 0 || this.#clock.monotonicMs() - began < this.#sliceMs) continue;
+      if (++count % stepsPerCheck !== 0 || this.#clock.monotonicMs() - began < this.#sliceMs) continue;
       signal?.throwIfAborted();
       await this.pause(signal);
       began = this.#clock.monotonicMs();
@@ -46,7 +48,7 @@ export class TimeSlices {
 
   /** For long work of many small asynchronous steps, whose promises alone would never yield. Call it in each step. */
   async pauseIfDue(): Promise<void> {
-    if (++this.#steps % 64 !== 0 || this.#clock.monotonicMs() - this.#pausedMs < this.#sliceMs) return;
+    if (++this.#steps % stepsPerCheck !== 0 || this.#clock.monotonicMs() - this.#pausedMs < this.#sliceMs) return;
     await this.pause();
     this.#pausedMs = this.#clock.monotonicMs();
   }

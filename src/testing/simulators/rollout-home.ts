@@ -5,6 +5,7 @@ import type { RolloutStatus } from "../../base/models/rollouts.ts";
 import { rootPath } from "../../base/path.ts";
 import { checkSiteReports } from "../../base/status/site-reports.ts";
 import type { SiteTracker } from "../../master/follow/site-tracker.ts";
+import type { NameStore } from "../../master/policies/name-store.ts";
 import { aliasOf } from "../../master/policies/name-store.ts";
 import { neededByAlias } from "../../master/policies/visited-versions.ts";
 import type { Operator } from "../../master/rollout/commands.ts";
@@ -36,14 +37,18 @@ export class Home extends SimulatedCluster {
     super(world, options);
     this.hasUploads = options.hasUploads;
     const sites = options.sites.map((name) => ({ name, paths: [series] }));
+    let onName: Parameters<NameStore["onChange"]>[0] = () => {};
     this.#tracker = new world.core.SiteTracker({
       terms: this.#terms,
       sites: () => sites,
       aliases: {
         names: {
           find: (path) => this.journal.names.get(path.slice(series.length + 1)),
-          refresh: () => {},
-          onChange: () => {},
+          // Any name may have changed.
+          refresh: () => {
+            for (const state of this.journal.names.values()) onName(undefined, state);
+          },
+          onChange: (listener) => void (onName = listener),
         },
       },
       clock: { monotonicMs: () => world.nowMs },
