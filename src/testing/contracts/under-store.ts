@@ -90,7 +90,8 @@ export function holdsUnderStoreContract(harness: StoreHarness): void {
   holds(
     "a recursive listing, if there is one, shows each directory as its own listing does",
     async ({ store, seed: put }) => {
-      const nextPage = store.listTree?.("tree");
+      // Another cluster shows only what it has listed lately, and has a test of its own.
+      const nextPage = store.unknownKeys === undefined ? store.listTree?.("tree") : undefined;
       if (nextPage === undefined) return;
       for (const key of ["tree/a/1", "tree/a/b/2", "tree/c", "trees/3"]) await put(key, Buffer.from(key));
       const directories = [];

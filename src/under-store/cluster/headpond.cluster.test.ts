@@ -57,6 +57,25 @@ test("headpond: a write that is cancelled during its commit has an unknown outco
   await assert.rejects(store.write("f", { body: bodyOf("mine"), signal: controller.signal }), { outcome: "unknown" });
 });
 
+test("headpond: a recursive listing has the directories that the other cluster need not list again", async (t) => {
+  const home = await MemoryCluster.start();
+  const store = await openOver(home, "/models");
+  for (const each of [store, home]) t.after(() => each.close());
+  for (const key of ["a/v1/config.json", "b/v1/config.json"]) home.put(`/models/${key}`, "{}");
+  const shown = async () => (await store.listTree?.("")(undefined))?.directories;
+  const listed = [];
+  for (const key of ["", "a", "a/v1"]) listed.unshift({ key, entries: (await store.list(key)).entries });
+  assert.deepEqual(await shown(), [], "with sync=always");
+  const options = { sync: "1h" };
+  await home.master.client.call(masterService.methods.mount, {
+    path: "/models",
+    uri: "memory://models",
+    options,
+    update: true,
+  });
+  assert.deepEqual(await shown(), listed);
+});
+
 test("headpond: a repair makes the other cluster replace a wrong block that it has cached", async (t) => {
   const home = await MemoryCluster.start({ clusterId: "home" });
   const site = await MemoryCluster.start({ clusterId: "site", mounts: [] });

@@ -6,7 +6,6 @@
  * versions never mix. Remote modes, attributes and pins are not exposed.
  */
 
-import { addAbortListener } from "node:events";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { ClusterLink } from "../../base/cluster-chain.ts";
 import { shareLineage } from "../../base/cluster-lineage.ts";
@@ -25,6 +24,7 @@ import { commitPath, mayHaveAlias } from "../../base/models/aliases.ts";
 import { isWithin, type Path, parentPath, parsePath, relativePath, rootPath } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
 import type { Random } from "../../base/random.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import type { HeadpondClient } from "../../client/client.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpClient } from "../../io/http/client.ts";
@@ -193,19 +193,14 @@ export class HeadpondUnderStore implements UnderStore {
 
   listTree(directoryKey: string, done?: AbortSignal): NextTreePage {
     const root = this.#pathOf(directoryKey);
-    const stop = new AbortController();
-    const signal = AbortSignal.any([stop.signal, ...(done ? [done] : [])]);
     const nextPage = treePages({
       root,
-      list: (onStale) => this.#client.list(root, { recursive: true, consistency: "local", onStale, signal }),
+      list: (onStale) =>
+        this.#client.list(root, { recursive: true, consistency: "local", onStale, ...defined({ signal: done }) }),
       keyOf: (path) => relativePath(path, this.#root),
       entryOf,
     });
-    return (own) =>
-      this.#call("list", own, async (options) => {
-        using _ = addAbortListener(options.signal ?? signal, () => stop.abort(options.signal?.reason));
-        return await nextPage(undefined);
-      });
+    return (signal) => this.#call("list", signal, (options) => untilAborted(nextPage(undefined), options.signal));
   }
 
   listCommit(directoryKey: string, commit: string, { signal }: CallOptions = {}): Promise<ObjectInfo[]> {
