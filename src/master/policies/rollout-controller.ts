@@ -42,7 +42,7 @@ export type RolloutControllerDependencies = ModelEvaluatorDependencies & {
   readonly orders: Pick<WorkerOrders, "settled">;
   readonly slices: Pick<TimeSlices, "pause">;
   readonly mirror: Pick<HomeMirror, "refresh" | "onChange">;
-  /** The pause between passes, unless an event that somebody waits for ends it. */
+  /** The pause between passes, unless an event that a user waits for ends it. */
   readonly intervalMs: number;
 };
 
