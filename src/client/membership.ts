@@ -6,6 +6,7 @@
 import type { AuditQuery, RecordedEntry } from "../base/auth/audit.ts";
 import type { FeatureLevelChange } from "../base/cluster.ts";
 import { defined } from "../base/defined.ts";
+import { isHeadpondError } from "../base/errors.ts";
 import type { JournalMove, MoveReport } from "../rpc/journal-schemas.ts";
 import type { MemberList, SecretKeysReport, SecretKeysRequest } from "../rpc/master/administration.ts";
 import { masterService } from "../rpc/master-service.ts";
@@ -91,7 +92,21 @@ export class Membership {
 
   /** Transfers leadership to `id`, or to the most up-to-date voter. Returns the new leader's id, if known. */
   async transfer(id: string | undefined, options: CallOptions = {}): Promise<string | undefined> {
-    const request = id === undefined ? {} : { id };
-    return (await this.#masters.call(methods.transferLeadership, request, options)).leader;
+    // The client may hear of the new leader before the old one has replied, and then stops waiting for that reply.
+    if (id !== undefined)
+      return (await this.#masters.call(methods.transferLeadership, { id }, { ...options, retryUnknown: true })).leader;
+    const before = await this.#leader(options);
+    try {
+      return (await this.#masters.call(methods.transferLeadership, {}, options)).leader;
+    } catch (error) {
+      // Sent again, this request would make the new leader hand over too.
+      const after = isHeadpondError(error, "unknown-outcome") ? await this.#leader(options) : before;
+      if (after === before) throw error;
+      return after;
+    }
+  }
+
+  async #leader(options: CallOptions): Promise<string | undefined> {
+    return (await this.members(options)).members.find(({ role }) => role === "leader")?.id;
   }
 }
