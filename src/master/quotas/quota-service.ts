@@ -23,6 +23,8 @@ type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 const pinnedFilesMax = 200_000;
 /** The gauges of one scrape share their figures. */
 const measuredForMs = 1000;
+/** Up to this many quotas, a brief reply still lists all teams. */
+const briefListMax = 100;
 
 type Dependencies = {
   readonly quotas: Quotas;
@@ -54,8 +56,10 @@ export class QuotaService {
   }
 
   async set({ team, limit, isBrief }: Request<"setQuota">, context: RequestContext): Promise<Reply<"setQuota">> {
-    await this.#deps.quotas.store.set(team, limit?.trim());
-    return this.#statuses(this.teamOf(context) ?? (isBrief === true ? team : undefined), undefined, context.signal);
+    const { store } = this.#deps.quotas;
+    await store.set(team, limit?.trim());
+    const only = isBrief === true && store.count > briefListMax ? team : undefined;
+    return this.#statuses(this.teamOf(context) ?? only, undefined, context.signal);
   }
 
   /** Of one team and the default, or of all. */

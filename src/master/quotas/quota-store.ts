@@ -35,9 +35,14 @@ export class QuotaStore {
     ];
   }
 
-  get hasLimits(): boolean {
+  /** A team that has a quota from two sources counts twice. */
+  get count(): number {
     this.#recount();
-    return this.#storedCount + this.#configured.size > 0 || Object.keys(this.#declared.entries()).length > 0;
+    return this.#storedCount + this.#configured.size + Object.keys(this.#declared.entries()).length;
+  }
+
+  get hasLimits(): boolean {
+    return this.count > 0;
   }
 
   of(team: string): Quota {

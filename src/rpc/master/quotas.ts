@@ -14,7 +14,7 @@ export const quotaMethods = {
     Type.Object({
       team: TeamName,
       limit: Type.Optional(Type.String({ maxLength: 64 })),
-      /** The reply has only this team and the default. */
+      /** In a cluster with many quotas, the reply has only this team and the default. */
       isBrief: Type.Optional(Type.Boolean()),
     }),
     QuotaList,
