@@ -83,7 +83,10 @@ for (const [what, directory] of [
     const { cluster, client, write, reaches, alias, first } = await served(context, directory);
     for (const edit of many("predictions.jsonl")) await reaches(await write(edit));
     await cluster.master.restart({ samePort: true });
-    await reaches(await write({ "predictions.jsonl": "last" }));
+    const last = await write({ "predictions.jsonl": "last" });
+    await reaches(last);
+    // Until the worker has reported its cache, that commit also stands in for the one that the alias still has.
+    if (directory === series) await cluster.until("it has moved", async () => (await alias()).target.commit === last);
     assert.equal((await alias()).history.length, 1);
     assert.ok((await client.resolveModel("acme/chat@prod")).equivalents?.includes(first));
     assert.equal(String(await read(client, `${prod}/predictions.jsonl`)), "last");
