@@ -268,13 +268,15 @@ export class Drains {
   }
 
   #noteChange({ worker: id, version, before, after, wasPinned }: MapChange): void {
-    const { progress, attempts } = this.#state();
-    if (progress.size === 0 || before.complete === after.complete) return;
+    // Also before a new leader's first pass, when an earlier leader's copy may arrive.
+    if (this.workers.size === 0 || before.complete === after.complete) return;
     const { registry, namespace } = this.#deps;
     const worker = registry.get(id);
     // The files of a lost or restarted worker were not evicted.
-    if (worker?.state !== "live" || worker.sink === undefined || worker.isReporting) return;
-    const attempt = attempts.get(version.id);
+    if (worker?.state !== "live" || worker.sink === undefined) return;
+    // The report may have files that its last heartbeat has not counted.
+    if (worker.isReporting) return this.#heard().doubt(worker);
+    const attempt = this.#state().attempts.get(version.id);
     if (after.complete)
       this.#heard().noteArrival(worker, namespace.places(version.id, 1)[0]?.sizeBytes ?? 0, attempt !== undefined);
     else if (attempt !== undefined && !wasPinned) attempt.outcome = "evicted";

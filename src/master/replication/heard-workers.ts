@@ -39,6 +39,10 @@ export class HeardWorkers {
     this.#arrivals.clear();
   }
 
+  doubt({ id, readersWallMs }: RegisteredWorker): void {
+    this.#outdated.set(id, readersWallMs);
+  }
+
   isHeard({ id, state, sink, readersWallMs, seenMonotonicMs }: RegisteredWorker): boolean {
     const { registry, clock } = this.#deps;
     const isSilent = clock.monotonicMs() - seenMonotonicMs > missedBeatsMax * registry.beatMs("leader");
