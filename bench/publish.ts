@@ -24,7 +24,7 @@ type Options = {
   readonly commit: string;
 };
 
-const commandTimeoutMs = 15 * 60_000;
+const commandTimeoutMs = 30 * 60_000;
 /** They simulate 1,000 workers, or add 5,000 customers. */
 const longBenchmarks = ["fleet-sim", "many-teams"];
 const longTimeoutMs = 90 * 60_000;

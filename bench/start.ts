@@ -10,6 +10,7 @@
  * - `restart`: like `files` for a model that is on disk but not in memory, just after a restart. `restart_command` is
  *   the part until `load --path` returns.
  * - `shapes` (lib/start-shapes.ts), `eight_nodes` (lib/start-fleet.ts) and `first_token` (lib/start-vllm.ts). They take minutes, and run only if named.
+ * - `adapter`: the smallest of the shapes.
  *
  * The others take the suffix `_slow_disk`, and then `_crc64nvme` or `_sha256` for a bucket that publishes digests.
  * `files_https` and `streamed_https` have a bucket that encrypts on the same cores, and use the Node of the image.
@@ -94,6 +95,7 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
   );
   if (names.delete("files_manifest")) await withDirectory((own) => filesWithManifest(context, own, s5cmd));
   if (names.delete("shapes")) await shapes(context);
+  if (names.delete("adapter")) await shapes(context, "adapter");
   if (names.delete("first_token")) await firstToken(context, s5cmd);
   if (names.delete("eight_nodes")) await eightNodes(context, s5cmd);
   const usualBytes = bySize(size, { full: 512, quick: 512, smoke: 2 }) * MiB;
@@ -133,7 +135,7 @@ function parseRow(metric: string): Row {
     /^(files|streamed|ranges|large|restart)(_slow_disk)?(?:_(crc64nvme|sha256))?(_https)?$/.exec(metric) ?? [];
   if (kind === undefined)
     throw new Error(
-      `no row ${metric}: there are ${defaultRows.join(", ")}, files_manifest, shapes, eight_nodes and first_token`,
+      `no row ${metric}: there are ${defaultRows.join(", ")}, files_manifest, shapes, adapter, eight_nodes and first_token`,
     );
   return { metric, kind, hasSlowDisk: slowDisk !== undefined, digest, isHttps: https !== undefined };
 }

@@ -2,7 +2,7 @@
  * An S3 server that, like Amazon's, answers after 40 ms and gives each connection 50 MB/s. It serves the files of a
  * directory from memory as `BUCKET/acme/model/NAME`. The bucket's name is the digest that it publishes, or `none`.
  * After each read of a version's manifest, it damages one transfer.
- * `GET /last-byte` returns the time at which it last sent a part of an object. Prints its port.
+ * `GET /last-byte` returns the time at which it last sent a part of an object, and `GET /sent` the bytes so far. Prints its port.
  *
  * Usage: `node paced-bucket.ts HOST DIRECTORY BUCKET...`. `BUCKET_CERTIFICATE` and `BUCKET_KEY` turn on HTTPS, and
  * `BUCKET_BYTES_PER_SECOND` sets another rate.
@@ -34,6 +34,7 @@ const objects = new Map(
 );
 const listed = Array.from(objects, ([key, { bytes, etag }]) => ({ key, etag, sizeBytes: bytes.length }));
 let lastByteMs = 0;
+let sentBytes = 0;
 
 function digestHeaders(algorithm: string, bytes: Buffer): Record<string, string> {
   if (algorithm === "none") return {};
@@ -47,6 +48,7 @@ let isDamageDue = false;
 
 async function serve(request: IncomingMessage, response: ServerResponse): Promise<void> {
   if (request.url === "/last-byte") return void response.end(String(lastByteMs));
+  if (request.url === "/sent") return void response.end(String(sentBytes));
   await sleep(firstByteMs);
   const { pathname, searchParams } = new URL(request.url ?? "", "http://bucket");
   const [, bucket = "", ...key] = pathname.split("/");
@@ -76,6 +78,7 @@ async function serve(request: IncomingMessage, response: ServerResponse): Promis
     // A connection that has stalled gains no credit.
     dueMs = Math.max(dueMs + chunk.length / bytesPerMs, performance.now());
     await sleep(Math.max(0, dueMs - performance.now()));
+    sentBytes += chunk.length;
     await new Promise((done) => response.write(chunk, done));
     lastByteMs = Date.now();
   }

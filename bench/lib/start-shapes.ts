@@ -25,10 +25,11 @@ const models = { adapter: [1, 16], one_file: [1, 512], four_shards: [4, 128], ma
 const situations = ["idle", "replaced", "reused", "joined"] as const;
 const reference = "only worker";
 const bytesPerSecond = 10e6;
+const until = polling({ timeoutMs: 60_000, intervalMs: 250 });
 const prefix = ["env", "HEADPOND_GATEWAYS_S3_ANONYMOUS=read"];
 
-export async function shapes({ size, runs, emit, note }: BenchmarkContext): Promise<void> {
-  for (const [shape, [count, mib]] of Object.entries(models)) {
+export async function shapes({ size, runs, emit, note }: BenchmarkContext, only?: keyof typeof models): Promise<void> {
+  for (const [shape, [count, mib]] of Object.entries(models).filter(([shape]) => shape === (only ?? shape))) {
     await withDirectory(async (directory) => {
       const names = Array.from({ length: count }, (_, i) => `model-${digits(i + 1)}-of-${digits(count)}.safetensors`);
       const source = join(directory, "model");
@@ -73,6 +74,10 @@ async function startCluster(directory: string, { bucket, names, fileBytes }: Mod
   let last = idleWorkers === 0 ? undefined : await add();
   stack.defer(async () => last?.[Symbol.asyncDispose]());
 
+  const sentBytes = async (): Promise<number> => Number(await (await fetch(`${bucket.endpoint}/sent`)).text());
+  const areCachesEmpty = async (): Promise<boolean> =>
+    (await client.cluster()).workers.every(({ state, usedBytes }) => state !== "live" || usedBytes === 0);
+
   /** Returns its seconds, and leaves the caches empty. */
   const start = async (how: "files" | "streamed", situation: string): Promise<number> => {
     if (last !== undefined && situation !== "idle") {
@@ -85,11 +90,12 @@ async function startCluster(directory: string, { bucket, names, fileBytes }: Mod
       files: `cd "$(${headpond} load acme/model --path --lease 0 --to worker=${id})"; cat ${names.join(" ")} > /dev/null`,
       streamed: `python3 '${join(import.meta.dirname, "discard-ranges.py")}' "${s3}" ${fileBytes} ${paths}`,
     }[how];
+    const sentBefore = await sentBytes();
     const seconds = await timeScript(script, node.environment);
-    await polling({ timeoutMs: 60_000, intervalMs: 250 })("the caches are empty", async () => {
-      await client.free("/models");
-      return (await client.cluster()).workers.every(({ state, usedBytes }) => state !== "live" || usedBytes === 0);
-    });
+    if ((await sentBytes()) - sentBefore < names.length * fileBytes) throw new Error(`${how}: the start was not cold`);
+    // A short start ends before its worker's next heartbeat.
+    await until("the master knows of the copy", async () => !(await areCachesEmpty()));
+    await until("the caches are empty", () => client.free("/models").then(areCachesEmpty));
     return seconds;
   };
   const started = stack.move();
