@@ -274,7 +274,7 @@ export class Master {
       this.#logFault();
       if (!this.#isLeading()) {
         this.#parts.declarations.follow();
-        this.#parts.rollouts.controller.prepare();
+        if (!this.#options.namespace.isResetting) this.#parts.rollouts.controller.prepare();
       }
       this.#parts.activity.tick(this.#isLeading());
       this.#parts.waits.tick();

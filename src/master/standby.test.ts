@@ -153,6 +153,11 @@ class Standby implements AsyncDisposable {
     });
   }
 
+  addPolicy(name: string, pattern: string): void {
+    const value = JSON.stringify({ name, match: [pattern], version: 1, changedMs: 0, changedBy: "" });
+    assert.ok(this.commit({ kind: "set-setting", key: `policy/${name}`, value, timeMs: 1000 }).ok);
+  }
+
   async [Symbol.asyncDispose](): Promise<void> {
     this.ending.abort();
     const closing = this.master.close();
@@ -460,6 +465,21 @@ test("after a checkpoint was installed, earlier watches learn that changes are m
   await standby.clock.advance(0);
   await standby.namespace.reset(undefined);
   await rejects;
+});
+
+test("a standby does not read its store while a checkpoint replaces it", async (t) => {
+  await using standby = await Standby.start();
+  standby.addPolicy("a", "/a");
+  const replaced = Promise.withResolvers<void>();
+  t.mock.method(MemoryStore.prototype, "replace", () => replaced.promise);
+  const resetting = standby.namespace.reset(undefined);
+  await standby.clock.advance(0);
+  const reads = [t.mock.method(MemoryStore.prototype, "get"), t.mock.method(MemoryStore.prototype, "scan")];
+  await standby.clock.advance(1000);
+  const counts = reads.map(({ mock }) => mock.callCount());
+  replaced.resolve();
+  await resetting;
+  assert.deepEqual(counts, [0, 0]);
 });
 
 /** A worker that attaches to the standby and has reported that it holds nothing; the orders that it gets, each as a word or two. */

@@ -96,6 +96,7 @@ export class Namespace {
   #documents: Documents;
   #observer: ApplyObserver | undefined;
   #onReset: () => void = () => {};
+  #isResetting = false;
 
   /** Throws `corrupt` or `unsupported` when the store's rows cannot be read. */
   constructor(options: NamespaceOptions) {
@@ -160,13 +161,23 @@ export class Namespace {
 
   /** Nothing else may be called until it resolves. */
   async reset(path: string | undefined): Promise<void> {
-    await this.#flusher.close();
-    await this.#store.replace(path);
+    this.#isResetting = true;
+    try {
+      await this.#flusher.close();
+      await this.#store.replace(path);
+    } finally {
+      this.#isResetting = false;
+    }
     this.#state = new State(this.#store, this.#limits, this.#featureLevelMax);
     this.#tree = new Tree(this.#state, this.#limits.cachedDirectoriesMax);
     this.#documents = new Documents(this.#state.rows);
     this.#flusher = this.#makeFlusher();
     this.#onReset();
+  }
+
+  /** The store may be closed meanwhile. */
+  get isResetting(): boolean {
+    return this.#isResetting;
   }
 
   /** Sets the single observer, which is notified of every executed command and when the state is replaced. */
