@@ -20,6 +20,7 @@ import { MemoryNetwork } from "../testing/memory/memory-network.ts";
 import { MemoryStore } from "../testing/memory/memory-store.ts";
 import type { CommandFields } from "../testing/namespace-harness.ts";
 import { Master } from "./master.ts";
+import { PolicyDecider } from "./policies/policy-decider.ts";
 
 const leaderRpc = "h1:7070";
 
@@ -480,6 +481,24 @@ test("a standby does not read its store while a checkpoint replaces it", async (
   replaced.resolve();
   await resetting;
   assert.deepEqual(counts, [0, 0]);
+});
+
+test("a policy for all mounts has a mount polled that the leader got with a checkpoint", async (t) => {
+  await using standby = await Standby.start();
+  const { namespace, clock } = standby;
+  standby.addPolicy("all", "/*/chat");
+  await namespace.writeCheckpoint("/before");
+  const mount = { uri: "s3://bucket", options: { sync: "1m" }, secretOptions: [], readOnly: false };
+  standby.commit({ ...shared, ...mount, kind: "mount", path: parsePath("/m") });
+  await namespace.writeCheckpoint("/after");
+  for (const checkpoint of ["/before", "/after"]) {
+    await namespace.reset(checkpoint);
+    await clock.advance(1000);
+  }
+  const { mock } = t.mock.method(PolicyDecider.prototype, "poll", async () => {});
+  standby.journal.setLeader("m2", 4);
+  await clock.advance(1000);
+  assert.equal(mock.calls[0]?.arguments[0], "/m");
 });
 
 /** A worker that attaches to the standby and has reported that it holds nothing; the orders that it gets, each as a word or two. */

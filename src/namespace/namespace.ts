@@ -161,6 +161,7 @@ export class Namespace {
 
   /** Nothing else may be called until it resolves. */
   async reset(path: string | undefined): Promise<void> {
+    const { mountChanges } = this;
     this.#isResetting = true;
     try {
       await this.#flusher.close();
@@ -170,6 +171,7 @@ export class Namespace {
     }
     this.#state = new State(this.#store, this.#limits, this.#featureLevelMax);
     this.#tree = new Tree(this.#state, this.#limits.cachedDirectoriesMax);
+    this.#tree.registry.mountChanges = mountChanges + 1;
     this.#documents = new Documents(this.#state.rows);
     this.#flusher = this.#makeFlusher();
     this.#onReset();
@@ -546,7 +548,7 @@ export class Namespace {
     return this.#tree.policies.current;
   }
 
-  /** Changes when a mount does. */
+  /** Changes when a mount does, or the state is replaced. */
   get mountChanges(): number {
     return this.#tree.registry.mountChanges;
   }
