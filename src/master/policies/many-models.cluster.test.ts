@@ -254,6 +254,20 @@ test("a publish before a new leader's first pass does not wait for the evaluatio
   assert.deepEqual(first, { directory: "/m/c7", isAfterEvent: true });
 });
 
+test("a policy's change before a new leader's first pass does not wait for the evaluation of all models", async (t) => {
+  const { master, worker } = await start(t, 2);
+  const settled = Promise.withResolvers<void>();
+  t.mock.getter(WorkerOrders.prototype, "settled", () => settled.promise);
+  t.after(() => settled.resolve());
+  await master.restart();
+  await worker.reattach();
+  const { mock } = t.mock.method(ModelEvaluator.prototype, "evaluate");
+  await master.client.call(methods.setPolicy, { name: "c1", match: ["/m/c1"], to: "all", alias: "canary" });
+  settled.resolve();
+  const [{ directory, isAfterEvent }] = await eventually("one is evaluated", () => mock.calls[0]?.arguments);
+  assert.deepEqual({ directory, isAfterEvent }, { directory: "/m/c1", isAfterEvent: true });
+});
+
 test("customers whose directories are numbers are evaluated one by one", async (t) => {
   const { master, add, serves, syncNow } = await start(t, 0);
   for (let i = 1001; i <= 1020; i++) await add(`${i}`);

@@ -48,10 +48,8 @@ export type RolloutControllerDependencies = ModelEvaluatorDependencies & {
 
 class TermState {
   wake: () => void = () => {};
-  /** The log index up to which changed paths are queued. Undefined before the first pass. */
+  /** The log index up to which changed paths are queued. Undefined until `lead`. */
   seenIndex: number | undefined;
-  /** The log index at the start of the term. */
-  firstIndex = 0;
   /** See `#conditions`. */
   conditions = "";
   /** All models are to be evaluated once the `wide` lane is empty. */
@@ -130,7 +128,8 @@ export class RolloutController implements PolicyDemands {
   lead(term: Term): void {
     const { held, policies, aliases, restore, ready, orders, events, intervalMs } = this.#deps;
     restore.lead();
-    this.#state().firstIndex = events.changes.index;
+    this.prepare();
+    this.#state().seenIndex = events.changes.index;
     // Without policies and aliases, the retained set is known to be empty.
     if (policies.rules.size === 0 && !aliases.names.index.touches(rootPath)) held.markKnown();
     const options = { everyMs: intervalMs, after: orders.settled };
@@ -155,7 +154,7 @@ export class RolloutController implements PolicyDemands {
   /** The models at, above or below a path may have another verdict, for a reason that is not in the journal. */
   noteChange(path: Path): void {
     const state = this.#state();
-    // The first pass begins with all models anyway.
+    // A term begins with all models anyway.
     if (state.seenIndex === undefined) return;
     if (path === rootPath) state.isAllDue = true;
     else this.#queue().add(path, this.#laneOf(path));
@@ -246,7 +245,7 @@ export class RolloutController implements PolicyDemands {
     const { events, policies, aliases, mirror, reports, offers } = this.#deps;
     const state = this.#state();
     const { index } = events.changes;
-    if (state.seenIndex === index) return;
+    if (state.seenIndex === undefined || state.seenIndex === index) return;
     const [{ bases }, names, shared] = [policies.rules, aliases.names.index, offers.paths()];
     mirror.refresh();
     const matters = (path: Path): boolean =>
@@ -254,7 +253,7 @@ export class RolloutController implements PolicyDemands {
       names.touches(path) ||
       reports.models.touches(path) ||
       shared.some((each) => overlap(each, path));
-    const changes = matters(rootPath) ? events.changes.since(state.seenIndex ?? state.firstIndex) : [];
+    const changes = matters(rootPath) ? events.changes.since(state.seenIndex) : [];
     state.seenIndex = index;
     if (changes === undefined) state.isAllDue = true;
     const paths = new Set(
@@ -402,7 +401,6 @@ export class RolloutController implements PolicyDemands {
   #isRollingOut(version: Path): boolean | undefined {
     const { reports, policies } = this.#deps;
     const state = this.#state();
-    if (state.seenIndex === undefined) return undefined;
     this.#takeEvents();
     const isPending =
       state.isAllDue ||
