@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { silentLogger } from "../../io/logger.ts";
@@ -74,6 +75,13 @@ test("headpond: a recursive listing has the directories that the other cluster n
     update: true,
   });
   assert.deepEqual(await shown(), listed);
+  // A deposed leader that has lost contact with the others.
+  const { journal } = home.master;
+  t.mock.getter(journal, "mayRead", () => false);
+  t.mock.property(journal, "cluster", { freshnessMs: () => 60_000, members: () => [] } as never);
+  t.mock.method(journal, "readBarrier", () => Promise.reject(new HeadpondError("internal", "it is cut off")));
+  await assert.rejects(shown(), /cut off/);
+  t.mock.restoreAll();
 });
 
 test("headpond: a repair makes the other cluster replace a wrong block that it has cached", async (t) => {

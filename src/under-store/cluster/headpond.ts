@@ -196,7 +196,7 @@ export class HeadpondUnderStore implements UnderStore {
     const nextPage = treePages({
       root,
       list: (onStale) =>
-        this.#client.list(root, { recursive: true, consistency: "local", onStale, ...defined({ signal: done }) }),
+        this.#client.list(root, { recursive: true, consistency: "stale", onStale, ...defined({ signal: done }) }),
       keyOf: (path) => relativePath(path, this.#root),
       entryOf,
     });
