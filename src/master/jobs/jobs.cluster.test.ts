@@ -41,6 +41,18 @@ describe("load jobs", () => {
       return status.state === "running" || status.state === "planning" ? undefined : status;
     });
 
+  it("answers a repeated request without reading the other jobs", async (t) => {
+    await begin();
+    await attach({ id: "w1" });
+    await ended(await load());
+    const request = { path: "/m/model", to: "all", requestId: "repeated" };
+    const first = await test.client.call(methods.load, request);
+    await ended(first.job.id);
+    const { mock } = t.mock.method(test.namespace.documents, "jobs");
+    assert.deepEqual((await test.client.call(methods.load, request)).plan, first.plan);
+    assert.equal(mock.calls.flatMap(({ result = [] }) => result).length, 1);
+  });
+
   it("informs workers which regions load the same files, also when another load begins later", async () => {
     await begin();
     const waits = { onLoad: () => never };

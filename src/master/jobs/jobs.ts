@@ -28,7 +28,6 @@ import type { SeparatedCopies } from "../sharing/separated-copies.ts";
 import {
   type JobDocument,
   type JobSeed,
-  parseStored,
   planOf,
   readJobDocument,
   readJobMark,
@@ -36,7 +35,7 @@ import {
   unplanned,
   writeJobDocument,
 } from "../state/job-document.ts";
-import type { ParsedJob } from "../state/stored-jobs.ts";
+import type { ParsedJob, StoredJobs } from "../state/stored-jobs.ts";
 import type { Term, Terms } from "../state/term.ts";
 import { isServing, type RegisteredWorker } from "../workers/worker-registry.ts";
 import {
@@ -104,7 +103,7 @@ export type JobsDependencies = JobPlannerDependencies &
   OrderSenderDependencies & {
     readonly terms: Terms;
     readonly separated: Pick<SeparatedCopies, "isIdle" | "addedCount" | "hasLeft">;
-    readonly stored: () => Iterable<ParsedJob>;
+    readonly storedJobs: Pick<StoredJobs, "get" | "loads">;
     /** The reason why loads of a path are waiting, if it is not caused by a worker. */
     readonly waitsFor?: (path: Path) => string | undefined;
     /** Identifies the under store of a path, for rate measurements. */
@@ -231,7 +230,7 @@ export class Jobs extends LoadQueries {
 
   /** Resumes the stored jobs of earlier leaders. When the term ends, workers continue with their orders. */
   lead(term: Term): void {
-    for (const stored of this.#deps.stored()) this.#resume(stored);
+    for (const stored of this.#deps.storedJobs.loads()) this.#resume(stored);
     for (const worker of this.#deps.registry.serving()) this.#history().cancelOn(worker);
     const isDue = (): boolean => this.#running().size > 0;
     this.#state().loop = term.loop("loads", { everyMs: this.#limits.tickMs, isDue }, (signal) => this.#tick(signal));
@@ -488,9 +487,9 @@ export class Jobs extends LoadQueries {
   }
 
   #document(id: JobId): JobDocument {
-    const stored = [...this.#deps.stored()].find((job) => job.id === id);
+    const stored = this.#deps.storedJobs.get(id);
     if (stored === undefined) throw new HeadpondError("not-found", `there is no job ${id}: see headpond jobs ls`);
-    return readJobDocument(id, parseStored(stored.document));
+    return readJobDocument(id, stored.value);
   }
 
   #begin(id: JobId, document: JobDocument, files: readonly FileDescriptor[], trustComplete: boolean): void {

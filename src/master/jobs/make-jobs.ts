@@ -42,7 +42,6 @@ export function makeJobs(parts: Parts): Jobs {
     commits: new CommitFiles(parts),
     waitsFor: (path) => egress.budgets.waitsFor(path),
     rootsOf: (descriptors) => models.rootsOf(descriptors),
-    stored: () => parts.storedJobs.loads(),
     prices: () => loadPrices(leadership, egress),
     storeOf: (path) => leadership.mountOf(path)?.uri,
     originBudgetOf: (path) => originBudget(leadership.mountOf(path)?.options ?? {}).bytesPerSecond,

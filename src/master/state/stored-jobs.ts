@@ -21,6 +21,10 @@ export class StoredJobs {
     this.#deps = dependencies;
   }
 
+  get(id: JobId): ParsedJob | undefined {
+    return this.#read(1, id).find((job) => job.id === id);
+  }
+
   loads(): ParsedJob[] {
     return (this.#held ?? this.#read(storedJobsMax)).filter(({ value }) => isLoad(value));
   }
