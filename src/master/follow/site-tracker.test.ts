@@ -31,12 +31,12 @@ function waitOf(tracker: SiteTracker, commit = version.commit) {
   return passWaves(emptyName("/models/a" as Path, "prod"), next, { nowMs: 0, sites }).wait;
 }
 
-function start() {
+function start(find: (path: Path) => undefined = () => undefined) {
   const time = { nowMs: 0 };
   const terms = leadingTerms();
   const tracker = new SiteTracker({
     terms,
-    aliases: { names: { find: () => undefined, refresh: () => {}, onChange: () => {} } },
+    aliases: { names: { find, refresh: () => {}, onChange: () => {} } },
     sites: () => [site],
     clock: { monotonicMs: () => time.nowMs },
   });
@@ -80,6 +80,29 @@ it("drops what a site reports about other paths, and control characters", () => 
   assert.deepEqual(tracker.views("/" as Path)[0]?.versions, [row]);
   const [wait] = tracker.waits("/" as Path);
   assert.deepEqual([wait?.cause, wait?.message], ["error", "site eu: a [2J b"]);
+});
+
+it("compares a site's name with home's once, and not at all if the site has dropped it meanwhile", (t) => {
+  const find = t.mock.fn((_: Path) => undefined);
+  const { tracker } = start(find);
+  for (const name of ["a", "b", "c"])
+    tracker.receive(site, { health, versionsTag: name, versions: [{ ...row, aliases: [name] }] });
+  tracker.onCompared(site, true);
+  for (let i = 0; i < 2; i++) assert.equal(tracker.views()[0]?.state, "current");
+  assert.deepEqual(
+    find.mock.calls.map(({ arguments: [path] }) => path),
+    ["/models/a@c"],
+  );
+});
+
+it("cleans each page of a site's versions when it arrives", (t) => {
+  const { tracker } = start();
+  const first = { ...row };
+  tracker.receive(site, { health, versionsTag: "t", versions: [first], page: { first: 0, total: 2 } });
+  const { mock } = t.mock.property(first, "aliases");
+  tracker.receive(site, { health, versionsTag: "t", versions: [row], page: { first: 1, total: 2 } });
+  assert.equal(tracker.views("/" as Path)[0]?.versions.length, 2);
+  assert.equal(mock.accessCount(), 0);
 });
 
 function bucketsOf(entries: readonly HomeEntry[]): Buckets {

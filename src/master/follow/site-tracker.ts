@@ -359,7 +359,7 @@ function replaceRows(
   if (before === undefined ? rows === undefined : JSON.stringify(before) === JSON.stringify(rows)) return false;
   const nameOf = (name: string): Path => pathOf({ series: modelOf(path), name });
   for (const name of before?.flatMap(({ aliases }) => aliases.map(nameOf)) ?? [])
-    if (served.get(name)?.path === path) served.delete(name);
+    if (served.get(name)?.path === path) for (const names of [served, unconfirmed]) names.delete(name);
   for (const { commit, contents, aliases } of rows ?? []) {
     for (const name of aliases.map(nameOf)) {
       served.set(name, { path, commit, ...defined({ contents }) });
