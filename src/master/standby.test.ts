@@ -11,6 +11,7 @@ import { Metrics } from "../io/metrics.ts";
 import type { Journal, JournalCluster, JournalMember, JournalStatus, Role } from "../journal/journal.ts";
 import type { Command, CommandResult } from "../namespace/command.ts";
 import { encodeCommand } from "../namespace/command-codec.ts";
+import { customersLevel } from "../namespace/feature-level.ts";
 import { Namespace } from "../namespace/namespace.ts";
 import type { ChangeEvent } from "../rpc/master/namespace-reads.ts";
 import type { RequestContext } from "../rpc/server.ts";
@@ -499,6 +500,37 @@ test("a policy for all mounts has a mount polled that the leader got with a chec
   standby.journal.setLeader("m2", 4);
   await clock.advance(1000);
   assert.equal(mock.calls[0]?.arguments[0], "/m");
+});
+
+test("a new leader does not read all policies and aliases, also not to add a policy", async (t) => {
+  await using standby = await Standby.start();
+  standby.commit({ kind: "set-feature-level", level: customersLevel, timeMs: 1000 });
+  standby.addPolicy("a", "/a");
+  await standby.clock.advance(1000);
+  const { mock } = t.mock.method(standby.namespace.documents, "settings");
+  standby.journal.setLeader("m2", 4);
+  await standby.clock.advance(1000);
+  const setting = standby.master.handlers.setPolicy({ name: "b", match: ["/b"] }, standby.context);
+  await standby.clock.advance(1000);
+  await setting;
+  const listed = mock.calls.map(({ arguments: [prefix] }) => prefix);
+  assert.deepEqual(
+    listed.filter((prefix) => ["policy/", "alias/", "rollout/"].includes(prefix)),
+    [],
+  );
+});
+
+test("a new leader reads the stored jobs once, and not in one turn of the event loop", async (t) => {
+  await using standby = await Standby.start();
+  const count = 450;
+  for (let i = 0; i < count; i++) standby.commit({ kind: "put-job", document: "{}", timeMs: 1000 });
+  const { mock } = t.mock.method(standby.namespace.documents, "jobs");
+  const readCount = () => mock.calls.flatMap(({ result = [] }) => result).length;
+  standby.journal.setLeader("m2", 4);
+  await new Promise(setImmediate);
+  assert.ok(readCount() < count);
+  await standby.clock.advance(2000);
+  assert.equal(readCount(), count);
 });
 
 /** A worker that attaches to the standby and has reported that it holds nothing; the orders that it gets, each as a word or two. */

@@ -7,7 +7,9 @@ import type { FileVersionId, InodeId, MountId } from "../base/ids.ts";
 import type { Path } from "../base/path.ts";
 import { code, NamespaceHarness, ok, Shell } from "../testing/namespace-harness.ts";
 import { verifyStore } from "../testing/verify-store.ts";
-import { contentsLevel, reuseLevel } from "./feature-level.ts";
+import { contentsLevel, customersLevel, reuseLevel } from "./feature-level.ts";
+import { contentPrefix } from "./keys.ts";
+import { RowTable } from "./row-table.ts";
 
 const sha256 = (letter: string) => ({ algorithm: "sha256" as const, value: letter.repeat(64) });
 
@@ -286,6 +288,24 @@ for (const letter of ["", "a"]) {
     contents.list("/a", { second: "" }, { etag: "replaced" });
     assert.notEqual(contents.id("/a/second"), id);
     assert.equal(reuse("/a/third", id), 0);
+    await contents.close();
+  });
+}
+
+for (const level of [customersLevel - 1, customersLevel]) {
+  const isSearched = level < customersLevel;
+  it(`at level ${level}, a revision ${isSearched ? "reads" : "skips"} the other repositories' rows of a digest`, async (t) => {
+    const contents = await TestContents.open({ level });
+    contents.directory("/a/m");
+    contents.list("/a/m", { first: "a" });
+    // A file whose digest is learned later keeps its own id.
+    contents.list("/a/m", { later: "" }, { etag: "a" });
+    contents.list("/a/m", { later: "a" });
+    assert.notEqual(contents.id("/a/m/later"), contents.id("/a/m/first"));
+    const { mock } = t.mock.method(RowTable.prototype, "list");
+    contents.revision("/a/m", "first", "later");
+    const searches = mock.calls.filter(({ arguments: [prefix] }) => prefix[0] === contentPrefix[0]);
+    assert.equal(searches.length, isSearched ? 2 : 0);
     await contents.close();
   });
 }

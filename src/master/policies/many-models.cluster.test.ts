@@ -9,9 +9,13 @@ import { masterService } from "../../rpc/master-service.ts";
 import { eventually, FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
 import { TreeListing } from "../../under-store/object/tree-listing.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
+import { AccessService } from "../auth/access-service.ts";
 import { WorkerOrders } from "../leader/worker-orders.ts";
+import { EarlierCommits } from "../models/earlier-commits.ts";
+import { Protection } from "../pins/protection.ts";
 import { ReplicationManager } from "../replication/replication-manager.ts";
 import { PassPacing } from "../state/pass-pacing.ts";
+import { AliasStore } from "./alias-store.ts";
 import { ModelEvaluator } from "./model-evaluator.ts";
 import { PolicyDecider } from "./policy-decider.ts";
 import { RolloutController } from "./rollout-controller.ts";
@@ -314,4 +318,45 @@ test("the models of a cache that is lost do not queue before the next publish", 
   const turns = () => Map.groupBy(mock.calls, ({ arguments: [{ directory }] }) => directory);
   await eventually("all are evaluated", () => turns().size === 24);
   assert.ok([...turns().values()].some(([first]) => first?.arguments[0].isAfterEvent === false));
+});
+
+test("the leader does not go through all models in one turn of the event loop", async (t) => {
+  const count = 24;
+  const { master, worker } = await start(t, count);
+  const { client, clock } = master;
+  const nowMs = clock.monotonicMs.bind(clock);
+  let stepCount = 0;
+  // Each step takes a millisecond.
+  clock.monotonicMs = () => nowMs() + stepCount;
+  const staysSliced = async (name: string, hook: (step: () => void) => void, work: () => Promise<unknown>) => {
+    const turns: { steps: number }[] = [];
+    let turn: { steps: number } | undefined;
+    hook(() => {
+      if (turn === undefined) {
+        turn = { steps: 0 };
+        turns.push(turn);
+        queueMicrotask(() => process.nextTick(() => (turn = undefined)));
+      }
+      turn.steps++;
+      stepCount++;
+    });
+    const first = stepCount;
+    await work();
+    await eventually(`${name} has seen all`, () => stepCount - first >= count);
+    t.mock.restoreAll();
+    await t.test(name, () => assert.ok(Math.max(...turns.map(({ steps }) => steps)) < count));
+  };
+  const callsOf = (prototype: object, method: string) => (step: () => void) => {
+    const original = Reflect.get(prototype, method) as (...args: unknown[]) => unknown;
+    t.mock.method(prototype as Record<string, typeof original>, method, function (this: object, ...args: unknown[]) {
+      step();
+      return original.apply(this, args);
+    });
+  };
+  const models = () => client.call(methods.models, { readyOn: worker.id });
+  const aliases = () => client.call(methods.aliases, {});
+  await staysSliced("to list aliases", callsOf(EarlierCommits.prototype, "overwritten"), aliases);
+  await staysSliced("to choose a worker's models", callsOf(AccessService.prototype, "mayRead"), models);
+  await staysSliced("to label them", callsOf(AliasStore.prototype, "leadingTo"), models);
+  await staysSliced("to compare a worker's pins", callsOf(Protection.prototype, "reasonFor"), () => worker.restart());
 });

@@ -87,8 +87,10 @@ test("a model without a name is exported only on request, and stays so after a r
     const directoryOf = ({ path }: Version) => worker.files?.shown().find((each) => each.path === path)?.directory;
     await cluster.until("the named model is exported", () => directoryOf(named) !== undefined);
     assert.equal(directoryOf(model), undefined);
+    const [row] = worker.files?.shown() ?? [];
     await worker.files?.awaitExport(model.path as Path, "");
     await cluster.until("the other is exported", () => directoryOf(model) !== undefined);
+    assert.equal(worker.files?.shown()[0], row, "a heartbeat leaves out the rows that are the same objects");
     const directory = directoryOf(model) ?? "";
     assert.deepEqual(contentOf(directory), rightContent(cluster, model));
 
