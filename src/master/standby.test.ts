@@ -11,6 +11,7 @@ import { Metrics } from "../io/metrics.ts";
 import type { Journal, JournalCluster, JournalMember, JournalStatus, Role } from "../journal/journal.ts";
 import type { Command, CommandResult } from "../namespace/command.ts";
 import { encodeCommand } from "../namespace/command-codec.ts";
+import { customersLevel } from "../namespace/feature-level.ts";
 import { Namespace } from "../namespace/namespace.ts";
 import type { ChangeEvent } from "../rpc/master/namespace-reads.ts";
 import type { RequestContext } from "../rpc/server.ts";
@@ -20,6 +21,7 @@ import { MemoryNetwork } from "../testing/memory/memory-network.ts";
 import { MemoryStore } from "../testing/memory/memory-store.ts";
 import type { CommandFields } from "../testing/namespace-harness.ts";
 import { Master } from "./master.ts";
+import { PolicyDecider } from "./policies/policy-decider.ts";
 
 const leaderRpc = "h1:7070";
 
@@ -151,6 +153,11 @@ class Standby implements AsyncDisposable {
       recursive: true,
       forWriting: false,
     });
+  }
+
+  addPolicy(name: string, pattern: string): void {
+    const value = JSON.stringify({ name, match: [pattern], version: 1, changedMs: 0, changedBy: "" });
+    assert.ok(this.commit({ kind: "set-setting", key: `policy/${name}`, value, timeMs: 1000 }).ok);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -460,6 +467,70 @@ test("after a checkpoint was installed, earlier watches learn that changes are m
   await standby.clock.advance(0);
   await standby.namespace.reset(undefined);
   await rejects;
+});
+
+test("a standby does not read its store while a checkpoint replaces it", async (t) => {
+  await using standby = await Standby.start();
+  standby.addPolicy("a", "/a");
+  const replaced = Promise.withResolvers<void>();
+  t.mock.method(MemoryStore.prototype, "replace", () => replaced.promise);
+  const resetting = standby.namespace.reset(undefined);
+  await standby.clock.advance(0);
+  const reads = [t.mock.method(MemoryStore.prototype, "get"), t.mock.method(MemoryStore.prototype, "scan")];
+  await standby.clock.advance(1000);
+  const counts = reads.map(({ mock }) => mock.callCount());
+  replaced.resolve();
+  await resetting;
+  assert.deepEqual(counts, [0, 0]);
+});
+
+test("a policy for all mounts has a mount polled that the leader got with a checkpoint", async (t) => {
+  await using standby = await Standby.start();
+  const { namespace, clock } = standby;
+  standby.addPolicy("all", "/*/chat");
+  await namespace.writeCheckpoint("/before");
+  const mount = { uri: "s3://bucket", options: { sync: "1m" }, secretOptions: [], readOnly: false };
+  standby.commit({ ...shared, ...mount, kind: "mount", path: parsePath("/m") });
+  await namespace.writeCheckpoint("/after");
+  for (const checkpoint of ["/before", "/after"]) {
+    await namespace.reset(checkpoint);
+    await clock.advance(1000);
+  }
+  const { mock } = t.mock.method(PolicyDecider.prototype, "poll", async () => {});
+  standby.journal.setLeader("m2", 4);
+  await clock.advance(1000);
+  assert.equal(mock.calls[0]?.arguments[0], "/m");
+});
+
+test("a new leader does not read all policies and aliases, also not to add a policy", async (t) => {
+  await using standby = await Standby.start();
+  standby.commit({ kind: "set-feature-level", level: customersLevel, timeMs: 1000 });
+  standby.addPolicy("a", "/a");
+  await standby.clock.advance(1000);
+  const { mock } = t.mock.method(standby.namespace.documents, "settings");
+  standby.journal.setLeader("m2", 4);
+  await standby.clock.advance(1000);
+  const setting = standby.master.handlers.setPolicy({ name: "b", match: ["/b"] }, standby.context);
+  await standby.clock.advance(1000);
+  await setting;
+  const listed = mock.calls.map(({ arguments: [prefix] }) => prefix);
+  assert.deepEqual(
+    listed.filter((prefix) => ["policy/", "alias/", "rollout/"].includes(prefix)),
+    [],
+  );
+});
+
+test("a new leader reads the stored jobs once, and not in one turn of the event loop", async (t) => {
+  await using standby = await Standby.start();
+  const count = 450;
+  for (let i = 0; i < count; i++) standby.commit({ kind: "put-job", document: "{}", timeMs: 1000 });
+  const { mock } = t.mock.method(standby.namespace.documents, "jobs");
+  const readCount = () => mock.calls.flatMap(({ result = [] }) => result).length;
+  standby.journal.setLeader("m2", 4);
+  await new Promise(setImmediate);
+  assert.ok(readCount() < count);
+  await standby.clock.advance(2000);
+  assert.equal(readCount(), count);
 });
 
 /** A worker that attaches to the standby and has reported that it holds nothing; the orders that it gets, each as a word or two. */

@@ -96,6 +96,7 @@ export class Namespace {
   #documents: Documents;
   #observer: ApplyObserver | undefined;
   #onReset: () => void = () => {};
+  #isResetting = false;
 
   /** Throws `corrupt` or `unsupported` when the store's rows cannot be read. */
   constructor(options: NamespaceOptions) {
@@ -160,13 +161,25 @@ export class Namespace {
 
   /** Nothing else may be called until it resolves. */
   async reset(path: string | undefined): Promise<void> {
-    await this.#flusher.close();
-    await this.#store.replace(path);
+    const { mountChanges } = this;
+    this.#isResetting = true;
+    try {
+      await this.#flusher.close();
+      await this.#store.replace(path);
+    } finally {
+      this.#isResetting = false;
+    }
     this.#state = new State(this.#store, this.#limits, this.#featureLevelMax);
     this.#tree = new Tree(this.#state, this.#limits.cachedDirectoriesMax);
+    this.#tree.registry.mountChanges = mountChanges + 1;
     this.#documents = new Documents(this.#state.rows);
     this.#flusher = this.#makeFlusher();
     this.#onReset();
+  }
+
+  /** The store may be closed meanwhile. */
+  get isResetting(): boolean {
+    return this.#isResetting;
   }
 
   /** Sets the single observer, which is notified of every executed command and when the state is replaced. */
@@ -535,7 +548,7 @@ export class Namespace {
     return this.#tree.policies.current;
   }
 
-  /** Changes when a mount does. */
+  /** Changes when a mount does, or the state is replaced. */
   get mountChanges(): number {
     return this.#tree.registry.mountChanges;
   }
