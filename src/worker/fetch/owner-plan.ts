@@ -32,8 +32,12 @@ export type OwnedFill = PlannedFill & Pick<Fill, "file" | "isForPeer" | "handOve
 type OwnedRun = PendingRun<RunBlock<OwnedFill>>;
 
 export type OwnerPlanDependencies = EntryPlanDependencies & {
-  /** A session that observes a load of the file by other workers. */
-  readonly claims: { elsewhere(file: CachedFile): Promise<ClaimSession | undefined> };
+  readonly claims: {
+    /** The session of a file that is loaded here. */
+    of(file: CachedFile): ClaimSession | undefined;
+    /** A session that observes a load of the file by other workers. */
+    elsewhere(file: CachedFile): Promise<ClaimSession | undefined>;
+  };
   /** Peers are not trusted for this file, because its digest did not match. */
   readonly isOriginOnly: (file: CachedFile) => boolean;
   readonly throughput: Pick<ThroughputMonitor, "isSlow">;
@@ -173,18 +177,22 @@ async function* fromSuccessor(worker: WorkerId, { clock, signal }: OwnerPlanDepe
   return false;
 }
 
-/** The claimant in a load by other workers, which avoids a second origin read. False if there is none or it fails. */
-async function* fromLoad(run: OwnedRun, { clock, limits, claims, signal }: OwnerPlanDependencies): Plan<boolean> {
+/** Another worker's claim in a load, which avoids a second origin read. False if there is none or it fails. */
+async function* fromLoad(run: OwnedRun, deps: OwnerPlanDependencies): Plan<boolean> {
+  const { clock, limits, claims, members, signal } = deps;
   const { fill } = run.current;
   for (;;) {
-    const load = await claims.elsewhere(fill.file);
-    if (load === undefined) return false;
+    const observed = await claims.elsewhere(fill.file);
+    if (observed === undefined) return false;
+    // The load may have begun here since the block was requested. An observer would wait for this worker's own report.
+    const own = claims.of(fill.file);
+    const load = own?.isClosed === false ? own : observed;
     const late = new AbortController();
     const timer = clock.timer(limits.claimWaitMs, () => late.abort());
     const claimant = await load.claimant(fill.block, AbortSignal.any([late.signal, signal])).catch(() => undefined);
     timer.clear();
     signal.throwIfAborted();
-    if (claimant === undefined) return false;
+    if (claimant === undefined || claimant === members.self) return false;
     const watch = watchAttempt({
       clock,
       intervalMs: claimCheckMs,

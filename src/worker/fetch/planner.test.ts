@@ -50,6 +50,8 @@ type Case = {
   readonly claimants?: readonly string[];
   /** Only after this long does a load begin, on this worker alone. */
   readonly claimsAfterMs?: number;
+  /** Such a load begins while the worker looks for one, and an observer of it learns no claim. */
+  readonly beginsDuringLookup?: boolean;
   /** Undefined delivers all blocks, a number so many, `slow` all after 4 s, and `silent` nothing until the attempt is aborted. */
   readonly respond?: (source: string, attempt: number) => HeadpondError | number | "slow" | "silent" | undefined;
 };
@@ -83,6 +85,12 @@ async function fetched(given: Case) {
   const deferred: number[] = [];
   const returned: number[] = [];
   let session = given.claimants && sessionOf(given, returned);
+  const elsewhere = async (): Promise<ClaimSession | undefined> => {
+    if (given.beginsDuringLookup !== true) return undefined;
+    session = sessionOf({ owners: ["self"], claimants: ["self"] }, returned);
+    const claimant: ClaimSession["claimant"] = (_, until) => untilAborted(new Promise(() => {}), until);
+    return { ...session, claimant } as ClaimSession;
+  };
   const outsideThroughput = new SourceThroughput();
   const planner = new Planner({
     ...{
@@ -94,7 +102,7 @@ async function fetched(given: Case) {
       limits: fetcherLimits,
       throughput: { isSlow: false },
     },
-    claims: { of: () => session, elsewhere: async () => undefined },
+    claims: { of: () => session, elsewhere },
     holders: { find: async () => ids(...(given.holders ?? [])), areSilent: async () => false },
     outside: { of: async () => given.outside ?? [origin], together: () => [] },
     chains: { fetchedBy: () => given.fetchedBy as WorkerId | undefined },
@@ -259,4 +267,11 @@ test("a block that becomes a claim while its owner waits for the origin is not r
   const redirect = sentOn(file.id, 0 as BlockIndex, "b" as WorkerId);
   assert.deepEqual(await attemptsAfter(redirect, "slow"), ["a 0", "b 0", "a 0"]);
   assert.deepEqual(await attemptsAfter(redirect, "slow", notHeld), ["a 0", "b 0", "a 0", "origin 0"]);
+});
+
+test("a block that was requested just before a load began here does not wait for that load's report", async () => {
+  const respond = (source: string) =>
+    source === "a" ? sentOn(file.id, 0 as BlockIndex, "self" as WorkerId) : undefined;
+  const { attempts } = await fetched({ owners: ["a", "self"], beginsDuringLookup: true, respond });
+  assert.deepEqual(attempts, ["a 0", "origin 0"]);
 });

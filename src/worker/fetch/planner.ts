@@ -24,8 +24,6 @@ const claimed = new HeadpondError("cancelled", "the block has become this worker
 
 export type PlannerDependencies = ClaimPlanDependencies &
   OwnerPlanDependencies & {
-    /** The session of a file that is loaded here. */
-    readonly claims: { of(file: CachedFile): ClaimSession | undefined };
     readonly limits: { readonly firstListWaitMs: number };
   };
 
