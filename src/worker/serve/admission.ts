@@ -40,8 +40,8 @@ export type AdmittedRequest<T> = {
   readonly cut?: () => void;
 };
 
-/** `holder` is undefined if the transfer began while access control was off. */
-type Transfer = { readonly holder: TicketHolder | undefined; readonly cut: () => void };
+/** `holder` is undefined until access control is on, and `check` finds it then. */
+type Transfer = { holder: TicketHolder | undefined; readonly check: () => TicketHolder; readonly cut: () => void };
 
 export class Admission {
   readonly #clock: Clock;
@@ -100,10 +100,11 @@ export class Admission {
   async #admitClient<T>({ shown, subject, serve, cut }: AdmittedRequest<T>): Promise<T> {
     const { firstContact } = this.#state;
     if (firstContact !== undefined) await firstContact;
-    const holder = this.#state.isOn ? this.#holderOf(shown.ticket, subject) : undefined;
+    const check = (): TicketHolder => this.#holderOf(shown.ticket, subject);
+    const holder = this.#state.isOn ? check() : undefined;
     const own = subject !== undefined && "lease" in subject ? subject.lease : holder?.path;
     const redact: Redact = holder === undefined ? unchanged : (error) => withoutPaths(error, own);
-    const transfer = cut === undefined ? undefined : { holder, cut };
+    const transfer = cut === undefined ? undefined : { holder, check, cut };
     if (transfer !== undefined) this.#transfers.add(transfer);
     try {
       return await serve(redact, holder?.name, holder?.site as PriceLocation | undefined);
@@ -136,9 +137,19 @@ export class Admission {
   #cutRevoked(): void {
     if (!this.#state.isOn) return;
     for (const transfer of this.#transfers) {
-      if (transfer.holder !== undefined && !this.#isRevoked(transfer.holder)) continue;
+      if (this.#mayContinue(transfer)) continue;
       this.#transfers.delete(transfer);
       transfer.cut();
+    }
+  }
+
+  /** A client may have had its ticket before this worker learned that access control is on. */
+  #mayContinue(transfer: Transfer): boolean {
+    try {
+      transfer.holder ??= transfer.check();
+      return !this.#isRevoked(transfer.holder);
+    } catch {
+      return false;
     }
   }
 }

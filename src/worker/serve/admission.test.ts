@@ -1,0 +1,33 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { FileVersionId } from "../../base/ids.ts";
+import { silentLogger } from "../../io/logger.ts";
+import { encodeHolder, newTicketKey, signTicket, ticketMs } from "../../rpc/tickets.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
+import { AccessState } from "./access-state.ts";
+import { Admission } from "./admission.ts";
+
+test("turning access control on spares a transfer with a valid ticket, until that is revoked", async () => {
+  const clock = new ManualClock();
+  const given = { directories: [], masters: [], isExpected: false, hasCredentials: false };
+  const admission = new Admission({ clock, state: await AccessState.open({ ...given, clock, logger: silentLogger }) });
+  const key = newTicketKey();
+  const subject = { read: "1-1" as FileVersionId };
+  const holder = encodeHolder({ name: "ann", version: 1, bases: ["grant"] });
+  const expiresMs = clock.wallMs() + ticketMs;
+  const tickets = {
+    valid: signTicket(key, subject, holder, expiresMs),
+    forAnotherFile: signTicket(key, { read: "2-1" as FileVersionId }, holder, expiresMs),
+    missing: undefined,
+  };
+  const cut: string[] = [];
+  for (const [name, ticket] of Object.entries(tickets)) {
+    const shown = { certificate: undefined, token: undefined, ticket };
+    void admission.admit({ shown, subject, serve: () => new Promise(() => {}), cut: () => void cut.push(name) });
+  }
+  await clock.advance(1);
+  admission.learn({ isOn: true, version: 1, key, revoked: [] });
+  assert.deepEqual(cut, ["forAnotherFile", "missing"]);
+  admission.learn({ isOn: true, version: 2, key, revoked: [{ basis: "grant", version: 2 }] });
+  assert.deepEqual(cut, ["forAnotherFile", "missing", "valid"]);
+});
