@@ -147,6 +147,8 @@ test("configuration under an unknown name makes a new version, unlike a trainer'
   assert.equal(await publish(), "v3");
   rmSync(join(directory, "bpe.codes"));
   assert.equal(await publish(), "v4");
+  save("model.onnx", "y");
+  await assert.rejects(client.publish(directory, "acme/chat@v4"), { message: /differs in model\.onnx$/ });
 });
 
 test("a published version is rolled out without waiting for the leader's next regular pass", async (context) => {

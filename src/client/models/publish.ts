@@ -242,10 +242,8 @@ async function namedVersion(publisher: Publisher, path: Path): Promise<Choice> {
   const marker = await markerOf(publisher, path);
   const reused = status.kind === "directory" ? await reuse(publisher, path, marker) : undefined;
   if (typeof reused === "object") return reused;
-  const advice =
-    reused === undefined
-      ? ""
-      : `. It differs in ${reused}: if engines do not need that file, keep it out of new versions with --exclude '${reused}'`;
+  const exclusion = `: if engines do not need that file, keep it out of new versions with --exclude '${reused}'`;
+  const advice = reused === undefined ? "" : `. It differs in ${reused}${isModelWeights(reused) ? "" : exclusion}`;
   const remedy =
     marker === undefined
       ? `a published version never changes, so choose another name${advice}`
