@@ -231,7 +231,7 @@ export const locationMethods = {
       warning: Type.Optional(Type.String()),
       /** Changes when the files get other ids, which needs no new commit. In 0.12.0, only at a separation. */
       separation: Type.Optional(Type.String()),
-      /** See `Revision`. Since 0.14.0. */
+      /** See `Revision`. Since 0.13.0. */
       linkWarning: Type.Optional(Type.String()),
     }),
   ),
