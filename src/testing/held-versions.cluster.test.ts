@@ -139,6 +139,18 @@ test("after an upgrade, a freed version does not hold the weights that were fetc
   await untilShards(0);
 });
 
+test("after an upgrade, equal versions leave with the last one that is freed", async (context) => {
+  const world = await open(context, false);
+  const load = () => world.load("/models/acme/chat");
+  for (const path of [v1, v2]) world.cluster.put(`${path}/model.onnx`, Buffer.alloc(shardBytes), { sha256: true });
+  await load();
+  await world.restartWithoutHolds();
+  await load();
+  assert.equal((await world.client.free(v1)).skippedShared, 1);
+  assert.equal((await world.client.free(v2)).skippedShared, undefined);
+  await world.untilShards(0);
+});
+
 test("a version that has become READY without reading its shared weights holds them", async (context) => {
   const { client, put, load, read, untilExported } = await open(context, true);
   for (const path of [v1, v2]) put(path, "frozen");

@@ -30,10 +30,14 @@ export class SharedCopies {
     this.#deps = dependencies;
   }
 
-  /** Notes that these `shared` files at `path` are being freed. Returns whether a worker's copy must stay. */
-  async release(path: Path, shared: Files): Promise<(worker: WorkerId, id: FileVersionId) => boolean> {
-    const ids = new Set(shared.map(({ id }) => id));
+  /** Call for every `free`, because a later one may need a guess although this one does not. */
+  noteFree(shared: Files): void {
     for (const file of shared) this.#freed.set(file.path, file.id);
+  }
+
+  /** Returns whether a worker's copy of one of these `shared` files at `path` must stay. */
+  async guess(path: Path, shared: Files): Promise<(worker: WorkerId, id: FileVersionId) => boolean> {
+    const ids = new Set(shared.map(({ id }) => id));
     const keepers = new Map<FileVersionId, ReadonlySet<WorkerId>[]>();
     for (const model of await this.#deps.models.cached()) {
       if (isWithin(model.path, path) || isWithin(path, model.path)) continue;

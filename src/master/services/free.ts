@@ -147,7 +147,8 @@ export class FreeService {
     );
     const isKnown = asked.every(([worker, ids]) => answers.get(worker)?.size === ids.length);
     const sharedFiles = files.filter(({ id }) => sharedIds.has(id));
-    const guess = isKnown ? undefined : await shared.release(path, sharedFiles);
+    shared.noteFree(sharedFiles);
+    const guess = isKnown ? undefined : await shared.guess(path, sharedFiles);
     return (worker, id) => answers.get(worker)?.get(id) ?? guess?.(worker, id) ?? sharedIds.has(id);
   }
 
