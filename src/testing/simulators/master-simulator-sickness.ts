@@ -96,12 +96,16 @@ export function sicknessesOf(journal: Journal): SicknessName[] {
   );
 }
 
+export type Handover = { readonly from: string; readonly to: string };
+
 export type SickCluster = {
   readonly network: SimNetwork;
   /** The members. */
   readonly machines: readonly Machine[];
   readonly leader: Machine;
   readonly progress: ProgressWatch;
+  /** Grows while the cluster runs. */
+  readonly handovers: readonly Handover[];
   readonly run: (untilMs: number) => Promise<void>;
 };
 
@@ -113,6 +117,7 @@ export async function endureSickness(name: SicknessName, cluster: SickCluster): 
   const struck = { leader: [leader], standby: standbys.slice(0, 1), standbys, all: machines }[strikes];
   const termOf = (): number => Math.max(...machines.map(({ journal }) => journal?.status().term ?? 0));
   const firstTerm = termOf();
+  const earlierHandovers = cluster.handovers.length;
   const endMs = network.world.nowMs + (changes === "none" ? noProgressMs + 5000 : settleMs);
   network.world.note(`from now on: ${name}`);
   for (const machine of machines) machine.lastTroubleMs = Number.POSITIVE_INFINITY;
@@ -130,7 +135,8 @@ export async function endureSickness(name: SicknessName, cluster: SickCluster): 
   const elections = termOf() - firstTerm;
   if (expected === "stays" && elections > 0) fail(`there were ${formatCount(elections, "election")}`);
   if (expected === "moves" && leader.journal?.role === "leader") fail(`${leader.id} still leads`);
-  if (elections > 2 * machines.length) {
+  // Each costs the term that its target has lost, and one to find a leader again.
+  if (elections - 2 * countRetries(cluster.handovers.slice(earlierHandovers)) > 2 * machines.length) {
     fail(`leadership does not settle: ${formatCount(elections, "election")}`);
   }
   // Standbys of a shared journal write too rarely to know so soon that they are slow.
@@ -143,4 +149,12 @@ export async function endureSickness(name: SicknessName, cluster: SickCluster): 
   for (const { id, life } of changes === "none" ? [] : machines.filter((machine) => !struck.includes(machine))) {
     if (life?.master.notReady !== undefined) fail(`${id} is healthy, but not ready: ${life.master.notReady}`);
   }
+}
+
+/** A member that has only lost its election rightly gets another chance, because it may be the healthy one. */
+function countRetries(handovers: readonly Handover[]): number {
+  return handovers.filter(({ to }, index) => {
+    const before = handovers.slice(0, index);
+    return before.some((each) => each.to === to) && !before.some(({ from }) => from === to);
+  }).length;
 }

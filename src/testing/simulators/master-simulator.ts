@@ -29,7 +29,7 @@ import { Machine, type MasterParts, type SharedStorage } from "./master-simulato
 import { MasterOracle, Violation } from "./master-simulator-oracle.ts";
 import { drawProfile, journalLimits, type Profile } from "./master-simulator-profile.ts";
 import { noProgressMs, ProgressWatch } from "./master-simulator-progress.ts";
-import { endureSickness, type SicknessName } from "./master-simulator-sickness.ts";
+import { endureSickness, type Handover, type SicknessName } from "./master-simulator-sickness.ts";
 import { drawSharedProfile, sharedLimits } from "./shared-simulator-profile.ts";
 import { SimElections } from "./sim-election.ts";
 import { SimNetwork } from "./sim-network.ts";
@@ -88,6 +88,7 @@ class MasterSimulation {
   readonly #clientCounts: ClientCounts = { returned: 0, unknown: 0, refused: 0, reads: 0, standbyReads: 0 };
   #founders: Readonly<Record<string, string>> = {};
   #values = 0;
+  readonly #handovers: Handover[] = [];
   #sicknesses = 0;
   #clientNames = 0;
 
@@ -233,6 +234,7 @@ class MasterSimulation {
   #logged(machine: Machine, level: string, message: string, fields: LogFields | undefined): void {
     const { counts } = this.#faults;
     if ((message === "role" && fields?.["role"] === "leader") || message === "leads") counts.elections++;
+    if (message.startsWith("handing over to")) this.#handovers.push({ from: machine.id, to: String(fields?.["to"]) });
     if (message === "installed a checkpoint from the leader") counts.installs++;
     if (/^the state is (rebuilt|replaced)/.test(message)) counts.rebuilds++;
     if (!this.#options.verbose) return;
@@ -315,7 +317,8 @@ class MasterSimulation {
     this.#progress.start();
     const run = (untilMs: number): Promise<void> => this.#run(untilMs);
     await run(this.#world.nowMs + 1000);
-    await endureSickness(sickness, { network: this.#network, machines, leader, progress: this.#progress, run });
+    const watched = { progress: this.#progress, handovers: this.#handovers };
+    await endureSickness(sickness, { network: this.#network, machines, leader, run, ...watched });
     this.#sicknesses++;
     await this.#heal();
   }
