@@ -181,6 +181,7 @@ test("steady growth is a leak, and warming up or a peak is not", () => {
   const growthOf = (...counts: number[]) => findGrowth(counts.map((descriptors) => ({ ...level, descriptors })));
   assert.equal(growthOf(20, 80, 82), undefined);
   assert.equal(growthOf(20, 60, 80, 75, 200, 78), undefined);
+  assert.equal(growthOf(162, 157, 148, 148, 162, 168), undefined, "it has only returned to an earlier level");
   assert.match(growthOf(20, 40, 60, 80, 100, 120) ?? "", /^descriptors keep growing/);
   const heaps = [40, 60, 80].map((mib) => ({ ...level, liveBytes: mib * MiB }));
   assert.match(findGrowth(heaps) ?? "", /^liveBytes keep growing/);

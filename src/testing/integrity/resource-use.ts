@@ -18,14 +18,14 @@ export async function measureUse(pid: number): Promise<ResourceUse> {
 }
 
 /**
- * Describes the resource that keeps growing in a series of at least three samples, if there is one. The first third
- * warms the process up. A leak never shrinks, so the least of the last third is compared with the most of the second.
+ * Describes the resource that keeps growing in a series of at least three samples, if there is one. A leak never
+ * shrinks, so the least of the last third is compared with the most before it, which includes any warm-up.
  */
 export function findGrowth(samples: readonly ResourceUse[]): string | undefined {
   const third = Math.floor(samples.length / 3);
   for (const resource of ["descriptors", "liveBytes", "residentBytes"] as const) {
     const values = samples.map((sample) => sample[resource]);
-    const growth = Math.min(...values.slice(-third)) - Math.max(...values.slice(-2 * third, -third));
+    const growth = Math.min(...values.slice(-third)) - Math.max(...values.slice(0, -third));
     if (growth > growthMax[resource]) return `${resource} keep growing: ${values.join(", ")}`;
   }
   return undefined;
