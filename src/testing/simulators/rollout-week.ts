@@ -140,6 +140,8 @@ export class OrdinaryWeek {
       if (hasBrokenGpu) production.brokenGpu ??= production.pods.find((pod) => pod.version === version)?.gpu;
     });
     if (this.#home.isRejected(version)) this.#retry(version, production);
+    // The previous version has crashed on that GPU too. The retry waits for as long as it does.
+    else if (this.#rejectedMs.has(version)) this.#repair(production);
     this.#settleOn(version);
     this.#repair(production);
     // Its edits must have proven harmless before the next version can be blamed.
