@@ -136,10 +136,10 @@ async function measure(rig: Rig): Promise<void> {
     for (const [metric, conditions] of Object.entries(timed) as [keyof Times, string][])
       emitTimes(rig, size, { metric, conditions }, times[metric], times === smallest ? undefined : smallest[metric]);
     if (!isLargest) continue;
-    const ordinary = smallest.publish_home_ms;
+    const ordinary = times.publish_home_ms;
     const emitPublishes = (metric: string, conditions: string, values: readonly number[]): void => {
       // The page takes a row's reference from the same metric.
-      rig.emit({ system: "ordinary", metric, ...summary(ordinary), unit: "ms", conditions: systemOf(sizes[0]) });
+      rig.emit({ system: "ordinary", metric, ...summary(ordinary), unit: "ms", conditions: systemOf(size) });
       emitTimes(rig, size, { metric, conditions, against: "ordinary" }, values, ordinary);
     };
     emitPublishes("publish_while_adding_ms", `${lacking} are being added, ${addedAtOnce} at once`, whileAdding);

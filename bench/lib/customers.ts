@@ -36,7 +36,6 @@ type Parts = {
 const sharedBucket = "models";
 const weightsName = "adapter_model.safetensors";
 const configName = "adapter_config.json";
-const config = Buffer.from(JSON.stringify({ peft_type: "LORA", base_model_name_or_path: "base/tiny", r: 8 }));
 const tensorBytes = 4096;
 const waitMsMax = 10 * 60_000;
 const pollMsMin = 5;
@@ -82,7 +81,7 @@ export class Customers {
     const admitted = await this.#admit(Array.from({ length: count }, () => `c${++this.#names}`));
     for (const { name, token } of admitted) {
       const prod = { path: `/models/${name}/sql/v1`, weights: this.#newWeights() };
-      buckets.put(`${sharedBucket}/${name}/sql/v1/${configName}`, config);
+      buckets.put(`${sharedBucket}/${name}/sql/v1/${configName}`, this.#config());
       buckets.put(`${sharedBucket}/${name}/sql/v1/${weightsName}`, prod.weights);
       await this.#parts.home.as(token, (client) => setPolicy(client, name));
       this.all.push({ name, token, prod });
@@ -112,7 +111,7 @@ export class Customers {
     const { home, buckets } = this.#parts;
     const weights = this.#newWeights();
     const model = `${name}/trial-${this.#adapters}`;
-    buckets.put(`${sharedBucket}/${model}/${configName}`, config);
+    buckets.put(`${sharedBucket}/${model}/${configName}`, this.#config());
     buckets.put(`${sharedBucket}/${model}/${weightsName}`, weights);
     return home.as(token, (client) => start(client, model, weights));
   }
@@ -162,11 +161,17 @@ export class Customers {
     const weights = this.#newWeights();
     const directory = join(this.#parts.directory, `adapter-${this.#adapters}`);
     await mkdir(directory);
-    await writeFile(join(directory, configName), config);
+    await writeFile(join(directory, configName), this.#config());
     await writeFile(join(directory, weightsName), weights);
     const { path } = await client.publish(directory, `${name}/sql`);
     await rm(directory, { recursive: true });
     return { path, weights };
+  }
+
+  /** Of the latest weights. Equal ones would be merged among few customers but not among many, which delays only the few. */
+  #config(): Buffer {
+    const fields = { peft_type: "LORA", base_model_name_or_path: "base/tiny", r: 8, lora_alpha: this.#adapters };
+    return Buffer.from(JSON.stringify(fields));
   }
 
   /** No two adapters have the same bytes. Those of one customer also differ in size, which `untilMoved` polls. */
