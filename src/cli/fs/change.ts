@@ -139,7 +139,7 @@ function addCacheSettings({ fs, signal }: Commands): void {
   for (const [verb, pinned] of [["pin", true] as const, ["unpin", false] as const]) {
     const summary = pinned
       ? "Protect a file or tree from eviction"
-      : "Allow a file or tree to be evicted again. An administrator removes every team's pin";
+      : "Remove your team's pin, or as an administrator every team's";
     leaf(fs, verb, summary, `headpond fs ${verb} /models/org/name`)
       .argument("<path>", modelHelp)
       .run(signal, async (context, _flags, word: string) => {
