@@ -151,6 +151,18 @@ test("after an upgrade, equal versions leave with the last one that is freed", a
   await world.untilShards(0);
 });
 
+test("after an upgrade, a version that a pin has kept from being freed keeps its shared weights", async (context) => {
+  const { client, put, load, restartWithoutHolds } = await open(context, false);
+  for (const path of [v1, v2]) put(path, "frozen");
+  for (const path of [v1, v2]) await load(path);
+  await client.pin(v2);
+  await client.free(v2);
+  await client.pin(v2, false);
+  await restartWithoutHolds();
+  assert.equal((await client.free(v1)).skippedShared, 1);
+  assert.equal(await load(v2), 0);
+});
+
 test("a version that has become READY without reading its shared weights holds them", async (context) => {
   const { client, put, load, read, untilExported } = await open(context, true);
   for (const path of [v1, v2]) put(path, "frozen");

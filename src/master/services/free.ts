@@ -147,7 +147,7 @@ export class FreeService {
     );
     const isKnown = asked.every(([worker, ids]) => answers.get(worker)?.size === ids.length);
     const sharedFiles = files.filter(({ id }) => sharedIds.has(id));
-    shared.noteFree(sharedFiles);
+    shared.noteFree(sharedFiles.filter(({ pinned }) => !pinned));
     const guess = isKnown ? undefined : await shared.guess(path, sharedFiles);
     return (worker, id) => answers.get(worker)?.get(id) ?? guess?.(worker, id) ?? sharedIds.has(id);
   }
