@@ -526,6 +526,7 @@ test("a new leader reads the stored jobs once, and not in one turn of the event 
   for (let i = 0; i < count; i++) standby.commit({ kind: "put-job", document: "{}", timeMs: 1000 });
   const { mock } = t.mock.method(standby.namespace.documents, "jobs");
   const readCount = () => mock.calls.flatMap(({ result = [] }) => result).length;
+  t.mock.method(standby.clock, "nextTurn", () => new Promise(setImmediate));
   standby.journal.setLeader("m2", 4);
   await new Promise(setImmediate);
   assert.ok(readCount() < count);

@@ -16,7 +16,7 @@ import type { EventLog } from "../state/events.ts";
 import { type Loop, restAfter } from "../state/loop.ts";
 import { PassPacing } from "../state/pass-pacing.ts";
 import type { Term, Terms } from "../state/term.ts";
-import type { TimeSlices } from "../state/time-slices.ts";
+import { type TimeSlices, timeSliceMs } from "../state/time-slices.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import { isServing, type WorkerRegistry } from "../workers/worker-registry.ts";
 import type { VersionKey } from "./dead-versions.ts";
@@ -25,7 +25,7 @@ import { type Protection, setsPin } from "./protection.ts";
 const sweepEveryMs = 1000;
 /** The work of one time slice, and of one step of the sweep, counted in copies. */
 const sliceCost = 5000;
-const sliceMs = 10;
+const sweepStepMs = 10;
 /** Finding a version's reasons takes as long as comparing this many copies. */
 const versionCost = 25;
 const pageRows = 200;
@@ -225,7 +225,7 @@ export class PinReconciler {
   #reconcileSlice(checks: Iterator<Check>, { isSweep }: { readonly isSweep: boolean }): boolean {
     const { protection } = this.#deps;
     const orders: Record<"pin" | "unpin", ByWorker> = { pin: new Map(), unpin: new Map() };
-    const endMs = this.#deps.clock.monotonicMs() + sliceMs;
+    const endMs = this.#deps.clock.monotonicMs() + (isSweep ? sweepStepMs : timeSliceMs);
     let isDone = false;
     for (
       let cost = 0;

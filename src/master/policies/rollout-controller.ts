@@ -15,7 +15,7 @@ import type { Version } from "../rollout/versions.ts";
 import type { EventLog } from "../state/events.ts";
 import { loopLimits, never } from "../state/loop.ts";
 import type { Term } from "../state/term.ts";
-import type { TimeSlices } from "../state/time-slices.ts";
+import { type TimeSlices, timeSliceMs } from "../state/time-slices.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import { EvaluationQueue, type Lane, lanes, type Queued } from "./evaluation-queue.ts";
@@ -28,8 +28,6 @@ import type { RestoreHold } from "./restore-hold.ts";
 
 /** An event that concerns more directories than this counts as wide. */
 const narrowMax = 16;
-/** A pass yields to the event loop after the first time, and ends after the second. */
-const sliceMs = 5;
 const passMs = 1000;
 
 export type RolloutControllerDependencies = ModelEvaluatorDependencies & {
@@ -230,7 +228,7 @@ export class RolloutController implements PolicyDemands {
       if (queued === undefined) break;
       await this.#takeTurn(queued, signal);
       this.#onEvaluated();
-      if (clock.monotonicMs() - pausedMs < sliceMs) continue;
+      if (clock.monotonicMs() - pausedMs < timeSliceMs) continue;
       await slices.pause(signal);
       pausedMs = clock.monotonicMs();
       if (pausedMs - beganMs < passMs) continue;

@@ -2,8 +2,10 @@
 
 import type { Clock } from "../../io/clock.ts";
 
+/** A publish needs about a hundred turns of the event loop, and waits for a slice in each. */
+export const timeSliceMs = 2;
 const sortedAtOnce = 1024;
-/** A step may take a millisecond, and several tasks run their slices in one turn. */
+/** A step may take a millisecond. */
 const stepsPerCheck = 16;
 
 export class TimeSlices {
@@ -11,8 +13,10 @@ export class TimeSlices {
   readonly #sliceMs: number;
   #steps = 0;
   #pausedMs = 0;
+  /** Undefined until a task has resumed in this turn of the event loop. */
+  #turnEndsMs: number | undefined;
 
-  constructor({ clock, sliceMs = 5 }: { readonly clock: Clock; readonly sliceMs?: number }) {
+  constructor({ clock, sliceMs = timeSliceMs }: { readonly clock: Clock; readonly sliceMs?: number }) {
     this.#clock = clock;
     this.#sliceMs = sliceMs;
   }
@@ -53,8 +57,18 @@ export class TimeSlices {
     this.#pausedMs = this.#clock.monotonicMs();
   }
 
-  /** Yields to timers and sockets. */
-  pause(signal?: AbortSignal): Promise<void> {
-    return this.#clock.sleep(0, signal);
+  /**
+   * Yields to timers and sockets. All tasks together get one slice in each turn of the event loop, so a request waits no
+   * longer beside a new leader's many scans than beside one.
+   */
+  async pause(signal?: AbortSignal): Promise<void> {
+    // The tasks that are already waiting go first.
+    await this.#clock.nextTurn();
+    do await this.#clock.nextTurn();
+    while (this.#turnEndsMs !== undefined && this.#clock.monotonicMs() >= this.#turnEndsMs);
+    signal?.throwIfAborted();
+    if (this.#turnEndsMs !== undefined) return;
+    this.#turnEndsMs = this.#clock.monotonicMs() + this.#sliceMs;
+    void this.#clock.nextTurn().then(() => (this.#turnEndsMs = undefined));
   }
 }
