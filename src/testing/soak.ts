@@ -171,4 +171,10 @@ async function main(): Promise<number> {
   return soak.violations === 0 ? 0 : 1;
 }
 
-if (import.meta.main) process.exitCode = await main();
+if (import.meta.main) {
+  process.exitCode = await main().catch((error: NodeJS.ErrnoException) => {
+    if (error.code?.startsWith("ERR_PARSE_ARGS") !== true) throw error;
+    console.error(usage);
+    return 2;
+  });
+}
