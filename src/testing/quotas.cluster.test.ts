@@ -392,6 +392,20 @@ test("a team's policies are loaded as far as its quota goes, and the others wait
   assert.ok((await root.free(b)).skippedPinned > 0);
 });
 
+test("a load that its worker refuses names the teams that protect the space, as a refused plan does", async (t) => {
+  const { cluster, root, chat, search, alice, protectedBy } = await start(t);
+  await root.quotas.set("*", "100%");
+  // Until its next heartbeat, the leader takes a model that has just been loaded for evictable.
+  t.mock.method(cluster.workers[0]?.worker.cache ?? assert.fail(), "keptBytes", () => 0);
+  for (const path of [a, b]) await acquire(chat, path);
+  await acquire(alice, c);
+  await eventually("the leases are reported", async () => (await protectedBy("user:alice")) > 0 || undefined);
+  await assert.rejects(acquire(search, "/models/acme/d"), {
+    code: "no-space",
+    message: /nothing more may be evicted \(protected: 2 MiB by team chat, 1 MiB by other teams; /,
+  });
+});
+
 test("a team at its quota is a finding for itself, for administrators and in the metrics", async (t) => {
   const { cluster, root, chat, search } = await start(t);
   const found = async (client: HeadpondClient) =>

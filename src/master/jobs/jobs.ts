@@ -283,10 +283,15 @@ export class Jobs extends LoadQueries {
     const run = this.#running().get(jobId)?.run;
     if (run === undefined) return;
     const nowMs = this.#deps.clock.monotonicMs();
+    // The plan has passed on an outdated heartbeat, so a refusal gets what the plan's would have said.
+    const { team, path } = run.document;
+    const isFull = files.some(({ code }) => code === "no-space");
+    const owners = isFull ? this.#deps.quotas?.owners(worker, team, path) : undefined;
     for (const file of files) {
       const [inodeId, contentVersion] = file.id.split("-").map(Number);
       const complete = this.#deps.blockMap.isComplete(worker, inodeId as InodeId, contentVersion ?? 0);
-      run.reported(worker, file.id, file, complete, nowMs);
+      const explained = owners !== undefined && file.code === "no-space" && { message: `${file.message} (${owners})` };
+      run.reported(worker, file.id, { ...file, ...explained }, complete, nowMs);
       if (run.isOver) this.#state().loop?.wake();
     }
   }

@@ -26,6 +26,6 @@ export interface TeamSpace {
   reservePin(team: string, path: Path, files: readonly SizedFile[]): Disposable;
   /** Durably records who makes a pin. Call it before pinning. */
   recordPin(team: string | undefined, path: Path, selection?: FileSelection): Promise<void>;
-  /** Names the teams that protect a full worker's space, as far as `team` may know them. */
-  owners(worker: WorkerId, team: string | undefined): string | undefined;
+  /** Names the teams that protect a full worker's space, as far as `team` may know them. Leaves out the loads of `loading`. */
+  owners(worker: WorkerId, team: string | undefined, loading?: Path): string | undefined;
 }
