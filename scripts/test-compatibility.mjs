@@ -88,10 +88,12 @@ function applyExceptions(result, { changed, cannotRun, news }) {
       reject(test, `CHANGELOG.md lacks "${changelog}" since the last release: describe the change there`);
     else console.log(`expected to fail: ${test} (${file})\n  ${changelog}`);
   }
-  for (const { file, reason } of cannotRun) {
-    if (excuse((each) => each.file === file && each.name.endsWith(file)))
-      console.log(`cannot run: ${file}\n  ${reason}`);
-    else reject(file, "it no longer fails to load: remove its exception");
+  for (const { file, errors, reason } of cannotRun) {
+    const isExpected = ({ name, message }) => errors?.some((error) => message?.includes(error)) ?? name.endsWith(file);
+    const expected = result.failures.filter((each) => each.file === file && isExpected(each));
+    for (const each of expected) failures.delete(each);
+    if (expected.length > 0) console.log(`cannot run: ${file}\n  ${reason}`);
+    else reject(file, "it no longer fails in the stated way: remove its exception");
   }
   return { ...result, failed: failures.size, failures: [...failures] };
 }

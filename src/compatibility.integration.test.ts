@@ -38,6 +38,8 @@ test("a released test may fail only as an exception and the changelog say, and s
     "src/client/fixtures.test.ts": `${imports} import { readFileSync } from "node:fs";
       for (const name of ["replaced-stand-in.ts", "edited.py"])
         test(name, () => assert.equal(readFileSync("src/testing/engines/" + name, "utf8"), "old"));`,
+    "src/client/stubs.test.ts": `${imports}
+      for (const name of ["a lacks", "b lacks", "c is wrong"]) test(name, () => assert.fail(name));`,
     "src/client/loads.test.ts": `${imports} test("loads", () => {});`,
   });
   git("init", "--quiet");
@@ -58,7 +60,10 @@ test("a released test may fail only as an exception and the changelog say, and s
         { ...exception, test: "fails otherwise", error: "timeout" },
         { ...exception, test: "repaired" },
       ],
-      cannotRun: ["internal", "loads"].map((name) => ({ file: `src/client/${name}.test.ts`, reason: "internals" })),
+      cannotRun: [
+        ...["internal", "loads"].map((name) => ({ file: `src/client/${name}.test.ts`, reason: "internals" })),
+        { file: "src/client/stubs.test.ts", errors: ["lacks"], reason: "stubs" },
+      ],
     }),
   });
   rmSync(join(root, "src/testing/engines/replaced-stand-in.ts"));
@@ -72,6 +77,7 @@ test("a released test may fail only as an exception and the changelog say, and s
   const output = execFileSync(process.execPath, ["--input-type=module", "--eval", code], { encoding: "utf8" });
   assert.deepEqual(JSON.parse(output.trim().split("\n").at(-1) ?? ""), [
     "broken",
+    "c is wrong",
     "fails otherwise",
     "slow and edited",
     "stale: announced earlier",
