@@ -2,7 +2,7 @@
 
 import type { Clock } from "../../io/clock.ts";
 
-/** A publish needs about a hundred turns of the event loop, and waits for a slice in each. */
+/** A publish needs many turns of the event loop, and waits for a slice in each. */
 export const timeSliceMs = 2;
 const sortedAtOnce = 1024;
 /** A step may take a millisecond. */
