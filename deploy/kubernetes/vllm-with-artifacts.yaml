@@ -1,5 +1,5 @@
 # An inference server with shared compile caches. The first pod compiles and saves them; later pods restore them.
-# Needs a mount at /artifacts (docs/guides/fast-starts.md). Keep SET in step with the engine version, GPU and layout.
+# Needs a mount at /artifacts (docs/guides/fast-starts.md). Keep MODEL and SET in step with the engine and its GPU.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -10,10 +10,11 @@ spec:
       image: headpond:0.12.0
       # A failed restore must not stop the engine from starting.
       command: ["sh", "-c"]
-      args: ["headpond artifacts restore hf://Qwen/Qwen3-32B /cache/engine $SET || true"]
+      args: ["headpond artifacts restore $MODEL /cache/engine $SET || true"]
       env: &env # Replace `default` with the namespace of the masters.
         - name: HEADPOND_MASTERS
           value: headpond-master-0.headpond-masters.default.svc:7070,headpond-master-1.headpond-masters.default.svc:7070,headpond-master-2.headpond-masters.default.svc:7070
+        - { name: MODEL, value: "hf://Qwen/Qwen3-32B@9216db5781bf21249d130ec9da846c4624c16137" }
         - { name: SET, value: "--engine vllm-0.12 --gpu H100 --layout tp1" }
       volumeMounts: &cache
         - { name: cache, mountPath: /cache }
@@ -23,7 +24,7 @@ spec:
       command: ["sh", "-c"]
       args:
         - >-
-          headpond artifacts save hf://Qwen/Qwen3-32B /cache/engine $SET
+          headpond artifacts save $MODEL /cache/engine $SET
           --ready http://127.0.0.1:8000/health;
           exec sleep infinity
       env: *env
@@ -31,7 +32,7 @@ spec:
   containers:
     - name: vllm
       image: docker.io/vllm/vllm-openai:v0.12.0
-      args: ["--model", "Qwen/Qwen3-32B"]
+      args: ["--model", "Qwen/Qwen3-32B", "--revision", "9216db5781bf21249d130ec9da846c4624c16137"]
       env:
         - name: NODE_IP
           valueFrom: { fieldRef: { fieldPath: status.hostIP } }

@@ -7,7 +7,8 @@ spec:
   containers:
     - name: vllm
       image: docker.io/vllm/vllm-openai:latest
-      args: ["--model", "Qwen/Qwen3-32B"]
+      # Without a revision, the engine can get files of two commits if `main` moves during its download.
+      args: ["--model", "Qwen/Qwen3-32B", "--revision", "9216db5781bf21249d130ec9da846c4624c16137"]
       env:
         - name: NODE_IP
           valueFrom: { fieldRef: { fieldPath: status.hostIP } }
