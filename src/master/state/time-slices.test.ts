@@ -46,6 +46,22 @@ test("short tasks share a slice", async () => {
   );
 });
 
+test("tasks that arrive in every turn do not overtake those that wait", async () => {
+  using world = open();
+  const tasks = ["a", "b"].map((name) => world.work(name, 3, timeSliceMs));
+  // A listing's replies arrive like messages: between the turns.
+  const { port1, port2 } = new MessageChannel();
+  port2.on("message", () => tasks.push(world.work("new", 1, timeSliceMs)));
+  for (let turn = 0; turn < 100; turn++) {
+    port1.postMessage(turn);
+    await new Promise(setImmediate);
+  }
+  port1.close();
+  await Promise.all(tasks);
+  const order = world.turns.flat();
+  assert.ok(order.length > 100 && order.findLastIndex((name) => name !== "new") < 20, order.join(" "));
+});
+
 test("a pause rejects with its signal's reason, and the other tasks go on", async () => {
   using world = open();
   const stop = new AbortController();

@@ -15,6 +15,7 @@ export class TimeSlices {
   #pausedMs = 0;
   /** Undefined until a task has resumed in this turn of the event loop. */
   #turnEndsMs: number | undefined;
+  readonly #paused: (() => void)[] = [];
 
   constructor({ clock, sliceMs = timeSliceMs }: { readonly clock: Clock; readonly sliceMs?: number }) {
     this.#clock = clock;
@@ -62,13 +63,21 @@ export class TimeSlices {
    * longer beside a new leader's many scans than beside one.
    */
   async pause(signal?: AbortSignal): Promise<void> {
-    // The tasks that are already waiting go first.
-    await this.#clock.nextTurn();
+    await new Promise<void>((resume) => {
+      this.#paused.push(resume);
+      void this.#resumeOldest();
+    });
+    signal?.throwIfAborted();
+  }
+
+  /** Resumes one task, in the next turn whose slice has time left. */
+  async #resumeOldest(): Promise<void> {
     do await this.#clock.nextTurn();
     while (this.#turnEndsMs !== undefined && this.#clock.monotonicMs() >= this.#turnEndsMs);
-    signal?.throwIfAborted();
-    if (this.#turnEndsMs !== undefined) return;
-    this.#turnEndsMs = this.#clock.monotonicMs() + this.#sliceMs;
-    void this.#clock.nextTurn().then(() => (this.#turnEndsMs = undefined));
+    if (this.#turnEndsMs === undefined) {
+      this.#turnEndsMs = this.#clock.monotonicMs() + this.#sliceMs;
+      void this.#clock.nextTurn().then(() => (this.#turnEndsMs = undefined));
+    }
+    this.#paused.shift()?.();
   }
 }
