@@ -151,17 +151,24 @@ test("after an upgrade, equal versions leave with the last one that is freed", a
   await world.untilShards(0);
 });
 
-test("after an upgrade, a version that a pin has kept from being freed keeps its shared weights", async (context) => {
-  const { client, put, load, restartWithoutHolds } = await open(context, false);
-  for (const path of [v1, v2]) put(path, "frozen");
-  for (const path of [v1, v2]) await load(path);
-  await client.pin(v2);
-  await client.free(v2);
-  await client.pin(v2, false);
-  await restartWithoutHolds();
-  assert.equal((await client.free(v1)).skippedShared, 1);
-  assert.equal(await load(v2), 0);
-});
+const prod = "/models/acme/chat@prod";
+for (const [keeper, keep, release] of [
+  ["a pin", ({ client }) => client.pin(v2), ({ client }) => client.pin(v2, false)],
+  ["an alias", ({ client }) => client.aliases.set(prod, v2), ({ client }) => client.aliases.remove(prod)],
+] satisfies [string, ...((world: World) => Promise<unknown>)[]][]) {
+  test(`after an upgrade, a version that ${keeper} has kept from being freed keeps its shared weights`, async (context) => {
+    const world = await open(context, false);
+    const { client, put, load, restartWithoutHolds } = world;
+    for (const path of [v1, v2]) put(path, "frozen");
+    for (const path of [v1, v2]) await load(path);
+    await keep(world);
+    assert.equal((await client.free(v2)).skippedPinned, 2);
+    await release(world);
+    await restartWithoutHolds();
+    assert.equal((await client.free(v1)).skippedShared, 1);
+    assert.equal(await load(v2), 0);
+  });
+}
 
 test("a version that has become READY without reading its shared weights holds them", async (context) => {
   const { client, put, load, read, untilExported } = await open(context, true);

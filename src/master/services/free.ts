@@ -139,15 +139,14 @@ export class FreeService {
     }
     const isRetained = (worker: WorkerId, ids: readonly FileVersionId[]): boolean =>
       ids.some((id) => !sharedIds.has(id)) && ids.every((id) => pins.mustKeep(parseFileVersionId(id))(worker));
-    const asked = [...copies].filter(
-      ([worker, ids]) => ids.some((id) => sharedIds.has(id)) && !isRetained(worker, ids),
-    );
+    const sharing = [...copies].filter(([, ids]) => ids.some((id) => sharedIds.has(id)));
+    const asked = sharing.filter(([worker, ids]) => !isRetained(worker, ids));
     const answers = new Map(
       await Promise.all(asked.map(async ([id, ids]) => [id, await drops.drop(id, path, ids)] as const)),
     );
     const isKnown = asked.every(([worker, ids]) => answers.get(worker)?.size === ids.length);
     const sharedFiles = files.filter(({ id }) => sharedIds.has(id));
-    shared.noteFree(sharedFiles.filter(({ pinned }) => !pinned));
+    if (asked.length === sharing.length) shared.noteFree(sharedFiles.filter(({ pinned }) => !pinned));
     const guess = isKnown ? undefined : await shared.guess(path, sharedFiles);
     return (worker, id) => answers.get(worker)?.get(id) ?? guess?.(worker, id) ?? sharedIds.has(id);
   }
