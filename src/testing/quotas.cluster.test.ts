@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { parseAddress } from "../base/address.ts";
 import { loadConfig } from "../base/config-loader.ts";
+import { HeadpondError } from "../base/errors.ts";
 import type { WorkerId } from "../base/ids.ts";
 import { parsePath } from "../base/path.ts";
 import { checkCluster } from "../base/status/checks.ts";
@@ -404,6 +405,27 @@ test("a load that its worker refuses names the teams that protect the space, as 
     code: "no-space",
     message: /nothing more may be evicted \(protected: 2 MiB by team chat, 1 MiB by other teams; /,
   });
+});
+
+test("the refused loads of a user and of her policy name no user and no namespace", async (t) => {
+  const { cluster, root, chat, alice, protectedBy } = await start(t);
+  const d = "/models/acme/d";
+  await root.quotas.set("*", "100%");
+  for (const path of [a, b]) await acquire(chat, path);
+  await acquire(alice, c);
+  await eventually("the leases are reported", async () => (await protectedBy("user:alice")) > 0 || undefined);
+  await assert.rejects(acquire(alice, d), /protected: 2 MiB by other teams, 1 MiB by this load's team; /);
+
+  // The leader starts a policy's load only if it seems to fit, and a real cache would wait long for space.
+  const { cache } = cluster.workers[0]?.worker ?? assert.fail();
+  t.mock.method(cache, "keptBytes", () => 0);
+  t.mock.method(cache, "open", () => Promise.reject(new HeadpondError("no-space", "it is full", { retryable: false })));
+  await eventually("it seems to fit", async () => (await alice.planLoad(d)).problems.length === 0 || undefined);
+  await alice.policies.set("d", { match: [d], to: "all" });
+  const refusal = await eventually("the policy's load is refused", async () =>
+    (await root.jobs()).flatMap(({ failed }) => failed).at(0),
+  );
+  assert.match(refusal.message, /protected: 2 MiB by other teams, . MiB by this load's team; /);
 });
 
 test("a team at its quota is a finding for itself, for administrators and in the metrics", async (t) => {

@@ -284,9 +284,9 @@ export class Jobs extends LoadQueries {
     if (run === undefined) return;
     const nowMs = this.#deps.clock.monotonicMs();
     // The plan has passed on an outdated heartbeat, so a refusal gets what the plan's would have said.
-    const { team, path } = run.document;
+    const { team, policyTeam, path } = run.document;
     const isFull = files.some(({ code }) => code === "no-space");
-    const owners = isFull ? this.#deps.quotas?.owners(worker, team, path) : undefined;
+    const owners = isFull ? this.#deps.quotas?.owners(worker, team ?? policyTeam, path) : undefined;
     for (const file of files) {
       const [inodeId, contentVersion] = file.id.split("-").map(Number);
       const complete = this.#deps.blockMap.isComplete(worker, inodeId as InodeId, contentVersion ?? 0);

@@ -89,6 +89,7 @@ type Wanted = {
   readonly selection?: FileSelection | undefined;
   readonly base?: BaseModel | undefined;
   readonly team?: string | undefined;
+  readonly policyTeam?: string | undefined;
   /** Listings that began after this monotonic time are fresh enough. */
   readonly listedSinceMs?: number | undefined;
 };
@@ -184,7 +185,7 @@ export class JobPlanner {
    * path only after it is known to exist and to fit.
    */
   async plan<T>(
-    { path, to, pin, selection, base, team, version, listedSinceMs }: Wanted & { readonly pin: boolean },
+    { path, to, pin, selection, base, team, policyTeam, version, listedSinceMs }: Wanted & { readonly pin: boolean },
     signal: AbortSignal | undefined,
     begin: (planned: PlannedFields, files: readonly FileDescriptor[]) => Promise<T>,
   ): Promise<T> {
@@ -202,7 +203,7 @@ export class JobPlanner {
     };
     try {
       const { plan, files, selected, survey } = await this.#plan(
-        { path, to, selection, base, team, version, listedSinceMs },
+        { path, to, selection, base, team, policyTeam, version, listedSinceMs },
         signal,
         accept,
       );
@@ -296,7 +297,7 @@ export class JobPlanner {
   }
 
   async #plan(
-    { path, to, selection, base, team, version, listedSinceMs }: Wanted,
+    { path, to, selection, base, team, policyTeam, version, listedSinceMs }: Wanted,
     signal: AbortSignal | undefined,
     /** If absent, problems are only listed. Called in the same event-loop tick that finishes the plan. */
     accept?: (plan: LoadPlan, files: readonly FileDescriptor[]) => void,
@@ -314,7 +315,7 @@ export class JobPlanner {
     const rates = { ...this.#deps.rates, ...defined({ originBudgetBytesPerSecond: budget }) };
     const { quotas } = this.#deps;
     await quotas?.prepare(team, signal);
-    const charge: Charge = { team, check: () => undefined };
+    const charge: Charge = { team: team ?? policyTeam, check: () => undefined };
     const plain = await this.#plannerOf({ path, to, rates, charge }, files, signal);
     // Prices do not foresee the traffic of `workers://` files, which a base shrinks as well.
     const mayEncode = plain.mayEncode() || (base !== undefined && this.#hasSeveralRegions());

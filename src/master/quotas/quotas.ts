@@ -299,8 +299,10 @@ export class Quotas implements TeamSpace {
   /** Others can read a failed load's reason, so it names no other team's models, and no user. */
   owners(worker: WorkerId, asking: string | undefined, loading?: Path): string | undefined {
     const maySeeNamespaces = asking === undefined || isNamespace(asking);
-    const labelOf = ({ team }: Claim): string =>
-      team === asking || (maySeeNamespaces && isNamespace(team)) ? `team ${team}` : "other teams";
+    const labelOf = ({ team }: Claim): string => {
+      if (maySeeNamespaces && isNamespace(team)) return `team ${team}`;
+      return team === asking ? "this load's team" : "other teams";
+    };
     const others = this.#protections().filter(({ kind, path }) => kind !== "load" || path !== loading);
     const owners = Array.from(Map.groupBy(others, labelOf), ([label, claims]) => {
       return { label, bytes: new TeamUsage(label, claims, () => undefined).bytesOn(worker) };
