@@ -177,7 +177,10 @@ engineTest(
 
 engineTest("vLLM answers through the Hub mirror", pythonForRelease, async (node, model) => {
   publishInFourFormats(node, model);
-  const engine = await node.start(`HF_TOKEN=${node.token} ${readmeCommand("mirror")} ${smallVllm}`);
+  const commit = node.hub.addCommit(name, {});
+  node.hub.addCommit(name, { "config.json": "a later commit, which no engine can start" });
+  const command = readmeCommand("mirror").replace(/(?<=--revision )\w{40}/, commit);
+  const engine = await node.start(`HF_TOKEN=${node.token} ${command} ${smallVllm}`);
   assert.match(await engine.complete(name), /Paris/);
   const [cached] = await node.client.models();
   assert.ok((cached?.places[0]?.bytes ?? 0) > 250 * MiB, "the weights came through the worker");
