@@ -54,7 +54,8 @@ export class Machine {
   }
 
   async start(): Promise<void> {
-    const { clock, logger, masters, host, openUnderStore } = this.#parts;
+    const { clock, masters, host, openUnderStore } = this.#parts;
+    const logger = this.#parts.logger.child({ worker: this.id });
     const { id, place } = this;
     const { disk, kill } = mortalDisk(this.#drive);
     const self = { software: "test", role: "worker", name: id, token: nodeToken };
@@ -94,12 +95,18 @@ export class Machine {
     await this.stop().catch(() => {});
   }
 
-  /** From stores and peers, since the worker's start. */
-  async fetchedBytes(): Promise<number> {
-    const lines = (await this.#metrics.text()).matchAll(
-      /^headpond_worker_(?:origin|peer_received)_bytes_total\S* (\d+)$/gm,
-    );
-    return [...lines].reduce((sum, [, bytes]) => sum + Number(bytes), 0);
+  /** Since the worker's start. It fetches from stores and peers, and sends to peers. */
+  async traffic(): Promise<{ fetchedBytes: number; sentBytes: number; uncachedReads: number }> {
+    const text = await this.#metrics.text();
+    const total = (name: string): number =>
+      text
+        .matchAll(new RegExp(`^headpond_worker_${name}_total\\S* (\\d+)$`, "gm"))
+        .reduce((sum, [, value]) => sum + Number(value), 0);
+    return {
+      fetchedBytes: total("origin_bytes") + total("peer_received_bytes"),
+      sentBytes: total("peer_sent_bytes"),
+      uncachedReads: total("pass_through_reads"),
+    };
   }
 
   fileAt(path: string): MemoryNode | undefined {

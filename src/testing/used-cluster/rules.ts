@@ -42,9 +42,13 @@ export class KnownCopies {
     const lacking = shards.filter(
       (shard) => !copies.some(([file, bytes]) => bytes === shard && onDrive.has(file) && bytesOf(file).equals(shard)),
     ).length;
-    const before = await machine.fetchedBytes();
+    const before = await machine.traffic();
     const result = await start();
-    const fetched = ((await machine.fetchedBytes()) - before) / shardBytes;
+    const after = await machine.traffic();
+    // An owner evicts no model for a peer. What it passes on without caching belongs to that peer's start.
+    const sent = (after.sentBytes - before.sentBytes) / shardBytes;
+    const relayed = Math.min(sent, after.uncachedReads - before.uncachedReads);
+    const fetched = (after.fetchedBytes - before.fetchedBytes) / shardBytes - relayed;
     // Small files and manifests are less than that.
     if (fetched > lacking + 0.05)
       throw new Error(`${machine.id} lacks ${lacking} shards, but fetches ${fetched.toFixed(2)}`);

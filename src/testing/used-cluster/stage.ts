@@ -95,7 +95,7 @@ export class Stage implements AsyncDisposable {
 
   /** What the stores have sent to anybody, and the workers have received from anywhere. Some bytes count twice. */
   async movedBytes(): Promise<number> {
-    const fetched = await Promise.all(this.machines.map((machine) => machine.fetchedBytes()));
+    const fetched = await Promise.all(this.machines.map(async (machine) => (await machine.traffic()).fetchedBytes));
     return [...fetched, ...Array.from(this.#stores.values(), (store) => store.originBytes())].reduce((a, b) => a + b);
   }
 
