@@ -10,6 +10,7 @@ import { modelCatalogue } from "../client/models/catalogue.ts";
 import { BlockChecksums } from "../io/hash/block-checksums.ts";
 import { encodeManifest, manifestBlockBytes } from "../io/hash/version-manifest.ts";
 import { Metrics } from "../io/metrics.ts";
+import { Manifests } from "../master/models/manifests.ts";
 import { RpcMaster } from "../worker/masters/rpc-master.ts";
 import { clusterWithClient, localModel, modelFiles, versionKey, versionPath, weights } from "./fixtures/published.ts";
 import type { MemoryClusterOptions, MemoryWorkerOptions } from "./memory/cluster.ts";
@@ -60,6 +61,27 @@ test("manifests", async (suite) => {
         await cluster.until("prod is set", async () => (await client.aliases.list()).length > 0);
       },
     );
+  }
+
+  type Replica = Awaited<ReturnType<typeof replica>>;
+  const fileCounts = {
+    "a start": async ({ admit }: Replica) => (await admit()).files,
+    "a revision": async ({ client }: Replica) => (await client.revision("/models/acme/chat", "v1")).files.length,
+  };
+  for (const [asker, countFiles] of Object.entries(fileCounts)) {
+    await suite.test(`${asker} gets the last file also if it arrives during the check`, async (context) => {
+      const made = await replica(context);
+      await made.store.remove(`${versionKey}/config.json`);
+      await made.load();
+      const compare = context.mock.method(Manifests.prototype, "compareBriefly");
+      compare.mock.mockImplementation(async function (this: Manifests, ...args) {
+        made.put("config.json", modelFiles["config.json"]);
+        for await (const _ of made.client.sync(versionPath));
+        compare.mock.restore();
+        return this.compareBriefly(...args);
+      });
+      assert.equal(await countFiles(made), 3);
+    });
   }
 
   await suite.test("the manifest is in no commit", async (context) => {

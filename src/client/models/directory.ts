@@ -76,13 +76,10 @@ export class ModelDirectories {
    */
   async model(path: Path, selection?: FileSelection): Promise<ModelStatus> {
     const { client } = this.#parts;
-    const list = () => client.models({ path, ...this.#call, selection });
-    const [upload, listed] = await Promise.all([
-      snapshotOf(path) === undefined && checkUpload(client, path, this.#call),
-      list(),
-    ]);
-    if (upload === "unfinished") throw unfinishedUpload(path);
-    const models = upload === "finished" ? await list() : listed;
+    if (snapshotOf(path) === undefined && (await checkUpload(client, path, this.#call)) === "unfinished")
+      throw unfinishedUpload(path);
+    // A listing from before the check could lack the file that has just completed the version.
+    const models = await client.models({ path, ...this.#call, selection });
     const model = theModel(models, path);
     if (model?.warning !== undefined && model.warning !== this.#warning) {
       this.#warning = model.warning;

@@ -52,7 +52,7 @@ export async function namedRevision(
   context: RequestContext,
   handlers: Handlers<MasterMethods>,
   deps: NameDependencies,
-  isRelisted = false,
+  before: { readonly isRelisted?: boolean; readonly commit?: string } = {},
 ): Promise<Reply> {
   const { leadership, manifests } = deps;
   await leadership.barrier({});
@@ -65,10 +65,16 @@ export async function namedRevision(
     return isByVersion === true ? usable(earlier) : earlier;
   }
   const { defect = deps.damageOf(reply), changed = [] } = await manifests.compareBriefly(reply.path, context.signal);
-  if (defect !== undefined && defect !== stillUploading && !isRelisted) {
+  if (defect !== undefined && defect !== stillUploading && before.isRelisted !== true) {
     await manifests.relist(reply.path, context.signal);
-    return namedRevision(request, context, handlers, deps, true);
+    return namedRevision(request, context, handlers, deps, { isRelisted: true });
   }
+  // The comparison is of the present files, which may no longer be those of the reply.
+  const { path, commit } = reply;
+  const contents = deps.earlier.contentsOf(path, commit);
+  const isOutdated = contents !== undefined && deps.earlier.overwritten({ path, contents }) !== undefined;
+  if (isOutdated && commit !== before.commit)
+    return namedRevision(request, context, handlers, deps, { ...before, commit });
   if (defect !== undefined && isByVersion === true) throw unusableVersion(reply.path, defect);
   // A path may be read while it is being uploaded.
   if (defect === stillUploading) return reply;
