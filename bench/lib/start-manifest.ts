@@ -1,6 +1,6 @@
 /**
  * The row `files_manifest` of the `start` benchmark: a new cluster starts a version that it has not published, and the
- * bucket damages one transfer. It fails unless the worker has noticed that, and the engine has the right bytes.
+ * bucket damages one transfer. It fails unless a worker has noticed that, and the engine has the right bytes.
  */
 
 import assert from "node:assert/strict";
@@ -54,9 +54,17 @@ export async function filesWithManifest(
       [load, ...shardNames.map((name) => `cmp '${source}/${name}' "$model/${name}"`)].join("; "),
       node.environment,
     );
-    const worker = (await client.cluster()).workers.find(({ id }) => id === node.environment.HEADPOND_WORKER_ID);
-    const metrics = await (await fetch(`http://${worker?.http}/metrics`)).text();
-    assert.match(metrics, /^headpond_worker_damaged_total\{.*where="origin".*\} 1$/m);
+    // The small shards of a smoke run are read by their owners, which may be idle workers.
+    const counts = (await client.cluster()).workers.map(async ({ http }) => {
+      const metrics = await (await fetch(`http://${http}/metrics`)).text();
+      return Number(/^headpond_worker_damaged_total\{.*where="origin".*\} (\d+)$/m.exec(metrics)?.[1] ?? 0);
+    });
+    const noticed = await Promise.all(counts);
+    assert.deepEqual(
+      noticed.filter((count) => count > 0),
+      [1],
+      "one worker has noticed the damaged transfer",
+    );
   };
   const withoutHeadpond = async (directory: string): Promise<void> => {
     await touchMemory(shardNames.length * shardBytes);
