@@ -99,9 +99,10 @@ export class Machine {
   async traffic(): Promise<{ fetchedBytes: number; sentBytes: number; uncachedReads: number }> {
     const text = await this.#metrics.text();
     const total = (name: string): number =>
-      text
-        .matchAll(new RegExp(`^headpond_worker_${name}_total\\S* (\\d+)$`, "gm"))
-        .reduce((sum, [, value]) => sum + Number(value), 0);
+      [...text.matchAll(new RegExp(`^headpond_worker_${name}_total\\S* (\\d+)$`, "gm"))].reduce(
+        (sum, [, value]) => sum + Number(value),
+        0,
+      );
     return {
       fetchedBytes: total("origin_bytes") + total("peer_received_bytes"),
       sentBytes: total("peer_sent_bytes"),
