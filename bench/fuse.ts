@@ -20,7 +20,7 @@ export const fuse: Benchmark = {
   run,
 };
 
-async function run({ size, only, emit, note }: BenchmarkContext): Promise<void> {
+async function run({ size, runs, only, emit, note }: BenchmarkContext): Promise<void> {
   const why = whyNoNamespaces() || whyNoFuse();
   if (why !== false) throw new Error(why);
   const all = Object.values(fuseMetrics).flat();
@@ -37,7 +37,7 @@ async function run({ size, only, emit, note }: BenchmarkContext): Promise<void> 
     if (peers === undefined) continue;
     note(metrics.join(", "));
     await withDirectory(async (directory) => {
-      const part: FusePart = { size, metrics, peers, directory };
+      const part: FusePart = { size, runs, metrics, peers, directory };
       const script = new URL(`lib/fuse-${kind}.ts`, import.meta.url);
       const onLine = (line: string): void => emit(JSON.parse(line) as Result);
       const { code, log } = await runInNamespaces(script, [JSON.stringify(part)], { onLine });

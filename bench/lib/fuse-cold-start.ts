@@ -5,11 +5,11 @@
 
 import { join } from "node:path";
 import { MiB } from "../../src/base/units.ts";
-import { mountMemory, mountPath, ShapedCluster, until } from "../../src/testing/processes/shaped-cluster.ts";
-import { bySize, round } from "./benchmark.ts";
+import { mountMemory, ShapedCluster, until } from "../../src/testing/processes/shaped-cluster.ts";
+import { bySize, round, summary } from "./benchmark.ts";
 import { emit, type FusePart, mountHeadpond, program, slowLinksMetric, timed } from "./fuse-part.ts";
 
-const { size, metrics, directory } = JSON.parse(process.argv[2] ?? "") as FusePart;
+const { size, runs = 1, metrics, directory } = JSON.parse(process.argv[2] ?? "") as FusePart;
 /** So slow that two cores keep up with eight nodes. */
 const hasSlowLinks = metrics.includes(slowLinksMetric);
 const nodes = bySize(size, { full: 8, quick: hasSlowLinks ? 8 : 4, smoke: 2 });
@@ -37,16 +37,20 @@ const unseenModel = async (name: string): Promise<string> => {
   return (await client.mount(`/${name}`, cluster.origin.url, { readOnly: true })).path;
 };
 
-const began = performance.now();
-const { state } = await (await client.load(mountPath)).done();
-if (state !== "succeeded") throw new Error(`the load has ${state}`);
-const loadSeconds = (performance.now() - began) / 1000;
+async function timeLoad(name: string): Promise<number> {
+  const model = await unseenModel(name);
+  const began = performance.now();
+  const { state } = await (await client.load(model)).done();
+  if (state !== "succeeded") throw new Error(`the load has ${state}`);
+  return (performance.now() - began) / 1000;
+}
 
-for (const metric of metrics) {
-  const model = await unseenModel(metric);
-  const engineBytesPerSecond = metric === "cold_start_ratio_slow_engine" ? 0.8 * bytesPerSecond : 0;
-  const mounts = workerNames.map((name) => join(directory, `${metric}-${name}`));
-  await Promise.all(workerNames.map((name, i) => mountHeadpond(mounts[i] ?? "", model, join(directory, name), "ro")));
+async function timeReads(name: string, engineBytesPerSecond: number) {
+  const model = await unseenModel(name);
+  const mounts = workerNames.map((worker) => join(directory, `${name}-${worker}`));
+  await Promise.all(
+    workerNames.map((worker, i) => mountHeadpond(mounts[i] ?? "", model, join(directory, worker), "ro")),
+  );
   const readAll = async (): Promise<number> => {
     const startTime = (Date.now() + startMs) / 1000;
     return Math.max(
@@ -56,16 +60,28 @@ for (const metric of metrics) {
   const before = await originBytes();
   const coldSeconds = await readAll();
   const copies = ((await originBytes()) - before) / modelBytes;
-  const readSeconds = await readAll();
+  const cachedSeconds = await readAll();
   await program("umount", ...mounts);
+  return { coldSeconds, cachedSeconds, copies };
+}
+
+const loads: number[] = [];
+for (let run = 0; run < runs; run++) loads.push(await timeLoad(`load-${run}`));
+
+for (const metric of metrics) {
+  const engineBytesPerSecond = metric === "cold_start_ratio_slow_engine" ? 0.8 * bytesPerSecond : 0;
+  const reads = [];
+  for (let run = 0; run < runs; run++) reads.push(await timeReads(`${metric}-${run}`, engineBytesPerSecond));
   const engine = engineBytesPerSecond === 0 ? "" : `, an engine of ${engineBytesPerSecond / 1e6} MB/s`;
   const conditions = `${nodes} nodes and an origin of ${bytesPerSecond / 1e6} MB/s, ${shards} shards of ${shardBytes / MiB} MiB${engine}`;
-  const common = { runs: 1, conditions };
-  const ratio = round(coldSeconds / Math.max(loadSeconds, readSeconds));
-  const against = loadSeconds > readSeconds ? "load alone" : "read alone";
-  emit({ system: "headpond", metric, value: round(coldSeconds), unit: "s", ratio, against, ...common });
-  emit({ system: "load alone", metric, value: round(loadSeconds), unit: "s", ...common });
-  emit({ system: "read alone", metric, value: round(readSeconds), unit: "s", ...common });
-  emit({ system: "headpond", metric: `${metric}_origin_copies`, value: round(copies), unit: "copies", ...common });
+  const cold = summary(reads.map(({ coldSeconds }) => coldSeconds));
+  const [load, read] = [summary(loads), summary(reads.map(({ cachedSeconds }) => cachedSeconds))];
+  const ratio = round(cold.value / Math.max(load.value, read.value));
+  const against = load.value > read.value ? "load alone" : "read alone";
+  emit({ system: "headpond", metric, ...cold, unit: "s", ratio, against, conditions });
+  emit({ system: "load alone", metric, ...load, unit: "s", conditions });
+  emit({ system: "read alone", metric, ...read, unit: "s", conditions });
+  const copies = summary(reads.map((each) => each.copies));
+  emit({ system: "headpond", metric: `${metric}_origin_copies`, ...copies, unit: "copies", conditions });
 }
 process.exit();

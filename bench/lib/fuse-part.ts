@@ -18,6 +18,8 @@ export type Peers = {
 
 export type FusePart = {
   readonly size: BenchmarkSize;
+  /** Only cold starts use it. */
+  readonly runs?: number | undefined;
   readonly metrics: readonly string[];
   readonly peers: Peers;
   readonly directory: string;
