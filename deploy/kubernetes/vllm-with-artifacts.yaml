@@ -1,5 +1,6 @@
 # An inference server with shared compile caches. The first pod compiles and saves them; later pods restore them.
-# Needs a mount at /artifacts (docs/guides/fast-starts.md). Keep MODEL and SET in step with the engine and its GPU.
+# Needs a mount at /artifacts (docs/guides/fast-starts.md). Keep MODEL in step with the engine's arguments,
+# and SET with its version, GPU and layout.
 apiVersion: v1
 kind: Pod
 metadata:
