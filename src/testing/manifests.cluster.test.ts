@@ -12,7 +12,15 @@ import { encodeManifest, manifestBlockBytes } from "../io/hash/version-manifest.
 import { Metrics } from "../io/metrics.ts";
 import { Manifests } from "../master/models/manifests.ts";
 import { RpcMaster } from "../worker/masters/rpc-master.ts";
-import { clusterWithClient, localModel, modelFiles, versionKey, versionPath, weights } from "./fixtures/published.ts";
+import {
+  clusterWithClient,
+  localModel,
+  manifestOf,
+  modelFiles,
+  versionKey,
+  versionPath,
+  weights,
+} from "./fixtures/published.ts";
 import type { MemoryClusterOptions, MemoryWorkerOptions } from "./memory/cluster.ts";
 import { MemoryDisk } from "./memory/memory-disk.ts";
 
@@ -68,21 +76,41 @@ test("manifests", async (suite) => {
     "a start": async ({ admit }: Replica) => (await admit()).files,
     "a revision": async ({ client }: Replica) => (await client.revision("/models/acme/chat", "v1")).files.length,
   };
+  const voiced = { ...modelFiles, "voices.json": "[]" };
+  const voicedManifest = manifestOf(
+    Object.fromEntries(Object.entries(voiced).map(([name, content]) => [name, Buffer.from(content)])),
+  );
   for (const [asker, countFiles] of Object.entries(fileCounts)) {
-    await suite.test(`${asker} gets the last file also if it arrives during the check`, async (context) => {
-      const made = await replica(context);
-      await made.store.remove(`${versionKey}/config.json`);
-      await made.load();
-      const compare = context.mock.method(Manifests.prototype, "compareBriefly");
-      compare.mock.mockImplementation(async function (this: Manifests, ...args) {
-        made.put("config.json", modelFiles["config.json"]);
-        for await (const _ of made.client.sync(versionPath));
-        compare.mock.restore();
-        return this.compareBriefly(...args);
+    // The second is of an unknown kind, so it does not change the version's contents.
+    for (const last of ["config.json", "voices.json"] as const) {
+      await suite.test(`${asker} gets ${last} also if it arrives last, during the check`, async (context) => {
+        const made = await replica(context);
+        for (const [name, content] of Object.entries({ ...voiced, ...voicedManifest })) made.put(name, content);
+        await made.store.remove(`${versionKey}/${last}`);
+        await made.load();
+        const compare = context.mock.method(Manifests.prototype, "compareBriefly");
+        compare.mock.mockImplementation(async function (this: Manifests, ...args) {
+          made.put(last, voiced[last]);
+          for await (const _ of made.client.sync(versionPath));
+          compare.mock.restore();
+          return this.compareBriefly(...args);
+        });
+        assert.equal(await countFiles(made), 4);
       });
-      assert.equal(await countFiles(made), 3);
-    });
+    }
   }
+
+  await suite.test("a revision of a directory is answered while files keep arriving", async (context) => {
+    const { cluster, client } = await clusterWithClient(context);
+    cluster.put("/models/data/0.csv", "0");
+    let count = 0;
+    context.mock.method(Manifests.prototype, "compareBriefly", async () => {
+      if (++count < 10) cluster.put(`/models/data/${count}.csv`, "1");
+      for await (const _ of client.sync("/models/data"));
+      return {};
+    });
+    assert.equal((await client.revision("/models/data")).files.length, 2);
+  });
 
   await suite.test("the manifest is in no commit", async (context) => {
     const { client, store } = await replica(context);

@@ -47,15 +47,18 @@ export type CommitMetadata = {
   readonly added?: readonly string[];
 };
 
-/** The digest of the needed files by retained commit, the contents by that digest, and those of the present files. */
+/** The digest of the needed files by retained commit, the contents by that digest, and both of the present files. */
 type Recorded = {
   index: number;
   listed: Map<string, string>;
   contents: Map<string, string>;
-  present?: string;
+  present?: Present;
   /** The last result of `#inherited`. */
   inherited?: { readonly listed: string; readonly contents: string | undefined };
 };
+
+/** Empty if the directory has no files, or more than a retained commit can have. */
+type Present = { readonly listed?: string; readonly contents?: string };
 
 const directoriesMax = 20_000;
 const pageRows = 500;
@@ -90,7 +93,14 @@ export class EarlierCommits {
   contentsOf(path: Path, commit?: string): string | undefined {
     const recorded = this.#recordedOf(path);
     if (commit !== undefined) return recorded.contents.get(recorded.listed.get(commit) ?? "");
-    return (recorded.present ??= this.#presentContents(path)) || undefined;
+    return (recorded.present ??= this.#present(path)).contents;
+  }
+
+  /** Whether the directory's needed files differ from a retained commit's. Added ones of an unknown kind count too. */
+  hasChangedSince(path: Path, commit: string): boolean {
+    const recorded = this.#recordedOf(path);
+    const listed = recorded.listed.get(commit);
+    return listed !== undefined && ((recorded.present ??= this.#present(path)).listed ?? listed) !== listed;
   }
 
   /**
@@ -205,16 +215,16 @@ export class EarlierCommits {
     return recorded;
   }
 
-  /** Empty if it has no files, or more than a retained commit can have. */
-  #presentContents(path: Path): string {
+  #present(path: Path): Present {
     const { leadership, files } = this.#deps;
-    if (leadership.namespace.find(path)?.kind !== "directory") return "";
+    if (leadership.namespace.find(path)?.kind !== "directory") return {};
     const found: FileDescriptor[] = [];
     for (const page of leadership.namespace.walk(path, pageRows)) {
       const own = page.filter((status) => belongsToModel(relativePath(status.path, path)));
-      if (found.push(...own.flatMap((status) => files.describe(status) ?? [])) > revisionFilesMax) return "";
+      if (found.push(...own.flatMap((status) => files.describe(status) ?? [])) > revisionFilesMax) return {};
     }
-    return found.length === 0 ? "" : this.contentsIn({ path, files: found });
+    const version = { path, files: found };
+    return found.length === 0 ? {} : { listed: listedContents(version), contents: this.contentsIn(version) };
   }
 }
 

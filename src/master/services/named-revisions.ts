@@ -52,7 +52,7 @@ export async function namedRevision(
   context: RequestContext,
   handlers: Handlers<MasterMethods>,
   deps: NameDependencies,
-  before: { readonly isRelisted?: boolean; readonly commit?: string } = {},
+  before: { readonly isRelisted?: boolean; readonly hasPassed?: boolean } = {},
 ): Promise<Reply> {
   const { leadership, manifests } = deps;
   await leadership.barrier({});
@@ -69,12 +69,9 @@ export async function namedRevision(
     await manifests.relist(reply.path, context.signal);
     return namedRevision(request, context, handlers, deps, { isRelisted: true });
   }
-  // The comparison is of the present files, which may no longer be those of the reply.
-  const { path, commit } = reply;
-  const contents = deps.earlier.contentsOf(path, commit);
-  const isOutdated = contents !== undefined && deps.earlier.overwritten({ path, contents }) !== undefined;
-  if (isOutdated && commit !== before.commit)
-    return namedRevision(request, context, handlers, deps, { ...before, commit });
+  // The comparison is of the present files, so a reply from before it can lack the last one. A reply from after it cannot.
+  if (defect === undefined && before.hasPassed !== true && deps.earlier.hasChangedSince(reply.path, reply.commit))
+    return namedRevision(request, context, handlers, deps, { ...before, hasPassed: true });
   if (defect !== undefined && isByVersion === true) throw unusableVersion(reply.path, defect);
   // A path may be read while it is being uploaded.
   if (defect === stillUploading) return reply;
