@@ -299,7 +299,8 @@ class World {
   #abort(): void {
     const version = numberOf(this.#home.status()?.rollingOut);
     const { serving } = this.#home;
-    this.#home.abort();
+    // A return to the last good version also rejects those that were served since.
+    this.#notify(this.#home.abort());
     this.#oracle.rejected(version);
     check(this.#home.serving !== version, `home still serves v${version} after its abort`);
     if (this.#home.serving !== serving) this.#oracle.chose(this.#home.serving);
