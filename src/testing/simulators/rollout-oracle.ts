@@ -199,6 +199,8 @@ export class RolloutOracle {
         isUpload,
       `rule 4: after its own restore, ${who} moves to v${to} by itself`,
     );
+    // The rejection of the restored version ends the hold.
+    if (isFromRejected && !isUpload) this.releaseSite(name);
     const isLoaded = caches.hasOnDisk(to) || site.rule === undefined || site.message?.model?.policies.length === 0;
     // The site has no copy to lose, and the version is deleted or was skipped by a return.
     const isGone = (to < from || !site.world.store.includes(from)) && !caches.hasOnDisk(from);

@@ -57,8 +57,8 @@ export class OrdinaryWeek {
   readonly #everReady = new Set<number>();
   /** By version: when a policy has rejected it. */
   readonly #rejectedMs = new Map<number, number[]>();
-  /** Engines of any version crash, so a good one may be rejected for a while. */
-  #hasPassingFault = false;
+  /** Since then, engines of any version crash, so a good one may be rejected once. */
+  #passingFaultMs: number | undefined;
   /** By name: the harmless events that are going on. */
   readonly #events = new Map<string, { readonly untilMs: number; readonly end: () => void }>();
 
@@ -167,7 +167,7 @@ export class OrdinaryWeek {
     const fault = random.pick(["starts", "engines"] as const);
     this.#wait(random.between(0, 8));
     this.#note("passingFaults", fault);
-    this.#hasPassingFault = true;
+    this.#passingFaultMs = this.nowMs;
     const ends = this.#fleets.map(({ production }) => change(production, { fault }));
     this.#wait(random.between(1, faultTicksMax));
     for (const end of ends) end();
@@ -179,7 +179,7 @@ export class OrdinaryWeek {
     const isUnseen = rejectedMs !== undefined && endMs - rejectedMs < returnTicks * tickMs;
     if (isUnseen && this.#home.isRejected(version)) this.#retry(version, this.#random.pick(this.#fleets).production);
     this.#settleOn(version);
-    this.#hasPassingFault = false;
+    this.#passingFaultMs = undefined;
     // An engine that has crashed for longer than this world's short deadline would excuse one failure of the next version.
     for (const { production } of this.#fleets)
       production.pods = production.pods.filter(({ restarts }) => restarts === 0);
@@ -414,12 +414,12 @@ export class OrdinaryWeek {
   #checkMove(before: Home["state"], after: Home["state"]): void {
     for (const rejection of after.rejected.filter((each) => !before.rejected.includes(each))) {
       const version = numberOf(rejection);
-      const count = getOrCreate(this.#rejectedMs, version, () => []).push(this.nowMs);
-      check(count <= 2, `v${version} has had more than one automatic retry`);
+      const timesMs = getOrCreate(this.#rejectedMs, version, () => []);
+      check(timesMs.push(this.nowMs) <= 2, `v${version} has had more than one automatic retry`);
       const isLoneCanary =
         this.#fleets.some(({ production }) => production.brokenGpu !== undefined) &&
         (this.#witnessed.get(version) ?? 0) < 2;
-      const isExcused = isLoneCanary || (this.#hasPassingFault && count === 1);
+      const isExcused = isLoneCanary || timesMs.filter((ms) => ms > (this.#passingFaultMs ?? Infinity)).length === 1;
       check(this.#world.crashing.has(version) || isExcused, `the good v${version} is rejected: ${rejection.reason}`);
       this.#note("rejections");
     }
