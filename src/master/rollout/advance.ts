@@ -203,6 +203,9 @@ function choiceOf(
   const wanted = heldTarget(state, newest, series, exists) ?? newest;
   // A rollback of one alias moves no other, but `main` never stays on a rejected version.
   const mustMove = serving === undefined || !exists(serving) || (name === mainName && isRejected(serving));
+  // The rejected version may have interrupted the load of an operator's rollback.
+  const back = state.rejected.find((each) => isSameVersion(each, serving, series))?.returnTo;
+  if (isRejected(wanted) && !mustMove && back !== undefined && exists(back) && !isRejected(back)) return back;
   const goal = isRejected(wanted) ? (mustMove ? fallback : undefined) : wanted;
   // A return skips the waves, so it goes to a version that has passed them. A skipped one may follow from there.
   if (

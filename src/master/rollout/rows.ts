@@ -13,7 +13,7 @@ import type { NameLoads } from "./name-loads.ts";
 import { workloadsOn } from "./names.ts";
 import { makingRoom } from "./site-progress.ts";
 import { isAmong, type NameState, rejectedBy, targetAt } from "./state.ts";
-import { meanings, type Step } from "./waits.ts";
+import { meanings, restoreWait, type Step } from "./waits.ts";
 import { evidenceOf } from "./workloads.ts";
 
 const idle = { bytesDone: 0, bytesTotal: 0, outdated: [] };
@@ -43,13 +43,14 @@ export function ownRow({ state, wait }: Step, names: readonly NameState[], loads
 
 /**
  * A report may predate home's last change, so home compares the versions itself. `progressOf` is undefined unless a
- * policy of the name drives the site.
+ * policy of the name drives the site. `isHeld`: a restore holds the name, and the site is driven.
  */
 export function siteRow(
   state: NameState,
   { site, silence, serving, row }: SiteReport,
   progressOf: (version: ModelVersion) => SiteRollout | undefined,
   isRejected: IsRejected,
+  isHeld: boolean,
 ): RolloutRow {
   const wanted = targetAt(state, site);
   const isSame = (version: ModelVersion | undefined): boolean => isSameVersion(serving, version, state.series);
@@ -73,9 +74,10 @@ export function siteRow(
     return { ...base, ...row, site, isRejected: base.isRejected || row.isRejected };
   if (coming === undefined || (!isBehind && progress === undefined)) {
     const isLeftOut = ![state.serving, state.next?.to].some((each) => isSameVersion(each, wanted, state.series));
-    return isLeftOut
-      ? { ...base, state: "skipped", reason: "the rollout leaves it out" }
-      : { ...base, state: "current" };
+    if (!isLeftOut) return { ...base, state: "current" };
+    // The backup has it in the wave of a rollout that has ended since.
+    if (isHeld && wanted !== undefined) return { ...base, state: "held", reason: restoreWait(state, wanted).reason };
+    return { ...base, state: "skipped", reason: "the rollout leaves it out" };
   }
   const { state: at, bytesDone = 0, bytesTotal = 0, reason } = progress ?? {};
   const loading = { ...base, next: coming, bytesDone, bytesTotal };

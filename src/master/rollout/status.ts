@@ -13,7 +13,7 @@ import { isUsable } from "./names.ts";
 import { type Plan, planOf } from "./plan.ts";
 import { locate, rollbackTarget } from "./returns.ts";
 import { ownRow, siteRow } from "./rows.ts";
-import { type NameState, ofPolicy, pathOf, rejectedBy } from "./state.ts";
+import { isRestored, type NameState, ofPolicy, pathOf, rejectedBy } from "./state.ts";
 import { storeFindings } from "./store-changes.ts";
 import { markedRow } from "./verdict-teams.ts";
 import { type Cause, meanings, type Step } from "./waits.ts";
@@ -42,7 +42,9 @@ export function statusOf(step: Step, names: readonly NameState[], loads: NameLoa
       getOrCreate(progress, version, () => plan?.atSites(version) ?? []).find((each) => each.site === site);
     // A site's `main` keeps pace with its policy, and need not be home's.
     const isOwnPace = isUpload && report.serving !== undefined && !isRejected(report.serving);
-    return siteRow(isOwnPace ? { ...state, serving: report.serving } : state, report, progressOf, isRejected);
+    const told = isOwnPace ? { ...state, serving: report.serving } : state;
+    const isHeld = isRestored(state, facts.restore?.epoch) && plan?.sites.includes(site) === true;
+    return siteRow(told, report, progressOf, isRejected, isHeld);
   });
   const present = state.serving && loads.views(state.serving, series)[0]?.version;
   const serving = state.serving && { ...state.serving, ...defined({ commit: present?.commit }) };

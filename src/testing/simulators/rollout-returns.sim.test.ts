@@ -229,3 +229,15 @@ test("an operator's retry gets the whole deadline, also in a wave that has not h
   home.write(core.retry(home.state, versionOf(2), core.planOf(home.state, home.evaluate().loads), home.operator));
   assert.deepEqual([fleet.run(1200).served, home.serving], [[1, 2], 2]);
 });
+
+test("a rollback that waits for its load goes on after the abort of a version that has interrupted it", () => {
+  const fleet = new Fleet(false).publish(good).run(300);
+  const { home } = fleet;
+  home.caches.workers.clear();
+  const choice = { to: versionOf(1), isRollback: true, whenReady: true, heldAt: versionOf(2) };
+  home.write(core.choose(home.state, choice, home.operator));
+  fleet.publish(good).until(({ state }) => numberOf(state.next?.to) === 3);
+  home.abort();
+  home.caches.addWorker();
+  assert.deepEqual(fleet.run(300).served, [1, 2, 1]);
+});
