@@ -148,7 +148,8 @@ export class Deployment {
     const { replicas, image, restartedMs } = this;
     const [version, adapter] = [this.#template, this.#adapterTemplate];
     this.pods = this.pods.filter(({ gpu = 0 }) => gpu <= this.gpus);
-    if (this.isPaused && this.pods.length > 0) return;
+    // Kubernetes scales a paused Deployment too.
+    if (this.isPaused && this.pods.length > 0 && replicas > 0) return;
     const isNew = (pod: Pod): boolean =>
       pod.version === version && pod.adapter === adapter && pod.image === image && pod.restartedMs === restartedMs;
     const fresh = this.pods.filter(isNew).slice(0, replicas);

@@ -210,7 +210,10 @@ export class OrdinaryWeek {
     const { core } = this.#world;
     this.#note("retries");
     this.#repair(production);
-    this.#settleOn(home.serving);
+    // The automatic retry may come first.
+    const isLifted = (): boolean => !home.isRejected(version);
+    this.#settleOn(home.serving, isLifted);
+    if (isLifted()) return;
     home.write(
       core.retry(home.state, versionOf(version), core.planOf(home.state, home.evaluate().loads), home.operator),
     );
@@ -242,7 +245,8 @@ export class OrdinaryWeek {
     }
     for (const fleet of this.#fleets) fleet.companion = undefined;
     this.#settleOn(last);
-    if (this.#home.status()?.aborted?.reason?.includes("one more try") === true) {
+    // A later good version ends the doubt.
+    if (last === good && this.#home.status()?.aborted?.reason?.includes("one more try") === true) {
       const bad = this.#behaviours.size;
       this.#note("retriedBadVersions");
       this.#until(`the bad v${bad} is not rejected again`, () => this.#rejectedMs.get(bad)?.length === 2);
@@ -338,7 +342,7 @@ export class OrdinaryWeek {
     ];
   }
 
-  #settleOn(version: number): void {
+  #settleOn(version: number, isOvertaken = (): boolean => false): void {
     const runsIt = ({ production }: Fleet): boolean =>
       production.pods.length === production.replicas &&
       production.pods.every(
@@ -349,11 +353,13 @@ export class OrdinaryWeek {
       );
     this.#until(
       `the fleet does not end on the good v${version}`,
-      () => this.#home.serving === version && this.#fleets.every(runsIt),
+      () => isOvertaken() || (this.#home.serving === version && this.#fleets.every(runsIt)),
     );
     this.#until(`the wait for v${version} never ends`, () => {
       const { state, judgement } = this.#home.status() ?? {};
-      return state !== "progressing" && judgement?.verdict === "good" && judgement.engines.starting === 0;
+      return (
+        isOvertaken() || (state !== "progressing" && judgement?.verdict === "good" && judgement.engines.starting === 0)
+      );
     });
   }
 
