@@ -129,7 +129,9 @@ function withEdits(baseline: Baseline, facts: BaselineFacts): Baseline {
   if (editedMs === undefined) return baseline;
   const all = [engines, ...others.values()].flat();
   const open = all.flatMap(({ state, createdMs }) => (state === "ready" ? [] : createdMs));
-  const editPodMs = knownMs ?? (open.length > 0 ? Math.max(...open) : undefined);
+  // An old pod may have been in trouble before the edit brought its first one.
+  const isOfEdit = knownMs !== undefined && knownMs >= editedMs - editMs;
+  const editPodMs = isOfEdit || open.length === 0 ? knownMs : Math.max(knownMs ?? 0, ...open);
   const tried = all.filter(({ createdMs }) => createdMs >= (editPodMs ?? 0));
   const isOver = !isPaused && nowMs - editedMs >= Math.max(editMs, hasMoved ? 0 : deadlineMs) && mostWork(tried);
   return isOver ? settled : { ...baseline, ...defined({ editPodMs }) };
