@@ -100,7 +100,9 @@ export function decide(line: ModelVersions, inputs: PolicyInputs): Decision {
   const previous = mustEvictPrevious
     ? aliased.filter((each) => (useOf(each) ?? "replaceable") !== "replaceable")
     : [...aliased, ...retained];
-  const staying = new Set([newest, ...previous].filter((version) => !isOver(version)));
+  // An operator may have moved its names to an earlier version without rejecting it.
+  const isReplaced = makeRoom && useOf(newest) === "replaceable";
+  const staying = new Set([...(isReplaced ? [] : [newest]), ...previous].filter((version) => !isOver(version)));
   const isWanted = (version: Version): boolean =>
     staying.has(version) && isInStore(version) && (pin || version.isAliased || (version === newest && !isReady));
   const rest = versions.toReversed();
