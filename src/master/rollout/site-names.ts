@@ -92,9 +92,10 @@ function mainOf(
   const { held } = model;
   const isTrusted = (version: ModelVersion, isHeld: boolean): boolean => !isHeld || !isNewer(atHome, version, series);
   const loading = decisionsOfHome(series, loads).flatMap(({ newest }) => newest ?? []);
-  const ordered = model.aliases.map(
-    ({ path, target }) => others.find((other) => pathOf(other) === path)?.next?.to ?? target,
-  );
+  const ordered = model.aliases.map(({ path, target }) => {
+    const next = others.find((other) => pathOf(other) === path)?.next;
+    return next?.epoch === (model.epoch ?? "") ? next.to : target;
+  });
   const reached = [
     ...loading.filter((each) => isTrusted(each, held !== undefined)),
     ...ordered.filter((each) => isTrusted(each, held !== undefined && held.length > 0)),
