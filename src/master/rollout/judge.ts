@@ -36,8 +36,8 @@ export function deferred(judgement: Judgement, teams: readonly TeamEngines[]): J
 
 /**
  * The most engines that have tried a version while some were ready. It is journaled, so that a preemption or an election
- * does not turn the one engine on a broken GPU into a majority.
+ * does not turn the one engine on a broken GPU into a majority. Unobserved ones may be those of a broken workload.
  */
 export function peakOf({ engines }: Evidence, before: number | undefined): number | undefined {
-  return engines.ready === 0 ? before : Math.max(before ?? 0, triedBy(engines));
+  return engines.ready === 0 ? before : Math.max(before ?? 0, triedBy(engines) - engines.unobserved);
 }
