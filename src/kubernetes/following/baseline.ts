@@ -31,6 +31,7 @@ export type BaselineFacts = {
   readonly others: ReadonlyMap<string, readonly Engine[]>;
   /** Its other aliases that have moved since it first ran `commit`. */
   readonly laterMoves: readonly AliasRecord[];
+  readonly areOthersStable: boolean;
   readonly isPaused: boolean;
   readonly deadlineMs: number;
   readonly nowMs: number;
@@ -43,6 +44,9 @@ export function nextBaseline(before: Baseline | undefined, facts: BaselineFacts)
   // Its failures belong to the trial of another alias, and must not excuse the next version of this one.
   const isOvershadowed = facts.laterMoves.some(isBeingTried);
   if (hasMoved) {
+    // It may have broken while the controller was down.
+    const left = facts.lastCommit === next.stableOn ? (others.get(next.stableOn ?? "") ?? []) : [];
+    if (facts.areOthersStable && !mostWork(left) && countOf(left, "failed") > 0) next.works = false;
     // A return puts the failure down to the version that it leaves.
     const isReturn = hasWorked || next.cameFrom === commit;
     if (next.works === true && facts.lastCommit !== undefined) next.cameFrom = facts.lastCommit;
@@ -133,6 +137,8 @@ function withEdits(baseline: Baseline, facts: BaselineFacts): Baseline {
   const isOfEdit = knownMs !== undefined && knownMs >= editedMs - editMs;
   const editPodMs = isOfEdit || open.length === 0 ? knownMs : Math.max(knownMs ?? 0, ...open);
   const tried = all.filter(({ createdMs }) => createdMs >= (editPodMs ?? 0));
+  // Its pods are gone, as after it was undone, so the older ones get their time again.
+  if (tried.length === 0 && all.length > 0) return { ...settled, editedMs: nowMs };
   const isOver = !isPaused && nowMs - editedMs >= Math.max(editMs, hasMoved ? 0 : deadlineMs) && mostWork(tried);
   return isOver ? settled : { ...baseline, ...defined({ editPodMs }) };
 }

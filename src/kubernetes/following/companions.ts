@@ -13,6 +13,8 @@ type AliasState = AliasRecord & {
 export type Companions = {
   /** One of them has moved since the previous pass. */
   readonly haveMoved: boolean;
+  /** The workload has run the present commit of each for long. */
+  readonly areStable: boolean;
   /** Those that have moved since the workload first ran this alias's commit. A return is no such move. */
   readonly laterMoves: readonly AliasRecord[];
   /** They have a commit that its alias has left, which may be why they fail. */
@@ -33,6 +35,7 @@ export function companionsOf(own: AliasState, all: readonly AliasState[]): Compa
   );
   return {
     haveMoved: others.some(({ last, commit }) => last !== undefined && last.commit !== commit),
+    areStable: others.every(({ commit, baseline }) => baseline?.stableOn === commit),
     laterMoves: others.filter((other) => firstRunMsOf(other) > firstRunMsOf(own)),
     outdatedPods: new Set(outdated.map(({ pod }) => pod)),
     unprovenPods: new Set(outdated.flatMap(({ pod, isProven }) => (isProven ? [] : pod))),

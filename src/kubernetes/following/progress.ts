@@ -211,6 +211,7 @@ function observe(
     engines,
     others,
     laterMoves,
+    areOthersStable: companions.areStable,
     isPaused,
   });
   const standing = standingOf(baseline, { commit, others, laterMoves });
