@@ -237,7 +237,11 @@ export class OrdinaryWeek {
       const lacksBaseline = (): boolean =>
         sequel === "bad" && this.#fleets.some(({ production }) => production.leftFailing.get(first) === second);
       this.#until(`the bad v${last} is not rejected`, () => this.#home.isRejected(second) || lacksBaseline());
-      if (this.#home.isRejected(second)) last = good;
+      // The return to the first is no trial for a workload that had failed on it, so it may only stop the rollout.
+      const isStopped = (): boolean => lacksBaseline() && this.#home.status()?.state === "failed";
+      const servesFirst = (): boolean => sequel === "bad" && this.#home.serving === first;
+      if (this.#home.isRejected(second)) this.#until(`the bad v${first} stays`, () => !servesFirst() || isStopped());
+      if (this.#home.isRejected(second) && !servesFirst()) last = good;
       else {
         this.#note("withoutBaseline");
         last = this.#publish("good");
