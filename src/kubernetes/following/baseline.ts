@@ -45,7 +45,8 @@ export function nextBaseline(before: Baseline | undefined, facts: BaselineFacts)
   const isOvershadowed = facts.laterMoves.some(isBeingTried);
   if (hasMoved) {
     // It may have broken while the controller was down.
-    const left = facts.lastCommit === next.stableOn ? (others.get(next.stableOn ?? "") ?? []) : [];
+    const { stableOn } = next;
+    const left = (stableOn !== undefined && stableOn === facts.lastCommit && others.get(stableOn)) || [];
     if (facts.areOthersStable && !mostWork(left) && countOf(left, "failed") > 0) next.works = false;
     // A return puts the failure down to the version that it leaves.
     const isReturn = hasWorked || next.cameFrom === commit;
