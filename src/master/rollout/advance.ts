@@ -118,7 +118,10 @@ function proceed({ state: before, ending, awaited }: Served, facts: Facts): Step
   if (obstacle !== undefined) return { state, wait: obstacle };
   if (goal === undefined) {
     const isFrozen = state.pausedBy !== undefined || isRestored(state, epoch) || plan.newest === undefined;
-    return { state: isFrozen ? state : keepingSites(state, ({ site }) => plan.leftOut.includes(site)) };
+    if (isFrozen) return { state };
+    const rollback = interruptedRollback(state, facts);
+    if (rollback !== undefined) return run({ ...state, next: rollback }, rollback, ending, facts);
+    return { state: keepingSites(state, ({ site }) => plan.leftOut.includes(site)) };
   }
   if (awaitsReturn(state, goal)) {
     const reason = "it is tried once more when the engines are ready, because they crash on the served version too";
@@ -131,6 +134,14 @@ function proceed({ state: before, ending, awaited }: Served, facts: Facts): Step
   }
   const started = startOf(state, goal, plan, nowMs, epoch);
   return run({ ...state, next: started }, started, ending, facts);
+}
+
+/** A newer version has taken over from its load, and was rejected. */
+function interruptedRollback(state: NameState, { plan, exists, isRejected, epoch }: Facts): ManualNext | undefined {
+  const rejection = state.rejected.find((each) => isSameVersion(each, state.serving, state.series));
+  const to = rejection?.returnTo;
+  if (rejection === undefined || to === undefined || !exists(to) || isRejected(to)) return undefined;
+  return { to, kind: "manual", by: rejection.by, heldAt: plan?.newest, epoch };
 }
 
 /** A rollout with waves outlasts its policy, so that setting the policy again opens no gate. */
@@ -203,9 +214,6 @@ function choiceOf(
   const wanted = heldTarget(state, newest, series, exists) ?? newest;
   // A rollback of one alias moves no other, but `main` never stays on a rejected version.
   const mustMove = serving === undefined || !exists(serving) || (name === mainName && isRejected(serving));
-  // The rejected version may have interrupted the load of an operator's rollback.
-  const back = state.rejected.find((each) => isSameVersion(each, serving, series))?.returnTo;
-  if (isRejected(wanted) && !mustMove && back !== undefined && exists(back) && !isRejected(back)) return back;
   const goal = isRejected(wanted) ? (mustMove ? fallback : undefined) : wanted;
   // A return skips the waves, so it goes to a version that has passed them. A skipped one may follow from there.
   if (

@@ -238,6 +238,7 @@ test("a rollback that waits for its load goes on after the abort of a version th
   home.write(core.choose(home.state, choice, home.operator));
   fleet.publish(good).until(({ state }) => numberOf(state.next?.to) === 3);
   home.abort();
+  assert.deepEqual([fleet.run(60).served, home.status()?.state], [[1, 2], "failed"]);
   home.caches.addWorker();
   assert.deepEqual(fleet.run(300).served, [1, 2, 1]);
 });
