@@ -86,7 +86,8 @@ async function refuseWrites(node: DriveNode, duration: "briefly" | "for good"): 
   });
   await node.untilSynced();
   await node.checkEngines("evict", { mayFail: true });
-  await node.untilWhole();
+  // A refused block of a new directory makes ext4 read-only.
+  await node.untilWhole({ mayHaveEnded: true });
   // The drive would take only direct writes for ten minutes.
   await node.powerCycle();
   await node.start(name);

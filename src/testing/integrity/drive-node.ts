@@ -197,13 +197,16 @@ export class DriveNode {
     });
   }
 
-  /** All drives must return without a command. */
-  async untilWhole(): Promise<void> {
+  /** All drives must return without a command. With `mayHaveEnded`, those whose file system has ended need not. */
+  async untilWhole({ mayHaveEnded = false } = {}): Promise<void> {
+    const { drives, client } = this.parts;
     await this.#watched("the return of the drives", async () => {
       for (;;) {
-        const { capacityBytes, problems = [] } = (await this.parts.client.cluster()).workers[0] ?? {};
+        const ended = mayHaveEnded ? await Promise.all(drives.map((drive) => drive.hasEnded())) : [];
+        const working = drives.length - ended.filter(Boolean).length;
+        const { capacityBytes = 0, problems = [] } = (await client.cluster()).workers[0] ?? {};
         const isStalled = problems.some((problem) => problem.includes("completed no request"));
-        if (capacityBytes === this.parts.drives.length * driveCapacityBytes && !isStalled) return;
+        if (capacityBytes >= working * driveCapacityBytes && !isStalled) return;
         await sleep(200);
       }
     });

@@ -6,7 +6,7 @@
 
 import { execFile, spawnSync } from "node:child_process";
 import { existsSync } from "node:fs";
-import { mkdir, open, rm } from "node:fs/promises";
+import { mkdir, open, rm, utimes } from "node:fs/promises";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
@@ -76,6 +76,17 @@ export class RealDrive implements AsyncDisposable {
   async remount(): Promise<void> {
     await unmount(this.path);
     await mount(this.#image, this.path);
+  }
+
+  /** Whether the kernel has given up the file system, which then takes no change until it is mounted again. */
+  async hasEnded(): Promise<boolean> {
+    try {
+      await utimes(this.path, new Date(), new Date());
+      return false;
+    } catch (error) {
+      if (["EROFS", "EIO"].includes((error as NodeJS.ErrnoException).code ?? "")) return true;
+      throw error;
+    }
   }
 
   /** Commits the file system's journal, as it does every few seconds. File contents stay in memory. */
