@@ -143,16 +143,18 @@ for (const passthrough of ["on", "off"]) {
       );
 
       await t.test("processes that jump about one cold descriptor get one read-ahead of the file", step, async () => {
-        const digest = stage.putFile("acme/jumps/model.safetensors", 24 * MiB);
+        // Weights would get a load job, which can start after the `free` below.
+        const digest = stage.putFile("jumps", 24 * MiB);
         const [before, requestsBefore] = [origin.sentBytes, origin.reads.length];
-        assert.deepEqual(await reader.call("read_in_ranks", [join(live, "acme/jumps/model.safetensors")], 4, true), [
-          digest,
-        ]);
+        assert.deepEqual(await reader.call("read_in_ranks", [join(live, "jumps")], 4, true), [digest]);
         assert.equal(origin.sentBytes - before, 24 * MiB);
         assert.ok(origin.reads.length - requestsBefore <= 6, "96 jumps cost at most one request per block");
         // The rest of a file comes after one jump, without waiting for further ones, if that evicts no model.
         await allClosed();
-        await client.free("/models/acme/jumps");
+        // `free` acts on the worker's last report, and returns before the worker has evicted.
+        await until("it is reported", async () => (await client.location("/models/jumps")).holders.length > 0);
+        await client.free("/models/jumps");
+        await until("it is freed", async () => (await dataFile("jumps")) === undefined);
         stage.putFile("one-jump", 24 * MiB);
         await reader.call("map_file", join(live, "one-jump"), false, "MADV_RANDOM");
         await reader.call("touch", join(live, "one-jump"), 17 * MiB);
