@@ -57,7 +57,10 @@ export interface StateMachine<Result> {
    * lets the next start trust the state after a reboot; without it such a start rebuilds the state.
    */
   flush?(): Promise<void>;
-  /** Replaces the whole state by the checkpoint file at `path`; `undefined`: by the empty state. */
+  /**
+   * Replaces the whole state by the checkpoint file at `path`; `undefined`: by the empty state. Once it resolves, the old
+   * state must be gone from the disk too, because the journal then marks the state as trusted.
+   */
   reset(path: string | undefined): Promise<void>;
 }
 

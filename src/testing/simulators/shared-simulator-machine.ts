@@ -91,7 +91,10 @@ export class SharedMachine {
     const { world, store, storeTroubles, elections, parts, limits, parallelCalls, clock: drawClock } = this.#options;
     const process = new SimProcess(world, `${this.id}.${++this.#lives}`, drawClock());
     const disk = new SimDisk({ disk: this.disk, process, troubles: this.diskTroubles });
-    const machine = new RestingList(disk, this.#atRest, (entries) => this.#options.onApplied(this, entries));
+    const machine = new RestingList(disk, this.#atRest, {
+      onApplied: (entries) => this.#options.onApplied(this, entries),
+      onReplaced: (entries) => (this.#atRest = entries),
+    });
     const end = (reason: unknown): void => {
       if (this.#life?.process !== process) return;
       this.kill();
@@ -188,20 +191,30 @@ export class SharedMachine {
   }
 }
 
+type ListEvents = {
+  readonly onApplied: (entries: readonly Applied[]) => void;
+  readonly onReplaced: (entries: Applied[]) => void;
+};
+
 /** A list that starts with the flushed entries. */
 class RestingList extends ListMachine {
-  readonly #onApplied: (entries: readonly Applied[]) => void;
+  readonly #events: ListEvents;
 
-  constructor(disk: SimDisk, atRest: readonly Applied[], onApplied: (entries: readonly Applied[]) => void) {
+  constructor(disk: SimDisk, atRest: readonly Applied[], events: ListEvents) {
     super(disk);
     this.list.push(...atRest);
-    this.#onApplied = onApplied;
+    this.#events = events;
   }
 
   override apply(entries: readonly Entry[]): string[] {
     const results = super.apply(entries);
-    this.#onApplied(this.list.slice(this.list.length - entries.length));
+    this.#events.onApplied(this.list.slice(this.list.length - entries.length));
     return results;
+  }
+
+  override async reset(path: string | undefined): Promise<void> {
+    await super.reset(path);
+    this.#events.onReplaced([...this.list]);
   }
 
   async flush(): Promise<void> {}

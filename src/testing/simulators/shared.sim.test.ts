@@ -28,6 +28,10 @@ test("24 fixed seeds violate no invariant of the shared journal", async (t) => {
   }
 });
 
+test("a master that is killed just after it has replaced a damaged state keeps the new one", async () => {
+  await runSeeds(723027626, 1);
+});
+
 test("8 random seeds violate no invariant of the shared journal", async (t) => {
   const first = testSeed();
   t.diagnostic(`seeds ${first}-${first + 7}`);
