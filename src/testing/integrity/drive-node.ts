@@ -206,7 +206,8 @@ export class DriveNode {
         const working = drives.length - ended.filter(Boolean).length;
         const { capacityBytes = 0, problems = [] } = (await client.cluster()).workers[0] ?? {};
         const isStalled = problems.some((problem) => problem.includes("completed no request"));
-        if (capacityBytes >= working * driveCapacityBytes && !isStalled) return;
+        const counted = capacityBytes / driveCapacityBytes;
+        if (counted >= working && counted <= drives.length && !isStalled) return;
         await sleep(200);
       }
     });
