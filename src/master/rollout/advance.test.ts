@@ -4,10 +4,10 @@ import { noEngines } from "../../base/models/engine-counts.ts";
 import type { RolloutWorkload } from "../../base/models/rollouts.ts";
 import type { Path } from "../../base/path.ts";
 import { advance, type Facts } from "./advance.ts";
-import { choose, promote } from "./commands.ts";
+import { abort, accept, choose, promote, retry } from "./commands.ts";
 import type { Plan } from "./plan.ts";
 import type { SiteProgress } from "./site-progress.ts";
-import { emptyName, type Gates, isRestored, type NameState, ofPolicy, switched } from "./state.ts";
+import { emptyName, type Gates, isAmong, isRestored, type NameState, ofPolicy, switched, targetAt } from "./state.ts";
 import { watchOf } from "./watch.ts";
 import { passWaves } from "./waves.ts";
 
@@ -174,4 +174,37 @@ test("the next version waits for a silent site only while its workloads may be t
   assert.equal(causeWith({ workloads: [available], isServing: false, isAwaited: false }), undefined);
   assert.equal(causeWith({ workloads: [available] }), undefined);
   assert.equal(causeWith({ isServing: false }), undefined);
+});
+
+/** v2 is rolled back to v1, which does not load. v3 has interrupted that, and is aborted. */
+function resumedRollback(fields: Partial<NameState> = {}) {
+  const operator = { by: "admin", nowMs: 1, epoch: undefined };
+  const plan = planWith({ sites: ["eu"], gates: { waves: [{ sites: ["eu"] }] } });
+  const pass = (state: NameState): NameState => {
+    const isRejected: Facts["isRejected"] = (version) => isAmong(state.rejected, version, state.series);
+    return advance(state, { ...facts, plan, isRejected, placements: () => undefined, loadWait: stuck }).state;
+  };
+  const choice = { to: v1, isRollback: true, whenReady: true, heldAt: v2 };
+  const interrupted = pass(choose(switched(first, v2, by, 0), choice, operator));
+  assert.deepEqual(interrupted.next?.to, v3);
+  const state = pass({ ...abort(interrupted, { version: v3, isUsable: () => true }, operator), ...fields });
+  assert.deepEqual(state.next?.to, v1);
+  return { state, pass, plan, operator };
+}
+
+const stuck: Facts["loadWait"] = () => ({ cause: "failed", reason: "" });
+
+test("a resumed rollback takes back a site that an abandoned rollout has left ahead", () => {
+  const { state } = resumedRollback({ sites: [{ site: "eu", to: { path: "/chat/v2.5" as Path } }] });
+  assert.deepEqual(targetAt(state, "eu"), v1);
+});
+
+test("a resumed rollback gives way to a retry, by an operator or a policy", () => {
+  const { state, pass, plan, operator } = resumedRollback();
+  assert.deepEqual(pass(state).next?.to, v1);
+  assert.deepEqual(pass(accept(state, v3)).next?.to, v3);
+  assert.equal(pass(retry(state, v2, plan, operator)).next, undefined);
+  const retried = pass(retry(state, v3, plan, operator));
+  assert.deepEqual(retried.next?.to, v3);
+  assert.throws(() => retry(retried, v2, plan, operator), /it is moving to/);
 });

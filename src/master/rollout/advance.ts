@@ -119,9 +119,9 @@ function proceed({ state: before, ending, awaited }: Served, facts: Facts): Step
   if (goal === undefined) {
     const isFrozen = state.pausedBy !== undefined || isRestored(state, epoch) || plan.newest === undefined;
     if (isFrozen) return { state };
+    const resting = keepingSites(state, ({ site }) => plan.leftOut.includes(site));
     const rollback = interruptedRollback(state, facts);
-    if (rollback !== undefined) return run({ ...state, next: rollback }, rollback, ending, facts);
-    return { state: keepingSites(state, ({ site }) => plan.leftOut.includes(site)) };
+    return rollback === undefined ? { state: resting } : run({ ...resting, next: rollback }, rollback, ending, facts);
   }
   if (awaitsReturn(state, goal)) {
     const reason = "it is tried once more when the engines are ready, because they crash on the served version too";
@@ -136,12 +136,12 @@ function proceed({ state: before, ending, awaited }: Served, facts: Facts): Step
   return run({ ...state, next: started }, started, ending, facts);
 }
 
-/** A newer version has taken over from its load, and was rejected. */
-function interruptedRollback(state: NameState, { plan, exists, isRejected, epoch }: Facts): ManualNext | undefined {
+/** A newer version has taken over from its load, and was rejected. The hold does not cover that one, which may be retried. */
+function interruptedRollback(state: NameState, { exists, isRejected, epoch }: Facts): ManualNext | undefined {
   const rejection = state.rejected.find((each) => isSameVersion(each, state.serving, state.series));
   const to = rejection?.returnTo;
   if (rejection === undefined || to === undefined || !exists(to) || isRejected(to)) return undefined;
-  return { to, kind: "manual", by: rejection.by, heldAt: plan?.newest, epoch };
+  return { to, kind: "manual", by: rejection.by, heldAt: state.serving, epoch };
 }
 
 /** A rollout with waves outlasts its policy, so that setting the policy again opens no gate. */

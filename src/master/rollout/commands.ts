@@ -260,7 +260,7 @@ export function lastGoodOf(
     .findLast((each) => !isSameVersion(each, serving, series) && isUsable(each));
 }
 
-/** Lifts a rejection, and starts the version's rollout at the first wave. Throws `invalid`. */
+/** Lifts a rejection, and starts the version's rollout at the first wave, in place of a waiting choice. Throws `invalid`. */
 export function retry(
   state: NameState,
   to: ModelVersion,
@@ -273,8 +273,9 @@ export function retry(
   if (plan === undefined) throw refusal("no policy drives it, so use `headpond alias set`");
   if (serving !== undefined && isNewer(serving, to, series))
     throw refusal(`it serves the newer ${text(serving)}, so use \`headpond rollback --to\``);
-  if (next !== undefined) throw refusal(`it is moving to ${text(next.to)}, so wait for that or abort it`);
-  if (isSameVersion(serving, to, series)) return accept(state, to);
+  if (next !== undefined && next.kind !== "manual")
+    throw refusal(`it is moving to ${text(next.to)}, so wait for that or abort it`);
+  if (isSameVersion(serving, to, series)) return withoutNext(accept(state, to));
   const lifted = withRetry(withoutDoubt(accept(state, to)), to);
   return { ...lifted, heldAt: undefined, next: startOf(lifted, to, plan, nowMs, epoch) };
 }
