@@ -1,7 +1,7 @@
 /**
  * One machine of a simulated cluster of shared journals: a disk and a state that outlive processes, and the journal
  * that runs there. The state is a list, so that every difference shows; like a database it keeps flushed data, and may
- * hold anything after a power failure.
+ * hold anything after a power failure unless it was synced.
  */
 
 import type { HeadpondError } from "../../base/errors.ts";
@@ -51,6 +51,8 @@ export type SharedLife = {
   readonly machine: ListMachine;
   readonly journal: SharedJournal<string>;
   isOpen: boolean;
+  /** The number of the last proposal that this process has acknowledged. */
+  lastAcknowledged: number;
 };
 
 export class SharedMachine {
@@ -61,6 +63,8 @@ export class SharedMachine {
   readonly #options: SharedMachineOptions;
   /** The contents of the state's own store. */
   #atRest: Applied[] = [];
+  /** It has not changed since it was synced, so a power failure cannot harm it. */
+  #isSynced = false;
   #boot = 1;
   #lives = 0;
   #life: SharedLife | undefined;
@@ -92,8 +96,14 @@ export class SharedMachine {
     const process = new SimProcess(world, `${this.id}.${++this.#lives}`, drawClock());
     const disk = new SimDisk({ disk: this.disk, process, troubles: this.diskTroubles });
     const machine = new RestingList(disk, this.#atRest, {
-      onApplied: (entries) => this.#options.onApplied(this, entries),
-      onReplaced: (entries) => (this.#atRest = entries),
+      onApplied: (entries) => {
+        this.#isSynced = false;
+        this.#options.onApplied(this, entries);
+      },
+      onStored: (entries, isSynced) => {
+        this.#atRest = entries;
+        this.#isSynced = isSynced;
+      },
     });
     const end = (reason: unknown): void => {
       if (this.#life?.process !== process) return;
@@ -125,7 +135,7 @@ export class SharedMachine {
       onFatal: end,
       onDiverged: (details: string) => this.#options.onDiverged(this, details),
     });
-    const life: SharedLife = { process, machine, journal, isOpen: false };
+    const life: SharedLife = { process, machine, journal, isOpen: false, lastAcknowledged: 0 };
     this.#life = life;
     journal.start().then(() => {
       if (!process.isAlive) return;
@@ -149,11 +159,10 @@ export class SharedMachine {
     const life = this.#life;
     if (life === undefined || !life.isOpen) return;
     life.isOpen = false;
-    const { process, journal, machine } = life;
+    const { process, journal } = life;
     const end = (text: string): void => {
       if (!process.isAlive) return;
       this.#options.world.note(`${process.name} stopped: ${text}`);
-      if (text === "orderly") this.#atRest = [...machine.list];
       this.kill();
       onStopped();
     };
@@ -170,6 +179,7 @@ export class SharedMachine {
     this.disk.crash({ random });
     this.#boot++;
     const fate = random.pick(["as it was", "older", "empty", "damaged"] as const);
+    if (this.#isSynced) return;
     if (fate === "older") this.#atRest = this.#atRest.slice(0, random.between(0, this.#atRest.length));
     if (fate === "empty") this.#atRest = [];
     if (fate === "damaged") this.#atRest = this.#atRest.map((one) => ({ ...one, text: `${one.text}?` }));
@@ -193,7 +203,7 @@ export class SharedMachine {
 
 type ListEvents = {
   readonly onApplied: (entries: readonly Applied[]) => void;
-  readonly onReplaced: (entries: Applied[]) => void;
+  readonly onStored: (entries: Applied[], isSynced: boolean) => void;
 };
 
 /** A list that starts with the flushed entries. */
@@ -214,8 +224,10 @@ class RestingList extends ListMachine {
 
   override async reset(path: string | undefined): Promise<void> {
     await super.reset(path);
-    this.#events.onReplaced([...this.list]);
+    this.#events.onStored([...this.list], false);
   }
 
-  async flush(): Promise<void> {}
+  async flush(): Promise<void> {
+    this.#events.onStored([...this.list], true);
+  }
 }

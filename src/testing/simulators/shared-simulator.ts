@@ -196,20 +196,27 @@ class SharedSimulation {
     if (journal === undefined || life === undefined || life.process.isPaused) return;
     const count = this.#random.chance(0.1) ? this.#random.between(2, 20) : 1;
     for (let i = 0; i < count; i++) {
-      const text = `v${++this.#values}${"x".repeat(this.#random.pick([0, 0, 0, this.#profile.fillerBytes]))}`;
+      const value = ++this.#values;
+      const text = `v${value}${"x".repeat(this.#random.pick([0, 0, 0, this.#profile.fillerBytes]))}`;
       const before = this.#highestSeen;
       const sentAtMs = this.#world.nowMs;
       let isAnswered = false;
-      this.#world.events.after(promptMs, () => {
-        if (isAnswered || !life.process.isAlive || life.process.isPaused) return;
-        if (this.#machines.some((one) => one.life?.process === life.process) && this.#isCalmSince(sentAtMs))
-          this.#fail(`${life.process.name} has left ${text.slice(0, 12)} without an answer for ${promptMs} ms`);
-      });
+      const awaitAnswer = (): void => {
+        const { lastAcknowledged: ahead } = life;
+        this.#world.events.after(promptMs, () => {
+          if (isAnswered || !life.process.isAlive || life.process.isPaused || !this.#isCalmSince(sentAtMs)) return;
+          // Clients may write faster than the store. A proposal may wait for as long as those ahead of it are answered.
+          if (life.lastAcknowledged > ahead && life.lastAcknowledged < value) awaitAnswer();
+          else this.#fail(`${life.process.name} has left ${text.slice(0, 12)} without an answer for ${promptMs} ms`);
+        });
+      };
+      awaitAnswer();
       journal.propose(Buffer.from(text, "utf8")).then(
         ({ index, result }) => {
           isAnswered = true;
           this.#world.note(`${machine.id} acknowledges ${text.slice(0, 12)} at ${index}`);
           this.#counts.acknowledged++;
+          life.lastAcknowledged = value;
           if (result !== resultOf(text)) this.#fail(`the result of ${text} is ${result}`);
           if (this.#log.get(index)?.text !== text) this.#fail(`${text} is acknowledged at ${index} and not there`);
           if (index <= before) this.#fail(`${text} is at ${index}, ${before} was known before it was proposed`);
