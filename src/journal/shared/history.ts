@@ -61,11 +61,15 @@ export class SharedHistory {
     this.#drop(kept < 0 ? this.#slots.length : kept);
   }
 
+  remembers(index: number): boolean {
+    return index >= this.#base.index;
+  }
+
   /** The last slot that a state at `index` contains completely. */
   placeOf(index: number): Place {
     const at = this.#find(index);
     if (at === undefined) {
-      assert(index >= this.#base.index, () => `entry ${index} is before what is remembered, ${this.#base.index}`);
+      assert(this.remembers(index), () => `entry ${index} is before what is remembered, ${this.#base.index}`);
       return { epoch: this.#base.epoch, slot: this.#base.slot - 1 };
     }
     return { epoch: at.epoch, slot: at.lastIndex === index ? at.slot : at.slot - 1 };

@@ -50,7 +50,8 @@ export class SharedPositions {
 
   /** Saves the current position. The state must be durable from here on, or be marked as untrusted. */
   async save(): Promise<void> {
-    this.#write(this.#current);
+    const position = this.#current;
+    if (position !== undefined) this.#write(position);
     await this.#writes.drained();
   }
 
@@ -60,9 +61,12 @@ export class SharedPositions {
     await this.#writes.drained();
   }
 
-  get #current(): Position {
-    const { index, term } = this.#options.machine.applied;
-    const { epoch, slot } = this.#options.history.placeOf(index);
+  /** Unknown while the state is so far behind the slots that were read that its own is no longer remembered. */
+  get #current(): Position | undefined {
+    const { machine, history } = this.#options;
+    const { index, term } = machine.applied;
+    if (!history.remembers(index)) return undefined;
+    const { epoch, slot } = history.placeOf(index);
     return { epoch, slot: slot + 1, index, term };
   }
 

@@ -32,6 +32,10 @@ test("a master that is killed just after it has replaced a damaged state keeps t
   await runSeeds(723027626, 1);
 });
 
+test("a master whose state is far behind the slots that it has read keeps running", async () => {
+  assert.equal((await simulateShared({ seed: 614761979, ticks: 5000 })).violation, undefined);
+});
+
 test("8 random seeds violate no invariant of the shared journal", async (t) => {
   const first = testSeed();
   t.diagnostic(`seeds ${first}-${first + 7}`);
