@@ -48,7 +48,7 @@ spec:
       dnsPolicy: ClusterFirstWithHostNet
       containers:
         - name: worker
-          image: headpond:0.12.0
+          image: headpond:0.13.0
           args: ["worker", "--json"]
           envFrom:
             - configMapRef: { name: headpond-workers }
