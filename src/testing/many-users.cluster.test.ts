@@ -11,12 +11,13 @@ const hash = digestHex("sha256", "s");
 
 test("adding a customer and serving its first read touch no other customer's grant or token", async (t) => {
   const cluster = await MemoryCluster.start();
-  const [node, customer] = [
+  const [node, first, customer] = [
     cluster.master.connect(nodeToken),
+    connect({ masters: cluster.masters, token: "hp_first_s" }),
     connect({ masters: cluster.masters, token: "hp_new_s" }),
   ];
   t.after(async () => {
-    await Promise.all([node.close(), customer.close()]);
+    await Promise.all([node.close(), first.close(), customer.close()]);
     await cluster.close();
   });
   const add = (name: string, path = `/models/${name}`) =>
@@ -30,6 +31,9 @@ test("adding a customer and serving its first read touch no other customer's gra
     });
   await add("root", "/");
   for (const name of ["first", "other"]) await add(name);
+  // The master reads a change when it next needs it, and a load makes it read those of the set-up.
+  cluster.put("/models/first/w", "earlier weights", { sha256: true });
+  await (await first.load("/models/first", { to: "all" })).done();
   const { index } = cluster.master.namespace.policy;
   const touched = new Set<string>();
   for (const row of [...index.grantsTo(["other"]), ...index.credentialsOf("other")]) {
