@@ -111,7 +111,7 @@ function recordTaggedCommit() {
   const hash = tagged.slice(0, 8);
   const releases = { ...JSON.parse(read(releasesPath)), [version]: hash };
   writeFileSync(releasesPath, `${JSON.stringify(releases, undefined, 2)}\n`);
-  writeFileSync("scripts/compatibility-exceptions.json", '{ "changed": [], "cannotRun": [] }\n');
+  writeFileSync("scripts/compatibility-exceptions.json", '{ "changed": [], "cannotRun": [], "flaky": [] }\n');
   const afterDate = new RegExp(`(?<=^## ${version.replaceAll(".", "\\.")} \\([\\d-]{10}).*`, "m");
   replaceIn("CHANGELOG.md", afterDate, `, commit ${hash})`);
   commit(`Record the commit of ${version}`);

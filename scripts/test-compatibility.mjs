@@ -24,7 +24,7 @@ export async function runReleasedTests({ root, directory, paths, ...runner }) {
   const read = (path) => readFileSync(join(root, path), "utf8");
   const git = (...args) => execFileSync("git", args, { cwd: root, encoding: "utf8" }).split("\n").filter(Boolean);
   const [release, commit] = Object.entries(JSON.parse(read(releasesPath))).at(-1);
-  const { changed = [], cannotRun = [] } = JSON.parse(read(exceptionsPath));
+  const { changed = [], cannotRun = [], flaky = [] } = JSON.parse(read(exceptionsPath));
   const isChosen = (file) => paths.length === 0 || paths.some((path) => file.startsWith(path));
 
   const released = git("ls-tree", "-r", "--name-only", commit, ...testFolders).filter((file) =>
@@ -44,6 +44,12 @@ export async function runReleasedTests({ root, directory, paths, ...runner }) {
     maxBuffer: Infinity,
   });
   execFileSync("tar", ["-x", "-C", directory], { input: archive });
+  for (const { file, commit: repair, reason } of flaky.filter((entry) => files.includes(entry.file))) {
+    // Only this commit's change is taken, because the file's other changes could hide a break.
+    const patch = execFileSync("git", ["diff-tree", "--patch", `${repair}^`, repair, "--", file], { cwd: root });
+    execFileSync("git", ["apply"], { cwd: directory, input: patch });
+    console.log(`  repaired by ${repair}: ${file}\n    ${reason}`);
+  }
 
   // The plan reads the present files. And only outside a batch is a failure to load reported under the file's name.
   const isAlone = (file) => edited.includes(file) || cannotRun.some((entry) => entry.file === file);

@@ -12,6 +12,9 @@ const imports = 'import assert from "node:assert"; import { test } from "node:te
 const testsOf = (names: readonly string[], expected: string): string =>
   `${imports} import { answer } from "./answer.ts";
   for (const name of ${JSON.stringify(names)}) test(name, () => assert.equal(answer(name), "${expected}"));`;
+const racyFile = "src/cli/racy.test.ts";
+const racyTests = (expected: string, isRepaired: boolean): string =>
+  `${testsOf(["adapted before a repair"], expected)}${"\n".repeat(9)}test("racy", () => assert.ok(${isRepaired}));\n`;
 
 test("a released test may fail only as an exception and the changelog say, and stale exceptions fail", (t) => {
   const base = mkdtempSync(join(tmpdir(), "headpond-compatibility-"));
@@ -24,6 +27,11 @@ test("a released test may fail only as an exception and the changelog say, and s
     }
   };
   const git = (...args: string[]): string => execFileSync("git", args, { cwd: root, encoding: "utf8" }).trim();
+  const commit = (): string => {
+    git("add", "--all");
+    git("-c", "user.name=Test", "-c", "user.email=test@example.com", "commit", "--quiet", "--message", "Change");
+    return git("rev-parse", "HEAD");
+  };
   const changedTests = ["broken", "announced", "announced earlier", "fails otherwise"];
   write({
     "package.json": '{ "type": "module" }',
@@ -41,13 +49,17 @@ test("a released test may fail only as an exception and the changelog say, and s
     "src/client/stubs.test.ts": `${imports}
       for (const name of ["a lacks", "b lacks", "c is wrong"]) test(name, () => assert.fail(name));`,
     "src/client/loads.test.ts": `${imports} test("loads", () => {});`,
+    [racyFile]: racyTests("old", false),
   });
   git("init", "--quiet");
-  git("add", "--all");
-  git("-c", "user.name=Test", "-c", "user.email=test@example.com", "commit", "--quiet", "--message", "Release");
+  const release = commit();
+  write({ [racyFile]: racyTests("new", false) });
+  commit();
+  write({ [racyFile]: racyTests("new", true) });
+  const repair = commit();
   const exception = { file, error: "'new'", changelog: "New answers" };
   write({
-    "src/testing/processes/releases.json": JSON.stringify({ "0.9.0": "absent", "1.0.0": git("rev-parse", "HEAD") }),
+    "src/testing/processes/releases.json": JSON.stringify({ "0.9.0": "absent", "1.0.0": release }),
     "src/cli/answer.ts": 'export const answer = (name) => (name === "repaired" ? "old" : "new");',
     [file]: testsOf(changedTests, "new"),
     "src/cli/edited.system.test.ts": testsOf(["slow and edited"], "new"),
@@ -64,6 +76,7 @@ test("a released test may fail only as an exception and the changelog say, and s
         ...["internal", "loads"].map((name) => ({ file: `src/client/${name}.test.ts`, reason: "internals" })),
         { file: "src/client/stubs.test.ts", errors: ["lacks"], reason: "stubs" },
       ],
+      flaky: [{ file: racyFile, commit: repair, reason: "a race" }],
     }),
   });
   rmSync(join(root, "src/testing/engines/replaced-stand-in.ts"));
@@ -76,6 +89,7 @@ test("a released test may fail only as an exception and the changelog say, and s
     console.log(JSON.stringify(failures.map(({ file, name }) => (file.endsWith(".json") ? "stale: " : "") + name).sort()));`;
   const output = execFileSync(process.execPath, ["--input-type=module", "--eval", code], { encoding: "utf8" });
   assert.deepEqual(JSON.parse(output.trim().split("\n").at(-1) ?? ""), [
+    "adapted before a repair",
     "broken",
     "c is wrong",
     "fails otherwise",

@@ -58,7 +58,11 @@ test("a release sets the version everywhere, stops at a failed check, and can be
   assert.deepEqual([git("rev-parse", "v99.0.0^{commit}"), git("rev-parse", "HEAD~")], [released, released]);
   assert.deepEqual(Object.entries(JSON.parse(read(releasesPath)) as object).at(-1), ["99.0.0", released.slice(0, 8)]);
   assert.equal(read("CHANGELOG.md"), dated.replace(")", `, commit ${released.slice(0, 8)})`));
-  assert.deepEqual(JSON.parse(read("scripts/compatibility-exceptions.json")), { changed: [], cannotRun: [] });
+  assert.deepEqual(JSON.parse(read("scripts/compatibility-exceptions.json")), {
+    changed: [],
+    cannotRun: [],
+    flaky: [],
+  });
   assert.match(release(1, "99.0.0", "--only", "package"), /v99\.0\.0 names another commit/);
 });
 
