@@ -108,8 +108,12 @@ test("one forwarded port and a token are enough for metadata and for data", asyn
   await t.test("a tunnel needs a token, leads only to nodes, and never lends a certificate", async () => {
     await using stranger = through(standby, "hp_first_wrong");
     await assert.rejects(stranger.cluster(), { code: "unauthenticated", message: /token first is not known/ });
-    await using lost = connect({ masters: masters[0]?.raft ?? "", via: `http://${standby}`, token, timeoutMs: 2000 });
-    await assert.rejects(lost.cluster(), /is not a master or worker of this cluster/);
+    // The client retries until its deadline, because the address could still become a node's.
+    const notANode = /is not a master or worker of this cluster/;
+    const refusal = Promise.withResolvers();
+    const onWait = (reason: Error) => notANode.test(reason.message) && refusal.reject(reason);
+    await using lost = connect({ masters: masters[0]?.raft ?? "", via: `http://${standby}`, token, onWait });
+    await assert.rejects(Promise.race([lost.cluster(), refusal.promise]), notANode);
     await assert.rejects(first.membership.secretKeys({ step: "seal" }), /needs a client certificate/);
     const added = JSON.parse(await ok("tokens", "add", "node", "--part", "--json")) as { token: string };
     await using node = through(standby, added.token);
