@@ -22,6 +22,8 @@ export class Attempts {
   #refusals = 0;
   /** The last master that replied knew no leader, which is more informative than another master being down. */
   #isLeaderless = false;
+  /** The last failure that was neither a timeout nor a redirect. */
+  #cause: HeadpondError | undefined;
 
   constructor(
     clock: Clock,
@@ -49,6 +51,8 @@ export class Attempts {
     this.#refusals = error.code === "unauthenticated" ? this.#refusals + 1 : 0;
     if (error.outcome === "unknown") this.#unknown = true;
     if (error.code === "not-leader") this.#isLeaderless = error.details?.["leader"] === undefined;
+    if (error.code === "not-leader" && !this.#isLeaderless) this.#cause = undefined;
+    else if (error.code !== "timeout") this.#cause = error;
   }
 
   /** Resets the retry counters after a leader change. */
@@ -70,7 +74,7 @@ export class Attempts {
 
   /** The error for the caller. An earlier attempt may have taken effect, whatever the last one returned. */
   final(last: HeadpondError, methodName: string): HeadpondError {
-    const error = this.#isLeaderless && isAboutMasters(last.code) ? leaderless(last) : last;
+    const error = this.#explained(last);
     const { code, message, details } = error;
     const rest = { cause: error, details };
     if (this.#readOnly)
@@ -83,16 +87,23 @@ export class Attempts {
       rest,
     );
   }
+
+  #explained(error: HeadpondError): HeadpondError {
+    if (this.#isLeaderless && isAboutMasters(error.code)) {
+      return reworded(error, `no master leads: most of them must be up and reach each other (${error.message})`);
+    }
+    // The last attempt gets only the time that is left, so its timeout says little about the cause.
+    if (error.code === "timeout" && this.#cause !== undefined && this.remainingMs() <= 0) {
+      return reworded(error, `${error.message}; before that: ${this.#explained(this.#cause).message}`);
+    }
+    return error;
+  }
 }
 
 function isAboutMasters(code: ErrorCode): boolean {
   return code === "not-leader" || code === "unavailable";
 }
 
-function leaderless({ code, message, details, retryable, outcome }: HeadpondError): HeadpondError {
-  return new HeadpondError(code, `no master leads: most of them must be up and reach each other (${message})`, {
-    retryable,
-    outcome,
-    details,
-  });
+function reworded({ code, details, retryable, outcome }: HeadpondError, message: string): HeadpondError {
+  return new HeadpondError(code, message, { retryable, outcome, details });
 }

@@ -158,6 +158,26 @@ test("a caller of masters without a majority learns that there is no leader, not
   await assert.rejects(client.call(echo, { text: "" }, { readOnly: true, timeoutMs: 200 }), /ECONNREFUSED/);
 });
 
+test("a last attempt that the deadline cuts short does not hide why the one before it failed", async (t) => {
+  const clock = new RunningClock();
+  t.after(() => clock.stop());
+  const messageAfter = async (first: HeadpondError): Promise<string> => {
+    const errors = [first];
+    await using server = await startServer({
+      echo: () => (errors.length > 0 ? Promise.reject(errors.pop()) : new Promise(() => {})),
+    });
+    await using client = clusterClient([server.address], { clock });
+    const call = client.call(echo, { text: "" }, { readOnly: true, timeoutMs: 2000 });
+    const error = await call.catch((thrown: unknown) => thrown);
+    assert.ok(error instanceof HeadpondError);
+    assert.equal(error.code, "timeout");
+    return error.message;
+  };
+  assert.match(await messageAfter(new HeadpondError("unavailable", "not a member")), /before that: .*not a member/);
+  assert.match(await messageAfter(new HeadpondError("not-leader", "a standby")), /before that: no master leads/);
+  assert.doesNotMatch(await messageAfter(new HeadpondError("timeout", "too slow")), /before that/);
+});
+
 test("a caller waiting for masters learns why, and for how long", async () => {
   const gone = await startServer({});
   await gone[Symbol.asyncDispose]();
