@@ -237,6 +237,36 @@ test("manifests", async (suite) => {
     assert.deepEqual(await fetched(), before);
   });
 
+  for (const isNoticed of [false, true]) {
+    const when = isNoticed ? "while a worker asks for it" : "without the leader's knowledge";
+    await suite.test(`a peer supplies a changed file that the store has replaced ${when}`, async (context) => {
+      const { cluster, client, put, load } = await replica(context);
+      put("model.onnx", retrained);
+      assert.equal((await load()).state, "succeeded");
+      const { files } = await client.revision(versionPath);
+      const { id } = files.find(({ file }) => file.path.endsWith(key))?.file ?? assert.fail();
+      await cluster.master.restart({ samePort: true });
+      const { wire } = await cluster.addWorker();
+      await cluster.until(
+        "the new leader knows the first worker's copy",
+        async () => (await client.stat(`/models/${key}`)).cachedBytes === retrained.length,
+      );
+      cluster.put(`/models/${key}`, retrained, { etag: "encrypted with another key" });
+      if (isNoticed) {
+        const ask = context.mock.method(RpcMaster.prototype, "manifestEntries");
+        ask.mock.mockImplementation(async function (this: RpcMaster, request) {
+          ask.mock.restore();
+          const answer = await this.manifestEntries(request);
+          for await (const _ of client.sync(versionPath));
+          return answer;
+        });
+      }
+      const response = await fetch(`http://${wire.address}/v1/files/${id}`);
+      const bytes = Buffer.from(await response.arrayBuffer());
+      assert.ok(bytes.equals(retrained), String(bytes.subarray(0, response.ok ? 0 : 300)));
+    });
+  }
+
   await suite.test("a damaged version is refused by its commit too", async (context) => {
     const { client, store, put } = await replica(context);
     await store.remove(`${versionKey}/config.json`);

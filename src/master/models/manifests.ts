@@ -192,9 +192,10 @@ export class Manifests {
           );
         return await this.#answerFor(version, own, suspect, others);
       } catch (error) {
+        if (!isHeadpondError(error, "not-found", "version-mismatch")) throw error;
         // The worker's next attempt finds the manifest that the store has now.
-        if (isHeadpondError(error, "not-found", "version-mismatch"))
-          await leadership.sync.refreshPath(manifest.path, mount);
+        await Promise.all([manifest, file].map(({ path }) => leadership.sync.refreshPath(path, mount)));
+        if (leadership.namespace.currentAt(file.id, file.path) === undefined) return notNamed;
         throw error;
       }
     }

@@ -88,7 +88,7 @@ export type FetcherDependencies = FillDependencies &
     readonly separated: FormerContents;
     readonly manifests: Pick<
       ManifestEntries,
-      "learn" | "beforeFetch" | "isSettled" | "askAgain" | "recheck" | "noteMoved"
+      "learn" | "beforeFetch" | "isSettled" | "askAgain" | "recheck" | "acceptsDisputed" | "noteMoved"
     >;
     readonly holdersOf: GroupFetchDependencies["holders"];
     readonly claims: PlannerDependencies["claims"];
@@ -471,7 +471,16 @@ export class Fetcher {
       const isLocal = blocks.length === 1 && this.#local.has(run.current.fill);
       if (isLocal && (await this.#local.read(run.current))) return this.#finish(run.current, undefined);
       const signal = cancelled === undefined ? moved : AbortSignal.any([moved, cancelled.signal]);
-      await fetchRun(run, this.#loop, { signal, check: () => cancelled?.check() });
+      const isCompared = file.published !== undefined;
+      try {
+        await fetchRun(run, this.#loop, { signal, check: () => cancelled?.check() });
+      } catch (error) {
+        const isGone = isHeadpondError(error) && error.details?.["gone"] === true;
+        if (!isCompared || !isGone || isOver()) throw error;
+        if (!(await untilAborted(this.#deps.manifests.acceptsDisputed(file, run.current.fill.block), signal)))
+          throw error;
+        await attempt(moved, true);
+      }
     };
     const isOver = (): boolean =>
       run.isComplete || file.isGone || this.#closing.signal.aborted || cancelled?.signal.aborted === true;

@@ -54,6 +54,8 @@ export class ManifestEntries {
   readonly #unchecked = new WeakSet<CachedFile>();
   /** Their digest comes from the manifest. */
   readonly #withAdoptedDigest = new WeakSet<CachedFile>();
+  /** A source has sent a block that differs from the manifest. */
+  readonly #disputed = new WeakSet<CachedFile>();
   #outage: { readonly sinceMs: number; readonly lastMs: number; readonly hasHung: boolean } | undefined;
 
   constructor(dependencies: Dependencies) {
@@ -138,12 +140,18 @@ export class ManifestEntries {
    */
   async recheck(file: CachedFile, suspect?: BlockIndex): Promise<ManifestAnswer | undefined> {
     if (file.published === undefined) return notNamed;
+    this.#disputed.add(file);
     if (this.#isLeaderSilent()) return undefined;
     const { path } = file.descriptor;
     const answer = await this.#askAbout(file, suspect);
     if (path !== file.descriptor.path) return undefined;
     if (answer?.state === "none") this.#apply(file, answer);
     return answer?.state === "unreadable" ? undefined : answer;
+  }
+
+  /** Call when the store no longer has the content. Whether a peer's copy that was refused for the manifest counts now. */
+  async acceptsDisputed(file: CachedFile, block: BlockIndex): Promise<boolean> {
+    return this.#disputed.has(file) && (await this.recheck(file, block))?.state === "none";
   }
 
   /** Resolves when the blocks that arrived without a leader have been compared, or the file has left the cache. */
