@@ -237,35 +237,52 @@ test("manifests", async (suite) => {
     assert.deepEqual(await fetched(), before);
   });
 
-  for (const isNoticed of [false, true]) {
-    const when = isNoticed ? "while a worker asks for it" : "without the leader's knowledge";
-    await suite.test(`a peer supplies a changed file that the store has replaced ${when}`, async (context) => {
-      const { cluster, client, put, load } = await replica(context);
-      put("model.onnx", retrained);
-      assert.equal((await load()).state, "succeeded");
-      const { files } = await client.revision(versionPath);
-      const { id } = files.find(({ file }) => file.path.endsWith(key))?.file ?? assert.fail();
-      await cluster.master.restart({ samePort: true });
-      const { wire } = await cluster.addWorker();
-      await cluster.until(
-        "the new leader knows the first worker's copy",
-        async () => (await client.stat(`/models/${key}`)).cachedBytes === retrained.length,
-      );
-      cluster.put(`/models/${key}`, retrained, { etag: "encrypted with another key" });
-      if (isNoticed) {
-        const ask = context.mock.method(RpcMaster.prototype, "manifestEntries");
-        ask.mock.mockImplementation(async function (this: RpcMaster, request) {
-          ask.mock.restore();
-          const answer = await this.manifestEntries(request);
-          for await (const _ of client.sync(versionPath));
-          return answer;
-        });
-      }
+  /** One worker has `content`, a new leader knows no verdict, and the store has given these objects other etags. */
+  async function reencrypted(context: TestContext, content: Buffer, names: readonly string[]) {
+    const { cluster, client, put, load, stored } = await replica(context);
+    put("model.onnx", content);
+    assert.equal((await load()).state, "succeeded");
+    const { files } = await client.revision(versionPath);
+    const { id } = files.find(({ file }) => file.path.endsWith(key))?.file ?? assert.fail();
+    await cluster.master.restart({ samePort: true });
+    const { wire } = await cluster.addWorker();
+    await cluster.until(
+      "the new leader knows the first worker's copy",
+      async () => (await client.stat(`/models/${key}`)).cachedBytes === content.length,
+    );
+    for (const name of names) cluster.put(`${versionPath}/${name}`, stored(name), { etag: "another key" });
+    const readCold = async (): Promise<void> => {
       const response = await fetch(`http://${wire.address}/v1/files/${id}`);
       const bytes = Buffer.from(await response.arrayBuffer());
-      assert.ok(bytes.equals(retrained), String(bytes.subarray(0, response.ok ? 0 : 300)));
-    });
+      assert.ok(bytes.equals(content), response.ok ? "other bytes" : String(bytes));
+    };
+    return { cluster, client, readCold };
   }
+
+  await suite.test("a peer supplies a changed file that the store has replaced unnoticed", async (context) => {
+    await (await reencrypted(context, retrained, ["model.onnx"])).readCold();
+  });
+
+  await suite.test("a peer supplies a changed file whose replacement is noticed meanwhile", async (context) => {
+    const { client, readCold } = await reencrypted(context, retrained, ["model.onnx"]);
+    const ask = context.mock.method(RpcMaster.prototype, "manifestEntries");
+    ask.mock.mockImplementation(async function (this: RpcMaster, request) {
+      ask.mock.restore();
+      const answer = await this.manifestEntries(request);
+      for await (const _ of client.sync(versionPath));
+      return answer;
+    });
+    await readCold();
+  });
+
+  await suite.test("a peer's unchanged file is still compared after the store has replaced all", async (context) => {
+    const { cluster, readCold } = await reencrypted(context, weights, ["model.onnx", manifestName]);
+    const ask = context.mock.method(RpcMaster.prototype, "manifestEntries");
+    await readCold();
+    const states = () => Promise.all(ask.mock.calls.map(async ({ result }) => (await result)?.answers[0]?.state));
+    await cluster.until("the leader has answered", async () => (await states()).at(-1) !== "unreadable");
+    assert.equal((await states()).at(-1), "published");
+  });
 
   await suite.test("a damaged version is refused by its commit too", async (context) => {
     const { client, store, put } = await replica(context);

@@ -194,7 +194,10 @@ export class Manifests {
       } catch (error) {
         if (!isHeadpondError(error, "not-found", "version-mismatch")) throw error;
         // The worker's next attempt finds the manifest that the store has now.
-        await Promise.all([manifest, file].map(({ path }) => leadership.sync.refreshPath(path, mount)));
+        await leadership.sync.refreshPath(manifest.path, mount);
+        if (suspect === undefined) throw error;
+        // Nobody can judge the block of a file that has left the store.
+        await leadership.sync.refreshPath(file.path, mount);
         if (leadership.namespace.currentAt(file.id, file.path) === undefined) return notNamed;
         throw error;
       }
