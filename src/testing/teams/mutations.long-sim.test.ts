@@ -15,10 +15,11 @@ async function checkInOwnProcess(seed: number, environment = {}): Promise<Verdic
   return JSON.parse((await promisify(execFile)(process.execPath, words, { env })).stdout) as Verdict;
 }
 
-for (const { name, edits, symptom } of teamMutations) {
+for (const { name, edits, symptom, firstSeed } of teamMutations) {
   test(`the checker finds that ${name}`, { skip: releaseOnly }, async (t) => {
     const planted = plantedEnvironment(edits);
     await findPlantedBug(t, {
+      firstSeed,
       seedsMax: 40,
       withBug: async (seed) => {
         const verdict = await checkInOwnProcess(seed, planted);

@@ -7,6 +7,8 @@ type TeamMutation = {
   readonly edits: readonly Edit[];
   /** Matches the first line of the violation that it causes. */
   readonly symptom: RegExp;
+  /** See `PlantedBugSearch`. */
+  readonly firstSeed?: number;
 };
 
 const oneScope = edit(
@@ -41,6 +43,7 @@ export const teamMutations: readonly TeamMutation[] = [
     name: "another team's bucket stops a start",
     edits: [firstStore],
     symptom: /with team A, at "(start|read)" of B/,
+    firstSeed: 8,
   },
   {
     name: "archiving one version stops another",
