@@ -172,7 +172,8 @@ test("after the loss of all disks, the old cluster id is never used again, and a
   await set.reconnect();
   assert.notEqual((await set.client.cluster()).clusterId, clusterId);
   await set.voters(/^m0 m1 m2$/);
-  assert.match((await backUp()).stderr, /has the backups of cluster/, "the empty cluster does not push the backup out");
+  // The empty cluster must not push the backup out.
+  assert.match((await backUp()).stderr, /has the backups of cluster/);
 
   await set.kill(...all);
   set.requestRestore({ id: "a", seat: "m0", backup: { uri: `file://${series}`, options: {}, name } });

@@ -57,9 +57,16 @@ export function addBackup({ signal }: Commands, parent: Commands["program"]): vo
       const from = flags["from"] === undefined ? await standby(context) : parseMasterId(flags["from"]);
       const request = { history: flags["history"] === true, local: flags["local"] === true };
       const fetch: Fetch = (to) =>
-        fetchBackup(context, to, request, from).catch((error: unknown) => {
-          throw request.local ? error : withLocalAdvice(error);
-        });
+        fetchBackup(context, to, request, from)
+          .catch((error: unknown) => {
+            // A standby refuses at once while it knows no leader. A call to the leader waits for the election.
+            const wasPicked = from !== undefined && flags["from"] === undefined;
+            if (!wasPicked || !isHeadpondError(error, "not-leader")) throw error;
+            return fetchBackup(context, to, request, undefined);
+          })
+          .catch((error: unknown) => {
+            throw request.local ? error : withLocalAdvice(error);
+          });
       if (flags["keep"] === undefined && isStoreUri(word))
         throw new HeadpondError("invalid", "a store holds a series of backups: add --keep N");
       const { about, bytes, directory, ...pruned } =

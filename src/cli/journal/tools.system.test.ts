@@ -80,7 +80,9 @@ test("the last of three masters starts a new cluster, with a warning of what may
     for (let n = 1; leaderless.code === 0; n++) leaderless = await run(...backup(`leading-${n}`));
     assert.match(leaderless.stderr, /no master leads.*with --local/);
     assert.equal((await json<{ master: string }>(...backup("leaderless"), "--local")).master, last.id);
-    await last.kill();
+    const [awaited] = await Promise.all([run("journal", "backup", join(directory, "elected")), masters.start(first)]);
+    assert.equal(awaited.code, 0, awaited.stderr);
+    await Promise.all([first.kill(), last.kill()]);
     const survivor = masters.nodes[2]?.directory as string;
     const plain = await run("journal", "restore", survivor, "--dir", join(directory, "plain"));
     assert.notEqual(plain.code, 0);
