@@ -275,6 +275,10 @@ test("manifests", async (suite) => {
     await readCold();
   });
 
+  await suite.test("a peer supplies a changed file after the store has replaced its manifest too", async (context) => {
+    await (await reencrypted(context, retrained, ["model.onnx", manifestName])).readCold();
+  });
+
   await suite.test("a peer's unchanged file is still compared after the store has replaced all", async (context) => {
     const { cluster, readCold } = await reencrypted(context, weights, ["model.onnx", manifestName]);
     const ask = context.mock.method(RpcMaster.prototype, "manifestEntries");

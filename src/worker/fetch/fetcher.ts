@@ -458,6 +458,7 @@ export class Fetcher {
     run.stalledPeer = stalledPeer;
     const cancelled = this.#cancellations.watch(run);
     const { file } = run.current.fill;
+    let hasDisputed = false;
     const attempt = async (moved: AbortSignal, isRepeated: boolean): Promise<void> => {
       if (isRepeated) {
         run.keepCurrent();
@@ -471,12 +472,12 @@ export class Fetcher {
       const isLocal = blocks.length === 1 && this.#local.has(run.current.fill);
       if (isLocal && (await this.#local.read(run.current))) return this.#finish(run.current, undefined);
       const signal = cancelled === undefined ? moved : AbortSignal.any([moved, cancelled.signal]);
-      const isCompared = file.published !== undefined;
       try {
         await fetchRun(run, this.#loop, { signal, check: () => cancelled?.check() });
       } catch (error) {
         const isGone = isHeadpondError(error) && error.details?.["gone"] === true;
-        if (!isCompared || !isGone || isOver()) throw error;
+        if (hasDisputed || !isGone || isOver()) throw error;
+        hasDisputed = true;
         if (!(await untilAborted(this.#deps.manifests.acceptsDisputed(file, run.current.fill.block), signal)))
           throw error;
         await attempt(moved, true);
