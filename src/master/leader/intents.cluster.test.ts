@@ -1,9 +1,11 @@
 import assert from "node:assert/strict";
 import { afterEach, describe, it } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
+import { fullMajority, handingOver } from "../../journal/state/refusals.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { TestMaster } from "../../testing/fixtures/master.ts";
 import type { UnderStoreOperation } from "../../testing/under-stores/faulty.ts";
+import { Proposer } from "../state/proposer.ts";
 
 const { methods } = masterService;
 const bytes = (n: number): Uint8Array => new Uint8Array(n);
@@ -78,6 +80,23 @@ describe("changes under a mount", () => {
     await test.mount({ sync: "never" });
     for await (const _ of test.client.openStream(methods.sync, { path: "/m", recursive: true }));
   };
+
+  for (const [cause, refusal] of [
+    ["a handover that fails", handingOver],
+    ["full disks", fullMajority],
+  ] as const) {
+    it(`the same leader ends a change whose end the journal refused because of ${cause}`, async (context) => {
+      await begin();
+      const proposing = context.mock.method(Proposer.prototype, "propose");
+      // The first command opens the intent.
+      proposing.mock.mockImplementationOnce(() => Promise.reject(refusal()), 1);
+      await test.client.call(methods.remove, { path: "/m/d/file" });
+      assert.equal(test.namespace.counters.openIntents, 0);
+      const kinds = proposing.mock.calls.map(({ arguments: [command] }) => command.kind);
+      assert.deepEqual(kinds.slice(1), ["finish-intent", "finish-intent"]);
+      await test.client.call(methods.mkdir, { path: "/m/d/file" });
+    });
+  }
 
   for (const change of changes) {
     it(`${change.name}: the under store is changed before the answer`, async () => {

@@ -14,6 +14,7 @@ import {
   type ErrorDocument,
   errorFromDocument,
   HeadpondError,
+  ignoring,
   isHeadpondError,
   toHeadpondError,
 } from "../../base/errors.ts";
@@ -195,7 +196,9 @@ export class Intents {
       const error = toHeadpondError(thrown);
       if (error.outcome === "unknown" || error.retryable || timeout.signal.aborted)
         throw unknownOutcome(intent, thrown);
-      await this.#finish(intent, { outcome: "undone", error: error.toJSON() });
+      await this.#finish(intent, { outcome: "undone", error: error.toJSON() }).catch(
+        ignoring("overloaded", "unknown-outcome", "not-found", "invalid"),
+      );
       throw error;
     } finally {
       timer.clear();
@@ -242,7 +245,7 @@ export class Intents {
         if (failures === 0) this.#progressing.add(intent.id);
         ending ??= await untilAborted(this.#attempt(intent, isFresh, signal), signal);
         this.#progressing.delete(intent.id);
-        const ended = ending === undefined ? undefined : await this.#finish(intent, ending);
+        const ended = ending === undefined ? undefined : await this.#tryToFinish(intent, ending);
         if (ended !== undefined) return ended;
         if (this.#deps.namespace.intent(intent.id) === undefined) {
           // Another leader may have given a publish another end.
@@ -377,25 +380,29 @@ export class Intents {
     return inodeId === undefined || namespace.intent(id) === undefined ? undefined : namespace.get(inodeId);
   }
 
-  /** Undefined: the end could not be journaled, so the caller tries again. Rejects after a leader change. */
-  async #finish(intent: Intent, { isCopied = false, ...ending }: Ending): Promise<Ended | undefined> {
-    const { proposer, logger } = this.#deps;
+  /** Undefined: the caller tries again. Even `not-leader` need not end the term, because a handover can fail. */
+  async #tryToFinish(intent: Intent, ending: Ending): Promise<Ended | undefined> {
     try {
-      const { commit } = await proposer.propose({
-        kind: "finish-intent",
-        intentId: intent.id,
-        timeMs: proposer.nowMs(),
-        ...ending,
-      });
-      if (commit !== undefined) return { ...ending, commit };
-      if (isCopied) return { ...ending, refreshed: this.#refreshCopies(intent) };
-      this.#refreshEnded(intent);
-      return ending;
+      return await this.#finish(intent, ending);
     } catch (error) {
-      if (!isHeadpondError(error, "overloaded", "unknown-outcome", "not-found", "invalid")) throw error;
-      logger.warn("failed to journal the end of a change under a mount", { intentId: intent.id, error });
+      if (!isHeadpondError(error)) throw error;
+      this.#deps.logger.warn("failed to journal the end of a change under a mount", { intentId: intent.id, error });
       return undefined;
     }
+  }
+
+  async #finish(intent: Intent, { isCopied = false, ...ending }: Ending): Promise<Ended> {
+    const { proposer } = this.#deps;
+    const { commit } = await proposer.propose({
+      kind: "finish-intent",
+      intentId: intent.id,
+      timeMs: proposer.nowMs(),
+      ...ending,
+    });
+    if (commit !== undefined) return { ...ending, commit };
+    if (isCopied) return { ...ending, refreshed: this.#refreshCopies(intent) };
+    this.#refreshEnded(intent);
+    return ending;
   }
 
   /** A copy may have another etag than its source, and a read with the old one fails. */
