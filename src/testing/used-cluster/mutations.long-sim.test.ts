@@ -14,13 +14,14 @@ const seedsMax = 20;
 /** Several bugs show in the same history. */
 const verdicts = new Map<number, Promise<Verdict>>();
 
-for (const { name, edits, symptom } of usedClusterMutations) {
+for (const { name, edits, symptom, firstSeed = 1 } of usedClusterMutations) {
   test(`the checker finds that ${name}`, { skip: releaseOnly }, async (t) => {
     const env = { ...process.env, ...plantedEnvironment(edits) };
     const program = join(import.meta.dirname, "../simulators/soak-batch.ts");
-    using batch = fork(program, ["used-cluster", "1", String(seedsMax)], { env, execArgv: [] });
+    using batch = fork(program, ["used-cluster", String(firstSeed), String(seedsMax)], { env, execArgv: [] });
     const messages = on(batch, "message", { close: ["close"] });
     await findPlantedBug(t, {
+      firstSeed,
       seedsMax,
       withBug: async () => {
         const [verdict] = ((await messages.next()).value ?? []) as Verdict[];

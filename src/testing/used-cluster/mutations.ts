@@ -1,8 +1,13 @@
 /** The stuck starts and endless transfers of release 0.12.0. The checker must find each. */
 
+import type { PlantedBugSearch } from "../simulators/find-planted-bug.ts";
 import { type Edit, edit } from "../simulators/planted-copy.ts";
 
-type Mutation = { readonly name: string; readonly edits: readonly Edit[]; readonly symptom: RegExp };
+type Mutation = Pick<PlantedBugSearch, "firstSeed"> & {
+  readonly name: string;
+  readonly edits: readonly Edit[];
+  readonly symptom: RegExp;
+};
 
 /** A client keeps the former ids of a commit, if all of its files have changed in this way. */
 function keepsIds(name: string, condition: string): Mutation {
@@ -31,6 +36,7 @@ export const usedClusterMutations: readonly Mutation[] = [
       edit("master/replication/drain", 'attempt.outcome = "evicted";', ";"),
     ],
     symptom: /at drain .* transfers do not end/,
+    firstSeed: 13,
   },
   {
     name: "a file with a wrong digest is fetched without end",
