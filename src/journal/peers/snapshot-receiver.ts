@@ -34,6 +34,7 @@ export class SnapshotReceiver {
   /** The current transfer, if any, and a promise for its end. */
   #current: { readonly incoming: Incoming; readonly done: Promise<void> } | undefined;
   #partial: Partial | undefined;
+  #completedCount = 0;
   #isClosed = false;
 
   constructor(options: {
@@ -214,7 +215,8 @@ export class SnapshotReceiver {
     if (bytes !== offer.bytes) throw new HeadpondError("corrupt", `it ended after ${bytes} of ${offer.bytes} bytes`);
     const sum = hash.hex();
     if (sum !== xxh64) throw new HeadpondError("corrupt", `its xxh64 is ${sum}, not ${xxh64} as its sender said`);
-    const path = this.#path(offer);
+    // A leader may send a checkpoint again while the journal is installing it, and the journal removes the duplicate.
+    const path = `${this.#path(offer)}-${++this.#completedCount}`;
     try {
       await this.#disk.rename(this.#partPath(offer), path);
       await this.#disk.syncDirectory(this.#directory);

@@ -395,7 +395,20 @@ describe(`checkpoints between masters (SEED=${seed})`, () => {
       m2.received.map((received) => received.file.index),
       [200],
     );
-    assert.deepEqual(await receiving.list(incoming), [`received-200-3-${file.xxh64}`]);
+    assert.deepEqual(await receiving.list(incoming), [`received-200-3-${file.xxh64}-1`]);
+  });
+
+  it("a checkpoint that arrives twice survives the removal of its duplicate", async () => {
+    const { disk, file, content } = await checkpoint(64 * KiB);
+    const receiving = await receiverDisk();
+    const { m1, m2 } = await pair(disk, receiving);
+    for (const count of [1, 2]) {
+      m1.peers.sendSnapshot(order(file), file);
+      await until("it has arrived", () => m1.sent.length === count && m2.received.length === count);
+    }
+    const [first = "", duplicate = ""] = m2.received.map((received) => received.file.path);
+    await receiving.removeTree(duplicate);
+    assert.deepEqual(await readFile(receiving, first), content);
   });
 
   it("a repeated transfer request changes only the final message", async () => {
