@@ -477,9 +477,9 @@ export class Fetcher {
       } catch (error) {
         const isGone = isHeadpondError(error) && error.details?.["gone"] === true;
         if (hasDisputed || !isGone || isOver()) throw error;
-        hasDisputed = true;
         if (!(await untilAborted(this.#deps.manifests.acceptsDisputed(file, run.current.fill.block), signal)))
           throw error;
+        hasDisputed = true;
         await attempt(moved, true);
       }
     };
