@@ -1,10 +1,12 @@
 import assert from "node:assert/strict";
-import { afterEach, describe, it } from "node:test";
+import { afterEach, describe, it, type TestContext } from "node:test";
 import type { HeadpondError } from "../../base/errors.ts";
 import type { JobId } from "../../base/ids.ts";
 import type { JobStatus } from "../../base/jobs.ts";
+import { fullMajority, handingOver } from "../../journal/state/refusals.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { FakeWorker, type FakeWorkerOptions, TestMaster, type Verdict } from "../../testing/fixtures/master.ts";
+import { Proposer } from "../state/proposer.ts";
 
 const { methods } = masterService;
 const bytes = (n: number): Uint8Array => new Uint8Array(n);
@@ -51,6 +53,36 @@ describe("load jobs", () => {
     const { mock } = t.mock.method(test.namespace.documents, "jobs");
     assert.deepEqual((await test.client.call(methods.load, request)).plan, first.plan);
     assert.equal(mock.calls.flatMap(({ result = [] }) => result).length, 1);
+  });
+
+  /** The journal accepts the request of a load, and refuses its next `count` records. */
+  const refuseRecords = (t: TestContext, count: number, refusal: () => Error): void => {
+    // oxlint-disable-next-line typescript/unbound-method -- called with the mock's `this`
+    const { propose } = Proposer.prototype;
+    let refused = 0;
+    t.mock.method(Proposer.prototype, "propose", function (this: Proposer, command: Parameters<typeof propose>[0]) {
+      const isRefused = command.kind === "put-job" && command.jobId !== undefined && refused++ < count;
+      return isRefused ? Promise.reject(refusal()) : propose.call(this, command);
+    });
+  };
+
+  it("starts a load whose plan the journal refused during a handover that fails", async (t) => {
+    await begin();
+    await attach({ id: "w1" });
+    refuseRecords(t, 2, handingOver);
+    assert.equal((await ended(await load())).state, "succeeded");
+  });
+
+  it("never runs a load that was reported as failed because the masters' disks were full", async (t) => {
+    await begin();
+    const worker = await attach({ id: "w1" });
+    refuseRecords(t, 3, fullMajority);
+    await assert.rejects(load(), { code: "no-space" });
+    const states = async () => (await test.client.call(methods.jobs, {})).jobs.map(({ state }) => state);
+    assert.deepEqual(await states(), ["failed"]);
+    await test.restart();
+    await worker.reattach();
+    assert.deepEqual(await states(), ["failed"]);
   });
 
   it("informs workers which regions load the same files, also when another load begins later", async () => {

@@ -222,8 +222,9 @@ export class JobPlanner {
   }
 
   /**
-   * Plans a seed and calls `begin`, or records the failure. Resolves when either is durable, and rejects if neither
-   * could be journaled. `stopping` signals loss of leadership; `cancelling` signals cancellation of the job.
+   * Plans a seed and calls `begin`, or records the failure. Resolves when either is durable, and waits while the
+   * journal refuses them: a seed that stays would run under the next leader. `stopping` signals loss of leadership;
+   * `cancelling` signals cancellation of the job.
    */
   async make(
     id: JobId,
@@ -260,13 +261,14 @@ export class JobPlanner {
             spaceDueMs ??= clock.monotonicMs() + awaitedHeartbeats * registry.beatMs("leader");
             if (await this.#reportsMoreSpace(seed.to, spaceDueMs, signal)) continue;
           }
-          if (!isInProgress(error)) throw error;
+          // A handover can fail, and the term then goes on.
+          if (!isInProgress(error) && !isHeadpondError(error, "not-leader")) throw error;
         }
         await clock.sleep(inProgressRetryMs, signal);
       }
     } catch (thrown) {
       // The next leader plans it again.
-      if (stopping.aborted || isHeadpondError(thrown, "not-leader")) throw thrown;
+      if (stopping.aborted) throw thrown;
       const error = toHeadpondError(cancelling.aborted ? cancelling.reason : thrown);
       const { code, message, retryable } = error;
       const timeMs = proposer.nowMs();
@@ -277,8 +279,22 @@ export class JobPlanner {
         reason: message,
         planError: { code, message, retryable, ...defined({ problem: error.details?.problem }) },
       };
-      await proposer.propose({ kind: "put-job", jobId: id, document: writeJobDocument(document), timeMs });
+      await this.#storeFailure(id, document, stopping);
       return { ok: false, document, error };
+    }
+  }
+
+  async #storeFailure(jobId: JobId, failed: JobDocument, stopping: AbortSignal): Promise<void> {
+    const { proposer, clock } = this.#deps;
+    const document = writeJobDocument(failed);
+    for (;;) {
+      try {
+        await proposer.propose({ kind: "put-job", jobId, document, timeMs: proposer.nowMs() });
+        return;
+      } catch (error) {
+        if (!isHeadpondError(error) || !error.retryable) throw error;
+      }
+      await clock.sleep(inProgressRetryMs, stopping);
     }
   }
 
