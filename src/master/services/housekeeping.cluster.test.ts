@@ -1,8 +1,10 @@
 import assert from "node:assert/strict";
 import { afterEach, describe, it } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
+import { handingOver } from "../../journal/state/refusals.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
+import { FreeService } from "./free.ts";
 
 const { methods } = masterService;
 const bytes = (n: number): Uint8Array => new Uint8Array(n);
@@ -165,6 +167,18 @@ describe("a master's housekeeping and retention", () => {
     await assert.rejects(test.client.call(methods.stat, { path: "/m/d/delete" }), { code: "not-found" });
     await assert.rejects(test.client.call(methods.stat, { path: "/outside" }), { code: "not-found" });
     assert.equal((await test.client.call(methods.stat, { path: "/m/d/free" })).status.kind, "file");
+  });
+
+  it("an expired TTL deletes in the store although freeing another path has failed", async (t) => {
+    await begin({ limits: { housekeeping: { intervalMs: 1000 } } });
+    for (const name of ["free", "delete"]) test.memory.put(`d/${name}`, bytes(5));
+    await test.mount({ sync: "never" });
+    const freeing = t.mock.method(FreeService.prototype, "freePath", () => Promise.reject(handingOver()));
+    for (const action of ["free", "delete"] as const) {
+      await test.client.call(methods.ttl, { path: `/m/d/${action}`, ttlMs: 50, action });
+    }
+    await test.until("it is deleted", () => test.memory.peek("d/delete") === undefined || undefined);
+    assert.equal(freeing.mock.callCount(), 1);
   });
 
   it("rows of removed trees are reclaimed", async () => {

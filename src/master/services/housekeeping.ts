@@ -104,9 +104,10 @@ export class Housekeeping {
       const timeMs = proposer.nowMs();
       if (namespace.dueTtl(1, timeMs) === 0) return;
       const done = await proposer.propose({ kind: "expire-ttl", limit: this.#limits.sliceRows, timeMs });
-      for (const { path } of done.free) await this.#deps.frees.freePath(path, signal).catch(ignoreGone);
+      // Before the step that can fail: no later pass finds these intents.
       for (const id of done.intents) intents.settle(id).catch(() => {});
       if (done.removed.length > 0) this.#reclaimIsDue = true;
+      for (const { path } of done.free) await this.#deps.frees.freePath(path, signal).catch(ignoreGone);
       if (!done.more) return;
     }
   }
