@@ -176,7 +176,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
 
     create: change((request, context) => changes.create(request, context)),
     complete: change((request) => changes.complete(request)),
-    abandon: change((request) => changes.abandon(request)),
+    abandon: change((request, context) => changes.abandon(request, context)),
     beginWrite: change((request, context) => services.writes.begin(request, context)),
     renewWrite: read((request) => services.writes.renew(request)),
     copyWrite: read((request, context) => services.storeCopies.copy(request, context)),

@@ -96,6 +96,28 @@ describe("changes under a mount", () => {
       assert.deepEqual(kinds.slice(1), ["finish-intent", "finish-intent"]);
       await test.client.call(methods.mkdir, { path: "/m/d/file" });
     });
+
+    it(`the same leader undoes a failed direct write whose end the journal refused because of ${cause}`, async (context) => {
+      await begin();
+      const created = await test.client.call(methods.create, { path: "/m/d/file", forWriting: true });
+      const proposing = context.mock.method(Proposer.prototype, "propose");
+      proposing.mock.mockImplementationOnce(() => Promise.reject(refusal()));
+      await test.client.call(methods.abandon, { inodeId: created.inodeId, contentVersion: created.contentVersion });
+      assert.equal(test.namespace.counters.openIntents, 0);
+      await test.client.call(methods.remove, { path: "/m/d/file" });
+    });
+
+    it(`an empty file that is in the store is not reported as failed because of ${cause}`, async (context) => {
+      await begin();
+      assert.equal(await exists(test, "/m/d/empty"), false);
+      const proposing = context.mock.method(Proposer.prototype, "propose");
+      proposing.mock.mockImplementationOnce(() => Promise.reject(refusal()), 1);
+      const request = { path: "/m/d/empty", requestId: "empty" };
+      await assert.rejects(test.client.call(methods.create, request), { code: "unknown-outcome" });
+      assert.equal(test.memory.peek("d/empty")?.length, 0);
+      await test.client.call(methods.create, request);
+      assert.equal(test.namespace.counters.openIntents, 0);
+    });
   }
 
   for (const change of changes) {

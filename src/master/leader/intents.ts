@@ -14,7 +14,6 @@ import {
   type ErrorDocument,
   errorFromDocument,
   HeadpondError,
-  ignoring,
   isHeadpondError,
   toHeadpondError,
 } from "../../base/errors.ts";
@@ -196,13 +195,17 @@ export class Intents {
       const error = toHeadpondError(thrown);
       if (error.outcome === "unknown" || error.retryable || timeout.signal.aborted)
         throw unknownOutcome(intent, thrown);
-      await this.#finish(intent, { outcome: "undone", error: error.toJSON() }).catch(
-        ignoring("overloaded", "unknown-outcome", "not-found", "invalid"),
-      );
+      await this.undo(intent, error, waitMs);
       throw error;
     } finally {
       timer.clear();
     }
+  }
+
+  /** Ends the intent of a failed direct write. If the journal refuses that for `waitMs`, it goes on in the background. */
+  async undo(intent: Intent, error: HeadpondError, waitMs: number): Promise<void> {
+    const ending = { outcome: "undone", error: error.toJSON() } as const;
+    await this.#within(this.#driven.get(intent.id) ?? this.#drive(intent, false, ending), waitMs);
   }
 
   /** Undoes direct writes whose session has ended or that are too old. Call periodically. */
@@ -223,21 +226,21 @@ export class Intents {
     return old.length;
   }
 
-  #drive(intent: Intent, isFirst: boolean): Promise<Ended> {
+  #drive(intent: Intent, isFirst: boolean, known?: Ending): Promise<Ended> {
     const { signal } = this.#deps.terms.current;
     if (signal.aborted) return Promise.reject(signal.reason as Error);
-    const driven = this.#run(intent, isFirst, signal).finally(() => this.#driven.delete(intent.id));
+    const driven = this.#run(intent, isFirst, known, signal).finally(() => this.#driven.delete(intent.id));
     // A waiting request gets the error; otherwise the next leader tries again.
     driven.catch(() => {});
     this.#driven.set(intent.id, driven);
     return driven;
   }
 
-  async #run(intent: Intent, isFirst: boolean, signal: AbortSignal): Promise<Ended> {
+  async #run(intent: Intent, isFirst: boolean, known: Ending | undefined, signal: AbortSignal): Promise<Ended> {
     const release = await this.#slots.take({ store: intent.mountId });
     try {
       let isFresh = isFirst;
-      let ending: Ending | undefined;
+      let ending = known;
       const { backoffMinMs, backoffMaxMs } = this.#limits;
       for (let failures = 0; ; failures++) {
         signal.throwIfAborted();

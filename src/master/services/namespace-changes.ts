@@ -98,23 +98,15 @@ export class NamespaceChanges {
   }
 
   /** Ends the intent of a failed write, so that other writers need not wait for it to expire. */
-  async abandon(request: Request<"abandon">): Promise<Reply<"abandon">> {
-    const { namespace, proposer } = this.#leadership;
+  async abandon(request: Request<"abandon">, context: RequestContext): Promise<Reply<"abandon">> {
+    const { namespace, intents } = this.#leadership;
     const { inodeId, contentVersion } = request;
     const intent = namespace
       .openIntents()
       .find((open) => open.kind === "create" && open.inodeId === inodeId && open.contentVersion === contentVersion);
     if (intent === undefined) return {};
-    const error = new HeadpondError("cancelled", `the writer of ${intent.path} aborted the write`).toJSON();
-    const timeMs = proposer.nowMs();
-    try {
-      await proposer.propose({ kind: "finish-intent", intentId: intent.id, outcome: "undone", error, timeMs });
-    } catch (ended) {
-      if (!isHeadpondError(ended, "not-found")) throw ended;
-    }
-    // The client may not know whether its bytes reached the store.
-    const mount = this.#leadership.mountById(intent.mountId);
-    if (mount !== undefined) this.#leadership.sync.refreshLater(intent.path, mount);
+    const error = new HeadpondError("cancelled", `the writer of ${intent.path} aborted the write`);
+    await intents.undo(intent, error, context.remainingMs());
     return {};
   }
 
@@ -319,7 +311,7 @@ export class NamespaceChanges {
     }
     // No client uploads an empty file, so the master writes it to the under store.
     const info = await this.#leadership.intents.writeEmpty(intentId, context.remainingMs());
-    const completed = await leadership.proposer.propose({
+    const completing = leadership.proposer.propose({
       kind: "complete",
       inodeId: done.inodeId,
       contentVersion: done.contentVersion,
@@ -327,6 +319,11 @@ export class NamespaceChanges {
       etag: info.etag,
       modifiedMs: Math.floor(info.modifiedMs),
       timeMs: leadership.proposer.nowMs(),
+    });
+    const completed = await completing.catch((cause: unknown) => {
+      if (!isHeadpondError(cause) || !cause.retryable) throw cause;
+      const message = `${path} is in the under store, but is not recorded yet: ${cause.message}`;
+      throw new HeadpondError("unknown-outcome", message, { cause });
     });
     return { ...createdReply(done), version: completed.version };
   }
