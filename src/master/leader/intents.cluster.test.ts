@@ -73,8 +73,8 @@ describe("changes under a mount", () => {
   let test: TestMaster;
   afterEach(() => test.close());
 
-  const begin = async (): Promise<void> => {
-    test = await TestMaster.start({ virtual: true, limits });
+  const begin = async (more = {}): Promise<void> => {
+    test = await TestMaster.start({ virtual: true, limits: { intents: { ...limits.intents, ...more } } });
     test.memory.put("d/file", bytes(7));
     test.memory.put("d/e/deep", bytes(1));
     await test.mount({ sync: "never" });
@@ -216,6 +216,18 @@ describe("changes under a mount", () => {
     await assert.rejects(test.client.call(methods.create, { path: "/m/d/raced" }), { code: "already-exists" });
     assert.equal(test.memory.peek("d/raced")?.length, 3);
     assert.equal(test.namespace.counters.openIntents, 0);
+  });
+
+  it("a failed direct write is undone while other changes wait for the store", async () => {
+    await begin({ drivenMax: 1, drivenPerMount: 1 });
+    const created = await test.client.call(methods.create, { path: "/m/d/file", forWriting: true });
+    test.store.inject({ operation: "makeDirectory", fault: { kind: "delay", durationMs: 60_000 } });
+    await assert.rejects(test.client.call(methods.mkdir, { path: "/m/made" }), { code: "unknown-outcome" });
+    await test.client.call(methods.abandon, { inodeId: created.inodeId, contentVersion: created.contentVersion });
+    assert.deepEqual(
+      test.namespace.openIntents().map(({ kind }) => kind),
+      ["mkdir"],
+    );
   });
 
   it("an outcome that cannot be journaled at once is journaled later", async () => {

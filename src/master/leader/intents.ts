@@ -164,7 +164,8 @@ export class Intents {
 
   /** Waits, for at most `waitMs`, for the change that the leader is making at or above `path`. Never waits for a client. */
   async idle(path: Path, waitMs: number): Promise<void> {
-    const driven = this.#driven.get(this.#deps.namespace.intentAbove(path)?.id ?? 0);
+    const intent = this.#deps.namespace.intentAbove(path);
+    const driven = intent === undefined || intent.kind === "create" ? undefined : this.#driven.get(intent.id);
     if (driven !== undefined) await this.#within(driven, waitMs).catch(() => {});
   }
 
@@ -186,8 +187,10 @@ export class Intents {
   async writeEmpty(intentId: number, waitMs: number): Promise<ObjectInfo> {
     const intent = this.#deps.namespace.intent(intentId);
     if (intent === undefined) throw unknownOutcome(undefined, undefined);
+    const { clock } = this.#deps;
+    const dueMs = clock.monotonicMs() + waitMs;
     const timeout = new AbortController();
-    const timer = this.#deps.clock.timer(Math.min(answerWithinMs(waitMs), this.#limits.waitMs), () => timeout.abort());
+    const timer = clock.timer(Math.min(answerWithinMs(waitMs), this.#limits.waitMs), () => timeout.abort());
     try {
       const store = await this.#storeOf(intent);
       return await writeIfAbsent(store, intent.key, timeout.signal);
@@ -195,7 +198,7 @@ export class Intents {
       const error = toHeadpondError(thrown);
       if (error.outcome === "unknown" || error.retryable || timeout.signal.aborted)
         throw unknownOutcome(intent, thrown);
-      await this.undo(intent, error, waitMs);
+      await this.undo(intent, error, Math.max(0, dueMs - clock.monotonicMs()));
       throw error;
     } finally {
       timer.clear();
@@ -237,7 +240,8 @@ export class Intents {
   }
 
   async #run(intent: Intent, isFirst: boolean, known: Ending | undefined, signal: AbortSignal): Promise<Ended> {
-    const release = await this.#slots.take({ store: intent.mountId });
+    // A known ending needs no store.
+    const release = known === undefined ? await this.#slots.take({ store: intent.mountId }) : undefined;
     try {
       let isFresh = isFirst;
       let ending = known;
@@ -260,7 +264,7 @@ export class Intents {
       }
     } finally {
       this.#progressing.delete(intent.id);
-      release();
+      release?.();
     }
   }
 
