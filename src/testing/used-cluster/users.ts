@@ -7,6 +7,7 @@
 import { ignoring, messageOf } from "../../base/errors.ts";
 import type { AcquiredModel } from "../../client/models/acquire.ts";
 import { digestHex } from "../../io/hash/hash.ts";
+import { masterLinkLimits } from "../../worker/masters/master-link.ts";
 import type { Step } from "./history.ts";
 import { bytesOf, type Machine } from "./machine.ts";
 import { type Version, versions, versionsPerCache } from "./models.ts";
@@ -28,6 +29,8 @@ export class Users {
   readonly #divided = new Set<string>();
   readonly #engines = new Set<Engine>();
   readonly #copies = new KnownCopies();
+  /** When the workers will have reported what a gateway has read of a version. */
+  readonly #reportedAtMs = new Map<Version, number>();
   #tokenCount = 0;
 
   constructor(stage: Stage) {
@@ -157,6 +160,7 @@ export class Users {
         if (!(await get(`${directory}/${name}`)).equals(bytes)) throw new Error(`${name} has wrong bytes`);
       });
     }
+    this.#reportedAtMs.set(version, this.#stage.clock.monotonicMs() + masterLinkLimits.reportDelayMs + 10);
     this.counts["gateway reads"]++;
   }
 
@@ -192,9 +196,19 @@ export class Users {
 
   async #prepare(version: Version, machine: Machine): Promise<void> {
     await this.#upload(version, machine);
+    await this.#untilSiblingsAreReported(version);
     // An alias keeps its version on every worker that has it, as a pin does.
     while (this.#enginesOn(machine).length + this.#aliases.size >= versionsPerCache)
       await this.#stop(this.#enginesOn(machine)[0]);
+  }
+
+  /** A version shares only those copies of its model's other versions of which the leader has heard. */
+  async #untilSiblingsAreReported(version: Version): Promise<void> {
+    const { clock } = this.#stage;
+    for (const [other, atMs] of this.#reportedAtMs) {
+      const waitMs = atMs - clock.monotonicMs();
+      if (other !== version && other.model === version.model && waitMs > 0) await clock.sleep(waitMs);
+    }
   }
 
   #enginesOn(machine: Machine): Engine[] {
