@@ -4,9 +4,9 @@ import type { HeadpondError } from "../../base/errors.ts";
 import type { JobId } from "../../base/ids.ts";
 import type { JobStatus } from "../../base/jobs.ts";
 import { fullMajority, handingOver } from "../../journal/state/refusals.ts";
+import { decodeCommand } from "../../namespace/command-codec.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { FakeWorker, type FakeWorkerOptions, TestMaster, type Verdict } from "../../testing/fixtures/master.ts";
-import { Proposer } from "../state/proposer.ts";
 
 const { methods } = masterService;
 const bytes = (n: number): Uint8Array => new Uint8Array(n);
@@ -57,12 +57,12 @@ describe("load jobs", () => {
 
   /** The journal accepts the request of a load, and refuses its next `count` records. */
   const refuseRecords = (t: TestContext, count: number, refusal: () => Error): void => {
-    // oxlint-disable-next-line typescript/unbound-method -- called with the mock's `this`
-    const { propose } = Proposer.prototype;
+    const propose = test.journal.propose.bind(test.journal);
     let refused = 0;
-    t.mock.method(Proposer.prototype, "propose", function (this: Proposer, command: Parameters<typeof propose>[0]) {
+    t.mock.method(test.journal, "propose", (payload: Uint8Array) => {
+      const command = decodeCommand(payload);
       const isRefused = command.kind === "put-job" && command.jobId !== undefined && refused++ < count;
-      return isRefused ? Promise.reject(refusal()) : propose.call(this, command);
+      return isRefused ? Promise.reject(refusal()) : propose(payload);
     });
   };
 
