@@ -146,9 +146,11 @@ export class Session {
       try {
         return await call();
       } catch (error) {
-        // Only a result from the masters' state also covers the earlier calls.
+        // Only a result from the masters' state also covers the earlier calls. The journal's `no-space` is none.
         const isResult =
-          isConflict(error) || isHeadpondError(error, "under-store", "already-exists", "version-mismatch", "no-space");
+          isConflict(error) ||
+          isHeadpondError(error, "under-store", "already-exists", "version-mismatch") ||
+          (isHeadpondError(error, "no-space") && error.details?.["storeCode"] !== undefined);
         if (isHeadpondError(error, "unknown-outcome")) unknown = error;
         if (unknown === undefined || isResult || !isHeadpondError(error)) throw error;
         // The masters have stored that they cannot find out, and would answer every retry so.

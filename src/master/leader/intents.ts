@@ -344,6 +344,7 @@ export class Intents {
         return undone(
           ["not-found", "unavailable", "timeout", "overloaded"].includes(error.code) ? "under-store" : error.code,
           message,
+          { details: { storeCode: error.code } },
         );
       const unknown = `it is not known whether ${path} was written: ${error.message}`;
       return undone("unknown-outcome", unknown, { retryable: false });
