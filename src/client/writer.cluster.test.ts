@@ -162,6 +162,37 @@ test("a write whose client has died expires, cannot be committed, and frees its 
     await untilAllFreed(world);
   }));
 
+test("an object that is staged after the leader has forgotten its write does not stay in the store", (context) =>
+  withWorld({}, async (world) => {
+    const { cluster, client } = world;
+    const { staging = assert.fail() } = cluster.store("/models");
+    const stage = staging.stage.bind(staging);
+    context.mock.method(staging, "stage", async (...[key, handle, options]: Parameters<typeof stage>) => {
+      const [{ id, path } = assert.fail()] = cluster.master.namespace.stagedWrites();
+      await cluster.master.client.call(methods.abortWrite, { id, path });
+      await untilAllFreed(world);
+      // Like a file system, and unlike S3, this store accepts an object under a discarded handle.
+      cluster.memory("/models").staged.set(handle, undefined);
+      return stage(key, handle, options);
+    });
+    await assert.rejects(client.write("/models/a", Buffer.from("late")), /aborted/);
+    await cluster.until("it is discarded", () => cluster.memory("/models").staged.size === 0);
+  }));
+
+test("a commit whose outcome its client never learns keeps its staged object, and is published", () =>
+  withWorld({}, async ({ cluster, client }) => {
+    const { promise: until, resolve } = Promise.withResolvers<void>();
+    cluster.store("/models").inject({ operation: "publish", fault: { kind: "wait", until } });
+    const cancel = new AbortController();
+    const written = client.write("/models/a", Buffer.from("kept"), { signal: cancel.signal });
+    await cluster.until("it is being published", () => cluster.store("/models").requests("publish") === 1);
+    cancel.abort();
+    await assert.rejects(written, { outcome: "unknown" });
+    resolve();
+    await cluster.until("it is published", () => cluster.master.namespace.stagedWrites().length === 0);
+    assert.equal(await read(client, "/models/a"), "kept");
+  }));
+
 test("a publish whose response is lost is repeated, and one that the store refuses fails for good", () =>
   withWorld({}, async (world) => {
     const { cluster, client } = world;

@@ -143,6 +143,7 @@ class StagedWrite {
   readonly #expired = new AbortController();
   #renewal: Timer | undefined;
   #isCommitted = false;
+  #mayBeCommitted = false;
   /** Set during a commit that may take long. The leader reports its progress with each renewal. */
   #commitDeadline: ProgressDeadline | undefined;
 
@@ -215,10 +216,13 @@ class StagedWrite {
     const mayBeSlow =
       this.begun.handle !== undefined && sizeBytes > slowCommitBytesMin && options.timeoutMs === undefined;
     if (mayBeSlow) this.#commitDeadline = new ProgressDeadline(clock.monotonicMs());
-    const file = await session.change(methods.commitWrite, request, {
-      ...callOptions(options),
-      deadline: this.#commitDeadline,
-    });
+    this.#mayBeCommitted = true;
+    const file = await session
+      .change(methods.commitWrite, request, { ...callOptions(options), deadline: this.#commitDeadline })
+      .catch((error: unknown) => {
+        if (isHeadpondError(error) && error.outcome === "none") this.#mayBeCommitted = false;
+        throw error;
+      });
     // With a request id, the result may be that of an earlier write, and this one is still open.
     this.#isCommitted = requestId === undefined;
     return file;
@@ -232,8 +236,10 @@ class StagedWrite {
     const write = { path: this.#path, id: this.begun.id };
     const cause =
       error?.retryable === true ? { failure: { code: error.code, message: error.message.slice(0, 500) } } : {};
+    const { handle } = this.begun;
+    const unused = handle === undefined || this.#mayBeCommitted ? {} : { handle };
     await masters
-      .call(methods.abortWrite, { ...write, ...cause }, cleanupCall)
+      .call(methods.abortWrite, { ...write, ...cause, ...unused }, cleanupCall)
       .catch((thrown: unknown) =>
         logger.debug("failed to abort a write; its lease will expire", { ...write, error: thrown }),
       );

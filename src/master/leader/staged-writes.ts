@@ -163,9 +163,21 @@ export class StagedWriteService {
     }
   }
 
-  async abort({ id, path }: Request<"abortWrite">): Promise<Reply<"abortWrite">> {
-    if (this.#find(id, path)?.state === "open") await this.#abort(id);
+  async abort({ id, path, handle }: Request<"abortWrite">): Promise<Reply<"abortWrite">> {
+    const state = this.#find(id, path)?.state;
+    const isPastDiscard = state === undefined || (state === "aborted" && this.#state().discardedOnce.has(id));
+    if (state === "open") await this.#abort(id);
+    else if (isPastDiscard && handle !== undefined) await this.#discardLate(parsePath(path), handle);
     return {};
+  }
+
+  /** A client that was suspended for longer than its lease may have staged its object after the last discard. */
+  async #discardLate(path: Path, handle: string): Promise<void> {
+    const { leadership } = this.#deps;
+    const mount = leadership.mountOf(path);
+    if (mount === undefined || mount.readOnly || path === mount.path) return;
+    const staging = await this.#stagingOf(mount);
+    await leadership.sync.silence.askOnce(mount.id, () => staging.discard(keyOf(mount, path), handle));
   }
 
   /** Aborts writes whose lease has expired, and retries failed discards. Call periodically. */

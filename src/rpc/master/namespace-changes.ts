@@ -186,6 +186,8 @@ export const namespaceChangeMethods = {
       failure: Type.Optional(
         Type.Object({ code: Type.String({ maxLength: 64 }), message: Type.String({ maxLength: 500 }) }),
       ),
+      /** Only if the write is certainly not committed: the staged object to discard. Since 0.13.0. */
+      handle: Type.Optional(Type.String()),
     }),
     Empty,
   ),
