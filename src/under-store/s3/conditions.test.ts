@@ -180,6 +180,19 @@ test("a damaged part is sent again, and an upload that the store has dropped can
   assert.equal((await rejectsWith("under-store", stage())).retryable, true);
 });
 
+test("a handle without an upload id is refused, because its requests would act on the object", async (context) => {
+  const { server, store } = await open(context);
+  for (const UploadId of [undefined, "", null, []]) {
+    const bad = JSON.stringify({ UploadId, mark: "m", etags: [] });
+    server.answer(deleted);
+    await rejectsWith("invalid", store.staging.discard("file", bad));
+    await rejectsWith("invalid", store.staging.stage("file", bad, { body: bodyOf("abc") }));
+  }
+  assert.equal(server.asked.length, 0);
+  await store.staging.discard("file", handle);
+  assert.equal(server.asked.length, 1);
+});
+
 test("a part that the store misses once does not turn conditional writes off", async (context) => {
   const { server, store } = await open(context);
   const receipt = JSON.stringify({ sizeBytes: 3, etags: [ifEtag] });

@@ -122,7 +122,7 @@ export class S3Upload {
   }
 
   async stage(key: string, handle: string, options: StageOptions): Promise<StagedObject> {
-    const upload = parse<Upload>(handle);
+    const upload = parseUpload(handle);
     await using parted = this.#split(key, options);
     // An upload needs at least one part.
     const parts = async function* (): AsyncGenerator<Uint8Array> {
@@ -139,12 +139,12 @@ export class S3Upload {
   }
 
   async publish(key: string, handle: string, options: PublishOptions): Promise<Written> {
-    const { sizeBytes, etags } = parse<Receipt>(options.receipt);
-    return { sizeBytes, etag: await this.#complete(key, parse<Upload>(handle), etags, options) };
+    const { sizeBytes, etags } = parseReceipt(options.receipt);
+    return { sizeBytes, etag: await this.#complete(key, parseUpload(handle), etags, options) };
   }
 
   async discard(key: string, handle: string, signal: AbortSignal | undefined): Promise<void> {
-    await this.#abort(key, parse<Upload>(handle), signal);
+    await this.#abort(key, parseUpload(handle), signal);
   }
 
   #split(key: string, options: WriteOptions): PartedBody {
@@ -264,7 +264,7 @@ export class S3Upload {
     signal: AbortSignal | undefined,
   ): Promise<StagedObject> {
     const { sizeBytes } = source;
-    const etags = await this.#copyParts(source, this.#target(key).Key, parse<Upload>(handle), signal);
+    const etags = await this.#copyParts(source, this.#target(key).Key, parseUpload(handle), signal);
     return { sizeBytes, partCount: etags.length, receipt: JSON.stringify({ sizeBytes, etags } satisfies Receipt) };
   }
 
@@ -490,13 +490,25 @@ function isConflict(sdkError: unknown): boolean {
 type SdkError = { readonly code?: string; readonly $metadata?: { readonly httpStatusCode?: number } };
 
 export function markOfHandle(handle: string): WriteMark {
-  return parse<Upload>(handle).mark;
+  return parseUpload(handle).mark;
 }
 
-function parse<T extends Upload | Receipt>(text: string): T {
+/** Handles come from clients. Without an upload id, a request would write or delete the object itself. */
+function parseUpload(handle: string): Upload {
+  return parse<Upload>(
+    handle,
+    (value) => "mark" in value && typeof value.UploadId === "string" && value.UploadId !== "",
+  );
+}
+
+function parseReceipt(receipt: string): Receipt {
+  return parse<Receipt>(receipt, (value) => Array.isArray(value.etags));
+}
+
+function parse<T extends Upload | Receipt>(text: string, isValid: (value: T) => boolean): T {
   try {
     const value = JSON.parse(text) as T;
-    if ("mark" in value || Array.isArray(value.etags)) return value;
+    if (isValid(value)) return value;
   } catch {
     // Refused below.
   }
