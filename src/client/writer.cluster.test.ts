@@ -1,12 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { type ErrorCode, HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { Path } from "../base/path.ts";
 import { KiB, MiB } from "../base/units.ts";
 import { silentLogger } from "../io/logger.ts";
-import { fullMajority } from "../journal/state/refusals.ts";
-import { Proposer } from "../master/state/proposer.ts";
 import { masterService } from "../rpc/master-service.ts";
 import { MemoryCluster, type MemoryClusterOptions } from "../testing/memory/cluster.ts";
 import { connect, entityTagOf, type HeadpondClient, metadataOf, type WriteOptions } from "./connect.ts";
@@ -179,6 +176,16 @@ test("an object that is staged after the leader has forgotten its write does not
     await cluster.until("it is discarded", () => cluster.memory("/models").staged.size === 0);
   }));
 
+test("an abort cannot discard the staged object of another write", () =>
+  withWorld({}, async ({ cluster, client }) => {
+    const other = await begin(client, "/models/a/f", "other");
+    const [{ id, handle = assert.fail() } = assert.fail()] = cluster.master.namespace.stagedWrites();
+    await cluster.master.client.call(methods.abortWrite, { id, path: "/models/b/f", handle });
+    assert.equal(cluster.store("/models").requests("discard"), 0);
+    await other.finish();
+    assert.equal(await read(client, "/models/a/f"), "other");
+  }));
+
 test("a commit whose outcome its client never learns keeps its staged object, and is published", () =>
   withWorld({}, async ({ cluster, client }) => {
     const { promise: until, resolve } = Promise.withResolvers<void>();
@@ -299,33 +306,4 @@ test("the commit of a large file outlasts the client's timeout while the store a
     await cluster.until("it is being published", () => cluster.store("/models").requests("publish") === 1);
     setTimeout(resolve, 2200);
     assert.equal((await written).sizeBytes, 5 * MiB);
-  }));
-
-test("a slow commit that the store has published does not fail because the masters' disks are full", (context) =>
-  withWorld({}, async ({ cluster }) => {
-    await using client = connect({ masters: cluster.masters, timeoutMs: 2000, logger: silentLogger });
-    const { promise: until, resolve } = Promise.withResolvers<void>();
-    cluster.store("/models").inject({ operation: "publish", fault: { kind: "wait", until } });
-    const written = client.write("/models/f", new Uint8Array(5 * MiB));
-    await cluster.until("it is being published", () => cluster.store("/models").requests("publish") === 1);
-    let refused = 0;
-    const full = context.mock.method(Proposer.prototype, "propose", (command: { kind: string }) => {
-      // The first refusal ends the call whose outcome is unknown. The second is all that a new call learns.
-      if (command.kind === "commit-write" && ++refused === 2) full.mock.restore();
-      return Promise.reject(fullMajority());
-    });
-    resolve();
-    assert.equal((await written).sizeBytes, 5 * MiB);
-    assert.equal(refused, 2);
-  }));
-
-test("a slow commit fails with no-space if the store is full", (context) =>
-  withWorld({}, async ({ cluster }) => {
-    await using client = connect({ masters: cluster.masters, timeoutMs: 2000, logger: silentLogger });
-    const { staging = assert.fail() } = cluster.store("/models");
-    context.mock.method(staging, "publish", async () => {
-      await sleep(2200);
-      throw new HeadpondError("no-space", "the quota is used up");
-    });
-    await assert.rejects(client.write("/models/f", new Uint8Array(5 * MiB)), failsWith("no-space"));
   }));

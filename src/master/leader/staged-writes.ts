@@ -173,11 +173,18 @@ export class StagedWriteService {
 
   /** A client that was suspended for longer than its lease may have staged its object after the last discard. */
   async #discardLate(path: Path, handle: string): Promise<void> {
-    const { leadership } = this.#deps;
+    const { leadership, logger } = this.#deps;
     const mount = leadership.mountOf(path);
     if (mount === undefined || mount.readOnly || path === mount.path) return;
-    const staging = await this.#stagingOf(mount);
-    await leadership.sync.silence.askOnce(mount.id, () => staging.discard(keyOf(mount, path), handle));
+    // Access control has checked only the path, and the writes of several paths may be staged in one directory.
+    if (leadership.namespace.stagedWrites().some((write) => write.handle === handle && write.state !== "aborted"))
+      return;
+    try {
+      const staging = await this.#stagingOf(mount);
+      await leadership.sync.silence.askOnce(mount.id, () => staging.discard(keyOf(mount, path), handle));
+    } catch (error) {
+      logger.warn("failed to discard a staged object", { path, error });
+    }
   }
 
   /** Aborts writes whose lease has expired, and retries failed discards. Call periodically. */
