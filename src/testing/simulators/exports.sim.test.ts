@@ -41,6 +41,7 @@ test("a power cut leaves no temporary link that keeps a model", () => run(produc
 test("a displaced copy does not replace a freed file", () => run(product, 1069186303, 1));
 test("a displaced copy does not replace a freed packed file", () => run(product, 1069186582, 1));
 test("a Hub snapshot leads to no unsynced copy of a lost file", () => run(product, 366859730, 1));
+test("after a restart, an outdated copy on another drive gets no unsynced successor", () => run(product, 365636717, 1));
 
 const step = "worker/files/core/step";
 /** With the violation that each causes, and a seed from which it is found soon. */
@@ -100,8 +101,8 @@ for (const [name, change, violation, seed] of bugs) {
   });
 }
 
-async function opened() {
-  const simulator = new ExportsSimulator(product, 1);
+async function opened(profile?: Profile) {
+  const simulator = new ExportsSimulator(product, 1, profile);
   await simulator.finish("the worker's start", simulator.node.open());
   return { simulator, machine: simulator.machine, version: simulator.machine.versions[0] ?? assert.fail() };
 }
@@ -133,5 +134,34 @@ test("while a drive hangs before the sync, its engine keeps its files, and the n
   assert.notEqual(fileSystemOf(directory), drive);
   assert.match(simulator.node.cache.problems().join(), /completed no request/);
   assert.deepEqual(simulator.node.files.problems(), []);
+  await simulator.settle();
+});
+
+test("after a restart, an engine keeps a file on another drive when a second directory of its version is removed", async () => {
+  const { simulator, machine, version } = await opened({ drives: ["/a", "/b", "/c"], spreads: true });
+  const weights = ["1.bin", "2.bin"].map((name) => version.files.get(name)?.id ?? assert.fail());
+  const loadOnto = async (...drives: string[]) => {
+    const { node } = simulator;
+    const homes = drives.map((drive) => node.cache.directories.find(({ path }) => path === drive) ?? assert.fail());
+    await simulator.finish(
+      "a load",
+      node.load(version, new Map(weights.map((id, i) => [id, homes[i] ?? assert.fail()]))),
+    );
+  };
+  await loadOnto("/a", "/b");
+  const first = await simulator.finish("the first start", simulator.start(version, { maps: false }));
+  for (const id of weights) {
+    const file = simulator.node.cache.get(id) ?? assert.fail();
+    await machine.disk.unlink(file.dataPath);
+    await simulator.finish("an inspection", file.inspect());
+  }
+  await simulator.restart("kill");
+  await loadOnto("/c", "/b");
+  const second = await simulator.finish("the second start", simulator.start(version, { maps: false }));
+  assert.deepEqual([first.directory, second.directory].map(fileSystemOf), ["/a", "/c"]);
+  await simulator.finish("a release", simulator.stop(second.key));
+  await simulator.finish("free", simulator.node.cache.free(weights));
+  assert.equal(machine.disk.nodeAt(second.directory), undefined);
+  assert.ok(machine.disk.nodeAt(machine.disk.resolve(`${first.directory}/2.bin`)));
   await simulator.settle();
 });

@@ -86,10 +86,18 @@ export function needsOtherDrive({ drive, held }: Tree, files: Files): boolean {
   );
 }
 
-/** Whether linking these files would put a new copy in the place of `part`, a file of another tree of the version. */
-export function replacesPart({ drive }: Tree, files: Files, part: CachedFile): boolean {
-  const file = files.get(part.id);
-  return file !== part && file?.directory === part.directory && file.hasDataFile && part.directory.path !== drive;
+/**
+ * Whether the tree may link to a copy of a file on a drive other than its own. A recovered tree does not hold its outdated
+ * copies, so they may be on any drive.
+ */
+export function mayHavePart({ stage, drive, held }: Tree, id: FileVersionId, onDrive: string): boolean {
+  return stage !== "planned" && onDrive !== drive && (held.get(id)?.directory.path ?? onDrive) === onDrive;
+}
+
+/** Whether linking these files could put a new copy in the place of a part of `other`, another tree of the version. */
+export function replacesPart({ drive }: Tree, files: Files, other: Tree): boolean {
+  const parts = [...files.values()].filter(({ hasDataFile, directory }) => hasDataFile && directory.path !== drive);
+  return parts.some((file) => other.held.get(file.id) !== file && mayHavePart(other, file.id, file.directory.path));
 }
 
 export function driveOfLargest(files: Files): string | undefined {

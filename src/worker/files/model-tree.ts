@@ -65,11 +65,14 @@ const nameDepth = 3;
 /** `name` differs from the tree's own name for an alias. */
 type NamedTree = { readonly name: string; readonly tree: TreeName };
 
+/** Selects among the files that a version has in `.parts`. */
+export type PartFilter = (id: FileVersionId, drive: string) => boolean;
+
 /** `keptParts`: as for `remove`. */
 type MakeOptions = {
   readonly isInPlace: boolean;
   readonly isSynced: boolean;
-  readonly keptParts: readonly CachedFile[];
+  readonly keptParts: PartFilter;
 };
 
 const recordBytesMax = 64 * 1024 * 1024;
@@ -228,7 +231,7 @@ export class ModelTrees {
    * Its names must be removed first. Programs with open files can keep reading. `files`: those it was built from. `kept`:
    * the parts of the version's other trees, which are in the same directories as its own.
    */
-  async remove(record: TreeRecord, files: Files, kept: readonly CachedFile[]): Promise<void> {
+  async remove(record: TreeRecord, files: Files, kept: PartFilter): Promise<void> {
     await this.unlinkSnapshot(record);
     const going = await this.#spare();
     await this.#disk.rename(this.pathOf(record), going).catch(ignoreAbsent);
@@ -320,11 +323,11 @@ export class ModelTrees {
   }
 
   /** Parts on a failed or hung disk are left to `keepParts`. */
-  async #removeParts(record: TreeRecord, files: Files, kept: readonly CachedFile[]): Promise<void> {
+  async #removeParts(record: TreeRecord, files: Files, kept: PartFilter): Promise<void> {
     for (const directory of new Set(Array.from(files.values(), (file) => file.directory))) {
       const { path, disk } = directory;
       if (!directory.isUsable || path === this.cacheDirectory) continue;
-      const keptIds = new Set(kept.flatMap((file) => (file.directory === directory ? file.id : [])));
+      const keptIds = new Set(record.files.flatMap(([, id]) => (kept(id, path) ? id : [])));
       const parts = `${path}/files/.parts/${partsName(record)}`;
       if (keptIds.size === 0) await disk.removeTree(parts);
       else

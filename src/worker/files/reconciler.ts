@@ -12,7 +12,6 @@ import { watchedLinks } from "../../io/disk/watched-disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CacheDirectory } from "../cache/cache-directory.ts";
-import type { CachedFile } from "../cache/cached-file.ts";
 import { State, type Tree } from "./core/state.ts";
 import { type Action, type Event, type Findings, step, type TreeEvent } from "./core/step.ts";
 import type { Removal } from "./core/wanted.ts";
@@ -22,12 +21,13 @@ import {
   driveOfLargest,
   inspect,
   isIntact,
+  mayHavePart,
   namedFiles,
   needsOtherDrive,
   replacesPart,
 } from "./findings.ts";
 import { type LeaseStore, sizedFiles } from "./lease-store.ts";
-import { type Files, keyOf, ModelTrees, type TreeName, type TreeRecord } from "./model-tree.ts";
+import { type Files, keyOf, ModelTrees, type PartFilter, type TreeName, type TreeRecord } from "./model-tree.ts";
 import { recoverTrees } from "./recovery.ts";
 import { findUse } from "./tree-use.ts";
 import { type ExportGuard, VerificationPasses, type VerificationPassLimits } from "./verification-passes.ts";
@@ -279,7 +279,7 @@ export class Reconciler {
       replacedKeptMs: limits.replacedKeptMs,
       isLeased: (tree) => this.#isLeased(tree),
       isIntact: (tree) => isIntact(cache, tree),
-      changesOthers: (tree, files) => this.#partsOfOthers(tree).some((part) => replacesPart(tree, files, part)),
+      changesOthers: (tree, files) => this.#othersOf(tree).some((other) => replacesPart(tree, files, other)),
     });
     for (const { kind, tree } of actions) if (kind === "check" && this.state.has(tree)) void this.check(tree);
     for (const { kind, tree } of actions)
@@ -421,10 +421,14 @@ export class Reconciler {
     return this.#deps.leases.hasDirectory(directory);
   }
 
-  /** The files that the version's other trees have on drives other than their own. */
-  #partsOfOthers(tree: Tree): CachedFile[] {
-    const others = this.treesOf(tree.record).filter((other) => other !== tree);
-    return others.flatMap(({ held, drive }) => [...held.values()].filter(({ directory }) => directory.path !== drive));
+  #othersOf(tree: Tree): Tree[] {
+    return this.treesOf(tree.record).filter((other) => other !== tree);
+  }
+
+  /** The files that the version's other trees may have on drives other than their own. */
+  #partsOfOthers(tree: Tree): PartFilter {
+    const others = this.#othersOf(tree);
+    return (id, drive) => others.some((other) => mayHavePart(other, id, drive));
   }
 
   #treesOn(path: string): Tree[] {
