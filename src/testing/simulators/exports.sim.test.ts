@@ -42,6 +42,7 @@ test("a displaced copy does not replace a freed file", () => run(product, 106918
 test("a displaced copy does not replace a freed packed file", () => run(product, 1069186582, 1));
 test("a Hub snapshot leads to no unsynced copy of a lost file", () => run(product, 366859730, 1));
 test("after a restart, an outdated copy on another drive gets no unsynced successor", () => run(product, 365636717, 1));
+test("a name that stays on a read-only drive leads to no unsynced copy on another", () => run(product, 1833891392, 1));
 
 const step = "worker/files/core/step";
 /** With the violation that each causes, and a seed from which it is found soon. */

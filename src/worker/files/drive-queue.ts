@@ -22,6 +22,11 @@ export class DriveQueue {
     this.#onCaughtUp = onCaughtUp;
   }
 
+  /** The drive has failed since this queue was made. */
+  get hasEnded(): boolean {
+    return this.#hasEnded;
+  }
+
   /** A task takes long, usually in a sync, and further exports wait for it. */
   get isBehind(): boolean {
     return this.#overdueCount > 0;

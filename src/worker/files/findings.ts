@@ -94,12 +94,6 @@ export function mayHavePart({ stage, drive, held }: Tree, id: FileVersionId, onD
   return stage !== "planned" && onDrive !== drive && (held.get(id)?.directory.path ?? onDrive) === onDrive;
 }
 
-/** Whether linking these files could put a new copy in the place of a part of `other`, another tree of the version. */
-export function replacesPart({ drive }: Tree, files: Files, other: Tree): boolean {
-  const parts = [...files.values()].filter(({ hasDataFile, directory }) => hasDataFile && directory.path !== drive);
-  return parts.some((file) => other.held.get(file.id) !== file && mayHavePart(other, file.id, file.directory.path));
-}
-
 export function driveOfLargest(files: Files): string | undefined {
   return [...files.values()].sort((a, b) => b.descriptor.sizeBytes - a.descriptor.sizeBytes)[0]?.directory.path;
 }

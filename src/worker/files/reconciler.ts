@@ -24,7 +24,6 @@ import {
   mayHavePart,
   namedFiles,
   needsOtherDrive,
-  replacesPart,
 } from "./findings.ts";
 import { type LeaseStore, sizedFiles } from "./lease-store.ts";
 import { type Files, keyOf, ModelTrees, type PartFilter, type TreeName, type TreeRecord } from "./model-tree.ts";
@@ -279,7 +278,7 @@ export class Reconciler {
       replacedKeptMs: limits.replacedKeptMs,
       isLeased: (tree) => this.#isLeased(tree),
       isIntact: (tree) => isIntact(cache, tree),
-      changesOthers: (tree, files) => this.#othersOf(tree).some((other) => replacesPart(tree, files, other)),
+      changesOthers: (tree, files) => this.#sharesUnsyncedPart(tree, files),
     });
     for (const { kind, tree } of actions) if (kind === "check" && this.state.has(tree)) void this.check(tree);
     for (const { kind, tree } of actions)
@@ -421,13 +420,21 @@ export class Reconciler {
     return this.#deps.leases.hasDirectory(directory);
   }
 
-  #othersOf(tree: Tree): Tree[] {
-    return this.treesOf(tree.record).filter((other) => other !== tree);
+  /** A failed drive may have any tree of the version, with names that could not be removed. */
+  #sharesUnsyncedPart(tree: Tree, files: Files): boolean {
+    const isOfOthers = this.#partsOfOthers(tree);
+    const hasFailedDrive = this.#deps.cache.directories.some(
+      ({ path }) => this.drives.get(path)?.queue.hasEnded ?? true,
+    );
+    return [...files.values()].some(
+      ({ id, directory: { path }, hasDataFile, hasUnsyncedBlocks }) =>
+        hasDataFile && hasUnsyncedBlocks && path !== tree.drive && (hasFailedDrive || isOfOthers(id, path)),
+    );
   }
 
   /** The files that the version's other trees may have on drives other than their own. */
   #partsOfOthers(tree: Tree): PartFilter {
-    const others = this.#othersOf(tree);
+    const others = this.treesOf(tree.record).filter((other) => other !== tree);
     return (id, drive) => others.some((other) => mayHavePart(other, id, drive));
   }
 

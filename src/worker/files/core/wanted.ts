@@ -12,7 +12,7 @@ export type Context = {
   readonly isLeased: (tree: Tree) => boolean;
   /** Whether the cache has the very files that the tree links to. */
   readonly isIntact: (tree: Tree) => boolean;
-  /** Whether linking the files would change another tree of the version: they share their links on a third drive. */
+  /** Whether the files could put unsynced bytes into another tree of the version: they share their links on a third drive. */
   readonly changesOthers: (tree: Tree, files: Files) => boolean;
 };
 
