@@ -138,17 +138,19 @@ test("while a drive hangs before the sync, its engine keeps its files, and the n
   await simulator.settle();
 });
 
-test("after a restart, an engine keeps a file on another drive when a second directory of its version is removed", async () => {
+/** `loadOnto` takes a drive for each of the `weights`. */
+async function withThreeDrives() {
   const { simulator, machine, version } = await opened({ drives: ["/a", "/b", "/c"], spreads: true });
   const weights = ["1.bin", "2.bin"].map((name) => version.files.get(name)?.id ?? assert.fail());
-  const loadOnto = async (...drives: string[]) => {
-    const { node } = simulator;
-    const homes = drives.map((drive) => node.cache.directories.find(({ path }) => path === drive) ?? assert.fail());
-    await simulator.finish(
-      "a load",
-      node.load(version, new Map(weights.map((id, i) => [id, homes[i] ?? assert.fail()]))),
-    );
-  };
+  const drive = (wanted?: string) =>
+    simulator.node.cache.directories.find(({ path }) => path === wanted) ?? assert.fail();
+  const loadOnto = (...drives: string[]) =>
+    simulator.finish("a load", simulator.node.load(version, new Map(weights.map((id, i) => [id, drive(drives[i])]))));
+  return { simulator, machine, version, weights, drive, loadOnto };
+}
+
+test("after a restart, an engine keeps a file on another drive when a second directory of its version is removed", async () => {
+  const { simulator, machine, version, weights, loadOnto } = await withThreeDrives();
   await loadOnto("/a", "/b");
   const first = await simulator.finish("the first start", simulator.start(version, { maps: false }));
   for (const id of weights) {
@@ -166,3 +168,27 @@ test("after a restart, an engine keeps a file on another drive when a second dir
   assert.ok(machine.disk.nodeAt(machine.disk.resolve(`${first.directory}/2.bin`)));
   await simulator.settle();
 });
+
+for (const hasFailed of [false, true]) {
+  const outcome = hasFailed ? "names the drive whose sync it waits for if a third has failed" : "waits for no sync";
+  test(`a start of a model on two drives ${outcome}`, async () => {
+    const { simulator, machine, version, weights, drive, loadOnto } = await withThreeDrives();
+    const { cache, files, clock } = simulator.node;
+    if (hasFailed) {
+      machine.brokenUntilMs.set("/c", clock.wallMs() + 120_000);
+      drive("/c").fail(new Error("a fault"));
+    }
+    const syncs = drive("/b").backgroundSync;
+    const add = syncs.add.bind(syncs);
+    syncs.add = (file) => void clock.timer(5 * limits.leaseWaitMs, () => add(file));
+    await loadOnto("/a", "/b");
+    const slow = cache.get(weights[1] ?? assert.fail()) ?? assert.fail();
+    if (hasFailed) {
+      const terms = { key: "key", holder: "key", kind: "permanent", durationMs: 0, endsWithBoot: true } as const;
+      const lease = files.lease({ ...terms, path: version.path, version: version.version });
+      await assert.rejects(simulator.finish("a request", lease), /waiting for the drive of \/b,/);
+    }
+    const { directory } = await simulator.finish("the start", simulator.start(version));
+    assert.deepEqual([fileSystemOf(directory), slow.hasUnsyncedBlocks], ["/a", !hasFailed]);
+  });
+}

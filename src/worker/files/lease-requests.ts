@@ -121,7 +121,10 @@ export class LeaseRequests {
     if (!files.every((file) => file.isFullyVerified(sinceMs)))
       return exportError(verifyingProblem(path, progressOf({ files, sinceMs })));
     const drive = tree ? reconciler.driveOf(tree) : [...reconciler.drives.values()].find(({ queue }) => queue.isBehind);
-    return drive && exportError(syncingProblem(path, drive.directory.path, drive.directory.watchdog.progress));
+    // A client waits only while the message changes, and the tree's own drive may be idle.
+    const unsynced = drive?.queue.isBehind ? undefined : files.find(({ hasUnsyncedBlocks }) => hasUnsyncedBlocks);
+    const directory = (unsynced ?? drive)?.directory;
+    return directory && exportError(syncingProblem(path, directory.path, directory.watchdog.progress));
   }
 
   /** Undefined if only a load can bring the version here. */
