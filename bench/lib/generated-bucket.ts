@@ -52,7 +52,7 @@ async function serve(request: IncomingMessage, response: ServerResponse): Promis
     "last-modified": modified.toUTCString(),
     ...(range !== null && { "content-range": `bytes ${begin}-${end - 1}/${sizeBytes}` }),
   });
-  for (let at = begin; request.method === "GET" && at < end && !response.destroyed; ) {
+  for (let at = begin; request.method === "GET" && at < end && !response.destroyed;) {
     const rest = at < head.length ? head.subarray(at) : pattern.subarray(at % pattern.length);
     const chunk = rest.subarray(0, Math.min(chunkBytes, end - at));
     await new Promise((done) => response.write(chunk, done));

@@ -67,7 +67,7 @@ const answer: RequestListener = (request, response) => {
     const isLate = request.url?.startsWith("/late") === true && ++lateRequests % lateEvery === 0;
     const isBucket = request.url?.startsWith("/bucket") === true;
     let dueMs = performance.now() + bucketFirstByteMs;
-    for (let position = begin; position < end; ) {
+    for (let position = begin; position < end;) {
       const crawls = isLate && position >= (begin + end) / 2;
       const chunk = slice(position, Math.min(crawls ? crawlBytesPerSecond / 10 : chunkBytes, end - position));
       if (isBucket) {

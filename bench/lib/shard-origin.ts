@@ -27,7 +27,7 @@ const pattern = Buffer.from(new Random(11).bytes(4 * MiB + 7));
 const modified = new Date(1_700_000_000_000);
 
 function* chunks(shift: number, begin: number, end: number): Generator<Buffer> {
-  for (let position = begin; position < end; ) {
+  for (let position = begin; position < end;) {
     const at = (position + shift) % pattern.length;
     const chunk = pattern.subarray(at, at + Math.min(512 * KiB, end - position));
     position += chunk.length;

@@ -230,7 +230,7 @@ async function fetchBatch(content: HeadpondFile, { position, files }: Batch, opt
 /** Writes small buffers synchronously, which is cheaper than the thread pool. */
 async function writeAll(descriptor: number, bytes: Uint8Array): Promise<void> {
   try {
-    for (let done = 0; done < bytes.length; ) {
+    for (let done = 0; done < bytes.length;) {
       const rest = bytes.subarray(done);
       done +=
         rest.length < smallBytesMax ? writeSync(descriptor, rest) : (await writeAsync(descriptor, rest)).bytesWritten;

@@ -199,7 +199,7 @@ async function* bytesOfFile(
   };
   await requireUnchanged();
   const hash = createHash("sha256");
-  for (let left = file.sizeBytes; left > 0; ) {
+  for (let left = file.sizeBytes; left > 0;) {
     const { buffer, bytesRead } = await handle.read(Buffer.allocUnsafe(Math.min(left, readBytesMax)));
     if (bytesRead === 0) changed(file);
     const bytes = buffer.subarray(0, bytesRead);

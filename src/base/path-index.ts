@@ -20,7 +20,7 @@ export class PathIndex<Item> {
 
   delete(path: Path, item: Item): void {
     this.#nodes.get(path)?.items?.delete(item);
-    for (let at: Path | undefined = path; at !== undefined; ) {
+    for (let at: Path | undefined = path; at !== undefined;) {
       const node = this.#nodes.get(at);
       if (node === undefined || (node.items?.size ?? 0) + (node.children?.size ?? 0) > 0) return;
       this.#nodes.delete(at);
@@ -45,7 +45,7 @@ export class PathIndex<Item> {
   /** At the path and at its descendants. */
   within(path: Path): Item[] {
     const found: Item[] = [];
-    for (const open = [path]; open.length > 0; ) {
+    for (const open = [path]; open.length > 0;) {
       const node = this.#nodes.get(open.pop() as Path);
       for (const item of node?.items ?? []) found.push(item);
       for (const child of node?.children ?? []) open.push(child);

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { testSeed } from "../testing/seed.ts";
 import { SequenceMap } from "./sequence-map.ts";
 
@@ -12,8 +12,8 @@ const key = fc.oneof(
 );
 const step = fc.record({ key, value: fc.option(fc.nat()), clears: fc.nat(60).map((n) => n === 0) });
 
-test("it behaves like a Map for any keys", () => {
-  fc.assert(
+test("it behaves like a Map for any keys", async () => {
+  await fc.assert(
     fc.property(fc.array(step, { maxLength: 200 }), (steps) => {
       const map = new Map<number, number>();
       const sequence = new SequenceMap<number>();

@@ -80,7 +80,7 @@ export class FileSource {
   async *stream(range: ByteRange): AsyncGenerator<Uint8Array, void, undefined> {
     const cursor = new ReadCursor(this.file, range.position, range.length);
     const attempts = this.#attempts(range);
-    for (let worker: WorkerAddress | undefined; cursor.offset < cursor.end; ) {
+    for (let worker: WorkerAddress | undefined; cursor.offset < cursor.end;) {
       worker ??= attempts.queued() ?? (await nextWorker(attempts, cursor));
       try {
         for await (const chunk of this.#parts.dataPort.stream(this.#rest(worker, cursor, range))) {
@@ -100,7 +100,7 @@ export class FileSource {
   async send(range: ByteRange, sink: ByteSink): Promise<void> {
     const cursor = new ReadCursor(this.file, range.position, range.length);
     const attempts = this.#attempts(range);
-    for (let worker: WorkerAddress | undefined; cursor.offset < cursor.end; ) {
+    for (let worker: WorkerAddress | undefined; cursor.offset < cursor.end;) {
       worker ??= attempts.queued() ?? (await nextWorker(attempts, cursor));
       const counting = new CountingSink(sink, cursor, attempts, worker);
       try {

@@ -64,7 +64,7 @@ export async function* watchJob(
 ): AsyncGenerator<JobStatus> {
   const { intervalMs, signal } = options;
   const request = intervalMs === undefined ? { id } : { id, intervalMs };
-  for (let hasStatus = true; hasStatus; ) {
+  for (let hasStatus = true; hasStatus;) {
     hasStatus = false;
     try {
       for await (const status of masters.openStream(
@@ -102,7 +102,7 @@ export async function throughOutages<T>(
   }: { readonly clock: Clock; readonly signal?: AbortSignal | undefined; readonly timeoutMs?: number | undefined },
   watch: (onAnswer: () => void) => Promise<T>,
 ): Promise<T> {
-  for (const deadline = new ProgressDeadline(clock.monotonicMs(), timeoutMs); ; ) {
+  for (const deadline = new ProgressDeadline(clock.monotonicMs(), timeoutMs); ;) {
     try {
       return await watch(() => deadline.progressed(clock.monotonicMs()));
     } catch (error) {

@@ -12,7 +12,7 @@ import {
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { type ErrorCode, HeadpondError } from "../base/errors.ts";
 import type { FileStatus } from "../base/file.ts";
 import { type Path, pathNames } from "../base/path.ts";
@@ -51,7 +51,7 @@ test("links are followed as the kernel follows them", async (context) => {
   const targets = fc.array(text("d", "d", "f", "l", "m", "..", "."), { minLength: 4, maxLength: 4 });
   let found = 0;
   await fc.assert(
-    fc.asyncProperty(targets, text("d", "d", "l", "l", "m", "f"), async (chosen, path) => {
+    fc.property(targets, text("d", "d", "l", "l", "m", "f"), async (chosen, path) => {
       for (const [i, place] of places.entries()) {
         rmSync(join(root, place), { force: true });
         symlinkSync(chosen[i] as string, join(root, place));

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { WorkerAddress } from "../base/cluster.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { FileDescriptor } from "../base/file.ts";
@@ -144,7 +144,7 @@ const responses = fc.record({
 test("whatever workers fail, a whole read delivers the file, or fails with corrupt if a byte was wrong", async (t) => {
   const seed = testSeed();
   t.diagnostic(`seed ${seed}`);
-  const property = fc.asyncProperty(fc.array(responses, { maxLength: 3 }), async (script) => {
+  const property = fc.property(fc.array(responses, { maxLength: 3 }), async (script) => {
     const left = [...script];
     let isWrongSent = false;
     async function* stream({ position, length, check }: DataRange): AsyncGenerator<Uint8Array> {

@@ -177,7 +177,7 @@ export class ReadCursor implements DigestCheck {
   #hash(attempt: Attempt, newHash: () => Xxh64, chunk: Uint8Array): void {
     const { blockSizeBytes, digest } = this.#file;
     const chunkEnd = attempt.at + chunk.length;
-    for (let { at } = attempt; at < chunkEnd; ) {
+    for (let { at } = attempt; at < chunkEnd;) {
       const block = Math.floor(at / blockSizeBytes);
       if (attempt.isVerified && block >= this.#checksums.length) break;
       const blockEnd = Math.min((block + 1) * blockSizeBytes, this.end);

@@ -95,7 +95,7 @@ export class LeasedCache<T> {
     const isWanted = (): boolean => !signal.aborted && this.#clock.monotonicMs() - this.#wantedMs < idleMs;
     let replaces: string | undefined;
     // Even a holder that wants no more leases reconnects once: a new leader would otherwise wait until they expire.
-    for (let isAwaited = false; isWanted() || (isAwaited && !signal.aborted); ) {
+    for (let isAwaited = false; isWanted() || (isAwaited && !signal.aborted);) {
       const idle = new AbortController();
       const checkIdle = (): void => {
         if (isWanted()) timer = this.#clock.timer(idleMs, checkIdle);

@@ -142,7 +142,7 @@ export class Session {
     { deadline, signal }: SendOptions,
     session: Opened,
   ): Promise<Reply> {
-    for (let unknown: HeadpondError | undefined; ; ) {
+    for (let unknown: HeadpondError | undefined; ;) {
       try {
         return await call();
       } catch (error) {

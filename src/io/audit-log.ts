@@ -223,7 +223,7 @@ async function* linesOf(disk: Disk, path: string): AsyncGenerator<string> {
   try {
     const buffer = Buffer.alloc(readBytes);
     let rest = Buffer.alloc(0);
-    for (let position = 0; ; ) {
+    for (let position = 0; ;) {
       const count = await file.read(buffer, position);
       if (count === 0) break;
       position += count;

@@ -114,7 +114,7 @@ async function listInPages<T extends KubernetesObject>(
   reduce: (object: T) => T,
 ): Promise<KubernetesListObject<T>> {
   const items: T[] = [];
-  for (let next: string | undefined; ; ) {
+  for (let next: string | undefined; ;) {
     const page = await list({ limit: pageSize, ...(next && { _continue: next }) });
     for (const item of page.items) items.push(reduce(item));
     // The library renames this field, except in lists of custom objects.

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { loadConfig } from "../base/config-loader.ts";
 import { checkLabels, labelsMax } from "../base/labels.ts";
 import { parsePlace } from "../base/place.ts";
@@ -41,7 +41,7 @@ test("a worker inherits its Node's labels, except Headpond's own, and within the
   );
 });
 
-test("worker.labels reads valid labels from a variable, and names an invalid one", () => {
+test("worker.labels reads valid labels from a variable, and names an invalid one", async () => {
   const parse = (text: string) => loadConfig({ environment: { HEADPOND_WORKER_LABELS: text } }).config["worker.labels"];
   const key = fc.stringMatching(/^([a-z]{1,9}\.[a-z]{2}\/)?[A-Za-z]([\w.-]{0,9}[a-z])?$/);
   const value = fc.stringMatching(/^([A-Z0-9]([\w.-]{0,9}[a-z])?)?$/);
@@ -54,7 +54,7 @@ test("worker.labels reads valid labels from a variable, and names an invalid one
       ),
       { ...labels },
     );
-  fc.assert(fc.property(fc.dictionary(key, value), survives), { seed: testSeed(36), numRuns: 50 });
+  await fc.assert(fc.property(fc.dictionary(key, value), survives), { seed: testSeed(36), numRuns: 50 });
   for (const text of ["gpu=H 100", "-gpu=a", "a/b/c=d", `gpu=${"a".repeat(64)}`])
     assert.throws(() => parse(text), /not a valid label/);
 });

@@ -56,8 +56,7 @@ export async function requireSpareMaster(
 
 /** Where a release keeps its metadata. */
 export type JournalLocation =
-  | { readonly type: "raft" }
-  | { readonly type: "zookeeper"; readonly store: string; readonly root: string };
+  { readonly type: "raft" } | { readonly type: "zookeeper"; readonly store: string; readonly root: string };
 
 /** Throws if the release would leave its metadata behind, or restore into the journal that it is meant to replace. */
 export function checkJournalChange(present: JournalLocation, wanted: JournalLocation, isRestoring: boolean): void {

@@ -97,7 +97,7 @@ describe("a master that is killed", () => {
         await clock.sleep(random.between(50, 600));
         await cluster.restartMaster("SIGKILL");
       }
-      for (const before = changes; changes <= before + loops; ) await Promise.race([working, clock.sleep(20)]);
+      for (const before = changes; changes <= before + loops;) await Promise.race([working, clock.sleep(20)]);
       isOver = true;
       await working;
       await cluster.restartMaster("SIGKILL");

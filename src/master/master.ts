@@ -180,7 +180,7 @@ export class Master {
     const { state, workers, orders, duties } = this.#parts;
     using held = new DisposableStack();
     // If the master was deposed and re-elected meanwhile, it needs a barrier in the new term.
-    for (let term = -1; journal.status().term !== term; ) {
+    for (let term = -1; journal.status().term !== term;) {
       term = journal.status().term;
       if (!(await this.#catchUp())) return;
       held.use(await state.storedJobs.hold());

@@ -69,7 +69,7 @@ function nameOfFile(tree: Tree, inode: Inode | undefined): ContentName[] {
 }
 
 function* rowsWith(tree: Tree, prefix: Buffer): Generator<{ readonly key: Buffer; readonly value: Buffer }> {
-  for (let from = prefix; ; ) {
+  for (let from = prefix; ;) {
     const page = tree.state.rows.list(prefix, pageRows, from);
     yield* page;
     const last = page.at(pageRows - 1);

@@ -118,7 +118,7 @@ claim("two thousand nested directories can be made, read, moved and removed", (s
   assert.equal(harness.namespace.get(inodeId)?.path, `/other/e${deep.slice(2)}/f`);
   ok(shell.remove("/other", { recursive: true }));
   assert.equal(harness.namespace.get(inodeId), undefined);
-  for (let more = true; more; ) more = ok(harness.run("reclaim", { limit: 500 })).more;
+  for (let more = true; more;) more = ok(harness.run("reclaim", { limit: 500 })).more;
   assert.deepEqual([harness.namespace.counters.files, harness.namespace.counters.directories], [0, 1]);
 });
 

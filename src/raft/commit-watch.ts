@@ -61,7 +61,7 @@ export class CommitWatch {
   /** Called whenever either index may have advanced. */
   advanced(commitIndex: number, stableIndex: number, { nowMs, uptimeMs }: Moment): void {
     const batches = this.#batches;
-    for (let batch = batches[this.#committed]; batch !== undefined && batch.index <= commitIndex; ) {
+    for (let batch = batches[this.#committed]; batch !== undefined && batch.index <= commitIndex;) {
       if (batch.index > stableIndex) batch.othersMs = nowMs - batch.appended.nowMs;
       this.#committedAtUptimeMs = uptimeMs;
       batch = batches[++this.#committed];

@@ -178,8 +178,7 @@ export type Refusal = { readonly accepted: false; readonly reason: RefusalReason
  * otherwise.
  */
 export type Proposal =
-  | { readonly accepted: true; readonly term: number; readonly firstIndex: number; readonly lastIndex: number }
-  | Refusal;
+  { readonly accepted: true; readonly term: number; readonly firstIndex: number; readonly lastIndex: number } | Refusal;
 
 export type ChangeOutcome =
   | { readonly accepted: true; readonly term: number; readonly index: number }

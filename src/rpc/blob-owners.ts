@@ -106,7 +106,7 @@ export class BlobOwners {
     listener: { onChunk(chunk: Uint8Array): void | Promise<void>; onWait(wait: BlobWait): void },
     signal: AbortSignal,
   ): Promise<void> {
-    for (let { range } = request; range.length > 0; ) {
+    for (let { range } = request; range.length > 0;) {
       const answer = await this.ask({ ...request, range }, signal);
       if (answer.kind === "wait") listener.onWait(answer);
       if (answer.kind !== "bytes") continue;

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { TSchema } from "typebox";
 import { HeadpondError } from "../base/errors.ts";
 import { Random } from "../base/random.ts";
@@ -99,13 +99,13 @@ const anyEverything = fc.record(
   },
 );
 
-test("every message of a schema arrives as it was sent, and passes the check", () => {
+test("every message of a schema arrives as it was sent, and passes the check", async () => {
   const property = fc.property(anyEverything, (value) => {
     const arrived = decode(Everything, encode(Everything, value));
     assert.deepEqual(arrived, value);
     codecOf(Everything).check(arrived, "everything");
   });
-  fc.assert(property, { seed, numRuns: 1000 });
+  await fc.assert(property, { seed, numRuns: 1000 });
 });
 
 test("a map may have a key __proto__, which is data and sets no prototype", () => {
@@ -117,9 +117,9 @@ test("a map may have a key __proto__, which is data and sets no prototype", () =
   assert.equal((arrived as { polluted?: unknown }).polluted, undefined);
 });
 
-test("damaged bytes throw invalid or decode to something, but never crash or read on", () => {
+test("damaged bytes throw invalid or decode to something, but never crash or read on", async () => {
   const random = new Random(seed);
-  const [sample] = fc.sample(anyEverything, { seed, numRuns: 1 });
+  const [sample] = await fc.sample(anyEverything, { seed, numRuns: 1 });
   const good = encode(Everything, sample);
   for (let i = 0; i < 20_000; i++) {
     const bad = Buffer.from(good.subarray(0, random.chance(0.3) ? random.between(0, good.length) : good.length));

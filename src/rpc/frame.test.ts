@@ -66,7 +66,7 @@ test("frames arrive whole and in order however their bytes are cut", async () =>
     const { bytes, sent } = await randomFrames(random, 60);
     const seen: Seen[] = [];
     const parser = collect(seen, round % 3 === 0 ? 7 : undefined);
-    for (let at = 0; at < bytes.length; ) {
+    for (let at = 0; at < bytes.length;) {
       const next = Math.min(
         bytes.length,
         at + (random.chance(0.3) ? random.between(1, 12) : random.between(1, 20_000)),

@@ -37,8 +37,7 @@ export type ObjectInfo = {
 };
 
 export type ListEntry =
-  | { readonly kind: "file"; readonly info: ObjectInfo }
-  | { readonly kind: "directory"; readonly key: string };
+  { readonly kind: "file"; readonly info: ObjectInfo } | { readonly kind: "directory"; readonly key: string };
 
 export type ListPage = {
   readonly entries: readonly ListEntry[];

@@ -52,7 +52,7 @@ test("a session lives over TLS with certificates on both sides, and a client wit
         // Over to another server, with TLS again.
         for (const i of [0, 1]) {
           await ensemble.stop(i);
-          for (let isThere = false; !isThere; ) {
+          for (let isThere = false; !isThere;) {
             isThere = await zookeeper.exists("/tls").then(
               (stat) => stat !== undefined,
               () => false,

@@ -8,7 +8,7 @@ export const generationsMax = 100;
 /** The credential and its ancestors, nearest first. Undefined if one of them was revoked. */
 export function lineageOf<T extends Descendant>(credential: T, all: ReadonlyMap<string, T>): T[] | undefined {
   const lineage = [credential];
-  for (let { madeWith } = credential; madeWith !== undefined; ) {
+  for (let { madeWith } = credential; madeWith !== undefined;) {
     const parent = all.get(madeWith);
     if (parent === undefined || lineage.length >= generationsMax) return undefined;
     lineage.push(parent);

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { testSeed } from "../../testing/seed.ts";
 import { SecretRedactor, secretsIn } from "./secret-redaction.ts";
 
@@ -24,9 +24,9 @@ test("names, paths and metrics stay", () => {
   assert.equal(new SecretRedactor(["headpond", "3"]).text(text), text);
 });
 
-test("a URL's password is removed, whatever it contains", () => {
+test("a URL's password is removed, whatever it contains", async () => {
   const punctuation = fc.string({ unit: fc.constantFrom(..."/?#@:%'.,a1"), maxLength: 6 });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.constantFrom("https", "s3"), punctuation, punctuation, (scheme, before, after) => {
       assert.doesNotMatch(redactor.text(`at ${scheme}://ann:${before}PLANTED${after}@host/a`), /PLANTED/);
     }),

@@ -27,7 +27,7 @@ const upTo = (max: number): number => Math.floor(random.float() * (max + 1));
 /** Undefined if a frame rejects the base. */
 function decode(frames: Uint8Array, base: Uint8Array): Uint8Array | undefined {
   const parts: Uint8Array[] = [];
-  for (let at = 0; at < frames.length; ) {
+  for (let at = 0; at < frames.length;) {
     const { kind, plainBytes, payloadBytes } = parseFrameHead(frames.subarray(at, at + frameHeadBytes));
     const payload = frames.subarray(at + frameHeadBytes, at + frameHeadBytes + payloadBytes);
     at += frameHeadBytes + payloadBytes;

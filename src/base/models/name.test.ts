@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { testSeed } from "../../testing/seed.ts";
 import { isHeadpondError } from "../errors.ts";
 import {
@@ -40,7 +40,7 @@ test("a name that cannot be a repository is a path, except after hf://", () => {
   }
 });
 
-test("any text is refused as invalid, or is printed as a name with the same meaning", () => {
+test("any text is refused as invalid, or is printed as a name with the same meaning", async () => {
   const piece = fc.constantFrom("hf://", "acme", "chat", "/", "@", ":", "Q4_K_M", "%2F", "refs/pr/1", " ", ".", commit);
   const text = fc.oneof(
     fc.array(piece, { maxLength: 7 }).map((pieces) => pieces.join("")),
@@ -56,10 +56,10 @@ test("any text is refused as invalid, or is printed as a name with the same mean
     }
     assert.deepEqual(parseModelName(formatModelName(parsed)), parsed);
   };
-  fc.assert(fc.property(text, survives), runs);
+  await fc.assert(fc.property(text, survives), runs);
 });
 
-test("every path in the layouts parses back to its components", () => {
+test("every path in the layouts parses back to its components", async () => {
   const isReadBack = (model: string, ref: string, subset: string | undefined): void => {
     const repository = { kind: "model", name: model } as const;
     const directory = directoryOfRepository(repository);
@@ -70,5 +70,5 @@ test("every path in the layouts parses back to its components", () => {
     assert.deepEqual(versionOfPath(`../${versionPath(version)}`), version);
     assert.deepEqual(refOfLink(linkOfRef(model, ref)), { name: model, ref });
   };
-  fc.assert(fc.property(name, fc.oneof(part, name), fc.constantFrom(undefined, "0a1b"), isReadBack), runs);
+  await fc.assert(fc.property(name, fc.oneof(part, name), fc.constantFrom(undefined, "0a1b"), isReadBack), runs);
 });

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { testSeed } from "../../testing/seed.ts";
 import type { HeadpondError } from "../errors.ts";
 import type { WorkerId } from "../ids.ts";
@@ -61,11 +61,11 @@ test("label terms select workers as in Kubernetes, in placements and in loads", 
     assert.throws(() => parseSpread(text), /not a valid label/, text);
 });
 
-test("a label term survives formatting and parsing", () => {
+test("a label term survives formatting and parsing", async () => {
   const key = fc.stringMatching(/^([a-z]{1,9}\.[a-z]{2}\/)?[A-Za-z]([\w.-]{0,9}[a-z])?$/);
   const values = fc.array(fc.stringMatching(/^([A-Z0-9]([\w.-]{0,9}[a-z])?)?$/), { minLength: 1 });
   const term = fc.record({ key, values, isNegated: fc.boolean() }, { requiredKeys: ["key", "isNegated"] });
   const survives = (each: LabelTerm): void =>
     assert.deepEqual(parseSpread(formatLabelTerm(each)).labels, [{ ...each }]);
-  fc.assert(fc.property(term, survives), { seed: testSeed(36), numRuns: 50 });
+  await fc.assert(fc.property(term, survives), { seed: testSeed(36), numRuns: 50 });
 });

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { testSeed } from "../../testing/seed.ts";
 import { isHeadpondError } from "../errors.ts";
 import { isModelWeights } from "./model-files.ts";
@@ -142,7 +142,7 @@ test("equal selections have one spelling, and malformed ones name the option", (
   }
 });
 
-test("any text is refused or has a stable normal form", () => {
+test("any text is refused or has a stable normal form", async () => {
   const text = fc.oneof(fc.string(), fc.string({ unit: fc.constantFrom(..."*?/. a") }));
   const weights = fc.oneof(
     text,
@@ -158,18 +158,21 @@ test("any text is refused or has a stable normal form", () => {
       if (!isHeadpondError(error, "invalid", "not-found")) throw error;
     }
   };
-  fc.assert(fc.property(fc.record({ include: fc.array(text, { maxLength: 2 }), weights }), check), {
+  await fc.assert(fc.property(fc.record({ include: fc.array(text, { maxLength: 2 }), weights }), check), {
     seed: testSeed(35),
     numRuns: 1000,
   });
 });
 
-test("auto leaves any model some weights, whatever the order of its files", () => {
+test("auto leaves any model some weights, whatever the order of its files", async () => {
   const all = [...new Set(Object.values(layouts).flatMap((layout) => words(layout.replaceAll("+", ""))))];
   const check = (paths: string[]): void => {
     const selected = select(paths, { weights: "auto" });
     assert.equal(selected.some(isModelWeights), paths.some(isModelWeights));
     assert.deepEqual(selected.toSorted(), select(paths.toSorted(), { weights: "auto" }));
   };
-  fc.assert(fc.property(fc.shuffledSubarray(all, { maxLength: 8 }), check), { seed: testSeed(35), numRuns: 2000 });
+  await fc.assert(fc.property(fc.shuffledSubarray(all, { maxLength: 8 }), check), {
+    seed: testSeed(35),
+    numRuns: 2000,
+  });
 });

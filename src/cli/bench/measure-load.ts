@@ -131,7 +131,7 @@ async function cleanUp(
   if (await isShared()) return "another job has loaded it meanwhile";
   // The masters may learn of the last blocks after the first `free`.
   const untilMs = clock.monotonicMs() + freeTimeoutMs;
-  for (let clean = 0; clean < 2; ) {
+  for (let clean = 0; clean < 2;) {
     const {
       skippedPinned,
       skippedInUse = 0,

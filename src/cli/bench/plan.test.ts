@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { Place } from "../../base/place.ts";
 import { GiB, MiB } from "../../base/units.ts";
@@ -21,9 +21,9 @@ test("links form a ring in each region, and only those between priced zones are 
   ]);
 });
 
-test("origin ranges stay within their files and the byte limit, and never overlap", () => {
+test("origin ranges stay within their files and the byte limit, and never overlap", async () => {
   const size = fc.integer({ min: 1, max: 2 * GiB - 1 });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(size, { maxLength: 8 }), fc.integer({ min: 1, max: 9 }), size, (sizes, count, half) => {
       const files = sizes.map((sizeBytes, i) => ({ id: `${i}-1` as FileVersionId, sizeBytes }));
       const ranges = shareRanges(files, Array.from({ length: count }), 2 * half).flatMap((share) => share.ranges);

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { isHeadpondError } from "../../base/errors.ts";
 import { selectFiles } from "../../base/models/selection.ts";
 import { testSeed } from "../../testing/seed.ts";
@@ -21,7 +21,7 @@ test("a companion has a selection of its own after a question mark", () => {
   assert.throws(() => parseCompanion("a/b?weight=none"), /--with a\/b: "weight=none" is not a setting/);
 });
 
-test("any text is a companion, or is refused as invalid", () => {
+test("any text is a companion, or is refused as invalid", async () => {
   const parts = fc.constantFrom("a/b", "?", "&", "=", ",", " ", "weights", "include", "none", "*", "\n");
   const check = (words: string[]): void => {
     try {
@@ -32,5 +32,5 @@ test("any text is a companion, or is refused as invalid", () => {
       if (!isHeadpondError(error, "invalid")) throw error;
     }
   };
-  fc.assert(fc.property(fc.array(parts), check), { seed: testSeed(44), numRuns: 1000 });
+  await fc.assert(fc.property(fc.array(parts), check), { seed: testSeed(44), numRuns: 1000 });
 });

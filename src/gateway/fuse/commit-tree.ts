@@ -25,7 +25,7 @@ export class CommitTree implements Tree {
     for (const { path: relative, file } of commit.files) {
       let path = `/${relative}` as Path;
       this.#files.set(path, file);
-      for (let isNew = true; isNew; ) {
+      for (let isNew = true; isNew;) {
         const parent = parentPath(path) ?? rootPath;
         isNew = !this.#directories.has(parent);
         appendTo(this.#directories, parent, baseName(path));

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { memoryOf, smallLayout } from "../../testing/fuse/mount-simulator.ts";
 import { opcodes, SimKernel, texts, words, writeBody } from "../../testing/fuse/sim-kernel.ts";
 import { testSeed } from "../../testing/seed.ts";
@@ -12,7 +12,7 @@ import { EndingProcesses, failedWrites, failRequests } from "./unserved.ts";
 
 const newMemory = (layout = smallLayout) => memoryOf(Buffer.alloc(stateBytes(layout)));
 
-test("the next server finds every row, also across compactions and in tables that it does not use", () => {
+test("the next server finds every row, also across compactions and in tables that it does not use", async () => {
   const change = fc.tuple(fc.nat(8), fc.option(fc.string({ unit: "binary", size: "medium" })), fc.boolean());
   const check = (changes: [number, string | null, boolean][]): void => {
     const memory = newMemory();
@@ -26,7 +26,7 @@ test("the next server finds every row, also across compactions and in tables tha
     const next = new StateTables(memory, smallLayout);
     assert.deepEqual([next.table("rows").rows, next.table("later").rows.get("key")], [expected, 1]);
   };
-  fc.assert(fc.property(fc.array(change, { minLength: 100, maxLength: 200 }), check), {
+  await fc.assert(fc.property(fc.array(change, { minLength: 100, maxLength: 200 }), check), {
     seed: testSeed(37),
     numRuns: 20,
   });

@@ -149,7 +149,7 @@ export class StateTables {
     this.#area = this.#words[at.activeLog / 4] ?? 0;
     this.#log = this.#bytesOf(this.#area);
     this.#end = this.#words[at.logEnds / 4 + this.#area] ?? 0;
-    for (let start = 0; start < this.#end; ) {
+    for (let start = 0; start < this.#end;) {
       const end = this.#log.indexOf(0x0a, start);
       const [name, key, value] = JSON.parse(this.#log.toString("utf8", start, end)) as [string, string, unknown];
       if (value === undefined) this.#rows(name).delete(key);

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { isHeadpondError } from "../../base/errors.ts";
 import { testSeed } from "../../testing/seed.ts";
 import { defaultOptions, parseMountOptions } from "./options.ts";
@@ -31,7 +31,7 @@ test("a wrong option is refused with what to write instead", () => {
   for (const [text, message] of Object.entries(cases)) assert.throws(() => parseMountOptions([text]), { message });
 });
 
-test("any text is parsed or refused as invalid", () => {
+test("any text is parsed or refused as invalid", async () => {
   const word = fc.oneof(fc.constantFrom("timeout", "cache", "uid", "live", "=", ",", "1", "s"), fc.string());
   const check = (parts: string[]): void => {
     try {
@@ -40,5 +40,5 @@ test("any text is parsed or refused as invalid", () => {
       assert.ok(isHeadpondError(error, "invalid"), String(error));
     }
   };
-  fc.assert(fc.property(fc.array(word, { maxLength: 4 }), check), { seed: testSeed(37), numRuns: 500 });
+  await fc.assert(fc.property(fc.array(word, { maxLength: 4 }), check), { seed: testSeed(37), numRuns: 500 });
 });

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { constants } from "node:fs";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { encodeRequest, opcodes, pair, texts, words, writeBody } from "../../testing/fuse/sim-kernel.ts";
 import { testSeed } from "../../testing/seed.ts";
 import { parseRequest, type Request, transferBytesMax } from "./protocol.ts";
@@ -12,32 +12,35 @@ const unique = fc.bigInt(0n, 2n ** 64n - 1n);
 const safe = fc.maxSafeNat();
 const parse = (opcode: number, body: Uint8Array) => parseRequest(encodeRequest(opcode, 2n, 1, body));
 
-test("any bytes parse without an exception, and a complete header always gets a request to answer", () => {
+test("any bytes parse without an exception, and a complete header always gets a request to answer", async () => {
   const check = (bytes: Uint8Array, opcode: number, id: bigint): void => {
     assert.equal(parseRequest(Buffer.from(bytes)) === undefined, bytes.length < 40);
     assert.equal(parseRequest(encodeRequest(opcode, id, 1, bytes))?.unique, id);
   };
-  fc.assert(fc.property(fc.uint8Array({ maxLength: 120, size: "max" }), fc.nat(60), unique, check), runs);
+  await fc.assert(fc.property(fc.uint8Array({ maxLength: 120, size: "max" }), fc.nat(60), unique, check), runs);
 });
 
-test("what an earlier request left in the buffer does not change the result", () => {
+test("what an earlier request left in the buffer does not change the result", async () => {
   const check = (opcode: number, body: Uint8Array, rest: Uint8Array): void => {
     const request = encodeRequest(opcode, 2n, 1, body);
     assert.deepEqual(parseRequest(Buffer.concat([request, rest])), parseRequest(request));
   };
-  fc.assert(fc.property(fc.nat(60), fc.uint8Array({ maxLength: 48 }), fc.uint8Array({ minLength: 64 }), check), runs);
+  await fc.assert(
+    fc.property(fc.nat(60), fc.uint8Array({ maxLength: 48 }), fc.uint8Array({ minLength: 64 }), check),
+    runs,
+  );
 });
 
-test("reads, lookups and batches of forgets keep their values", () => {
+test("reads, lookups and batches of forgets keep their values", async () => {
   const checkRead = (id: bigint, node: number, handle: number, position: number, lengthBytes: number): void => {
     const request = encodeRequest(opcodes.read, id, node, words(handle, position, lengthBytes, 0, 0), 7);
     assert.deepEqual(parseRequest(request), { op: "read", unique: id, node, pid: 7, handle, position, lengthBytes });
   };
-  fc.assert(fc.property(unique, safe, safe, safe, fc.nat(transferBytesMax), checkRead), runs);
+  await fc.assert(fc.property(unique, safe, safe, safe, fc.nat(transferBytesMax), checkRead), runs);
   const name = fc.string({ unit: "binary" }).map((text) => `\ufeff${text.replaceAll("\0", "")}`);
   const checkName = (text: string): void =>
     assert.equal((parse(opcodes.lookup, Buffer.from(`${text}\0`)) as Request<"lookup">).name, text);
-  fc.assert(fc.property(name, checkName), runs);
+  await fc.assert(fc.property(name, checkName), runs);
   const checkBatch = (pairs: [number, number][]): void => {
     const { nodes } = parse(opcodes.batchForget, words(pairs.length, ...pairs.flat())) as Request<"forget">;
     assert.deepEqual(
@@ -45,10 +48,10 @@ test("reads, lookups and batches of forgets keep their values", () => {
       pairs,
     );
   };
-  fc.assert(fc.property(fc.array(fc.tuple(safe, safe)), checkBatch), runs);
+  await fc.assert(fc.property(fc.array(fc.tuple(safe, safe)), checkBatch), runs);
 });
 
-test("writes, creations and renames keep their values", () => {
+test("writes, creations and renames keep their values", async () => {
   const header = { unique: 2n, node: 1, pid: 1 };
   const checkWrite = (handle: number, position: number, data: Uint8Array, owner: bigint | undefined): void => {
     const expected = {
@@ -62,7 +65,7 @@ test("writes, creations and renames keep their values", () => {
     };
     assert.deepEqual(parse(opcodes.write, writeBody(handle, position, data, owner)), expected);
   };
-  fc.assert(fc.property(safe, safe, fc.uint8Array(), fc.option(unique, { nil: undefined }), checkWrite), runs);
+  await fc.assert(fc.property(safe, safe, fc.uint8Array(), fc.option(unique, { nil: undefined }), checkWrite), runs);
   const text = fc.string({ unit: "binary" }).map((each) => each.replaceAll("\0", ""));
   const checkNames = (name: string, other: string, toParent: number, mode: number, flag: boolean): void => {
     const creation = { ...header, name, mode, uid: 0, gid: 0 };
@@ -80,7 +83,7 @@ test("writes, creations and renames keep their values", () => {
       : parse(opcodes.rename2, Buffer.concat([words(toParent, 1), texts(name, other)]));
     assert.deepEqual(rename, { ...header, op: "rename", name, toParent, toName: other, replaces: flag });
   };
-  fc.assert(fc.property(text, text, safe, fc.nat(0o7777), fc.boolean(), checkNames), runs);
+  await fc.assert(fc.property(text, text, safe, fc.nat(0o7777), fc.boolean(), checkNames), runs);
 });
 
 test("a write is synchronous if it has O_DSYNC and the kernel will send no FSYNC for it", () => {
@@ -102,7 +105,7 @@ test("the write-back of a mapping has no thread", () => {
   assert.equal(parse(opcodes.write, body)?.pid, 0);
 });
 
-test("SETATTR changes exactly the fields that it flags, and a time always fits a date", () => {
+test("SETATTR changes exactly the fields that it flags, and a time always fits a date", async () => {
   const id = fc.nat(2 ** 32 - 1);
   const check = (flags: number, size: number, seconds: bigint, mode: number, uid: number, gid: number): void => {
     const times = [0, BigInt.asUintN(64, seconds), 0, pair(0, 5_999_999)];
@@ -124,7 +127,7 @@ test("SETATTR changes exactly the fields that it flags, and a time always fits a
     );
   };
   const seconds = fc.oneof(fc.bigInt(0n, 2n ** 32n), fc.bigInt(-(2n ** 63n), 2n ** 63n - 1n));
-  fc.assert(fc.property(fc.nat(4095), safe, seconds, fc.nat(0o7777), id, id, check), runs);
+  await fc.assert(fc.property(fc.nat(4095), safe, seconds, fc.nat(0o7777), id, id, check), runs);
 });
 
 test("unusable requests are refused with the error that a program expects", () => {

@@ -54,7 +54,7 @@ export class ReadWindow {
 
   async read(file: FileDescriptor, target: Uint8Array, position: number, source: WindowSource): Promise<void> {
     const { blockSizeBytes } = file;
-    for (let done = 0; done < target.length; ) {
+    for (let done = 0; done < target.length;) {
       const index = Math.floor((position + done) / blockSizeBytes);
       const block = this.#block(file, index, source);
       block.readers++;

@@ -33,7 +33,7 @@ export async function* decodeChunks(body: ChunkedBody): AsyncGenerator<Uint8Arra
       throw new S3Error("InvalidRequest", `${JSON.stringify(line.slice(0, 40))} is not a chunk header.`);
     const sizeBytes = Number.parseInt(match[1] ?? "", 16);
     const digest = chain === undefined ? undefined : new Digest("sha256");
-    for (let left = sizeBytes; left > 0; ) {
+    for (let left = sizeBytes; left > 0;) {
       const piece = await reader.piece(left);
       left -= piece.length;
       digest?.update(piece);

@@ -35,7 +35,7 @@ export async function copyLocalRange(
   await using file = await open(location);
   onOpen();
   const buffer = Buffer.allocUnsafe(Math.min(chunkBytes, range.length));
-  for (let copied = 0; copied < range.length; ) {
+  for (let copied = 0; copied < range.length;) {
     const length = Math.min(buffer.length, range.length - copied);
     const { bytesRead } = await file.read(buffer, 0, length, range.position + copied);
     if (bytesRead === 0) throw new HeadpondError("corrupt", `${location} has been truncated`);

@@ -206,7 +206,7 @@ class NodeFile implements DiskFile {
   }
 
   async write(buffer: Uint8Array, position: number): Promise<void> {
-    for (let written = 0; written < buffer.length; ) {
+    for (let written = 0; written < buffer.length;) {
       // A write may be short, for example on a full disk; the next one then reports the error.
       written += await this.#call<number>((done) =>
         fs.write(this.#descriptor, buffer, written, buffer.length - written, position + written, done),
@@ -215,7 +215,7 @@ class NodeFile implements DiskFile {
   }
 
   writeSync(buffer: Uint8Array, position: number): void {
-    for (let written = 0; written < buffer.length; ) {
+    for (let written = 0; written < buffer.length;) {
       written += fs.writeSync(this.#descriptor, buffer, written, buffer.length - written, position + written);
     }
   }

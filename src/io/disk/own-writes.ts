@@ -53,7 +53,7 @@ export class OwnWrites {
   /** Records the ctime after an own change. */
   raise(changedMs: number): void {
     const changedUs = microseconds(changedMs);
-    for (let known = Atomics.load(this.#state, changedUsAt); known < changedUs; ) {
+    for (let known = Atomics.load(this.#state, changedUsAt); known < changedUs;) {
       known = Atomics.compareExchange(this.#state, changedUsAt, known, changedUs);
     }
   }

@@ -48,7 +48,7 @@ test("a copy has the head, the runs and zeros between them, and its checksum is 
     const head = random.bytes(sizeBytes === 0 ? 0 : Math.min(sizeBytes, 8192));
     const expected = Buffer.alloc(sizeBytes);
     const runs: [number, number][] = [];
-    for (let at = 0; at < sizeBytes; ) {
+    for (let at = 0; at < sizeBytes;) {
       const length = Math.min(sizeBytes - at, 4096 * random.between(2, 60));
       runs.push([at, length]);
       expected.set(bytes.subarray(at, at + length), at);

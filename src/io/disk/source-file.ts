@@ -66,7 +66,7 @@ export class SourceFile {
     let current = allocate();
     let spare = allocate();
     let reading = this.#fill(file, current, 0);
-    for (let position = 0; position < this.sizeBytes; ) {
+    for (let position = 0; position < this.sizeBytes;) {
       const chunk = await reading;
       position += chunk.length;
       [current, spare] = [spare, current];
@@ -103,7 +103,7 @@ export class SourceFile {
 
   async #fill(file: FileHandle, buffer: Uint8Array, position: number): Promise<Uint8Array> {
     const length = Math.max(0, Math.min(buffer.length, this.sizeBytes - position));
-    for (let at = 0; at < length; ) {
+    for (let at = 0; at < length;) {
       const { bytesRead } = await file.read(buffer, at, length - at, position + at).catch(this.#rethrow);
       if (bytesRead === 0) throw sourceChanged(`${this.location} has been truncated`);
       at += bytesRead;

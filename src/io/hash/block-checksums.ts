@@ -17,7 +17,7 @@ export class BlockChecksums {
   }
 
   add(bytes: Uint8Array): void {
-    for (let at = 0; at < bytes.length; ) {
+    for (let at = 0; at < bytes.length;) {
       const taken = bytes.subarray(at, at + this.#blockSizeBytes - (this.#sizeBytes % this.#blockSizeBytes));
       this.#current.update(taken);
       at += taken.length;

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { testSeed } from "../../testing/seed.ts";
 import { CombinedCrc } from "./crc-combine.ts";
 import { Crc32c, portableCrc32c } from "./crc32c.ts";
@@ -8,9 +8,9 @@ import { streamingDigest } from "./streaming-digest.ts";
 
 const pieces = fc.array(fc.uint8Array({ maxLength: 300, size: "max" }), { maxLength: 6 });
 
-test("the combined CRCs of pieces equal the CRC of the whole", () => {
+test("the combined CRCs of pieces equal the CRC of the whole", async () => {
   const algorithms = fc.constantFrom("crc32" as const, "crc32c" as const, "crc64nvme" as const);
-  fc.assert(
+  await fc.assert(
     fc.property(algorithms, pieces, (algorithm, all) => {
       const [whole, combined] = [streamingDigest(algorithm), new CombinedCrc(algorithm)];
       for (const piece of all) {
@@ -25,9 +25,9 @@ test("the combined CRCs of pieces equal the CRC of the whole", () => {
   );
 });
 
-test("both implementations of CRC-32C agree with the published vector and each other, also on shared memory", () => {
+test("both implementations of CRC-32C agree with the published vector and each other, also on shared memory", async () => {
   assert.equal(portableCrc32c(Buffer.from("123456789"), 0), 0xe3069283);
-  fc.assert(
+  await fc.assert(
     fc.property(pieces, (all) => {
       const crc = new Crc32c();
       for (const piece of all) {

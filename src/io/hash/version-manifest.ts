@@ -78,7 +78,7 @@ export function* manifestEntries(
 ): Generator<ManifestEntry> {
   let position = header.indexEnd;
   let crc = 0;
-  for (let at = header.indexStart; at < header.indexEnd; ) {
+  for (let at = header.indexStart; at < header.indexEnd;) {
     const { fields, end } = parseLine(start, at);
     if (!isIndexLine(fields)) throw damaged(`its entry at byte ${at} is not valid`);
     const { name, sizeBytes, sha256, blocksCrc32 } = fields;

@@ -78,7 +78,7 @@ test("bulk bodies arrive over TLS at the reader's pace, and an untrusted certifi
   // A reader that stops in the middle of what was decrypted together finds all of it later.
   const slow = await trusting.request({ method: "GET", url: `https://localhost:${port}/` });
   const filled = Buffer.alloc(content.length);
-  for (let at = 0; at < filled.length; ) {
+  for (let at = 0; at < filled.length;) {
     at += await slow.readInto(filled.subarray(at, at + 70_001));
     await clock.sleep(1);
   }
@@ -111,7 +111,7 @@ test("decrypted bytes reach the reader's buffer in order, however they are sent,
   const random = new Random(seed);
   const content = Buffer.from(random.bytes(1_500_000));
   const url = await serve(context, (_request, response) => {
-    for (let at = 0; at < content.length; ) {
+    for (let at = 0; at < content.length;) {
       const piece = content.subarray(at, at + random.between(1, 300_000));
       response.write(piece);
       at += piece.length;

@@ -417,7 +417,7 @@ test("a body arrives in the reader's own memory, with a length, in chunks, and f
   const content = Buffer.from(random.bytes(3_000_000));
   const url = await serve(context, async (request, response) => {
     response.head(200, request.path === "/chunks" ? {} : { "content-length": content.length });
-    for (let at = 0; at < content.length; ) {
+    for (let at = 0; at < content.length;) {
       const piece = content.subarray(at, at + random.between(1, 400_000));
       await response.write(piece);
       at += piece.length;

@@ -37,7 +37,7 @@ export class ConnectionQueue {
   /** Fails with a connection timeout only if no connection is open. */
   async request(first: IoThread, { start, onQueued, signal }: QueuedRequest): Promise<HttpClientResponse> {
     this.#takeIdle(first);
-    for (let thread = first; ; ) {
+    for (let thread = first; ;) {
       try {
         return await this.#track(thread, start(thread));
       } catch (error) {

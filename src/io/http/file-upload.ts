@@ -19,8 +19,7 @@ export type FileUpload = {
 };
 
 export type UploadUpdate =
-  | { readonly kind: "sent"; readonly position: number }
-  | ({ readonly kind: "read" } & FileSums);
+  { readonly kind: "sent"; readonly position: number } | ({ readonly kind: "read" } & FileSums);
 
 const progressMs = 200;
 

@@ -14,9 +14,7 @@ export type BodyHandlers = {
 
 /** The body framing that the head declares. */
 export type BodyFraming =
-  | { readonly kind: "length"; left: number }
-  | { readonly kind: "chunk-size" }
-  | { readonly kind: "until-close" };
+  { readonly kind: "length"; left: number } | { readonly kind: "chunk-size" } | { readonly kind: "until-close" };
 
 type State =
   | BodyFraming
@@ -148,7 +146,7 @@ export abstract class HttpMessageParser {
       // Only the name is shown, because the value may be a secret.
       throw this.malformed(`${JSON.stringify(text.slice(start, start + 40).split(/[:\r]/)[0])} is not a valid header`);
     }
-    for (let at = from; at < text.length; ) {
+    for (let at = from; at < text.length;) {
       const colon = text.indexOf(":", at);
       const lineEnd = text.indexOf("\r", colon);
       const next = lineEnd === -1 ? text.length : lineEnd;

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import http from "node:http";
 import { Duplex } from "node:stream";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { testSeed } from "../../testing/seed.ts";
 import { Refusal } from "./refusal.ts";
 import { HttpRequestParser } from "./request-parser.ts";
@@ -24,7 +24,7 @@ function parse(text: string, pieceBytes = text.length): Parsed | "refused" | und
   });
   const bytes = Buffer.from(text, "latin1");
   try {
-    for (let at = 0; at < bytes.length && !parser.ended; ) at += parser.feed(bytes.subarray(at, at + pieceBytes));
+    for (let at = 0; at < bytes.length && !parser.ended;) at += parser.feed(bytes.subarray(at, at + pieceBytes));
   } catch (error) {
     assert.ok(error instanceof Refusal, String(error));
     return "refused";
@@ -72,7 +72,7 @@ const requests = fc
 
 test("a valid request parses as with node:http, however it is split", async (context) => {
   context.diagnostic(`seed ${seed}`);
-  const property = fc.asyncProperty(requests, fc.integer({ min: 1, max: 300 }), async (text, pieceBytes) => {
+  const property = fc.property(requests, fc.integer({ min: 1, max: 300 }), async (text, pieceBytes) => {
     assert.deepEqual(parse(text, pieceBytes), (await parseWithNode(text)) ?? "refused by node:http");
   });
   await fc.assert(property, { seed, numRuns: 200 });
@@ -80,7 +80,7 @@ test("a valid request parses as with node:http, however it is split", async (con
 
 test("a damaged request is refused, or has the same body as with node:http", async () => {
   const edits = fc.tuple(fc.nat(), fc.nat(2), fc.constantFrom("", "\r", "\n", "\r\n", " ", "\t", "\0", ":", "1", ","));
-  const property = fc.asyncProperty(requests, edits, async (valid, [position, removed, added]) => {
+  const property = fc.property(requests, edits, async (valid, [position, removed, added]) => {
     const at = 1 + (position % valid.length);
     const text = valid.slice(0, at) + added + valid.slice(at + removed);
     const [ours, theirs] = [parse(text), await parseWithNode(text)];

@@ -49,7 +49,7 @@ export async function serveExchange(
   const ending = (): ExchangeResult => ({ trailers: response.trailers, framingBytes: response.framingBytes });
   try {
     let command = (await call.ask({ kind: "head", status: response.status, headers: response.headers })) as Command;
-    for (let buffer: Uint8Array | undefined; command === "next-piece"; ) {
+    for (let buffer: Uint8Array | undefined; command === "next-piece";) {
       buffer ??= new Uint8Array(pieceBytes);
       const piece = buffer.slice(0, await response.readSome(buffer));
       if (piece.length === 0) return ending();

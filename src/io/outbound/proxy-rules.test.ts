@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { isHeadpondError } from "../../base/errors.ts";
 import { testSeed } from "../../testing/seed.ts";
 import { originOf, type ProxyServer, proxyFor, readProxySettings } from "./proxy-rules.ts";
@@ -63,10 +63,10 @@ test("credentials are percent-decoded, and a malformed proxy is refused without 
   }
 });
 
-test("no text in NO_PROXY fails or disables the entries after it", () => {
+test("no text in NO_PROXY fails or disables the entries after it", async () => {
   const junk = fc.string({ unit: fc.constantFrom(..."019af.:/[]*%, ") });
   const property = fc.property(junk, fc.constantFrom("a.test", "192.0.2.1", "[2001:db8::1]"), (text, host) => {
     assert.equal(proxyOf(`https://${host}`, { ...both, NO_PROXY: `${text},${host}` }), undefined);
   });
-  fc.assert(property, { seed: testSeed(35), numRuns: 500 });
+  await fc.assert(property, { seed: testSeed(35), numRuns: 500 });
 });

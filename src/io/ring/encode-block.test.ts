@@ -17,7 +17,7 @@ test("frames that are longer than their block overwrite no byte before it is enc
   const order = { buffer, layout, reads: [], lengthBytes: MiB, from: 0, matches };
   const { lengthBytes } = await runInline(encodeBlock, order);
   const payloads: Uint8Array[] = [];
-  for (let at = 0; at < lengthBytes; ) {
+  for (let at = 0; at < lengthBytes;) {
     const { kind, payloadBytes } = parseFrameHead(buffer.subarray(at));
     at += frameHeadBytes + payloadBytes;
     if (kind === "raw") payloads.push(buffer.subarray(at - payloadBytes, at));

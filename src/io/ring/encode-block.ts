@@ -62,7 +62,7 @@ export const encodeBlock: Operation<EncodeOrder, { lengthBytes: number; checksum
       frames.fill(part, frameBytes, frameBytes + part.length);
       frameBytes += part.length;
     };
-    for (let at = from; at < lengthBytes; ) {
+    for (let at = from; at < lengthBytes;) {
       const end = Math.min(lengthBytes, at - (at % frameBytesMax) + frameBytesMax);
       // The codec reads whole words, so a piece that starts inside one is copied.
       const cut = (bytes: Uint8Array) =>

@@ -58,7 +58,7 @@ export class FrameReader {
    */
   async readBlock(target: Buffer, onBytes: (bytes: Uint8Array) => void): Promise<Uint8Array> {
     [this.#pieces, this.#usesBases] = [[], false];
-    for (let at = 0, wireBytes = 0; ; ) {
+    for (let at = 0, wireBytes = 0; ;) {
       const head = new Uint8Array(await this.#read(frameHeadBytes));
       const { kind, plainBytes, payloadBytes } = parseFrameHead(head);
       wireBytes += frameHeadBytes + payloadBytes;
@@ -90,7 +90,7 @@ export class FrameReader {
 
   async #read(length: number): Promise<Uint8Array> {
     const bytes = this.#payload.subarray(0, length);
-    for (let at = 0; at < length; ) {
+    for (let at = 0; at < length;) {
       await this.#progress.backpressure();
       const part = bytes.subarray(at, Math.min(length, at + this.#progress.allowedBytes));
       const count = await this.#source.readInto(part, (piece) => this.#progress.add(piece.length));

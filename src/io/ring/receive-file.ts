@@ -72,7 +72,7 @@ class FileSource implements RunSource {
     if (wanted === 0) return 0;
     // After a failure a read may still be using the chunk, so it is not returned then.
     const chunk = spareChunks.pop() ?? Buffer.allocUnsafeSlow(chunkBytes);
-    for (let filled = 0; filled < wanted; ) {
+    for (let filled = 0; filled < wanted;) {
       const count = await this.#call(() => file.read(chunk.subarray(0, wanted - filled), position + this.#doneBytes));
       if (count === 0) throw new HeadpondError("version-mismatch", `${name} became shorter while it was read`);
       if (filled + count === wanted) {

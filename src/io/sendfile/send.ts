@@ -170,7 +170,7 @@ class Send {
   /** Sends [from, to) and may read ahead up to `end`. False if the file is too short or cannot be read. */
   async #sendFile(file: FileRef<"read">, from: number, to: number, end: number): Promise<boolean> {
     const calls = this.#calls;
-    for (let at = from; at < to; ) {
+    for (let at = from; at < to;) {
       const isDirect = this.#direct !== undefined && typeof file === "number";
       const count = Math.min(to - at, this.#pieceBytes(isDirect));
       const isCached = calls !== undefined && typeof file === "number";
@@ -254,7 +254,7 @@ class Send {
   }
 
   async #sendBytes(bytes: Uint8Array): Promise<void> {
-    for (let at = 0; at < bytes.length; ) {
+    for (let at = 0; at < bytes.length;) {
       const piece = bytes.subarray(at, at + Math.min(MiB, this.#pieceBytes(this.#direct !== undefined)));
       const sent = this.#sendNow(piece);
       if (sent < piece.length) await this.#write(piece.subarray(sent));

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { HeadpondError } from "../../base/errors.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { testSeed } from "../../testing/seed.ts";
@@ -28,7 +28,7 @@ function setUp(isExporting: boolean) {
   return { tracer, spans, lines, logger, clock };
 }
 
-test("traceparent is read as the standard says, and anything malformed begins a new trace", () => {
+test("traceparent is read as the standard says, and anything malformed begins a new trace", async () => {
   for (const text of [header, ` ${header.toUpperCase()}\n`, `01${header.slice(2)}-more`, `${header.slice(0, -2)}03`]) {
     assert.deepEqual(parseTraceparent(text), remote, text);
   }
@@ -50,7 +50,7 @@ test("traceparent is read as the standard says, and anything malformed begins a 
     assert.match(formatTraceparent(context), /^00-[\da-f]{32}-[\da-f]{16}-0[01]$/);
     assert.deepEqual(parseTraceparent(formatTraceparent(context)), context);
   };
-  fc.assert(fc.property(damaged, isValid), { seed, numRuns: 500 });
+  await fc.assert(fc.property(damaged, isValid), { seed, numRuns: 500 });
 });
 
 test("a wait for each of 100,000 blocks makes a bounded number of spans, and none of the time is lost", () => {
@@ -134,7 +134,7 @@ test("nothing of an unsampled trace or below an omitted span is exported", () =>
   assert.deepEqual(spans, []);
 });
 
-test("export is off by default, and the variables mean what OpenTelemetry specifies", () => {
+test("export is off by default, and the variables mean what OpenTelemetry specifies", async () => {
   const read = (variables: Record<string, string>) =>
     readTraceSettings(Object.fromEntries(Object.entries(variables).map(([name, value]) => [`OTEL_${name}`, value])));
   const on = { EXPORTER_OTLP_ENDPOINT: "http://collector.example:4318/base/" };
@@ -180,5 +180,8 @@ test("export is off by default, and the variables mean what OpenTelemetry specif
     const { problems } = read({ ...on, [name]: `${before}SECRET${after}` });
     for (const problem of problems) assert.ok(problem.includes(name) && !problem.includes("SECRET"), problem);
   };
-  fc.assert(fc.property(variable, fc.string({ unit: "binary" }), fc.string(), isReported), { seed, numRuns: 300 });
+  await fc.assert(fc.property(variable, fc.string({ unit: "binary" }), fc.string(), isReported), {
+    seed,
+    numRuns: 300,
+  });
 });

@@ -166,7 +166,7 @@ export function searchBehind(
   // If only the stored CRC at `from` is damaged, the next record continues the computed one instead.
   const defectEnd = recordEnd(source, from);
   const computed = defectEnd === undefined ? 0 : crc32Of(bytes, view, from, defectEnd - 4, (previousCrc ^ salt) >>> 0);
-  for (let offset = from + recordOverheadBytes; offset + recordOverheadBytes <= view.byteLength; ) {
+  for (let offset = from + recordOverheadBytes; offset + recordOverheadBytes <= view.byteLength;) {
     // Most of the up to 64 MiB after the tail are zeros, which a search for the tag skips quickly.
     const tagAt = bytes.indexOf(tagBytes, offset + tagOffset);
     if (tagAt < 0) break;

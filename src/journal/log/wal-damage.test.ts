@@ -47,7 +47,7 @@ async function makeWal(options: {
   const wal = await openWal(disk);
   let next = 1;
   const append = async (records: readonly WalRecord[]): Promise<void> => {
-    for (let done = 0; done < records.length; ) done += await wal.append(records.slice(done));
+    for (let done = 0; done < records.length;) done += await wal.append(records.slice(done));
     next += records.length;
   };
   await append([{ type: recordType.hardState, index: 1, term: 3, payload: Buffer.from("m1") }]);

@@ -56,7 +56,7 @@ function open(disk: Disk, change: Partial<WalLimits> = {}, needsTerms = false): 
 }
 
 async function appendAll(wal: Wal, records: readonly WalRecord[]): Promise<void> {
-  for (let done = 0; done < records.length; ) done += await wal.append(records.slice(done));
+  for (let done = 0; done < records.length;) done += await wal.append(records.slice(done));
 }
 
 function range(from: number, to: number): number[] {
@@ -65,7 +65,7 @@ function range(from: number, to: number): number[] {
 
 async function readAll(wal: Wal): Promise<string[]> {
   const found: string[] = [];
-  for (let next = wal.firstIndex; next <= wal.lastIndex; ) {
+  for (let next = wal.firstIndex; next <= wal.lastIndex;) {
     const entries = await wal.read(next);
     assert.ok(entries.length > 0, `nothing at ${next}`);
     for (const { index, term, payload } of entries) {
@@ -416,7 +416,7 @@ test("a crash at any operation of the disk keeps the appended entries, in order,
         for (let n = 0; n < 6; n++) batch.push(entry(from + n, term, 150 + random.between(0, 100)));
         // Truncated entries no longer count as acknowledged, whether or not the truncation takes effect.
         durable = durable.slice(0, from - 1);
-        for (let done = 0; done < batch.length; ) {
+        for (let done = 0; done < batch.length;) {
           const count = await wal.append(batch.slice(done));
           for (const record of batch.slice(done, done + count)) {
             if (record.type === recordType.entry) durable[record.index - 1] = `${record.term}/${record.index}`;

@@ -294,7 +294,7 @@ export class Wal {
     const entries: WalRecord[] = [];
     let crc = mark.crc;
     let expected = mark.index;
-    for (let offset = 0; expected < until && entries.length < maxEntries; ) {
+    for (let offset = 0; expected < until && entries.length < maxEntries;) {
       // The offsets inside the records count from the segment's beginning, so the span is decoded in place of it.
       const record = decodeRecord(bytes, offset, salt, crc, mark.offset);
       if (typeof record === "string") throw this.#damage(mark.segment, mark.offset + offset, expected, record);

@@ -217,7 +217,7 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
   }
 
   async *committed(fromIndex: number, signal: AbortSignal): AsyncIterable<Entry> {
-    for (let next = fromIndex; !signal.aborted && !this.#closing.signal.aborted; ) {
+    for (let next = fromIndex; !signal.aborted && !this.#closing.signal.aborted;) {
       const leaderEpoch = this.#current();
       const last = (): number => leaderEpoch.gate.cut?.index ?? Number.POSITIVE_INFINITY;
       for await (const entry of leaderEpoch.journal.committed(next, signal)) {

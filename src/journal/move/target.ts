@@ -112,7 +112,7 @@ export class DirectoryTarget implements MoveTarget {
 
   async #write(records: readonly WalRecord[]): Promise<void> {
     const wal = present(this.#wal, "a target is begun before it is written");
-    for (let done = 0; done < records.length; ) done += await wal.append(records.slice(done));
+    for (let done = 0; done < records.length;) done += await wal.append(records.slice(done));
   }
 }
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { HeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import type { Entry, Message } from "../../raft/types.ts";
@@ -163,7 +163,7 @@ function plain(messages: readonly Message[]): unknown {
 }
 
 describe(`messages as bytes (SEED=${seed})`, () => {
-  it("every message comes back as it was, however the stream is cut into chunks", () => {
+  it("every message comes back as it was, however the stream is cut into chunks", async () => {
     const property = fc.property(
       fc.array(frameful, { maxLength: 6 }),
       fc.array(fc.nat(), { maxLength: 12 }),
@@ -174,19 +174,19 @@ describe(`messages as bytes (SEED=${seed})`, () => {
         assert.deepEqual(messages.map(plain), sent.map(plain));
       },
     );
-    fc.assert(property, { seed, numRuns: 300 });
+    await fc.assert(property, { seed, numRuns: 300 });
   });
 
-  it("every message except a snapshot fits into the size that is charged for a small one", () => {
+  it("every message except a snapshot fits into the size that is charged for a small one", async () => {
     const property = fc.property(fc.oneof(withoutEntries, append), (message) => {
       const size = encodeHead([message]).length;
       assert.ok(size <= messageBytes(message), `${message.type} takes ${size} bytes`);
       assert.ok(message.type === "snapshot" || messageBytes(message) === smallMessageBytes);
     });
-    fc.assert(property, { seed, numRuns: 300 });
+    await fc.assert(property, { seed, numRuns: 300 });
   });
 
-  it("flipped bits are never accepted: the received messages are a prefix of those sent", () => {
+  it("flipped bits are never accepted: the received messages are a prefix of those sent", async () => {
     const property = fc.property(
       fc.array(frameful, { minLength: 1, maxLength: 4 }),
       fc.array(fc.nat(), { minLength: 1, maxLength: 5 }),
@@ -201,7 +201,7 @@ describe(`messages as bytes (SEED=${seed})`, () => {
         assert.deepEqual(messages.map(plain), sent.slice(0, messages.length).map(plain));
       },
     );
-    fc.assert(property, { seed, numRuns: 500 });
+    await fc.assert(property, { seed, numRuns: 500 });
   });
 
   it("every single flipped bit of a stream is found, in headers, heads and bodies", () => {
@@ -222,7 +222,7 @@ describe(`messages as bytes (SEED=${seed})`, () => {
     }
   });
 
-  it("a stream that is cut off gives the frames before the cut and nothing else", () => {
+  it("a stream that is cut off gives the frames before the cut and nothing else", async () => {
     const property = fc.property(fc.array(frameful, { minLength: 1, maxLength: 4 }), fc.nat(), (sent, cut) => {
       const bytes = stream(sent);
       const { messages, error } = receive(bytes.subarray(0, cut % bytes.length));
@@ -230,7 +230,7 @@ describe(`messages as bytes (SEED=${seed})`, () => {
       assert.ok(messages.length < sent.length);
       assert.deepEqual(messages.map(plain), sent.slice(0, messages.length).map(plain));
     });
-    fc.assert(property, { seed, numRuns: 300 });
+    await fc.assert(property, { seed, numRuns: 300 });
   });
 
   it("a missing, duplicated or reordered frame is detected", () => {

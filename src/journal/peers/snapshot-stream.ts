@@ -133,7 +133,7 @@ export class SnapshotSending {
   async #sendChunks(connection: PeerConnection, file: DiskFile, start: number): Promise<void> {
     const { signal } = this.#ending;
     let buffer = new Uint8Array(chunkBytes);
-    for (let at = start; at < this.#file.bytes && !signal.aborted; ) {
+    for (let at = start; at < this.#file.bytes && !signal.aborted;) {
       const wantedBytes = Math.min(chunkBytes, this.#file.bytes - at);
       // While the connection has pending bytes, it may still reference the previous chunk.
       if (connection.pendingBytes > 0) buffer = new Uint8Array(chunkBytes);

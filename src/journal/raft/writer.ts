@@ -103,7 +103,7 @@ export class RaftWriter {
       ends.push(records.length);
     }
     let reported = 0;
-    for (let done = 0; done < records.length; ) {
+    for (let done = 0; done < records.length;) {
       const startMs = clock.monotonicMs();
       const count = await this.#append(done === 0 ? records : records.slice(done));
       if (count === undefined) return false;

@@ -50,7 +50,7 @@ async function removeBelow(
 ): Promise<number> {
   const { store } = objects;
   let removed = 0;
-  for (let after = ""; ; ) {
+  for (let after = ""; ;) {
     const page = await objects.repeat(() => store.list(prefix, after, listedAtOnce, signal), signal);
     const garbage = page.filter(({ name }) => isGarbage(numberOf(name) ?? Number.POSITIVE_INFINITY));
     for (let at = 0; at < garbage.length; at += removalsAtOnce) {

@@ -115,7 +115,7 @@ export class SharedHistory {
   #find(index: number): Remembered | undefined {
     const slots = this.#slots;
     let low = 0;
-    for (let high = slots.length; low < high; ) {
+    for (let high = slots.length; low < high;) {
       const middle = (low + high) >> 1;
       if ((slots[middle] as Remembered).lastIndex < index) low = middle + 1;
       else high = middle;

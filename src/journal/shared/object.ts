@@ -94,7 +94,7 @@ export function decodeEntries(name: string, { head, body }: SharedObjectContent,
   const source: RecordBuffer = { bytes: body, view: new DataView(body.buffer, body.byteOffset, body.length) };
   let index = countIn(head, "firstIndex", name);
   let crc = 0;
-  for (let at = 0; at < body.length; ) {
+  for (let at = 0; at < body.length;) {
     const record = decodeRecord(source, at, salt, crc);
     if (typeof record === "string") throw damaged(name, at, `its record is ${record}`);
     if (record.index !== index || record.term !== epoch || record.type !== recordType.entry) {

@@ -321,7 +321,7 @@ export class SharedJournal<Result> implements Journal<Result> {
     const { follower } = this.#open();
     const { clock, machine } = this.#options;
     let askedMs = 0;
-    for (let isAll = false; !isAll && !this.#wantsToLead; ) {
+    for (let isAll = false; !isAll && !this.#wantsToLead;) {
       const startMs = clock.monotonicMs();
       isAll = await this.#reads.during(() => follower.step(signal));
       askedMs = clock.monotonicMs() - startMs;

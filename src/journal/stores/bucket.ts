@@ -183,7 +183,7 @@ export class Bucket implements SharedStore {
 }
 
 async function* chunksOf(file: DiskFile): AsyncGenerator<Uint8Array> {
-  for (let position = 0; ; ) {
+  for (let position = 0; ;) {
     const chunk = new Uint8Array(uploadChunkBytes);
     const count = await file.read(chunk, position);
     if (count === 0) return;

@@ -110,7 +110,7 @@ class GoogleProtocol implements BucketProtocol {
   async list(directory: string, after: string, limit: number, call: BucketCall): Promise<readonly SharedObject[]> {
     const skipped = this.#keyOf("x").length - 1;
     const found: SharedObject[] = [];
-    for (let pageToken: string | undefined = ""; found.length < limit && pageToken !== undefined; ) {
+    for (let pageToken: string | undefined = ""; found.length < limit && pageToken !== undefined;) {
       const query: URLSearchParams = new URLSearchParams({
         prefix: `${this.#keyOf(directory)}${directory === "" ? "" : "/"}`,
         delimiter: "/",

@@ -118,7 +118,7 @@ class S3Protocol implements BucketProtocol {
     const skipped = this.#connection.objectKey("x").length - 1;
     const found: SharedObject[] = [];
     let token: string | undefined;
-    for (let startAfter = after; found.length < limit; ) {
+    for (let startAfter = after; found.length < limit;) {
       const command = new ListObjectsV2Command({
         Bucket: this.#settings.bucket,
         Prefix: this.#connection.childPrefix(directory),

@@ -335,7 +335,7 @@ claim(
     for (const name of names) await store.create(name, bytes);
     for (let round = 1; round <= 2; round++) {
       const shown: string[] = [];
-      for (let count = 4; count === 4; ) {
+      for (let count = 4; count === 4;) {
         const page = await store.list("log/1", shown.at(-1) ?? "", 4);
         shown.push(...page.map(({ name }) => name));
         count = page.length;

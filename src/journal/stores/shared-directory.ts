@@ -293,7 +293,7 @@ export class SharedDirectory implements SharedStore {
     await this.#checkStillHere();
     await this.#disk.makeDirectory(directory);
     // Their creator may not have flushed them.
-    for (let at = directory; at !== this.#root; ) {
+    for (let at = directory; at !== this.#root;) {
       at = at.slice(0, at.lastIndexOf("/"));
       this.#names.mark(at);
       await this.#names.settle(at);
@@ -356,7 +356,7 @@ export class SharedDirectory implements SharedStore {
   }
 
   async #fill(file: DiskFile, bytes: Uint8Array, position: number, name: string): Promise<void> {
-    for (let filled = 0; filled < bytes.length; ) {
+    for (let filled = 0; filled < bytes.length;) {
       const count = await file.read(bytes.subarray(filled), position + filled);
       if (count === 0) {
         throw new HeadpondError(
@@ -388,7 +388,7 @@ export class SharedDirectory implements SharedStore {
 
 async function copy(source: DiskFile, target: DiskFile, call: WatchedCall): Promise<number> {
   const buffer = new Uint8Array(copyChunkBytes);
-  for (let position = 0; ; ) {
+  for (let position = 0; ;) {
     const count = await source.read(buffer, position);
     if (count === 0) return position;
     await target.write(buffer.subarray(0, count), position);

@@ -189,7 +189,7 @@ async function build(options: RestoreOptions, toIndex: number): Promise<{ index:
     if (checkpoint !== undefined) await wal.restart(checkpoint.index, checkpoint.term);
     for await (const entries of entriesUpTo(source, toIndex)) {
       const records = entries.map(toRecord);
-      for (let done = 0; done < records.length; ) done += await wal.append(records.slice(done));
+      for (let done = 0; done < records.length;) done += await wal.append(records.slice(done));
       options.onProgress?.({ bytes: wal.bytes, index: wal.lastIndex });
     }
     // The new cluster's first term is higher than all earlier ones.

@@ -209,7 +209,7 @@ export class SharedLogAtRest {
   /** Walks to the end of the log. Throws `compacted` if the log was compacted meanwhile. */
   async *#walk(from: Cursor): AsyncGenerator<Step, void, void> {
     const { signal } = this.#options;
-    for (let at = from; ; ) {
+    for (let at = from; ;) {
       const name = slotName(at);
       const content = await this.#objects.read(name, signal);
       await this.#records.refresh(signal);
@@ -325,7 +325,7 @@ export class SharedLogAtRest {
   async #numbersBelow(prefix: string): Promise<number[]> {
     const { store, signal } = this.#options;
     const numbers: number[] = [];
-    for (let after = ""; ; ) {
+    for (let after = ""; ;) {
       const page = await this.#objects.repeat(() => store.list(prefix, after, listedAtOnce, signal), signal);
       for (const { name } of page) numbers.push(numberOf(name) ?? 0);
       if (page.length < listedAtOnce) return numbers;

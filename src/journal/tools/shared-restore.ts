@@ -152,7 +152,7 @@ async function copyCheckpoint(
 
 /** Terms are the new log's. */
 function* slotsOf(entries: readonly Entry[], epoch: number): Generator<readonly Entry[]> {
-  for (let left = entries; left.length > 0; ) {
+  for (let left = entries; left.length > 0;) {
     const some = oneSlotOf(left);
     yield some.map(({ index, payload }) => ({ index, term: epoch, payload }));
     left = left.slice(some.length);

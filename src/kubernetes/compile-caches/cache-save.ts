@@ -129,7 +129,7 @@ export class CacheSave {
     const { clock, limits, signal } = this.#deps;
     const scan = () => scanTree(this.#cache.target, { limits: setLimitsOf(limits), seenAt: mountPath, signal });
     const untilMs = clock.monotonicMs() + limits.unstableMaxMs;
-    for (let before = fingerprintOf(await scan()); ; ) {
+    for (let before = fingerprintOf(await scan()); ;) {
       // The spread lets one of many simultaneous pods be first, and spares the others their uploads.
       await clock.sleep(limits.stableMs * (1 + Math.random()), signal);
       const tree = await scan();

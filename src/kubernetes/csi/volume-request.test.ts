@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { isHeadpondError } from "../../base/errors.ts";
 import { testSeed } from "../../testing/seed.ts";
 import { parsePublishRequest } from "./volume-request.ts";
@@ -64,7 +64,7 @@ test("tokens are found among the attributes or the secrets, and errors never quo
   );
 });
 
-test("any attributes give a volume or the error invalid", () => {
+test("any attributes give a volume or the error invalid", async () => {
   const keys = fc.constantFrom(
     "model",
     "include",
@@ -77,10 +77,10 @@ test("any attributes give a volume or the error invalid", () => {
     tokensKey,
   );
   const values = fc.oneof(fc.string({ unit: "binary" }), fc.json(), fc.constantFrom("auto", "hub", "true", "lazy"));
-  fc.assert(
+  await fc.assert(
     fc.property(fc.dictionary(keys, values), (attributes) => {
       try {
-        return parse({ model: "a/b", ...attributes }).spec.model !== "";
+        return parse(Object.fromEntries([["model", "a/b"], ...Object.entries(attributes)])).spec.model !== "";
       } catch (error) {
         return isHeadpondError(error, "invalid");
       }

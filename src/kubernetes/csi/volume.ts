@@ -251,7 +251,7 @@ export class Volume {
     if (await mounts.hasModel(this.#record.target)) return mounts.markPlaceholder(this.#record);
     await this.#update({});
     // The step right after the admission need not ask the masters again.
-    for (let isJustAdmitted = false; ; ) {
+    for (let isJustAdmitted = false; ;) {
       if (this.#record.isPublished === true) await this.#publishEarly(signal, onPublished);
       const step = nextStep(this.#record);
       switch (step.kind) {

@@ -78,7 +78,7 @@ export function workloadsOf({ pods, owners, volumes, kinds, groupLabels }: Clust
   const linkOf = (pod: V1Pod): Link => ({ apiVersion: "v1", kind: "Pod", metadata: pod.metadata as Metadata });
   const chainOf = (first: Link): Link[] | undefined => {
     const chain = [first];
-    for (let reference = controllerOf(first); reference !== undefined; ) {
+    for (let reference = controllerOf(first); reference !== undefined;) {
       const { uid, name, kind, apiVersion } = reference;
       if (kind !== "Pod" && !kinds.has(kindName(reference)))
         return [...chain, { apiVersion, kind, metadata: { uid, name, namespace: first.metadata.namespace } }];

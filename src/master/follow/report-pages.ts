@@ -11,7 +11,7 @@ type Reply = ReplyOf<MasterMethods["reportSite"]>;
 export async function sendInPages(report: Report, send: (page: Report) => Promise<Reply>): Promise<Reply> {
   const { versions } = report;
   if (versions === undefined) return send(report);
-  for (let first = 0; ; ) {
+  for (let first = 0; ;) {
     const end = endOfPage(versions, first);
     const page = { first, total: versions.length };
     const reply = await send({ ...report, versions: versions.slice(first, end), page });

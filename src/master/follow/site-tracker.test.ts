@@ -115,7 +115,7 @@ it("sends 5,000 entries in bounded replies, and then only the bucket of a change
   const all = Array.from({ length: 5000 }, (_, i) => tagged({ key: `model /models/lora-${i}` }));
   const wanted = bucketsOf(all);
   const own: HomeEntry[] = [];
-  for (let reply = differingBuckets(wanted, bucketsOf(own).tags); reply.length > 0; ) {
+  for (let reply = differingBuckets(wanted, bucketsOf(own).tags); reply.length > 0;) {
     const entries = reply.flatMap((bucket) => bucket.entries);
     assert.ok(entries.length < homeStateLimits.entriesPerReply + 100);
     own.push(...entries.toReversed());

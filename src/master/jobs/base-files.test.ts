@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
 import { u64 } from "../../testing/fixtures/weight-files.ts";
@@ -53,7 +53,7 @@ test("a malformed index falls back to names, and a malformed header predicts a r
     fc.string(),
     fc.oneof(fc.jsonValue(), fc.record({ dtype: fc.constant("BF16"), data_offsets: fc.array(fc.double()) })),
   );
-  const property = fc.asyncProperty(fc.jsonValue(), headers, async (weightMap, header) => {
+  const property = fc.property(fc.jsonValue(), headers, async (weightMap, header) => {
     const [next, base] = [model("/v2", shards(1), { weight_map: weightMap }), model("/v1", shards(1), weightMap)];
     assert.deepEqual(matched(next, base), { [shard(1, 1)]: [shard(1, 1)] });
     const json = Buffer.from(JSON.stringify(header));

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { Domains, regionsWithZones } from "../../base/egress/domains.ts";
 import { type LinkPrice, type PriceLocation, Prices } from "../../base/egress/prices.ts";
 import type { FileDescriptor } from "../../base/file.ts";
@@ -147,7 +147,7 @@ test("a link without a price relays nothing, and a store without one is reported
   assert.deepEqual(unknown.unpriced, [{ from: "internet", to: "gcp/us-east4", bytes: 100 * GB }]);
 });
 
-test("a load never costs more than every node reading the origin", () => {
+test("a load never costs more than every node reading the origin", async () => {
   const locations = [
     "aws/us-east-1",
     "aws/us-east-2",
@@ -167,7 +167,7 @@ test("a load never costs more than every node reading the origin", () => {
       { from: "zones", to: "*", dollarsPerGb: 0.2 },
     ]),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(fleets, (fleet) => {
       const { dollars = 0, copiesDollars = 0 } = plan(fleet).egress ?? {};
       assert.ok(dollars <= copiesDollars + 0.001, `$${dollars} > $${copiesDollars}`);

@@ -213,7 +213,7 @@ export class LayerIndexes {
     }
     const deadline = new ProgressDeadline(clock.monotonicMs());
     let furthest = 0;
-    for (let receivedBytes = 0; ; ) {
+    for (let receivedBytes = 0; ;) {
       const path = joinPath(this.#mount(mountId).path, blob.sha256);
       const answer = await owners.ask({ mountId, path, blob, index: order }, signal).catch(async (error: unknown) => {
         // The only worker may be restarting, and a failure here would end the load jobs that wait.

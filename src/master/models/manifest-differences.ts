@@ -31,8 +31,7 @@ export type ComparedFile = {
 
 /** `same`: nothing shows a difference, so workers compare each block. `evidence` completes "FILE ...". */
 export type FileVerdict =
-  | { readonly kind: "same" }
-  | { readonly kind: "changed" | "damaged"; readonly evidence: string };
+  { readonly kind: "same" } | { readonly kind: "changed" | "damaged"; readonly evidence: string };
 
 /** The search for a second wrong block reads this many neighbours on each side, and as many from all over the file. */
 const searchedBlocks = 12;

@@ -140,7 +140,7 @@ function treeOf(list: readonly RevisionFile[]): Tree {
   const files = new Map(list.map((file) => [file.path, file]));
   const children = new Map<string, Set<string>>([["", new Set()]]);
   for (const { path } of list) {
-    for (let at = path; at !== ""; ) {
+    for (let at = path; at !== "";) {
       const slash = at.lastIndexOf("/");
       const parent = slash < 0 ? "" : at.slice(0, slash);
       const names = children.get(parent);

@@ -221,7 +221,7 @@ export class RolloutController implements PolicyDemands {
     state.isAllDue ||= conditions !== state.conditions;
     state.conditions = conditions;
     const beganMs = clock.monotonicMs();
-    for (let pausedMs = beganMs; ; ) {
+    for (let pausedMs = beganMs; ;) {
       this.#takeEvents();
       this.#advanceSweeps();
       const queued = queue.next();
@@ -356,7 +356,7 @@ export class RolloutController implements PolicyDemands {
       repeat: (series, afterMs) =>
         queue.addAt(series, "waiting", clock.monotonicMs() + (afterMs > 0 ? afterMs : intervalMs)),
     });
-    for (let directory = path; ; ) {
+    for (let directory = path; ;) {
       const instead = await this.#evaluator.evaluate(turnOf(directory));
       if (instead === undefined || instead === directory) return instead;
       directory = instead;

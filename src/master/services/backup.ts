@@ -63,7 +63,7 @@ export class BackupService {
         },
       };
       const total = file === undefined ? 0 : (checkpoint?.bytes ?? 0);
-      for (let done = 0; done < total; ) {
+      for (let done = 0; done < total;) {
         const buffer = new Uint8Array(Math.min(chunkBytes, total - done));
         const count = (await file?.read(buffer, done)) ?? 0;
         if (count === 0)

@@ -70,7 +70,7 @@ export class NamespaceReads {
       return unindexed.has(directory);
     };
     // No await between the last mount check and the first page: a root that has just been switched is still empty.
-    for (let roots: string | undefined; !relaxed && roots !== leadership.rootsWithin(path); ) {
+    for (let roots: string | undefined; !relaxed && roots !== leadership.rootsWithin(path);) {
       roots = leadership.rootsWithin(path);
       if (request.recursive === true) await this.#syncTree(path, context.signal, omits);
       else if (!(await omits(path))) await this.#syncDirectory(path, context.signal);

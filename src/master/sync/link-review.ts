@@ -231,7 +231,7 @@ export class LinkReview {
     onProgress();
     for (const path of (refused ?? []).map((name) => joinPath(directory, name)))
       if (namespace.find(path)?.mount === mount.path) await sync.refreshPath(path, current);
-    for (let afterName: string | undefined; namespace.find(directory)?.kind === "directory"; ) {
+    for (let afterName: string | undefined; namespace.find(directory)?.kind === "directory";) {
       const page = namespace.list(directory, { limit: pageSize, afterName });
       await slices.pause(signal);
       for (const { kind, path, mount: top, childCount } of page)

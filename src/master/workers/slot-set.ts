@@ -52,7 +52,7 @@ export class SlotSet {
   forEach(visit: (slot: number) => void): void {
     let left = this.#count;
     for (let word = 0; word < this.#words.length && left > 0; word++) {
-      for (let bits = this.#words[word] as number; bits !== 0; ) {
+      for (let bits = this.#words[word] as number; bits !== 0;) {
         const bit = 31 - Math.clz32(bits & -bits);
         visit(word * 32 + bit);
         left--;

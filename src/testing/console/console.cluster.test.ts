@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { ClusterStatus } from "../../base/cluster.ts";
 import { checkCluster, worstFindings } from "../../base/status/checks.ts";
 import { throughputChart } from "../../master/console/chart.ts";
@@ -56,8 +56,8 @@ async function confirm(query: Record<string, string>): Promise<string> {
   return command;
 }
 
-test("any text stays text in the template and in addresses", () => {
-  fc.assert(
+test("any text stays text in the template and in addresses", async () => {
+  await fc.assert(
     fc.property(fc.string({ minLength: 1, unit: fc.constantFrom(...`<>&"'/%2F+#?= aé`) }), (text) => {
       const rendered = html`${[text]}`.text;
       assert.doesNotMatch(rendered, /[<>"']/);

@@ -144,7 +144,7 @@ const claims: readonly Claim[] = [
         "the sizes",
       );
       const paged: string[] = [];
-      for (let after = ""; ; ) {
+      for (let after = ""; ;) {
         const page = await store.list("log/1", after, 5);
         paged.push(...page.map(({ name }) => name));
         if (page.length < 5) break;
@@ -318,7 +318,7 @@ async function writeFile({ localDisk }: SharedStoreHarness, path: string, bytes:
 async function readFile({ localDisk }: SharedStoreHarness, path: string): Promise<Uint8Array> {
   const file = await localDisk.open(path, "read");
   const bytes = new Uint8Array((await file.stat()).sizeBytes);
-  for (let filled = 0; filled < bytes.length; ) filled += await file.read(bytes.subarray(filled), filled);
+  for (let filled = 0; filled < bytes.length;) filled += await file.read(bytes.subarray(filled), filled);
   await file.close();
   return bytes;
 }

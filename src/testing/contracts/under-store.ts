@@ -95,7 +95,7 @@ export function holdsUnderStoreContract(harness: StoreHarness): void {
       if (nextPage === undefined) return;
       for (const key of ["tree/a/1", "tree/a/b/2", "tree/c", "trees/3"]) await put(key, Buffer.from(key));
       const directories = [];
-      for (let isLast = false; !isLast; ) {
+      for (let isLast = false; !isLast;) {
         const page = (await nextPage(undefined)) ?? assert.fail("the keys are sorted");
         directories.push(...page.directories);
         ({ isLast } = page);

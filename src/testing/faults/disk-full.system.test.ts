@@ -25,7 +25,7 @@ const skip = whyNoMounts();
 /** The master makes its spare segments in the background: the space that is left once it has. */
 async function settledSpace(disk: string): Promise<{ readonly bavail: number; readonly bsize: number }> {
   let last = await statfs(disk);
-  for (let quietRounds = 0; quietRounds < 10; ) {
+  for (let quietRounds = 0; quietRounds < 10;) {
     await new Promise((done) => setTimeout(done, 200));
     const now = await statfs(disk);
     quietRounds = now.bavail === last.bavail ? quietRounds + 1 : 0;

@@ -68,7 +68,7 @@ async function check(client: HeadpondClient, fates: Fates): Promise<void> {
   for (const [path, allowed] of fates) {
     let seen: Buffer | undefined;
     let failure: unknown = "never asked";
-    for (const endMs = Date.now() + 60_000; failure !== undefined && Date.now() < endMs; ) {
+    for (const endMs = Date.now() + 60_000; failure !== undefined && Date.now() < endMs;) {
       try {
         seen = await read(client, path);
         failure = undefined;

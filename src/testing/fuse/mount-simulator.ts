@@ -324,10 +324,10 @@ class MountSimulation {
     const kernel = this.#kernel;
     const handle = succeeded(await kernel.call(opcodes.opendir, root, words(0))).readBigUInt64LE(0);
     const names: string[] = [];
-    for (let position = 0n, isEnd = false; !isEnd; ) {
+    for (let position = 0n, isEnd = false; !isEnd;) {
       const records: { readonly name: string; readonly next: bigint }[] = [];
       const link = (reply: KernelReply): void => {
-        for (let at = 0; typeof reply !== "number" && at < reply.length; ) {
+        for (let at = 0; typeof reply !== "number" && at < reply.length;) {
           const length = reply.readUInt32LE(at + 144);
           const name = reply.toString("utf8", at + 152, at + 152 + length);
           this.#link(name, reply.subarray(at));

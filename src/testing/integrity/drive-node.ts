@@ -255,7 +255,7 @@ export class DriveNode {
       (value) => ({ value }),
       (error: unknown) => ({ error }),
     );
-    for (const endMs = performance.now() + operationMsMax; performance.now() < endMs; ) {
+    for (const endMs = performance.now() + operationMsMax; performance.now() < endMs;) {
       const ended = await Promise.race([result, sleep(500)]);
       if (ended !== undefined && "value" in ended) return ended.value;
       if (ended !== undefined) throw new Violation(`${what} has failed: ${String(ended.error)}`);

@@ -95,7 +95,7 @@ function restartWorker(context: FaultContext, how: "killed" | "stopped" | "witho
     await worker.role().process.stop(restart.isClean ? "SIGTERM" : "SIGKILL");
     if (how === "without power") await loseUnsyncedData(worker);
     // A worker refuses to start on a full disk, and its supervisor would try again.
-    for (let isUp = false; !isUp; ) {
+    for (let isUp = false; !isUp;) {
       isUp = await context.stage.cluster.restartWorker(index).then(
         () => true,
         (error: unknown) => (String(error).includes("no-space") ? false : Promise.reject(error)),

@@ -62,7 +62,7 @@ export async function eventually<T>(
   timeoutMs = waitMsDefault,
 ): Promise<T> {
   const endMs = performance.now() + timeoutMs;
-  for (let cause: unknown; ; ) {
+  for (let cause: unknown; ;) {
     const startMs = performance.now();
     const found = await check().catch((error: unknown) => void (cause = error));
     if (found !== undefined && found !== false) return found;

@@ -55,7 +55,7 @@ export class Laptop implements Disposable {
       `trap 'status=$?; trap - ERR; return 0' ERR\n${commands}\nstatus=0\n`,
     );
     this.#shell.stdin.write(`status=2; . ~/.commands </dev/null; trap - ERR; echo; echo "${endMarker}$status"\n`);
-    for (let output = ""; ; ) {
+    for (let output = ""; ;) {
       const { done, value: line } = await this.#lines.next();
       if (line === `${endMarker}0`) return output;
       if (done === true || line.startsWith(endMarker))

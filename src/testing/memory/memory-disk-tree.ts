@@ -74,7 +74,7 @@ export class MemoryFileNode {
   }
 
   #tear(bytes: Uint8Array, position: number, random: Random): void {
-    for (let offset = 0; offset < bytes.length; ) {
+    for (let offset = 0; offset < bytes.length;) {
       const at = position + offset;
       const sector = bytes.subarray(offset, offset + sectorBytes - (at % sectorBytes));
       if (random.chance(0.5)) this.#durable.write(sector, at);

@@ -297,7 +297,7 @@ export class MemoryPeers implements Peers {
       const to = this.#reachable(message.to);
       const target = await to.#beginIncoming(file.index);
       const hash = new Xxh64();
-      for (let at = 0; at < file.bytes; ) {
+      for (let at = 0; at < file.bytes;) {
         const chunk = new Uint8Array(Math.min(chunkBytes, file.bytes - at));
         const count = await source.read(chunk, at);
         if (count === 0) throw new Error(`${file.path} is shorter than ${file.bytes} bytes`);

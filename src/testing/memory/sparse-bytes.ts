@@ -77,7 +77,7 @@ type Piece = { readonly page: number; readonly from: number; readonly to: number
 
 /** Splits a range at page boundaries. `offset` is the piece's position in the caller's buffer. */
 function* pieces(position: number, lengthBytes: number): Generator<Piece> {
-  for (let offset = 0; offset < lengthBytes; ) {
+  for (let offset = 0; offset < lengthBytes;) {
     const at = position + offset;
     const page = Math.floor(at / sparsePageBytes);
     const from = at - page * sparsePageBytes;

@@ -171,7 +171,7 @@ export class SimVfs {
       const names = [] as string[];
       const version = this.#version;
       const reply = await this.#call(caller, opcodes.readdirplus, directory, words(handle, 0, 4096, 0, 0));
-      for (let at = 0; at < reply.length; ) {
+      for (let at = 0; at < reply.length;) {
         const length = reply.readUInt32LE(at + 144);
         const name = reply.toString("utf8", at + 152, at + 152 + length);
         if (!name.startsWith(".")) names.push(name);

@@ -30,8 +30,7 @@ export type S3Server = {
 
 export type S3ServerName = "versitygw" | "minio";
 export type FoundS3Server =
-  | { readonly name: S3ServerName; readonly binary: string }
-  | { readonly name: S3ServerName; readonly missing: string };
+  { readonly name: S3ServerName; readonly binary: string } | { readonly name: S3ServerName; readonly missing: string };
 
 const accessKeyId = "headpond-test";
 const secretAccessKey = "headpond-test-secret";

@@ -222,7 +222,7 @@ class OriginServer {
     const pace = this.#pace;
     const fromMs = performance.now() + (pace?.firstByteMs ?? 0);
     try {
-      for (let position = begin; position < end && !response.destroyed; ) {
+      for (let position = begin; position < end && !response.destroyed;) {
         const chunk = bytes.subarray(position, Math.min(position + chunkBytes, end));
         if (pace !== undefined) {
           const dueMs = fromMs + ((position - begin) / pace.bytesPerSecond) * 1000;

@@ -20,9 +20,7 @@ import {
 } from "../../under-store/under-store.ts";
 
 export type UnderStoreOperation =
-  | Exclude<keyof UnderStore, "uri" | "traits" | "close" | "readWhole" | "staging">
-  | "publish"
-  | "discard";
+  Exclude<keyof UnderStore, "uri" | "traits" | "close" | "readWhole" | "staging"> | "publish" | "discard";
 
 export type UnderStoreFault =
   /** Fails before anything is asked of the store. */

@@ -55,7 +55,7 @@ async function shrink(workers: History["workers"], failed: Run): Promise<Run> {
   const symptomOf = ({ failure }: Run) => failure?.split(": ")[1]?.replace(/\S*[\d/]\S*/g, "");
   let shortest = failed;
   for (let size = failed.taken.length >> 1; size > 0; size >>= 1) {
-    for (let at = 0; at < shortest.taken.length; ) {
+    for (let at = 0; at < shortest.taken.length;) {
       const next = await run({ workers, steps: shortest.taken.toSpliced(at, size) });
       if (symptomOf(next) === symptomOf(failed)) shortest = next;
       else at += size;

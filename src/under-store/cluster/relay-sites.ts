@@ -68,7 +68,7 @@ export class RelaySites {
     const { file, signal, missing } = read;
     let progressMs: number | undefined;
     let digests: string[] | undefined;
-    for (let failures = 0; read.bases !== undefined && missing().count > 0; ) {
+    for (let failures = 0; read.bases !== undefined && missing().count > 0;) {
       // If home fails here, the read from home reports that.
       const relay = (await permits.permitFor(file.id).catch(() => undefined))?.relay;
       if (relay === undefined) return;

@@ -131,7 +131,7 @@ export class GoogleObjects implements ObjectProtocol {
   ): Promise<void> {
     const generation = ifAbsent === true ? "0" : ifEtag;
     const target = `rewriteTo/b/${this.#settings.bucket}/o/${encodeURIComponent(targetKey)}`;
-    for (let token = ""; ; ) {
+    for (let token = ""; ;) {
       const query = new URLSearchParams({
         ifSourceGenerationMatch: source.etag ?? "",
         ...defined({ ifGenerationMatch: generation }),

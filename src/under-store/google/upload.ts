@@ -176,7 +176,7 @@ export class GoogleUpload {
       );
     // After a failure, query how many bytes were persisted. Every later response reports that too.
     let answer = attemptNumber === 1 ? undefined : await put("*", new Uint8Array());
-    for (let storedBytes = answer === undefined ? position : storedBytesOf(answer); ; ) {
+    for (let storedBytes = answer === undefined ? position : storedBytesOf(answer); ;) {
       if (answer !== undefined && answer.status !== 308) return answer;
       if (storedBytes < position || storedBytes > end) {
         const message = `the store has lost a part of ${objectKey}: write it again`;

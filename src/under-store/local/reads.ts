@@ -49,7 +49,7 @@ export class LocalReads {
         return await receive(range, { endsBody: true, onBytes: () => {} });
       }
       buffer = this.#spareBuffers.pop() ?? Buffer.allocUnsafeSlow(readChunkBytes);
-      for (let done = 0; done < length; ) {
+      for (let done = 0; done < length;) {
         const wanted = buffer.subarray(0, Math.min(readChunkBytes, length - done));
         const count = await file.read(wanted, position + done);
         throwIfCancelled(signal);

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { copy } from "../../io/system/shared-buffers.ts";
 import { testSeed } from "../../testing/seed.ts";
 import { inParts } from "./body-parts.ts";
@@ -8,7 +8,7 @@ import { inParts } from "./body-parts.ts";
 test("parts add up to the body, although source and consumer reuse their buffers", async () => {
   const chunks = fc.array(fc.uint8Array({ maxLength: 40 }), { maxLength: 20 });
   await fc.assert(
-    fc.asyncProperty(chunks, fc.integer({ min: 1, max: 30 }), fc.nat(3), async (body, partSizeBytes, keptMax) => {
+    fc.property(chunks, fc.integer({ min: 1, max: 30 }), fc.nat(3), async (body, partSizeBytes, keptMax) => {
       const reused = new Uint8Array(40);
       async function* source(): AsyncGenerator<Uint8Array> {
         for (const chunk of body) {

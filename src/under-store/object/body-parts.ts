@@ -19,7 +19,7 @@ export async function* inParts(
   let totalBytes = 0;
   for await (const chunk of chunks) {
     totalBytes += chunk.length;
-    for (let at = 0; at < chunk.length; ) {
+    for (let at = 0; at < chunk.length;) {
       const taken = chunk.subarray(at, at + partSizeBytes - filledBytes);
       if (filledBytes + taken.length > part.length) {
         const larger = memory.take() ?? Buffer.allocUnsafeSlow(Math.min(partSizeBytes, 2 * totalBytes));

@@ -317,7 +317,7 @@ export class ObjectUnderStore implements UnderStore {
   }
 
   async #hasNames(directory: string, signal: AbortSignal | undefined, except?: string): Promise<boolean> {
-    for (let from: string | undefined; ; ) {
+    for (let from: string | undefined; ;) {
       const { files, directories, next } = await this.#protocol.list(directory, {
         limit: 2,
         isDeep: false,
@@ -342,7 +342,7 @@ export class ObjectUnderStore implements UnderStore {
     const targetOf = (key: string): string => target + key.slice(source.length);
     if (hasMarker && from !== to) await this.#protocol.makeDirectory(target, signal);
     let wasThere = hasMarker;
-    for (let at: string | undefined; ; ) {
+    for (let at: string | undefined; ;) {
       const limit = pageLimit();
       const { files, directories, next } = await this.#protocol.list(source, { limit, isDeep: true, from: at, signal });
       wasThere ||= files.length + directories.length > 0;

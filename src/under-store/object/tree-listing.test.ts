@@ -26,7 +26,7 @@ test("each directory is returned once and whole, wherever the pages end", () => 
     const prefix = random.pick(["", "mount/"]);
     const listing = new TreeListing(prefix, prefix);
     const found = [];
-    for (const rest = keys.map((key) => listed(prefix + key)); ; ) {
+    for (const rest = keys.map((key) => listed(prefix + key)); ;) {
       const page = rest.splice(0, random.between(0, 5));
       found.push(...(listing.page(page, rest.length === 0) ?? assert.fail("the keys are sorted")));
       if (rest.length === 0) break;

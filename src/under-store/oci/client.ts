@@ -122,7 +122,7 @@ export class RegistryClient {
     };
     const visited = new Set<string>();
     let url = new URL(`tags/list?n=${tagsPerPage}`, base);
-    for (let count = 0; count <= tagsMax && !visited.has(url.href); ) {
+    for (let count = 0; count <= tagsMax && !visited.has(url.href);) {
       visited.add(url.href);
       const { tags, next } = await gates.manifests.run("list", signal, () => readPage(url));
       yield tags;

@@ -103,7 +103,7 @@ class RangeWindow implements AsyncDisposable {
 
   async deliverAll(deliver: (chunk: Uint8Array) => Promise<void>): Promise<void> {
     const { memory, progress, signal } = this.#parts;
-    for (let delivered = 0; ; ) {
+    for (let delivered = 0; ;) {
       throwIfCancelled(signal);
       this.#extend();
       const [first] = this.#ranges;

@@ -76,7 +76,7 @@ export class OwnedBlob {
     const { clock } = this.#deps;
     const { range } = request;
     this.#askedMs = clock.monotonicMs();
-    for (const untilMs = this.#askedMs + ownedBlobLimits.pollMs; ; ) {
+    for (const untilMs = this.#askedMs + ownedBlobLimits.pollMs; ;) {
       throwIfCancelled(signal);
       const wanted = range === undefined || (range.isVerified && !this.#segments.isVerified) ? end : range.position;
       const index = request.index && this.#indexFor(request.index);

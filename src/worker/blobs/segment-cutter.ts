@@ -40,7 +40,7 @@ export class SegmentCutter {
   }
 
   async add(bytes: Uint8Array): Promise<void> {
-    for (let rest = bytes; rest.length > 0; ) {
+    for (let rest = bytes; rest.length > 0;) {
       const leftInFile = this.#file.end - this.#start - this.#filled;
       const fileStart = leftInFile > 0 ? this.#file.start : undefined;
       if (fileStart !== this.#fileStart || this.#filled === this.#buffer.length) await this.#flush();

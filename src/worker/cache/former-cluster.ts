@@ -201,7 +201,7 @@ async function setAside(file: Aside, logger: Logger): Promise<string> {
   }
   if (bytes !== undefined) await unlinkIfThere(disk, source);
   // Sync the parent directories too.
-  for (let folder = place; folder.length > path.length; ) {
+  for (let folder = place; folder.length > path.length;) {
     folder = folder.slice(0, folder.lastIndexOf("/"));
     await disk.syncDirectory(folder);
   }

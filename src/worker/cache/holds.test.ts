@@ -108,7 +108,7 @@ test(`the cache has exactly the files of the most recently used versions that fi
     if (random.chance(0.2)) await node.drop(chosen);
     else {
       assert.equal(await node.load(chosen), lacking, `step ${step}`);
-      for (expected.push(chosen); idsOf(expected).size > capacity; ) expected.shift();
+      for (expected.push(chosen); idsOf(expected).size > capacity;) expected.shift();
     }
     if (random.chance(0.1)) await node.restart();
     assert.deepEqual(new Set(Array.from(node.cache.list(), ({ id }) => id)), idsOf(expected), `step ${step}`);

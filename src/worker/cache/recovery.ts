@@ -218,7 +218,7 @@ async function readIndex(disk: Disk, path: string): Promise<Uint8Array> {
     const { sizeBytes } = await file.stat();
     if (sizeBytes > indexBytesMax) throw new HeadpondError("corrupt", `${sizeBytes} bytes is too large for an index`);
     const bytes = new Uint8Array(sizeBytes);
-    for (let at = 0; at < sizeBytes; ) {
+    for (let at = 0; at < sizeBytes;) {
       const count = await file.read(bytes.subarray(at), at);
       if (count === 0) return bytes.subarray(0, at);
       at += count;

@@ -362,7 +362,7 @@ export class CacheSpace {
 
   /** Evicts until nothing is short. False if not enough is evictable. */
   async #evict(directory: CacheDirectory, shortage: () => number, evicts: Evicts): Promise<boolean> {
-    for (let futileRounds = 0; ; ) {
+    for (let futileRounds = 0; ;) {
       if (evicts === "models" && directory.scratchBytes > 0)
         await directory.removing(
           this.#deps.reclaim(directory, () => shortage() <= this.#order.evictableBytes(directory)),

@@ -50,7 +50,7 @@ export class Spool {
   }
 
   async *read(): AsyncGenerator<Uint8Array, void, undefined> {
-    for (let at = 0; at < this.#sizeBytes; ) {
+    for (let at = 0; at < this.#sizeBytes;) {
       const piece = new Uint8Array(Math.min(pieceBytes, this.#sizeBytes - at));
       const count = await this.#file.read(piece, at);
       if (count === 0) throw new Error(`${this.#path} has ${at} bytes, not ${this.#sizeBytes}`);

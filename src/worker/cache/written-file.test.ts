@@ -56,7 +56,7 @@ async function follow(file: WrittenFile, random: Random): Promise<Buffer> {
   const following = file.follow();
   const read = Buffer.alloc(sizeBytes);
   try {
-    for (let at = 0; at < sizeBytes; ) {
+    for (let at = 0; at < sizeBytes;) {
       const arrived = await following.arrived(at);
       while (at < arrived) {
         if (random.chance(1 / 3)) await clock.sleep(random.between(0, 3));
@@ -82,7 +82,7 @@ test(`peers follow an arriving file at any speed, also when the cache has it alr
     const descriptor = describe(bytes);
     const file = (await cache.staging.receive(id, "a", sizeBytes)) ?? assert.fail();
     const followers = Array.from({ length: 3 }, (_, i) => follow(file, new Random(seed + 10 * round + i)));
-    for (let at = 0; at < sizeBytes; ) {
+    for (let at = 0; at < sizeBytes;) {
       const end = at + 1 + random.between(0, 60_000);
       await file.add(bytes.subarray(at, end));
       at = end;

@@ -114,7 +114,7 @@ export class WrittenFile {
   /** Copies the next bytes of the body. Resolves when it can take more; never rejects. */
   async add(bytes: Uint8Array, threads: IoThreads = IoThreads.none): Promise<void> {
     if (this.#count + bytes.length > this.sizeBytes) this.#abandon();
-    for (let at = 0; at < bytes.length && !this.isOver; ) {
+    for (let at = 0; at < bytes.length && !this.isOver;) {
       const block = Math.floor(this.#count / this.blockSizeBytes) as BlockIndex;
       const buffer = this.#buffers?.[block % 2];
       if (buffer === undefined) return;

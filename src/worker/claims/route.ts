@@ -52,7 +52,7 @@ export function claimRoute(plan: RingPlan, self: WorkerId, claimant: WorkerId, b
   // A claimant outside the ring sends each block to one member, in rotation.
   const entry = at === -1 ? block % ring.length : at;
   const chain: WorkerId[] = [];
-  for (let next = place; next !== entry && chain.length < sourcesMax; ) {
+  for (let next = place; next !== entry && chain.length < sourcesMax;) {
     next = (next - 1 + ring.length) % ring.length;
     chain.push(ring[next] as WorkerId);
   }

@@ -105,7 +105,7 @@ export async function* entryPlan(run: PendingRun, deps: EntryPlanDependencies, a
 async function* fromBusyHolders({ run, fill, clock, holders, signal }: Entry): Plan<boolean> {
   const { busyTimeoutMs, busyPauseMs } = outsideFetchLimits;
   run.keepCurrent();
-  for (const endMs = clock.monotonicMs() + busyTimeoutMs; clock.monotonicMs() < endMs; ) {
+  for (const endMs = clock.monotonicMs() + busyTimeoutMs; clock.monotonicMs() < endMs;) {
     const workers = await holders.find(fill.file, fill.block, true);
     if (workers.length === 0 && !(await holders.areSilent(fill.file))) return false;
     if (yield* fromHolders(workers, { isOwn: true, signal })) return true;
@@ -117,7 +117,7 @@ async function* fromBusyHolders({ run, fill, clock, holders, signal }: Entry): P
 async function* inRounds(entry: Entry, sources: readonly OutsideSource[]): Plan {
   const { run, fill, clock, outsideThroughput, signal } = entry;
   const { loadTimeoutMs, roundMs } = outsideFetchLimits;
-  for (let lastProgressMs = clock.monotonicMs(); ; ) {
+  for (let lastProgressMs = clock.monotonicMs(); ;) {
     const { filledBytes } = fill;
     const failure = yield* fromEach(entry, sources);
     if (failure === undefined) return;

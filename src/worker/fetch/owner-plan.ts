@@ -167,7 +167,7 @@ async function* asOwner(run: OwnedRun, deps: OwnerPlanDependencies, failed: Set<
 
 /** The worker that has taken over one of this worker's blocks. False if it does not deliver. */
 async function* fromSuccessor(worker: WorkerId, { clock, signal }: OwnerPlanDependencies): Plan<boolean> {
-  for (const endMs = clock.monotonicMs() + takeOverMs; clock.monotonicMs() < endMs; ) {
+  for (const endMs = clock.monotonicMs() + takeOverMs; clock.monotonicMs() < endMs;) {
     const failure = yield { kind: "peer", worker, isUpstream: true };
     if (failure === undefined) return true;
     // It has not learnt yet that it takes over. One that neither has nor fetches the block has dropped it since.

@@ -132,7 +132,7 @@ export class LeaseRequests {
     const { leases, reconciler } = this.#deps;
     const needsDurable = request.kind === "timed" && request.durationMs > startLeaseMsMax;
     let probe: Promise<unknown> | undefined;
-    for (let isStored = false; ; ) {
+    for (let isStored = false; ;) {
       await untilAborted((attempt.refreshed ??= this.#refresh(request)), signal);
       const tree = this.#treeOf(request);
       const verdict = tree && this.#judge(tree, attempt.sinceMs);

@@ -359,7 +359,7 @@ export class Run {
 
   /** Passes on the blocks that the ring has finished. */
   #collect(): void {
-    for (const ring = this.#ring; ring !== undefined && !this.isComplete; ) {
+    for (const ring = this.#ring; ring !== undefined && !this.isComplete;) {
       const at = this.#doneCount - this.#ringFrom;
       const isKept = at >= ring.keptFrom;
       if (at >= ring.get(isKept ? "verified" : "written")) return;

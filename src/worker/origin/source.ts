@@ -155,7 +155,7 @@ export async function readOrigin(
   const { path } = run.file.descriptor;
   const asking = dependencies.manifests?.require(run.file, signal);
   if (asking !== undefined) await asking;
-  for (let attempts = 0; ; ) {
+  for (let attempts = 0; ;) {
     differing.throwIfRefused(run.current);
     try {
       await readOnce(run, dependencies, policy, restarts < limits.restartsMax, signal);

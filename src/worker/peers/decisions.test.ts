@@ -89,7 +89,7 @@ test("CRC-32C gives the check values of RFC 3720, however the bytes are cut", ()
   const random = new Random(3);
   const bytes = random.bytes(1000);
   const parts = new Crc32c();
-  for (let at = 0; at < bytes.length; ) {
+  for (let at = 0; at < bytes.length;) {
     const length = random.between(1, 50);
     parts.update(bytes.subarray(at, at + length));
     at += length;

@@ -65,7 +65,7 @@ export class CopyRoutes {
     try {
       response.head(200, { "content-type": "application/octet-stream", "content-length": sizeBytes - position });
       response.flushHead();
-      for (let at = position; at < sizeBytes; ) {
+      for (let at = position; at < sizeBytes;) {
         const arrived = await untilAborted(bytes.arrived(at), request.signal);
         await response.pump(bytes, at, arrived - at, pool);
         onSent(arrived - at);

@@ -162,7 +162,7 @@ export class Reader {
       if (!file.has(block)) missed.add(block);
     }
     try {
-      for (let at = from, rereads = 0; at < end; ) {
+      for (let at = from, rereads = 0; at < end;) {
         pieces.throwIfFailed();
         signal?.throwIfAborted();
         const block = Math.floor(at / blockSizeBytes) as BlockIndex;
@@ -310,7 +310,7 @@ export class Reader {
   #count(file: CachedFile, position: number, lengthBytes: number, missed: Set<number>): void {
     const { blockSizeBytes } = file.descriptor;
     const end = position + lengthBytes;
-    for (let at = position; at < end; ) {
+    for (let at = position; at < end;) {
       const block = Math.floor(at / blockSizeBytes);
       const blockEnd = (block + 1) * blockSizeBytes;
       const stop = Math.min(blockEnd, end);

@@ -70,7 +70,7 @@ export class BlockSender {
     let timer = check === undefined ? undefined : this.#deps.clock.timer(checkEveryMs, poll);
     const sentLength = (block: BlockIndex): number => file.blockLength(block) + (hasTails ? checksumBytes : 0);
     try {
-      for (let { block, from } = order, idleRounds = 0; block < endBlock; ) {
+      for (let { block, from } = order, idleRounds = 0; block < endBlock;) {
         const sent = await this.#sendSome(response, { ...order, block, from, signal });
         for (from += sent; block < endBlock && from >= sentLength(block); block++) from -= sentLength(block);
         idleRounds = sent > 0 ? 0 : idleRounds + 1;

@@ -126,7 +126,7 @@ export class DiskWatch {
   /** Continues where the last round stopped. Changed files do not count, so that many changes are found in one round. */
   async #checkInTurn(): Promise<void> {
     const { cache, limits } = this.#deps;
-    for (let left = limits.filesPerRound; left > 0 && !this.#closing.signal.aborted; ) {
+    for (let left = limits.filesPerRound; left > 0 && !this.#closing.signal.aborted;) {
       const turn = (this.#turn ??= cache.list());
       const batch: CachedFile[] = [];
       while (this.#turn !== undefined && batch.length < Math.min(left, batchFiles)) {

@@ -260,7 +260,7 @@ export class FileDigests {
     const { file } = task;
     const learning = file.isFull ? undefined : this.#deps.manifests.learn([file]);
     if (learning !== undefined) await learning;
-    for (let readFailures = 0; readFailures < readFailuresMax; ) {
+    for (let readFailures = 0; readFailures < readFailuresMax;) {
       const { generation } = task;
       const expected = file.descriptor.digest?.value;
       const isHashed = expected !== undefined && !this.#deps.manifests.covers(file);
@@ -290,7 +290,7 @@ export class FileDigests {
     const { file, generation } = task;
     const { signal } = this.#closing;
     await this.#deps.manifests.compareUnchecked(file, signal);
-    for (let block = 0 as BlockIndex; task.generation === generation; ) {
+    for (let block = 0 as BlockIndex; task.generation === generation;) {
       block = this.#firstMissing(file, block);
       if (block < file.blockCount) await this.#awaitBlock(task, block);
       else {
@@ -318,7 +318,7 @@ export class FileDigests {
     const { signal } = this.#closing;
     const local = new LocalDigest(file, { ...this.#deps, crcOf: (block) => this.#crcs.get(file)?.get(block) });
     try {
-      for (let firstMissing = 0 as BlockIndex; task.generation === generation; ) {
+      for (let firstMissing = 0 as BlockIndex; task.generation === generation;) {
         if (this.#deps.manifests.covers(file)) return await this.#awaitAll(task);
         firstMissing = this.#firstMissing(file, firstMissing);
         if (local.nextBlock === file.blockCount) {

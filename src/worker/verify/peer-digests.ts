@@ -140,7 +140,7 @@ export class PeerDigests {
     const { clock, members, limits } = this.#deps;
     const beganMs = clock.monotonicMs();
     const computeMs = (file.descriptor.sizeBytes / limits.waitBytesPerSecond) * 1000;
-    for (let worker = first, referrals = 0; worker !== members.self && referrals <= referralsMax; ) {
+    for (let worker = first, referrals = 0; worker !== members.self && referrals <= referralsMax;) {
       const reply = await this.#ask(worker, file, signal);
       if (reply?.state === "verified") return reply.fingerprint;
       if (reply?.state === "deferred") {

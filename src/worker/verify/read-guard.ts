@@ -165,7 +165,7 @@ export class ReadGuard {
     const { digest, blockSizeBytes } = file.descriptor;
     if (digest === undefined) return lengthBytes;
     const end = position + lengthBytes;
-    for (let at = position; at < end; ) {
+    for (let at = position; at < end;) {
       const block = Math.floor(at / blockSizeBytes) as BlockIndex;
       const to = Math.min(end, (block + 1) * blockSizeBytes);
       if (this.mustWait(read, block)) return at - position;

@@ -25,7 +25,7 @@ function setUp() {
     return read;
   };
   const pass = (durationMs: number): void => {
-    for (const endMs = state.nowMs + durationMs; state.nowMs < endMs; ) {
+    for (const endMs = state.nowMs + durationMs; state.nowMs < endMs;) {
       state.nowMs += readWaitLimits.sampleMs;
       for (const callback of state.timers.splice(0)) callback();
     }

@@ -16,7 +16,7 @@ test("an I/O thread hashes and splits a body, frees its buffers, and fails it by
   context.after(() => threads.close());
   const bytes = random.bytes(13 * MiB + 5);
   async function* source(): AsyncGenerator<Uint8Array> {
-    for (let at = 0; at < bytes.length; ) yield bytes.subarray(at, (at += Math.floor(random.float() * MiB)));
+    for (let at = 0; at < bytes.length;) yield bytes.subarray(at, (at += Math.floor(random.float() * MiB)));
   }
   const hashing = new BodyHashing({ threads, clock, writesMax: 1 });
   for await (const _ of hashing.of(source(), bytes.length).chunks) break;

@@ -74,7 +74,7 @@ export class BodyHashing {
         yield chunk;
         continue;
       }
-      for (let at = 0; at < chunk.length; ) {
+      for (let at = 0; at < chunk.length;) {
         const taken = chunk.subarray(at, at + batchBytes - filled);
         copy(taken, memory.subarray(start + filled));
         at += taken.length;

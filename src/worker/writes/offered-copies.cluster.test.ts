@@ -55,7 +55,7 @@ class Upload {
   }
 
   async *#chunks(): AsyncGenerator<Uint8Array> {
-    for (let at = 0; at < this.#bytes.length; ) {
+    for (let at = 0; at < this.#bytes.length;) {
       if (this.#error !== undefined) throw this.#error;
       if (at < this.#allowed) yield this.#bytes.subarray(at, (at = this.#allowed));
       else await new Promise<void>((resolve) => (this.#wake = resolve));

@@ -146,7 +146,7 @@ export class EarlyUpload {
     const { spool, pool } = this.#parts;
     // New buffers for each step would cause a full garbage collection every few steps.
     const buffers = Buffer.allocUnsafeSlow(2 * spoolLimits.pieceBytes);
-    for (let position = 0, isLast = false; !isLast; ) {
+    for (let position = 0, isLast = false; !isLast;) {
       await this.#grownTo(position + pool.stepBytes, signal);
       isLast = this.#attributes !== undefined;
       const end = isLast ? spool.sizeBytes : spool.sizeBytes - (spool.sizeBytes % pool.stepBytes);

@@ -130,7 +130,7 @@ export class Spool {
       reading.catch(() => {});
       return reading;
     };
-    for (let position = start, next = start < end ? begin(start) : undefined; next !== undefined; ) {
+    for (let position = start, next = start < end ? begin(start) : undefined; next !== undefined;) {
       const piece: Uint8Array = await next;
       position += pieceBytes;
       next = position < end ? begin(position) : undefined;
