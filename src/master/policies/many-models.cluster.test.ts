@@ -10,12 +10,15 @@ import { eventually, FakeWorker, TestMaster } from "../../testing/fixtures/maste
 import { TreeListing } from "../../under-store/object/tree-listing.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
 import { AccessService } from "../auth/access-service.ts";
+import { Jobs } from "../jobs/jobs.ts";
 import { WorkerOrders } from "../leader/worker-orders.ts";
 import { EarlierCommits } from "../models/earlier-commits.ts";
 import { Protection } from "../pins/protection.ts";
 import { ReplicationManager } from "../replication/replication-manager.ts";
+import { loopLimits, never } from "../state/loop.ts";
 import { PassPacing } from "../state/pass-pacing.ts";
 import { AliasStore } from "./alias-store.ts";
+import { EvaluationQueue } from "./evaluation-queue.ts";
 import { ModelEvaluator } from "./model-evaluator.ts";
 import { PolicyDecider } from "./policy-decider.ts";
 import { RolloutController } from "./rollout-controller.ts";
@@ -86,9 +89,17 @@ async function start(t: TestContext, count: number, sync = "never") {
 }
 
 test("a publish, a rollback and a policy's change evaluate only their own model", async (t) => {
+  t.mock.property(loopLimits as { sweepMs: number }, "sweepMs", 3_600_000);
+  const turns = t.mock.method(EvaluationQueue.prototype, "next");
+  const started = t.mock.method(Jobs.prototype, "load").mock;
+  const ended = t.mock.method(RolloutController.prototype, "onLoadEnded").mock;
   const { master, publish, serves } = await start(t, 20);
   await publish("c0/v2");
   await serves("c0/v2");
+  // The end of a load causes an evaluation, and on a busy machine the leader notes it long after the switch.
+  await eventually("all loads have ended", () => ended.callCount() === started.callCount());
+  const queue = turns.mock.calls.at(-1)?.this as EvaluationQueue;
+  await eventually("no evaluation waits", () => queue.dueInMs === never);
   const { mock } = t.mock.method(ModelEvaluator.prototype, "evaluate");
   await publish("c7/v2");
   await serves("c7/v2");
