@@ -56,7 +56,7 @@ export const Type = {
   Optional: (schema: Json) => withMark(schema, optionalMark, true),
   Record: (_key: Json, value: Json, options?: Json) => ({
     type: "object",
-    patternProperties: { "^.*$": value },
+    patternProperties: { "^[\\s\\S]*$": value },
     ...options,
   }),
   Refine: (schema: Json, check: unknown, error: unknown = () => "is not what it must be") =>
