@@ -131,7 +131,7 @@ async function bundle(directory) {
     splitting: true,
     format: "esm",
     platform: "node",
-    target: "node24",
+    target: "node26",
     external: native,
     // With them stack traces can name the sources (start.js).
     sourcemap: true,

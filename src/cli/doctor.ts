@@ -28,7 +28,7 @@ const workersNamedMax = 10;
 const handshakesAtOnce = 64;
 /** A handshake through a tunnel takes several round trips. */
 const tunnelHandshakeMs = 10_000;
-const nodeMajorMin = 24;
+const nodeMajorMin = 26;
 const clockSkewMsMax = 500;
 /** Smaller timestamp offsets are harmless. */
 const stampsOffMsMax = 60_000;
@@ -75,7 +75,7 @@ function checkNode(): Finding {
     ? { check: "node", state: "ok", message: process.version }
     : {
         check: "node",
-        state: "problem",
+        state: "warning",
         message: `${process.version} is too old: install Node ${nodeMajorMin} or newer`,
       };
 }

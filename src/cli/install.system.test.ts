@@ -14,6 +14,7 @@ import { startFakeHub } from "../testing/hub/fake-hub.ts";
 import { writeModel } from "../testing/processes/cluster.ts";
 import { clientEnvironment, digestsBelow, pythonClient, run } from "../testing/processes/hf-clients.ts";
 import { copySources, installedPackage, succeed, userEnvironment } from "../testing/processes/installed-package.ts";
+import { earlierNode, installNode } from "../testing/processes/node-releases.ts";
 import { freePortBlock, type ReadyLine, ServerProcess } from "../testing/processes/role-process.ts";
 import { releaseOnly } from "../testing/release-check.ts";
 
@@ -117,6 +118,22 @@ test("an old Node gets the remedy that fits where headpond is installed", async 
     assert.equal(exitCode, 1);
     assert.match(stderr, /needs Node \d+ or newer; this is v18\.19\.0/);
     assert.match(stderr, advice);
+  }
+});
+
+test("Node 24 still starts the command, and hands over to a newer Node that is installed beside it", async () => {
+  const packages = join(directory, "earlier/node_modules");
+  await mkdir(join(packages, "node/bin"), { recursive: true });
+  await succeed(packages, "cp", "-a", (await installedPackage()).directory, "headpond");
+  const command = [await installNode(earlierNode), join(packages, "headpond/bin/headpond"), "version"] as const;
+  assert.match(await succeed(directory, ...command), versionLine);
+  await writeFile(join(packages, "node/bin/node"), "#!/bin/sh\necho beside\n", { mode: 0o755 });
+  for (const [version, expected] of [
+    ["24.5.0", versionLine],
+    ["26.0.0", /^beside/],
+  ] as const) {
+    await writeFile(join(packages, "node/package.json"), JSON.stringify({ version }));
+    assert.match(await succeed(directory, ...command), expected);
   }
 });
 

@@ -1,4 +1,4 @@
-/** The main job from the installed package, on the oldest supported Node and, in the release check, on the newest of each line. */
+/** The main job from the installed package, on the oldest Node that starts it and, in the release check, on the supported ones. */
 
 import assert from "node:assert/strict";
 import { mkdir, mkdtemp, rm, symlink, writeFile } from "node:fs/promises";
@@ -13,12 +13,12 @@ import { sha256 } from "../testing/processes/cluster.ts";
 import { FaultOrigin } from "../testing/processes/fault-origin.ts";
 import { run } from "../testing/processes/hf-clients.ts";
 import { installedPackage, userEnvironment } from "../testing/processes/installed-package.ts";
-import { installNode, supportedNodeVersions } from "../testing/processes/node-releases.ts";
+import { earlierNode, installNode, supportedNodeVersions } from "../testing/processes/node-releases.ts";
 import { freePortBlock, startRole } from "../testing/processes/role-process.ts";
 import { releaseOnly } from "../testing/release-check.ts";
 
 const installed = await installedPackage();
-const versions = await supportedNodeVersions();
+const versions = [earlierNode, ...(await supportedNodeVersions())];
 const weights = new Random(1).bytes(21 * MiB + 1);
 const origin = await FaultOrigin.start();
 origin.put("acme/tiny/model.safetensors", weights);

@@ -16,7 +16,7 @@ type Blob = { readonly digest: string; readonly size: number };
 /** Without `file`, the archive omits the layer, and the node must have it already. */
 type Layer = Blob & { readonly file?: string };
 
-const baseLayerFile = join(toolsDirectory, "node-base.layer");
+const baseLayerFile = join(toolsDirectory, "node-26.layer");
 const environment = [
   "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
   "npm_config_cafile=/usr/local/etc/ca.crt",
@@ -31,10 +31,10 @@ export async function writePauseImage(archive: string): Promise<void> {
   });
 }
 
-/** The stand-in for `node:24-bookworm-slim`. */
+/** The stand-in for `node:26-bookworm-slim`. */
 export async function writeBaseImage(archive: string): Promise<void> {
   const layer = { ...(await blobOf(baseLayerFile)), file: baseLayerFile };
-  await writeArchive(archive, "localhost/node:24", [layer], []);
+  await writeArchive(archive, "localhost/node:26", [layer], []);
 }
 
 /** Builds deploy/Containerfile, and returns the tag. `directory` is the cluster's. */

@@ -8,11 +8,9 @@ import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { releaseOnly } from "../release-check.ts";
 import { cacheDirectory, madeOnce } from "./made-once.ts";
-import { installNode } from "./node-releases.ts";
+import { earlierNode, installNode } from "./node-releases.ts";
 import type { StartOptions } from "./role-process.ts";
 
-/** Releases 0.3.0 and 0.4.0 crash on Node 26.15. */
-const earlierNode = "24.0.0";
 const root = fileURLToPath(new URL("../../..", import.meta.url));
 const run = promisify(execFile);
 

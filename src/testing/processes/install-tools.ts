@@ -12,7 +12,7 @@ import { findFsx, findPjdfstest } from "./cargo-program.ts";
 import { findGoogleServer } from "./google-server.ts";
 import { findHfClient, hfVersions } from "./hf-clients.ts";
 import { installedPackage } from "./installed-package.ts";
-import { installNode, supportedNodeVersions } from "./node-releases.ts";
+import { earlierNode, installNode, supportedNodeVersions } from "./node-releases.ts";
 import { findRegistryPrograms } from "./oci-registry.ts";
 import { findS3Clients, findS3TorchConnector } from "./s3-clients.ts";
 import { findS3Server, findS3Suite } from "./s3-server.ts";
@@ -42,7 +42,7 @@ const releaseInstalls: Installs = {
   pjdfstest: findPjdfstest,
   "the S3 conformance suite": findS3Suite,
   "Node releases": async () => {
-    for (const version of await supportedNodeVersions()) await installNode(version);
+    for (const version of [earlierNode, ...(await supportedNodeVersions())]) await installNode(version);
   },
 };
 

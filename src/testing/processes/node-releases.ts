@@ -6,6 +6,9 @@ import { join } from "node:path";
 import { succeed } from "./installed-package.ts";
 import { cacheDirectory, madeOnce } from "./made-once.ts";
 
+/** The oldest Node of earlier releases, which bin/headpond still accepts. 0.3.0 and 0.4.0 crash on Node 26.15. */
+export const earlierNode = "24.0.0";
+
 /** The oldest release that `engines` allows, then the newest of each line. */
 export async function supportedNodeVersions(): Promise<readonly string[]> {
   const manifest = readFileSync(new URL("../../../package.json", import.meta.url), "utf8");

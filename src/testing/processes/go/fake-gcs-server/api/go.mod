@@ -1,2 +1,2 @@
 module google.golang.org/api
-go 1.25
+go 1.27

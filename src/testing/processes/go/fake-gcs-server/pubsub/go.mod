@@ -1,2 +1,2 @@
 module cloud.google.com/go/pubsub/v2
-go 1.25
+go 1.27

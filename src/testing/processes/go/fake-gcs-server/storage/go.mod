@@ -1,2 +1,2 @@
 module cloud.google.com/go/storage
-go 1.25
+go 1.27
