@@ -89,11 +89,18 @@ export async function buildProgram(signal: AbortSignal, word?: string): Promise<
   for (const add of adding) add({ program, fs, signal, wholeProgram: () => buildProgram(signal) });
   groupCommands(program);
   explainWrongCommands(program);
-  applyExitOverride(program);
+  configureErrors(program);
   return program;
 }
 
-function applyExitOverride(command: Command): void {
+/** Errors are thrown, and do not list surplus arguments: one may be a secret whose option was forgotten. */
+function configureErrors(command: Command): void {
   command.exitOverride();
-  for (const child of command.commands) applyExitOverride(child);
+  const fail = command.error.bind(command);
+  command.error = (message, options) =>
+    fail(
+      options?.code === "commander.excessArguments" ? message.replace(/(?<=but got \d+):.*/s, ".") : message,
+      options,
+    );
+  for (const child of command.commands) configureErrors(child);
 }

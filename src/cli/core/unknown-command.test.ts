@@ -38,3 +38,11 @@ for (const [line, wanted] of [
 ] as const) {
   test(`a wrong command line gets a suggestion: ${line}`, async () => assert.match(await saidTo(line), wanted));
 }
+
+for (const line of ["login hp_SECRET", "worker hp1.SECRET", "mount /m s3://b secretAccessKey=SECRET"]) {
+  test(`a surplus argument is not repeated, because it may be a secret: ${line}`, async () => {
+    const said = await saidTo(line);
+    assert.match(said, /too many arguments for '\w+'\. Expected \d arguments? but got \d\.\n/);
+    assert.doesNotMatch(said, /SECRET/);
+  });
+}
