@@ -141,7 +141,11 @@ async function readMember(source: ArchiveSource, start: number): Promise<Member 
     if (type === "NextFileHasLongPath") extended.name = text.replace(/\0.*/s, "");
     else if (type === "NextFileHasLongLinkpath") extended.target = text.replace(/\0.*/s, "");
     else if (type !== "GlobalExtendedHeader") {
-      const { path, linkpath, size: stated } = parsed(offset, () => Pax.parseBytes(body));
+      // The library refuses some sparse files, which would make one anywhere in a layer cost the whole layer.
+      const records = Buffer.from(body)
+        .toString("latin1")
+        .replace(/(?<=^\d+ GNU\.sparse)\./gm, "_");
+      const { path, linkpath, size: stated } = parsed(offset, () => Pax.parseBytes(Buffer.from(records, "latin1")));
       if (path !== undefined) extended.name = path;
       if (linkpath !== undefined) extended.target = linkpath;
       if (stated !== undefined) extended.sizeBytes = stated;

@@ -95,8 +95,7 @@ test("links lead anywhere in the image, and get what its last layer has there", 
 });
 
 test("a sparse file is refused under its real name, and one elsewhere hides no later file", async () => {
-  const record =
-    "22 GNU.sparse.major=1\n22 GNU.sparse.minor=0\n28 GNU.sparse.name=models/a\n25 GNU.sparse.realsize=0\n";
+  const record = "28 GNU.sparse.name=models/a\n10 size=0\n";
   const pax = tarOf({ header: record }).subarray(0, 1024);
   new Header({ path: "header", type: "ExtendedHeader", size: record.length }).encode(pax);
   await assert.rejects(index(Buffer.concat([pax, tarOf({ "GNUSparseFile.0/a": "" })])), /models\/a.*regular file/);
