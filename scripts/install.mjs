@@ -11,6 +11,8 @@ import { root, setup } from "./setup.mjs";
 
 const { version, engines } = JSON.parse(readFileSync(join(root, "package.json"), "utf8"));
 const nodeMajorMin = Number(/\d+/.exec(engines.node)[0]);
+/** From this version on, bin/headpond stays on the machine's Node. */
+const nodeMajorAccepted = 24;
 const target = ["--global", ...process.argv.slice(2)];
 const elsewhere = "If npm may not write to its global directory, run: node scripts/install.mjs --prefix ~/.local";
 
@@ -23,7 +25,7 @@ const directory = mkdtempSync(join(tmpdir(), "headpond-package-"));
 process.on("exit", () => rmSync(directory, { recursive: true, force: true }));
 console.error(`building headpond ${version}`);
 npm(["pack", "--pack-destination", directory], { cwd: root });
-if (Number.parseInt(process.versions.node, 10) < nodeMajorMin) {
+if (Number.parseInt(process.versions.node, 10) < nodeMajorAccepted) {
   console.error(
     `installing Node ${nodeMajorMin} for headpond only; your Node ${process.versions.node} stays the default`,
   );

@@ -121,20 +121,14 @@ test("an old Node gets the remedy that fits where headpond is installed", async 
   }
 });
 
-test("Node 24 still starts the command, and hands over to a newer Node that is installed beside it", async () => {
+test("Node 24 still starts the command, also beside a newer Node that cannot start", async () => {
   const packages = join(directory, "earlier/node_modules");
   await mkdir(join(packages, "node/bin"), { recursive: true });
   await succeed(packages, "cp", "-a", (await installedPackage()).directory, "headpond");
-  const command = [await installNode(earlierNode), join(packages, "headpond/bin/headpond"), "version"] as const;
-  assert.match(await succeed(directory, ...command), versionLine);
-  await writeFile(join(packages, "node/bin/node"), "#!/bin/sh\necho beside\n", { mode: 0o755 });
-  for (const [version, expected] of [
-    ["24.5.0", versionLine],
-    ["26.0.0", /^beside/],
-  ] as const) {
-    await writeFile(join(packages, "node/package.json"), JSON.stringify({ version }));
-    assert.match(await succeed(directory, ...command), expected);
-  }
+  await writeFile(join(packages, "node/bin/node"), "#!/bin/sh\nexit 127\n", { mode: 0o755 });
+  await writeFile(join(packages, "node/package.json"), JSON.stringify({ version: "26.0.0" }));
+  const command = join(packages, "headpond/bin/headpond");
+  assert.match(await succeed(directory, await installNode(earlierNode), command, "version"), versionLine);
 });
 
 async function makeProject(name: string): Promise<string> {
