@@ -14,7 +14,8 @@
 
 import { join } from "node:path";
 import { MiB } from "../src/base/units.ts";
-import { pythonClient } from "../src/testing/processes/hf-clients.ts";
+import { conda } from "../src/testing/engines/install.ts";
+import { environment, type PythonClient } from "../src/testing/processes/hf-clients.ts";
 import { whyNoNamespaces } from "../src/testing/processes/network-namespaces.ts";
 import {
   type Benchmark,
@@ -72,8 +73,12 @@ export const distribute: Benchmark = {
   run,
 };
 
-export function findLibtorrent(): ReturnType<typeof pythonClient> {
-  return pythonClient("libtorrent-2.1.1", ["libtorrent==2.1.1"]);
+/** It has no build for a Python after 3.13. */
+export function findLibtorrent(): Promise<PythonClient> {
+  return environment("libtorrent-2.1.1", (directory) => [
+    conda(directory, "python=3.13", "pip"),
+    [join(directory, "bin/python"), "-m", "pip", "install", "--quiet", "libtorrent==2.1.1"],
+  ]);
 }
 
 async function run(given: BenchmarkContext): Promise<void> {

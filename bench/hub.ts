@@ -139,7 +139,7 @@ async function warm(
   directory: string,
   { origin, mirror, bytes, conditions }: Warm,
 ): Promise<void> {
-  const client = await pythonClient("hf-2.4.0", ["huggingface_hub==2.4.0"]);
+  const client = await pythonClient("hf-2.10.0", ["huggingface_hub==2.10.0"]);
   if ("missing" in client) return note(`no warm download: ${client.missing}`);
   const root = join(directory, "static");
   await writeStaticMirror(root, mirror);
@@ -167,7 +167,7 @@ async function warm(
   }
   const rate = (values: readonly number[]): number => bytes / 1e6 / median(values);
   const peers = new Map(nginx === undefined ? [] : [["nginx", rate(seconds.nginx)]]);
-  const result = { metric: "warm_mb_per_s", unit: "MB/s", runs, conditions: `hf download (2.4.0); ${conditions}` };
+  const result = { metric: "warm_mb_per_s", unit: "MB/s", runs, conditions: `hf download (2.10.0); ${conditions}` };
   emitBeside(emit, { ...result, system: "headpond", value: rate(seconds.headpond) }, peers);
   if (nginx !== undefined) emit({ ...result, system: "nginx", value: round(rate(seconds.nginx)) });
 }

@@ -167,7 +167,7 @@ async function followReadme(): Promise<void> {
   const home = join(directory, "home");
   await mkdir(join(home, "bin"), { recursive: true });
   await writeFile(join(home, "bin/vllm"), engineScript, { mode: 0o755 });
-  const client = await pythonClient("hf-2.4.0", ["huggingface_hub==2.4.0"]);
+  const client = await pythonClient("hf-2.10.0", ["huggingface_hub==2.10.0"]);
   const base = await freePortBlock(40);
   const script = `set -e
     headpond() {
@@ -205,7 +205,7 @@ async function useCluster(project: string): Promise<void> {
     await headpond("mount", "/models", `file://${join(project, "store")}`, "--read-only");
     assert.match(await headpond("load", "/models/acme/tiny", "--to", "all"), /READY/);
 
-    const hub = await pythonClient("hf-2.4.0", ["huggingface_hub==2.4.0"]);
+    const hub = await pythonClient("hf-2.10.0", ["huggingface_hub==2.10.0"]);
     if ("bin" in hub) {
       const copy = join(project, "from-hub");
       const env = clientEnvironment(endpoints["hf"] ?? "", join(project, "hf-home"));

@@ -19,7 +19,7 @@ import { freePortBlock } from "../testing/processes/role-process.ts";
 import { findS3Clients } from "../testing/processes/s3-clients.ts";
 
 const root = fileURLToPath(new URL("../..", import.meta.url));
-const client = await pythonClient("hf-2.4.0", ["huggingface_hub==2.4.0"]);
+const client = await pythonClient("hf-2.10.0", ["huggingface_hub==2.10.0"]);
 const hub = "bin" in client ? client.bin : undefined;
 const [installed, node] = [await installedPackage(), await newestNode()];
 const { streamer } = await findS3Clients();

@@ -146,7 +146,7 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
   test("huggingface_hub downloads from the mirror with the manual's variables", {
     skip: releaseOnly,
   }, async (context) => {
-    const client = await pythonClient("hf-2.4.0", ["huggingface_hub==2.4.0"]);
+    const client = await pythonClient("hf-2.10.0", ["huggingface_hub==2.10.0"]);
     if ("missing" in client) return context.skip(client.missing);
     // On a node, because the image has no Python.
     const home = `${cacheDisk}/client`;

@@ -182,7 +182,7 @@ function tensorFile(name: string, bytes: Uint8Array): Buffer {
 test("transformers, huggingface_hub and safetensors open a model of the Hub offline from the tree", {
   timeout: 280_000,
 }, async (context) => {
-  const client = await installForRelease(() => pythonClient("transformers-5.23.0", ["transformers==5.23.0"]));
+  const client = await installForRelease(() => pythonClient("transformers-5.27.1", ["transformers==5.27.1"]));
   if ("missing" in client) return context.skip(client.missing);
   const hub = await startFakeHub();
   try {

@@ -36,7 +36,7 @@ test("stock clients work against a real cluster, through changes and without a m
   timeout: 280_000,
 }, async (t) => {
   const clients = {
-    "2.4.0": await findHfClient("2.4.0"),
+    "2.10.0": await findHfClient("2.10.0"),
     "0.36.2": await findHfClient("0.36.2"),
   };
   const homes: string[] = [];
@@ -79,7 +79,7 @@ test("stock clients work against a real cluster, through changes and without a m
         return { home, snapshots, bin: client.bin };
       };
 
-      for (const version of ["2.4.0", "0.36.2"] as const) {
+      for (const version of ["2.10.0", "0.36.2"] as const) {
         await t.test(`huggingface_hub ${version} downloads a cold repository byte for byte`, async (context) => {
           const done = await download(context, version, "acme/falls");
           if (done === undefined) return;
@@ -100,7 +100,7 @@ test("stock clients work against a real cluster, through changes and without a m
           assert.equal(response.status, 201, await response.text());
         }
         assert.deepEqual(await readFile(path.join(store, "acme/put/config.json")), model["config.json"]);
-        const done = await download(context, "2.4.0", "acme/put");
+        const done = await download(context, "2.10.0", "acme/put");
         if (done === undefined) return;
         const env = clientEnvironment(endpoint, done.home);
         const verified = await run(path.join(done.bin, "hf"), ["cache", "verify", "acme/put"], { env });
@@ -145,11 +145,11 @@ test("stock clients work against a real cluster, through changes and without a m
       await t.test(
         "with the master killed, a commit that was asked for before still arrives whole",
         async (context) => {
-          const wanted = await download(context, "2.4.0", "acme/put");
+          const wanted = await download(context, "2.10.0", "acme/put");
           if (wanted === undefined) return;
           const { sha } = (await (await fetch(`${endpoint}/api/models/acme/put`)).json()) as { sha: string };
           await cluster.master.process.stop("SIGKILL");
-          const done = await download(context, "2.4.0", "acme/put", "--revision", sha);
+          const done = await download(context, "2.10.0", "acme/put", "--revision", sha);
           const [commit] = Object.keys(digestsBelow((done as NonNullable<typeof done>).snapshots)).map(
             (name) => name.split(path.sep)[0] as string,
           );

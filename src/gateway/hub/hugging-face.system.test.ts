@@ -282,9 +282,9 @@ print(json.dumps({
   });
 }
 
-suite("transformers 5.23.0", { concurrency: false }, () => {
+suite("transformers 5.27.1", { concurrency: false }, () => {
   test("AutoConfig and AutoTokenizer load from the mirror, cold and warm", async (context: TestContext) => {
-    const client = await installForRelease(() => pythonClient("transformers-5.23.0", ["transformers==5.23.0"]));
+    const client = await installForRelease(() => pythonClient("transformers-5.27.1", ["transformers==5.27.1"]));
     if ("missing" in client) return context.skip(client.missing);
     const script = `
 from transformers import AutoConfig, AutoTokenizer

@@ -70,7 +70,7 @@ for (const version of hfVersions) {
 }
 
 test("huggingface_hub: tags are listed and download by name, also after a restart during an outage", async (context) => {
-  const client = await findHfClient("2.4.0");
+  const client = await findHfClient("2.10.0");
   if ("missing" in client) return context.skip(client.missing);
   const script = `import huggingface_hub as h
 assert [tag.name for tag in h.list_repo_refs("acme/open").tags] == ["v1.0"]

@@ -21,7 +21,7 @@ print(MessageToJson(ExportTraceServiceRequest.FromString(sys.stdin.buffer.read()
 test("opentelemetry-proto decodes the spans with their ids, times, links and errors", {
   timeout: 600_000,
 }, async (t) => {
-  const python = await pythonClient("opentelemetry-proto-1.45.2", ["opentelemetry-proto==1.45.2"]);
+  const python = await pythonClient("opentelemetry-proto-1.46.2", ["opentelemetry-proto==1.46.2"]);
   if ("missing" in python) return t.skip(python.missing);
   const collector = await TraceCollector.start();
   t.after(() => collector.close());

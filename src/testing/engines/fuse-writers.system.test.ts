@@ -18,7 +18,7 @@ const savers = {
 };
 
 test("real programs write to a mount", { skip: releaseOnly || whyNoFuse(), timeout: 3_600_000 }, async (t) => {
-  const [engines, hub] = [await findPythonEngines(), await pythonClient("hf-2.4.0", ["huggingface_hub==2.4.0"])];
+  const [engines, hub] = [await findPythonEngines(), await pythonClient("hf-2.10.0", ["huggingface_hub==2.10.0"])];
   await WriteStage.with({}, async (writing) => {
     const { namespace, cluster, origin, user } = writing.stage;
     const store = writing.stores.at(-1) ?? "disk";

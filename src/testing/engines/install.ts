@@ -18,7 +18,7 @@ const vllmWheelSha256 = "ad44bdad85566b1532aa95066d6c92a5f6715867efe7df9cf2178f1
 /** The wheel requires `torch==2.13.0+cpu`, which PyPI lacks. conda-forge's build replaces it, and needs none of the rest. */
 const notFromPypi = ["torch", "torchvision", "torchaudio", "torchcodec", "intel-openmp", "triton"];
 
-const conda = (directory: string, ...packages: readonly string[]): string[] => [
+export const conda = (directory: string, ...packages: readonly string[]): string[] => [
   ...["micromamba", "create", "--yes", "--quiet", "--prefix", directory, "--channel", "conda-forge"],
   ...packages,
 ];

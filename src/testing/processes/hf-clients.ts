@@ -13,7 +13,7 @@ import { cacheDirectory, madeOnce } from "./made-once.ts";
 export type PythonClient = { readonly bin: string } | { readonly missing: string };
 
 /** The versions of `huggingface_hub` that are tested: the first in every run, and the others in the release check. */
-export const hfVersions = ["2.4.0", "1.33.0", "0.36.2"] as const;
+export const hfVersions = ["2.10.0", "1.33.0", "0.36.2"] as const;
 
 export function findHfClient(version: (typeof hfVersions)[number]): Promise<PythonClient> {
   const install = (): Promise<PythonClient> =>

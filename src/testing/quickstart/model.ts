@@ -23,7 +23,7 @@ const npmModel = {
   inside: "node_modules/@vladmandic/face-api/model",
   name: "vladmandic/face-api",
 };
-const hubClient = "huggingface_hub==2.4.0";
+const hubClient = "huggingface_hub==2.10.0";
 
 export async function fetchModel(cache: string, say: Say): Promise<QuickstartModel> {
   const target = join(cache, "weights");
