@@ -15,6 +15,7 @@ export const root = dirname(dirname(fileURLToPath(import.meta.url)));
 const modules = join(root, "node_modules");
 /** Digest of the package-lock.json that node_modules was installed from. */
 const stampPath = join(modules, ".headpond-lock-digest");
+const secondsPerDay = 86_400;
 export const pinnedNode = join(modules, ".bin", process.platform === "win32" ? "node.cmd" : "node");
 
 /** The path of the pinned Node. Ends the process with a clear message if the packages cannot be installed. */
@@ -54,7 +55,12 @@ export function setup() {
 
 /** The environment for programs of the project: their Node and tools come first. */
 export function projectEnvironment() {
-  return { ...process.env, PATH: `${join(modules, ".bin")}:${process.env.PATH ?? ""}` };
+  const environment = { ...process.env, PATH: `${join(modules, ".bin")}:${process.env.PATH ?? ""}` };
+  // Machines behind a cache of the Hub may set decades, and huggingface_hub 2.10 overflows above 24 days.
+  for (const name of ["HF_HUB_ETAG_TIMEOUT", "HF_HUB_DOWNLOAD_TIMEOUT"]) {
+    if (Number(environment[name]) > secondsPerDay) environment[name] = String(secondsPerDay);
+  }
+  return environment;
 }
 
 /** Whether npm's record of node_modules has every package of the lock file, as after a manual npm install. */
