@@ -54,8 +54,8 @@ export function setup() {
 }
 
 /** The environment for programs of the project: their Node and tools come first. */
-export function projectEnvironment() {
-  const environment = { ...process.env, PATH: `${join(modules, ".bin")}:${process.env.PATH ?? ""}` };
+export function projectEnvironment(given = process.env) {
+  const environment = { ...given, PATH: `${join(modules, ".bin")}:${given.PATH ?? ""}` };
   // Machines behind a cache of the Hub may set decades, and huggingface_hub 2.10 overflows above 24 days.
   for (const name of ["HF_HUB_ETAG_TIMEOUT", "HF_HUB_DOWNLOAD_TIMEOUT"]) {
     if (Number(environment[name]) > secondsPerDay) environment[name] = String(secondsPerDay);

@@ -272,6 +272,15 @@ test("tests inherit neither settings nor credentials, but keep their own variabl
   );
 });
 
+test("the Hub client's timeouts are cut to a day, and shorter or missing ones stay", () => {
+  const timeouts = (given: object): unknown[] => {
+    const environment = callScript("setup.mjs", "projectEnvironment", given) as Record<string, string>;
+    return [environment["HF_HUB_ETAG_TIMEOUT"], environment["HF_HUB_DOWNLOAD_TIMEOUT"]];
+  };
+  assert.deepEqual(timeouts({ HF_HUB_ETAG_TIMEOUT: "1500000000", HF_HUB_DOWNLOAD_TIMEOUT: "300" }), ["86400", "300"]);
+  assert.deepEqual(timeouts({ HF_HUB_DOWNLOAD_TIMEOUT: "86401" }), [undefined, "86400"]);
+});
+
 test("every gate can be named, an unknown one cannot", () => {
   const run = (...args: string[]) =>
     spawnSync(process.execPath, [join(root, "scripts", "test.mjs"), ...args], { encoding: "utf8" });
