@@ -90,6 +90,10 @@ async function runMainJob(
     await writeFile(join(directory, "read.mjs"), sdkProgram);
     assert.equal(await succeed(join(directory, "read.mjs")), sha256(weights));
 
+    const { stdout: diagnosis } = await run(node, [installed.command, "doctor"], { env });
+    assert.ok(diagnosis.includes(`v${version}`), diagnosis);
+    assert.equal(diagnosis.includes(`v${version} is too old`), version === earlierNode, diagnosis);
+
     await t.test("a FUSE mount shows the model", { skip: whyNoFuse() }, async () => {
       const mounted = join(directory, "mounted");
       await mkdir(mounted);
