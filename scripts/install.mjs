@@ -12,7 +12,7 @@ import { root, setup } from "./setup.mjs";
 const { version, engines } = JSON.parse(readFileSync(join(root, "package.json"), "utf8"));
 const nodeMajorMin = Number(/\d+/.exec(engines.node)[0]);
 /** From this version on, bin/headpond stays on the machine's Node. */
-const nodeMajorAccepted = 24;
+const nodeMajorAccepted = Number(/nodeMajorAccepted = (\d+)/.exec(readFileSync(join(root, "bin/headpond"), "utf8"))[1]);
 const target = ["--global", ...process.argv.slice(2)];
 const elsewhere = "If npm may not write to its global directory, run: node scripts/install.mjs --prefix ~/.local";
 
