@@ -192,3 +192,28 @@ for (const hasFailed of [false, true]) {
     assert.deepEqual([fileSystemOf(directory), slow.hasUnsyncedBlocks], ["/a", !hasFailed]);
   });
 }
+
+for (const [outcome, { hasFailed, isLong }] of [
+  ["a start that needs a sync gets it while a prefetch keeps writing", { hasFailed: true, isLong: false }],
+  ["a long lease gets its sync while a prefetch keeps writing", { hasFailed: false, isLong: true }],
+  ["a start that needs no sync begins none while a prefetch keeps writing", { hasFailed: false, isLong: false }],
+] as const) {
+  test(outcome, async () => {
+    const { simulator, machine, version, weights, drive, loadOnto } = await withThreeDrives();
+    const { cache, clock } = simulator.node;
+    if (hasFailed) {
+      machine.brokenUntilMs.set("/c", clock.wallMs() + 120_000);
+      drive("/c").fail(new Error("a fault"));
+    }
+    const prefetched = { isSynced: false, sync: async () => void (prefetched.isSynced = true) };
+    const write = (): void => {
+      drive("/b").backgroundSync.add(prefetched);
+      clock.timer(200, write);
+    };
+    write();
+    await loadOnto("/a", "/b");
+    await simulator.finish("the start", simulator.start(version, { isLong }));
+    const { hasUnsyncedBlocks } = cache.get(weights[1] ?? assert.fail()) ?? assert.fail();
+    assert.deepEqual([hasUnsyncedBlocks, prefetched.isSynced], [!hasFailed && !isLong, false]);
+  });
+}

@@ -1,6 +1,7 @@
 /**
  * Schedules the syncs of one cache directory's buffered files, one file at a time. They begin when transfers pause,
- * because a busy disk would delay the small syncs that a start does wait for, such as that of its lease.
+ * because a busy disk would delay the small syncs that a start does wait for, such as that of its lease. A file whose own
+ * sync is waited for goes first, and needs no pause.
  */
 
 import type { Clock, Timer } from "../../io/clock.ts";
@@ -24,6 +25,8 @@ export class BackgroundSync {
   readonly #clock: Clock;
   /** With the monotonic time at which each was added; oldest first. */
   readonly #waiting = new Map<File, number>();
+  /** Those of `#waiting` that `expedite` has named. */
+  readonly #awaited = new Set<File>();
   #activeMs = 0;
   #timer: Timer | undefined;
   #running: Promise<void> | undefined;
@@ -49,6 +52,14 @@ export class BackgroundSync {
     if (this.#timer === undefined && this.#running === undefined) this.#next();
   }
 
+  /** Makes a waiting file the next, whatever else is being written. */
+  expedite(file: File): void {
+    if (!this.#waiting.has(file)) return;
+    this.#awaited.add(file);
+    this.#timer?.clear();
+    if (this.#running === undefined) this.#next();
+  }
+
   async close(): Promise<void> {
     this.#isClosed = true;
     this.#timer?.clear();
@@ -60,12 +71,14 @@ export class BackgroundSync {
     this.#running = undefined;
     const [oldest] = this.#waiting;
     if (oldest === undefined || this.#isClosed) return;
-    const [file, addedMs] = oldest;
+    const [awaited] = this.#awaited;
+    const [file, addedMs] = awaited === undefined ? oldest : [awaited, Number.NEGATIVE_INFINITY];
     const { quietMs, delayMsMax } = backgroundSyncLimits;
     const waitMs = Math.min(this.#activeMs + quietMs, addedMs + delayMsMax) - this.#clock.monotonicMs();
     if (waitMs > 0) this.#timer = this.#clock.timer(waitMs, () => this.#next());
     else {
       this.#waiting.delete(file);
+      this.#awaited.delete(file);
       this.#running = file.sync().then(() => this.#next());
     }
   }

@@ -536,6 +536,11 @@ export class CachedFile {
     return this.#records.flush();
   }
 
+  /** A start or a lease waits for the unsynced blocks, so their sync must not wait for other transfers. */
+  expediteSync(): void {
+    this.#records.expediteSync();
+  }
+
   /** Closes the handles if they are unused; they reopen on demand. */
   async closeHandles(): Promise<void> {
     if (this.isUsed) return;

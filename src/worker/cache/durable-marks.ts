@@ -2,7 +2,7 @@
  * Makes the written blocks of a cached file durable in batches. A mark syncs the data once, and then writes one index
  * record for all blocks that were written before the sync.
  *
- * The marks of a file with buffered writes are deferred to background-sync.ts, and nothing waits for them. Until then,
+ * The marks of a file with buffered writes are deferred to background-sync.ts, and no write waits for them. Until then,
  * unsynced-index.ts records its blocks. If such a sync fails, the page cache has the only good copy, and engines may have
  * it mapped: its pages are written again at once, and the sync is repeated.
  */
@@ -91,6 +91,11 @@ export class DurableMarks {
   /** A start may be waiting for this file, so its background sync should not begin yet. */
   noteActivity(): void {
     if (this.deferredCount > 0) this.#deps.directory.backgroundSync.add(this);
+  }
+
+  /** A refused sync keeps its pause, or waiting starts could use up `refusedSyncsMax` within a short fault. */
+  expedite(): void {
+    if (this.deferredCount > 0 && this.#failures === 0) this.#deps.directory.backgroundSync.expedite(this);
   }
 
   /** The block has been written and is present. */

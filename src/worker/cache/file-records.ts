@@ -262,6 +262,10 @@ export class FileRecords<File extends Owner> {
     this.#durableMarks?.noteActivity();
   }
 
+  expediteSync(): void {
+    this.#durableMarks?.expedite();
+  }
+
   #noteComplete(change: FileChange): void {
     this.#blocks.noteComplete();
     this.#deps.onChange(this.#file, { ...change, complete: true });

@@ -148,11 +148,13 @@ export class LeaseRequests {
         if (!isStored) attempt.stored = undefined;
         await untilAborted(probe, signal);
       } else if (verdict === "offered" && (tree.stage === "durable" || !needsDurable)) return lease;
-      else
+      else {
+        if (verdict === "offered") for (const file of tree.held.values()) file.expediteSync();
         await untilAborted(reconciler.changed, signal).catch((error: unknown) => {
           attempt.refreshed = undefined;
           throw error;
         });
+      }
     }
   }
 

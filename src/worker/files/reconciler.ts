@@ -317,6 +317,9 @@ export class Reconciler {
         const pass = { root: record.root, files: [...action.files.values()], mayWait: tree.stage === "recovered" };
         return this.verifier?.passes.request(directory, pass);
       }
+      case "expedite":
+        for (const file of action.files.values()) if (file.directory.path !== tree.drive) file.expediteSync();
+        return;
       case "link":
         return this.#link(tree, action.files, action.isSynced);
       case "sync":

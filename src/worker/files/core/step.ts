@@ -49,7 +49,7 @@ export type TreeEvent =
 /** They run in order, and a failure other than that of `point` ends the list. `check` queues an `inspect` of any tree. */
 export type Action = { readonly tree: Tree } & (
   | { readonly kind: "check" | "report" | "inspect" | "find use" | "sync" | "prune" | "rebind" | "disown" | "remove" }
-  | { readonly kind: "verify"; readonly files: Files }
+  | { readonly kind: "verify" | "expedite"; readonly files: Files }
   | { readonly kind: "link"; readonly files: Files; readonly isSynced: boolean }
   | { readonly kind: "point" | "unpoint"; readonly name: string }
   | { readonly kind: "hide snapshot" }
@@ -199,7 +199,8 @@ function inspected(state: State, tree: TreeData, findings: Findings, context: Co
  */
 function link(tree: Tree, files: Files, areSynced: boolean, context: Context): Action[] {
   const isWaitedFor = isAwaited(tree, context);
-  if (!areSynced && (!isWaitedFor || context.changesOthers(tree, files))) return [];
+  if (!areSynced && !isWaitedFor) return [];
+  if (!areSynced && context.changesOthers(tree, files)) return [{ kind: "expedite", tree, files }];
   if (tree.stage === "planned") return [{ kind: "link", tree, files, isSynced: !isWaitedFor }];
   return [...(areSynced ? [] : hide(tree)), { kind: "link", tree, files, isSynced: areSynced }];
 }
