@@ -140,7 +140,7 @@ test("configuration under an unknown name makes a new version, unlike a trainer'
   save("norm_stats.json", "[2]");
   await assert.rejects(client.publish(directory, "acme/chat@v1"), {
     code: "already-exists",
-    message: /differs in norm_stats\.json.*--exclude/,
+    message: /differs at least in norm_stats\.json.*--exclude/,
   });
   assert.equal(await publish(), "v2");
   save("bpe.codes", "a b");
@@ -148,7 +148,23 @@ test("configuration under an unknown name makes a new version, unlike a trainer'
   rmSync(join(directory, "bpe.codes"));
   assert.equal(await publish(), "v4");
   save("model.onnx", "y");
-  await assert.rejects(client.publish(directory, "acme/chat@v4"), { message: /differs in model\.onnx$/ });
+  await assert.rejects(client.publish(directory, "acme/chat@v4"), { message: /differs at least in model\.onnx$/ });
+});
+
+test("a refused publish suggests excluding only a file that is there, and that engines may not need", async (context) => {
+  const { client } = await clusterWithClient(context);
+  const files = { "model.onnx": "x", "config.json": "{}", "tokenizer.json": "{}", "rewards.csv": "1", "train.py": "1" };
+  const { directory, save } = localModel(context, files);
+  await client.publish(directory, "acme/chat@v1");
+  const assertRefused = (message: RegExp) => assert.rejects(client.publish(directory, "acme/chat@v1"), { message });
+  for (const [name, content] of Object.entries(files)) {
+    save(name, `${content} `);
+    const advice = ["rewards.csv", "train.py"].includes(name) ? `: .* --exclude '${name}'` : "";
+    await assertRefused(new RegExp(`differs at least in ${name}${advice}$`));
+    save(name, content);
+  }
+  rmSync(join(directory, "rewards.csv"));
+  await assertRefused(/differs at least in rewards\.csv$/);
 });
 
 test("a published version is rolled out without waiting for the leader's next regular pass", async (context) => {

@@ -7,7 +7,7 @@
 import { metadataOf } from "../../base/content-metadata.ts";
 import { HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
-import { isInLogFolder, isLogFile } from "../../base/models/file-roles.ts";
+import { isInLogFolder, isLogFile, rolesOf } from "../../base/models/file-roles.ts";
 import { isModelWeights, manifestName, uploadMarker } from "../../base/models/model-files.ts";
 import {
   compareVersionNames,
@@ -242,13 +242,19 @@ async function namedVersion(publisher: Publisher, path: Path): Promise<Choice> {
   const marker = await markerOf(publisher, path);
   const reused = status.kind === "directory" ? await reuse(publisher, path, marker) : undefined;
   if (typeof reused === "object") return reused;
-  const exclusion = `: if engines do not need that file, keep it out of new versions with --exclude '${reused}'`;
-  const advice = reused === undefined ? "" : `. It differs in ${reused}${isModelWeights(reused) ? "" : exclusion}`;
+  const advice = reused === undefined ? "" : `. ${describeDifference(publisher, reused)}`;
   const remedy =
     marker === undefined
       ? `a published version never changes, so choose another name${advice}`
       : `an upload of other files is running or was cut off. In that case remove it: headpond fs rm -r ${path}`;
   throw new HeadpondError("already-exists", `${path} exists: ${remedy}`);
+}
+
+/** Suggests `--exclude` only for a file of the directory that is neither weights nor configuration. */
+function describeDifference({ local }: Publisher, name: string): string {
+  const role = rolesOf(new Map(local.files.map((file) => [file.name, file.source.sizeBytes])), "upload").get(name);
+  const exclusion = `: if engines do not need that file, keep it out of new versions with --exclude '${name}'`;
+  return `It differs at least in ${name}${role === "unknown" || role === "script" ? exclusion : ""}`;
 }
 
 /** A string names a file in which the directory differs. */
