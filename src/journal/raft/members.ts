@@ -229,18 +229,13 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
 
   /** On every tick: reports to the peers and, on the leader, updates the member descriptions in the log. */
   tick(): void {
-    const { clock, peers, limits } = this.#options;
+    const { clock, limits } = this.#options;
     const nowMs = clock.monotonicMs();
     for (const watcher of this.#watchers) watcher();
     if (this.#succeeds) this.#succeed(nowMs);
     if (nowMs - this.#polledAtMs < limits.pollEveryMs) return;
     this.#polledAtMs = nowMs;
-    const report = this.#ownReport();
-    if (nowMs - this.#reportedAtMs >= limits.reportEveryMs || !sameReport(report, this.#reported)) {
-      this.#reportedAtMs = nowMs;
-      this.#reported = report;
-      peers.report(report);
-    }
+    this.#reportIfDue(nowMs);
     this.#describe();
   }
 
@@ -308,7 +303,10 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
   giveUpLeading(): void {
     const { core, clock, wake } = this.#options;
     const target = core.successor;
-    if (target !== undefined && core.transfer(target, clock.monotonicMs()).accepted) wake();
+    if (target === undefined) return;
+    // A successor with the same fault would otherwise hand leadership straight back.
+    this.#reportIfDue(clock.monotonicMs());
+    if (core.transfer(target, clock.monotonicMs()).accepted) wake();
   }
 
   async transferLeadership(id: string | undefined, signal?: AbortSignal): Promise<void> {
@@ -498,6 +496,15 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
       }
     }
     peers.setMembers(others);
+  }
+
+  #reportIfDue(nowMs: number): void {
+    const { peers, limits } = this.#options;
+    const report = this.#ownReport();
+    if (nowMs - this.#reportedAtMs < limits.reportEveryMs && sameReport(report, this.#reported)) return;
+    this.#reportedAtMs = nowMs;
+    this.#reported = report;
+    peers.report(report);
   }
 
   #ownReport(): PeerReport {

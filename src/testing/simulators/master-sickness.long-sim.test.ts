@@ -17,3 +17,12 @@ for (const journal of ["raft", "shared"] as const) {
     });
   }
 }
+
+test("raft masters whose disks fill at the same moment do not pass leadership back and forth", async () => {
+  const fast = { ...profile, thinkMs: 50, flushStateMs: 20, delayMs: 1, flushMs: 1, stall: 0 };
+  const sickness = "full disks under all";
+  for (const each of [seed, seed + 1, seed + 2]) {
+    const { violation } = await simulateMasters({ seed: each, ticks: 0, journal: "raft", sickness, profile: fast });
+    assert.equal(violation, undefined, `seed ${each}: ${violation}`);
+  }
+});
