@@ -92,7 +92,8 @@ export class CommitWatch {
     const oldest = this.#batches[0];
     if (oldest?.othersMs !== undefined) {
       const pendingMs = uptimeMs - oldest.appended.uptimeMs;
-      if (isClearlySlower(pendingMs, oldest.othersMs, this.#electionTimeoutMs)) return "disk-hung";
+      // Doubled, because a batch that begins a segment of the log can take five flushes where the others needed one.
+      if (isClearlySlower(pendingMs, 2 * oldest.othersMs, this.#electionTimeoutMs)) return "disk-hung";
     }
     const waiting = this.#batches[this.#committed];
     if (waiting !== undefined) {
