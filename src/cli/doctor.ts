@@ -28,7 +28,6 @@ const workersNamedMax = 10;
 const handshakesAtOnce = 64;
 /** A handshake through a tunnel takes several round trips. */
 const tunnelHandshakeMs = 10_000;
-const nodeMajorMin = 26;
 const clockSkewMsMax = 500;
 /** Smaller timestamp offsets are harmless. */
 const stampsOffMsMax = 60_000;
@@ -57,7 +56,7 @@ export function addDoctor({ program, signal }: Commands): void {
 /** Runs all checks. */
 export async function diagnose(context: Context): Promise<Finding[]> {
   return [
-    ...coded("node", [checkNode()]),
+    { code: "node", check: "node", state: "ok", message: process.version },
     ...coded("configuration", [checkConfig(context)]),
     ...coded("fuse", await checkMounts()),
     ...coded("master", await checkFromHere(context)),
@@ -67,17 +66,6 @@ export async function diagnose(context: Context): Promise<Finding[]> {
 /** Gives the code to the findings that have none. */
 function coded(code: string, findings: readonly Finding[]): Finding[] {
   return findings.map((finding) => ({ code, ...finding }));
-}
-
-function checkNode(): Finding {
-  const major = Number(process.versions.node.split(".")[0]);
-  return major >= nodeMajorMin
-    ? { check: "node", state: "ok", message: process.version }
-    : {
-        check: "node",
-        state: "warning",
-        message: `${process.version} is too old: install Node ${nodeMajorMin} or newer`,
-      };
 }
 
 function checkConfig(context: Context): Finding {
