@@ -88,11 +88,6 @@ export function isKind(payload: Uint8Array, kind: CommandKind): boolean {
   return payload[0] === commandFormat && payload[1] === kindNumbers.get(kind);
 }
 
-/** Whether the payload starts like a `create` with an origin and without a request id. Its time follows these bytes. */
-export function beginsPlainCreate(payload: Uint8Array): boolean {
-  return payload[0] === commandFormat && payload[1] === 0 && payload[2] === hasOrigin;
-}
-
 /** Throws `corrupt` for damaged bytes and `unsupported` for those of newer software. */
 export function decodeCommand(payload: Uint8Array): Command {
   return decode(payload).command;

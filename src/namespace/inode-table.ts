@@ -189,36 +189,6 @@ export class InodeTable {
     this.#names.made(directory, inode.name, inode.id, hash);
   }
 
-  /** Whether the name with this `hashName` is certainly free. If false, `isFree` decides. */
-  isAbsent(directory: Inode, hash: number): boolean {
-    if (this.#new !== undefined) this.#settle();
-    return this.#names.isAbsent(directory, hash);
-  }
-
-  isFree(directory: Inode, name: string, hash: number): boolean {
-    if (this.#new !== undefined) this.#settle();
-    return this.#names.isFree(directory, name, hash);
-  }
-
-  /** Returns the writer for the row of a new file that never becomes an object. Call `insertRow` next. */
-  beginRow(): ByteWriter {
-    if (this.#new !== undefined) this.#settle();
-    this.#scratch.position = 0;
-    return this.#scratch;
-  }
-
-  /**
-   * Like `insert`, for the file whose row was just written. Its name must be free (`isFree`). Returns false if there is
-   * no space for the row.
-   */
-  insertRow(id: InodeId, directory: Inode, hash: number): boolean {
-    const position = this.#putFresh(id);
-    if (position === 0) return false;
-    this.#noteFresh(id, position);
-    this.#names.madeRow(directory, id, position, hash);
-    return true;
-  }
-
   /** Takes a directory in that has no name. */
   insertRoot(inode: Inode): void {
     inode.dirty = true;
@@ -359,13 +329,13 @@ export class InodeTable {
     this.#names.settled(directory, inode.id, position, this.#newHash);
   }
 
-  /** The row in `#scratch` was put into the ring, and waits there for its flush. */
   /** Puts the row that was just written into the ring. Returns its position, or 0 if it cannot wait there. */
   #putFresh(id: number): number {
     const scratch = this.#scratch;
     return this.#fresh.current.hasOrdinalFor(id) ? this.#ring.put(id, scratch.buffer, 0, scratch.position) : 0;
   }
 
+  /** The row in `#scratch` was put into the ring, and waits there for its flush. */
   #noteFresh(id: number, position: number): void {
     hashBytes(this.#scratch.buffer, 0, this.#scratch.position, id);
     this.#freshLow = (this.#freshLow + hashLow) | 0;

@@ -191,32 +191,6 @@ export function writeInode(w: ByteWriter, inode: Inode): void {
   if (hasAttributes) writeRecord(w, inode.attributes);
 }
 
-/**
- * Like `writeInode`, for a new, empty file outside mounts. Name, mode, owner and group are copied from the command,
- * which encodes them as a row does.
- */
-export function writePlainFile(
-  w: ByteWriter,
-  parentId: number,
-  { version, nowMs }: { readonly version: number; readonly nowMs: number },
-  command: Uint8Array,
-  nameFrom: number,
-  nameTo: number,
-  ownershipStart: number,
-  ownershipEnd: number,
-): void {
-  w.varint(completeFlag);
-  w.varint(parentId);
-  w.varint(nameTo - nameFrom);
-  w.copy(command, nameFrom, nameTo);
-  w.varint(version);
-  w.copy(command, ownershipStart, ownershipEnd);
-  w.uint48(nowMs);
-  w.uint48(nowMs);
-  w.varint(0);
-  w.varint(1);
-}
-
 /** Throws `corrupt`. */
 export function readInode(r: ByteReader, id: InodeId): Inode {
   const flags = r.varint();

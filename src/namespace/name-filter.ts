@@ -86,29 +86,11 @@ function hasBit(layer: Int32Array, block: number, bit: number): boolean {
 
 /** 32 bits, signed. */
 export function hashName(directoryId: number, name: string): number {
-  let hash = seedOf(directoryId);
+  let hash = Math.imul(directoryId | 0, 0x85ebca6b) ^ 0x27d4eb2f;
   for (let i = 0; i < name.length; i++) {
     hash = Math.imul(hash ^ name.charCodeAt(i), 0x01000193);
     hash ^= hash >>> 15;
   }
-  return mixed(hash);
-}
-
-/** Like `hashName`, for an ASCII name in `bytes[from, to)`. */
-export function hashAsciiName(directoryId: number, bytes: Uint8Array, from: number, to: number): number {
-  let hash = seedOf(directoryId);
-  for (let i = from; i < to; i++) {
-    hash = Math.imul(hash ^ (bytes[i] as number), 0x01000193);
-    hash ^= hash >>> 15;
-  }
-  return mixed(hash);
-}
-
-function seedOf(directoryId: number): number {
-  return Math.imul(directoryId | 0, 0x85ebca6b) ^ 0x27d4eb2f;
-}
-
-function mixed(sum: number): number {
-  const hash = Math.imul(sum ^ (sum >>> 16), 0x7feb352d);
+  hash = Math.imul(hash ^ (hash >>> 16), 0x7feb352d);
   return hash ^ (hash >>> 15);
 }

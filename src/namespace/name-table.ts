@@ -80,26 +80,6 @@ export class NameTable {
     this.#filter.begin(directory);
   }
 
-  /** Whether the directory surely does not have the name: most that it does not have. */
-  isAbsent(directory: Inode, hash: number): boolean {
-    return this.#filter.isAbsent(directory, hash);
-  }
-
-  /**
-   * Whether the directory has neither the name nor a pending change of it. The new file's row alone may then record the
-   * name.
-   */
-  isFree(directory: Inode, name: string, hash: number): boolean {
-    return directory.names?.has(name) !== true && this.#lookUp(directory, name, hash) === 0;
-  }
-
-  /** Records that a free name was given to a new file, whose row already has it. */
-  madeRow(directory: Inode, id: number, position: number, hash: number): void {
-    this.#filter.add(directory, hash);
-    this.#cache.set(hash, id);
-    this.settled(directory, id, position, hash);
-  }
-
   /** Records that a name was given to a new file, whose row will have it. */
   made(directory: Inode, name: string, id: number, hash: number): void {
     this.#filter.add(directory, hash);

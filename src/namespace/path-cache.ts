@@ -37,24 +37,6 @@ export class PathCache {
     return undefined;
   }
 
-  /** Like `get`, for an ASCII path in `bytes[from, to)`. */
-  getAscii(bytes: Uint8Array, from: number, to: number): Inode | undefined {
-    const slots = this.#slots;
-    let hash = hashSeed;
-    for (let i = from; i < to; i++) {
-      hash = Math.imul(hash ^ (bytes[i] as number), 0x01000193);
-      hash ^= hash >>> 15;
-    }
-    const first = this.#firstOf(hash);
-    const end = first + 2 * this.#ways;
-    for (let at = first; at < end; at += 2) {
-      const path = slots[at] as Path | undefined;
-      if (path === undefined) return undefined;
-      if (isAscii(path, bytes, from, to)) return living(slots[at + 1] as Inode);
-    }
-    return undefined;
-  }
-
   set(path: Path, inode: Inode): void {
     const slots = this.#slots;
     const first = this.#first(path, path.length);
@@ -85,11 +67,7 @@ export class PathCache {
       hash = Math.imul(hash ^ text.charCodeAt(i), 0x01000193);
       hash ^= hash >>> 15;
     }
-    return this.#firstOf(hash);
-  }
-
-  #firstOf(sum: number): number {
-    const hash = Math.imul(sum ^ (sum >>> 16), 0x7feb352d);
+    hash = Math.imul(hash ^ (hash >>> 16), 0x7feb352d);
     return 2 * ((hash ^ (hash >>> 15)) & (this.#slots.length / 2 - 1) & -this.#ways);
   }
 
@@ -112,12 +90,6 @@ function living(inode: Inode): Inode | undefined {
   if (!inode.live || inode.removed) return undefined;
   inode.referenced = true;
   return inode;
-}
-
-function isAscii(path: string, bytes: Uint8Array, from: number, to: number): boolean {
-  if (path.length !== to - from) return false;
-  for (let i = path.length - 1; i >= 0; i--) if (path.charCodeAt(i) !== bytes[from + i]) return false;
-  return true;
 }
 
 /** Compare from the end, where paths usually differ. */

@@ -10,7 +10,7 @@ import { ArchiveBacklog } from "./archive-backlog.ts";
 import type { Failed, RevisionFile } from "./command.ts";
 import { Contents } from "./contents.ts";
 import { fail, nameProblem, pathProblem } from "./failure.ts";
-import { Inode, writePlainFile } from "./inode.ts";
+import { Inode } from "./inode.ts";
 import { detachedPrefix, keptVersionPrefix, revisionPrefix, rowKey, ttlPrefix } from "./keys.ts";
 import { PathCache } from "./path-cache.ts";
 import { PolicyTable } from "./policy.ts";
@@ -74,11 +74,6 @@ export class Tree {
     if (inode?.isDirectory !== true) return undefined;
     this.#directories.set(own, inode);
     return inode;
-  }
-
-  /** Like `directoryAt`, for an ASCII path in `bytes[from, to)`. Also undefined if the path is not in the cache. */
-  recentDirectory(bytes: Uint8Array, from: number, to: number): Inode | undefined {
-    return from === to ? this.state.root : this.#directories.getAscii(bytes, from, to);
   }
 
   /** The error for a `path` that does not resolve to the wanted inode. */
@@ -184,29 +179,6 @@ export class Tree {
     inodes.insert(inode, parent);
     this.#countChild(parent, 1);
     return inode;
-  }
-
-  /**
-   * Like `add`, for an empty file under a free name (`InodeTable.isFree`). Name, mode, owner and group come from the
-   * command's bytes. Returns undefined, and changes nothing, if there is no space for its row.
-   */
-  addPlainFile(
-    parent: Inode,
-    hash: number,
-    command: Uint8Array,
-    nameStart: number,
-    nameEnd: number,
-    ownershipStart: number,
-    ownershipEnd: number,
-  ): InodeId | undefined {
-    const { inodes, header } = this.state;
-    const id = header.nextInodeId as InodeId;
-    writePlainFile(inodes.beginRow(), parent.id, header, command, nameStart, nameEnd, ownershipStart, ownershipEnd);
-    if (!inodes.insertRow(id, parent, hash)) return undefined;
-    header.nextInodeId++;
-    header.fileCount++;
-    this.#countChild(parent, 1);
-    return id;
   }
 
   /** Moves an inode to a free name. */

@@ -131,7 +131,7 @@ export class Shell {
     return this.harness.run("create", { ...given, ...this.#origin(), ...fields });
   }
 
-  /** From now on files are created as clients do it, in a session: most of them take a shorter way then (apply/plain-create.ts). */
+  /** From now on files are created as clients do it, in a session. */
   openSession(): void {
     const opened = this.harness.run("open-session", { timeoutMs: 60_000, client: "shell" });
     if (opened.ok) this.#session = opened.sessionId;

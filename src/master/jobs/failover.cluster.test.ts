@@ -45,7 +45,6 @@ async function run(stopAt: number | undefined): Promise<Run> {
         // Progress records are written by time, so their number varies.
         if (kind === "put-job") void step(kind);
       },
-      made: () => {},
       reset: () => {},
     });
   };

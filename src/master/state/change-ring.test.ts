@@ -28,24 +28,11 @@ test("a full ring reports the evicted change, and keeps the order", () => {
   );
 });
 
-test("paths that were pushed as bytes are read back unchanged while they are retained", () => {
-  const keptMax = 300;
-  const ring = new ChangeRing(keptMax);
-  const pathOf = (index: number): Path => `/${"x".repeat((index * 37) % 900)}/${index}` as Path;
-  for (let index = 1; index <= 4 * keptMax + 7; index++) {
-    const bytes = Buffer.from(`##${pathOf(index)}##`);
-    if (index % 5 === 0) ring.push(index, 0, "renamed", pathOf(index), b, index);
-    else ring.pushAscii(index, 0, "created", index, bytes, 2, bytes.length - 2);
-    assert.equal(ring.newest().path, pathOf(index));
-    if (index % 100 !== 0) continue;
-    const kept = ring.since(1);
-    assert.equal(kept.length, Math.min(index, keptMax));
-    for (const event of kept) assert.equal(event.path, pathOf(event.index));
-  }
+test("a ring that has wrapped around visits its changes newest first", () => {
+  const ring = new ChangeRing(3);
+  for (let index = 1; index <= 5; index++) ring.push(index, 0, "created", `/${index}` as Path, undefined, index);
+  assert.equal(ring.newest().path, "/5");
   const seen: Path[] = [];
-  ring.forEachSince(4 * keptMax, (path) => seen.push(path));
-  assert.deepEqual(
-    seen,
-    [7, 6, 5, 4, 3, 2, 1, 0].map((n) => pathOf(4 * keptMax + n)),
-  );
+  ring.forEachSince(1, (path) => seen.push(path));
+  assert.deepEqual(seen, ["/5", "/4", "/3"]);
 });

@@ -93,11 +93,6 @@ export class ChangedPaths {
     this.#markedIndex = -1;
   }
 
-  /** A file was created at the ASCII path in `bytes[from, to)`. */
-  made(index: number, bytes: Uint8Array, from: number, to: number): void {
-    this.#ringIndex = Math.max(this.#ringIndex, this.#ring.pushAscii(index, 0, "entry", 0, bytes, from, to));
-  }
-
   /** For `finish-intent`, `intent` is the intent that it ended. */
   applied(index: number, command: Command, result: CommandResult, intent: Intent | undefined): void {
     if (!result.ok) return;

@@ -62,14 +62,6 @@ export class EventLog {
         onApplied?.();
         this.#applied(index, command, result, intent);
       },
-      made: (index, timeMs, inodeId, bytes, from, to) => {
-        onApplied?.();
-        this.#lastIndex = index;
-        this.changes.made(index, bytes, from, to);
-        const gone = this.#ring.pushAscii(index, timeMs, "created", inodeId, bytes, from, to);
-        if (gone >= this.#firstIndex) this.#firstIndex = gone + 1;
-        if (this.#watchers.size > 0) this.#notify(this.#ring.newest());
-      },
       reset: () => {
         this.changes.reset();
         this.settings.reset();

@@ -5,7 +5,6 @@
 
 import { unreachable } from "../../base/assert.ts";
 import type { ErrorDocument } from "../../base/errors.ts";
-import type { InodeId } from "../../base/ids.ts";
 import { quote } from "../../base/quote.ts";
 import { type Command, type CommandOf, type CommandResult, type Origin, requestIdBytesMax } from "../command.ts";
 import { decode } from "../command-codec.ts";
@@ -33,7 +32,6 @@ import { applyRecordEgress } from "./egress.ts";
 import { applyComplete, applyCreate, applyMkdir, applyRemove, applyRename } from "./files.ts";
 import { type Amend, applyFinishIntent, giveUpIntent } from "./intents.ts";
 import { applyMount, applySealMount, applySyncEnd, applySyncRows, applyUnmount } from "./mounts.ts";
-import { PlainCreate } from "./plain-create.ts";
 import { applyExpireTtl, applyReclaim, forgetRequestIds } from "./reclaim.ts";
 import { applyMoveRoot } from "./roots.ts";
 import { applySeparateContents } from "./separation.ts";
@@ -49,20 +47,13 @@ const sequenceMax = 2 ** 48 - 1;
 export interface ApplyObserver {
   /** `intent`: of `finish-intent`, the intent as it was before. */
   applied(index: number, command: Command, result: CommandResult, intent: Intent | undefined): void;
-  /**
-   * Like `applied`, for a new file outside mounts. Most commands are of this kind, and are not decoded for it. The path
-   * is ASCII, in `bytes[from, to)`.
-   */
-  made(index: number, timeMs: number, inodeId: InodeId, bytes: Uint8Array, from: number, to: number): void;
 }
 
 /** The observer of the command being applied. Commands are applied one at a time, synchronously. */
 let currentObserver: ApplyObserver | undefined;
-const plainCreate = new PlainCreate();
 
 export function applyPayload(tree: Tree, payload: Uint8Array, observer?: ApplyObserver): CommandResult {
   currentObserver = observer;
-  if (plainCreate.read(payload)) return applyPlainCreate(tree, payload);
   const { command, bodyOffset } = decode(payload);
   const { header } = tree.state;
   // Checked before any change, so that a master with older software stops with its state intact.
@@ -100,27 +91,6 @@ function commitArguments({ path, content, exclusive, ifEtag }: CommandOf<"commit
   return Buffer.from(JSON.stringify([path, content.sha256, exclusive === true, ifEtag]));
 }
 
-function applyPlainCreate(tree: Tree, payload: Uint8Array): CommandResult {
-  const { header, sessions } = tree.state;
-  const { timeMs, bodyOffset, sequence } = plainCreate;
-  header.version++;
-  if (timeMs > header.nowMs) header.nowMs = timeMs;
-  hashBytes(payload, bodyOffset, payload.length, payload[1] as number);
-  const low = hashLow;
-  const high = hashHigh;
-  const session = sessions.get(plainCreate.sessionId);
-  const answer = answerOf(tree, session, plainCreate, low, high);
-  if (answer !== undefined) return answer;
-  const made = plainCreate.apply(tree, payload);
-  if (made !== undefined) {
-    const { pathStart, pathEnd } = plainCreate;
-    currentObserver?.made(header.appliedIndex + 1, timeMs, made.inodeId, payload, pathStart, pathEnd);
-  }
-  const result = made ?? perform(tree, decode(payload).command);
-  sessions.store(session as Session, sequence, low, high, result);
-  return result;
-}
-
 function applyInSession(tree: Tree, command: Command, origin: Origin, low: number, high: number): CommandResult {
   const { sessions } = tree.state;
   const session = sessions.get(origin.sessionId);
@@ -137,7 +107,7 @@ function applyInSession(tree: Tree, command: Command, origin: Origin, low: numbe
 function answerOf(
   tree: Tree,
   session: Session | undefined,
-  { sessionId, sequence, acknowledged }: { readonly [K in keyof Origin]: number },
+  { sessionId, sequence, acknowledged }: Origin,
   low: number,
   high: number,
 ): CommandResult | undefined {
