@@ -21,7 +21,7 @@ import { connect as connectTls, createServer as createTlsServer } from "node:tls
 import { parseArgs, promisify } from "node:util";
 import { createCRC64 } from "hash-wasm";
 import { KiB, MiB } from "../../src/base/units.ts";
-import { nativeCrc } from "../../src/io/hash/native-crc.ts";
+import { Crc32c } from "../../src/io/hash/crc32c.ts";
 import { alignedBuffer } from "../../src/io/system/aligned-buffer.ts";
 import { InPlaceHash } from "../../src/io/system/in-place-hash.ts";
 import { systemCalls } from "../../src/io/system/system-calls.ts";
@@ -71,7 +71,7 @@ async function openDirect(path: string): Promise<number> {
 function newDigest(): ((bytes: Buffer) => unknown) | undefined {
   if (values.digest === undefined) return undefined;
   if (crc64 !== undefined) return (bytes) => crc64.update(bytes);
-  if (values.digest === "crc32c") return (bytes) => nativeCrc()?.crc32c(bytes, 0);
+  if (values.digest === "crc32c") return (bytes) => new Crc32c().update(bytes);
   const hash = createHash(values.digest);
   return (bytes) => hash.update(bytes);
 }

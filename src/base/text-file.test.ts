@@ -8,9 +8,9 @@ const encodings = {
   "UTF-16 BE": (text: string) => Buffer.from(text, "utf16le").swap16(),
 };
 
-test("every encoding, with or without a byte order mark and with any line ending, gives the same text", () => {
+test("every encoding, with its byte order mark and any line ending, gives the same text", () => {
   for (const [name, encode] of Object.entries(encodings)) {
-    for (const mark of ["", "\uFEFF"]) {
+    for (const mark of name === "UTF-8" ? ["", "\uFEFF"] : ["\uFEFF"]) {
       for (const end of ["\n", "\r\n", "\r"]) {
         assert.equal(decodeTextFile(encode(`${mark}id:sécret${end}b:c${end}`), "keys"), "id:sécret\nb:c\n", name);
       }
@@ -24,8 +24,10 @@ test("the marks of concatenated files are removed", () => {
 });
 
 test("other bytes are refused by the file's name, without their content", () => {
-  assert.throws(() => decodeTextFile(Buffer.from("sécret", "latin1"), "/etc/keys"), {
-    code: "invalid",
-    message: "/etc/keys: it is not UTF-8 text: save it as UTF-8 in your editor",
-  });
+  for (const bytes of [Buffer.from("sécret", "latin1"), Buffer.from("secret", "utf16le")]) {
+    assert.throws(() => decodeTextFile(bytes, "/etc/keys"), {
+      code: "invalid",
+      message: "/etc/keys: it is not UTF-8 text: save it as UTF-8 in your editor",
+    });
+  }
 });

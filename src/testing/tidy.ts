@@ -103,7 +103,7 @@ const packageHomes: Readonly<Record<string, RegExp>> = {
   "prom-client": /^src\/io\//,
   "hash-wasm": /^src\/io\//,
   commander: /^src\/(cli|testing\/docs)\//,
-  pkijs: /^src\/io\/tls\//,
+  "@peculiar/x509": /^src\/io\/tls\//,
   "@grpc/grpc-js": /^src\/(kubernetes\/csi|testing)\//,
   protobufjs: /^src\/kubernetes\/csi\//,
   jose: /^src\/io\/http\//,

@@ -1,5 +1,6 @@
 /** Egress reports for spreadsheets. */
 
+import { stringify } from "csv-stringify/sync";
 import type { EgressGrouping, EgressStatement } from "./egress.ts";
 
 type Row = EgressStatement["rows"][number];
@@ -17,16 +18,13 @@ export function csvOf({ rows }: EgressStatement, by: readonly EgressGrouping[]):
     "encodingSavedDollars",
     "localBytes",
   ] as const;
-  const cell = (row: Row, name: (typeof names)[number]): string => {
-    const value = row[name] ?? "";
-    return quoted(name === "period" ? value.replace(/^(.*)T(\d\d)Z$/, "$1 $2:00") : value);
-  };
-  const lines = [
-    [...names, ...sums].join(","),
-    ...rows.map((row) => [...names.map((name) => cell(row, name)), ...sums.map((name) => row[name] ?? 0)].join(",")),
-  ];
-  return `\ufeff${lines.join("\r\n")}\r\n`;
+  const cell = (row: Row, name: (typeof names)[number]): string | undefined =>
+    name === "period" ? row.period?.replace(/^(.*)T(\d\d)Z$/, "$1 $2:00") : row[name];
+  const records = rows.map((row) => [...names.map((name) => cell(row, name)), ...sums.map((name) => row[name] ?? 0)]);
+  return stringify([[...names, ...sums], ...records], spreadsheet);
 }
+
+const spreadsheet = { bom: true, record_delimiter: "windows", quote_record_delimiter: true, escape_formulas: true };
 
 const csvFields = {
   mount: ["mount"],
@@ -38,9 +36,3 @@ const csvFields = {
   day: ["period"],
   month: ["period"],
 } as const satisfies Record<EgressGrouping, readonly (keyof Row)[]>;
-
-/** Escapes text that a spreadsheet would evaluate as a formula. */
-function quoted(text: string): string {
-  const plain = /^[=+\-@\t\r]/.test(text) ? `'${text}` : text;
-  return /[",\r\n]/.test(plain) ? `"${plain.replaceAll('"', '""')}"` : plain;
-}

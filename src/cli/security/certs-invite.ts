@@ -63,9 +63,7 @@ async function invite(
     ),
     masters: knownMasters(context),
     clock,
-    admit: async ({ publicKey, names, role: asked }) => {
-      // Release 0.1.0 does not state its role.
-      const role = asked ?? invited ?? "master";
+    admit: async ({ publicKey, names, role }) => {
       if (invited !== undefined && role !== invited) {
         throw new HeadpondError(
           "denied",
@@ -75,7 +73,7 @@ async function invite(
       const wanted = [...new Set([...(given.length > 0 ? given : names), ...ownNames])];
       const options = {
         names: wanted,
-        use: role === "worker" ? "worker" : "master",
+        use: role,
         nowMs: clock.wallMs(),
         days,
       } as const;

@@ -196,14 +196,14 @@ function refusalOf(url: string, status: number, body: string): HeadpondError {
   if (status !== 404) {
     try {
       const error = errorFromDocument(JSON.parse(body));
-      // Only a TLS listener refuses in a retryable way. Before 0.8.0 it refused every plain request.
+      // Only a TLS listener refuses in a retryable way.
       const needsTls = error.code === "unauthenticated" && error.retryable && url.startsWith("http:");
       if (!needsTls) return error;
     } catch {
       // The answer is not Headpond's.
     }
   }
-  const remedy = "it must be the HTTP port (7071) of a master of release 0.8.0 or later";
+  const remedy = "it must be the HTTP port (7071) of a master";
   return new HeadpondError("unsupported", `${url} opens no tunnel (HTTP status ${status}): ${remedy}`);
 }
 

@@ -4,27 +4,11 @@
  * it lazily, because its library is larger than most commands.
  */
 
-import {
-  createHash,
-  createPrivateKey,
-  createPublicKey,
-  randomBytes,
-  type webcrypto,
-  X509Certificate,
-} from "node:crypto";
+// The library's dependency injection needs this first.
+import "reflect-metadata";
+import { createPrivateKey, createPublicKey, type webcrypto, X509Certificate } from "node:crypto";
 import net from "node:net";
-import { BitString, fromBER, Integer, OctetString, Sequence, Set as SetOf, Utf8String } from "asn1js";
-import {
-  AltName,
-  AttributeTypeAndValue,
-  AuthorityKeyIdentifier,
-  BasicConstraints,
-  Certificate,
-  Extension,
-  ExtKeyUsage,
-  GeneralName,
-  RelativeDistinguishedNames,
-} from "pkijs";
+import * as x509 from "@peculiar/x509";
 import { HeadpondError } from "../../base/errors.ts";
 import { dayMs } from "../../base/units.ts";
 import { certificatesIn, holderOf, isIssuedBy, workerUnit } from "./certificates.ts";
@@ -42,33 +26,21 @@ export type IssueOptions = {
   readonly days: number;
 };
 
-type Extensions = { readonly critical: boolean; readonly id: string; readonly value: ArrayBuffer };
 type Signer = {
   readonly key: webcrypto.CryptoKey;
   /** Undefined when self-signing. */
-  readonly certificate: Certificate | undefined;
+  readonly certificate: x509.X509Certificate | undefined;
 };
 
 /** Certificates are backdated by this much to tolerate clock skew. */
 const earlierMs = 3_600_000;
-const subjectKeyId = "2.5.29.14";
-const authorityKeyId = "2.5.29.35";
 
 /** Creates a self-signed CA. */
 export async function makeAuthority(name: string, nowMs: number, days: number): Promise<Issued> {
   const { publicKey, key } = newKeyPair();
   const extensions = [
-    {
-      critical: true,
-      id: "2.5.29.19",
-      value: new BasicConstraints({ cA: true, pathLenConstraint: 0 }).toSchema().toBER(),
-    },
-    // Key usage: keyCertSign and cRLSign.
-    {
-      critical: true,
-      id: "2.5.29.15",
-      value: new BitString({ valueHex: Uint8Array.of(0x06).buffer, unusedBits: 1 }).toBER(),
-    },
+    new x509.BasicConstraintsExtension(true, 0, true),
+    new x509.KeyUsagesExtension(x509.KeyUsageFlags.keyCertSign | x509.KeyUsageFlags.cRLSign, true),
   ];
   const signer = { key: signingKey(key), certificate: undefined };
   const untilMs = nowMs + days * dayMs;
@@ -91,17 +63,12 @@ export async function issueTo(publicKey: string, authority: Issued, options: Iss
   if (name === undefined) throw new HeadpondError("invalid", "a certificate needs a name");
   const subject = subjectOf(name, use === "worker" ? workerUnit : undefined);
   const { signer, untilMs } = openAuthority(authority, nowMs);
-  const uses = ["1.3.6.1.5.5.7.3.2", ...(use === "client" ? [] : ["1.3.6.1.5.5.7.3.1"])];
+  const { clientAuth, serverAuth } = x509.ExtendedKeyUsage;
   const extensions = [
-    { critical: true, id: "2.5.29.19", value: new BasicConstraints({ cA: false }).toSchema().toBER() },
-    // Key usage: digitalSignature.
-    {
-      critical: true,
-      id: "2.5.29.15",
-      value: new BitString({ valueHex: Uint8Array.of(0x80).buffer, unusedBits: 7 }).toBER(),
-    },
-    { critical: false, id: "2.5.29.37", value: new ExtKeyUsage({ keyPurposes: uses }).toSchema().toBER() },
-    { critical: false, id: "2.5.29.17", value: new AltName({ altNames: names.map(generalName) }).toSchema().toBER() },
+    new x509.BasicConstraintsExtension(false, undefined, true),
+    new x509.KeyUsagesExtension(x509.KeyUsageFlags.digitalSignature, true),
+    new x509.ExtendedKeyUsageExtension(use === "client" ? [clientAuth] : [clientAuth, serverAuth]),
+    new x509.SubjectAlternativeNameExtension(names.map(generalName)),
   ];
   const until = Math.min(nowMs + days * dayMs, untilMs);
   return certify({ publicKey, subject, extensions, nowMs, untilMs: until, signer });
@@ -128,56 +95,49 @@ export async function renew(der: Uint8Array, authority: Issued, nowMs: number): 
     throw new HeadpondError("invalid", `the CA ${known.subject} expires on ${known.validTo}: replace it`);
   }
   const lifetimeMs = Math.max(dayMs, expiresMs - current.validFromDate.getTime() - earlierMs);
-  const parsed = Certificate.fromBER(Uint8Array.from(der).buffer);
-  const extensions = (parsed.extensions ?? [])
-    .filter(({ extnID }) => extnID !== subjectKeyId && extnID !== authorityKeyId)
-    .map(({ critical, extnID, extnValue }) => ({ critical, id: extnID, value: extnValue.getValue() }));
+  const parsed = new x509.X509Certificate(current.toString());
+  const extensions = parsed.extensions.filter(
+    (each) =>
+      !(each instanceof x509.SubjectKeyIdentifierExtension || each instanceof x509.AuthorityKeyIdentifierExtension),
+  );
   const publicKey = current.publicKey.export({ type: "spki", format: "pem" }).toString();
   const untilMs = Math.min(nowMs + lifetimeMs, authorityUntilMs);
-  return certify({ publicKey, subject: parsed.subject, extensions, nowMs, untilMs, signer });
+  return certify({ publicKey, subject: parsed.subjectName, extensions, nowMs, untilMs, signer });
 }
 
-/** Each attribute gets its own set, because release 0.1.0 would misread a common name that shares one. */
-function subjectOf(name: string, unit?: string): RelativeDistinguishedNames {
-  const set = (type: string, value: string): SetOf =>
-    new SetOf({ value: [new AttributeTypeAndValue({ type, value: new Utf8String({ value }) }).toSchema()] });
-  const sets = [...(unit === undefined ? [] : [set("2.5.4.11", unit)]), set("2.5.4.3", name.slice(0, 64))];
-  return RelativeDistinguishedNames.fromBER(new Sequence({ value: sets }).toBER());
+function subjectOf(name: string, unit?: string): x509.Name {
+  const units = unit === undefined ? [] : [{ OU: [{ utf8String: unit }] }];
+  return new x509.Name([...units, { CN: [{ utf8String: name.slice(0, 64) }] }]);
 }
 
 async function certify(options: {
   readonly publicKey: string;
-  readonly subject: RelativeDistinguishedNames;
-  readonly extensions: readonly Extensions[];
+  readonly subject: x509.Name;
+  readonly extensions: readonly x509.Extension[];
   readonly nowMs: number;
   readonly untilMs: number;
   readonly signer: Signer;
 }): Promise<string> {
-  const { publicKey, subject, extensions, nowMs, untilMs, signer } = options;
-  const certificate = new Certificate();
-  certificate.version = 2;
-  const serial = randomBytes(16);
-  // Positive and of fixed length.
-  serial[0] = ((serial[0] as number) & 0x3f) | 0x40;
-  certificate.serialNumber = new Integer({ valueHex: Uint8Array.from(serial).buffer });
-  certificate.subject = subject;
-  certificate.issuer = signer.certificate?.subject ?? certificate.subject;
-  certificate.notBefore.value = new Date(nowMs - earlierMs);
-  certificate.notAfter.value = new Date(untilMs);
-  await certificate.subjectPublicKeyInfo.importKey(keyToCertify(publicKey) as never);
-  const identifier = identifierOf(certificate);
-  const issuer = signer.certificate === undefined ? identifier : identifierOf(signer.certificate);
-  certificate.extensions = [
-    ...extensions,
-    { critical: false, id: subjectKeyId, value: identifier.toBER() },
-    {
-      critical: false,
-      id: authorityKeyId,
-      value: new AuthorityKeyIdentifier({ keyIdentifier: issuer }).toSchema().toBER(),
-    },
-  ].map(({ critical, id, value }) => new Extension({ critical, extnID: id, extnValue: value }));
-  await certificate.sign(signer.key as never, "SHA-256");
-  return new X509Certificate(Buffer.from(certificate.toSchema(true).toBER())).toString();
+  const { subject, extensions, nowMs, untilMs, signer } = options;
+  const publicKey = keyToCertify(options.publicKey);
+  // The identifier that the CA states, because other CAs derive it by other methods.
+  const issuerKey =
+    signer.certificate?.getExtension(x509.SubjectKeyIdentifierExtension) ??
+    (await x509.SubjectKeyIdentifierExtension.create(signer.certificate?.publicKey ?? publicKey));
+  const certificate = await x509.X509CertificateGenerator.create({
+    subject,
+    issuer: signer.certificate?.subjectName ?? subject,
+    notBefore: new Date(nowMs - earlierMs),
+    notAfter: new Date(untilMs),
+    publicKey,
+    signingKey: signer.key,
+    extensions: [
+      ...extensions,
+      await x509.SubjectKeyIdentifierExtension.create(publicKey),
+      new x509.AuthorityKeyIdentifierExtension(issuerKey.keyId),
+    ],
+  });
+  return `${certificate.toString("pem")}\n`;
 }
 
 function keyToCertify(pem: string): webcrypto.CryptoKey {
@@ -208,7 +168,7 @@ function openAuthority(
   if (untilMs <= nowMs) {
     throw new HeadpondError("invalid", `the authority ${known.subject} has expired (${known.validTo}): make a new one`);
   }
-  const signer = { key: signingKey(key), certificate: Certificate.fromBER(Uint8Array.from(known.raw).buffer) };
+  const signer = { key: signingKey(key), certificate: new x509.X509Certificate(known.toString()) };
   return { known, signer, untilMs };
 }
 
@@ -227,30 +187,8 @@ function signingKey(pem: string): webcrypto.CryptoKey {
   );
 }
 
-/** The identifier that the certificate states, because other CAs use other methods. Else RFC 5280, 4.2.1.2, method 1. */
-function identifierOf(certificate: Certificate): OctetString {
-  const stated = certificate.extensions?.find(({ extnID }) => extnID === subjectKeyId);
-  if (stated !== undefined) return fromBER(stated.extnValue.getValue()).result as OctetString;
-  const bits = certificate.subjectPublicKeyInfo.subjectPublicKey.valueBlock.valueHexView;
-  return new OctetString({ valueHex: Uint8Array.from(createHash("sha1").update(bits).digest()).buffer });
-}
-
-function generalName(name: string): GeneralName {
-  if (net.isIP(name) !== 0)
-    return new GeneralName({ type: 7, value: new OctetString({ valueHex: addressBytes(name).buffer }) });
-  if (/^(\*\.)?[A-Za-z0-9_]([A-Za-z0-9._-]{0,251}[A-Za-z0-9])?$/.test(name))
-    return new GeneralName({ type: 2, value: name });
+function generalName(name: string): x509.JsonGeneralName {
+  if (net.isIP(name) !== 0) return { type: "ip", value: name };
+  if (/^(\*\.)?[A-Za-z0-9_]([A-Za-z0-9._-]{0,251}[A-Za-z0-9])?$/.test(name)) return { type: "dns", value: name };
   throw new HeadpondError("invalid", `${JSON.stringify(name)} is not a valid host name or IP address`);
-}
-
-function addressBytes(address: string): Uint8Array<ArrayBuffer> {
-  if (net.isIPv4(address)) return Uint8Array.from(address.split(".").map(Number));
-  // The URL form has no dotted part and at most one `::`.
-  const [head = "", tail = ""] = new URL(`http://[${address}]/`).hostname.slice(1, -1).split("::");
-  const groups = (text: string): number[] =>
-    text === "" ? [] : text.split(":").map((group) => Number.parseInt(group, 16));
-  const first = groups(head);
-  const last = groups(tail);
-  const all = [...first, ...Array<number>(8 - first.length - last.length).fill(0), ...last];
-  return Uint8Array.from(all.flatMap((group) => [group >> 8, group & 0xff]));
 }

@@ -27,8 +27,7 @@ export type Token = {
 export type Applicant = {
   readonly publicKey: string;
   readonly names: readonly string[];
-  /** Absent from release 0.1.0. */
-  readonly role?: "master" | "worker" | undefined;
+  readonly role: "master" | "worker";
 };
 export type Admitted = { readonly ca: string; readonly certificate: string };
 
@@ -136,7 +135,7 @@ export class Invitation {
       isTaken = true;
       try {
         const names = Array.isArray(asked.names) ? asked.names.map(String) : [];
-        const role = asked.role === "master" || asked.role === "worker" ? asked.role : undefined;
+        const role = asked.role === "master" ? "master" : "worker";
         return await admit({ publicKey: String(asked.publicKey), names, role });
       } catch (error) {
         isTaken = false;
@@ -176,7 +175,10 @@ export class Invitation {
 export async function applyFor(
   { inviter, fingerprint, secret }: Token,
   names: readonly string[],
-  { role, timeoutMs = answerTimeoutMs }: { readonly role?: Applicant["role"]; readonly timeoutMs?: number } = {},
+  {
+    role = "worker",
+    timeoutMs = answerTimeoutMs,
+  }: { readonly role?: Applicant["role"]; readonly timeoutMs?: number } = {},
 ): Promise<Admitted & { readonly key: string }> {
   const where = formatAddress(inviter);
   const { publicKey, key } = newKeyPair();

@@ -13,7 +13,6 @@ import { hashText } from "../../base/rendezvous.ts";
 import { MiB } from "../../base/units.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
-import { hasNativeCrc32c } from "../../io/hash/crc32c.ts";
 import { Digest } from "../../io/hash/hash.ts";
 import type { HttpClient } from "../../io/http/client.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
@@ -180,7 +179,7 @@ export class PeerDigests {
 
 /** Whether computing the digest on arrival costs so little that every worker does it. */
 function isCheap({ descriptor: { digest } }: CachedFile): boolean {
-  return digest?.algorithm === "crc32" || (digest?.algorithm === "crc32c" && hasNativeCrc32c());
+  return digest?.algorithm === "crc32" || digest?.algorithm === "crc32c";
 }
 
 /** The flag alone can lag behind a dropped block. */
