@@ -248,11 +248,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
 
     estimate: read((request, context) => jobs.estimate(charged(request, context), context.signal)),
     planLoad: read((request, context) => jobs.plan(charged(request, context), context.signal)),
-    load: change(async (request, context) => {
-      const reply = await jobs.load(charged(request, context), context.signal);
-      frees.noteLoad(reply.job.path);
-      return reply;
-    }),
+    load: change((request, context) => jobs.load(charged(request, context), context.signal)),
     free: settled((request, context) => frees.free(request, context.signal)),
     jobs: read((request) => ({ jobs: jobs.list(request.limit ?? jobsListedDefault) })),
     job: read((request) => jobs.status(request.id)),

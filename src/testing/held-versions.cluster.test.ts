@@ -48,7 +48,7 @@ async function open(context: TestContext, showsModels: boolean) {
       await using file = await client.open(path);
       await file.read({ position: 0, length: length ?? file.sizeBytes });
     },
-    /** As an upgrade from 0.12.0 does. */
+    /** As after a power cut, since the record is not synced. */
     restartWithoutHolds: async () => {
       await worker.close();
       await cluster.workers.pop()?.wire.close();
@@ -65,7 +65,6 @@ type World = Awaited<ReturnType<typeof open>>;
 
 const arrivals: readonly (readonly [how: string, holds: boolean, arrive: (world: World) => Promise<unknown>])[] = [
   ["was loaded", true, ({ load }) => load(v2)],
-  ["was loaded before an upgrade", true, (world) => world.load(v2).then(world.restartWithoutHolds)],
   [
     "a pin has kept from being freed",
     true,
@@ -79,7 +78,6 @@ const arrivals: readonly (readonly [how: string, holds: boolean, arrive: (world:
   ["was streamed", true, ({ read }) => read(`${v2}/model.onnx`)],
   ["is only listed", false, ({ client }) => client.planLoad(v2)],
   ["had only its header read", false, ({ read }) => read(`${v2}/model.onnx`, 8)],
-  ["was loaded and deleted", false, ({ client, load }) => load(v2).then(() => client.remove(v2, { recursive: true }))],
   [
     "was freed under another leader",
     false,
@@ -124,51 +122,29 @@ test("free leaves the weights of another version after both were renamed", async
   await client.rename("/models/acme/chat", "/models/acme/talk");
   assert.equal((await client.free("/models/acme/talk/v1")).skippedShared, 1);
   assert.equal(await load("/models/acme/talk/v2"), 0);
-  await client.free("/models/acme/talk/v2");
+  await client.free("/models/acme/talk");
   await untilShards(0);
 });
 
-test("after an upgrade, a freed version does not hold the weights that were fetched for it", async (context) => {
-  const { cluster, client, put, load, untilShards, restartWithoutHolds } = await open(context, false);
+test("without a record of its holds, a shared file stays until all paths that have it are freed at once", async (context) => {
+  const { client, put, load, untilShards, restartWithoutHolds } = await open(context, false);
   for (const path of [v1, v2]) put(path, "frozen");
   for (const path of [v1, v2]) await load(path);
-  await client.free(v1);
-  await cluster.until("it is freed", async () => (await client.location(`${v1}/config.json`)).holders.length === 0);
   await restartWithoutHolds();
-  await client.free(v2);
+  for (const path of [v1, v2]) assert.equal((await client.free(path)).skippedShared, 1);
+  assert.equal(await load(v2), 0);
+  assert.equal((await client.free("/models/acme/chat")).skippedShared, undefined);
   await untilShards(0);
 });
 
-test("after an upgrade, equal versions leave with the last one that is freed", async (context) => {
-  const world = await open(context, false);
-  const load = () => world.load("/models/acme/chat");
-  for (const path of [v1, v2]) world.cluster.put(`${path}/model.onnx`, Buffer.alloc(shardBytes), { sha256: true });
-  await load();
-  await world.restartWithoutHolds();
-  await load();
-  assert.equal((await world.client.free(v1)).skippedShared, 1);
-  assert.equal((await world.client.free(v2)).skippedShared, undefined);
-  await world.untilShards(0);
+test("a deleted version does not keep the weights that it shared", async (context) => {
+  const { client, put, load, untilShards } = await open(context, false);
+  for (const path of [v1, v2]) put(path, "frozen");
+  for (const path of [v1, v2]) await load(path);
+  await client.remove(v2, { recursive: true });
+  assert.equal((await client.free(v1)).skippedShared, undefined);
+  await untilShards(0);
 });
-
-const prod = "/models/acme/chat@prod";
-for (const [keeper, keep, release] of [
-  ["a pin", ({ client }) => client.pin(v2), ({ client }) => client.pin(v2, false)],
-  ["an alias", ({ client }) => client.aliases.set(prod, v2), ({ client }) => client.aliases.remove(prod)],
-] satisfies [string, ...((world: World) => Promise<unknown>)[]][]) {
-  test(`after an upgrade, a version that ${keeper} has kept from being freed keeps its shared weights`, async (context) => {
-    const world = await open(context, false);
-    const { client, put, load, restartWithoutHolds } = world;
-    for (const path of [v1, v2]) put(path, "frozen");
-    for (const path of [v1, v2]) await load(path);
-    await keep(world);
-    assert.equal((await client.free(v2)).skippedPinned, 2);
-    await release(world);
-    await restartWithoutHolds();
-    assert.equal((await client.free(v1)).skippedShared, 1);
-    assert.equal(await load(v2), 0);
-  });
-}
 
 test("a version that has become READY without reading its shared weights holds them", async (context) => {
   const { client, put, load, read, untilExported } = await open(context, true);

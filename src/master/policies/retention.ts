@@ -158,12 +158,10 @@ export class Retention {
     for (const worker of workers) {
       drops
         .drop(worker, version.path, ids)
-        .then((isHeld) => {
+        .then((unheld) => {
           if (this.#state() !== state) return;
-          const unheld = mayGo.filter(
-            (id) => isHeld.get(id) === false && state.leaving.has(id) && !jobs.isSendingTo(worker, id),
-          );
-          pins.free(new Map([[worker, unheld.filter((id) => this.#holders(id).includes(worker))]]));
+          const going = mayGo.filter((id) => unheld.has(id) && state.leaving.has(id) && !jobs.isSendingTo(worker, id));
+          pins.free(new Map([[worker, going.filter((id) => this.#holders(id).includes(worker))]]));
         })
         .catch((error: unknown) => logger.warn("could not free shared files", { path: version.path, worker, error }));
     }

@@ -13,7 +13,6 @@ import type { Leadership } from "../leader/leadership.ts";
 import { committedFile } from "../models/committed-files.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { PinReconciler } from "../pins/reconciler.ts";
-import type { SharedCopies } from "../pins/shared-copies.ts";
 import type { VersionDrops } from "../pins/version-drops.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
 import type { RegisteredWorker, WorkerRegistry } from "../workers/worker-registry.ts";
@@ -33,7 +32,6 @@ type Dependencies = {
   readonly jobs: Pick<Jobs, "isSendingTo">;
   readonly pins: Pick<PinReconciler, "mustKeep" | "isProtected" | "free">;
   readonly drops: VersionDrops;
-  readonly shared: SharedCopies;
   readonly absent: Pick<AbsentWorkers, "near">;
 };
 
@@ -123,12 +121,12 @@ export class FreeService {
     return [...found.values()].filter((file) => !pins.isProtected(file));
   }
 
-  /** `files` are those at `path`. Returns whether a version outside it holds a worker's copy. */
+  /** `files` are those at `path`. Returns whether a version outside it may hold a worker's copy. */
   async #dropVersions(
     path: Path,
     files: readonly FileDescriptor[],
   ): Promise<(worker: WorkerId, id: FileVersionId) => boolean> {
-    const { blockMap, drops, pins, shared } = this.#deps;
+    const { blockMap, drops, pins } = this.#deps;
     const copies = new Map<WorkerId, FileVersionId[]>();
     const sharedIds = new Set<FileVersionId>();
     for (const { id, inodeId, contentVersion, pinned } of new Map(files.map((file) => [file.id, file])).values()) {
@@ -141,14 +139,10 @@ export class FreeService {
       ids.some((id) => !sharedIds.has(id)) && ids.every((id) => pins.mustKeep(parseFileVersionId(id))(worker));
     const sharing = [...copies].filter(([, ids]) => ids.some((id) => sharedIds.has(id)));
     const asked = sharing.filter(([worker, ids]) => !isRetained(worker, ids));
-    const answers = new Map(
+    const unheld = new Map(
       await Promise.all(asked.map(async ([id, ids]) => [id, await drops.drop(id, path, ids)] as const)),
     );
-    const isKnown = asked.every(([worker, ids]) => answers.get(worker)?.size === ids.length);
-    const sharedFiles = files.filter(({ id }) => sharedIds.has(id));
-    if (asked.length === sharing.length) shared.noteFree(sharedFiles.filter(({ pinned }) => !pinned));
-    const guess = isKnown ? undefined : await shared.guess(path, sharedFiles);
-    return (worker, id) => answers.get(worker)?.get(id) ?? guess?.(worker, id) ?? sharedIds.has(id);
+    return (worker, id) => sharedIds.has(id) && unheld.get(worker)?.has(id) !== true;
   }
 
   #unreached(path: Path, told: Iterable<WorkerId>): WorkerId[] {
@@ -156,11 +150,6 @@ export class FreeService {
     const unreported = [...registry.all()].filter(({ state }) => state === "registering").map(({ id }) => id);
     const disconnected = [...told].filter((id) => registry.get(id)?.sink === undefined);
     return [...new Set([...absent.near(path).map(({ worker }) => worker), ...unreported, ...disconnected])].sort();
-  }
-
-  /** A load takes back an earlier `free` of its path. */
-  noteLoad(path: Path): void {
-    this.#deps.shared.noteLoad(path);
   }
 
   /** What a worker caches is unknown from its restart until its report, so a `free` would miss it. */

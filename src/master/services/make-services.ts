@@ -38,7 +38,6 @@ import type { MasterContext } from "../options.ts";
 import { OriginRateLimits } from "../origin/rate-limits.ts";
 import type { DeletedCopies } from "../pins/deleted-copies.ts";
 import type { PinReconciler } from "../pins/reconciler.ts";
-import { SharedCopies } from "../pins/shared-copies.ts";
 import type { VersionDrops } from "../pins/version-drops.ts";
 import { AliasService } from "../policies/alias-service.ts";
 import { AliasStore } from "../policies/alias-store.ts";
@@ -146,7 +145,6 @@ export function makeServices(context: MasterContext, parts: Components) {
   const { prices, budgets, recorder } = parts.egress;
   const { manager: replication, writeTargets, kept } = parts.replication;
   const frees = new FreeService({
-    shared: new SharedCopies({ models, blockMap }),
     drops: parts.drops,
     absent: parts.absent,
     clock,

@@ -3,7 +3,8 @@
  *
  * 1. Whatever would start on a new cluster starts here, with the same bytes.
  * 2. A start fetches no more than its worker lacks.
- * 3. Without requests, transfers end. After everything is freed, the drives are empty.
+ * 3. Without requests, transfers end. After everything is freed, the drives have only shared files of uncertain
+ *    ownership, which stay until they are evicted.
  *
  * `node checker.ts SEED [--shrink] [--steps 3,17,20] [--log]` runs one history, or some of its steps.
  */

@@ -2,6 +2,7 @@
 
 import { parseAddressSetting } from "../../base/address.ts";
 import { present } from "../../base/assert.ts";
+import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { Place } from "../../base/place.ts";
 import { Random } from "../../base/random.ts";
@@ -108,6 +109,21 @@ export class Machine {
       sentBytes: total("peer_sent_bytes"),
       uncachedReads: total("pass_through_reads"),
     };
+  }
+
+  /**
+   * Evicts what `free` may leave: a file that several of the `current` ones share, if the worker has lost the record of
+   * its holds, or has a hold at a path that no longer has it. Returns their number.
+   */
+  async evictUncertain(current: readonly FileDescriptor[]): Promise<number> {
+    const { cache } = present(this.#process, `${this.id} runs`).worker;
+    const uncertain = [...cache.list()].filter((file) => {
+      const paths = current.flatMap(({ id, path }) => (id === file.id ? path : []));
+      const isStale = cache.holds.of(file).some(({ path, isDropped }) => !isDropped && !paths.includes(path));
+      return paths.length > 1 && (isStale || cache.holds.isUncertain(file));
+    });
+    await cache.free(uncertain.map(({ id }) => id));
+    return uncertain.length;
   }
 
   fileAt(path: string): MemoryNode | undefined {

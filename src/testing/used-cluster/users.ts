@@ -17,7 +17,7 @@ import type { Gateway, Stage } from "./stage.ts";
 type Engine = { readonly version: Version; readonly machine: Machine; readonly model: AcquiredModel };
 
 export class Users {
-  readonly counts = { starts: 0, "gateway reads": 0, uploads: 0 };
+  readonly counts = { starts: 0, "gateway reads": 0, uploads: 0, "uncertain files": 0 };
   readonly #stage: Stage;
   readonly #stored = new Set<Version>();
   readonly #misstated = new Set<Version>();
@@ -51,6 +51,9 @@ export class Users {
     // Until the leader has released an alias's files, `free` reports them as pinned.
     await stage.clock.sleep(2000);
     for (const { path } of this.#stored) await this.#free(path);
+    const revisions = await Promise.all([...this.#stored].map(({ path }) => stage.operator.revision(path)));
+    const current = revisions.flatMap(({ files }) => files.map(({ file }) => file));
+    for (const machine of stage.machines) this.counts["uncertain files"] += await machine.evictUncertain(current);
     await checkDrivesEmpty(stage);
   }
 

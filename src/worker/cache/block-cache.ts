@@ -319,7 +319,7 @@ export class BlockCache {
 
   /**
    * Drops the holds at or below a path, except those of a running load.
-   * Returns the files that others may hold, with the paths that are known to, the latest first.
+   * Returns the files that others may hold, with the paths that are on record, the latest first.
    */
   dropVersion(root: Path, ids: readonly FileVersionId[]): { id: FileVersionId; paths: Path[]; isUncertain: boolean }[] {
     return ids
@@ -328,7 +328,7 @@ export class BlockCache {
         const all = this.holds.of(file).filter(({ isDropped }) => !isDropped);
         const { own = [], others = [] } = Object.groupBy(all, ({ path }) => (isWithin(path, root) ? "own" : "others"));
         for (const hold of own.reverse()) if (hold.users === 0 || !file.isProtected) this.holds.drop(hold);
-        const paths = others.flatMap(({ path, isAssumed }) => (isAssumed ? [] : path)).slice(0, holdingPathsMax);
+        const paths = others.slice(0, holdingPathsMax).map(({ path }) => path);
         const isUncertain = this.holds.isUncertain(file) || paths.length < others.length;
         return paths.length === 0 && !isUncertain ? [] : { id: file.id, paths, isUncertain };
       });

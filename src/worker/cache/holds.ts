@@ -21,8 +21,6 @@ export type Hold<File> = {
   users: number;
   /** It was the file's last hold, and only keeps its place in the eviction order while a pin or a reader has the file. */
   isDropped: boolean;
-  /** No use of it is on record: the file was fetched for this version, which may have been dropped since. */
-  isAssumed: boolean;
 };
 
 /** A file of a version, at its path there. */
@@ -31,12 +29,12 @@ export type Named<File> = readonly [file: File, path: Path];
 type FileHolds<File> = {
   /** The hold that was used last. Reads that name no path, such as those of peers, count for it. */
   latest: Hold<File>;
-  /** Absent for most files. Empty while `latest` is dropped. */
+  /** Absent for most files. Never has the path of `latest`, and is empty while that is dropped. */
   earlier: Map<Path, Hold<File>> | undefined;
-  /** Of all its holds. */
+  /** Of all its holds, so at least those of `latest`. */
   users: number;
   wasPinned: boolean;
-  /** Further versions may need it: it was found without a record, as after an upgrade, or has had too many holds. */
+  /** Further versions may need it, so `free` leaves it: it was found without a record, or has had too many holds. */
   isUncertain: boolean;
 };
 
@@ -98,7 +96,6 @@ export class Holds<File extends HeldContent> {
     if (holds === undefined) return undefined;
     const hold = this.#find(file, path) ?? this.#share(holds, path, atMs);
     hold.isDropped = false;
-    hold.isAssumed = false;
     this.touch(file, path, atMs);
     return hold;
   }
@@ -138,17 +135,14 @@ export class Holds<File extends HeldContent> {
   /** These are all files of a version. If it holds one of them, it holds the others too, as of its last use. */
   complete(version: readonly Named<File>[]): void {
     let usedMs = Number.NEGATIVE_INFINITY;
-    let isAssumed = true;
     for (const [file, path] of version) {
       const hold = this.#find(file, path);
-      if (hold?.isDropped !== false) continue;
-      usedMs = Math.max(usedMs, this.usedMs(hold));
-      isAssumed &&= hold.isAssumed;
+      if (hold?.isDropped === false) usedMs = Math.max(usedMs, this.usedMs(hold));
     }
     for (const [file, path] of Number.isFinite(usedMs) ? version : []) {
       const holds = this.#files.get(file);
       if (holds !== undefined && this.#find(file, path) === undefined && this.count(file) < holdsPerFileMax)
-        this.#share(holds, path, usedMs).isAssumed = isAssumed;
+        this.#share(holds, path, usedMs);
     }
   }
 
@@ -165,6 +159,7 @@ export class Holds<File extends HeldContent> {
       hold.file.lastAccessMs = next.usedMs;
     }
     if (next !== undefined) this.#forget(hold);
+    assertInvariants(holds);
     this.#deps.onChange(holds.latest);
   }
 
@@ -229,6 +224,7 @@ export class Holds<File extends HeldContent> {
     holds.isUncertain ||= isFull;
     earlier.set(path, hold);
     if (leaving !== undefined) this.drop(leaving);
+    assertInvariants(holds);
     if (!this.#current.has(path)) this.#current.set(path, hold);
     for (const changed of [hold, latest]) this.#deps.onChange(changed);
     this.#deps.onShared(hold.file);
@@ -248,6 +244,12 @@ export class Holds<File extends HeldContent> {
   }
 }
 
+function assertInvariants({ latest, earlier, users }: FileHolds<unknown>): void {
+  assert(earlier?.has(latest.path) !== true, "a path holds a file once");
+  assert(!latest.isDropped || !earlier?.size, "only a file's last hold stays when it is dropped");
+  assert(users >= latest.users, "a file counts the users of its holds");
+}
+
 function newHold<File>(file: File, path: Path, usedMs: number): Hold<File> {
-  return { file, path, usedMs, users: 0, isDropped: false, isAssumed: false };
+  return { file, path, usedMs, users: 0, isDropped: false };
 }

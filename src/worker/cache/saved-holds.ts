@@ -20,7 +20,6 @@ const SavedHold = Type.Object({
   /** Absent while it is in use. */
   usedMs: Type.Optional(Type.Number()),
   isDropped: Type.Optional(Type.Boolean()),
-  isAssumed: Type.Optional(Type.Boolean()),
   isUncertain: Type.Optional(Type.Boolean()),
 });
 const checkRecord = Compile(Type.Object({ format: Type.Literal(1), holds: Type.Array(SavedHold) }));
@@ -57,7 +56,6 @@ export class SavedHolds {
         path: hold.path,
         usedMs: hold.users > 0 ? undefined : Math.floor(holds.usedMs(hold) + this.#toWallMs),
         isDropped: hold.isDropped || undefined,
-        isAssumed: hold.isAssumed || undefined,
         isUncertain: holds.isUncertain(hold.file) || undefined,
       }));
     const bytes = Buffer.from(JSON.stringify({ format: 1, holds: saved }));
@@ -83,12 +81,7 @@ export class SavedHolds {
   async restore(directory: CacheDirectory, files: ReadonlyMap<string, CachedFile>): Promise<void> {
     const { holds } = this.#space;
     this.#written.delete(directory);
-    for (const file of files.values()) {
-      const hold = file.directory === directory ? holds.latest(file) : undefined;
-      if (hold === undefined) continue;
-      hold.isAssumed = true;
-      holds.setUncertain(file, true);
-    }
+    for (const file of files.values()) if (file.directory === directory) holds.setUncertain(file, true);
     const record: unknown = JSON.parse(await readTextFile(directory.disk, pathOf(directory)));
     if (!checkRecord.Check(record)) throw new Error(`${pathOf(directory)} has an unknown format`);
     const nowMs = this.#clock.monotonicMs();
@@ -97,9 +90,8 @@ export class SavedHolds {
       const atMs = Math.min(nowMs, usedMs - this.#toWallMs);
       return file?.directory === directory ? { file, path: parsePath(path), atMs, ...flags } : [];
     });
-    for (const { file, path, atMs, isAssumed = false, isUncertain = false } of found.sort((a, b) => a.atMs - b.atMs)) {
-      const hold = holds.use(file, path, atMs);
-      if (hold !== undefined) hold.isAssumed = isAssumed;
+    for (const { file, path, atMs, isUncertain = false } of found.sort((a, b) => a.atMs - b.atMs)) {
+      holds.use(file, path, atMs);
       holds.setUncertain(file, isUncertain);
     }
     for (const [file, own] of Map.groupBy(found, (each) => each.file)) {
