@@ -2,14 +2,16 @@
 
 import { execFile, spawnSync } from "node:child_process";
 import { existsSync, readFileSync } from "node:fs";
-import { mkdir, realpath, rm, symlink, writeFile } from "node:fs/promises";
-import { join } from "node:path";
+import { cp, mkdir, rm, symlink, writeFile } from "node:fs/promises";
+import { join, relative } from "node:path";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
+import { digestHex } from "../../io/hash/hash.ts";
 import { releaseOnly } from "../release-check.ts";
 import { cacheDirectory, madeOnce } from "./made-once.ts";
-import { earlierNode, installNode } from "./node-releases.ts";
 import type { StartOptions } from "./role-process.ts";
+
+type LockFile = { readonly packages: Readonly<Record<string, { readonly version: string }>> };
 
 const root = fileURLToPath(new URL("../../..", import.meta.url));
 const run = promisify(execFile);
@@ -30,34 +32,60 @@ export function whyNoRelease(commit: string): string | false {
   return !isKnown && `the history of this checkout lacks ${commit}`;
 }
 
-/** Replaces `directory` with the release's sources and chart. They use this checkout's packages. */
+/** Replaces `directory` with the release's sources and chart, and links the packages of its lock file. */
 export async function unpackRelease(commit: string, directory: string): Promise<void> {
   await rm(directory, { recursive: true, force: true });
   await mkdir(directory, { recursive: true });
   const unpack = 'git archive "$0" | tar -x -C "$1"';
   await run("bash", ["-c", unpack, commit, directory], { cwd: root });
-  await symlink(await realpath(join(root, "node_modules")), join(directory, "node_modules"));
+  await symlink(await installPackages(directory), join(directory, "node_modules"));
+}
+
+/** Unpacks the release once. Returns its directory, and the Node that it has pinned. */
+export async function releaseSources(commit: string): Promise<{ directory: string; node: string }> {
+  const directory = join(cacheDirectory, "release-sources", commit);
+  await madeIn(directory, () => unpackRelease(commit, directory));
+  return { directory, node: join(directory, "node_modules/node/bin/node") };
 }
 
 /** Builds the release once, with its own build script, and returns the options with which `startRole` runs it. */
 export async function buildRelease(commit: string, givenNode?: string): Promise<StartOptions> {
-  const node = givenNode ?? (await installNode(earlierNode));
-  const directory = join(cacheDirectory, "releases", commit);
-  const program = join(directory, "built", "bin", "headpond");
+  const { directory, node } = await releaseSources(commit);
+  const built = join(directory, "built");
+  await madeIn(built, async () => {
+    // The first argument is not the script's path, with which it would take itself for the main module.
+    const build = "await (await import(process.argv[2])).buildProgram(process.argv[1])";
+    const args = [built, join(directory, "scripts", "build.mjs")];
+    await run(node, ["--input-type=module", "--eval", build, ...args], { cwd: directory });
+  });
+  // Replaces the first two words of the command line: `node PROGRAM ARGS`.
+  return { prefix: ["bash", "-c", 'exec "$0" "$1" "${@:4}"', givenNode ?? node, join(built, "bin", "headpond")] };
+}
+
+/** Releases that lock the same versions share one `node_modules`, whose path this returns. */
+async function installPackages(sources: string): Promise<string> {
+  const { packages } = JSON.parse(readFileSync(join(sources, "package-lock.json"), "utf8")) as LockFile;
+  const versions = Object.entries(packages).flatMap(([path, { version }]) => (path === "" ? [] : `${path}@${version}`));
+  const directory = join(cacheDirectory, "release-packages", digestHex("sha256", versions.join()).slice(0, 12));
+  await madeIn(directory, async () => {
+    await cp(sources, directory, { recursive: true });
+    const args = ["ci", "--include=dev", "--prefer-offline", "--no-audit", "--no-fund", "--loglevel=error"];
+    await run("npm", args, { cwd: directory });
+  });
+  return join(directory, "node_modules");
+}
+
+/** Calls `make` unless an earlier call, of any process, has completed `directory`. */
+async function madeIn(directory: string, make: () => Promise<void>): Promise<void> {
   const marker = join(directory, "complete");
   await madeOnce(
-    `release-${commit}`,
-    () => (existsSync(marker) ? program : undefined),
+    relative(cacheDirectory, directory).replaceAll("/", "-"),
+    () => existsSync(marker) || undefined,
     async () => {
-      await unpackRelease(commit, directory);
-      // The first argument is not the script's path, with which it would take itself for the main module.
-      const build = "await (await import(process.argv[2])).buildProgram(process.argv[1])";
-      const args = [join(directory, "built"), join(directory, "scripts", "build.mjs")];
-      await run(process.execPath, ["--input-type=module", "--eval", build, ...args], { cwd: directory });
+      await rm(directory, { recursive: true, force: true });
+      await make();
       await writeFile(marker, "");
-      return program;
+      return true;
     },
   );
-  // Replaces the first two words of the command line: `node PROGRAM ARGS`.
-  return { prefix: ["bash", "-c", 'exec "$0" "$1" "${@:4}"', node, program] };
 }

@@ -1,0 +1,115 @@
+/** Unpacks a release's data, and serves it with today's masters and workers inside this process. */
+
+import { mkdtemp, rm, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { restoredClusterId } from "../../base/cluster-lineage.ts";
+import type { SettingKey } from "../../base/config.ts";
+import { loadConfig } from "../../base/config-loader.ts";
+import { MiB } from "../../base/units.ts";
+import { withSharedLog } from "../../cli/journal/shared-log.ts";
+import { connect, type HeadpondClient } from "../../client/connect.ts";
+import { NodeDisk } from "../../io/disk/node-disk.ts";
+import { silentLogger } from "../../io/logger.ts";
+import { NodeClock } from "../../io/node-clock.ts";
+import { backupSource, type RestoreSource, restoreJournal } from "../../journal/tools/restore.ts";
+import { sharedSource } from "../../journal/tools/shared-restore.ts";
+import { journalDirectory } from "../../server/master-directory.ts";
+import { makeRuntime } from "../../server/serve.ts";
+import { serveMaster } from "../../server/serve-master.ts";
+import { serveWorker } from "../../server/serve-worker.ts";
+import { freePorts } from "../processes/role-process.ts";
+import { unpack } from "./archive.ts";
+import type { Release } from "./releases.ts";
+import { type Recording, tokens } from "./report.ts";
+
+type Settings = Partial<Record<SettingKey, unknown>>;
+
+const disk = new NodeDisk({ isPrivate: true });
+
+/** Continues from the time of the recording, so that no token or job expires as the data ages. */
+class ResumedClock extends NodeClock {
+  readonly #ageMs: number;
+
+  constructor(recordedMs: number) {
+    super();
+    this.#ageMs = Date.now() - recordedMs;
+  }
+
+  override wallMs(): number {
+    return super.wallMs() - this.#ageMs;
+  }
+}
+
+export class OpenedData implements AsyncDisposable {
+  readonly directory: string;
+  readonly recording: Recording;
+  readonly #clock: ResumedClock;
+  readonly #opened = new AsyncDisposableStack();
+
+  private constructor(directory: string, recording: Recording) {
+    this.directory = directory;
+    this.recording = recording;
+    this.#clock = new ResumedClock(recording.timeMs);
+    this.#opened.defer(() => rm(directory, { recursive: true, force: true }));
+  }
+
+  /** The data lands in a new directory, so its under store and a site's home are gone. */
+  static async of(release: Release): Promise<OpenedData> {
+    const directory = await mkdtemp(join(tmpdir(), "headpond-stored-"));
+    const recording = await unpack(release, directory);
+    await writeFile(join(directory, "node-token"), tokens.node);
+    return new OpenedData(directory, recording);
+  }
+
+  /** Starts a master on the named directory, and a worker on `cache`. Returns an administrator's client. */
+  async serve(master: string, { cache, isRaft }: { cache?: string; isRaft?: boolean } = {}): Promise<HeadpondClient> {
+    const [rpc, http, listen, data, workerHttp] = (await freePorts(5)).map((port) => `127.0.0.1:${port}`);
+    const masters = [`${rpc}`];
+    await this.#start((config, runtime) => serveMaster(config, runtime, { handsOver: false }), {
+      ...{ "master.dir": join(this.directory, master), "master.rpc": rpc, "master.http": http },
+      ...(isRaft && { "journal.type": "raft", "journal.raft.listen": listen, "journal.raft.members": { m1: listen } }),
+    });
+    if (cache !== undefined)
+      await this.#start(serveWorker, {
+        ...{ "worker.id": "w1", "worker.masters": masters, "worker.data": data, "worker.http": workerHttp },
+        ...{ "worker.dirs": [{ path: join(this.directory, cache), capacity: "1GiB" }], "worker.files": "ready" },
+        "worker.advertise": "127.0.0.1",
+      });
+    return this.#opened.use(connect({ masters, token: tokens.admin, clock: this.#clock }));
+  }
+
+  async restoreBackup(name: string): Promise<HeadpondClient> {
+    return this.#restore(name, await backupSource(disk, join(this.directory, name)));
+  }
+
+  /** Without ZooKeeper no master can lead a shared journal, but a restore reads the same objects. */
+  restoreSharedStore(name: string): Promise<HeadpondClient> {
+    const path = join(this.directory, name);
+    const { signal } = new AbortController();
+    return withSharedLog(`file://${path}`, [], signal, async (log, store) =>
+      this.#restore(name, await sharedSource(log, store, `${path}.state`, signal)),
+    );
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#opened.disposeAsync();
+  }
+
+  async #restore(name: string, source: RestoreSource): Promise<HeadpondClient> {
+    const master = `${name}.restored`;
+    await restoreJournal({
+      ...{ disk, clock: this.#clock, logger: silentLogger, source, segmentBytes: MiB },
+      directory: journalDirectory(join(this.directory, master)),
+      clusterId: restoredClusterId(crypto.randomUUID(), source.clusterId),
+    });
+    return this.serve(master);
+  }
+
+  async #start(serve: typeof serveMaster, settings: Settings): Promise<void> {
+    const common = { "tls.mode": "off", "hub.endpoint": "off", "access.tokenFile": join(this.directory, "node-token") };
+    const { config } = loadConfig({ flags: { ...common, "log.level": "error", ...settings } });
+    const served = await serve(config, { ...makeRuntime(config), clock: this.#clock });
+    this.#opened.defer(() => served.close());
+  }
+}
