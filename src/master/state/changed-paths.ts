@@ -5,10 +5,8 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { getOrCreate } from "../../base/maps.ts";
-import { joinPath, type Path, parentPath } from "../../base/path.ts";
-import type { Command, CommandResult } from "../../namespace/command.ts";
+import { type Path, parentPath } from "../../base/path.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
-import type { Intent } from "../../namespace/registry.ts";
 import { ChangeRing } from "./change-ring.ts";
 
 /**
@@ -16,18 +14,16 @@ import { ChangeRing } from "./change-ring.ts";
  * - `tree`: a directory has moved there or away, with its contents.
  * - `note`: an attribute or a document of the path has changed. Its descendants have not.
  */
-type ChangeKind = "entry" | "tree" | "note";
+export type ChangeKind = "entry" | "tree" | "note";
 export type PathChange = { readonly kind: ChangeKind; readonly path: Path };
 
 /** The log indexes of the last changes at or below a path, and of the last that concerns all of its descendants. */
 type Marks = { within: number; inherited: number };
 
 const keptMaxDefault = 65_536;
-/** The documents that make a directory a series of versions (`IsSeries`). A long path is stored as `~DIGEST`. */
-const seriesDocument = /^(?:versions\/(\/.*)|alias\/(\/.*)@[^/@]*|(?:versions|alias)\/~.*)$/s;
 
 export class ChangedPaths {
-  readonly #namespace: Pick<Namespace, "applied" | "get" | "find">;
+  readonly #namespace: Pick<Namespace, "applied" | "find">;
   readonly #keptMax: number;
   #ring: ChangeRing;
   /** The ring has every change after this index. */
@@ -45,7 +41,7 @@ export class ChangedPaths {
   #markedIndex = 0;
   #contentsIndex = 0;
 
-  constructor(namespace: Pick<Namespace, "applied" | "get" | "find">, keptMax = keptMaxDefault) {
+  constructor(namespace: Pick<Namespace, "applied" | "find">, keptMax = keptMaxDefault) {
     this.#namespace = namespace;
     this.#keptMax = keptMax;
     this.#ring = new ChangeRing(keptMax);
@@ -93,77 +89,14 @@ export class ChangedPaths {
     this.#markedIndex = -1;
   }
 
-  /** For `finish-intent`, `intent` is the intent that it ended. */
-  applied(index: number, command: Command, result: CommandResult, intent: Intent | undefined): void {
-    if (!result.ok) return;
-    const add = (kind: ChangeKind, path: Path | undefined): void => {
-      if (path === undefined) return;
-      this.#ringIndex = Math.max(this.#ringIndex, this.#ring.push(index, 0, kind, path, undefined, 0));
-    };
-    const inode = () => ("inodeId" in result ? this.#namespace.get(result.inodeId) : undefined);
-    switch (command.kind) {
-      case "mkdir":
-        return add("note", command.path);
-      case "create":
-      case "symlink":
-      case "commit-write":
-      case "remove":
-      case "pin":
-      case "ttl":
-      case "replicas":
-        return add("entry", command.path);
-      case "set-attributes":
-        return add("note", command.path);
-      case "complete":
-        return add("entry", this.#namespace.get(command.inodeId)?.path);
-      case "rename":
-        for (const path of [command.from, command.to]) add(inode()?.kind === "file" ? "entry" : "tree", path);
-        return;
-      case "mount":
-      case "unmount":
-        return add("tree", command.path);
-      case "move-root":
-        if ("moved" in result && result.moved) add("tree", inode()?.path);
-        return;
-      case "sync-rows":
-      case "sync-end": {
-        const names = command.kind === "sync-rows" ? command.rows.map(({ name }) => name) : command.goneNames;
-        const directory = names.length === 0 ? undefined : this.#namespace.get(command.directoryInodeId)?.path;
-        if (directory !== undefined) for (const name of names) add("entry", joinPath(directory, name));
-        return;
-      }
-      case "finish-intent": {
-        const kind = intent?.kind === "rename" && intent.isDirectory ? "tree" : "entry";
-        for (const path of [intent?.path, intent?.toPath]) add(kind, path);
-        return;
-      }
-      case "share-contents":
-        for (const { path } of command.files) add("entry", path);
-        return;
-      case "separate-contents":
-        this.#contentsIndex = index;
-        this.#ringIndex = index;
-        return;
-      case "record-revision":
-        // Retained commits decide the `contents` of their directory (models/earlier-commits.ts).
-        add("note", this.#namespace.get(command.directoryInodeId)?.path);
-        return;
-      case "expire-ttl":
-        if ("free" in result) for (const { path } of [...result.free, ...result.removed]) add("entry", path);
-        return;
-      case "reclaim":
-        // Runs every 30 s and usually changes nothing.
-        if ("reclaimed" in result && result.reclaimed > 0) this.#contentsIndex = index;
-        return;
-      case "set-setting": {
-        const [key, ofVersions, path = ofVersions] = seriesDocument.exec(command.key) ?? [];
-        if (path !== undefined) add("note", path as Path);
-        else if (key !== undefined) this.#contentsIndex = index;
-        return;
-      }
-      default:
-        if (!withoutFiles.has(command.kind)) this.#ringIndex = index;
-    }
+  add(index: number, kind: ChangeKind, path: Path): void {
+    this.#ringIndex = Math.max(this.#ringIndex, this.#ring.push(index, 0, kind, path, undefined, 0));
+  }
+
+  /** See `Applied.changedContents`. */
+  addContents(index: number, extent: "some" | "all"): void {
+    this.#contentsIndex = index;
+    if (extent === "all") this.#ringIndex = index;
   }
 
   #mark(): void {
@@ -185,23 +118,3 @@ export class ChangedPaths {
     this.#markedIndex = index;
   }
 }
-
-/** Commands that change no file and no directory. */
-const withoutFiles: ReadonlySet<Command["kind"]> = new Set([
-  "begin-write",
-  "abort-write",
-  "publish-archive",
-  "drop-archive",
-  "open-session",
-  "renew-sessions",
-  "close-session",
-  "expire-sessions",
-  "put-job",
-  "job-progress",
-  "remove-job",
-  "change-access",
-  "record-egress",
-  "set-feature-level",
-  "skip-ids",
-  "seal-mount",
-]);

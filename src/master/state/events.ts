@@ -5,7 +5,6 @@
  */
 
 import { HeadpondError } from "../../base/errors.ts";
-import type { InodeId } from "../../base/ids.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import type { Command, CommandResult } from "../../namespace/command.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -14,6 +13,7 @@ import type { ChangeEvent } from "../../rpc/master/namespace-reads.ts";
 import { ChangeRing } from "./change-ring.ts";
 import { ChangedPaths } from "./changed-paths.ts";
 import { ChangedSettings } from "./changed-settings.ts";
+import { reportChanges } from "./command-paths.ts";
 import { PushQueue } from "./push-queue.ts";
 import { countWrite, type WriteCounts } from "./write-counts.ts";
 
@@ -106,65 +106,22 @@ export class EventLog {
   /** Called in index order. For `finish-intent`, `intent` is the intent that it ended. */
   #applied(index: number, command: Command, result: CommandResult, intent: Intent | undefined): void {
     this.#lastIndex = index;
-    this.changes.applied(index, command, result, intent);
     countWrite(this.writeCounts, command, result, intent);
     if (!result.ok) return;
-    // A change that waits for its under store is reported when it completes.
-    if ("intentId" in result && result.intentId !== undefined) return;
-    const inodeId = "inodeId" in result ? result.inodeId : 0;
-    switch (command.kind) {
-      case "set-setting":
-        return this.settings.applied(command.key);
-      case "create":
-      case "mkdir":
-        if ("created" in result && result.created) this.#add(index, command.timeMs, "created", command.path, inodeId);
-        return;
-      case "symlink":
-        this.#add(index, command.timeMs, "created", command.path, inodeId);
-        return;
-      case "complete":
-        this.#add(index, command.timeMs, "completed", this.#pathOf(command.inodeId), inodeId);
-        return;
-      case "commit-write":
-        this.#add(index, command.timeMs, "completed", command.path, inodeId);
-        return;
-      case "remove":
-        this.#add(index, command.timeMs, "removed", command.path, inodeId);
-        return;
-      case "rename":
-        this.#add(index, command.timeMs, "renamed", command.from, inodeId, command.to);
-        return;
-      case "set-attributes":
-      case "pin":
-      case "ttl":
-      case "replicas":
-        if (command.kind === "pin") this.#onPlacement(command.path);
-        this.#add(index, command.timeMs, "changed", command.path, inodeId);
-        return;
-      case "mount":
-        this.#add(index, command.timeMs, "mounted", command.path, inodeId);
-        return;
-      case "unmount":
-        this.#add(index, command.timeMs, "unmounted", command.path, inodeId);
-        return;
-      case "move-root":
-        if ("moved" in result && result.moved) {
-          this.#add(index, command.timeMs, "changed", this.#pathOf(result.inodeId), result.inodeId);
-        }
-        return;
-      case "sync-rows":
-      case "sync-end": {
-        const { directoryInodeId } = command;
-        const changed = "added" in result && (result.added > 0 || result.changed > 0 || result.removed > 0);
-        if (changed) this.#add(index, command.timeMs, "changed", this.#pathOf(directoryInodeId), directoryInodeId);
-        return;
-      }
-      case "finish-intent":
-        if (intent !== undefined && command.outcome === "done") this.#addOfIntent(index, command, intent, inodeId);
-        return;
-      default:
-        return;
-    }
+    // Watchers hear of a change that waits for its under store when it completes.
+    const isPending = "intentId" in result && result.intentId !== undefined;
+    reportChanges(command, {
+      result,
+      intent,
+      state: this.#namespace,
+      changed: (kind, path) => path !== undefined && this.changes.add(index, kind, path),
+      changedContents: (extent) => this.changes.addContents(index, extent),
+      event: (kind, path, { to, inodeId = "inodeId" in result ? result.inodeId : 0 } = {}) => {
+        if (path !== undefined && !isPending) this.#add(index, command.timeMs, kind, path, inodeId, to);
+      },
+    });
+    if (command.kind === "set-setting") this.settings.applied(command.key);
+    else if (command.kind === "pin") this.#onPlacement(command.path);
   }
 
   /** From `fromIndex` on (absent: from now). Throws `compacted` or `overloaded`. Ends when the signal fires. */
@@ -195,10 +152,6 @@ export class EventLog {
     }
   }
 
-  #pathOf(inodeId: InodeId): Path | undefined {
-    return this.#namespace.get(inodeId)?.path;
-  }
-
   #compacted(): HeadpondError {
     const firstIndex = this.#firstIndex;
     const message = `changes before index ${firstIndex} are not kept here: list the tree, then watch`;
@@ -209,17 +162,7 @@ export class EventLog {
     return this.#ring.since(fromIndex).filter((event) => concerns(event, path));
   }
 
-  #addOfIntent(index: number, command: Command, intent: Intent, inodeId: number): void {
-    const { kind, path } = intent;
-    if (kind === "mkdir" || kind === "symlink") this.#add(index, command.timeMs, "created", path, inodeId);
-    else if (kind === "publish") this.#add(index, command.timeMs, "completed", path, inodeId);
-    else if (kind === "remove") this.#add(index, command.timeMs, "removed", path, inodeId);
-    else if (kind === "rename") this.#add(index, command.timeMs, "renamed", path, inodeId, intent.toPath);
-  }
-
-  /** Removed inodes have no path and produce no event. */
-  #add(index: number, timeMs: number, kind: string, path: Path | undefined, inodeId: number, to?: Path): void {
-    if (path === undefined) return;
+  #add(index: number, timeMs: number, kind: string, path: Path, inodeId: number, to?: Path): void {
     if (to !== undefined) this.#onRename(path, to);
     if (kind === "renamed" || kind === "completed") this.#onPlacement(to ?? path);
     const gone = this.#ring.push(index, timeMs, kind, path, to, inodeId);

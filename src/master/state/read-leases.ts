@@ -13,7 +13,7 @@ import { isWithin, type Path, parentPath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Command } from "../../namespace/command.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
-import { changeScope, type ScopeState } from "./change-scope.ts";
+import { changeScope, type ScopeState } from "./command-paths.ts";
 import { PushQueue } from "./push-queue.ts";
 import type { Terms } from "./term.ts";
 
