@@ -3,7 +3,7 @@
  * hands over: from the fault to the first acknowledged write that started after it. Compared with etcd, ZooKeeper and
  * Alluxio in the same run. Also counts stale reads from a returning leader, which must be zero.
  *
- * Conditions: all nodes and clients share this machine; 16 clients write continuously, plus one write every 5 ms.
+ * Conditions: all nodes and clients share this machine; one client switches aliases without a pause, and another every 5 ms.
  * Clients of the other systems contact only the survivors, whereas Headpond's client must find the new leader itself.
  */
 
@@ -86,7 +86,7 @@ async function killPeers(context: BenchmarkContext, directory: string, rounds: n
   const medians = new Map<string, number>();
   await withEachPeer(context, directory, ["etcd", "etcd-tuned", "zookeeper", "alluxio-raft"], async (peer, name) => {
     // A round takes Alluxio half a minute.
-    const count = isAlluxio(name) ? 3 : rounds;
+    const count = isAlluxio(name) ? Math.ceil(rounds / 4) : rounds;
     const results = await repeated(count, () => peer.failover(), context.note, `${name} killed`);
     medians.set(peer.system, median(results.map(({ ms }) => ms)));
     emitRounds(context, peer.system, "kill", results, peer.conditions, new Map());

@@ -1,6 +1,6 @@
 /**
- * Compares the journals (Raft, ZooKeeper with a directory, ZooKeeper with a bucket) and Alluxio's two: throughput,
- * latency, bytes written and sent per operation, failover time and recovery time.
+ * Compares the journals (Raft, ZooKeeper with a directory, ZooKeeper with a bucket) and Alluxio's two: throughput and
+ * latency of alias switches, bytes written and sent for each, failover time and recovery time.
  *
  * Conditions: all masters, servers and clients share this machine. The systems run in sequence, each after a warm-up.
  */
@@ -51,7 +51,7 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
   const { note } = context;
   const peers = await measurePeers(context, directory);
   for (const kind of journalKinds) {
-    // Its creates and failovers are in benchmarks of their own, which run at this size, too.
+    // Its alias switches and failovers are in benchmarks of their own, which run at this size, too.
     if (context.size === "smoke" && kind === "raft") continue;
     const missing = await whyNoJournal(kind);
     if (missing !== undefined) {
@@ -67,14 +67,14 @@ async function measurePeers(context: BenchmarkContext, directory: string): Promi
   const { emit, note } = context;
   const results: PeerFigures[] = [];
   await withEachPeer(context, directory, ["alluxio-raft", "alluxio-zookeeper"], async (peer) => {
-    await peer.writes(256, 20);
+    await peer.changes("alias", 256, 20);
     const loads = new Map<number, LoadResult>();
     for (const outstanding of outstandings) {
-      const load = await peer.writes(outstanding, 4);
+      const load = await peer.changes("alias", outstanding, 4);
       loads.set(outstanding, load);
       emit({
         system: peer.system,
-        metric: `creates_per_s_${outstanding}`,
+        metric: `aliases_per_s_${outstanding}`,
         value: round(load.perSecond),
         unit: "1/s",
         runs: 1,
@@ -99,10 +99,10 @@ async function measureKind(context: BenchmarkContext, kind: JournalKind, directo
   const cuts = bySize(size, { full: 3, quick: 1, smoke: 0 });
   const awayMs = bySize(size, { full: 3000, quick: 2000, smoke: 1000 });
   // A smoke run only proves that the code still works, with one journal, because starting the others would take most of
-  // its time. A quick run compares creates.
+  // its time. A quick run compares alias switches.
   const isWhole = size === "full" || (size === "smoke" && kind === "zookeeper-directory");
   const isWanted = (metric: string): boolean =>
-    only === undefined ? isWhole || metric === "creates_per_s" : only.startsWith(metric);
+    only === undefined ? isWhole || metric === "aliases_per_s" : only.startsWith(metric);
   let conditions = "";
   let loads: readonly Load[] = [];
   let partitions: readonly FailoverResult[] = [];
@@ -117,8 +117,8 @@ async function measureKind(context: BenchmarkContext, kind: JournalKind, directo
     const masters = await HeadpondMasters.start(parts.options);
     ({ conditions } = masters);
     try {
-      note(`${kind}: creates`);
-      if (isWanted("creates_per_s")) {
+      note(`${kind}: alias switches`);
+      if (isWanted("aliases_per_s")) {
         loads = await measureLoads(masters, parts, join(directory, "work"), { warmSeconds, seconds, runs });
       }
       if (!isWanted("failover")) return;
@@ -164,7 +164,7 @@ function emitKind({ emit }: BenchmarkContext, figures: JournalFigures, peers: re
   for (const { outstanding, runs, writtenBytes, sentBytes, mastersCpuUs, othersCpuUs } of loads) {
     const perSecond = median(runs.map((run) => run.perSecond));
     const medianUs = median(runs.map((run) => run.medianUs));
-    const metric = outstanding === 256 ? `creates_per_s_${suffix}` : `creates_per_s_${outstanding}_${suffix}`;
+    const metric = outstanding === 256 ? `aliases_per_s_${suffix}` : `aliases_per_s_${outstanding}_${suffix}`;
     const detail = `${outstanding} outstanding, median ${round(medianUs)} us, ${round(mastersCpuUs)} us of CPU each in all masters, ${round(othersCpuUs)} us in the servers beside them`;
     const result = {
       system,
@@ -180,7 +180,7 @@ function emitKind({ emit }: BenchmarkContext, figures: JournalFigures, peers: re
     });
     if (rivals.length === 0) emit(result);
     for (const rival of rivals) emit({ ...result, ...rival });
-    line(`create_latency_us_${outstanding}_${suffix}`, medianUs, "us", runs.length, "median");
+    line(`alias_latency_us_${outstanding}_${suffix}`, medianUs, "us", runs.length, "median");
     if (writtenBytes !== undefined && sentBytes !== undefined) {
       const where = "all masters and the servers beside them, by the kernel's counts";
       line(`written_bytes_${outstanding}_${suffix}`, writtenBytes, "B", runs.length, where);

@@ -9,20 +9,12 @@ import { parseArgs } from "node:util";
 import { adapters } from "./adapters.ts";
 import { badVersion } from "./bad-version.ts";
 import { compileCache } from "./compile-cache.ts";
-import { webConsole } from "./console.ts";
 import { distribute } from "./distribute.ts";
 import { encoding } from "./encoding.ts";
-import { estimate } from "./estimate.ts";
 import { failover } from "./failover.ts";
-import { failoverWaits } from "./failover-waits.ts";
 import { fastLinks } from "./fast-links.ts";
-import { filesRead } from "./files-read.ts";
-import { fleetMasters } from "./fleet-masters.ts";
 import { fleetSim } from "./fleet-sim.ts";
-import { following } from "./following.ts";
-import { fullCache } from "./full-cache.ts";
 import { fuse } from "./fuse.ts";
-import { hub } from "./hub.ts";
 import { image } from "./image.ts";
 import { journalPeers } from "./journal-peers.ts";
 import { journals } from "./journals.ts";
@@ -33,36 +25,21 @@ import { loadSmall } from "./load-small.ts";
 import { loadUnshaped } from "./load-unshaped.ts";
 import { manyTeams } from "./many-teams.ts";
 import { manyVersions } from "./many-versions.ts";
-import { metaLocal } from "./meta-local.ts";
-import { metaRaft } from "./meta-raft.ts";
-import { metaRelease } from "./meta-release.ts";
-import { metaRestart } from "./meta-restart.ts";
-import { missBesideLoad } from "./miss-beside-load.ts";
-import { podStart } from "./pod-start.ts";
 import { publish } from "./publish.ts";
 import { publishTime } from "./publish-time.ts";
 import { readCached } from "./read-cached.ts";
 import { readMiss } from "./read-miss.ts";
-import { readPeer } from "./read-peer.ts";
-import { readRelease } from "./read-release.ts";
 import { reload } from "./reload.ts";
 import { rollback } from "./rollback.ts";
 import { s3Clients } from "./s3-clients.ts";
 import { s3Read } from "./s3-read.ts";
-import { permissionsCost } from "./secure.ts";
 import { siteFleet } from "./site-fleet.ts";
-import { siteLink } from "./site-link.ts";
-import { slowMaster } from "./slow-master.ts";
 import { smokeRuns } from "./smoke.ts";
-import { snapshot } from "./snapshot.ts";
 import { start } from "./start.ts";
 import { startFirst } from "./start-first.ts";
-import { tlsCost } from "./tls.ts";
-import { tracingCost } from "./tracing.ts";
 import { upload } from "./upload.ts";
 import { versionChurn } from "./version-churn.ts";
 import { warmRun } from "./warm-run.ts";
-import { writeBack } from "./write-back.ts";
 
 const benchmarks: readonly Benchmark[] = [
   start,
@@ -70,54 +47,31 @@ const benchmarks: readonly Benchmark[] = [
   warmRun,
   image,
   failover,
-  failoverWaits,
-  slowMaster,
-  metaLocal,
-  metaRaft,
-  metaRelease,
-  metaRestart,
   readCached,
-  readRelease,
   readMiss,
-  missBesideLoad,
-  readPeer,
-  filesRead,
   fuse,
   upload,
   publishTime,
-  writeBack,
-  podStart,
-  following,
   badVersion,
   compileCache,
   reload,
   s3Read,
   s3Clients,
-  siteLink,
   rollback,
   siteFleet,
-  webConsole,
-  estimate,
   encoding,
   loadSmall,
   adapters,
   manyTeams,
   manyVersions,
   versionChurn,
-  fullCache,
   loadUnshaped,
   loadRates,
   fastLinks,
   distribute,
-  fleetMasters,
   fleetSim,
-  hub,
   journals,
   journalPeers,
-  snapshot,
-  tlsCost,
-  permissionsCost,
-  tracingCost,
 ];
 
 const ownOptions = Object.fromEntries(benchmarks.flatMap(({ options = {} }) => Object.entries(options)));

@@ -2,25 +2,25 @@
  * Alluxio 2.9.6 as a baseline: three masters with the embedded (Raft) journal, or with the one in a shared directory
  * and a ZooKeeper server, on loopback, defaults otherwise, driven by its own Java client (`alluxio/Driver.java`). Its
  * jars come from Maven Central into `.cache/` the first time; without Maven, a JDK or the network it is skipped with a
- * note. A write is one mkdir: one request and one flush of the journal.
+ * note.
+ *
+ * Alluxio has no aliases or links, so `alias` sets an extended attribute of the model's directory: one request and one
+ * flush of the journal. `file` writes through a worker to a local directory, which Alluxio does not fsync.
  */
 
-import { type ChildProcessByStdio, spawn } from "node:child_process";
+import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { access, mkdir, readdir, rename, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { createInterface, type Interface } from "node:readline";
-import type { Readable, Writable } from "node:stream";
 import { fileURLToPath } from "node:url";
 import { freePorts, ServerProcess } from "../../src/testing/processes/role-process.ts";
-import type { FailoverResult, LoadResult, Peer } from "./peer.ts";
-import { cpuSeconds } from "./processes.ts";
+import { Driver } from "./driver.ts";
+import { type Change, type FailoverResult, type LoadedPeer, type LoadResult, workload } from "./peer.ts";
 
 const release = "2.9.6";
 const sources = fileURLToPath(new URL("alluxio/", import.meta.url));
 const library = fileURLToPath(new URL(`../../.cache/alluxio-${release}/`, import.meta.url));
 const readyTimeoutMs = 120_000;
-const failoverTimeoutMs = 120_000;
 const failoverThreads = 8;
 
 /** Packages that Alluxio accesses by reflection, which JDK 17 no longer opens by default. */
@@ -99,7 +99,7 @@ export async function startAlluxio(
     const [code] = (await once(format.child, "exit")) as [number];
     if (code !== 0) throw new Error(`Alluxio's format ended with ${code}: ${format.log}`);
   }
-  const alluxio = new Alluxio(masters, client, zookeeper?.process);
+  const alluxio = new Alluxio(masters, client, await workerOptions(join(home, "worker")), zookeeper?.process);
   try {
     await alluxio.start();
   } catch (error) {
@@ -109,73 +109,81 @@ export async function startAlluxio(
   return alluxio;
 }
 
+async function workerOptions(place: string): Promise<string[]> {
+  const [rpc, web] = await freePorts(2);
+  await mkdir(join(place, "cache"), { recursive: true });
+  return [
+    ...["hostname", "bind.host", "web.hostname", "web.bind.host"].map((name) =>
+      property(`worker.${name}`, "127.0.0.1"),
+    ),
+    property("worker.rpc.port", rpc),
+    property("worker.web.port", web),
+    property("worker.tieredstore.level0.alias", "SSD"),
+    property("worker.tieredstore.level0.dirs.path", join(place, "cache")),
+    property("worker.tieredstore.level0.dirs.quota", "4GB"),
+    ...["home", "work.dir", "logs.dir", "conf.dir"].map((name) => property(name, place)),
+  ];
+}
+
 type Master = {
   readonly options: readonly string[];
   readonly rpc: number;
   process: ServerProcess | undefined;
 };
 
-export class Alluxio implements Peer {
+export class Alluxio implements LoadedPeer {
   readonly system: "alluxio-raft" | "alluxio-zookeeper";
   readonly conditions: string;
   readonly #zookeeper: ServerProcess | undefined;
   readonly #masters: readonly Master[];
   readonly #driver: Driver;
+  readonly #workerOptions: readonly string[];
+  /** Started for the first file. */
+  #worker: ServerProcess | undefined;
 
-  constructor(masters: readonly Master[], clientOptions: readonly string[], zookeeper: ServerProcess | undefined) {
+  constructor(
+    masters: readonly Master[],
+    clientOptions: readonly string[],
+    workerOptions: readonly string[],
+    zookeeper: ServerProcess | undefined,
+  ) {
     this.system = zookeeper === undefined ? "alluxio-raft" : "alluxio-zookeeper";
     const journal =
       zookeeper === undefined
         ? "the embedded journal"
         : "the journal in a directory, which it never fsyncs, and one ZooKeeper server";
-    this.conditions = `Alluxio ${release}, 3 masters with ${journal} on loopback, -Xmx2g, defaults, mkdir by its Java client`;
+    this.conditions = `Alluxio ${release}, 3 masters with ${journal} on loopback, -Xmx2g, defaults, its Java client`;
     this.#zookeeper = zookeeper;
     this.#masters = masters;
-    this.#driver = new Driver(clientOptions);
+    this.#driver = new Driver("java", [...javaOptions, "-Xmx2g", ...clientOptions, "Driver"]);
+    this.#workerOptions = [...clientOptions, ...workerOptions];
   }
 
   /** Resolves when a master serves. */
   async start(): Promise<void> {
     for (const master of this.#masters) if (master.process === undefined) this.#spawn(master);
     await this.#leader();
+    await this.#driver.ask(`prepare ${workload.models} ${workload.directories}`);
   }
 
-  writes(outstanding: number, seconds: number): Promise<LoadResult> {
-    return this.#load("mkdir", outstanding, seconds);
-  }
-
-  reads(outstanding: number, seconds: number): Promise<LoadResult> {
-    return this.#load("stat", outstanding, seconds);
+  async changes(change: Change, outstanding: number, seconds: number): Promise<LoadResult> {
+    if (change === "file" && this.#worker === undefined) {
+      this.#worker = java("alluxio worker", ["-Xmx2g", ...this.#workerOptions], "alluxio.worker.AlluxioWorker", []);
+      const workers = await this.#driver.ask(`workers ${readyTimeoutMs}`);
+      if (workers === "0") throw new Error(`Alluxio's worker has not registered: ${this.#worker.log}`);
+    }
+    return this.#driver.load(change, outstanding, seconds);
   }
 
   async failover(): Promise<FailoverResult> {
     const leader = await this.#leader();
-    let failed = 0;
-    let struckMs = Number.POSITIVE_INFINITY;
-    const acknowledged = Promise.withResolvers<number>();
-    const timer = setTimeout(
-      () => acknowledged.reject(new Error(`no write was acknowledged within ${failoverTimeoutMs} ms`)),
-      failoverTimeoutMs,
-    );
-    this.#driver.onEvent = (kind, beganMs, endedMs) => {
-      if (kind === "err") failed += beganMs > struckMs ? 1 : 0;
-      // A write that began before the fault may have been acknowledged before it, with a late response.
-      else if (beganMs > struckMs || endedMs > struckMs + 1000) acknowledged.resolve(endedMs - struckMs);
-    };
-    try {
-      await this.#driver.ask(`start ${failoverThreads}`);
-      await new Promise((done) => setTimeout(done, 2000));
-      struckMs = Date.now();
-      leader.process?.child.kill("SIGKILL");
-      return { ms: await acknowledged.promise, failed };
-    } finally {
-      clearTimeout(timer);
-      await this.#driver.ask("stop");
-      await leader.process?.stop("SIGKILL");
-      this.#spawn(leader);
-      // It has to be back in the quorum before the next one may die.
-      await new Promise((done) => setTimeout(done, 15_000));
-    }
+    const answer = await this.#driver.ask(`kill ${leader.process?.pid} ${failoverThreads} ${workload.models}`);
+    const [ms = 0, failed = 0] = answer.split(" ").map(Number);
+    await leader.process?.stop("SIGKILL");
+    this.#spawn(leader);
+    // It has to be back in the quorum before the next one may die.
+    await new Promise((done) => setTimeout(done, 15_000));
+    return { ms, failed };
   }
 
   async close(): Promise<void> {
@@ -184,23 +192,8 @@ export class Alluxio implements Peer {
     await Promise.all(processes.map((process) => process.stop("SIGKILL")));
   }
 
-  async #load(operation: string, outstanding: number, seconds: number): Promise<LoadResult> {
-    const servers = (): number => this.#processes().reduce((sum, process) => sum + cpuSeconds(process), 0);
-    const began = servers();
-    const answer = await this.#driver.ask(`load ${operation} ${outstanding} ${seconds * 1000}`);
-    const [count = 0, medianUs = 0, p99Us = 0, cpuUs = 0] = answer.split(" ").map(Number);
-    return {
-      count,
-      perSecond: count / seconds,
-      medianUs,
-      p99Us,
-      serversCpuUs: ((servers() - began) / count) * 1e6,
-      clientCpuUs: cpuUs / count,
-    };
-  }
-
   #processes(): ServerProcess[] {
-    const all = [...this.#masters.map(({ process }) => process), this.#zookeeper];
+    const all = [...this.#masters.map(({ process }) => process), this.#worker, this.#zookeeper];
     return all.flatMap((process) => (process === undefined ? [] : [process]));
   }
 
@@ -218,49 +211,6 @@ export class Alluxio implements Peer {
 
   #spawn(master: Master): void {
     master.process = java("alluxio master", ["-Xmx2g", ...master.options], "alluxio.master.AlluxioMaster", []);
-  }
-}
-
-/** The Java client's process. */
-class Driver {
-  readonly #process: ChildProcessByStdio<Writable, Readable, Readable>;
-  readonly #lines: Interface;
-  #log = "";
-  readonly #waiting: ((answer: string) => void)[] = [];
-  onEvent: (kind: "ack" | "err", beganMs: number, endedMs: number) => void = () => {};
-
-  constructor(options: readonly string[]) {
-    this.#process = spawn("java", [...javaOptions, "-Xmx2g", ...options, "Driver"], {
-      stdio: ["pipe", "pipe", "pipe"],
-    });
-    this.#process.stderr.on("data", (chunk: Buffer) => {
-      this.#log = (this.#log + chunk.toString()).slice(-2000);
-    });
-    this.#lines = createInterface({ input: this.#process.stdout });
-    this.#lines.on("line", (line) => {
-      const [kind, began, ended] = line.split(" ");
-      if (kind === "ack" || kind === "err") this.onEvent(kind, Number(began), Number(ended));
-      else this.#waiting.shift()?.(line);
-    });
-    this.#process.once("exit", () => {
-      for (const answer of this.#waiting.splice(0)) answer("none");
-    });
-  }
-
-  async ask(command: string): Promise<string> {
-    if (this.#process.exitCode !== null) throw new Error(`Alluxio's driver ended: ${this.#log}`);
-    return new Promise((done) => {
-      this.#waiting.push(done);
-      this.#process.stdin.write(`${command}\n`);
-    });
-  }
-
-  async close(): Promise<void> {
-    this.#lines.close();
-    if (this.#process.exitCode !== null || this.#process.signalCode !== null) return;
-    const exited = once(this.#process, "exit");
-    this.#process.kill("SIGKILL");
-    await exited;
   }
 }
 
@@ -285,9 +235,8 @@ async function startOwnZooKeeper(home: string): Promise<{ readonly port: number;
   return { port: port as number, process: java("zookeeper of alluxio", ["-Xmx512m"], main, [join(data, "zoo.cfg")]) };
 }
 
-/** Fetches the jars and compiles the driver, once. Returns the reason if that is impossible. */
+/** Fetches the jars once, and compiles the driver. Returns the reason if that is impossible. */
 export async function prepareLibrary(note: (text: string) => void): Promise<string | undefined> {
-  if (await exists(join(library, "classes", "Driver.class"))) return undefined;
   const jars = join(library, "jars");
   if (!(await exists(jars))) {
     note("fetching Alluxio's jars from Maven Central, once");

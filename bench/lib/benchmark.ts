@@ -114,17 +114,3 @@ export async function runOutstanding(
   await Promise.all(Array.from({ length: Math.min(outstanding, count) }, loop));
   return (performance.now() - began) / 1000;
 }
-
-/** Like `runOutstanding`, but runs tasks until the time is up. */
-export async function runFor(
-  seconds: number,
-  outstanding: number,
-  task: (index: number) => Promise<unknown>,
-): Promise<void> {
-  const endMs = performance.now() + seconds * 1000;
-  let next = 0;
-  const loop = async (): Promise<void> => {
-    while (performance.now() < endMs) await task(next++);
-  };
-  await Promise.all(Array.from({ length: outstanding }, loop));
-}

@@ -1,20 +1,27 @@
 /**
- * etcd (Debian's etcd-server) as a baseline: one or three nodes on loopback, fsync on, driven over gRPC. Election
- * timing is the default (heartbeat 100 ms, election 1000 ms), tuned as etcd recommends for a local network,
- * or that of Headpond's Raft journal.
+ * etcd (Debian's etcd-server) as a baseline: three nodes on loopback, with fsync on. Election timing is the default
+ * (heartbeat 100 ms, election 1000 ms), tuned as etcd recommends for a local network, or that of Headpond's Raft journal.
+ *
+ * Both changes are one put by etcd's Go client (`etcd/main.go`): of the alias's target, or of the file's content.
  */
 
+import { execFile } from "node:child_process";
 import { type ClientHttp2Session, connect } from "node:http2";
 import { join } from "node:path";
+import { promisify } from "node:util";
+import { messageOf } from "../../src/base/errors.ts";
 import { defaultRaftConfig } from "../../src/raft/types.ts";
+import { cacheDirectory } from "../../src/testing/processes/made-once.ts";
 import { ServerProcess } from "../../src/testing/processes/role-process.ts";
+import { Driver } from "./driver.ts";
 import {
+  type Change,
   type FailoverResult,
+  type LoadedPeer,
   type LoadResult,
   measureFailover,
-  measureLoad,
-  type Peer,
   usualFailoverLoad,
+  workload,
 } from "./peer.ts";
 import { freePort, untilListening } from "./processes.ts";
 
@@ -27,7 +34,8 @@ export const raftTimings: EtcdTimings = {
   electionMs: defaultRaftConfig.electionTimeoutMs,
 };
 
-const valueBytes = 200;
+const driverPath = join(cacheDirectory, "bin", "etcd-driver");
+const target = Buffer.from("/models/m0/v1");
 const requestTimeoutMs = 5000;
 
 type Node = {
@@ -38,13 +46,8 @@ type Node = {
 };
 
 /** Undefined where there is no etcd. */
-export async function startEtcd(
-  directory: string,
-  nodeCount = 1,
-  timings: EtcdTimings = defaultTimings,
-): Promise<Etcd | undefined> {
-  const names = Array.from({ length: nodeCount }, (_, i) => `n${i}`);
-  const ports = await Promise.all(names.map(async () => [await freePort(), await freePort()] as const));
+export async function startEtcd(directory: string, timings: EtcdTimings = defaultTimings): Promise<Etcd | undefined> {
+  const ports = await Promise.all([0, 1, 2].map(async () => [await freePort(), await freePort()] as const));
   const members = ports.map(([, peer], i) => `n${i}=http://127.0.0.1:${peer}`).join(",");
   const nodes = ports.map(([client, peer], i): Node => {
     const args = [
@@ -73,60 +76,51 @@ export async function startEtcd(
   return etcd;
 }
 
+/** Builds the Go client. Returns the reason if that is impossible. */
+export function buildEtcdDriver(): Promise<string | undefined> {
+  return promisify(execFile)("go", ["build", "-o", driverPath, "."], { cwd: join(import.meta.dirname, "etcd") }).then(
+    () => undefined,
+    (error: unknown) => `etcd's client needs Go and its modules: ${messageOf(error)}`,
+  );
+}
+
 function spawnNode(name: string, args: readonly string[]): ServerProcess {
   const server = new ServerProcess(name, "etcd", args);
   server.stdout.resume();
   return server;
 }
 
-export class Etcd implements Peer {
+export class Etcd implements LoadedPeer {
   readonly system: string;
   readonly conditions: string;
   readonly #nodes: readonly Node[];
-  #leader: Node;
-  #counter = 0;
+  #driver: Driver | undefined;
   #turn = 0;
 
   constructor(timings: EtcdTimings, nodes: readonly Node[]) {
     this.system = timings.name;
-    this.conditions = `etcd, ${nodes.length} node${nodes.length > 1 ? "s" : ""} on loopback, fsync on, heartbeat ${timings.heartbeatMs} ms, election ${timings.electionMs} ms, ${valueBytes} B values over gRPC to the leader`;
+    this.conditions = `etcd, 3 nodes on loopback, fsync on, heartbeat ${timings.heartbeatMs} ms, election ${timings.electionMs} ms, puts`;
     this.#nodes = nodes;
-    this.#leader = nodes[0] as Node;
   }
 
   /** Resolves when all nodes listen, one leads, and a write was acknowledged. */
   async ready(): Promise<void> {
     for (const node of this.#nodes) await untilListening(node.port);
-    this.#leader = await this.#findLeader();
-    await this.put("warm", Buffer.alloc(1));
+    await (await this.#findLeader()).kv.put("warm", target);
   }
 
-  /** Sends the put to the leader. Resolves when the value is durable. */
-  put(key: string, value: Buffer): Promise<void> {
-    return this.#leader.kv.put(key, value);
-  }
-
-  writes(outstanding: number, seconds: number): Promise<LoadResult> {
-    const value = Buffer.alloc(valueBytes, 7);
-    const task = (): Promise<void> => this.put(`d${this.#counter % 1000}/file-${this.#counter++}`, value);
-    return measureLoad({ outstanding, seconds, task, servers: this.#processes() });
-  }
-
-  reads(outstanding: number, seconds: number): Promise<LoadResult> {
-    const task = (): Promise<void> => {
-      const i = Math.floor(Math.random() * this.#counter);
-      return this.#leader.kv.range(`d${i % 1000}/file-${i}`);
-    };
-    return measureLoad({ outstanding, seconds, task, servers: this.#processes() });
+  /** Needs `buildEtcdDriver`. */
+  async changes(change: Change, outstanding: number, seconds: number): Promise<LoadResult> {
+    this.#driver ??= new Driver(driverPath, [`127.0.0.1:${(await this.#findLeader()).port}`]);
+    return this.#driver.load(change, outstanding, seconds);
   }
 
   async failover(signal: "SIGKILL" | "SIGSTOP" = "SIGKILL"): Promise<FailoverResult> {
     const leader = await this.#findLeader();
     const others = this.#nodes.filter((node) => node !== leader);
-    const value = Buffer.alloc(valueBytes, 7);
     const write = (): Promise<void> => {
       const node = others[this.#turn++ % others.length] as Node;
-      return node.kv.put(`f-${this.#turn}`, value);
+      return node.kv.put(`/models/m${this.#turn % workload.models}@prod`, target);
     };
     const result = await measureFailover({ write, ...usualFailoverLoad }, () => leader.process.child.kill(signal));
     await leader.process.stop("SIGKILL");
@@ -136,12 +130,9 @@ export class Etcd implements Peer {
   }
 
   async close(): Promise<void> {
+    await this.#driver?.close();
     for (const node of this.#nodes) node.kv.close();
     await Promise.all(this.#nodes.map((node) => node.process.stop("SIGKILL")));
-  }
-
-  #processes(): ServerProcess[] {
-    return this.#nodes.map((node) => node.process);
   }
 
   async #findLeader(): Promise<Node> {
@@ -161,8 +152,8 @@ export class Etcd implements Peer {
 }
 
 /**
- * The two required calls, hand-encoded over HTTP/2. The client shares its cores with the servers, and the usual gRPC
- * package takes three times the CPU of etcd itself.
+ * Puts during a failover, hand-encoded over HTTP/2. They go to chosen nodes without backoff, so the time is that of the
+ * servers alone.
  */
 class EtcdKv {
   readonly #port: number;
@@ -175,11 +166,6 @@ class EtcdKv {
   /** PutRequest { bytes key = 1; bytes value = 2; }. */
   put(key: string, value: Buffer): Promise<void> {
     return this.#call("/etcdserverpb.KV/Put", [...field(0x0a, Buffer.from(key)), ...field(0x12, value)]);
-  }
-
-  /** RangeRequest { bytes key = 1; }: linearizable unless told otherwise. */
-  range(key: string): Promise<void> {
-    return this.#call("/etcdserverpb.KV/Range", field(0x0a, Buffer.from(key)));
   }
 
   close(): void {

@@ -1,22 +1,29 @@
 /** Headpond's masters as a benchmark subject: processes on loopback with either journal, driven through the SDK. */
 
+import { mkdir } from "node:fs/promises";
+import { join } from "node:path";
 import { MiB } from "../../src/base/units.ts";
 import { connect, type HeadpondClient } from "../../src/client/connect.ts";
+import { safetensors } from "../../src/testing/fixtures/weight-files.ts";
+import { writeModel } from "../../src/testing/processes/cluster.ts";
 import { MasterGroup, type MasterGroupOptions, type MasterNode } from "../../src/testing/processes/master-group.ts";
 import { isSmoke, runOutstanding } from "./benchmark.ts";
 import { LostWriteProbe, type LostWrites } from "./lost-writes.ts";
 import {
+  type Change,
+  type FailoverLoad,
   type FailoverResult,
   type LoadResult,
   measureFailover,
   measureGap,
   measureLoad,
   usualFailoverLoad,
+  workload,
 } from "./peer.ts";
-import { cpuSeconds } from "./processes.ts";
 import { StaleReadProbe, type StaleReads } from "./stale-reads.ts";
 
-const directories = isSmoke ? 100 : 1000;
+const { models, directories, fileBytes } = workload;
+const content = Buffer.alloc(fileBytes, "x");
 /** Each master fills two segments with zeros before it begins. */
 const smokeSegmentBytes = 16 * MiB;
 /** Maximum wait for a lagging follower before the next fault. */
@@ -36,19 +43,13 @@ export type Fault = {
   readonly relieve: (leader: MasterNode) => unknown;
 };
 
-export type CpuShares = {
-  readonly leaderUs: number;
-  readonly followerUs: number;
-  /** Commands per flush of the leader's log. The cost of a command depends on it. */
-  readonly batch: number;
-};
-
 export class HeadpondMasters {
   /** `headpond-raft`, `headpond-zookeeper-directory`, `headpond-zookeeper-s3`. */
   readonly system: string;
   readonly group: MasterGroup;
   readonly client: HeadpondClient;
   #counter = 0;
+  #switches = 0;
 
   private constructor(group: MasterGroup, store: string | undefined) {
     const kind = store?.startsWith("s3:") === true ? "zookeeper-s3" : "zookeeper-directory";
@@ -59,11 +60,16 @@ export class HeadpondMasters {
 
   /** `options` override the group's defaults, e.g. its hosts. */
   static async start(options: MasterGroupOptions, count = 3): Promise<HeadpondMasters> {
-    const group = new MasterGroup(isSmoke ? { segmentBytes: smokeSegmentBytes, ...options } : options);
+    const group = new MasterGroup({
+      // The default, instead of the short one of tests.
+      master: { workerTimeout: undefined },
+      ...(isSmoke && { segmentBytes: smokeSegmentBytes }),
+      ...options,
+    });
     try {
       await group.found(count);
       const masters = new HeadpondMasters(group, options.zookeeper?.store);
-      await masters.prepare();
+      await masters.#prepare(join(options.directory, `store-${group.clusterId}`));
       return masters;
     } catch (error) {
       await group.close();
@@ -71,11 +77,13 @@ export class HeadpondMasters {
     }
   }
 
-  /** Creates the parent directories for `writes`. */
-  async prepare(): Promise<void> {
-    for (let i = 0; i < directories; i += 100) {
-      await Promise.all(Array.from({ length: 100 }, (_, k) => this.client.mkdir(`/d${i + k}`)));
-    }
+  /** Mounts a directory with two versions of each model, and points each alias to the first. */
+  async #prepare(store: string): Promise<void> {
+    const files = { "config.json": "{}", "model.safetensors": safetensors([64]) };
+    await runOutstanding(2 * models, 16, (i) => writeModel(join(store, `acme/m${i >> 1}/v${1 + (i & 1)}`), files));
+    await runOutstanding(directories, 16, (i) => mkdir(join(store, `files/d${i}`), { recursive: true }));
+    await this.client.mount("/models", `file://${store}`);
+    await runOutstanding(models, 16, () => this.switchAlias());
   }
 
   get conditions(): string {
@@ -86,53 +94,34 @@ export class HeadpondMasters {
       "headpond-zookeeper-s3":
         "stored by versitygw on loopback (posix backend, which does not fsync), three ZooKeeper servers (tickTime 500) beside them",
     }[this.system];
-    return `${this.group.nodes.length} masters on loopback, ${durable}, one connection, parents at random among ${directories} directories`;
+    return `${this.group.nodes.length} masters on loopback, ${durable}, one SDK client, ${models} models in a mounted directory`;
   }
 
-  create(client: HeadpondClient = this.client): Promise<unknown> {
-    return client.create(pathOf(this.#counter++));
+  /** The SDK repeats a call until a leader answers, so few are needed. More would queue, and the queue would be measured. */
+  get failoverLoad(): FailoverLoad {
+    return { ...usualFailoverLoad, write: () => this.switchAlias(), pacedMax: 2 };
   }
 
-  writes(outstanding: number, seconds: number): Promise<LoadResult> {
-    return measureLoad({ outstanding, seconds, task: () => this.create(), servers: this.#processes() });
+  /** Points the next model's alias to its other version. */
+  switchAlias(): Promise<unknown> {
+    const i = this.#switches++;
+    const model = `/models/acme/m${i % models}`;
+    return this.client.aliases.set(`${model}@prod`, `${model}/v${1 + (Math.floor(i / models) % 2)}`);
   }
 
-  /** Makes `count` creates, without a time limit. */
-  async writeMany(count: number, outstanding: number): Promise<void> {
-    await runOutstanding(count, outstanding, () => this.create());
+  /** Files need a worker. */
+  async changes(change: Change, outstanding: number, seconds: number): Promise<LoadResult> {
+    if (change === "file") return measureLoad(outstanding, seconds, () => this.#writeFile());
+    const before = await this.#aliasVersions();
+    const load = await measureLoad(outstanding, seconds, () => this.switchAlias());
+    // Setting an alias to its present target is not journaled, so it must not count.
+    const count = Math.min(load.count, (await this.#aliasVersions()) - before);
+    return { ...load, count, perSecond: (load.perSecond * count) / load.count };
   }
 
-  /** Linearizable, at the leader. */
-  reads(outstanding: number, seconds: number): Promise<LoadResult> {
-    const task = (): Promise<unknown> => this.client.stat(this.#somePath());
-    return measureLoad({ outstanding, seconds, task, servers: this.#processes() });
-  }
-
-  /** Linearizable reads from all masters in rotation. Standbys ask the leader for a read index. */
-  readsOfAll(outstanding: number, seconds: number): Promise<LoadResult> {
-    const task = (): Promise<unknown> => this.client.stat(this.#somePath(), { from: "any" });
-    return measureLoad({ outstanding, seconds, task, servers: this.#processes() });
-  }
-
-  /** CPU of the leader and of a follower (their mean) while `run` runs, over `count()` operations of it. */
-  async cpuShares(run: () => Promise<LoadResult>): Promise<{ readonly load: LoadResult; readonly cpu: CpuShares }> {
-    const leader = await this.group.leader();
-    const followers = this.group.nodes.filter((node) => node !== leader && node.isRunning);
-    const now = (nodes: readonly MasterNode[]): number =>
-      nodes.reduce((sum, node) => sum + (node.role === undefined ? 0 : cpuSeconds(node.role.process)), 0);
-    const flushedBefore = await flushed(leader);
-    const began = { leader: now([leader]), followers: now(followers) };
-    const load = await run();
-    const flushedAfter = await flushed(leader);
-    const us = (seconds: number): number => (seconds / load.count) * 1e6;
-    return {
-      load,
-      cpu: {
-        leaderUs: us(now([leader]) - began.leader),
-        followerUs: us((now(followers) - began.followers) / followers.length),
-        batch: (flushedAfter.entries - flushedBefore.entries) / (flushedAfter.flushes - flushedBefore.flushes),
-      },
-    };
+  /** Lengthens the log by `count` entries of the cheapest kind. */
+  async fillLog(count: number): Promise<void> {
+    await runOutstanding(count, 256, () => this.client.create(`/empty-${this.#counter++}`));
   }
 
   /** Kills the leader under load and brings it back. */
@@ -195,7 +184,7 @@ export class HeadpondMasters {
     const leader = await this.group.leader();
     const probe = await StaleReadProbe.start(this.client, leader.rpc, `/probe-${this.#counter++}`);
     const writeProbe = await LostWriteProbe.start(this.client, leader.rpc, `/writes-${this.#counter++}`);
-    const result = await measureGap({ write: () => this.create(), ...usualFailoverLoad }, async () => {
+    const result = await measureGap(this.failoverLoad, async () => {
       await blow.strike(leader);
       await pause(forMs);
       await blow.relieve(leader);
@@ -224,7 +213,7 @@ export class HeadpondMasters {
   async transferred(): Promise<FailoverResult> {
     const { id } = await this.group.leader();
     let successor: string | undefined;
-    const result = await measureGap({ write: () => this.create(), ...usualFailoverLoad }, async () => {
+    const result = await measureGap(this.failoverLoad, async () => {
       successor = await this.client.membership.transfer(undefined);
     });
     if (successor === undefined || successor === id) throw new Error(`${id} handed over to ${successor ?? "nobody"}`);
@@ -234,7 +223,7 @@ export class HeadpondMasters {
 
   /** Applies the usual load and one fault, and measures the time until a write that began after it is acknowledged. */
   struck(strike: () => unknown, prepare: () => Promise<void>): Promise<FailoverResult> {
-    return measureFailover({ write: () => this.create(), ...usualFailoverLoad }, strike, prepare);
+    return measureFailover(this.failoverLoad, strike, prepare);
   }
 
   /** Resolves when all running masters have caught up with the leader's state at the call. */
@@ -256,12 +245,14 @@ export class HeadpondMasters {
     await this.group.close();
   }
 
-  #somePath(): string {
-    return pathOf(Math.floor(Math.random() * this.#counter));
+  #writeFile(): Promise<unknown> {
+    const i = this.#counter++;
+    return this.client.write(`/models/files/d${i % directories}/f${i}`, content);
   }
 
-  #processes() {
-    return this.group.nodes.flatMap(({ role }) => (role === undefined || role.process.hasExited ? [] : [role.process]));
+  async #aliasVersions(): Promise<number> {
+    const aliases = await this.client.aliases.list({ historyMax: 0 });
+    return aliases.reduce((sum, { version }) => sum + version, 0);
   }
 }
 
@@ -270,16 +261,6 @@ export async function appliedBy(node: MasterNode): Promise<number | undefined> {
   return (await node.status())?.masters.find(({ id }) => id === node.id)?.appliedIndex;
 }
 
-async function flushed({ http }: MasterNode): Promise<{ readonly entries: number; readonly flushes: number }> {
-  const text = await (await fetch(`http://${http}/metrics`)).text();
-  const read = (name: string): number => Number(new RegExp(`^${name}\\S* ([0-9.e+]+)$`, "m").exec(text)?.[1]);
-  return { entries: read("headpond_journal_entries_total"), flushes: read("headpond_journal_flush_seconds_count") };
-}
-
 function pause(ms: number): Promise<void> {
   return new Promise((done) => setTimeout(done, ms));
-}
-
-function pathOf(i: number): string {
-  return `/d${(Math.imul(i, 2654435761) >>> 0) % directories}/file-${i}`;
 }

@@ -7,7 +7,7 @@ import type { BenchmarkContext } from "./benchmark.ts";
 import { median } from "./benchmark.ts";
 import { appliedBy, HeadpondMasters } from "./headpond-masters.ts";
 import type { FailoverResult, LoadResult } from "./peer.ts";
-import { measureGap, usualFailoverLoad } from "./peer.ts";
+import { measureGap } from "./peer.ts";
 import { processBytes } from "./process-bytes.ts";
 import type { JournalParts } from "./two-journals.ts";
 
@@ -48,14 +48,14 @@ export async function measureLoads(
     ...(ensemble === undefined ? [] : pidsWith(`${directory}/zookeeper-`)),
     ...(s3 === undefined ? [] : pidsWith(s3.directory)),
   ];
-  await masters.writes(256, times.warmSeconds);
+  await masters.changes("alias", 256, times.warmSeconds);
   const loads: Load[] = [];
   for (const outstanding of outstandings) {
     const runs: LoadResult[] = [];
     const before = processBytes([...ours, ...others]);
     const oursBefore = cpuUs(ours);
     const othersBefore = cpuUs(others);
-    for (let n = 0; n < times.runs; n++) runs.push(await masters.writes(outstanding, times.seconds));
+    for (let n = 0; n < times.runs; n++) runs.push(await masters.changes("alias", outstanding, times.seconds));
     const after = processBytes([...ours, ...others]);
     const count = runs.reduce((sum, run) => sum + run.count, 0);
     const each = (of: "written" | "sent"): number | undefined =>
@@ -81,7 +81,7 @@ export async function loseDependency(
   { ensemble, s3 }: JournalParts,
   awayMs: number,
 ): Promise<readonly LossResult[]> {
-  const load = { write: () => masters.create(), ...usualFailoverLoad };
+  const load = masters.failoverLoad;
   const results: LossResult[] = [];
   const lose = async (what: string, go: () => unknown, comeBack: () => Promise<unknown>): Promise<void> => {
     const gap = await measureGap(load, async () => {
@@ -137,7 +137,7 @@ export async function measureCatchUp(
     for (const entries of lengths) {
       const leader = await masters.group.leader();
       for (let have = await appliedBy(leader); (have ?? 0) < entries; have = await appliedBy(leader)) {
-        await masters.writeMany(Math.max(1, entries - (have ?? 0)), 256);
+        await masters.fillLog(Math.max(1, entries - (have ?? 0)));
       }
       await masters.level();
       note(`${masters.system}: a new master, ${entries} entries`);
@@ -174,7 +174,7 @@ async function timeRestart(masters: HeadpondMasters): Promise<number> {
   const running = group.nodes.filter((node) => node.isRunning);
   await Promise.all(running.map((node) => node.kill()));
   const began = performance.now();
-  await Promise.all([Promise.all(running.map((node) => group.start(node))), masters.create()]);
+  await Promise.all([Promise.all(running.map((node) => group.start(node))), masters.switchAlias()]);
   const ms = performance.now() - began;
   await masters.level();
   return ms;

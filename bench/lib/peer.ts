@@ -1,18 +1,17 @@
-/** The interface of a compared metadata service (a "peer"): small durable writes, linearizable reads and failover. */
+/** The interface of a compared metadata service (a "peer"), and the loads that all of them get. */
 
-import type { ServerProcess } from "../../src/testing/processes/role-process.ts";
-import { breathe, concurrencyOf, isSmoke, median, percentile } from "./benchmark.ts";
-import { cpuSeconds } from "./processes.ts";
+import { breathe, isSmoke, median } from "./benchmark.ts";
 
-export type LoadResult = {
-  readonly count: number;
-  readonly perSecond: number;
-  readonly medianUs: number;
-  readonly p99Us: number;
-  /** CPU time per operation, of all nodes together and of the client. */
-  readonly serversCpuUs: number;
-  readonly clientCpuUs: number;
-};
+/**
+ * A change that users make. `alias` switches the alias of one of the models to its other version, and `file` commits a
+ * new small file in one of the directories. A peer makes its nearest equivalent.
+ */
+export type Change = "alias" | "file";
+
+/** There are more models than outstanding requests, so that no two of those concern the same alias. */
+export const workload = { models: isSmoke ? 20 : 512, directories: 100, fileBytes: 1024 };
+
+export type LoadResult = { readonly count: number; readonly perSecond: number; readonly medianUs: number };
 
 export type FailoverResult = {
   /** From the signal to the first acknowledgement of a write that began after it. */
@@ -25,27 +24,22 @@ export interface Peer {
   readonly system: string;
   /** Version and settings, for the reader of a result. */
   readonly conditions: string;
-  /** The `outstanding` client loops draw the names of directories and files from one counter. */
-  writes(outstanding: number, seconds: number): Promise<LoadResult>;
-  /** Reads the entries that `writes` has created. */
-  reads(outstanding: number, seconds: number): Promise<LoadResult>;
   /** Kills the leader under load, waits until the others take over, and brings it back. */
   failover(): Promise<FailoverResult>;
   close(): Promise<void>;
 }
 
+export interface LoadedPeer extends Peer {
+  changes(change: Change, outstanding: number, seconds: number): Promise<LoadResult>;
+}
+
 /** Closed loop: `outstanding` concurrent clients, each sending its next request after a response. */
-export async function measureLoad(options: {
-  readonly outstanding: number;
-  readonly seconds: number;
-  readonly servers: readonly ServerProcess[];
-  readonly task: () => Promise<unknown>;
-}): Promise<LoadResult> {
-  const { outstanding, seconds, servers, task } = options;
-  const serversNow = (): number => servers.reduce((sum, server) => sum + cpuSeconds(server), 0);
+export async function measureLoad(
+  outstanding: number,
+  seconds: number,
+  task: () => Promise<unknown>,
+): Promise<LoadResult> {
   const latencies: number[] = [];
-  const serversBegan = serversNow();
-  const clientBegan = process.cpuUsage();
   const began = performance.now();
   const endMs = began + seconds * 1000;
   const loop = async (): Promise<void> => {
@@ -58,15 +52,7 @@ export async function measureLoad(options: {
   };
   await Promise.all(Array.from({ length: outstanding }, loop));
   const count = latencies.length;
-  const client = process.cpuUsage(clientBegan);
-  return {
-    count,
-    perSecond: count / ((performance.now() - began) / 1000),
-    medianUs: median(latencies),
-    p99Us: percentile(latencies, 0.99),
-    serversCpuUs: ((serversNow() - serversBegan) / count) * 1e6,
-    clientCpuUs: (client.user + client.system) / count,
-  };
+  return { count, perSecond: count / ((performance.now() - began) / 1000), medianUs: median(latencies) };
 }
 
 /**
@@ -78,16 +64,17 @@ export type FailoverLoad = {
   readonly write: () => Promise<unknown>;
   readonly loops: number;
   readonly everyMs: number;
+  /** Maximum paced writes in flight. */
+  readonly pacedMax: number;
   readonly settleMs: number;
   readonly timeoutMs: number;
 };
 
-/** Maximum paced writes in flight. */
-const pacedMax = 4000;
 const failedPauseMs = 20;
 
 export const usualFailoverLoad = {
-  loops: concurrencyOf(16),
+  loops: 1,
+  pacedMax: 4000,
   everyMs: isSmoke ? 50 : 5,
   settleMs: 700,
   timeoutMs: 90_000,
@@ -174,7 +161,7 @@ class RunningLoad {
     this.#onAcknowledged = onAcknowledged;
     this.#loops = Array.from({ length: load.loops }, () => this.#loop());
     this.#timer = setInterval(() => {
-      if (this.#paced.size >= pacedMax) return;
+      if (this.#paced.size >= load.pacedMax) return;
       const attempt = this.#attempt().finally(() => this.#paced.delete(attempt));
       this.#paced.add(attempt);
     }, load.everyMs);

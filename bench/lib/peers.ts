@@ -1,29 +1,36 @@
 /** Runs the compared metadata services one after the other. Unavailable ones are skipped with a note. */
 
-import { type Alluxio, startAlluxio } from "./alluxio.ts";
+import { startAlluxio } from "./alluxio.ts";
 import type { BenchmarkContext } from "./benchmark.ts";
 import { startEtcd, tunedTimings } from "./etcd.ts";
-import type { Peer } from "./peer.ts";
 import { startZooKeeper } from "./zookeeper.ts";
 
-export type PeerName = "etcd" | "etcd-tuned" | "zookeeper" | "alluxio-raft" | "alluxio-zookeeper";
+type Note = BenchmarkContext["note"];
 
-/** It takes most of a minute to start and to warm up, and half a minute for each failover. */
-const fullOnly: readonly PeerName[] = ["alluxio-raft", "alluxio-zookeeper"];
+const starters = {
+  etcd: (directory: string) => startEtcd(directory),
+  "etcd-tuned": (directory: string) => startEtcd(directory, tunedTimings),
+  zookeeper: (directory: string) => startZooKeeper(directory),
+  "alluxio-raft": (directory: string, note: Note) => startAlluxio(directory, note),
+  "alluxio-zookeeper": (directory: string, note: Note) => startAlluxio(directory, note, "zookeeper"),
+};
 
-export async function withEachPeer(
+type PeerName = keyof typeof starters;
+type Started<Name extends PeerName> = NonNullable<Awaited<ReturnType<(typeof starters)[Name]>>>;
+
+export async function withEachPeer<Name extends PeerName>(
   { size, note }: Pick<BenchmarkContext, "size" | "note">,
   directory: string,
-  names: readonly PeerName[],
-  use: (peer: Peer, name: PeerName) => Promise<void>,
+  names: readonly Name[],
+  use: (peer: Started<Name>, name: Name) => Promise<void>,
 ): Promise<void> {
   for (const name of names) {
-    if (fullOnly.includes(name) && size !== "full") {
-      note(`${name} is measured in full runs only`);
+    if (isAlluxio(name) && size === "smoke") {
+      note(`${name} is left out of smoke runs`);
       continue;
     }
     note(`${name}: starting`);
-    const peer = await start(name, directory, note);
+    const peer = (await starters[name](directory, note)) as Started<Name> | undefined;
     if (peer === undefined) {
       note(`${name} skipped: it cannot be had here`);
       continue;
@@ -36,21 +43,7 @@ export async function withEachPeer(
   }
 }
 
+/** It takes most of a minute to start and to warm up, and half a minute for each failover. */
 export function isAlluxio(name: PeerName): boolean {
-  return fullOnly.includes(name);
-}
-
-function start(name: PeerName, directory: string, note: (text: string) => void): Promise<Peer | Alluxio | undefined> {
-  switch (name) {
-    case "etcd":
-      return startEtcd(directory, 3);
-    case "etcd-tuned":
-      return startEtcd(directory, 3, tunedTimings);
-    case "zookeeper":
-      return startZooKeeper(directory);
-    case "alluxio-raft":
-      return startAlluxio(directory, note);
-    case "alluxio-zookeeper":
-      return startAlluxio(directory, note, "zookeeper");
-  }
+  return name.startsWith("alluxio");
 }

@@ -15,6 +15,7 @@ import { realModel } from "../encoding.ts";
 import { findPeers } from "../fuse.ts";
 import { prepareLibrary } from "./alluxio.ts";
 import { downloadWeights } from "./checkpoints.ts";
+import { buildEtcdDriver } from "./etcd.ts";
 import { whyNoSlowDisk } from "./slow-disk.ts";
 
 /** Three copies of the largest model, and the worker's reserve. */
@@ -45,5 +46,6 @@ export async function missingPrerequisites(benchmarks: readonly string[]): Promi
     await downloadWeights(realModel).catch((error: unknown) => report(messageOf(error)));
   if (isDue("fuse")) await findPeers(report);
   if (isDue("journal-peers")) report(await prepareLibrary((text) => process.stderr.write(`${text}\n`)));
+  if (isDue("journal-peers")) report(await buildEtcdDriver());
   return missing;
 }

@@ -15,7 +15,7 @@ export function processBytes(pids: readonly number[]): ProcessBytes | undefined 
     for (const pid of pids) {
       written += Number(/^write_bytes: ([0-9]+)$/m.exec(readFileSync(`/proc/${pid}/io`, "utf8"))?.[1]);
     }
-    const table = sockets("-p");
+    const table = execFileSync("ss", ["-H", "-t", "-n", "-i", "-O", "-p"], { encoding: "utf8", maxBuffer: 2 ** 28 });
     const wanted = new Set(pids.map(String));
     let sent = 0;
     for (const line of table.split("\n")) {
@@ -25,20 +25,6 @@ export function processBytes(pids: readonly number[]): ProcessBytes | undefined 
   } catch {
     return undefined;
   }
-}
-
-/** Bytes sent over the current connections to the server at `address` (`host:port`). Undefined if `ss` is missing. */
-export function sentFrom(address: string): number | undefined {
-  try {
-    const lines = sockets("src", address).split("\n");
-    return lines.reduce((sum, line) => sum + sentBytes(line), 0);
-  } catch {
-    return undefined;
-  }
-}
-
-function sockets(...wanted: readonly string[]): string {
-  return execFileSync("ss", ["-H", "-t", "-n", "-i", "-O", ...wanted], { encoding: "utf8", maxBuffer: 2 ** 28 });
 }
 
 function sentBytes(line: string): number {

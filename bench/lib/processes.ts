@@ -88,7 +88,7 @@ export async function startWorker(
   const config = {
     worker: {
       id,
-      masters: [master],
+      masters: master.split(","),
       advertise: "127.0.0.1",
       dirs: [{ path: join(directory, `cache-${id}`), capacity: "100GiB" }],
       data: `127.0.0.1:${data}`,

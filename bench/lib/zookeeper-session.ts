@@ -1,10 +1,10 @@
 /**
- * A minimal pipelined ZooKeeper session for benchmarks: create, set and get. No watches, authentication or failover.
+ * A minimal pipelined ZooKeeper session for benchmarks, which only creates. No watches, authentication or failover.
  */
 
 import { connect, type Socket } from "node:net";
 
-const operations = { create: 1, getData: 4, setData: 5, ping: 11, close: -11 } as const;
+const operations = { create: 1, ping: 11, close: -11 } as const;
 const nodeExists = -110;
 const sessionTimeoutMs = 10_000;
 const passwordBytes = 16;
@@ -59,15 +59,6 @@ export class ZooKeeperSession {
   create(path: string, data: Buffer): Promise<void> {
     const acl = [int(1), int(31), text("world"), text("anyone")];
     return this.#ask(operations.create, [text(path), bytes(data), ...acl, int(0)]);
-  }
-
-  set(path: string, data: Buffer): Promise<void> {
-    return this.#ask(operations.setData, [text(path), bytes(data), int(-1)]);
-  }
-
-  /** Reads this server's local state, which is linearizable only if it leads and nothing else happens. */
-  get(path: string): Promise<void> {
-    return this.#ask(operations.getData, [text(path), Buffer.of(0)]);
   }
 
   close(): void {

@@ -1,6 +1,6 @@
 /**
- * ZooKeeper (Debian's package) as a baseline: three servers on loopback, fsync on, default timings, creates below 1,000
- * parents, one pipelined session per server. As usual in ZooKeeper, reads use the server's local state.
+ * ZooKeeper (Debian's package) as a baseline for failover: three servers on loopback, fsync on, default timings, and
+ * one pipelined session per server.
  */
 
 import { access, mkdir, writeFile } from "node:fs/promises";
@@ -8,20 +8,12 @@ import { connect } from "node:net";
 import { join } from "node:path";
 import { ServerProcess } from "../../src/testing/processes/role-process.ts";
 import { isSmoke } from "./benchmark.ts";
-import {
-  type FailoverResult,
-  type LoadResult,
-  measureFailover,
-  measureLoad,
-  type Peer,
-  usualFailoverLoad,
-} from "./peer.ts";
+import { type FailoverResult, measureFailover, type Peer, usualFailoverLoad } from "./peer.ts";
 import { freePort } from "./processes.ts";
 import { ZooKeeperSession } from "./zookeeper-session.ts";
 
 const jar = "/usr/share/java/zookeeper.jar";
 const valueBytes = 200;
-const directories = 1000;
 const readyTimeoutMs = 90_000;
 
 type Server = {
@@ -82,14 +74,13 @@ export class ZooKeeper implements Peer {
     `ZooKeeper 3.8 of Debian, 3 servers on loopback, forceSync on, tickTime 2000, creates of ${valueBytes} B nodes`;
   readonly #servers: readonly Server[];
   readonly #value = Buffer.alloc(valueBytes, 7);
-  #counter = 0;
   #turn = 0;
 
   constructor(servers: readonly Server[]) {
     this.#servers = servers;
   }
 
-  /** Resolves when every server has a session that takes writes, and the parents are there. */
+  /** Resolves when every server has a session that takes writes, and their parent is there. */
   async ready(): Promise<void> {
     const deadline = performance.now() + readyTimeoutMs;
     for (const server of this.#servers) {
@@ -98,22 +89,7 @@ export class ZooKeeper implements Peer {
         await this.#reconnect(server);
       }
     }
-    const session = this.#session();
-    for (let i = 0; i < directories; i += 100) {
-      const parents = Array.from({ length: 100 }, (_, k) => `/d${i + k}`);
-      await Promise.all(parents.map((path) => session.create(path, Buffer.alloc(0))));
-    }
-    await session.create("/f", Buffer.alloc(0));
-  }
-
-  writes(outstanding: number, seconds: number): Promise<LoadResult> {
-    const task = (): Promise<void> => this.#session().create(this.#path(this.#counter++), this.#value);
-    return measureLoad({ outstanding, seconds, task, servers: this.#processes() });
-  }
-
-  reads(outstanding: number, seconds: number): Promise<LoadResult> {
-    const task = (): Promise<void> => this.#session().get(this.#path(Math.floor(Math.random() * this.#counter)));
-    return measureLoad({ outstanding, seconds, task, servers: this.#processes() });
+    await this.#servers[0]?.session?.create("/f", Buffer.alloc(0));
   }
 
   async failover(): Promise<FailoverResult> {
@@ -144,21 +120,6 @@ export class ZooKeeper implements Peer {
   async close(): Promise<void> {
     for (const server of this.#servers) server.session?.close();
     await Promise.all(this.#servers.map((server) => server.process.stop("SIGKILL")));
-  }
-
-  /** All three in turn: measured, that is a little faster than the leader alone. */
-  #session(): ZooKeeperSession {
-    const server = this.#servers[this.#turn++ % this.#servers.length] as Server;
-    if (server.session === undefined) throw new Error(`${server.process.name} has no session`);
-    return server.session;
-  }
-
-  #path(i: number): string {
-    return `/d${i % directories}/file-${i}`;
-  }
-
-  #processes(): ServerProcess[] {
-    return this.#servers.map((server) => server.process);
   }
 
   async #reconnect(server: Server): Promise<void> {
