@@ -13,7 +13,7 @@
  * - `adapter`: the smallest of the shapes.
  *
  * The others take the suffix `_slow_disk`, and then `_crc64nvme` or `_sha256` for a bucket that publishes digests.
- * `files_https` and `streamed_https` have a bucket that encrypts on the same cores, and use the Node of the image.
+ * `files_https` and `streamed_https` have a bucket that encrypts on the same cores.
  */
 
 import { existsSync, statSync } from "node:fs";
@@ -22,7 +22,6 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { MiB } from "../src/base/units.ts";
 import { runInNamespaces, whyNoNamespaces } from "../src/testing/processes/network-namespaces.ts";
-import { imageNode } from "../src/testing/processes/node-releases.ts";
 import { headpondBin } from "../src/testing/processes/role-process.ts";
 import { findS3Clients } from "../src/testing/processes/s3-clients.ts";
 import { type Benchmark, type BenchmarkContext, bySize } from "./lib/benchmark.ts";
@@ -63,8 +62,6 @@ type Row = {
 type Rig = {
   readonly bucket: Bucket;
   readonly s5cmd: string;
-  /** The Node that runs Headpond. */
-  readonly runtime: string;
   readonly prefix: readonly string[];
   readonly shardBytes: number;
 };
@@ -117,7 +114,6 @@ async function compareRows(
   const tls = rows.some(({ isHttps }) => isHttps) ? await makeCertificate(directory) : undefined;
   await using bucket = await startBucket(model, [...new Set(rows.map(({ digest }) => digest))], undefined, [], { tls });
   await rm(model, { recursive: true });
-  const runtime = tls === undefined ? process.execPath : await imageNode();
   for (const row of rows) {
     const obstacle = row.hasSlowDisk && whyNoSlowDisk(directory);
     if (obstacle !== false) {
@@ -125,7 +121,7 @@ async function compareRows(
       continue;
     }
     using disk = row.hasSlowDisk ? new SlowDisk(directory, slowDiskBytesPerSecond) : undefined;
-    const rig = { bucket, s5cmd, runtime, prefix: disk?.prefix ?? [], shardBytes };
+    const rig = { bucket, s5cmd, prefix: disk?.prefix ?? [], shardBytes };
     await withDirectory((own) => compare(context, row, rig, own));
   }
 }
@@ -168,12 +164,12 @@ function isAsFiles(kind: string): boolean {
 }
 
 async function withHeadpond({ kind, digest, isHttps }: Row, rig: Rig, directory: string): Promise<Figures> {
-  const { bucket, runtime, prefix, shardBytes } = rig;
+  const { bucket, prefix, shardBytes } = rig;
   const modelBytes = shardNames.length * shardBytes;
   const returned = join(directory, "returned");
-  const load = `model=$('${runtime}' '${headpondBin}' load acme/model --path); : > '${returned}'`;
+  const load = `model=$('${process.execPath}' '${headpondBin}' load acme/model --path); : > '${returned}'`;
   if (kind === "restart" && !existsSync(returned)) {
-    await using first = await startNode(directory, { bucket, digest }, { runtime });
+    await using first = await startNode(directory, { bucket, digest });
     await timeScript(load, first.environment);
     await first.server.stop();
   }
@@ -181,7 +177,6 @@ async function withHeadpond({ kind, digest, isHttps }: Row, rig: Rig, directory:
   const nodePrefix = [...prefix, ...(kind === "ranges" ? anonymousReads : [])];
   await using node = await startNode(directory, kind === "restart" ? undefined : { bucket, digest }, {
     prefix: nodePrefix,
-    runtime,
   });
   const script = streamScript(kind, rig, "models") ?? `${load}; ${readShards("$model")}`;
   await prepareMemory(rig, modelBytes);
@@ -226,9 +221,9 @@ async function withoutHeadpond({ kind, digest }: Row, rig: Rig, directory: strin
 }
 
 /** A VM may also drop the pages of idle programs. Reading them back behind a model's write-back takes seconds. */
-async function prepareMemory({ s5cmd, runtime }: Rig, bytes: number): Promise<void> {
+async function prepareMemory({ s5cmd }: Rig, bytes: number): Promise<void> {
   await touchMemory(bytes);
-  await timeScript(`cat '${runtime}' '${s5cmd}' > /dev/null`, process.env);
+  await timeScript(`cat '${process.execPath}' '${s5cmd}' > /dev/null`, process.env);
 }
 
 /** Undefined if the row reads files. */

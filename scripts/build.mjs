@@ -1,5 +1,5 @@
 /**
- * Builds `dist`, the content of the npm package, from scratch. Runs on Node 18 or later, and does not check types.
+ * Builds `dist`, the content of the npm package, from scratch. It does not check types.
  *
  * - `dist/client`: the SDK, file by file, with declarations.
  * - `dist/cli`: the program and its dependencies, bundled, because loading hundreds of modules dominates a short

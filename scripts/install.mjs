@@ -1,6 +1,5 @@
 /**
  * Builds the package from this checkout and installs it globally. Arguments go to `npm install`, such as `--prefix DIR`.
- * Runs on Node 18 or later. It is no npm script, because those see the checkout's Node instead of the machine's.
  */
 
 import { spawnSync } from "node:child_process";
@@ -9,10 +8,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { root, setup } from "./setup.mjs";
 
-const { version, engines } = JSON.parse(readFileSync(join(root, "package.json"), "utf8"));
-const nodeMajorMin = Number(/\d+/.exec(engines.node)[0]);
-/** From this version on, bin/headpond stays on the machine's Node. */
-const nodeMajorAccepted = Number(/nodeMajorAccepted = (\d+)/.exec(readFileSync(join(root, "bin/headpond"), "utf8"))[1]);
+const { version } = JSON.parse(readFileSync(join(root, "package.json"), "utf8"));
 const target = ["--global", ...process.argv.slice(2)];
 const elsewhere = "If npm may not write to its global directory, run: node scripts/install.mjs --prefix ~/.local";
 
@@ -25,12 +21,6 @@ const directory = mkdtempSync(join(tmpdir(), "headpond-package-"));
 process.on("exit", () => rmSync(directory, { recursive: true, force: true }));
 console.error(`building headpond ${version}`);
 npm(["pack", "--pack-destination", directory], { cwd: root });
-if (Number.parseInt(process.versions.node, 10) < nodeMajorAccepted) {
-  console.error(
-    `installing Node ${nodeMajorMin} for headpond only; your Node ${process.versions.node} stays the default`,
-  );
-  npm(["install", ...target, "--no-bin-links", `node@${nodeMajorMin}`], { remedy: elsewhere });
-}
 npm(["install", ...target, join(directory, readdirSync(directory)[0])], { remedy: elsewhere });
 const bin = join(npm(["prefix", ...target]), "bin");
 console.log(`installed ${join(bin, "headpond")}`);

@@ -1,4 +1,4 @@
-/** `npm run quickstart`: installs what is missing, then runs the quickstart with the pinned Node. */
+/** `npm run quickstart`: installs what is missing, then runs the quickstart. */
 
 import { run } from "./run.mjs";
 

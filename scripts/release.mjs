@@ -18,6 +18,7 @@ const steps = {
   chart: () => run(findHelm(), "package", chart, "--destination", outputDirectory("chart")),
   tag: addTag,
   upgrades: recordTaggedCommit,
+  data: recordStoredData,
 };
 const stepNames = Object.keys(steps);
 const chart = "deploy/helm/headpond";
@@ -53,7 +54,11 @@ function checkTree(step) {
     throw new Error(`package.json has version ${currentVersion()}; run the step "version" first`);
   }
   const tagged = taggedCommit();
-  if (step !== "upgrades" && tagged !== undefined && tagged !== git("rev-parse", "HEAD")) {
+  if (
+    stepNames.indexOf(step) <= stepNames.indexOf("tag") &&
+    tagged !== undefined &&
+    tagged !== git("rev-parse", "HEAD")
+  ) {
     throw new Error(`${tag} names another commit; check it out, or delete the tag if it was never published`);
   }
 }
@@ -72,7 +77,7 @@ function setVersion() {
     replaceIn(file, /(?<="name": "headpond",\s+"version": ")[^"]+/g, version);
   }
   replaceIn(`${chart}/Chart.yaml`, /(?<=^(version|appVersion): ).*/gm, version);
-  // Only names of images and archives. Other mentions, such as "since 0.8.2", are history.
+  // Only names of images and archives. Other mentions, such as those of stored formats, are history.
   const inName = new RegExp(`(?<=headpond[:-])${previous.replaceAll(".", "\\.")}\\b`, "g");
   for (const file of git("grep", "-lIF", "headpond", "--", "README.md", "deploy", "docs", "examples").split("\n")) {
     replaceIn(file, inName, version);
@@ -81,7 +86,8 @@ function setVersion() {
 }
 
 function recordLayouts() {
-  run(setup(), "src/testing/record-rpc-layouts.ts", version);
+  setup();
+  run(process.execPath, "src/testing/record-rpc-layouts.ts", version);
   commit(`Record the RPC layouts of ${version}`);
 }
 
@@ -111,10 +117,16 @@ function recordTaggedCommit() {
   const hash = tagged.slice(0, 8);
   const releases = { ...JSON.parse(read(releasesPath)), [version]: hash };
   writeFileSync(releasesPath, `${JSON.stringify(releases, undefined, 2)}\n`);
-  writeFileSync("scripts/compatibility-exceptions.json", '{ "changed": [], "cannotRun": [], "flaky": [] }\n');
   const afterDate = new RegExp(`(?<=^## ${version.replaceAll(".", "\\.")} \\([\\d-]{10}).*`, "m");
   replaceIn("CHANGELOG.md", afterDate, `, commit ${hash})`);
   commit(`Record the commit of ${version}`);
+}
+
+/** The recorder runs the commit that the step "upgrades" has named. */
+function recordStoredData() {
+  setup();
+  run(process.execPath, "src/testing/stored-data/record.ts", version);
+  commit(`Record the stored data of ${version}`);
 }
 
 function findBuilder() {

@@ -1,4 +1,4 @@
-/** `node scripts/run.mjs FILE ARGS...`: installs what is missing, then runs a TypeScript file with the pinned Node. */
+/** `node scripts/run.mjs FILE ARGS...`: installs what is missing, then runs a TypeScript file. */
 
 import { spawn } from "node:child_process";
 import { constants } from "node:os";
@@ -7,8 +7,9 @@ import { projectEnvironment, root, setup } from "./setup.mjs";
 
 /** Runs `file` (relative to the repository) and ends as it ended. Signals reach it as they reach us. */
 export function run(file, args, nodeOptions = [], env = projectEnvironment()) {
+  setup();
   const options = { cwd: root, stdio: "inherit", env };
-  const child = spawn(setup(), [...nodeOptions, file, ...args], options);
+  const child = spawn(process.execPath, [...nodeOptions, file, ...args], options);
   for (const signal of ["SIGTERM", "SIGHUP"]) process.on(signal, () => child.kill(signal));
   // A terminal sends it to the child, too: then we only wait for what the child makes of it.
   const hasTerminal = process.stdin.isTTY || process.stderr.isTTY;

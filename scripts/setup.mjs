@@ -1,10 +1,9 @@
 /**
- * Installs the dependencies with `npm ci` if node_modules is missing or does not match package-lock.json. Runs on Node
- * 18 or later. The pinned Node for everything else is one of the packages.
- *
- * `await setup()` returns the path of that Node. Run as a program, this script prints it.
+ * Installs the dependencies with `npm ci` if node_modules is missing or does not match package-lock.json. Every script
+ * imports this file, and so refuses an old Node.
  */
 
+import "../bin/check-node.js";
 import { spawnSync } from "node:child_process";
 import { createHash } from "node:crypto";
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
@@ -16,14 +15,13 @@ const modules = join(root, "node_modules");
 /** Digest of the package-lock.json that node_modules was installed from. */
 const stampPath = join(modules, ".headpond-lock-digest");
 const secondsPerDay = 86_400;
-export const pinnedNode = join(modules, ".bin", process.platform === "win32" ? "node.cmd" : "node");
 
-/** The path of the pinned Node. Ends the process with a clear message if the packages cannot be installed. */
+/** Ends the process with a clear message if the packages cannot be installed. */
 export function setup() {
   const digest = createHash("sha256")
     .update(readFileSync(join(root, "package-lock.json")))
     .digest("hex");
-  if (existsSync(pinnedNode) && (readStamp() === digest || isInstalled())) return pinnedNode;
+  if (readStamp() === digest || isInstalled()) return;
   console.error(existsSync(modules) ? "packages changed: installing them again" : "installing packages (once)");
   // Prints to stderr, to leave stdout to the program that runs afterwards.
   const npm = spawnSync("npm", ["ci", "--no-audit", "--no-fund", "--loglevel=error"], {
@@ -40,20 +38,10 @@ export function setup() {
       "npm ci failed (its messages are above). Without a network it needs a filled npm cache or a mirror: npm config set registry URL",
     );
   }
-  if (!existsSync(pinnedNode)) {
-    fail(`${pinnedNode} is missing after npm ci: were install scripts disabled? Try: npm rebuild node`);
-  }
-  const version = spawnSync(pinnedNode, ["--version"], { encoding: "utf8" });
-  if (version.status !== 0) {
-    fail(
-      `the Node that was installed does not run on this machine (${process.platform} ${process.arch}): ${version.stderr || version.error?.message}`,
-    );
-  }
   writeFileSync(stampPath, digest);
-  return pinnedNode;
 }
 
-/** The environment for programs of the project: their Node and tools come first. */
+/** The environment for programs of the project: its tools come first. */
 export function projectEnvironment(given = process.env) {
   const environment = { ...given, PATH: `${join(modules, ".bin")}:${given.PATH ?? ""}` };
   // Machines behind a cache of the Hub may set decades, and huggingface_hub 2.10 overflows above 24 days.
@@ -89,4 +77,4 @@ function fail(message) {
   process.exit(1);
 }
 
-if (import.meta.url === pathToFileURL(process.argv[1] ?? "").href) console.log(setup());
+if (import.meta.url === pathToFileURL(process.argv[1] ?? "").href) setup();

@@ -5,7 +5,7 @@
  *   npm run test:quick               static checks and unit tests
  *   npm test                         those, short simulations, and the main job with real processes
  *   npm run test:system              the rest of CI: clusters, long simulations, faults, third-party clients, Kubernetes
- *   npm run test:release             every gate, with all clients and Node versions; a flaky test fails it
+ *   npm run test:release             every gate, with all clients; a flaky test fails it
  *   npm test -- --static             static checks only
  *   npm test -- --background         beside other work: one test process at a time, and more only while CPUs are idle
  *   npm test -- --strict             a skip fails, unless this machine cannot run the test; CI and the release check do this
@@ -22,7 +22,6 @@ import { buildProgram } from "./build.mjs";
 import { installPrograms } from "./debian.mjs";
 import { findFiles, runProgram, runTests } from "./gates.mjs";
 import { projectEnvironment, root, setup } from "./setup.mjs";
-import { runReleasedTests } from "./test-compatibility.mjs";
 import { testEnvironment } from "./test-environment.mjs";
 import { kindOf, planJobs, testKinds } from "./test-plan.mjs";
 import { failUnexpectedSkips } from "./test-skips.mjs";
@@ -37,7 +36,7 @@ const staticGates = [
 ];
 
 const staticNames = staticGates.map(({ name }) => name);
-const gateNames = [...staticNames, "audit", ...testKinds, "compatibility", "bench"];
+const gateNames = [...staticNames, "audit", ...testKinds, "bench"];
 const tiers = {
   quick: [...staticNames, "unit"],
   main: [...staticNames, "audit", "unit", "simulation", "smoke"],
@@ -47,7 +46,8 @@ const tiers = {
 const releaseOnly = "release check only";
 
 const { wanted, paths, isBackground, isRelease, isStrict } = parseArguments(process.argv.slice(2));
-const node = setup();
+setup();
+const node = process.execPath;
 const builtDirectory = mkdtempSync(join(tmpdir(), "headpond-built-"));
 process.on("exit", () => rmSync(builtDirectory, { recursive: true, force: true }));
 const environment = {
@@ -86,11 +86,6 @@ await gate("kubernetes", ["kubernetes"], runOnKubernetes);
 // The kinds share one run, so that CPU-bound files overlap with idle ones.
 await testGate("tests", otherKinds, { ...whileIdle, atOnceMin: isBackground ? 1 : Math.min(4, 2 * cpuCount) });
 await lightTests;
-await gate("compatibility", ["compatibility"], async () => {
-  await prepare();
-  const directory = join(builtDirectory, "released-tests");
-  return runReleasedTests({ ...whileIdle, atOnceMin: 2, node, root, directory, paths, env: environment });
-});
 await testGate("soak", ["soak"], { atOnceMin: 1, atOnceMax: 1, timeoutMs: 600_000 });
 await gate("bench", ["bench"], () => endOfBenches?.());
 await installs;
@@ -134,7 +129,7 @@ for (const [tier, command] of [
   const left = tiers[tier].filter((name) => !wanted.includes(name));
   if (left.length > 0) console.log(`not run: ${left.join(", ")} (${command})`);
 }
-const forRelease = ["compatibility", "soak", "bench"].filter((name) => !wanted.includes(name));
+const forRelease = ["soak", "bench"].filter((name) => !wanted.includes(name));
 if (total.deferred > 0) forRelease.push(`${total.deferred} slow tests`);
 if (forRelease.length > 0) console.log(`not run: ${forRelease.join(", ")} (npm run test:release)`);
 const isTooFlaky = isRelease && total.flaky.length > 0;

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
-import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { cpSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
@@ -20,7 +20,14 @@ function makeRepository(t: TestContext) {
   const write = (path: string, text: string): void => writeFileSync(join(cwd, path), text);
   write("CHANGELOG.md", `## Unreleased\n\n## ${current}\n`);
   write("docs/format.md", `Since ${current}.`);
-  write("scripts/compatibility-exceptions.json", '{ "changed": [{}] }');
+  write("scripts/setup.mjs", "export const root = process.cwd(); export function setup() {}");
+  mkdirSync(join(cwd, "src/testing/stored-data"));
+  // Like the real recorder, it finds the release's commit in the list.
+  write(
+    "src/testing/stored-data/record.ts",
+    `import { readFileSync, writeFileSync } from "node:fs";
+     writeFileSync("recorded", JSON.parse(readFileSync("${releasesPath}", "utf8"))[process.argv[2]]);`,
+  );
   write("scripts/test.mjs", "process.exit(7);");
   const options = { cwd, encoding: "utf8", env: { PATH: process.env["PATH"], GIT_CONFIG_NOSYSTEM: "1" } } as const;
   const git = (...args: string[]): string => execFileSync("git", args, options).trim();
@@ -55,14 +62,10 @@ test("a release sets the version everywhere, stops at a failed check, and can be
   const released = git("rev-parse", "HEAD");
   release(0, "99.0.0", "--from", "tag");
   release(0, "99.0.0", "--from", "upgrades");
-  assert.deepEqual([git("rev-parse", "v99.0.0^{commit}"), git("rev-parse", "HEAD~")], [released, released]);
+  assert.deepEqual([git("rev-parse", "v99.0.0^{commit}"), git("rev-parse", "HEAD~2")], [released, released]);
   assert.deepEqual(Object.entries(JSON.parse(read(releasesPath)) as object).at(-1), ["99.0.0", released.slice(0, 8)]);
   assert.equal(read("CHANGELOG.md"), dated.replace(")", `, commit ${released.slice(0, 8)})`));
-  assert.deepEqual(JSON.parse(read("scripts/compatibility-exceptions.json")), {
-    changed: [],
-    cannotRun: [],
-    flaky: [],
-  });
+  assert.equal(git("show", "HEAD:recorded"), released.slice(0, 8));
   assert.match(release(1, "99.0.0", "--only", "package"), /v99\.0\.0 names another commit/);
 });
 

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
-import { cpSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { basename, join } from "node:path";
 import { type TestContext, test } from "node:test";
@@ -199,7 +199,7 @@ test("a file that crashes, hangs, has no tests or fails after its tests is a fai
   }
 });
 
-test("the command line answers on the Node of the machine, or says which one it needs", () => {
+test("the command line answers on the Node of the machine", () => {
   const source = readFileSync(join(root, "bin", "headpond"), "utf8");
   assert.match(source, /^#!\/usr\/bin\/env node\n/);
   const { status, stdout } = spawnSync(join(root, "bin", "headpond"), ["--help"], { encoding: "utf8" });
@@ -207,30 +207,25 @@ test("the command line answers on the Node of the machine, or says which one it 
   assert.match(stdout, /headpond/);
 });
 
-test("an old Node is replaced by a newer one, with the same process id, arguments and streams", (context) => {
-  const directory = mkdtempSync(join(tmpdir(), "headpond-launcher-"));
-  context.after(() => rmSync(directory, { recursive: true }));
-  cpSync(join(root, "bin"), join(directory, "bin"), { recursive: true });
-  symlinkSync(join(root, "node_modules"), join(directory, "node_modules"));
-  writeFileSync(
-    join(directory, "bin/start.js"),
-    `console.log(JSON.stringify([process.pid, process.argv.slice(2), require("node:fs").readFileSync(0, "utf8")]));`,
-  );
-  const old = join(directory, "old.cjs");
-  writeFileSync(
-    old,
-    `Object.defineProperty(process, "versions", { value: { ...process.versions, node: "20.19.0" } });`,
-  );
-  const args = ["run", "", "two words", "modèle"];
-  const { pid, stdout, stderr } = spawnSync(
-    process.execPath,
-    ["--require", old, join(directory, "bin/headpond"), ...args],
-    {
-      encoding: "utf8",
-      input: "input",
-    },
-  );
-  assert.equal(stdout, `${JSON.stringify([pid, args, "input"])}\n`, stderr);
+test("the command and the scripts refuse a Node below the package's minimum, and name the remedy", () => {
+  const { engines } = JSON.parse(readFileSync(join(root, "package.json"), "utf8")) as { engines: { node: string } };
+  const [major = 0, minor = 0] = engines.node.slice(2).split(".").map(Number);
+  const runOn = (version: string, program: string) => {
+    const pretend = `Object.defineProperty(process.versions, "node", { value: "${version}" })`;
+    const args = [`--import=data:text/javascript,${pretend}`, join(root, program), "--help"];
+    return spawnSync(process.execPath, args, { encoding: "utf8" });
+  };
+  for (const program of ["bin/headpond", "scripts/install.mjs"]) {
+    for (const version of ["8.99.0", `${major - 1}.99.0`, ...(minor > 0 ? [`${major}.${minor - 1}.9`] : [])]) {
+      const { status, stderr } = runOn(version, program);
+      assert.equal(status, 1, version);
+      assert.match(
+        stderr,
+        new RegExp(`^headpond needs Node ${major}\\S* or newer, but .* is ${version}: install .*\n$`),
+      );
+    }
+    for (const version of [`${major}.${minor}.0`, `${major + 1}.0.0`]) assert.equal(runOn(version, program).status, 0);
+  }
 });
 
 test("a package with a known vulnerability fails the audit, and a registry without audits is reported as skipped", () => {

@@ -8,7 +8,6 @@ import { findPythonEngines } from "../../src/testing/engines/install.ts";
 import { whyNoFuse } from "../../src/testing/fuse/mount-namespace.ts";
 import { whyNoCluster } from "../../src/testing/kubernetes/scripts.ts";
 import { whyNoNamespaces } from "../../src/testing/processes/network-namespaces.ts";
-import { imageNode } from "../../src/testing/processes/node-releases.ts";
 import { findS3Clients } from "../../src/testing/processes/s3-clients.ts";
 import { findLibtorrent } from "../distribute.ts";
 import { realModel } from "../encoding.ts";
@@ -40,7 +39,6 @@ export async function missingPrerequisites(benchmarks: readonly string[]): Promi
   if (isDue("start", "start-first", "upload", "s3-clients")) expect((await findS3Clients()).tools);
   if (isDue("s3-clients")) expect((await findS3Clients()).streamer);
   if (isDue("start", "reload", "compile-cache")) expect(await findPythonEngines());
-  if (isDue("start")) await imageNode().catch((error: unknown) => report(messageOf(error)));
   if (isDue("distribute")) expect(await findLibtorrent());
   if (isDue("encoding", "site-fleet"))
     await downloadWeights(realModel).catch((error: unknown) => report(messageOf(error)));

@@ -61,7 +61,6 @@ export async function startBucket(
 type NodeOptions = {
   /** Of the node's own process. */
   readonly prefix?: readonly string[];
-  readonly runtime?: string;
   /** Further workers of the region, each in a process of its own. No user has a cluster without them. */
   readonly idleWorkers?: number;
 };
@@ -70,11 +69,11 @@ type NodeOptions = {
 export async function startNode(
   directory: string,
   mount: { readonly bucket: Bucket; readonly digest: string } | undefined,
-  { prefix = [], runtime = process.execPath, idleWorkers = 3 }: NodeOptions = {},
+  { prefix = [], idleWorkers = 3 }: NodeOptions = {},
 ) {
   await using stack = new AsyncDisposableStack();
   const args = ["up", "--dir", directory, "--port-base", String(await freePortBlock(30)), "--hub", "off"];
-  const { process: server, ready } = await startRole("up", args, { prefix, program: [runtime, headpondBin] });
+  const { process: server, ready } = await startRole("up", args, { prefix });
   stack.defer(() => server.stop("SIGKILL"));
   const masters = [...(ready.masters ?? [])];
   await using client = connect({ masters });

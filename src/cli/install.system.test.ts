@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { cp, mkdir, mkdtemp, readdir, readFile, rm, symlink, writeFile } from "node:fs/promises";
+import { mkdir, mkdtemp, readdir, readFile, rm, symlink, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { createInterface } from "node:readline";
@@ -14,7 +14,6 @@ import { startFakeHub } from "../testing/hub/fake-hub.ts";
 import { writeModel } from "../testing/processes/cluster.ts";
 import { clientEnvironment, digestsBelow, pythonClient, run } from "../testing/processes/hf-clients.ts";
 import { copySources, installedPackage, succeed, userEnvironment } from "../testing/processes/installed-package.ts";
-import { earlierNode, installNode } from "../testing/processes/node-releases.ts";
 import { freePortBlock, type ReadyLine, ServerProcess } from "../testing/processes/role-process.ts";
 import { releaseOnly } from "../testing/release-check.ts";
 
@@ -97,40 +96,6 @@ test("a packed tarball holds the program and its manual, and installs for the wh
   assert.match(await succeed(directory, command, "version"), versionLine);
 });
 
-test("an old Node gets the remedy that fits where headpond is installed", async () => {
-  const old = join(directory, "old.cjs");
-  await writeFile(
-    old,
-    `Object.defineProperty(process, "version", { value: "v18.19.0" });
-     Object.defineProperty(process, "versions", { value: { ...process.versions, node: "18.19.0" } });`,
-  );
-  const places = {
-    "old/project/node_modules/headpond": /cd \S+old\/project && npm install node@\d+\n/,
-    "old/lib/node_modules/headpond": /\n {2}npm install --global --no-bin-links node@\d+\n/,
-    "old/checkout": /cd \S+old\/checkout && npm ci\n/,
-  };
-  await mkdir(join(directory, "old/project"), { recursive: true });
-  await writeFile(join(directory, "old/project/package.json"), "{}");
-  for (const [place, advice] of Object.entries(places)) {
-    const bin = join(directory, place, "bin");
-    await cp(join(root, "bin"), bin, { recursive: true });
-    const { exitCode, stderr } = await run(process.execPath, ["--require", old, join(bin, "headpond"), "version"]);
-    assert.equal(exitCode, 1);
-    assert.match(stderr, /needs Node \d+ or newer; this is v18\.19\.0/);
-    assert.match(stderr, advice);
-  }
-});
-
-test("Node 24 still starts the command, also beside a newer Node that cannot start", async () => {
-  const packages = join(directory, "earlier/node_modules");
-  await mkdir(join(packages, "node/bin"), { recursive: true });
-  await succeed(packages, "cp", "-a", (await installedPackage()).directory, "headpond");
-  await writeFile(join(packages, "node/bin/node"), "#!/bin/sh\nexit 127\n", { mode: 0o755 });
-  await writeFile(join(packages, "node/package.json"), JSON.stringify({ version: "26.0.0" }));
-  const command = join(packages, "headpond/bin/headpond");
-  assert.match(await succeed(directory, await installNode(earlierNode), command, "version"), versionLine);
-});
-
 async function makeProject(name: string): Promise<string> {
   const project = join(directory, name);
   await mkdir(join(project, "node_modules"), { recursive: true });
@@ -142,7 +107,7 @@ async function makeProject(name: string): Promise<string> {
 async function leaveOutGates(checkout: string): Promise<void> {
   const path = join(checkout, "package.json");
   const manifest = JSON.parse(await readFile(path, "utf8")) as { devDependencies: Record<string, string> };
-  const ofGates = /^(?:@biomejs\/biome|@huggingface\/hub|fast-check|knip|node|oxlint|oxlint-tsgolint)$/;
+  const ofGates = /^(?:@biomejs\/biome|@huggingface\/hub|fast-check|knip|oxlint|oxlint-tsgolint)$/;
   const wanted = Object.entries(manifest.devDependencies).filter(([name]) => !ofGates.test(name));
   await writeFile(path, JSON.stringify({ ...manifest, devDependencies: Object.fromEntries(wanted) }));
 }

@@ -14,14 +14,13 @@ import { type TestContext, test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { pythonClient } from "../testing/processes/hf-clients.ts";
 import { installedPackage } from "../testing/processes/installed-package.ts";
-import { newestNode } from "../testing/processes/node-releases.ts";
 import { freePortBlock } from "../testing/processes/role-process.ts";
 import { findS3Clients } from "../testing/processes/s3-clients.ts";
 
 const root = fileURLToPath(new URL("../..", import.meta.url));
 const client = await pythonClient("hf-2.10.0", ["huggingface_hub==2.10.0"]);
 const hub = "bin" in client ? client.bin : undefined;
-const [installed, node] = [await installedPackage(), await newestNode()];
+const installed = await installedPackage();
 const { streamer } = await findS3Clients();
 
 const vllm = (python: string): string => `#!/bin/bash
@@ -67,7 +66,11 @@ async function runExamples(page: string, t: TestContext): Promise<string> {
     command
       .replace("bin/headpond up", `bin/headpond up --port-base ${portBase}`)
       .replace(/127\.0\.0\.1:70(\d\d)/g, (_, digits: string) => `127.0.0.1:${portBase + Number(digits) - 70}`);
-  const lines = ["set -e", `export PATH=${dirname(node)}:$PATH`, `export HEADPOND_MASTERS=127.0.0.1:${portBase}`];
+  const lines = [
+    "set -e",
+    `export PATH=${dirname(process.execPath)}:$PATH`,
+    `export HEADPOND_MASTERS=127.0.0.1:${portBase}`,
+  ];
   const wanted = (command: string): boolean =>
     (hub !== undefined || !/hf download|from-hub|HF_ENDPOINT/.test(command)) &&
     ("bin" in streamer || !command.startsWith("vllm serve s3:"));

@@ -12,7 +12,6 @@ import { findFsx, findPjdfstest } from "./cargo-program.ts";
 import { findGoogleServer } from "./google-server.ts";
 import { findHfClient, hfVersions } from "./hf-clients.ts";
 import { installedPackage } from "./installed-package.ts";
-import { earlierNode, installNode, supportedNodeVersions } from "./node-releases.ts";
 import { findRegistryPrograms } from "./oci-registry.ts";
 import { findS3Clients, findS3TorchConnector } from "./s3-clients.ts";
 import { findS3Server, findS3Suite } from "./s3-server.ts";
@@ -41,9 +40,6 @@ const releaseInstalls: Installs = {
   fsx: findFsx,
   pjdfstest: findPjdfstest,
   "the S3 conformance suite": findS3Suite,
-  "Node releases": async () => {
-    for (const version of [earlierNode, ...(await supportedNodeVersions())]) await installNode(version);
-  },
 };
 
 for (const [name, install] of Object.entries(isReleaseCheck ? { ...installs, ...releaseInstalls } : installs)) {

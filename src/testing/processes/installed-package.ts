@@ -21,11 +21,11 @@ export type InstalledPackage = {
 const root = fileURLToPath(new URL("../../..", import.meta.url));
 
 /** A shell in which a user installs packages: without the variables that npm sets for this checkout's scripts. */
-export function userEnvironment(node = process.execPath): NodeJS.ProcessEnv {
+export function userEnvironment(): NodeJS.ProcessEnv {
   const isOfCheckout = /^(npm_(package|lifecycle|command|config_local)|INIT_CWD)/;
   return {
     ...Object.fromEntries(Object.entries(process.env).filter(([name]) => !isOfCheckout.test(name))),
-    PATH: [dirname(node), process.env["PATH"]].join(delimiter),
+    PATH: [dirname(process.execPath), process.env["PATH"]].join(delimiter),
     NO_COLOR: "1",
     npm_config_audit: "false",
     npm_config_fund: "false",

@@ -11,11 +11,10 @@ import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import { writeModel } from "../processes/cluster.ts";
 import { installedPackage } from "../processes/installed-package.ts";
-import { newestNode } from "../processes/node-releases.ts";
 import { ownModel } from "./model.ts";
 
 const program = fileURLToPath(new URL("quickstart.ts", import.meta.url));
-const [installed, node] = [await installedPackage(), await newestNode()];
+const installed = await installedPackage();
 
 /** `command` is the `headpond` to use; by default the sources, as in a fresh clone. */
 async function quickstart(
@@ -23,7 +22,7 @@ async function quickstart(
   ...args: readonly string[]
 ): Promise<{ readonly code: number | null; readonly text: string }> {
   const env = { ...process.env, HEADPOND_PROGRAM: command };
-  const child = spawn(node, [program, ...args], { stdio: ["ignore", "pipe", "pipe"], env });
+  const child = spawn(process.execPath, [program, ...args], { stdio: ["ignore", "pipe", "pipe"], env });
   let text = "";
   for (const stream of [child.stdout, child.stderr]) stream.on("data", (chunk: Buffer) => (text += String(chunk)));
   return new Promise((done) => child.once("close", (code) => done({ code, text })));

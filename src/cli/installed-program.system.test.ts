@@ -1,4 +1,4 @@
-/** The main job from the installed package, on the oldest Node that starts it and, in the release check, on the supported ones. */
+/** The main job from the installed package, with and without TLS and Node's internals. */
 
 import assert from "node:assert/strict";
 import { mkdir, mkdtemp, rm, symlink, writeFile } from "node:fs/promises";
@@ -13,12 +13,10 @@ import { sha256 } from "../testing/processes/cluster.ts";
 import { FaultOrigin } from "../testing/processes/fault-origin.ts";
 import { run } from "../testing/processes/hf-clients.ts";
 import { installedPackage, userEnvironment } from "../testing/processes/installed-package.ts";
-import { earlierNode, installNode, supportedNodeVersions } from "../testing/processes/node-releases.ts";
 import { freePortBlock, startRole } from "../testing/processes/role-process.ts";
 import { releaseOnly } from "../testing/release-check.ts";
 
 const installed = await installedPackage();
-const versions = [earlierNode, ...(await supportedNodeVersions())];
 const weights = new Random(1).bytes(21 * MiB + 1);
 const origin = await FaultOrigin.start();
 origin.put("acme/tiny/model.safetensors", weights);
@@ -34,34 +32,21 @@ const sdkProgram = `
   console.log(createHash("sha256").update(await file.read({ position: 0, length: file.sizeBytes })).digest("hex"));
   await client.close();`;
 
-for (const version of versions) {
-  for (const usesTls of [false, true]) {
-    const skip = (version !== versions[0] || !usesTls) && releaseOnly;
-    test(`Node ${version} runs the main job ${usesTls ? "with" : "without"} TLS`, { skip }, (t) =>
-      runMainJob(t, version, usesTls),
-    );
-  }
-}
-
 for (const usesTls of [false, true]) {
-  const skip = usesTls && releaseOnly;
-  test(`the main job runs on Node's public APIs alone ${usesTls ? "with" : "without"} TLS`, { skip }, (t) =>
-    runMainJob(t, process.versions.node, usesTls, { HEADPOND_NODE_INTERNALS: "off" }),
+  const tls = `${usesTls ? "with" : "without"} TLS`;
+  test(`the main job runs ${tls}`, { skip: !usesTls && releaseOnly }, (t) => runMainJob(t, usesTls));
+  test(`the main job runs on Node's public APIs alone ${tls}`, { skip: usesTls && releaseOnly }, (t) =>
+    runMainJob(t, usesTls, { HEADPOND_NODE_INTERNALS: "off" }),
   );
 }
 
-async function runMainJob(
-  t: TestContext,
-  version: string,
-  usesTls: boolean,
-  more: NodeJS.ProcessEnv = {},
-): Promise<void> {
-  const node = await installNode(version);
+async function runMainJob(t: TestContext, usesTls: boolean, more: NodeJS.ProcessEnv = {}): Promise<void> {
+  const node = process.execPath;
   const directory = await mkdtemp(join(tmpdir(), "headpond-node-"));
   t.after(() => rm(directory, { recursive: true, force: true }));
   const base = await freePortBlock(40);
   const env = {
-    ...userEnvironment(node),
+    ...userEnvironment(),
     ...(usesTls ? await tlsEnvironment(directory) : {}),
     ...more,
     HEADPOND_MASTERS: `127.0.0.1:${base}`,
@@ -91,8 +76,7 @@ async function runMainJob(
     assert.equal(await succeed(join(directory, "read.mjs")), sha256(weights));
 
     const { stdout: diagnosis } = await run(node, [installed.command, "doctor"], { env });
-    assert.ok(diagnosis.includes(`v${version}`), diagnosis);
-    assert.equal(diagnosis.includes(`v${version} is too old`), version === earlierNode, diagnosis);
+    assert.ok(diagnosis.includes(process.version), diagnosis);
 
     await t.test("a FUSE mount shows the model", { skip: whyNoFuse() }, async () => {
       const mounted = join(directory, "mounted");
