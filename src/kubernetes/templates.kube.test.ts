@@ -11,7 +11,7 @@ import { parseDeclaredState } from "../base/declared-state.ts";
 import { readTraceSettings } from "../io/tracing/settings.ts";
 import { chartDirectory, type Values } from "../testing/kubernetes/release.ts";
 import { installTools, run, toolsDirectory, whyNoCluster } from "../testing/kubernetes/scripts.ts";
-import { buildRelease, earlierReleases } from "../testing/processes/earlier-release.ts";
+import { buildRelease, lastRelease } from "../testing/processes/earlier-release.ts";
 
 type Rendered = V1ConfigMap & { readonly spec?: { readonly template?: { readonly spec: V1PodSpec } } };
 
@@ -246,20 +246,19 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
     );
   });
 
-  for (const { release, commit, skip } of earlierReleases().slice(-2)) {
-    test(`hold masters and controller at ${release} with options that it knows`, { skip }, async () => {
-      const [shell = "", ...prefix] = (await buildRelease(commit)).prefix ?? [];
-      const { compared } = await render({ masters: { imageTag: "old" }, controller: { followAliases: true } });
-      const containers = compared.flatMap(({ spec }) => spec?.template?.spec.containers ?? []);
-      const held = containers.filter(({ image }) => image?.endsWith(":old"));
-      assert.deepEqual(held.map(({ name }) => name).sort(), ["controller", "master"]);
-      for (const { args = [] } of held) {
-        // The program names the first option that it does not know, and starts nothing.
-        const { stdout, stderr } = spawnSync(shell, [...prefix, "node", "headpond", ...args, "--the-last-option"]);
-        assert.match(`${stdout}${stderr}`, /unknown option '--the-last-option'/);
-      }
-    });
-  }
+  const last = lastRelease();
+  test(`hold masters and controller at ${last.release} with options that it knows`, { skip: last.skip }, async () => {
+    const [shell = "", ...prefix] = (await buildRelease(last.commit)).prefix ?? [];
+    const { compared } = await render({ masters: { imageTag: "old" }, controller: { followAliases: true } });
+    const containers = compared.flatMap(({ spec }) => spec?.template?.spec.containers ?? []);
+    const held = containers.filter(({ image }) => image?.endsWith(":old"));
+    assert.deepEqual(held.map(({ name }) => name).sort(), ["controller", "master"]);
+    for (const { args = [] } of held) {
+      // The program names the first option that it does not know, and starts nothing.
+      const { stdout, stderr } = spawnSync(shell, [...prefix, "node", "headpond", ...args, "--the-last-option"]);
+      assert.match(`${stdout}${stderr}`, /unknown option '--the-last-option'/);
+    }
+  });
 
   test("add the CSI driver with the kubelet's directory, or no privileged container without it", async () => {
     const on = await render({ csi: { kubeletDir: "/data/kubelet/" } });

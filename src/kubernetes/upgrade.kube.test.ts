@@ -8,10 +8,10 @@ import { followingTemplate, installFollowing } from "../testing/kubernetes/follo
 import { GroupOperator, groupSetKind, groupSetValues, installKind } from "../testing/kubernetes/group-operator.ts";
 import { releaseName } from "../testing/kubernetes/release.ts";
 import { whyNoCluster } from "../testing/kubernetes/scripts.ts";
-import { earlierReleases, unpackRelease } from "../testing/processes/earlier-release.ts";
+import { lastRelease, unpackRelease } from "../testing/processes/earlier-release.ts";
 import { releaseOnly } from "../testing/release-check.ts";
 
-const last = earlierReleases().at(-1) ?? assert.fail("no release is listed");
+const last = lastRelease();
 
 test(`the Helm upgrade from ${last.release} restarts no pod, and keeps each group on one version`, {
   skip: whyNoCluster() ?? (releaseOnly || last.skip),

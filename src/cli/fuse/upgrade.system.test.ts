@@ -4,15 +4,14 @@ import { MiB } from "../../base/units.ts";
 import { readerInContainer, readSteadily } from "../../testing/fuse/container.ts";
 import { whyNoFuse } from "../../testing/fuse/mount-namespace.ts";
 import { MountStage, until } from "../../testing/fuse/mount-stage.ts";
-import { buildRelease, whyNoRelease } from "../../testing/processes/earlier-release.ts";
+import { buildRelease, lastRelease } from "../../testing/processes/earlier-release.ts";
 import { releaseOnly } from "../../testing/release-check.ts";
 
-/** Release 0.3.0. */
-const commit = "5da5c874";
-const options = { skip: releaseOnly || whyNoFuse() || whyNoRelease(commit), timeout: 600_000 };
+const { release, commit, skip } = lastRelease();
+const options = { skip: releaseOnly || whyNoFuse() || skip, timeout: 600_000 };
 
 test(
-  "upgrading worker and keeper from 0.3.0, in either order, fails no call in a container, with and without passthrough",
+  `upgrading worker and keeper from ${release}, in either order, fails no call in a container, with and without passthrough`,
   options,
   async () => {
     const { prefix: asOld = [] } = await buildRelease(commit);

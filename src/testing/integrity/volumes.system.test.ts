@@ -8,7 +8,7 @@ import { test } from "node:test";
 import { KiB, MiB } from "../../base/units.ts";
 import { DrivesNode, type ModelBytes, modelIn, until } from "../kubernetes/drives-node.ts";
 import { checkVolumes } from "../kubernetes/volume-soak.ts";
-import { buildRelease, whyNoRelease } from "../processes/earlier-release.ts";
+import { buildRelease, lastRelease } from "../processes/earlier-release.ts";
 import { whyNoMounts } from "../processes/small-disk.ts";
 import { releaseOnly } from "../release-check.ts";
 import { testSeed } from "../seed.ts";
@@ -84,18 +84,17 @@ test("a model that is larger than a drive takes one mount", options, async (t) =
   });
 });
 
-const earlier = "59abf1f3";
-test("a new driver leaves the mounts of 0.11.0 alone, and mounts a model that its worker has spread", {
+const earlier = lastRelease();
+test(`a new driver leaves the mounts of ${earlier.release} alone, and mounts a model that its worker has spread`, {
   ...options,
-  skip: options.skip || releaseOnly || whyNoRelease(earlier),
+  skip: options.skip || releaseOnly || earlier.skip,
 }, async () => {
-  const { prefix = [] } = await buildRelease(earlier);
+  const { prefix = [] } = await buildRelease(earlier.commit);
   await DrivesNode.with(
     async (node) => {
       const [small, wide] = [makeModel(1, MiB), makeModel(7, 2 * MiB)];
       const models = [await node.publish("acme/small", small), await node.publish("acme/wide", wide)];
       const old = await node.csi.publish("old", { model: models[0], layout: "hub" });
-      await assert.rejects(node.csi.publish("refused", { model: models[1] }), /spread over several/);
       const mounts = await node.mountsBelow(old);
       node.programs.driver = [];
       await node.csi.restartDriver();

@@ -6,8 +6,8 @@ import { cp, mkdir, rm, symlink, writeFile } from "node:fs/promises";
 import { join, relative } from "node:path";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
+import { present } from "../../base/assert.ts";
 import { digestHex } from "../../io/hash/hash.ts";
-import { releaseOnly } from "../release-check.ts";
 import { cacheDirectory, madeOnce } from "./made-once.ts";
 import type { StartOptions } from "./role-process.ts";
 
@@ -16,14 +16,15 @@ type LockFile = { readonly packages: Readonly<Record<string, { readonly version:
 const root = fileURLToPath(new URL("../../..", import.meta.url));
 const run = promisify(execFile);
 
-/** The releases that the upgrade tests run, oldest first. `scripts/release.mjs` appends to the file. */
-export function earlierReleases(): { release: string; commit: string; skip: string | false }[] {
-  const commits = JSON.parse(readFileSync(new URL("releases.json", import.meta.url), "utf8")) as Record<string, string>;
-  return Object.entries(commits).map(([release, commit], index, all) => {
-    // Two, because right after a release the newest has the same code as the checkout.
-    const isRecent = index >= all.length - 2;
-    return { release, commit, skip: (!isRecent && releaseOnly) || whyNoRelease(commit) };
-  });
+/** The commit of each release, oldest first. `scripts/release.mjs` appends to the file. */
+export function releaseCommits(): Record<string, string> {
+  return JSON.parse(readFileSync(new URL("releases.json", import.meta.url), "utf8")) as Record<string, string>;
+}
+
+/** The only one that runs beside this checkout. */
+export function lastRelease(): { release: string; commit: string; skip: string | false } {
+  const [release, commit] = present(Object.entries(releaseCommits()).at(-1), "a release is listed");
+  return { release, commit, skip: whyNoRelease(commit) };
 }
 
 /** The reason to skip a test, or false. */

@@ -1,7 +1,7 @@
 /** Packs and unpacks a release's recording: a tar file with holes and hard links, compressed with Zstandard. */
 
 import { execFile, execFileSync } from "node:child_process";
-import { mkdir, readFile, rm, stat, writeFile } from "node:fs/promises";
+import { mkdir, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { promisify } from "node:util";
 import { constants, zstdCompressSync, zstdDecompressSync } from "node:zlib";
@@ -37,6 +37,5 @@ export async function unpack(release: Release, directory: string): Promise<Recor
   await mkdir(directory, { recursive: true });
   const input = zstdDecompressSync(await readFile(archiveOf(release)));
   execFileSync("tar", ["-x", "--no-same-owner", "--preserve-permissions", "-C", directory], { input });
-  const path = join(directory, "recording.json");
-  return { ...JSON.parse(await readFile(path, "utf8")), timeMs: Math.ceil((await stat(path)).mtimeMs) } as Recording;
+  return JSON.parse(await readFile(join(directory, "recording.json"), "utf8")) as Recording;
 }

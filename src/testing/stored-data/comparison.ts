@@ -2,6 +2,8 @@
 
 import assert from "node:assert/strict";
 import { isDeepStrictEqual } from "node:util";
+import { rootPath } from "../../base/path.ts";
+import type { Namespace } from "../../namespace/namespace.ts";
 import { polling } from "../until.ts";
 import type { Report } from "./report.ts";
 
@@ -31,6 +33,12 @@ export async function assertReports(ask: () => Promise<Partial<Report>>, recorde
     if (actual !== undefined) assert.deepEqual(actual, expected);
     throw error;
   });
+}
+
+/** For a state without a master, which knows no caches. */
+export function assertFiles(namespace: Namespace, { files }: Report): void {
+  const actual = [...namespace.walk(rootPath, 100)].flat();
+  assert.deepEqual(fieldsLike(actual, files, ["cachedBytes"]), fieldsLike(files, files, ["cachedBytes"]));
 }
 
 function comparable(report: Partial<Report>, recorded: Partial<Report>): Record<string, unknown> {

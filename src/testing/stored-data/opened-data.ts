@@ -3,29 +3,25 @@
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { restoredClusterId } from "../../base/cluster-lineage.ts";
 import type { SettingKey } from "../../base/config.ts";
 import { loadConfig } from "../../base/config-loader.ts";
-import { MiB } from "../../base/units.ts";
 import { withSharedLog } from "../../cli/journal/shared-log.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
-import { silentLogger } from "../../io/logger.ts";
 import { NodeClock } from "../../io/node-clock.ts";
-import { backupSource, type RestoreSource, restoreJournal } from "../../journal/tools/restore.ts";
+import { backupSource, type RestoreSource } from "../../journal/tools/restore.ts";
 import { sharedSource } from "../../journal/tools/shared-restore.ts";
-import { journalDirectory } from "../../server/master-directory.ts";
+import type { Namespace } from "../../namespace/namespace.ts";
 import { makeRuntime } from "../../server/serve.ts";
 import { serveMaster } from "../../server/serve-master.ts";
 import { serveWorker } from "../../server/serve-worker.ts";
+import { NamespaceHarness } from "../namespace-harness.ts";
 import { freePorts } from "../processes/role-process.ts";
 import { unpack } from "./archive.ts";
 import type { Release } from "./releases.ts";
 import { type Recording, tokens } from "./report.ts";
 
 type Settings = Partial<Record<SettingKey, unknown>>;
-
-const disk = new NodeDisk({ isPrivate: true });
 
 /** Continues from the time of the recording, so that no token or job expires as the data ages. */
 class ResumedClock extends NodeClock {
@@ -79,16 +75,17 @@ export class OpenedData implements AsyncDisposable {
     return this.#opened.use(connect({ masters, token: tokens.admin, clock: this.#clock }));
   }
 
-  async restoreBackup(name: string): Promise<HeadpondClient> {
-    return this.#restore(name, await backupSource(disk, join(this.directory, name)));
+  /** The state that the named backup gives. */
+  async replayBackup(name: string): Promise<Namespace> {
+    return this.#replay(await backupSource(new NodeDisk(), join(this.directory, name)));
   }
 
   /** Without ZooKeeper no master can lead a shared journal, but a restore reads the same objects. */
-  restoreSharedStore(name: string): Promise<HeadpondClient> {
+  replaySharedStore(name: string): Promise<Namespace> {
     const path = join(this.directory, name);
     const { signal } = new AbortController();
     return withSharedLog(`file://${path}`, [], signal, async (log, store) =>
-      this.#restore(name, await sharedSource(log, store, `${path}.state`, signal)),
+      this.#replay(await sharedSource(log, store, `${path}.state`, signal)),
     );
   }
 
@@ -96,14 +93,12 @@ export class OpenedData implements AsyncDisposable {
     return this.#opened.disposeAsync();
   }
 
-  async #restore(name: string, source: RestoreSource): Promise<HeadpondClient> {
-    const master = `${name}.restored`;
-    await restoreJournal({
-      ...{ disk, clock: this.#clock, logger: silentLogger, source, segmentBytes: MiB },
-      directory: journalDirectory(join(this.directory, master)),
-      clusterId: restoredClusterId(crypto.randomUUID(), source.clusterId),
-    });
-    return this.serve(master);
+  async #replay({ checkpoint, entries }: RestoreSource): Promise<Namespace> {
+    const harness = await NamespaceHarness.open(checkpoint === undefined ? "memory" : "lmdb");
+    this.#opened.defer(() => harness.close());
+    if (checkpoint !== undefined) await harness.namespace.reset(checkpoint.path);
+    for await (const batch of entries()) harness.namespace.apply(batch);
+    return harness.namespace;
   }
 
   async #start(serve: typeof serveMaster, settings: Settings): Promise<void> {

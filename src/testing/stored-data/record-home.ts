@@ -3,10 +3,15 @@
  * That leaves `master`, `cache`, `backup` and `store`, and `site-master` and `site-cache` if the release had sites.
  */
 
+import { generateKeyPairSync, sign } from "node:crypto";
+import { once } from "node:events";
 import { mkdir, writeFile } from "node:fs/promises";
+import { createServer } from "node:http";
 import { join } from "node:path";
 import { present } from "../../base/assert.ts";
 import { defined } from "../../base/defined.ts";
+import type { HeadpondError } from "../../base/errors.ts";
+import type { ClusterId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { KiB, MiB } from "../../base/units.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
@@ -27,6 +32,7 @@ type Stage = {
 
 const until = polling({ timeoutMs: 120_000, intervalMs: 50 });
 const models = "/models/acme";
+const tokenHash = digestHex("sha256", "recorded");
 const centuryMs = 100 * 365 * 86_400_000;
 
 export async function recordHome(
@@ -39,14 +45,21 @@ export async function recordHome(
   await mkdir(join(store, "acme"), { recursive: true });
   const tokenFile = join(program.settings, "node-token");
   await writeFile(tokenFile, tokens.node);
-  const security = { ...(isAtLeast("0.1.0") && { access: { tokenFile } }) };
+  await using issuer = await startIssuer();
+  const security = isAtLeast("0.1.0") && { access: { tokenFile, issuers: [issuer.settings] } };
   const tls = isAtLeast("0.8.0") ? await certificate() : undefined;
   const started = await startCluster(program, `${directory}/`, 7070, { ...security, ...(tls && { tls }) });
   const token = isAtLeast("0.1.0") ? tokens.admin : undefined;
   await using home = await program.connect({ masters: started.masters, ...defined({ token, tls }) });
   await until("the worker has registered", async () => (await home.workers()).workers.length === 1);
   await home.mount("/models", `file://${store}`);
-  if (isAtLeast("0.1.0")) await addAccounts(home, program);
+  if (isAtLeast("0.1.0")) {
+    await addAccounts(home, program);
+    // An issuer's user creates a token for itself.
+    await using carol = await program.connect({ masters: started.masters, token: issuer.token, ...defined({ tls }) });
+    const own = { id: "carol", name: "carol", hash: tokenHash, expiresMs: Date.now() + 1_800_000 };
+    await carol.permissions.change({ addCredentials: [own] });
+  }
 
   const invited = tls && (await home.sites.invite("s0", [models], { address: `${host}:7072` }));
   const ofSite = invited && (await startCluster(program, join(directory, "site-"), 7170, {}, invited.invitation));
@@ -82,6 +95,27 @@ async function ownStatus(client: HeadpondClient) {
   return present((await client.cluster()).masters[0], "the master reports itself");
 }
 
+/** An issuer of tokens, and one that it has given to `carol`. */
+async function startIssuer() {
+  const { publicKey, privateKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });
+  const keys = JSON.stringify({ keys: [publicKey.export({ format: "jwk" })] });
+  const server = createServer((_, response) => response.end(keys)).listen(7079, host);
+  await once(server, "listening");
+  const settings = { issuer: "https://login.example", audience: "headpond", keys: `http://${host}:7079/` };
+  const claims = {
+    iss: settings.issuer,
+    aud: settings.audience,
+    sub: "carol",
+    exp: Math.floor(Date.now() / 1000) + 3600,
+  };
+  const signed = [{ alg: "ES256" }, claims]
+    .map((part) => Buffer.from(JSON.stringify(part)).toString("base64url"))
+    .join(".");
+  const signature = sign("sha256", Buffer.from(signed), { key: privateKey, dsaEncoding: "ieee-p1363" });
+  const token = `${signed}.${signature.toString("base64url")}`;
+  return { settings, token, [Symbol.asyncDispose]: () => server[Symbol.asyncDispose]() };
+}
+
 /** A home needs TLS. The keys are not recorded. */
 async function certificate() {
   const serverName = "home.internal";
@@ -94,6 +128,7 @@ async function certificate() {
 async function startCluster(program: ReleaseProgram, prefix: string, port: number, both: object, invitation?: string) {
   const [rpc, http, data, workerHttp] = [0, 1, 2, 3].map((offset) => `${host}:${port + offset}`);
   const masters = [`${rpc}`];
+  await program.format(`${prefix}master`, { type: "local", clusterId: crypto.randomUUID() as string as ClusterId });
   const master = await program.start("master", {
     ...both,
     master: { dir: `${prefix}master`, rpc, http },
@@ -113,7 +148,7 @@ async function startCluster(program: ReleaseProgram, prefix: string, port: numbe
 }
 
 async function addAccounts(home: HeadpondClient, { release }: ReleaseProgram): Promise<void> {
-  const hash = digestHex("sha256", "recorded");
+  const hash = tokenHash;
   await home.permissions.change({
     isOn: true,
     addCredentials: [
@@ -125,6 +160,7 @@ async function addAccounts(home: HeadpondClient, { release }: ReleaseProgram): P
       { to: "admin", right: "admin", path: "/" },
       { to: "group:research", right: "read", path: `${models}/chat` },
       { to: "bob", right: "write", path: models },
+      { to: "carol", right: "read", path: models },
     ],
   });
   // A name that the state machine stores under its hash, and a grant that outlives its user's tokens.
@@ -147,7 +183,7 @@ async function addFiles({ program, store, home }: Stage): Promise<string[]> {
   const files = { "large.bin": large, "small.txt": "small", "twin-1.bin": twin, "twin-2.bin": twin };
   await writeModel(join(store, "data"), files);
   await Array.fromAsync(home.sync("/models", { recursive: true }));
-  await home.write("/models/data/draft.bin", Buffer.alloc(70 * KiB, "written"));
+  await write(home, "/models/data/draft.bin", Buffer.alloc(70 * KiB, "written"));
   await home.rename("/models/data/draft.bin", "/models/data/written.bin");
   const { state } = await (await home.load("/models/data")).done();
   if (state !== "succeeded") throw new Error(`the load has ${state}`);
@@ -157,9 +193,16 @@ async function addFiles({ program, store, home }: Stage): Promise<string[]> {
   const cached = [...Object.keys(files), "written.bin"].map((name) => `/models/data/${name}`);
   if (!isAtLeast("0.1.0")) return cached;
   await home.mount("/scratch", "workers://", { options: { copies: "1" } });
-  await home.write("/scratch/only-copy.bin", Buffer.alloc(70 * KiB, "only copy"));
+  await write(home, "/scratch/only-copy.bin", Buffer.alloc(70 * KiB, "only copy"));
   if (isAtLeast("0.4.0")) await home.symlink("only-copy.bin", "/scratch/latest");
   return [...cached, "/scratch/only-copy.bin"];
+}
+
+/** The workers of early releases sometimes drop a write just after their start. Their client says that it may be repeated. */
+async function write(client: HeadpondClient, path: string, bytes: Buffer): Promise<void> {
+  await until(`${path} is written`, () =>
+    client.write(path, bytes).catch((error: HeadpondError) => (error.retryable ? false : Promise.reject(error))),
+  );
 }
 
 /** Changes that need no worker. */

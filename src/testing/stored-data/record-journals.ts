@@ -3,18 +3,23 @@
 import { mkdir } from "node:fs/promises";
 import { join } from "node:path";
 import { formatAddress } from "../../base/address.ts";
+import type { ClusterId, MasterId } from "../../base/ids.ts";
 import type { ZooKeeperEnsemble } from "../processes/zookeeper-ensemble.ts";
 import { changeNames } from "./record-home.ts";
 import { host, type ReleaseProgram } from "./release-program.ts";
 import { type Report, reportOf } from "./report.ts";
 
 const rpc = `${host}:7270`;
+const http = `${host}:7271`;
 
 /** Leaves `raft` and `raft-backup`. */
-export function recordRaft(program: ReleaseProgram, directory: string): Promise<Report> {
+export async function recordRaft(program: ReleaseProgram, directory: string): Promise<Report> {
+  const dir = join(directory, "raft");
   const listen = `${host}:7272`;
-  const journal = { type: "raft", raft: { listen, members: { m1: listen } } };
-  return record(program, join(directory, "raft"), journal, join(directory, "raft-backup"));
+  const clusterId = crypto.randomUUID() as string as ClusterId;
+  await program.format(dir, { type: "raft", id: "m1" as MasterId, founders: { m1: listen }, clusterId });
+  const journal = { type: "raft", raft: { listen } };
+  return record(program, { master: { dir, rpc, http }, journal }, join(directory, "raft-backup"));
 }
 
 /** Leaves `shared` and `shared-store`. */
@@ -31,12 +36,12 @@ export async function recordShared(
     sessionTimeout: "10s",
     store: `file://${store}`,
   };
-  return record(program, join(directory, "shared"), { type: "zookeeper", zookeeper });
+  const config = { master: { dir: join(directory, "shared"), rpc, http }, journal: { type: "zookeeper", zookeeper } };
+  await program.run(["format"], config);
+  return record(program, config);
 }
 
-async function record(program: ReleaseProgram, dir: string, journal: object, backup?: string): Promise<Report> {
-  const config = { cluster: { id: crypto.randomUUID() }, master: { dir, rpc, http: `${host}:7271` }, journal };
-  await program.run(["format"], config);
+async function record(program: ReleaseProgram, config: object, backup?: string): Promise<Report> {
   const master = await program.start("master", config);
   await using client = await program.connect({ masters: [rpc] });
   await changeNames(client, "/before");

@@ -11,8 +11,10 @@ import { join, resolve } from "node:path";
 import { cacheDirectory } from "../processes/made-once.ts";
 import { withZooKeeper, type ZooKeeperEnsemble } from "../processes/zookeeper-ensemble.ts";
 import { archiveOf, pack, recordingRoot } from "./archive.ts";
+import { recordCommands } from "./record-commands.ts";
 import { recordHome } from "./record-home.ts";
 import { recordRaft, recordShared } from "./record-journals.ts";
+import { recordWorkload } from "./record-workload.ts";
 import { ReleaseProgram } from "./release-program.ts";
 import { type Release, releaseNamed, releases } from "./releases.ts";
 import type { Recording } from "./report.ts";
@@ -27,6 +29,8 @@ async function record(release: Release, ensemble: ZooKeeperEnsemble): Promise<vo
     ...(await recordHome(program, directory)),
     raft: await recordRaft(program, directory),
     shared: await recordShared(program, directory, ensemble),
+    logs: await recordCommands(program),
+    ...(release.isAtLeast("0.10.0") && { workload: await recordWorkload(program) }),
     timeMs: Date.now(),
   };
   await writeFile(join(directory, "recording.json"), JSON.stringify(recording));

@@ -1,11 +1,17 @@
 /** Runs the masters, workers, commands and SDK of a release from its sources, for the recorder. */
 
 import { execFile } from "node:child_process";
+import { globSync } from "node:fs";
 import { rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { promisify } from "node:util";
+import { present } from "../../base/assert.ts";
+import { MiB } from "../../base/units.ts";
 import type { ConnectOptions, connect, HeadpondClient } from "../../client/connect.ts";
+import type { NodeDisk as Disk } from "../../io/disk/node-disk.ts";
+import { NodeClock } from "../../io/node-clock.ts";
 import type { TlsOptions } from "../../io/tls/options.ts";
+import type { formatMaster as format, NewJournal } from "../../server/master-directory.ts";
 import { releaseSources } from "../processes/earlier-release.ts";
 import { type ServerProcess, startConfiguredRole } from "../processes/role-process.ts";
 import type { Release } from "./releases.ts";
@@ -51,6 +57,14 @@ export class ReleaseProgram implements AsyncDisposable {
     return sdk.connect(options);
   }
 
+  /** Like the command `format`, but with small segments, because a master reads its whole log when it starts. */
+  async format(directory: string, journal: NewJournal): Promise<void> {
+    const { formatMaster } = await this.#importFile<{ formatMaster: typeof format }>("master-directory.ts");
+    const { NodeDisk } = await this.#importFile<{ NodeDisk: typeof Disk }>("node-disk.ts");
+    const disk = new NodeDisk({ isPrivate: true });
+    await formatMaster({ disk, clock: new NodeClock(), directory, journal, segmentBytes: MiB });
+  }
+
   async start(role: "master" | "worker", config: object): Promise<ServerProcess> {
     const all = { ...config, ...(this.release.isAtLeast("0.1.0") && { hub: { endpoint: "off" } }) };
     const options = { program: this.#program, environment };
@@ -80,5 +94,12 @@ export class ReleaseProgram implements AsyncDisposable {
   /** Kills the roles that still run after a failure, and prints their logs. */
   [Symbol.asyncDispose](): Promise<void> {
     return this.#started.disposeAsync();
+  }
+
+  /** For files that have moved between releases. */
+  #importFile<Module>(name: string): Promise<Module> {
+    return this.import(
+      present(globSync(`src/{cli,io,server}/**/${name}`, { cwd: this.#sources })[0], `the release has ${name}`),
+    );
   }
 }

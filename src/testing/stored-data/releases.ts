@@ -1,6 +1,6 @@
 /** The releases whose stored data is recorded, oldest first. */
 
-import { earlierReleases } from "../processes/earlier-release.ts";
+import { releaseCommits } from "../processes/earlier-release.ts";
 
 export type Release = {
   readonly name: string;
@@ -27,7 +27,7 @@ const retired = {
   "0.12.0": "845fcca3",
 };
 
-const commits = { ...retired, ...Object.fromEntries(earlierReleases().map((each) => [each.release, each.commit])) };
+const commits = { ...retired, ...releaseCommits() };
 const names = Object.keys(commits);
 
 export const releases: readonly Release[] = Object.entries(commits).map(([name, commit], index) => ({

@@ -3,11 +3,24 @@
  * today's. Replies are saved whole, so the test can compare more of them without a new recording.
  */
 
+import type { WorkloadProgress } from "../../base/models/workload-record.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import { digestHex } from "../../io/hash/hash.ts";
+import type { Manifest } from "../kubernetes/workload-objects.ts";
 import type { Release } from "./releases.ts";
 
 export type Report = Awaited<ReturnType<typeof reportOf>>;
+
+/** Commands that a release has applied, with one character for each byte, and the digest of its state after them. */
+export type CommandLog = { readonly level: number; readonly entries: readonly string[]; readonly digest: string };
+
+export type RecordedWorkload = {
+  readonly manifest: Manifest;
+  /** What the controller has journaled. Release 0.10.0 annotated the manifest instead. */
+  readonly progress?: WorkloadProgress[];
+  /** What it noted at its next pass, at `laterMs`. */
+  readonly later: Partial<WorkloadProgress>[];
+};
 
 /** `recording.json`, beside the data. */
 export type Recording = {
@@ -19,6 +32,8 @@ export type Recording = {
   readonly digest: string;
   readonly raft: Report;
   readonly shared: Report;
+  readonly logs: readonly CommandLog[];
+  readonly workload?: RecordedWorkload;
   readonly site?: { readonly report: Report; readonly cached: Recording["cached"] };
 };
 
