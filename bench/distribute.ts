@@ -108,7 +108,7 @@ async function run(given: BenchmarkContext): Promise<void> {
   const runs = given.runs ?? bySize(size, { full: 3, quick: 1, smoke: 1 });
   for (const scenario of chosen) {
     for (const system of scenario.systems) {
-      if (system === "bittorrent" && "missing" in python) continue;
+      if ((system === "bittorrent" || system === "super-seeding") && "missing" in python) continue;
       const against = scenario.hasBaseline === true ? scenario.systems[0] : undefined;
       const compare = (result: Result): void => {
         const base = results.findLast((each) => each.system === against && each.metric === result.metric);
@@ -305,7 +305,11 @@ function scenarios(size: BenchmarkContext["size"]): readonly Scenario[] {
   }
   if (size === "quick") {
     return [
-      { ...coldOfEight, systems: ["headpond", "bittorrent"], given: { ...eight, fileBytes: 100 * MiB } },
+      {
+        ...coldOfEight,
+        systems: ["headpond", "bittorrent", "super-seeding"],
+        given: { ...eight, fileBytes: 100 * MiB },
+      },
       { ...coldOfEight, systems: ["direct"], given: { ...eight, fileBytes: 8 * MiB }, isExtra: true },
       { ...justStarted, given: { ...cold8, fileBytes: 100 * MiB }, isExtra: true },
       { ...fastLinks, isExtra: true },
@@ -344,7 +348,7 @@ function scenarios(size: BenchmarkContext["size"]): readonly Scenario[] {
     ];
   }
   return [
-    { ...coldOfEight, systems: ["headpond", "bittorrent"] },
+    { ...coldOfEight, systems: ["headpond", "bittorrent", "super-seeding"] },
     { ...coldOfEight, systems: ["direct"], given: { ...eight, fileBytes: 50 * MiB } },
     {
       metrics: ["efficiency_16"],

@@ -1,12 +1,11 @@
 /**
  * Benchmark of compression and deltas: the bytes that cross the link between two regions, and the time of the load,
- * beside release 0.4.0 in the same run. `--only` takes `regions`, `site` or `old-peers`. `--only checkpoint` loads
- * just a real model and its next checkpoint at a site, and compares them with one `curl` over the same link.
+ * beside one `curl` over the same link. `--only` takes `regions` or `site`. `--only checkpoint` loads just a real model and
+ * its next checkpoint at a site.
  */
 
 import { copyFile, readFile } from "node:fs/promises";
 import { join } from "node:path";
-import { buildRelease, whyNoRelease } from "../src/testing/processes/earlier-release.ts";
 import { runInNamespaces, whyNoNamespaces } from "../src/testing/processes/network-namespaces.ts";
 import { type Benchmark, type BenchmarkContext, bySize, emitBeside, round } from "./lib/benchmark.ts";
 import { downloadWeights, randomized, readTensors, stepped, syntheticTensors, writeModel } from "./lib/checkpoints.ts";
@@ -15,57 +14,46 @@ import { withDirectory } from "./lib/processes.ts";
 
 export const encoding: Benchmark = {
   name: "encoding",
-  description: "compression and deltas: bytes on a link between regions, and load time, vs. release 0.4.0",
+  description: "compression and deltas: bytes on a link between regions, and load time, vs. curl",
   run: (context) =>
     withDirectory((directory) => (context.only === "checkpoint" ? runCheckpoint : run)(context, directory)),
 };
 
 export const realModel = "HuggingFaceTB/SmolLM2-135M";
-const reference = { release: "0.4.0", commit: "6f08fd8b" };
 const changedShare = 0.02;
 const cold = "cold, no target beside the store";
 const checkpoints: readonly EncodingCase[] = [cold, "next checkpoint", "next checkpoint, resharded"];
 
 async function run({ size, only, emit, note }: BenchmarkContext, directory: string): Promise<void> {
   const isSmoke = size === "smoke";
-  const reason = whyNoNamespaces() || (!isSmoke && whyNoRelease(reference.commit));
+  const reason = whyNoNamespaces();
   if (reason !== false) return note(`skipped: ${reason}`);
   const models = join(directory, "models");
   await (size === "full" ? writeRealModels(models) : writeSyntheticModels(models, isSmoke ? 1 : 12));
   const workersPerRegion = isSmoke ? 1 : 3;
   const linkBytesPerSecond = bySize(size, { full: 10e6, quick: 10e6, smoke: 100e6 });
   const shared = { directory: join(directory, "run"), models, workersPerRegion, linkBytesPerSecond };
-  const old = isSmoke ? [] : ((await buildRelease(reference.commit)).prefix ?? []);
 
-  const plainSeconds = new Map<EncodingCase, number>();
   const measure = (system: string, given: Pick<EncodingRun, "cases"> & Partial<EncodingRun>): Promise<void> =>
-    runCases({ ...shared, isSite: false, releases: [[], []], ...given }, (result) => {
-      const { name, modelBytes, paidBytes, dataBytes, ledgerBytes, seconds } = result;
+    runCases({ ...shared, isSite: false, ...given }, (result) => {
+      const { name, modelBytes, paidBytes, dataBytes, ledgerBytes, seconds, plainSeconds } = result;
       const conditions = `${name}; ${Math.round(modelBytes / 1e6)} MB, link of ${linkBytesPerSecond / 1e6} MB/s`;
       const about = { system, runs: 1, conditions };
-      const beside = (what: string, value: number, unit: string, against: string, other: number | undefined): void => {
+      const beside = (what: string, value: number, unit: string, against: string, other: number): void => {
         const metric = metricOf(what, name);
-        emitBeside(emit, { ...about, metric, value, unit }, new Map(other === undefined ? [] : [[against, other]]));
+        emitBeside(emit, { ...about, metric, value, unit }, new Map([[against, other]]));
       };
-      // The reference moves every byte of any model, so its cold load stands for the cases that it does not run.
-      const plain = plainSeconds.get(name) ?? plainSeconds.get(cold);
-      if (system === reference.release) plainSeconds.set(name, seconds);
       beside("paid", paidBytes, "B", "model size", modelBytes);
       beside("ledger", ledgerBytes, "B", "link counters", dataBytes);
-      beside("seconds", seconds, "s", reference.release, system === reference.release ? undefined : plain);
+      beside("seconds", seconds, "s", "curl", plainSeconds);
     });
 
   if (isSmoke) return measure("headpond", { cases: [cold, "next checkpoint"] });
   const wants = (part: string): boolean => only === undefined || only === part;
-  await measure(reference.release, {
-    releases: [old, old],
-    cases: wants("regions") ? [cold, "cold"] : [cold],
-  });
   if (wants("regions")) {
     await measure("headpond", { cases: [...checkpoints, "cold", "fine-tune", "random bytes", "bad base"] });
   }
   if (wants("site")) await measure("headpond, to a site", { isSite: true, cases: checkpoints });
-  if (wants("old-peers")) await measure("headpond, to workers of 0.4.0", { releases: [[], old], cases: ["cold"] });
 }
 
 async function runCheckpoint({ emit }: BenchmarkContext, directory: string): Promise<void> {
@@ -81,8 +69,6 @@ async function runCheckpoint({ emit }: BenchmarkContext, directory: string): Pro
     workersPerRegion: 3,
     linkBytesPerSecond,
     isSite: true,
-    hasPlainDownload: true,
-    releases: [[], []],
     cases: [cold, "next checkpoint"],
   };
   await runCases(given, ({ name, modelBytes, paidBytes, seconds, plainSeconds }) => {
@@ -92,7 +78,7 @@ async function runCheckpoint({ emit }: BenchmarkContext, directory: string): Pro
     report("headpond", "paid", paidBytes, "B");
     report("model size", "paid", modelBytes, "B");
     report("headpond", "seconds", seconds, "s");
-    if (plainSeconds !== undefined) report("curl", "seconds", plainSeconds, "s");
+    report("curl", "seconds", plainSeconds, "s");
   });
 }
 

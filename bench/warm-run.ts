@@ -1,6 +1,5 @@
 /**
- * The time from `headpond run` until its engine starts, for a cached model of a bucket that answers after 40 ms. The
- * reference is release 0.9.0, with a node of its own and the same Node. `--only headpond` leaves it out.
+ * The time from `headpond run` until its engine starts, for a cached model of a bucket that answers after 40 ms.
  * `--only restarted` compares `load --path` just after a restart of the worker with the same command a moment later.
  */
 
@@ -9,20 +8,17 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { MiB } from "../src/base/units.ts";
 import { type TestCluster, withCluster } from "../src/testing/processes/cluster.ts";
-import { buildRelease, whyNoRelease } from "../src/testing/processes/earlier-release.ts";
-import { headpondBin } from "../src/testing/processes/role-process.ts";
 import { type Benchmark, type BenchmarkContext, bySize } from "./lib/benchmark.ts";
-import { emitTurns, inTurn } from "./lib/in-turns.ts";
+import { emitTurns } from "./lib/in-turns.ts";
 import { withDirectory } from "./lib/processes.ts";
-import { startBucket, startNode, timeScript, writeShards } from "./lib/start-rig.ts";
+import { headpond, startBucket, startNode, timeScript, writeShards } from "./lib/start-rig.ts";
 
 export const warmRun: Benchmark = {
   name: "warm-run",
-  description: "time until `run` starts the engine of a cached model, vs. release 0.9.0",
+  description: "time until `run` starts the engine of a cached model",
   run: (context) => withDirectory((directory) => (context.only === "restarted" ? restarted : run)(context, directory)),
 };
 
-const reference = { name: "0.9.0", commit: "e5cf1761" };
 /** The previous run's helper process ends in this time. */
 const pauseMs = 700;
 
@@ -51,27 +47,22 @@ async function restarted({ size, emit }: BenchmarkContext, directory: string): P
   emitTurns(emit, row, new Map(Object.entries(times)), ["running"]);
 }
 
-async function run({ size, only, emit }: BenchmarkContext, directory: string): Promise<void> {
+async function run({ size, emit }: BenchmarkContext, directory: string): Promise<void> {
   await writeShards(join(directory, "model"), 8 * MiB);
-  await using started = new AsyncDisposableStack();
-  const bucket = started.use(await startBucket(join(directory, "model"), ["none"]));
-  const prefixes = new Map<string, readonly string[]>([["headpond", []]]);
-  if (only !== "headpond" && whyNoRelease(reference.commit) === false) {
-    prefixes.set(reference.name, (await buildRelease(reference.commit, process.execPath)).prefix ?? []);
-  }
-  const systems = new Map<string, () => Promise<number>>();
-  for (const [name, prefix] of prefixes) {
-    const node = started.use(await startNode(join(directory, name), { bucket, digest: "none" }, { prefix }));
-    const environment = { ...node.environment, XDG_CACHE_HOME: join(directory, `cache-${name}`) };
-    // The helper outlives the engine, and would keep the pipes open.
-    const script = `'${process.execPath}' '${prefix.at(-1) ?? headpondBin}' run acme/model -- true &> /dev/null`;
-    systems.set(name, () => sleep(pauseMs).then(() => timeScript(script, environment)));
-  }
+  await using bucket = await startBucket(join(directory, "model"), ["none"]);
+  await using node = await startNode(join(directory, "node"), { bucket, digest: "none" });
+  const environment = { ...node.environment, XDG_CACHE_HOME: join(directory, "cache") };
+  // The helper outlives the engine, and would keep the pipes open.
+  const time = () =>
+    sleep(pauseMs).then(() => timeScript(`${headpond} run acme/model -- true &> /dev/null`, environment));
   // The first run loads the model, and fills the compile cache.
-  for (const time of systems.values()) await time();
-  const turns = new Map(Array.from(systems.keys(), (name) => [name, [] as number[]]));
-  for (let turn = 0; turn < bySize(size, { full: 9, quick: 3, smoke: 1 }); turn++) {
-    for (const [name, time] of inTurn(systems, turn)) turns.get(name)?.push(1000 * (await time()));
-  }
-  emitTurns(emit, { metric: "warm_run_ms", unit: "ms", conditions: "4 cached shards" }, turns, [reference.name]);
+  await time();
+  const times: number[] = [];
+  while (times.length < bySize(size, { full: 9, quick: 3, smoke: 1 })) times.push(1000 * (await time()));
+  emitTurns(
+    emit,
+    { metric: "warm_run_ms", unit: "ms", conditions: "4 cached shards" },
+    new Map([["headpond", times]]),
+    [],
+  );
 }

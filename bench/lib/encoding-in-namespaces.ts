@@ -17,8 +17,6 @@ export type EncodingCase = keyof typeof cases;
 export type EncodingRun = Omit<TwoRegionsOptions, "store"> & {
   /** Has the directories `base`, `step1`, `step2`, `instruct` and `random`, as far as the cases need them. */
   readonly models: string;
-  /** Also downloads the first model with curl. All models have its size. */
-  readonly hasPlainDownload?: boolean;
   readonly cases: readonly EncodingCase[];
 };
 export type EncodingResult = {
@@ -28,7 +26,8 @@ export type EncodingResult = {
   readonly dataBytes: number;
   readonly ledgerBytes: number;
   readonly seconds: number;
-  readonly plainSeconds: number | undefined;
+  /** Of the first model, with curl. All models have its size. */
+  readonly plainSeconds: number;
 };
 
 /** A model in the store, and the seconds that its load took. */
@@ -142,7 +141,7 @@ for (const name of run.cases) {
   const dataBytes = rig.dataBytes() - before.data;
   const modelBytes = await verify(rig, model);
   const ledgerBytes = (await settledLedger(rig, before.ledger + 0.99 * dataBytes)) - before.ledger;
-  if (run.hasPlainDownload) plainSeconds ??= await rig.downloadSeconds(`${model}/model.safetensors`);
+  plainSeconds ??= await rig.downloadSeconds(`${model}/model.safetensors`);
   const result: EncodingResult = { name, modelBytes, paidBytes, dataBytes, ledgerBytes, seconds, plainSeconds };
   console.log(JSON.stringify(result));
 }

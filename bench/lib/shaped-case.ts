@@ -3,8 +3,8 @@
 import { MiB } from "../../src/base/units.ts";
 import type { ConnectionPace } from "../../src/testing/processes/shaped-origin.ts";
 
-/** `chain`: plain relays, one behind the other. */
-export type ShapedSystem = "headpond" | "chain" | "direct" | "bittorrent";
+/** `chain`: plain relays, one behind the other. `super-seeding`: BitTorrent in the mode that saves the origin's traffic. */
+export type ShapedSystem = "headpond" | "chain" | "direct" | "bittorrent" | "super-seeding";
 
 /**
  * How the unrequested new file appears: in the origin, or written through the first node. `hook`: the origin notifies.

@@ -21,7 +21,13 @@ mountMemory(
   directory,
   `${Math.ceil(((given.nodes + 1) * (given.fileBytes + (given.warmBytes ?? 0) + nodeExtraBytes)) / MiB) + 512}M`,
 );
-const systems = { headpond: runHeadpond, chain: runChain, direct: runDirect, bittorrent: runBitTorrent };
+const systems = {
+  headpond: runHeadpond,
+  chain: runChain,
+  direct: runDirect,
+  bittorrent: runBitTorrent,
+  "super-seeding": runBitTorrent,
+};
 const result = await systems[given.system](given, directory);
 process.stdout.write(`${JSON.stringify(result)}\n`);
 process.exit();

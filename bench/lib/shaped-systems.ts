@@ -223,7 +223,8 @@ export async function runBitTorrent(given: ShapedCase, directory: string): Promi
   const nodes = ["origin", ...names].map((name, index) => {
     const own = join(directory, name);
     mkdirSync(own, { recursive: true });
-    const role = index === 0 ? "seed" : "fetch";
+    const seed = given.system === "super-seeding" ? "super-seed" : "seed";
+    const role = index === 0 ? seed : "fetch";
     // One node of each pair dials the other.
     const peers = addresses.slice(0, index);
     const words = [

@@ -1,7 +1,7 @@
 """One BitTorrent node for the distribution benchmark: libtorrent with unlimited slots and connections, TCP only, no discovery.
 
     torrent-node.py make FILE TORRENT
-    torrent-node.py seed|fetch TORRENT DIRECTORY ADDRESS PORT [PEER_ADDRESS ...]
+    torrent-node.py seed|super-seed|fetch TORRENT DIRECTORY ADDRESS PORT [PEER_ADDRESS ...]
 
 Prints a JSON line when it listens, when it has everything, and, at the end of its input, what payload it sent.
 """
@@ -54,8 +54,10 @@ def run(role, torrent, directory, address, port, peers):
     parameters = lt.add_torrent_params()
     parameters.ti = lt.torrent_info(torrent)
     parameters.save_path = directory
-    if role == "seed":
+    if role != "fetch":
         parameters.flags |= lt.torrent_flags.seed_mode
+    if role == "super-seed":
+        parameters.flags |= lt.torrent_flags.super_seeding
     handle = session.add_torrent(parameters)
     ended = threading.Event()
 
@@ -68,7 +70,7 @@ def run(role, torrent, directory, address, port, peers):
 
     threading.Thread(target=commands, daemon=True).start()
     say(event="listening")
-    told = role == "seed"
+    told = role != "fetch"
     while not ended.wait(0.01):
         if not told and handle.status().is_finished:
             told = True

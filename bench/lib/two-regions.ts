@@ -20,8 +20,6 @@ export type TwoRegionsOptions = {
   readonly workersPerRegion: number;
   readonly linkBytesPerSecond: number;
   readonly isSite: boolean;
-  /** The command prefixes that run an earlier release in each region. */
-  readonly releases: readonly [readonly string[], readonly string[]];
 };
 
 const regions = ["aws/us-east-1", "gcp/us-central1"] as const;
@@ -33,7 +31,7 @@ export type TwoRegions = Awaited<ReturnType<typeof startTwoRegions>>;
 
 /** The processes end with the namespaces. */
 export async function startTwoRegions(options: TwoRegionsOptions) {
-  const { directory, workersPerRegion, isSite, releases } = options;
+  const { directory, workersPerRegion, isSite } = options;
   const workersOf = (region: number): string[] =>
     Array.from({ length: workersPerRegion }, (_, i) => `${region === 0 ? "near" : "far"}${i + 1}`);
   const network = ShapedNetwork.create({
@@ -42,8 +40,8 @@ export async function startTwoRegions(options: TwoRegionsOptions) {
   });
   const nginx = await startNginx(directory, options.store, `listen ${network.ownAddress}:80; autoindex on;`);
   if (nginx === undefined) throw new Error("nginx is not installed");
-  const start = (name: string, role: "master" | "worker", region: 0 | 1, section: object): Promise<unknown> => {
-    const prefix: StartOptions["prefix"] = [...network.prefix(name), ...releases[region]];
+  const start = (name: string, role: "master" | "worker", section: object): Promise<unknown> => {
+    const prefix = network.prefix(name);
     const config = { [role]: section, log: { level: "warn" } };
     return startConfiguredRole(name, role, directory, config, { prefix, readyTimeoutMs: liveTimeoutMs });
   };
@@ -52,10 +50,10 @@ export async function startTwoRegions(options: TwoRegionsOptions) {
     const master = `m${region}`;
     if (region === 0 || isSite) {
       const http = `${network.address(master)}:${rpcPort + 1}`;
-      await start(master, "master", region, { dir: join(directory, master), rpc: masterOf(region), http });
+      await start(master, "master", { dir: join(directory, master), rpc: masterOf(region), http });
     }
     const workers = workersOf(region).map((id) =>
-      start(id, "worker", region, {
+      start(id, "worker", {
         id,
         masters: [masterOf(region)],
         place: `${regions[region]}/a/${id}`,
