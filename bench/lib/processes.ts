@@ -6,14 +6,11 @@ import { connect } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
-import {
-  freePorts,
-  type ServerProcess,
-  type StartedRole,
-  startConfiguredRole,
-} from "../../src/testing/processes/role-process.ts";
+import { ProcessCluster } from "../../src/testing/processes/process-cluster.ts";
+import { freePorts, type ServerProcess, type StartedRole } from "../../src/testing/processes/role-process.ts";
 
 const clockTicksPerSecond = 100;
+const log = { level: "warn" };
 
 export async function freePort(): Promise<number> {
   const [port] = await freePorts(1);
@@ -62,21 +59,17 @@ export function firstLine(process: ServerProcess): Promise<string> {
   });
 }
 
-/** A master with its files in `directory`; started again it finds them. */
+/** A master with its files in `directory`. */
 export async function startMaster(
   directory: string,
   environment: NodeJS.ProcessEnv = process.env,
 ): Promise<StartedRole & { readonly address: string; readonly http: string }> {
-  const [rpc, http] = await freePorts(2);
-  const config = {
-    master: { dir: join(directory, "master"), rpc: `127.0.0.1:${rpc}`, http: `127.0.0.1:${http}` },
-    log: { level: "warn" },
-  };
-  const started = await startConfiguredRole("master", "master", directory, config, { environment });
-  return { ...started, address: `127.0.0.1:${rpc}`, http: `http://127.0.0.1:${http}` };
+  const processes = new ProcessCluster(directory);
+  const started = await processes.startMaster({ environment, sections: { log } });
+  return { ...started, address: processes.masters.join(), http: started.ready.endpoints["http"] ?? "" };
 }
 
-export async function startWorker(
+export function startWorker(
   directory: string,
   master: string,
   gateways: { readonly hf?: string; readonly files?: string; readonly s3?: string } = {},
@@ -84,21 +77,8 @@ export async function startWorker(
   environment: NodeJS.ProcessEnv = process.env,
   settings: Readonly<Record<string, unknown>> = {},
 ): Promise<StartedRole> {
-  const [data, http] = await freePorts(2);
-  const config = {
-    worker: {
-      id,
-      masters: master.split(","),
-      advertise: "127.0.0.1",
-      dirs: [{ path: join(directory, `cache-${id}`), capacity: "100GiB" }],
-      data: `127.0.0.1:${data}`,
-      http: `127.0.0.1:${http}`,
-      ...settings,
-    },
-    gateways,
-    log: { level: "warn" },
-  };
-  return startConfiguredRole(`worker-${id}`, "worker", directory, config, { environment });
+  const options = { name: `cache-${id}`, capacity: "100GiB", environment, settings, sections: { gateways, log } };
+  return new ProcessCluster(directory, () => master.split(",")).startWorker(id, options);
 }
 
 /** Resolves when something listens on the port. */

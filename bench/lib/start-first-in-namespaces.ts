@@ -11,7 +11,8 @@ import type { WorkerId } from "../../src/base/ids.ts";
 import { MiB } from "../../src/base/units.ts";
 import { connect, type HeadpondClient } from "../../src/client/connect.ts";
 import { digestHex } from "../../src/io/hash/hash.ts";
-import { ServerProcess, startConfiguredRole } from "../../src/testing/processes/role-process.ts";
+import { ProcessCluster } from "../../src/testing/processes/process-cluster.ts";
+import { ServerProcess } from "../../src/testing/processes/role-process.ts";
 import { headpondKeys } from "../../src/testing/processes/s3-clients.ts";
 import { until } from "../../src/testing/processes/shaped-cluster.ts";
 import { ShapedNetwork } from "../../src/testing/processes/shaped-network.ts";
@@ -142,23 +143,23 @@ async function startBucket(): Promise<string> {
 
 /** With access control, because teams come from credentials. */
 async function startCluster(name: string, workers: readonly string[]) {
-  const masters = [`${network.address(name)}:7070`];
   const [initialTokenFile, tokenFile] = [join(directory, `${name}.token`), join(directory, `${name}.node-token`)];
   await writeFile(initialTokenFile, `hp_admin_${secret}`, { mode: 0o600 });
   await writeFile(tokenFile, secret, { mode: 0o600 });
-  const startRole = async (id: string, role: "master" | "worker", config: object, prefix: readonly string[]) => {
-    const started = await startConfiguredRole(id, role, directory, { ...config, log: { level: "warn" } }, { prefix });
-    stack.defer(() => started.process.stop("SIGKILL"));
-  };
-  const master = { dir: join(directory, name), rpc: masters[0], http: `${network.address(name)}:7071` };
-  await startRole(name, "master", { master, access: { initialTokenFile, tokenFile } }, network.prefix(name));
-  const startWorker = (id: string): Promise<void> => {
-    const advertise = network.address(id);
-    const dirs = [{ path: join(directory, id), capacity: "10GiB" }];
-    const ports = { data: `${advertise}:7080`, http: `${advertise}:7081` };
-    const worker = { id, masters, advertise, place: `shaped/region/zone/${id}`, files: "ready", dirs, ...ports };
-    return startRole(id, "worker", { worker, access: { tokenFile } }, network.prefix(id));
-  };
+  const processes = stack.use(new ProcessCluster(directory));
+  const onHost = (id: string, access: object) => ({
+    name: id,
+    host: network.address(id),
+    prefix: network.prefix(id),
+    sections: { access, log: { level: "warn" } },
+  });
+  await processes.startMaster(onHost(name, { initialTokenFile, tokenFile }));
+  const { masters } = processes;
+  const startWorker = (id: string) =>
+    processes.startWorker(id, {
+      ...onHost(id, { tokenFile }),
+      settings: { place: `shaped/region/zone/${id}`, files: "ready" },
+    });
   await Promise.all(workers.map(startWorker));
   const as = (user: string): HeadpondClient => stack.use(connect({ masters, token: `hp_${user}_${secret}` }));
   const admin = as("admin");

@@ -4,11 +4,10 @@
  */
 
 import { execFile } from "node:child_process";
-import { join } from "node:path";
 import { promisify } from "node:util";
 import { connect, type HeadpondClient } from "../../src/client/connect.ts";
+import { ProcessCluster } from "../../src/testing/processes/process-cluster.ts";
 import { RegionCounters } from "../../src/testing/processes/region-counters.ts";
-import { type StartOptions, startConfiguredRole } from "../../src/testing/processes/role-process.ts";
 import { until } from "../../src/testing/processes/shaped-cluster.ts";
 import { ShapedNetwork } from "../../src/testing/processes/shaped-network.ts";
 import { startNginx } from "./nginx.ts";
@@ -23,7 +22,6 @@ export type TwoRegionsOptions = {
 };
 
 const regions = ["aws/us-east-1", "gcp/us-central1"] as const;
-const rpcPort = 7070;
 const dataPort = 7080;
 const liveTimeoutMs = 120_000;
 
@@ -40,31 +38,22 @@ export async function startTwoRegions(options: TwoRegionsOptions) {
   });
   const nginx = await startNginx(directory, options.store, `listen ${network.ownAddress}:80; autoindex on;`);
   if (nginx === undefined) throw new Error("nginx is not installed");
-  const start = (name: string, role: "master" | "worker", section: object): Promise<unknown> => {
-    const prefix = network.prefix(name);
-    const config = { [role]: section, log: { level: "warn" } };
-    return startConfiguredRole(name, role, directory, config, { prefix, readyTimeoutMs: liveTimeoutMs });
-  };
-  const masterOf = (region: 0 | 1): string => `${network.address(isSite ? `m${region}` : "m0")}:${rpcPort}`;
+  const onHost = (name: string) => ({
+    name,
+    host: network.address(name),
+    prefix: network.prefix(name),
+    sections: { log: { level: "warn" } },
+    readyTimeoutMs: liveTimeoutMs,
+  });
+  const near = new ProcessCluster(directory);
   const startRegion = async (region: 0 | 1): Promise<HeadpondClient> => {
-    const master = `m${region}`;
-    if (region === 0 || isSite) {
-      const http = `${network.address(master)}:${rpcPort + 1}`;
-      await start(master, "master", { dir: join(directory, master), rpc: masterOf(region), http });
-    }
+    const processes = region === 1 && isSite ? new ProcessCluster(directory) : near;
+    if (region === 0 || isSite) await processes.startMaster(onHost(`m${region}`));
     const workers = workersOf(region).map((id) =>
-      start(id, "worker", {
-        id,
-        masters: [masterOf(region)],
-        place: `${regions[region]}/a/${id}`,
-        advertise: network.address(id),
-        dirs: [{ path: join(directory, id), capacity: "1TiB" }],
-        data: `${network.address(id)}:${dataPort}`,
-        http: `${network.address(id)}:${dataPort + 1}`,
-      }),
+      processes.startWorker(id, { ...onHost(id), capacity: "1TiB", settings: { place: `${regions[region]}/a/${id}` } }),
     );
     await Promise.all(workers);
-    const client = connect({ masters: [masterOf(region)] });
+    const client = connect({ masters: processes.masters });
     await until("live workers", liveTimeoutMs, async () => {
       const live = (await client.cluster()).workers.filter(({ state }) => state === "live");
       return workersOf(region).every((name) => live.some(({ id }) => id === name));

@@ -1,4 +1,4 @@
-/** The chart's security for a test cluster on loopback: TLS, a worker certificate, and access control from the start. */
+/** The chart's security for a test cluster: TLS, a worker certificate, and access control from the start. */
 
 import { randomUUID } from "node:crypto";
 import { writeFile } from "node:fs/promises";
@@ -10,14 +10,12 @@ import type { HeadpondClient } from "../../client/connect.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { issue, makeAuthority } from "../../io/tls/authority.ts";
 
-const serverName = "cluster.internal";
-
 export type ClusterSecurity = Awaited<ReturnType<typeof makeClusterSecurity>>;
 
 export type Account = { readonly account: string; readonly id: string; readonly token: string };
 
 /** Returns the settings of each role, and an administrator's credentials for the SDK and for commands. */
-export async function makeClusterSecurity(directory: string) {
+export async function makeClusterSecurity(directory: string, serverName = "cluster.internal") {
   const nowMs = Date.now();
   const authority = await makeAuthority("test", nowMs, 2);
   const tlsOf = async (name: string, use: "master" | "worker" | "client") => {

@@ -5,7 +5,7 @@
 
 import { spawn } from "node:child_process";
 import { createHash, randomUUID } from "node:crypto";
-import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
+import { mkdir, mkdtempDisposable, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import type { ClusterId } from "../../base/ids.ts";
@@ -15,8 +15,9 @@ import { NodeClock } from "../../io/node-clock.ts";
 import { formatMaster } from "../../server/master-directory.ts";
 import { type ClusterSecurity, makeClusterSecurity } from "./cluster-security.ts";
 import { MasterGroup, type MasterGroupOptions } from "./master-group.ts";
+import { ProcessCluster } from "./process-cluster.ts";
 import { untilRegistered } from "./registration.ts";
-import { freePorts, headpondBin, type StartedRole, startConfiguredRole } from "./role-process.ts";
+import { freePorts, headpondBin, type StartedRole, type StartOptions } from "./role-process.ts";
 
 /** Each master writes two segments full of zeros before it begins: those of production are 64 MiB. */
 const testSegmentBytes = 16 * MiB;
@@ -71,98 +72,75 @@ export async function withCluster<T>(
   use: (cluster: TestCluster) => Promise<T>,
   options: ClusterOptions = {},
 ): Promise<T> {
-  const directory = await mkdtemp(join(tmpdir(), "headpond-test-"));
-  const launch = () => ({ environment: { ...process.env, ...options.environment }, prefix: options.prefix?.() ?? [] });
-  const ports = [...(await freePorts(2 + workerCount * 5))];
-  const rpc = options.masterPort ?? ports[0];
-  const http = ports[1];
-  const masterAddress = `127.0.0.1:${rpc}`;
+  await using temporary = await mkdtempDisposable(join(tmpdir(), "headpond-test-"));
+  const directory = temporary.path;
+  await using processes = new ProcessCluster(directory);
   const security = options.secure === true ? await makeClusterSecurity(directory) : undefined;
+  const launch = () => ({ environment: { ...process.env, ...options.environment }, prefix: options.prefix?.() ?? [] });
+  const rpc = options.masterPort === undefined ? {} : { rpc: `127.0.0.1:${options.masterPort}` };
   const startMaster = (): Promise<StartedRole> =>
-    startConfiguredRole(
-      "master",
-      "master",
-      directory,
-      {
-        ...security?.master,
-        cluster: { name: "test" },
-        master: {
-          dir: join(directory, "master"),
-          rpc: masterAddress,
-          http: `127.0.0.1:${http}`,
-          workerTimeout: "2s",
-          ...options.master,
-        },
-      },
-      launch(),
-    );
-  const startWorker = (index: number): Promise<StartedRole> => {
-    const [data, workerHttp, hf, files, s3] = ports.slice(2 + index * 5, 7 + index * 5);
-    return startConfiguredRole(
-      `worker-${index}`,
-      "worker",
-      directory,
-      {
-        ...security?.worker,
-        worker: {
-          id: `w${index}`,
-          masters: [masterAddress],
-          place: `local/local/local/host-${index}`,
-          advertise: "127.0.0.1",
-          dirs: [{ path: join(directory, `worker-${index}`), capacity: "10GiB" }],
-          data: `127.0.0.1:${data}`,
-          http: `127.0.0.1:${workerHttp}`,
-          ...options.worker?.(index, directory),
-        },
-        gateways: {
-          hf: `127.0.0.1:${hf}`,
-          files: `127.0.0.1:${files}`,
-          ...(options.s3 === true ? { s3: `127.0.0.1:${s3}` } : {}),
-        },
-      },
-      launch(),
-    );
-  };
-  let master: StartedRole | undefined;
-  const workers: StartedRole[] = [];
-  try {
-    if (options.master?.["dir"] === undefined && options.prefix === undefined)
-      await formatSmall(join(directory, "master"));
-    master = await startMaster();
-    for (let index = 0; index < workerCount; index++) workers.push(await startWorker(index));
-    await untilRegistered([master], workers);
-    const run = (...args: readonly string[]): Promise<CliResult> =>
-      (options.runCli ?? runCli)([...args, "--masters", masterAddress], directory, undefined, security?.environment);
-    return await use({
-      directory,
-      get master() {
-        return master as StartedRole;
-      },
-      masterAddress,
-      workers,
-      security,
-      run,
-      json: jsonOf(run),
-      restartMaster: async (signal = "SIGKILL") => {
-        await master?.process.stop(signal);
-        master = await startMaster();
-      },
-      addWorker: async () => {
-        ports.push(...(await freePorts(5)));
-        workers.push(await startWorker(workers.length));
-        await untilRegistered([master as StartedRole], workers);
-      },
-      restartWorker: async (index, signal = "SIGKILL") => {
-        await workers[index]?.process.stop(signal);
-        workers[index] = await startWorker(index);
-      },
+    processes.startMaster({
+      settings: { ...rpc, workerTimeout: "2s", ...options.master },
+      sections: { ...security?.master, cluster: { name: "test" } },
+      ...launch(),
     });
-  } finally {
-    await Promise.all(
-      [...workers, ...(master === undefined ? [] : [master])].map((role) => role.process.stop("SIGKILL")),
-    );
-    await rm(directory, { recursive: true, force: true });
-  }
+  const { workers, startWorker, restartWorker } = workersOf(processes, directory, options, security, launch);
+  if (options.master?.["dir"] === undefined && options.prefix === undefined)
+    await formatSmall(join(directory, "master"));
+  let master = await startMaster();
+  const [masterAddress = ""] = processes.masters;
+  while (workers.length < workerCount) await startWorker();
+  await untilRegistered([master], workers);
+  const run = (...args: readonly string[]): Promise<CliResult> =>
+    (options.runCli ?? runCli)([...args, "--masters", masterAddress], directory, undefined, security?.environment);
+  return await use({
+    directory,
+    get master() {
+      return master;
+    },
+    masterAddress,
+    workers,
+    security,
+    run,
+    json: jsonOf(run),
+    restartMaster: async (signal = "SIGKILL") => {
+      await master.process.stop(signal);
+      master = await startMaster();
+    },
+    addWorker: async () => {
+      await startWorker();
+      await untilRegistered([master], workers);
+    },
+    restartWorker,
+  });
+}
+
+/** The workers `w0`, `w1` and so on, each with its gateways. Their settings are read whenever one starts. */
+function workersOf(
+  processes: ProcessCluster,
+  directory: string,
+  options: Pick<MastersOptions, "worker" | "s3">,
+  security?: ClusterSecurity,
+  launch?: () => StartOptions,
+) {
+  const workers: StartedRole[] = [];
+  const ports: number[][] = [];
+  const startWorker = async (index = workers.length): Promise<StartedRole> => {
+    ports[index] ??= await freePorts(3);
+    const [hf, files, s3] = ports[index].map((port) => `127.0.0.1:${port}`);
+    workers[index] = await processes.startWorker(`w${index}`, {
+      name: `worker-${index}`,
+      settings: { place: `local/local/local/host-${index}`, ...options.worker?.(index, directory) },
+      sections: { ...security?.worker, gateways: { hf, files, ...(options.s3 === true && { s3 }) } },
+      ...launch?.(),
+    });
+    return workers[index];
+  };
+  const restartWorker = async (index: number, signal: NodeJS.Signals = "SIGKILL"): Promise<void> => {
+    await workers[index]?.process.stop(signal);
+    await startWorker(index);
+  };
+  return { workers, startWorker, restartWorker };
 }
 
 /** Formats as a master does at its first start, but with smaller segments. */
@@ -200,56 +178,26 @@ export async function withMasters<T>(
   use: (cluster: TestMasters) => Promise<T>,
   options: MastersOptions = {},
 ): Promise<T> {
-  const directory = await mkdtemp(join(tmpdir(), "headpond-masters-"));
+  await using temporary = await mkdtempDisposable(join(tmpdir(), "headpond-masters-"));
+  const directory = temporary.path;
   const masters = new MasterGroup({ segmentBytes: testSegmentBytes, ...options, directory });
-  const workers: StartedRole[] = [];
-  const ports: number[][] = [];
-  const startWorker = async (index = workers.length): Promise<StartedRole> => {
-    ports[index] ??= await freePorts(5);
-    const [data, http, hf, files, s3] = ports[index];
-    const worker = await startConfiguredRole(`worker-${index}`, "worker", directory, {
-      worker: {
-        id: `w${index}`,
-        masters: masters.addresses,
-        place: `local/local/local/host-${index}`,
-        advertise: "127.0.0.1",
-        dirs: [{ path: join(directory, `worker-${index}`), capacity: "10GiB" }],
-        data: `127.0.0.1:${data}`,
-        http: `127.0.0.1:${http}`,
-        ...options.worker?.(index, directory),
-      },
-      gateways: {
-        hf: `127.0.0.1:${hf}`,
-        files: `127.0.0.1:${files}`,
-        ...(options.s3 === true ? { s3: `127.0.0.1:${s3}` } : {}),
-      },
-    });
-    workers[index] = worker;
-    return worker;
+  await using _masters = { [Symbol.asyncDispose]: () => masters.close() };
+  await masters.found(count);
+  await using processes = new ProcessCluster(directory, () => masters.addresses);
+  const { workers, startWorker, restartWorker } = workersOf(processes, directory, options);
+  while (workers.length < (options.workers ?? 0)) await startWorker();
+  await untilRegistered(
+    masters.nodes.flatMap(({ role }) => role ?? []),
+    workers,
+  );
+  const run = (...args: readonly string[]): Promise<CliResult> =>
+    (options.runCli ?? runCli)([...args, "--masters", masters.addresses.join(",")], directory);
+  const ok = async (...args: readonly string[]): Promise<string> => {
+    const { code, stdout, stderr } = await run(...args);
+    if (code !== 0) throw new Error(`headpond ${args.join(" ")} ended with ${code}: ${stdout}${stderr}`);
+    return stdout;
   };
-  const restartWorker = async (index: number): Promise<void> => {
-    await workers[index]?.process.stop("SIGKILL");
-    await startWorker(index);
-  };
-  try {
-    await masters.found(count);
-    for (let index = 0; index < (options.workers ?? 0); index++) await startWorker();
-    await untilRegistered(
-      masters.nodes.flatMap(({ role }) => role ?? []),
-      workers,
-    );
-    const run = (...args: readonly string[]): Promise<CliResult> =>
-      (options.runCli ?? runCli)([...args, "--masters", masters.addresses.join(",")], directory);
-    const ok = async (...args: readonly string[]): Promise<string> => {
-      const { code, stdout, stderr } = await run(...args);
-      if (code !== 0) throw new Error(`headpond ${args.join(" ")} ended with ${code}: ${stdout}${stderr}`);
-      return stdout;
-    };
-    return await use({ directory, masters, workers, startWorker, restartWorker, run, ok, json: jsonOf(run) });
-  } finally {
-    await Promise.all([masters.close(), ...workers.map((role) => role.process.stop("SIGKILL"))]);
-    await rm(directory, { recursive: true, force: true });
-  }
+  return await use({ directory, masters, workers, startWorker, restartWorker, run, ok, json: jsonOf(run) });
 }
 
 function jsonOf(run: TestCluster["run"]): TestCluster["json"] {

@@ -8,7 +8,8 @@ import { present } from "../../base/assert.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { safetensors } from "../fixtures/weight-files.ts";
 import { writeModel } from "./cluster.ts";
-import { freePorts, type StartOptions, startConfiguredRole } from "./role-process.ts";
+import { ProcessCluster } from "./process-cluster.ts";
+import { type StartOptions } from "./role-process.ts";
 import { startSecureHome } from "./secure-home.ts";
 
 export const chat = "/models/acme/chat";
@@ -64,25 +65,15 @@ export async function startSite(
   settings: object = {},
 ) {
   await mkdir(directory);
-  const [rpc, http, data, workerHttp] = (await freePorts(4)).map((port) => `127.0.0.1:${port}`);
-  const masters = [present(rpc, "a port is free")];
-  const dirs = [{ path: join(directory, "cache"), capacity: "1GiB" }];
-  const configs = {
-    master: { master: { dir: join(directory, "master"), rpc, http }, site: { invitation } },
-    worker: { worker: { id: "w1", masters, dirs, advertise: "127.0.0.1", data, http: workerHttp, ...settings } },
-  };
-  const start = async (role: keyof typeof configs, given: StartOptions) => {
-    const { process } = await startConfiguredRole(role, role, directory, configs[role], given);
-    started.defer(() => process.stop("SIGKILL"));
-    return process;
-  };
-  const master = await start("master", options);
-  await start("worker", options);
+  const processes = started.use(new ProcessCluster(directory));
+  const sections = { site: { invitation } };
+  const master = await processes.startMaster({ sections, ...options });
+  await processes.startWorker("w1", { capacity: "1GiB", settings, ...options });
   const upgrade = async (): Promise<void> => {
-    await master.stop("SIGTERM");
-    await start("master", {});
+    await master.process.stop("SIGTERM");
+    await processes.startMaster({ sections });
   };
-  return { client: started.use(connect({ masters })), upgrade };
+  return { client: started.use(connect({ masters: processes.masters })), upgrade };
 }
 
 /** Waits until the alias points to the version, and a worker has it. `isOld`: the cluster runs 0.10.0 or earlier. */

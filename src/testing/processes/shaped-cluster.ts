@@ -6,12 +6,12 @@
 
 import { spawn, spawnSync } from "node:child_process";
 import { existsSync, mkdirSync } from "node:fs";
-import { join } from "node:path";
 import type { FileDescriptor } from "../../base/file.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { polling } from "../until.ts";
 import { MasterGroup } from "./master-group.ts";
-import { type StartedRole, startConfiguredRole } from "./role-process.ts";
+import { ProcessCluster } from "./process-cluster.ts";
+import { type StartedRole } from "./role-process.ts";
 import { type ShapedHost, ShapedNetwork } from "./shaped-network.ts";
 import { type OriginFile, ShapedOrigin } from "./shaped-origin.ts";
 
@@ -44,33 +44,29 @@ export type ShapedClusterOptions = {
 
 export type Copy = { readonly worker: string; readonly path: string; readonly sha256: string };
 
-/** `group`: where there are several, on Raft; a single one has a local journal. */
-export type ShapedMasters = {
-  readonly addresses: readonly string[];
-  readonly group: MasterGroup | undefined;
-  readonly close: () => Promise<void>;
-};
-
-const rpcPort = 7070;
 const dataPort = 7080;
+const sections = { log: { level: "warn" } };
 const liveTimeoutMs = 60_000;
 export const mountPath = "/models";
 
 export class ShapedCluster {
   readonly network: ShapedNetwork;
   readonly origin: ShapedOrigin;
-  readonly masters: ShapedMasters;
+  /** `group`: where there are several, on Raft; a single one has a local journal. */
+  readonly masters: { readonly addresses: readonly string[]; readonly group: MasterGroup | undefined };
+  readonly processes: ProcessCluster;
   readonly client: HeadpondClient;
   readonly #options: ShapedClusterOptions;
   readonly #workers = new Map<string, StartedRole>();
 
   private constructor(
-    parts: Pick<ShapedCluster, "network" | "origin" | "masters" | "client">,
+    parts: Pick<ShapedCluster, "network" | "origin" | "masters" | "processes" | "client">,
     options: ShapedClusterOptions,
   ) {
     this.network = parts.network;
     this.origin = parts.origin;
     this.masters = parts.masters;
+    this.processes = parts.processes;
     this.client = parts.client;
     this.#options = options;
   }
@@ -120,9 +116,22 @@ export class ShapedCluster {
         Object.entries(rates).flatMap(([key, rate]) => (rate === undefined ? [] : [[key, `${rate}B`]])),
       ),
     };
-    const masters = await startMasters(network, directory, masterCount, environment);
-    const client = connect({ masters: [...masters.addresses] });
-    const cluster = new ShapedCluster({ network, origin, masters, client }, options);
+    const host = (index: number): string => network.address(`m${index + 1}`);
+    const prefix = (index: number): readonly string[] => network.prefix(`m${index + 1}`);
+    const group = masterCount > 1 ? new MasterGroup({ directory, host, prefix, environment }) : undefined;
+    const processes = new ProcessCluster(directory, () => group?.addresses ?? []);
+    const single = {
+      name: "m1",
+      host: host(0),
+      prefix: prefix(0),
+      environment,
+      settings: { workerTimeout: "2s" },
+      sections,
+    };
+    await (group?.found(masterCount) ?? processes.startMaster(single));
+    const client = connect({ masters: processes.masters });
+    const masters = { addresses: processes.masters, group };
+    const cluster = new ShapedCluster({ network, origin, masters, processes, client }, options);
     const started = workerHosts.map(({ name }) => name).filter((name) => options.leaveOut?.includes(name) !== true);
     await Promise.all(started.map((name) => cluster.startWorker(name)));
     await cluster.untilLive(started);
@@ -136,25 +145,11 @@ export class ShapedCluster {
 
   /** Starts a stopped worker from its disk. */
   async startWorker(name: string): Promise<void> {
-    const { directory, workers, worker, regions } = this.#options;
+    const { workers, worker, regions } = this.#options;
     const { region = 0, capacity = "1TiB" } = workers[Number(name.slice(1)) - 1] ?? {};
-    const address = this.network.address(name);
-    const config = {
-      worker: {
-        id: name,
-        masters: [...this.masters.addresses],
-        place: placeIn(regions?.[region] ?? `shaped/region-${region}`, name),
-        advertise: address,
-        dirs: [{ path: join(directory, name), capacity }],
-        data: `${address}:${dataPort}`,
-        http: `${address}:${dataPort + 1}`,
-        ...worker,
-      },
-      log: { level: "warn" },
-    };
-    const prefix = this.network.prefix(name);
-    const options = { prefix, onSpawn: (process: StartedRole["process"]) => this.#keep(name, process) };
-    this.#workers.set(name, await startConfiguredRole(name, "worker", directory, config, options));
+    const settings = { place: placeIn(regions?.[region] ?? `shaped/region-${region}`, name), ...worker };
+    const onHost = { host: this.network.address(name), prefix: this.network.prefix(name) };
+    this.#workers.set(name, await this.processes.startWorker(name, { ...onHost, capacity, settings, sections }));
   }
 
   worker(name: string): StartedRole {
@@ -165,7 +160,7 @@ export class ShapedCluster {
 
   /** The tail of the log of a worker's current process. */
   logOf(name: string): string {
-    return this.#workers.get(name)?.process.log ?? "";
+    return this.processes.processes.get(name)?.log ?? "";
   }
 
   async killWorker(name: string): Promise<void> {
@@ -222,42 +217,10 @@ export class ShapedCluster {
 
   async close(): Promise<void> {
     await this.client.close();
-    await Promise.all([...this.#workers.values()].map(({ process }) => process.stop("SIGKILL")));
-    await this.masters.close();
+    await this.processes[Symbol.asyncDispose]();
+    await this.masters.group?.close();
     await this.origin.stop();
   }
-
-  /** Tracks the process, so that it is stopped even if it never becomes ready. */
-  #keep(name: string, process: StartedRole["process"]): void {
-    this.#workers.set(name, { process, ready: { event: "ready", endpoints: {} } });
-  }
-}
-
-async function startMasters(
-  network: ShapedNetwork,
-  directory: string,
-  count: number,
-  environment: NodeJS.ProcessEnv,
-): Promise<ShapedMasters> {
-  const host = (index: number): string => network.address(`m${index + 1}`);
-  const prefix = (index: number): readonly string[] => network.prefix(`m${index + 1}`);
-  if (count > 1) {
-    const group = new MasterGroup({ directory, host, prefix, environment });
-    await group.found(count);
-    return { addresses: group.addresses, group, close: () => group.close() };
-  }
-  const config = {
-    master: {
-      dir: join(directory, "m1"),
-      rpc: `${host(0)}:${rpcPort}`,
-      http: `${host(0)}:${rpcPort + 1}`,
-      workerTimeout: "2s",
-    },
-    log: { level: "warn" },
-  };
-  const options = { prefix: prefix(0), environment };
-  const { process: running } = await startConfiguredRole("m1", "master", directory, config, options);
-  return { addresses: [config.master.rpc], group: undefined, close: () => running.stop("SIGKILL") };
 }
 
 /** Mounts an in-memory file system, which disappears with this program's mount namespace. */
