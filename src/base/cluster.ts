@@ -66,7 +66,7 @@ export const WorkerStatus = Type.Object({
   showsModels: Type.Optional(Type.Boolean()),
   /** Its current bottleneck. Absent if it is mostly idle or nothing is saturated. */
   limit: Type.Optional(WorkerLimit),
-  /** Its release. Absent if the responding master runs 0.1.0. */
+  /** Its release. */
   version: Type.Optional(Type.String()),
   /** From `worker.labels` and its Kubernetes Node. Absent if it has none. */
   labels: Type.Optional(Type.Record(Type.String(), Type.String({ maxLength: 63 }))),
@@ -77,7 +77,7 @@ export const WorkerStatus = Type.Object({
   peerRate: Type.Optional(Type.Number()),
   /** The capacity of its largest cache directory, if it has several. */
   directoryBytesMax: Type.Optional(Count),
-  /** What has made its transfers slower or more costly in the last hour. Since 0.9.0. */
+  /** What has made its transfers slower or more costly in the last hour. */
   notices: Type.Optional(TransferNotices),
 });
 export type WorkerStatus = Static<typeof WorkerStatus>;
@@ -112,7 +112,7 @@ export const MasterStatus = Type.Object({
   version: Type.Optional(Type.String()),
   /** The progress of its writes. Absent if unknown. */
   health: Type.Optional(MasterHealth),
-  /** The digest of its copy of `declared.file`, or `invalid`. Absent if it has none, or runs a release up to 0.9.0. */
+  /** The digest of its copy of `declared.file`, or `invalid`. Absent if it has none. */
   declaredDigest: Type.Optional(Type.String()),
 });
 export type MasterStatus = Static<typeof MasterStatus>;
@@ -132,21 +132,20 @@ export const ClusterStatus = Type.Object({
   directories: Count,
   /** Security warnings for operators, if any. */
   warnings: Type.Optional(Type.Array(Type.String())),
-  /** Absent if the responding master runs 0.1.0. */
-  featureLevel: Type.Optional(Count),
+  featureLevel: Count,
   /** A higher level that the responding master supports, if any. */
   featureLevelAvailable: Type.Optional(Count),
   /** The nodes that prevent the step to `featureLevelAvailable`, each with its reason. */
   featureLevelBlockers: Type.Optional(Type.Array(Type.String())),
   /** The leader is new and waits for workers to register, so `workers` may be incomplete. */
   awaitsWorkers: Type.Optional(Type.Boolean()),
-  /** Pinned repositories that the Hub no longer has, and `hub.*` settings that are not in effect. Since 0.3.0. */
+  /** Pinned repositories that the Hub no longer has, and `hub.*` settings that are not in effect. */
   hubWarnings: Type.Optional(Type.Array(Type.String())),
-  /** The backlogs of `workers://` mounts with an archive, if there are any. Since 0.6.0. */
+  /** The backlogs of `workers://` mounts with an archive, if there are any. */
   archives: Type.Optional(Type.Array(ArchiveStatus)),
-  /** The background loops, if the leader answers. Since 0.9.0. */
+  /** The background loops, if the leader answers. */
   loops: Type.Optional(Type.Array(LoopStatus)),
-  /** Present if teams share cached files, or have shared wrong bytes. Since 0.12.0. */
+  /** Present if teams share cached files, or have shared wrong bytes. */
   sharing: Type.Optional(SharingStatus),
 });
 export type ClusterStatus = Static<typeof ClusterStatus>;

@@ -1,6 +1,6 @@
 /**
  * The local stores that `headpond up` mounts for models and compile caches. Any other mount at the same path replaces
- * one. They are recognized by their directory, so that they remain ordinary mounts for earlier releases.
+ * one. They are ordinary mounts, recognized by their directory.
  */
 
 /** The directory of the default store for the mount point `path`. */

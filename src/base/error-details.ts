@@ -76,7 +76,6 @@ type LocalDetails = {
   isBeingReplaced: boolean;
   isSourceChanged: boolean;
   isSuperseded: boolean;
-  missingMethod: string;
   /** The directory of an incomplete upload. */
   unfinished: string;
   unreadBytes: number;

@@ -4,7 +4,6 @@ import type { ClusterStatus } from "./cluster.ts";
 
 export function describeFeatureLevel(status: ClusterStatus): string {
   const { featureLevel, featureLevelAvailable, featureLevelBlockers: blockers = [] } = status;
-  if (featureLevel === undefined) return "not reported by masters of 0.1.0";
   if (featureLevelAvailable === undefined) return `${featureLevel} (the newest)`;
   return blockers.length === 0
     ? `${featureLevel}; ${featureLevelAvailable} is available: run \`headpond cluster confirm-upgrade\``

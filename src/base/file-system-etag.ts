@@ -28,7 +28,7 @@ export function isSameFile(etag: string, other: string): boolean {
   return etag === other || withoutChangeTime(etag) === withoutChangeTime(other);
 }
 
-export function withoutChangeTime(etag: string): string {
+function withoutChangeTime(etag: string): string {
   return withChangeTime.exec(etag)?.[1] ?? etag;
 }
 

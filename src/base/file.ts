@@ -12,7 +12,7 @@ import {
   PathSchema,
   TimeMs,
   Type,
-  withHeldPosition,
+  withGap,
 } from "./schema.ts";
 
 /** A whole-file digest provided by the under store. `value` is lower-case hexadecimal. */
@@ -22,7 +22,7 @@ export const ContentDigest = Type.Object({
 });
 export type ContentDigest = Static<typeof ContentDigest>;
 
-/** The type of an inode. A symbolic link is a `file` with a `linkTarget`, because older clients refuse other kinds. */
+/** The type of an inode. A symbolic link is a `file` with a `linkTarget`. */
 export const FileKind = oneOf("file", "directory");
 export type FileKind = Static<typeof FileKind>;
 
@@ -35,7 +35,7 @@ export const TtlAction = oneOf("free", "delete");
 export type TtlAction = Static<typeof TtlAction>;
 
 /** An inode and its path, as `fs stat` and `fs ls` show them. Times are milliseconds since 1970. */
-export const FileStatus = withHeldPosition(
+export const FileStatus = withGap(
   Type.Object({
     path: PathSchema,
     kind: FileKind,
@@ -74,13 +74,12 @@ export const FileStatus = withHeldPosition(
     target: Type.Optional(PathSchema),
     /** For a file with the same bytes as an earlier one: the id under which both are cached. */
     cachedAs: Type.Optional(FileVersionIdSchema),
-    /** Present if this is a symbolic link: the text that it points to. A link has no content. Since 0.4.0. */
+    /** Present if this is a symbolic link: the text that it points to. A link has no content. */
     linkTarget: Type.Optional(Type.String()),
     /** As in `FileDescriptor`. */
     sameAs: Type.Optional(Type.String()),
   }),
   20,
-  { number: "childCount", string: "cachedAs" },
 );
 export type FileStatus = Static<typeof FileStatus>;
 
@@ -110,7 +109,7 @@ export const FileDescriptor = Type.Object({
   modifiedMs: TimeMs,
   digest: Type.Optional(ContentDigest),
   pinned: Type.Boolean(),
-  /** If the file reuses the cached content of another version: that content's SHA-256, or else its etag. Since 0.11.0. */
+  /** If the file reuses the cached content of another version: that content's SHA-256, or else its etag. */
   sameAs: Type.Optional(Type.String()),
 });
 export type FileDescriptor = Static<typeof FileDescriptor>;
@@ -141,7 +140,7 @@ export function isRenumbered(one: FileDescriptor, other: FileDescriptor): boolea
 }
 
 /** An under store mounted at `path`. */
-export const MountInfo = withHeldPosition(
+export const MountInfo = withGap(
   Type.Object({
     id: MountIdSchema,
     path: PathSchema,
@@ -160,8 +159,6 @@ export const MountInfo = withHeldPosition(
     secretOptions: Type.Optional(Type.Array(Type.String())),
   }),
   4,
-  { object: "options", string: "root" },
-  true,
 );
 export type MountInfo = Static<typeof MountInfo>;
 

@@ -16,7 +16,7 @@ export const JobFailure = Type.Object({
   worker: Type.String(),
   code: Type.String(),
   message: Type.String(),
-  /** Narrows `code`, e.g. `file-too-large` or `file-replaced`. Older workers and masters omit it. */
+  /** Narrows `code`, e.g. `file-too-large` or `file-replaced`. */
   problem: Type.Optional(Type.String()),
 });
 export type JobFailure = Static<typeof JobFailure>;
@@ -98,9 +98,9 @@ export const LoadPlan = Type.Object({
     }),
   ),
   base: Type.Optional(PlannedBase),
-  /** The commit that is loaded, if its store keeps it when `path` moves on. Since 0.10.0. */
+  /** The commit that is loaded, if its store keeps it when `path` moves on. */
   commit: Type.Optional(Type.String()),
-  /** For the user: the store does not respond, so the files may be outdated. Since 0.12.0. */
+  /** For the user: the store does not respond, so the files may be outdated. */
   warning: Type.Optional(Type.String()),
 });
 export type LoadPlan = Static<typeof LoadPlan>;
@@ -153,17 +153,17 @@ export const JobStatus = Type.Object({
   /** The price of its plan, and of direct reads by every worker. Absent if both are 0. */
   plannedDollars: Type.Optional(Type.Number()),
   copiesDollars: Type.Optional(Type.Number()),
-  /** The `ErrorCode` of a load that could not be planned. Since 0.3.0. */
+  /** The `ErrorCode` of a load that could not be planned. */
   errorCode: Type.Optional(Type.String()),
-  /** The traffic between regions so far, a few seconds late. Absent until encoding has saved something. Since 0.8.0. */
+  /** The traffic between regions so far, a few seconds late. Absent until encoding has saved something. */
   encoding: Type.Optional(WireTraffic),
-  /** See `LoadPlan.encoding`. Since 0.8.0. */
+  /** See `LoadPlan.encoding`. */
   entryWorker: Type.Optional(WorkerIdSchema),
-  /** See `LoadPlan.commit`. Since 0.10.0. */
+  /** See `LoadPlan.commit`. */
   commit: Type.Optional(Type.String()),
-  /** Narrows `errorCode`, e.g. `over-quota` or `model-too-large`. Older masters omit it. */
+  /** Narrows `errorCode`, e.g. `over-quota` or `model-too-large`. */
   problem: Type.Optional(Type.String()),
-  /** An engine waits for the load. Absent for a prefetch. Since 0.12.0. */
+  /** An engine waits for the load. Absent for a prefetch. */
   isStart: Type.Optional(Type.Boolean()),
 });
 export type JobStatus = Static<typeof JobStatus>;

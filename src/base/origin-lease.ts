@@ -36,7 +36,7 @@ export const OriginDemand = Type.Object({
   isHeldBack: Type.Boolean(),
   /** The store has throttled since the last demand, and asked for a pause of this length. */
   throttledMs: Type.Optional(Type.Number({ minimum: 0 })),
-  /** Present while a reader or a start waits for some of the reads: their recent rate. Since 0.12.0. */
+  /** Present while a reader or a start waits for some of the reads: their recent rate. */
   awaitedBytesPerSecond: Type.Optional(Type.Number({ minimum: 0 })),
 });
 export type OriginDemand = Static<typeof OriginDemand>;
@@ -56,7 +56,7 @@ export const OriginLease = Type.Object({
   pauseMs: Type.Number({ minimum: 0 }),
   /**
    * Present while other workers read the store for readers or starts: their bytes per second, divided among the workers
-   * that slow their prefetches for them. Since 0.12.0.
+   * that slow their prefetches for them.
    */
   awaitedElsewhere: Type.Optional(Type.Number({ minimum: 0 })),
 });

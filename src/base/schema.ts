@@ -5,7 +5,7 @@
  */
 
 import type Typebox from "typebox";
-import type { Static, TSchema } from "typebox";
+import type { Static, TOptional, TSchema } from "typebox";
 import type {
   BlockIndex,
   ClusterId,
@@ -82,24 +82,18 @@ function withMark(schema: Json, name: string, value: unknown): Json {
   return Object.defineProperty(marked, name, { value });
 }
 
-/** Maps the `typeof` of a value at a reserved position to its field. */
-export type HeldPosition = Readonly<Partial<Record<"string" | "number" | "object", string>>>;
-export const heldMark = "~held";
+export const appendedMark = "~appended";
 
-/**
- * Reserves a wire position that different releases use for different fields. Nothing is sent there any more, and a
- * received value is assigned to a field by its type. Earlier fields keep their positions; later ones move by one.
- *
- * `isNamed`: send the object with field names, which all releases understand. That is slower and larger, so use it only
- * if other releases need those fields.
- */
-export function withHeldPosition<T extends TSchema>(
-  schema: T,
-  position: number,
-  field: HeldPosition,
-  isNamed = false,
-): T {
-  return withMark(schema as unknown as Json, heldMark, { position, field, isNamed }) as unknown as T;
+/** An optional field of a request that `oldestRelease` does not send. It goes last. */
+export function Appended<T extends TSchema>(schema: T): TOptional<T> {
+  return withMark(Type.Optional(schema) as unknown as Json, appendedMark, true) as unknown as TOptional<T>;
+}
+
+export const gapMark = "~gap";
+
+/** Leaves a wire position of an object unused. Earlier fields keep their positions; later ones move by one. */
+export function withGap<T extends TSchema>(schema: T, position: number): T {
+  return withMark(schema as unknown as Json, gapMark, position) as unknown as T;
 }
 
 const wholeNumber = { minimum: 0, maximum: Number.MAX_SAFE_INTEGER };

@@ -134,20 +134,20 @@ export const WorkerOrder = Type.Union([
         Type.Object({ file: FileVersionIdSchema, bases: Type.Array(FileVersionIdSchema, { maxItems: baseFilesMax }) }),
       ),
     ),
-    /** An engine waits for the files. Since 0.12.0, like `team`. */
+    /** An engine waits for the files. */
     isStart: Type.Optional(Type.Boolean()),
     /** The team whose turns the load takes. */
     team: Type.Optional(Type.String()),
-    /** No client has asked for the files here, so they are the first to be evicted. Since 0.13.0. */
+    /** No client has asked for the files here, so they are the first to be evicted. */
     isForDrain: Type.Optional(Type.Boolean()),
-    /** Another worker of the region is loading the files too, for any job. Since 0.13.0. */
+    /** Another worker of the region is loading the files too, for any job. */
     isShared: Type.Optional(Type.Boolean()),
   }),
   Type.Object({ kind: Type.Literal("cancel-load"), jobId: JobIdSchema }),
   Type.Object({
     kind: Type.Literal("free"),
     versions: Type.Array(FileVersionIdSchema),
-    /** A caller has asked for it, so a replaced export gets no grace period. Since 0.11.0. */
+    /** A caller has asked for it, so a replaced export gets no grace period. */
     isRequested: Type.Optional(Type.Boolean()),
   }),
   Type.Object({
@@ -159,7 +159,7 @@ export const WorkerOrder = Type.Union([
   Type.Object({ kind: Type.Literal("report-all") }),
   /** The master list. Sent by every master. */
   Type.Object({ kind: Type.Literal("masters"), list: MasterList }),
-  /** Replaces `workers` if the worker set `takesChanges`: announces a new list by version and checksum. */
+  /** Announces a new worker list by version and checksum. */
   Type.Object({
     kind: Type.Literal("workers-changed"),
     version: Count,
@@ -170,9 +170,9 @@ export const WorkerOrder = Type.Union([
   }),
   /** End this lease. Sent only to a worker that has reported it. */
   Type.Object({ kind: Type.Literal("revoke-lease"), id: LeaseIdSchema }),
-  /** Files have new ids. Only workers of 0.12.0 read `tag`, which names the last separation. From feature level 17. */
+  /** Files have new ids. `tag` names the last separation; no worker reads it, but those of 0.13.0 require it. */
   Type.Object({ kind: Type.Literal("separated"), tag: Type.String(), files: Type.Array(SeparatedFile) }),
-  /** The versions at or below `path` no longer hold these files. Answered by `reportDrop`. Since 0.13.0. */
+  /** The versions at or below `path` no longer hold these files. Answered by `reportDrop`. */
   Type.Object({
     kind: Type.Literal("drop-version"),
     order: Count,

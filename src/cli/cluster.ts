@@ -10,7 +10,7 @@ import {
   uncopiedVersions,
   type WorkerStatus,
 } from "../base/cluster.ts";
-import { HeadpondError, isHeadpondError } from "../base/errors.ts";
+import { HeadpondError } from "../base/errors.ts";
 import { describeFeatureLevel } from "../base/feature-level-status.ts";
 import { parseMasterId } from "../base/ids.ts";
 import { findingText } from "../base/models/model-label.ts";
@@ -187,10 +187,7 @@ function addConfirmUpgrade(cluster: Command, signal: AbortSignal): void {
       const dryRun = flags["plan"] === true;
       const level = flags["level"] === undefined ? {} : { level: parseCount(String(flags["level"]), "--level") };
       const ignoreLostWorkers = flags["ignoreLostWorkers"] === true;
-      const change = await context
-        .client()
-        .membership.confirmUpgrade({ ...level, dryRun, ignoreLostWorkers, signal })
-        .catch((error: unknown) => nameOldNodes(context, error));
+      const change = await context.client().membership.confirmUpgrade({ ...level, dryRun, ignoreLostWorkers, signal });
       const { from, to, enables, oldestRelease } = change;
       output.result({ ...change, changed: to > from && !dryRun }, () => {
         if (to === from) return output.line(`the feature level is already ${from}: nothing to do`);
@@ -203,16 +200,6 @@ function addConfirmUpgrade(cluster: Command, signal: AbortSignal): void {
       });
       return 0;
     });
-}
-
-/** A master of 0.1.0 does not know the request, so the status supplies the names of the nodes to upgrade. */
-async function nameOldNodes(context: Context, error: unknown): Promise<never> {
-  if (!isHeadpondError(error, "unsupported") || error.details?.["featureLevel"] !== undefined) throw error;
-  const { masters, featureLevelBlockers } = await askMasters(context);
-  const old = masters.filter(({ version }) => version === "0.1.0");
-  if (old.length === 0) throw error;
-  const blockers = featureLevelBlockers ?? old.map(({ id }) => `master ${id} runs 0.1.0: upgrade it`);
-  throw new HeadpondError("unsupported", `cannot raise the feature level: ${blockers.join("; ")}`, { cause: error });
 }
 
 /** Waits for a learner indefinitely unless `--timeout` is given. */

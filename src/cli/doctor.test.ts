@@ -12,23 +12,24 @@ const stampedAhead = (offMs: number): ReturnType<typeof checkStamps> =>
 
 test("mixed versions and an unconfirmed feature level are warnings", () => {
   const masters = [
-    { id: "m1", version: "0.2.0" },
-    { id: "m2", version: "0.1.0" },
+    { id: "m1", version: "0.14.0" },
+    { id: "m2", version: "0.13.0" },
   ];
   const workers = [
-    { id: "w1", state: "live", version: "0.2.0" },
-    { id: "w2", state: "lost", version: "0.1.0" },
+    { id: "w1", state: "live", version: "0.14.0" },
+    { id: "w2", state: "lost", version: "0.13.0" },
   ];
   const findings = (status: object): string[] =>
     checkUpgrade(status as ClusterStatus).map(({ state, message }) => `${state}: ${message}`);
-  assert.deepEqual(findings({ masters, workers }), [
-    "warning: mixed: 0.2.0 on m1, w1; 0.1.0 on m2: finish the upgrade",
+  assert.deepEqual(findings({ masters, workers, featureLevel: 19 }), [
+    "warning: mixed: 0.14.0 on m1, w1; 0.13.0 on m2: finish the upgrade",
+    "ok: 19 (the newest)",
   ]);
   const upgraded = { masters: masters.slice(0, 1), workers };
-  assert.deepEqual(findings({ ...upgraded, featureLevel: 5, featureLevelAvailable: 6 }), [
-    "warning: 5; 6 is available: run `headpond cluster confirm-upgrade`",
+  assert.deepEqual(findings({ ...upgraded, featureLevel: 19, featureLevelAvailable: 20 }), [
+    "warning: 19; 20 is available: run `headpond cluster confirm-upgrade`",
   ]);
-  assert.deepEqual(findings({ ...upgraded, featureLevel: 6 }), ["ok: 6 (the newest)"]);
+  assert.deepEqual(findings({ ...upgraded, featureLevel: 20 }), ["ok: 20 (the newest)"]);
 });
 
 test("a cluster time that a wrong clock has left ahead is reported, with its offset and its end", () => {

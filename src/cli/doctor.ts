@@ -179,7 +179,6 @@ async function checkSecrets(context: Context, { masters }: ClusterStatus): Promi
         const client = context.connect({ masters: [address], follow: false, timeoutMs: askTimeoutMs });
         const report = await client.membership
           .secretKeys({ step: "report" }, { signal: context.signal })
-          // The master predates secret encryption.
           .catch(() => undefined);
         await client.close();
         return { id, isLeader: role === "leader", report };

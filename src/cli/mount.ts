@@ -6,7 +6,7 @@ import { buffer } from "node:stream/consumers";
 import { Option } from "commander";
 import { ownNetwork } from "../base/egress/prices.ts";
 import { describeUnpricedMount } from "../base/egress/unpriced.ts";
-import { HeadpondError, isHeadpondError } from "../base/errors.ts";
+import { HeadpondError } from "../base/errors.ts";
 import type { MountInfo } from "../base/file.ts";
 import { parsePath } from "../base/path.ts";
 import { optionsKeptByUpdate } from "../base/site-mount.ts";
@@ -126,18 +126,9 @@ export function addMount({ program, signal }: Commands): void {
       const hasHiddenOptions = present?.secretOptions !== undefined;
       // Without a request, so that an upgrade which changes nothing does not depend on the store.
       if (present !== undefined && changes === "" && !hasHiddenOptions) return unchanged(present);
-      let mount: MountInfo;
-      try {
-        mount = await context
-          .client()
-          .mount(parsePath(path), uri, { ...wanted, update: flags["update"] === true, signal });
-      } catch (error) {
-        if (present === undefined || !isHeadpondError(error, "already-exists")) throw error;
-        const reason = "masters before 0.7.0 cannot change a mount's options";
-        if (changes !== "") throw new HeadpondError("unsupported", `${present.path} was not changed: ${reason}`);
-        context.output.note(`warning: ${present.path} keeps its secret options: ${reason}`);
-        return unchanged(present);
-      }
+      const mount = await context
+        .client()
+        .mount(parsePath(path), uri, { ...wanted, update: flags["update"] === true, signal });
       const summary = changes === undefined ? "" : `, with ${changes || "its secret options set again"}`;
       context.output.message(mount, `${mount.path} shows ${mount.uri}${summary}`);
       if (mount.warning !== undefined) context.output.note(`warning: ${mount.warning}`);

@@ -59,7 +59,7 @@ export type WrittenObject = {
   readonly digest?: ContentDigest;
   /** The receipt of a staged object, for the commit. Its `etag` is not known before that. */
   readonly receipt?: string;
-  /** The CRC-32 of the bytes that the worker received and took `digest` of. Since 0.9.0. */
+  /** The CRC-32 of the bytes that the worker received and took `digest` of. */
   readonly crc32?: number;
 };
 

@@ -1,7 +1,7 @@
 /**
- * The write protocol of feature levels 1 to 5, also used for under stores without staging: `create` opens the path's
- * one intent, a worker writes the object to its final key, and `complete` records it. A later `create` supersedes an
- * earlier one. docs/internals/writes.md lists what this cannot guarantee.
+ * The write protocol for under stores without staging: `create` opens the path's one intent, a worker writes the object
+ * to its final key, and `complete` records it. A later `create` supersedes an earlier one.
+ * docs/internals/writes.md lists what this cannot guarantee.
  */
 
 import { etagMismatch, metadataAttributes } from "../base/content-metadata.ts";
@@ -25,7 +25,7 @@ import {
 
 const { methods } = masterService;
 
-/** `TOKEN UNTIL-MS`. Released clients take the same lock. */
+/** `TOKEN UNTIL-MS`. */
 const lockAttribute = "s3.writer";
 /** The lock of a client that died expires after this time. */
 const lockMs = 120_000;

@@ -36,7 +36,7 @@ export function withFeatureLevelRaising(
       .call(methods.raiseFeatureLevel, request, { ...options, retryUnknown: true })
       .catch((cause: unknown) => {
         if (!isHeadpondError(cause, "unsupported") && !isHeadpondError(cause, "denied")) throw cause;
-        // An older leader lacks the method, and a caller who is no administrator may not use it.
+        // A caller who is no administrator may not raise it.
         if (cause.details?.["featureLevel"] === undefined) throw refusal;
         const [need] = refusal.message.split(": finish the upgrade");
         throw new HeadpondError("unsupported", `${need}: ${cause.message}`, { cause, details: { ...refusal.details } });

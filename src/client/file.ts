@@ -56,8 +56,7 @@ export type StreamRequest = {
 export class HeadpondFile implements AsyncDisposable {
   readonly descriptor: FileDescriptor;
   /**
-   * The file's attributes when it was opened, for `metadataOf` and `entityTagOf`. Undefined after `openVersion`, and
-   * with masters older than 0.2.0.
+   * The file's attributes when it was opened, for `metadataOf` and `entityTagOf`. Undefined after `openVersion`.
    */
   readonly metadata: Pick<FileStatus, "attributes" | "contentVersion"> | undefined;
   readonly #source: FileSource;

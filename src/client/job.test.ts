@@ -19,14 +19,14 @@ async function watched(...streams: readonly (readonly [JobState[], ErrorCode?])[
   return seen;
 }
 
-test("a watch continues at the next leader, also after a master of 0.1.0 has forgotten the job", async () => {
-  for (const code of ["not-leader", "unavailable", "not-found"] as const) {
+test("a watch continues at the next leader", async () => {
+  for (const code of ["not-leader", "unavailable"] as const) {
     assert.deepEqual(await watched([["running"], code], [["succeeded"]]), ["running", "succeeded"], code);
   }
 });
 
 test("a job that the next leader does not know either is not found", async () => {
-  await assert.rejects(watched([["running"], "not-found"], [[], "not-found"]), { code: "not-found" });
+  await assert.rejects(watched([["running"], "not-leader"], [[], "not-found"]), { code: "not-found" });
 });
 
 test("a watch that finds no master ends with the first search, which has used the whole timeout", async () => {

@@ -79,8 +79,7 @@ export async function* watchJob(
     } catch (error) {
       // Until its first item, a stream is retried for the whole timeout.
       if (!hasStatus || signal?.aborted === true || !(error instanceof HeadpondError)) throw error;
-      // A master of 0.1.0 ends the stream with `not-found` when it loses leadership. The next stream has the truth.
-      if (!error.retryable && error.code !== "not-found") throw error;
+      if (!error.retryable) throw error;
     }
   }
   throw new HeadpondError(

@@ -112,7 +112,7 @@ export class Leases {
 
   /**
    * Returns once the worker has stored the lease. Throws `not-found` if the worker does not export the model in that
-   * directory, e.g. because it was just evicted, and `unsupported` if the worker or the masters predate leases. If the
+   * directory, e.g. because it was just evicted. If the
    * worker is still verifying or syncing the model's files at the timeout, throws `unavailable` with the progress. With access
    * control on it needs `read` on the model, or `load` for a permanent lease.
    */
@@ -121,7 +121,7 @@ export class Leases {
   }
 
   /**
-   * Like `acquire`, for a version that is READY on the worker. Throws `unsupported` for a worker up to 0.10.0.
+   * Like `acquire`, for a version that is READY on the worker.
    * @internal
    */
   acquireVersion(options: VersionLeaseOptions): Promise<Lease> {

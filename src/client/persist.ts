@@ -1,6 +1,6 @@
 /** Waits until the archives of `workers://` mounts have the changes that were made before the call. */
 
-import { HeadpondError, isHeadpondError, throwIfCancelled } from "../base/errors.ts";
+import { HeadpondError, throwIfCancelled } from "../base/errors.ts";
 import { type ArchiveStatus, describeBacklog } from "../base/status/archives.ts";
 import { masterService } from "../rpc/master-service.ts";
 import type { ClientCore } from "./api/core.ts";
@@ -22,13 +22,7 @@ export async function persist(core: ClientCore, path: string, options: PersistOp
   let since: { readonly asOf?: number } = {};
   let first: readonly ArchiveStatus[] | undefined;
   for (;;) {
-    const { asOf, archives } = await core
-      .read(masterService.methods.persist, { path, ...since }, call)
-      .catch((error: unknown) => {
-        // A leader of an older release has no archives.
-        if (isHeadpondError(error, "unsupported") && first === undefined) return { asOf: 0, archives: [] };
-        throw error;
-      });
+    const { asOf, archives } = await core.read(masterService.methods.persist, { path, ...since }, call);
     since = { asOf };
     first ??= archives;
     const gone = first.find(

@@ -38,8 +38,7 @@ export class Policies {
   /** Lists the policies, or only the one with `name`, with each one's model count and problems. */
   async list({ name, ...options }: CallOptions & { readonly name?: string } = {}): Promise<readonly PolicyStatus[]> {
     const { policies } = await this.#masters.call(methods.policies, defined({ name }), { ...options, readOnly: true });
-    // An older master sends all.
-    return policies.filter((policy) => policy.name === (name ?? policy.name));
+    return policies;
   }
 
   /**
@@ -53,9 +52,6 @@ export class Policies {
   ): Promise<StoredPolicy> {
     const { ifVersion, ...call } = options;
     const request = { name, ...withTeams(policy), ...defined({ ifVersion }) };
-    // An older master would drop the waves, and switch every site at once.
-    if (policy.waves !== undefined)
-      await this.#masters.call(methods.rollouts, { isUnsettled: true }, { ...call, readOnly: true });
     // Idempotent, so it is safe to retry.
     return this.#masters.call(methods.setPolicy, request, { ...call, retryUnknown: true });
   }
@@ -81,7 +77,7 @@ export class Policies {
     return this.#masters.call(methods.planPolicies, request, { ...options, readOnly: true });
   }
 
-  /** The last report of each site, with its versions at or below `path` if one is given. Needs masters of 0.8.0. */
+  /** The last report of each site, with its versions at or below `path` if one is given. */
   sites(options: CallOptions & { readonly path?: string } = {}): Promise<SiteReports> {
     const { path } = options;
     return this.#masters.call(methods.siteReports, path === undefined ? {} : { path }, { ...options, readOnly: true });
@@ -114,7 +110,7 @@ export class Policies {
 
   /**
    * Yields the version directories of the model at `path` that are beyond both its newest `keep` and the age
-   * `olderThanMs`, oldest first. Those with `neededBy` must stay. Changes nothing. Needs masters of 0.9.0.
+   * `olderThanMs`, oldest first. Those with `neededBy` must stay. Changes nothing.
    */
   async *planPrune(
     path: string,
@@ -148,7 +144,7 @@ export class Policies {
   }
 }
 
-/** Without the field, the masters would take the request for that of an older client, and might keep the stored teams. */
+/** Without the field, masters of 0.13.0 might keep the stored teams. */
 function withTeams<P extends Policy>(policy: P): P {
   return { ...policy, verdictTeams: policy.verdictTeams ?? [] };
 }

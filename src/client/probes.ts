@@ -1,6 +1,6 @@
 /** Sends the measurement requests of `headpond bench` to workers. Needs `admin` on the root. */
 
-import { HeadpondError, toHeadpondError } from "../base/errors.ts";
+import { toHeadpondError } from "../base/errors.ts";
 import type { WorkerId } from "../base/ids.ts";
 import type { Clock } from "../io/clock.ts";
 import { masterService } from "../rpc/master-service.ts";
@@ -15,7 +15,7 @@ const ticketRetryMs = 500;
 export type ProbedWorker = { readonly id: WorkerId; readonly data: string };
 export type ProbeParts = { readonly masters: MasterCalls; readonly dataPort: DataPort; readonly clock: Clock };
 
-/** Calls one of a worker's methods for administrators. Throws `unsupported` if the worker predates them. */
+/** Calls one of a worker's methods for administrators. */
 export type Probe = <Request extends { readonly worker: WorkerId }, Reply>(
   worker: ProbedWorker,
   method: Method<Request, Reply>,
@@ -40,9 +40,6 @@ export function probeWith({ dataPort, clock }: ProbeParts, prepared: { readonly 
         return await dataPort.call(data, method, { ...request, worker: id, ...ticket } as never, call);
       } catch (thrown) {
         const error = toHeadpondError(thrown);
-        if (error.code === "unsupported") {
-          throw new HeadpondError("unsupported", `worker ${id} or its peer runs a release before 0.3.0: upgrade it`);
-        }
         if (error.details?.["ticket"] !== true || attempt === ticketAttemptsMax) throw error;
       }
       await clock.sleep(ticketRetryMs, call.signal);

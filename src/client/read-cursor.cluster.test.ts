@@ -133,9 +133,9 @@ test("a read whose replays keep breaking off gives up", async () => {
   await assert.rejects(reading, { code: "unavailable", details: { heldBack: true } });
 });
 
-/** One response. Workers before 0.2.0 (`unknown`) may send a wrong byte and still complete a whole read. */
+/** One response. */
 const responses = fc.record({
-  state: fc.constantFrom("verified", "pending", "unknown" as const),
+  state: fc.constantFrom("verified", "pending" as const),
   wrongAt: fc.option(fc.nat(small.length - 1)),
   cutAt: fc.option(fc.nat(small.length - 1)),
   chunkBytes: fc.integer({ min: 1, max: 40 }),
@@ -154,7 +154,7 @@ test("whatever workers fail, a whole read delivers the file, or fails with corru
       let end = cutAt ?? small.length;
       if (wrongAt !== null && state !== "verified") {
         copy[wrongAt] = (small[wrongAt] as number) ^ 1;
-        if (state === "pending" && length === small.length) end = Math.min(end, lastBlockStart);
+        if (length === small.length) end = Math.min(end, lastBlockStart);
         isWrongSent = true;
       }
       for (let at = position; at < end; at += chunkBytes) yield copy.subarray(at, Math.min(at + chunkBytes, end));

@@ -11,7 +11,6 @@
 import { HeadpondError, toHeadpondError } from "../base/errors.ts";
 import type { FileDescriptor } from "../base/file.ts";
 import type { Xxh64 } from "../io/hash/hash.ts";
-import type { StreamingDigest } from "../io/hash/streaming-digest.ts";
 import type { DigestCheck, DigestState } from "../rpc/worker-service.ts";
 
 /** Replays in a row that may break before they deliver a new byte. */
@@ -34,8 +33,6 @@ type Attempt = {
   newHash: (() => Xxh64) | undefined;
   /** Checksum of the block that contains `at`, up to `at`. */
   blockHash: Xxh64 | undefined;
-  /** Workers before 0.2.0 complete a response whose file was repaired meanwhile, so the client checks the digest. */
-  digest: StreamingDigest | undefined;
 };
 
 export class ReadCursor implements DigestCheck {
@@ -82,7 +79,7 @@ export class ReadCursor implements DigestCheck {
       throw new HeadpondError("unavailable", `the worker has not verified its copy of ${this.#file.path}`);
     }
     const isHashed = this.#unverifiedEnd > 0 || (!attempt.isVerified && (!isInProcess || this.isReplay));
-    return isHashed ? this.#startHashing(attempt, state) : undefined;
+    return isHashed ? this.#startHashing(attempt) : undefined;
   }
 
   block(index: number, checksum: Uint8Array): void {
@@ -160,22 +157,18 @@ export class ReadCursor implements DigestCheck {
       isDeclined: false,
       newHash: undefined,
       blockHash: undefined,
-      digest: undefined,
     };
   }
 
   /** The hashes are imported on demand: they compile WebAssembly with a top-level await, which `require` cannot load. */
-  async #startHashing(attempt: Attempt, state: DigestState): Promise<void> {
+  async #startHashing(attempt: Attempt): Promise<void> {
     const { Xxh64: Hash } = await import("../io/hash/hash.ts");
     attempt.newHash = () => new Hash();
-    const { digest } = this.#file;
-    if (state !== "unknown" || digest === undefined) return;
-    attempt.digest = (await import("../io/hash/streaming-digest.ts")).streamingDigest(digest.algorithm);
   }
 
   /** Hashes the bytes at `attempt.at`, and compares them with what earlier attempts have delivered. */
   #hash(attempt: Attempt, newHash: () => Xxh64, chunk: Uint8Array): void {
-    const { blockSizeBytes, digest } = this.#file;
+    const { blockSizeBytes } = this.#file;
     const chunkEnd = attempt.at + chunk.length;
     for (let { at } = attempt; at < chunkEnd;) {
       const block = Math.floor(at / blockSizeBytes);
@@ -190,10 +183,6 @@ export class ReadCursor implements DigestCheck {
       if (at < blockEnd) continue;
       if (!attempt.isVerified) this.#record(at, hash);
       attempt.blockHash = undefined;
-    }
-    attempt.digest?.update(chunk);
-    if (chunkEnd === this.end && attempt.digest !== undefined && attempt.digest.hex() !== digest?.value) {
-      throw this.#mismatch();
     }
   }
 

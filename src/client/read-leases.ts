@@ -3,7 +3,7 @@
  * of a file cost the masters nothing. The leader recalls a lease before it changes the file, so no result is stale.
  *
  * Only a path that is opened twice in a short time gets a lease, and the recall stream is open only while leases are in
- * use. Without the stream, as with masters of an older release, every `open` goes to the leader.
+ * use. Without the stream, every `open` goes to the leader.
  */
 
 import { BoundedMap } from "../base/bounded-map.ts";

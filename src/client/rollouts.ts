@@ -14,7 +14,7 @@ export type RolloutGuard = CallOptions & {
 };
 
 /**
- * Rollouts of aliases and of `main`. They need masters of 0.9.0.
+ * Rollouts of aliases and of `main`.
  *
  * @example
  * const [rollout] = await client.rollouts.list({ path: "/models/acme/chat@prod" });
@@ -47,7 +47,7 @@ export class Rollouts {
     return this.#change(path, "abort", options);
   }
 
-  /** Sends a rejected version through its waves again: `version`, or else the one rejected last. Needs masters of 0.11.0. */
+  /** Sends a rejected version through its waves again: `version`, or else the one rejected last. */
   retry(path: string, options: CallOptions & { readonly version?: string } = {}): Promise<void> {
     return this.#change(path, "retry", options);
   }

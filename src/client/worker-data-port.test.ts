@@ -27,5 +27,5 @@ test("a write fails if the worker has received other bytes than were sent", asyn
   };
   await put({ crc32: crc32(Buffer.from("sent")) });
   await assert.rejects(put({ crc32: crc32(Buffer.from("sant")) }), /damaged on its way/);
-  await assert.doesNotReject(put({}), "an older worker sends no CRC");
+  await assert.doesNotReject(put({}), "a reply need not have a CRC");
 });

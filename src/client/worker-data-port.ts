@@ -128,7 +128,7 @@ export class WorkerDataPort implements DataPort {
     }
     try {
       const state = response.headers[digestStateHeader];
-      await check?.begin(state === "verified" || state === "pending" ? state : "unknown");
+      await check?.begin(state === "verified" ? state : "pending");
     } catch (error) {
       response.destroy();
       throw error;
@@ -212,7 +212,7 @@ export class WorkerDataPort implements DataPort {
           connectTimeoutMs,
           idleTimeoutMs,
           keepWaiting: async () => {
-            // Workers before 0.9.0 never say that they are writing, and one that does not respond may only be busy.
+            // A worker that does not respond may only be busy.
             const isWriting = await this.#awaits(address, file).catch(() => undefined);
             const nowMs = this.#clock.monotonicMs();
             if (isWriting === true) deadline.progressed(nowMs);

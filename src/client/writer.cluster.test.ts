@@ -262,16 +262,14 @@ test("without staging, one conditional write runs at a time, and none replaces a
     await first.finish();
   }));
 
-for (const featureLevel of [5, 6]) {
-  test(`feature level ${featureLevel}: a write creates directories below \`within\`, but not that one`, () =>
-    withWorld({ featureLevel }, async ({ client }) => {
-      const write = () => client.write("/runs/job/a/file", Buffer.from("1"), { within: "/runs/job" });
-      await assert.rejects(write(), failsWith("not-found"));
-      await client.mkdir("/runs/job");
-      await write();
-      assert.equal(await read(client, "/runs/job/a/file"), "1");
-    }));
-}
+test("a write creates directories below `within`, but not that one", () =>
+  withWorld({}, async ({ client }) => {
+    const write = () => client.write("/runs/job/a/file", Buffer.from("1"), { within: "/runs/job" });
+    await assert.rejects(write(), failsWith("not-found"));
+    await client.mkdir("/runs/job");
+    await write();
+    assert.equal(await read(client, "/runs/job/a/file"), "1");
+  }));
 
 test("an error about one path does not make a client serve stale results for others", () =>
   withWorld({}, async ({ cluster, client }) => {

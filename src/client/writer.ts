@@ -82,7 +82,7 @@ export async function copyInStore(
     });
     // Hashing has a top-level await, which would keep `require` from loading the SDK.
     const { copyReceipt, sampleParts } = await import("../io/hash/copy-samples.ts");
-    // The masters compare the copy only with its source. Those of 0.11.0 take no samples.
+    // The masters compare the copy only with its source.
     const [, partCount, samples] = copyReceipt.exec(staged.receipt) ?? [];
     if (samples !== undefined && samples !== (await sampleParts(expected, Number(partCount))))
       throw new HeadpondError("corrupt", `the store returns other bytes for ${from} than were published: restore it`);
@@ -102,7 +102,6 @@ async function writeStaged(
 ): Promise<WrittenFile | undefined> {
   const failures = new WorkerFailures(path, parts.health);
   let workers: WorkerAddress[] | undefined;
-  let hasOldWorker = false;
   // Each worker gets a write of its own, so that the remains of a failed attempt cannot mix with the next.
   do {
     const write = await StagedWrite.begin(parts, path, source.sizeBytes, options);
@@ -115,21 +114,16 @@ async function writeStaged(
         failure = failures.final();
         break;
       }
-      const { readCount } = source;
       const staged = await write.stage(worker, source).catch((thrown: unknown) => {
         const error = asUnwritten(path, toHeadpondError(thrown));
         failure = error;
-        // A worker of an older release does not know the route.
-        const isOld = error.code === "not-found" && write.begun.handle !== undefined && source.readCount === readCount;
-        if (isOld) hasOldWorker = true;
-        else failures.note(worker.id, error, source);
+        failures.note(worker.id, error, source);
       });
       if (staged !== undefined) return await write.commit(staged);
     } finally {
       await write.end(failure);
     }
   } while (workers.length > 0);
-  if (hasOldWorker) return undefined;
   throw failures.final();
 }
 

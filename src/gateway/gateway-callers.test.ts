@@ -110,14 +110,6 @@ test("a revoked token stays invalid when the masters become unreachable", async 
   await assert.rejects(async () => callers.find(alice), { code: "unavailable" });
 });
 
-test("masters of a release without access control restrict no caller", async () => {
-  const details = { missingMethod: "identify" };
-  policy.trouble = new HeadpondError("unsupported", "master m1 (0.1.0) has no method identify: upgrade it", {
-    details,
-  });
-  assert.equal((await callers.find({})).isLimited, false);
-});
-
 test("an access key that a master cannot decrypt authenticates no caller", async () => {
   policy.trouble = new HeadpondError(
     "unsupported",

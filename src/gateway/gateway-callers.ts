@@ -158,8 +158,6 @@ export class GatewayCallers {
       }
     } catch (thrown) {
       const error = toHeadpondError(thrown);
-      // The masters predate access control. Check the method, because the error code has other causes too.
-      if (error.details?.["missingMethod"] === "identify" && !this.#access.isOn) return this.#allowAll(atMs);
       // The masters last reported that access control is off, which applies to all callers.
       const isUnreachable = !isJwt && isOutage(error);
       if (isUnreachable && this.#sharedEntry !== undefined) return this.#allowAll(atMs);

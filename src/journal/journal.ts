@@ -113,7 +113,7 @@ export type JournalMember = {
   readonly awaited?: boolean;
   /** Why this master recently refused a peer with this id. */
   readonly refused?: string | undefined;
-  /** As of its last report. Absent if that is old, or of a release up to 0.9.0. */
+  /** As of its last report. Absent if that is old. */
   readonly health?: MasterHealth | undefined;
   /** The digest of its copy of `declared.file`, which the journal only carries. */
   readonly declaredDigest?: string | undefined;

@@ -8,10 +8,9 @@ import { eventually, openCluster } from "../testing/kubernetes/cluster.ts";
 import { ClusterHub } from "../testing/kubernetes/hub.ts";
 import { createNamespace, describePods, idlePod, reset } from "../testing/kubernetes/release.ts";
 import { checkout, whyNoCluster } from "../testing/kubernetes/scripts.ts";
-import { isReleaseCheck, releaseOnly } from "../testing/release-check.ts";
+import { releaseOnly } from "../testing/release-check.ts";
 
 const current = ["deploy/kubernetes/masters.yaml", "deploy/kubernetes/workers.yaml"];
-const released = ["src/kubernetes/testdata/masters-0.2.0.yaml", "src/kubernetes/testdata/workers-0.2.0.yaml"];
 
 test("the plain manifests give a cluster that loads a model", {
   skip: whyNoCluster(),
@@ -46,10 +45,10 @@ test("the plain manifests give a cluster that loads a model", {
     }
   };
 
-  await apply(...(isReleaseCheck ? released : current));
+  await apply(...current);
   await headpond("load", "hf://acme/tiny", "--to", "all");
   await context.test(
-    "they apply over those of 0.2.0, and keep metadata and caches",
+    "they apply over themselves, and a restart keeps metadata and caches",
     { skip: releaseOnly },
     async () => {
       const facts = ({ clusterId, masters, workers }: ClusterStatus) => ({
@@ -61,6 +60,7 @@ test("the plain manifests give a cluster that loads a model", {
 
       // The kubelet describes this Service to later pods in variables that look like settings.
       await cluster.kubectl("create", "service", "clusterip", "headpond-worker", "--tcp=7083", "-n", "headpond");
+      await cluster.kubectl("rollout", "restart", "statefulset,daemonset", "-n", "headpond");
       await apply(...current);
       await eventually("the cluster is as before", async () => {
         assert.deepEqual(facts(await status()), earlier);

@@ -3,7 +3,7 @@
 import { AppsV1Api } from "@kubernetes/client-node";
 import { type Kubernetes, kubernetesError } from "./api.ts";
 
-/** `revision` is the chart's hash of the pod's template. Charts before 0.9.0 set none. */
+/** `revision` is the chart's hash of the pod's template. */
 export type MasterPod = {
   readonly isReady: boolean;
   readonly revision: string | undefined;

@@ -40,7 +40,7 @@ export function isProvisional(annotations: Annotations | undefined, name: string
   );
 }
 
-/** Whether a controller of 0.10.0 or earlier wrote the commit. */
+/** Whether the commit was stored by a controller that did not write `commitOfAnnotation` yet. */
 export function hasEarlierCommit(annotations: Annotations): boolean {
   return annotations[commitAnnotation] !== undefined && annotations[commitOfAnnotation] === undefined;
 }

@@ -214,8 +214,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       services.readLeases.release(holder, sequence);
       return {};
     },
-    describe: async (request, context) =>
-      services.sites.router.withRoute(await data.describe(request, context.peer), context),
+    describe: async (request, context) => services.sites.router.withRoute(await data.describe(request), context),
     manifestEntries: read((request) => data.manifestEntries(request)),
     checkManifest: read((request, context) => data.checkManifest(request, context)),
     holders: (request) => data.holders(request),
@@ -364,11 +363,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       (request, context) => members.transferLeadership(request, context.signal),
       () => !leadership.leads,
     ),
-    raiseFeatureLevel: settled(async (request, context) => {
-      const change = await services.upgrade.raise(request, context);
-      await services.separator.repaired(context.signal);
-      return change;
-    }),
+    raiseFeatureLevel: settled((request, context) => services.upgrade.raise(request, context)),
 
     clusterStatus: () => status.clusterStatus(),
     journalStatus: () => status.journalStatus(),

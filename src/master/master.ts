@@ -12,11 +12,11 @@ import type { Clock } from "../io/clock.ts";
 import type { Logger } from "../io/logger.ts";
 import { timeoutSignal } from "../io/timeout-signal.ts";
 import type { Role } from "../journal/journal.ts";
-import { skippedIdsLevel } from "../namespace/feature-level.ts";
 import type { MasterMethods } from "../rpc/master-service.ts";
 import type { Handlers } from "../rpc/server.ts";
 import { type MasterLimits, masterLimits } from "./limits.ts";
 import type { MasterOptions } from "./options.ts";
+import { initialLevelCommands, olderMasterProblem } from "./state/initial-level.ts";
 import type { NewestNotices } from "./state/notices.ts";
 import { type MasterParts, makeMaster } from "./wiring.ts";
 
@@ -104,8 +104,13 @@ export class Master {
   }
 
   #trouble(): string | undefined {
-    const { alarm, journal, network } = this.#options;
-    return alarm?.() ?? faultOf(journal.health(), journal.role === "leader") ?? network.tls?.expired();
+    const { alarm, network } = this.#options;
+    return alarm?.() ?? this.#fault() ?? network.tls?.expired();
+  }
+
+  #fault(): string | undefined {
+    const { journal, namespace } = this.#options;
+    return faultOf(journal.health(), journal.role === "leader") ?? olderMasterProblem(namespace, journal);
   }
 
   /** Starts the journal, and resolves when the master serves. */
@@ -232,14 +237,20 @@ export class Master {
     return journal.role === "leader";
   }
 
-  /** Proposes the first command of a new or a restored cluster. Returns false if leadership is lost. */
+  /** Proposes the first commands of a new, an upgraded or a restored cluster. Returns false if leadership is lost. */
   async #initializeState(): Promise<boolean> {
-    const { features, proposer } = this.#parts.state;
+    const { proposer } = this.#parts.state;
     const { signal } = this.#closing;
-    while (this.#options.journal.role === "leader" && !signal.aborted) {
+    const { journal, namespace } = this.#options;
+    while (journal.role === "leader" && !signal.aborted) {
       try {
-        const level = await features.initialLevel(signal);
-        if (level !== undefined) await proposer.propose({ kind: "set-feature-level", level, timeMs: proposer.nowMs() });
+        const older = olderMasterProblem(namespace, journal);
+        if (older !== undefined) {
+          await this.handOver();
+          throw new HeadpondError("unsupported", older);
+        }
+        const times = { nowMs: proposer.nowMs(), wallMs: this.#clock.wallMs() };
+        for (const command of initialLevelCommands(namespace, times)) await proposer.propose(command);
         await this.#skipLostIds();
         return true;
       } catch (error) {
@@ -257,8 +268,7 @@ export class Master {
    */
   async #skipLostIds(): Promise<void> {
     const { clusterId, namespace } = this.#options;
-    if (!isRestoredCluster(clusterId) || namespace.restoredAs === clusterId || namespace.featureLevel < skippedIdsLevel)
-      return;
+    if (!isRestoredCluster(clusterId) || namespace.restoredAs === clusterId) return;
     const floor = Math.floor(Math.max(this.#clock.wallMs(), namespace.nowMs));
     // The time 0 leaves cluster time alone, which is stepped over the outage next.
     await this.#parts.state.proposer.propose({ kind: "skip-ids", clusterId, floor, timeMs: 0 });
@@ -286,8 +296,7 @@ export class Master {
   }
 
   #logFault(): void {
-    const { journal } = this.#options;
-    const fault = faultOf(journal.health(), journal.role === "leader");
+    const fault = this.#fault();
     if (fault !== undefined && !this.#hasFault) this.#logger.error("this master is not ready", { reason: fault });
     if (fault === undefined && this.#hasFault) this.#logger.info("this master's writes make progress again");
     this.#hasFault = fault !== undefined;

@@ -47,7 +47,7 @@ class StandbyJournal {
   readonly cluster: Partial<JournalCluster> = {
     members: () =>
       ["m1", "m2"].map(
-        (id) => ({ id, rpc: `${id}:7070`, voter: true, leader: id === this.leader, featureLevel: 1 }) as JournalMember,
+        (id) => ({ id, rpc: `${id}:7070`, voter: true, leader: id === this.leader, featureLevel: 19 }) as JournalMember,
       ),
     onMembersChange: (listener) => void this.#membersChanged.push(listener),
     freshnessMs: () => this.freshnessMs,
@@ -544,7 +544,6 @@ async function attachWorker(standby: Standby): Promise<string[]> {
     for await (const order of attach({ address, incarnation, capacityBytes: 1, version: "1" }, standby.context)) {
       if (order.kind === "welcome") orders.push(`welcome: ${order.leader ? "leads" : "stands by"} in ${order.term}`);
       else if (order.kind === "masters") orders.push(`masters: ${order.list.leader ?? "nobody"} in ${order.list.term}`);
-      else if (order.kind === "workers") orders.push(`workers: ${order.list.workers.map(({ id }) => id).join(" ")}`);
       else orders.push(order.kind);
     }
   })();
@@ -565,7 +564,7 @@ test("a long-running standby sends workers their list as soon as it leads, and n
   await standby.clock.advance(0);
   assert.deepEqual(
     orders.splice(0).filter((order) => !order.startsWith("masters")),
-    ["welcome: leads in 4", "mounts", "workers: w1"],
+    ["welcome: leads in 4", "mounts", "workers-changed"],
   );
   standby.journal.setLeader("m1", 5);
   await standby.clock.advance(0);
@@ -577,9 +576,9 @@ test("a master that leads as soon as it has started waits until workers had time
   standby.journal.setLeader("m2", 4);
   const orders = await attachWorker(standby);
   await standby.clock.advance(900);
-  assert.equal(orders.includes("workers: w1"), false);
+  assert.equal(orders.includes("workers-changed"), false);
   await standby.clock.advance(100);
-  assert.equal(orders.includes("workers: w1"), true);
+  assert.equal(orders.includes("workers-changed"), true);
 });
 
 test("a standby whose wall clock is hours ahead takes over without it: no TTL ends", async () => {
@@ -629,20 +628,4 @@ test("a standby denies only by current permissions, and uses its last ones when 
   standby.journal.onBarrier = () => Promise.reject(new HeadpondError("not-leader", "nobody leads"));
   await assert.rejects(stat("/other/b"), { code: "denied" });
   assert.equal((await stat("/models/a")).status.path, "/models/a");
-});
-
-test("permissions wait until the last master is new enough, and nothing of them is in the log before", async () => {
-  await using standby = await Standby.start();
-  standby.journal.setLeader("m2", 4);
-  await standby.clock.advance(0);
-  const { handlers } = standby.master;
-  const { index } = standby.namespace.applied;
-  await assert.rejects(async () => handlers.changeAccess({ isOn: true }, standby.context), {
-    code: "unsupported",
-    message: /needs feature level 3, the cluster has 1/,
-  });
-  assert.equal(standby.namespace.applied.index, index);
-  await standby.clock.advance(2000);
-  await assert.rejects(async () => handlers.raiseFeatureLevel({ level: 3 }, standby.context), /master m1 /);
-  assert.equal((await handlers.identify({}, standby.context)).isOn, false);
 });

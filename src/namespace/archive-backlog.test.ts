@@ -9,10 +9,11 @@ import { code, NamespaceHarness, ok, Shell, type StoreKind } from "../testing/na
 import { testSeed } from "../testing/seed.ts";
 import { verifyStore } from "../testing/verify-store.ts";
 import type { CopyEntry } from "./archive-backlog.ts";
-import { archiveLevel, featureLevelMax, rotationLevel } from "./feature-level.ts";
+import { featureLevelMax, rotationLevel } from "./feature-level.ts";
 import { archivedFilePrefix, archiveEntryPrefix } from "./keys.ts";
 import { rowsTable } from "./store/store.ts";
 
+const archiveLevel = 10;
 const seed = testSeed(906458752);
 const shardBytes = 10_000_000;
 

@@ -7,10 +7,11 @@ import type { FileVersionId, InodeId, MountId } from "../base/ids.ts";
 import type { Path } from "../base/path.ts";
 import { code, NamespaceHarness, ok, Shell } from "../testing/namespace-harness.ts";
 import { verifyStore } from "../testing/verify-store.ts";
-import { contentsLevel, customersLevel, reuseLevel } from "./feature-level.ts";
+import { contentsLevel, customersLevel } from "./feature-level.ts";
 import { contentPrefix } from "./keys.ts";
 import { RowTable } from "./row-table.ts";
 
+const reuseLevel = 16;
 const sha256 = (letter: string) => ({ algorithm: "sha256" as const, value: letter.repeat(64) });
 
 class TestContents {

@@ -6,9 +6,10 @@ import type { Grant } from "../base/auth/access.ts";
 import type { Path } from "../base/path.ts";
 import { code, NamespaceHarness, ok } from "../testing/namespace-harness.ts";
 import { verifyStore } from "../testing/verify-store.ts";
-import { accessLevel, customersLevel } from "./feature-level.ts";
+import { customersLevel } from "./feature-level.ts";
 import type { Policy } from "./policy.ts";
 
+const accessLevel = 3;
 const at = (text: string): Path => text as Path;
 const token = (id: string, name: string, more = {}) => ({
   id,

@@ -11,8 +11,10 @@ import { type ModelAnswer, NamespaceModel } from "../testing/namespace-model.ts"
 import { testSeed } from "../testing/seed.ts";
 import { verifyStore } from "../testing/verify-store.ts";
 import type { CommandResult } from "./command.ts";
-import { contentsLevel, egressLevel, heldVersionsLevel, skippedIdsLevel, teamsLevel } from "./feature-level.ts";
+import { contentsLevel, heldVersionsLevel, teamsLevel } from "./feature-level.ts";
 
+const skippedIdsLevel = 13;
+const egressLevel = 4;
 const names = ["a", "b", "c", "dd", "\u{1F600}", "\uffff"];
 /** So small that everything is evicted, flushed in tiny slices and read back all the time. Half of the new files find no space as rows. */
 const tinyLimits = {

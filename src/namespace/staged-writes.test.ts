@@ -6,8 +6,8 @@ import { workersUri } from "../base/worker-storage.ts";
 import { MemoryStore } from "../testing/memory/memory-store.ts";
 import { code, NamespaceHarness, ok, Shell } from "../testing/namespace-harness.ts";
 import { verifyStore } from "../testing/verify-store.ts";
-import { stagedWritesLevel } from "./feature-level.ts";
 
+const stagedWritesLevel = 6;
 const stored = { sizeBytes: 3, etag: "e", modifiedMs: 1 };
 
 async function open(uri: string) {

@@ -20,7 +20,6 @@ const CallerSchema = Type.Object({
   groups: Names,
   isPart: Type.Boolean(),
   within: Type.Optional(Limits),
-  /** Since 0.13.0. */
   hidden: Type.Optional(Type.Unsafe<readonly Path[]>(Type.Array(PathSchema))),
 });
 
@@ -30,7 +29,6 @@ export const CredentialSchema = Type.Unsafe<Credential>(
     isNobody: Type.Optional(Type.Boolean()),
     token: Type.Optional(Type.String({ maxLength: 16_384 })),
     accessKeyId: Type.Optional(CredentialIdText),
-    /** Since 0.13.0, like the following. */
     hidesLinks: Type.Optional(Type.Boolean()),
     isAfterLookup: Type.Optional(Type.Boolean()),
   }),

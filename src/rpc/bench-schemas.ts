@@ -33,7 +33,7 @@ export const InspectRequest = Type.Object({
   mounts: Type.Array(MountIdSchema, { maxItems: probeRangesMax }),
   /** Start the I/O threads now, so that their start is not measured. */
   startsThreads: Type.Boolean(),
-  /** Asks for `pendingBytes` of the files at or below this path. Since 0.9.0. */
+  /** Asks for `pendingBytes` of the files at or below this path. */
   path: Type.Optional(Type.String({ maxLength: 4096 })),
 });
 

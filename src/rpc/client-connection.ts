@@ -12,7 +12,7 @@ import { type CallCarrier, type ClientCall, UnaryCall } from "./client-call.ts";
 import { ClientStream } from "./client-stream.ts";
 import { Deadlines } from "./deadlines.ts";
 import { FrameParser, frameHeadBytes, frameKinds } from "./frame.ts";
-import { type ClientHello, preface, readServerHello, type ServerHello, writeHello } from "./hello.ts";
+import { type ClientHello, preface, readServerHello, refusalOf, type ServerHello, writeHello } from "./hello.ts";
 import { Reader } from "./message-reader.ts";
 import { Outbox } from "./outbox.ts";
 import { protocolOf } from "./protocols.ts";
@@ -141,9 +141,7 @@ export class ClientConnection implements CallCarrier {
     if (method === undefined) {
       const { software, role, name } = hello.peer;
       call.fail(
-        new HeadpondError("unsupported", `${role} ${name} (${software}) has no method ${call.methodName}: upgrade it`, {
-          details: { missingMethod: call.methodName },
-        }),
+        new HeadpondError("unsupported", `${role} ${name} (${software}) has no method ${call.methodName}: upgrade it`),
       );
       return;
     }
@@ -318,7 +316,7 @@ export class ClientConnection implements CallCarrier {
         return !this.#broken;
       case frameKinds.hello:
         this.#onHello(buffer, start, end);
-        return true;
+        return !this.#broken;
       case frameKinds.ping:
         this.#outbox.emptyFrame(frameKinds.pong, id);
         return true;
@@ -377,8 +375,11 @@ export class ClientConnection implements CallCarrier {
 
   #onHello(buffer: Buffer, start: number, end: number): void {
     if (this.#hello !== undefined) throw new HeadpondError("invalid", "received a second hello");
-    this.#hello = readServerHello(reader.reset(buffer, start, end));
-    this.#events.onReady(this.#hello);
+    const hello = readServerHello(reader.reset(buffer, start, end));
+    const refusal = refusalOf(hello.peer);
+    if (refusal !== undefined) return this.break(refusal);
+    this.#hello = hello;
+    this.#events.onReady(hello);
   }
 
   #expire(nowMs: number): number {

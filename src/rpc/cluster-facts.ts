@@ -23,7 +23,7 @@ export type AskLeader = <Name extends Asked>(
   request: RequestOf<MasterMethods[Name]>,
 ) => ReplyOf<MasterMethods[Name]> | Promise<ReplyOf<MasterMethods[Name]>>;
 
-/** Never rejects. What the caller may not see, or an older master does not have, is left out. */
+/** Never rejects. What the caller may not see is left out. */
 export async function collectFacts(cluster: ClusterStatus, nowMs: number, ask: AskLeader): Promise<ClusterFacts> {
   // Each request would wait for a leader.
   if (cluster.leader === undefined) return { cluster, nowMs };
@@ -33,7 +33,7 @@ export async function collectFacts(cluster: ClusterStatus, nowMs: number, ask: A
       return await ask(name, request);
     } catch (thrown) {
       const { code, message } = toHeadpondError(thrown);
-      if (!["denied", "unauthenticated", "unsupported", "invalid"].includes(code)) leaderError ??= message;
+      if (!["denied", "unauthenticated"].includes(code)) leaderError ??= message;
       return undefined;
     }
   };

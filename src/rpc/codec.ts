@@ -12,7 +12,7 @@
 import type { TSchema } from "typebox";
 import { Compile } from "typebox/schema";
 import { HeadpondError } from "../base/errors.ts";
-import { type HeldPosition, heldMark } from "../base/schema.ts";
+import { appendedMark, gapMark } from "../base/schema.ts";
 import type { Reader } from "./message-reader.ts";
 import type { Writer } from "./message-writer.ts";
 import { repairOf } from "./statistics.ts";
@@ -39,8 +39,7 @@ export function codecOf(schema: TSchema): Codec {
       codec.encode(writer, value);
     },
     decode: (reader) => {
-      const [decode, repair] = [compileDecoder(schema), repairOf(schema)];
-      codec.decode = repair === undefined ? decode : (from) => repair(decode(from));
+      codec.decode = compileDecoder(schema);
       return codec.decode(reader);
     },
     check: (value, what) => {
@@ -76,11 +75,10 @@ export type Shape =
   | { readonly kind: "bytes" }
   | { readonly kind: "nullable"; readonly of: Shape }
   | { readonly kind: "array"; readonly of: Shape }
-  /** `isNamed`: sent as a map, read as either. */
-  | { readonly kind: "object"; readonly fields: readonly Field[]; readonly isNamed: boolean }
+  | { readonly kind: "object"; readonly fields: readonly Field[] }
   | { readonly kind: "variants"; readonly tag: string; readonly variants: ReadonlyMap<string, readonly Field[]> }
-  /** A reserved position: nothing is sent, but other releases have fields there. */
-  | { readonly kind: "held"; readonly field: HeldPosition };
+  /** An unused position. */
+  | { readonly kind: "gap" };
 
 export type Field = { readonly name: string; readonly optional: boolean; readonly shape: Shape };
 
@@ -94,7 +92,8 @@ type JsonSchema = {
   readonly required?: readonly string[];
   readonly items?: JsonSchema | readonly JsonSchema[];
   readonly anyOf?: readonly JsonSchema[];
-  readonly [heldMark]?: { readonly position: number; readonly field: HeldPosition; readonly isNamed: boolean };
+  readonly [gapMark]?: number;
+  readonly [appendedMark]?: true;
 };
 
 const freeValue: Shape = { kind: "value" };
@@ -102,6 +101,11 @@ const freeValue: Shape = { kind: "value" };
 /** The layout of a message, for comparing releases. */
 export function layoutOf(schema: TSchema): Shape {
   return shapeOf(schema as JsonSchema);
+}
+
+/** The number of fields that `oldestRelease` sends in a request. */
+export function fieldsMinOf(schema: TSchema): number {
+  return Object.values((schema as JsonSchema).properties ?? {}).filter((field) => !field[appendedMark]).length;
 }
 
 function shapeOf(schema: JsonSchema): Shape {
@@ -121,7 +125,7 @@ function shapeOf(schema: JsonSchema): Shape {
         : { kind: "array", of: shapeOf(schema.items as JsonSchema) };
     case "object":
       if (!isPositional(schema)) return freeValue;
-      return { kind: "object", fields: fieldsOf(schema), isNamed: schema[heldMark]?.isNamed === true };
+      return { kind: "object", fields: fieldsOf(schema) };
     default:
       return freeValue;
   }
@@ -167,9 +171,8 @@ function fieldsOf(schema: JsonSchema): readonly Field[] {
       shape: shapeOf(field),
     }),
   );
-  const held = schema[heldMark];
-  if (held === undefined) return fields;
-  return fields.toSpliced(held.position, 0, { name: "", optional: true, shape: { kind: "held", field: held.field } });
+  const gap = schema[gapMark];
+  return gap === undefined ? fields : fields.toSpliced(gap, 0, { name: "", optional: true, shape: { kind: "gap" } });
 }
 
 /** Code is compiled only from schemas, never from received data. */
@@ -221,7 +224,6 @@ function encodeStatement(source: Source, shape: Shape, value: string): string {
       return `const ${list} = ${value}; w.array(${list}.length); for (let i = 0; i < ${list}.length; i++) ${item}(w, ${list}[i]);`;
     }
     case "object": {
-      if (shape.isNamed) return `w.value(${value});`;
       const fields = encodeFields(source, shape.fields);
       return `${source.define("w, v", `w.array(${shape.fields.length});\n${fields}`)}(w, ${value});`;
     }
@@ -235,7 +237,7 @@ function encodeStatement(source: Source, shape: Shape, value: string): string {
       const body = `switch (${tag}) {\n${cases.join("\n")}\ndefault: throw new TypeError("no variant " + ${tag}); }`;
       return `${source.define("w, v", body)}(w, ${value});`;
     }
-    case "held":
+    case "gap":
       return "w.nil();";
     default:
       return shape satisfies never;
@@ -272,7 +274,7 @@ function decodeExpression(source: Source, shape: Shape): string {
     case "boolean":
     case "bytes":
     case "value":
-    case "held":
+    case "gap":
       return "r.value()";
     case "nullable":
       return `(r.isNil() ? null : ${decodeExpression(source, shape.of)})`;
@@ -314,8 +316,7 @@ function decodeFields(source: Source, fields: readonly Field[], first: number, c
   );
   const optional = fields.flatMap(({ name, optional: isOptional, shape }, i) => {
     const field = `o[${JSON.stringify(name)}]`;
-    if (shape.kind === "held") return heldFields(shape.field, names[i] as string);
-    return isOptional ? [`if (${names[i]} !== undefined) ${field} = ${names[i]};`] : [];
+    return isOptional && shape.kind !== "gap" ? [`if (${names[i]} !== undefined) ${field} = ${names[i]};`] : [];
   });
   return [
     ...reads,
@@ -324,12 +325,4 @@ function decodeFields(source: Source, fields: readonly Field[], first: number, c
     ...optional,
     "return o;",
   ].join("\n");
-}
-
-/** Assigns a value that another release sent at a reserved position to its field. */
-function heldFields(field: HeldPosition, value: string): string[] {
-  return Object.entries(field).map(([type, name]) => {
-    const target = `o[${JSON.stringify(name)}]`;
-    return `if (typeof ${value} === ${JSON.stringify(type)} && !Array.isArray(${value})) ${target} ??= ${value};`;
-  });
 }

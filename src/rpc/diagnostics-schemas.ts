@@ -1,4 +1,4 @@
-/** Messages of `headpond logs level` and `headpond report`, which masters and workers both answer. Since 0.3.0. */
+/** Messages of `headpond logs level` and `headpond report`, which masters and workers both answer. */
 
 import { Count, oneOf, type Static, Type } from "../base/schema.ts";
 

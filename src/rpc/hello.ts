@@ -7,6 +7,7 @@
 
 import type { Static } from "typebox";
 import { HeadpondError } from "../base/errors.ts";
+import { isTooOld, tooOldError } from "../base/releases.ts";
 import { Type } from "../base/schema.ts";
 import { codecOf } from "./codec.ts";
 import type { Reader } from "./message-reader.ts";
@@ -25,7 +26,7 @@ const shortText = Type.String({ maxLength: 1024 });
 
 /** A peer's claimed identity. Only `token` is evidence, and the request handlers verify it. */
 export const PeerInfo = Type.Object({
-  /** Release of the software, e.g. "0.1.0". */
+  /** Release of the software, e.g. "0.13.0". A client sends `headpond`. */
   software: shortText,
   /** "master", "worker" or "client". */
   role: shortText,
@@ -64,7 +65,7 @@ export const ServerHello = Type.Object({
   requestsMax: Limit,
   streamsMax: Limit,
   peer: PeerInfo,
-  /** The server accepts trace frames. Older ones would close the connection. */
+  /** The server accepts trace frames. It does if it has a tracer. */
   takesTraces: Type.Optional(Type.Boolean()),
 });
 export type ServerHello = Static<typeof ServerHello>;
@@ -90,12 +91,19 @@ function readHello(reader: Reader, schema: typeof ClientHello | typeof ServerHel
   return hello;
 }
 
+/** The error for a master or worker of a release that this one does not run beside. */
+export function refusalOf({ role, name, software }: PeerInfo): HeadpondError | undefined {
+  return isTooOld(software) ? tooOldError(`${role} ${name} (${software})`) : undefined;
+}
+
 /**
  * Negotiates the protocol version. Throws `unsupported` (versions, service) or `invalid` (cluster). The error goes to
  * the client, so it names both sides' values.
  */
 export function agree(hello: ClientHello, service: Service, self: PeerInfo): number {
   const { protocolMin, protocolMax, peer } = hello;
+  const refusal = refusalOf(peer);
+  if (refusal !== undefined) throw refusal;
   const version = Math.min(protocolMax, protocolVersions.max);
   const client = `${peer.role} ${peer.name} (${peer.software})`;
   const server = `${self.role} ${self.name} (${self.software})`;

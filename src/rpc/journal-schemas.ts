@@ -20,7 +20,6 @@ export const JournalStatusSchema = Type.Object({
   election: Type.Optional(
     Type.Object({ connected: Type.Boolean(), candidates: Count, problem: Type.Optional(Type.String()) }),
   ),
-  /** Absent up to 0.9.0. */
   health: Type.Optional(MasterHealth),
   /** As in the master's status. */
   declaredDigest: Type.Optional(Type.String()),
@@ -81,7 +80,7 @@ export const BackupItem = Type.Object({
       ),
       /** Index of the last entry in the stream. */
       toIndex: Count,
-      /** Whether the master has TLS on. Absent in 0.4.0 and earlier. */
+      /** Whether the master has TLS on. */
       usesTls: Type.Optional(Type.Boolean()),
     }),
   ),

@@ -4,7 +4,6 @@
  */
 
 import { backoffMs } from "../base/backoff.ts";
-import { toHeadpondError } from "../base/errors.ts";
 import type { MasterList } from "../base/masters.ts";
 import type { Random } from "../base/random.ts";
 import type { Clock } from "../io/clock.ts";
@@ -84,9 +83,8 @@ export class MastersWatch {
           failures = 0;
           onList(address, list);
         }
-      } catch (error) {
-        // This master lacks the method, so retrying is pointless.
-        if (toHeadpondError(error).code === "unsupported") return;
+      } catch {
+        // Reported as lost below, and opened again.
       }
       if (signal.aborted) return;
       onLost(address);

@@ -5,6 +5,7 @@
  */
 
 import { HeadpondError, toHeadpondError } from "../base/errors.ts";
+import { tooOldError } from "../base/releases.ts";
 import { SequenceMap } from "../base/sequence-map.ts";
 import type { Connection } from "../io/network.ts";
 import { parseTraceparent, type SpanContext } from "../io/tracing/context.ts";
@@ -301,6 +302,9 @@ export class ServerConnection {
   }
 
   #readRequest(method: ServerMethod, buffer: Buffer, start: number, end: number): unknown {
+    // Clients state no release, but every release sends all the fields that it knows, also the absent ones.
+    const fieldCount = reader.reset(buffer, start, end).arrayLength();
+    if (fieldCount >= 0 && fieldCount < method.fieldsMin) throw tooOldError(`this ${this.#peer?.role}'s headpond`);
     const request = method.request.decode(reader.reset(buffer, start, end));
     reader.finish();
     method.request.check(request, method.name);

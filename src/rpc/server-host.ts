@@ -28,6 +28,8 @@ export type ServerMethod = {
   readonly name: string;
   readonly kind: "unary" | "stream";
   readonly request: Codec;
+  /** A request with fewer fields is that of a release which is too old. */
+  readonly fieldsMin: number;
   readonly answer: Codec;
   readonly handler: (request: unknown, context: RequestContext) => unknown;
 };

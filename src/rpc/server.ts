@@ -12,7 +12,7 @@ import type { Logger } from "../io/logger.ts";
 import type { Metrics } from "../io/metrics.ts";
 import type { Connection, Listener, Network } from "../io/network.ts";
 import type { Tracer } from "../io/tracing/tracer.ts";
-import { codecOf } from "./codec.ts";
+import { codecOf, fieldsMinOf } from "./codec.ts";
 import { agree, type ClientHello, type PeerInfo, type ServerHello } from "./hello.ts";
 import type { ItemOf, Method, Methods, ReplyOf, RequestOf, Service } from "./method.ts";
 import type { RequestContext } from "./server-call.ts";
@@ -100,7 +100,8 @@ export class RpcServer<M extends Methods = Methods> {
     const methods = Object.entries(service.methods).map(([key, method]): ServerMethod => {
       const handler = (handlers as Record<string, unknown>)[key] as ServerMethod["handler"];
       const answer = codecOf(method.kind === "unary" ? method.reply : method.item);
-      return { name: method.name, kind: method.kind, request: codecOf(method.request), answer, handler };
+      const { name, kind, request } = method;
+      return { name, kind, request: codecOf(request), fieldsMin: fieldsMinOf(request), answer, handler };
     });
     this.#numbers = Object.fromEntries(methods.map((method, number) => [method.name, number]));
     const metrics = options.metrics === undefined ? undefined : rpcServerMetrics(options.metrics);

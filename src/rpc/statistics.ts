@@ -1,6 +1,6 @@
 /**
  * Keeps a wrong statistic from invalidating a worker's report, which would detach the worker. Its numbers are brought
- * into range when it is sent, for older masters, and when it is received, for older workers.
+ * into range when it is sent.
  */
 
 import type { TSchema } from "typebox";

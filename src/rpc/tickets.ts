@@ -55,7 +55,7 @@ export type TicketHolder = {
 
 export type TicketTerms = Pick<TicketHolder, "team" | "site" | "path">;
 
-/** Encodes a holder as the `caller` of a ticket, which workers of earlier releases verify but do not interpret. */
+/** Encodes a holder as the `caller` of a ticket. */
 export function encodeHolder({ name, version, bases, team, site, path }: TicketHolder): string {
   return JSON.stringify([
     name,
@@ -65,7 +65,7 @@ export function encodeHolder({ name, version, bases, team, site, path }: TicketH
   ]);
 }
 
-/** Masters of earlier releases sign only a name. Their tickets cannot be revoked. */
+/** `caller` is that of a ticket, as `encodeHolder` wrote it. Any other text is a name that no revocation concerns. */
 export function decodeHolder(caller: string): TicketHolder {
   const nameOnly = { name: caller, version: Number.POSITIVE_INFINITY, bases: [] };
   if (!caller.startsWith('["')) return nameOnly;

@@ -23,7 +23,7 @@
  *   `file=<fileVersionId>`, which the writer is about to complete, the worker caches the bytes as that version,
  *   unless `cache=false`.
  * - `PUT /v1/objects/<mountId>/staged?key=<key>&file=<fileVersionId>&handle=<handle>`: stages the body in the under store
- *   for `commitWrite`. The response also has a `receipt`, and its `etag` is empty. Older workers respond with `404`.
+ *   for `commitWrite`. The response also has a `receipt`, and its `etag` is empty.
  * - `POST /v1/copies/<fileVersionId>`, from the worker that receives a write: store a replica. `GET` streams the bytes
  *   received so far to further replicas (docs/formats/copies.md).
  *
@@ -56,8 +56,8 @@ import {
 import { LogLevelChange, LogLevelStatus, NodeReport } from "./diagnostics-schemas.ts";
 import { bytes, service, stream, unary } from "./method.ts";
 
-/** Whether a worker's copy of a file has matched the file's digest. `unknown`: the worker is older than 0.4.0. */
-export type DigestState = "verified" | "pending" | "unknown";
+/** Whether a worker's copy of a file has matched the file's digest. */
+export type DigestState = "verified" | "pending";
 
 /** Receives what a client needs to continue a whole read elsewhere without skipping the digest check. */
 export type DigestCheck = {
@@ -83,7 +83,7 @@ export const tailHeader = "x-headpond-tail";
 export const tailBytes = 8;
 /** Number of consecutive blocks requested (parameter) and sent (header), each followed by its checksum. */
 export const runParameter = "run";
-/** The xxh64 of the first block, from a cluster that has received other bytes for it. Since 0.10.0. */
+/** The xxh64 of the first block, from a cluster that has received other bytes for it. */
 export const expectedParameter = "expected";
 export const runHeader = "x-headpond-run";
 /** For a peer in another region: the regions waiting for the block, its own first. None may be the source. */
@@ -92,7 +92,7 @@ export const waitingParameter = "waiting";
 export const togetherParameter = "together";
 /** The cluster that the version id comes from. A worker of another, such as a restored one, responds with `404`. */
 export const clusterParameter = "cluster";
-/** The path at which the requester reads the content. That of a ticket overrides it. Since 0.12.0. */
+/** The path at which the requester reads the content. That of a ticket overrides it. */
 export const pathParameter = "path";
 /** A longer path is left out, so that tickets and request lines keep to their limits. */
 const namedPathLengthMax = 1536;
@@ -120,10 +120,10 @@ const leaseTerms = {
   durationMs: Type.Integer({ minimum: 1, maximum: leaseDurationMaxMs }),
   holder: Type.String({ maxLength: holderLengthMax }),
   ticket: Type.Optional(Type.String({ maxLength: 4096 })),
-  /** For whom a cluster node acts. A client's are in its ticket. Since 0.8.0. */
+  /** For whom a cluster node acts. A client's are in its ticket. */
   owner: Type.Optional(Type.String({ maxLength: 1024 })),
   team: Type.Optional(Type.String({ minLength: 1, maxLength: 1024 })),
-  /** The holder does not survive a reboot, so the reply waits for no sync. Since 0.10.0. */
+  /** The holder does not survive a reboot, so the reply waits for no sync. */
   endsWithBoot: Type.Optional(Type.Boolean()),
 };
 
@@ -171,7 +171,7 @@ export const workerService = service("headpond.worker", 1, {
   ),
   /**
    * Like `acquireLease`, for a `ModelStatus.version` and `subset`, which the worker exports if necessary. Throws
-   * `not-found` unless they are READY there. Since 0.11.0.
+   * `not-found` unless they are READY there.
    */
   leaseVersion: unary(
     "leaseVersion",
@@ -186,7 +186,7 @@ export const workerService = service("headpond.worker", 1, {
   ),
   /**
    * Answers when the model's directories differ from those of `tag`, or after a few seconds. The empty tag stands for
-   * none. Needs the ticket of a lease. Since 0.9.0.
+   * none. Needs the ticket of a lease.
    */
   awaitExport: unary(
     "awaitExport",
@@ -195,10 +195,10 @@ export const workerService = service("headpond.worker", 1, {
       path: PathSchema,
       tag: Type.String({ maxLength: 64 }),
       ticket: Type.Optional(Type.String({ maxLength: 4096 })),
-      /** The wanted `ModelStatus.version` and `subset`. The reply has their directory, if there is one. Since 0.10.0. */
+      /** The wanted `ModelStatus.version` and `subset`. The reply has their directory, if there is one. */
       version: Type.Optional(Type.String({ maxLength: 64 })),
       subset: Type.Optional(Type.String({ maxLength: 64 })),
-      /** Exports this commit too, although the model may have moved on. Since 0.10.0. */
+      /** Exports this commit too, although the model may have moved on. */
       commit: Type.Optional(Type.String({ pattern: "^[0-9a-f]{40}$" })),
     }),
     Type.Object({ tag: Type.String(), directory: Type.Optional(Type.String()) }),
@@ -211,7 +211,7 @@ export const workerService = service("headpond.worker", 1, {
   makeLeaseEvictable: unary("makeLeaseEvictable", LeaseKey, Type.Object({})),
   /**
    * For the leader: stages the content `id` in the under store of a mount, for an archive. Reports its progress twice a
-   * second. The last item has the receipt. Since 0.6.0.
+   * second. The last item has the receipt.
    */
   stageCopy: stream(
     "stageCopy",

@@ -18,18 +18,18 @@ export type WaitingMaster = {
 
 type Parts = Pick<Runtime, "network" | "clock">;
 
-const request = "headpond-bootstrap 1\n";
-/** A request of its own, because masters before 0.9.0 read only 256 bytes of an answer. */
-const reasonRequest = "headpond-bootstrap 2\n";
+const request = "headpond-bootstrap 2\n";
+/** Masters of 0.13.0 also send this one. */
+const plainRequest = "headpond-bootstrap 1\n";
 const lineBytesMax = 4096;
 const probeTimeoutMs = 3000;
 
 export function answerProbes(parts: Parts, address: Address, state: () => WaitingMaster): Promise<Listener> {
   return mastersOnly(parts.network).listen(address, (connection) => {
     void readLine(parts, connection).then((line) => {
-      if (line !== request && line !== reasonRequest) return connection.destroy();
+      if (line !== request && line !== plainRequest) return connection.destroy();
       const { clusterId, reason } = state();
-      const answer = { waiting: true, clusterId, ...(line === reasonRequest && { reason }) };
+      const answer = { waiting: true, clusterId, reason };
       connection.write(Buffer.from(`${JSON.stringify(answer)}\n`));
       connection.end();
     });
@@ -37,13 +37,13 @@ export function answerProbes(parts: Parts, address: Address, state: () => Waitin
 }
 
 /** Returns undefined unless a waiting master answers. */
-export async function probe(parts: Parts, address: Address, withReason = false): Promise<WaitingMaster | undefined> {
+export async function probe(parts: Parts, address: Address): Promise<WaitingMaster | undefined> {
   let connection: Connection | undefined;
   try {
     using timeout = timeoutSignal(parts.clock, probeTimeoutMs);
     connection = await mastersOnly(parts.network).connect(address, timeout.signal);
     const response = readLine(parts, connection);
-    connection.write(Buffer.from(withReason ? reasonRequest : request));
+    connection.write(Buffer.from(request));
     const { waiting, clusterId, reason } = JSON.parse(await response) as {
       waiting?: unknown;
       clusterId?: string;

@@ -136,8 +136,7 @@ export class Joining {
       await keys.replace(parseSecretKeys(receiver.unpack(parcel), "the answer"));
       this.#runtime.logger.info("received the secret encryption keys from the other masters", { keys: keys.ids });
     } catch (error) {
-      // `unsupported`: the masters predate these keys.
-      if (!isHeadpondError(error, "not-found", "unsupported")) throw error;
+      if (!isHeadpondError(error, "not-found")) throw error;
     }
   }
 

@@ -113,7 +113,7 @@ export function requireTls(directory: string): void {
   if (!hasUsedTls(directory)) replaceFile(join(directory, tlsRecordName), `${JSON.stringify({ isOn: true })}\n`, 0o600);
 }
 
-/** Whether the certificate came from an invitation. Release 0.1.0 left no record, but used the same paths. */
+/** Whether the certificate came from an invitation. One that was stored without a record is known by its path. */
 export function isJoined(config: Config, role: Role): boolean {
   const certificate = config["tls.certificate"];
   if (certificate === undefined) return false;

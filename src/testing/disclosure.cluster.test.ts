@@ -82,7 +82,7 @@ before(async () => {
     from: "*",
     to: "*",
   });
-  troubled = await FakeWorker.attach(master, { id: "troubled", takesChanges: true });
+  troubled = await FakeWorker.attach(master, { id: "troubled" });
   const node = master.connect(nodeToken);
   await node.call(methods.heartbeat, {
     ...{ workerId: troubled.id, incarnation: troubled.incarnation, usedBytes: 0, capacityBytes: 1 },

@@ -95,7 +95,7 @@ test("a master refuses each method to callers with less than its permission, and
   for (const { name, needs } of rowsOf(masterMethods)) {
     const method = methods[name as keyof MasterMethods];
     const sample = sampleRequest(method, name.endsWith("Alias") ? `${model}@prod` : model) as object;
-    const request = name === "attachWorker" ? { ...sample, takesChanges: true } : sample;
+    const request = name === "attachWorker" ? { ...sample } : sample;
     for (const [rank, caller] of callers.entries()) {
       const isAllowed = rank >= callers.indexOf(needs);
       // Admitted calls are not sent, because some would take the cluster apart.

@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { isHeadpondError } from "../base/errors.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { masterService } from "../rpc/master-service.ts";
 import { nodeToken, TestMaster } from "./fixtures/master.ts";
@@ -144,15 +143,9 @@ test("a new leader changes nothing until the holders of the old one have reconne
   assert.equal(master.namespace.documents.setting(`read-lease/${holder}`), undefined);
 });
 
-test("there are no leases below feature level 7, or on a mount that checks its store on every read", async (t) => {
-  const old = await start(t, { featureLevel: 6 });
-  const recalls = old.master.client.openStream(methods.readLeaseRecalls, {})[Symbol.asyncIterator]();
-  await assert.rejects(recalls.next(), (error) => isHeadpondError(error, "unsupported"));
-  const always = await start(t, {}, "always");
-  for (const { client, granted, master } of [old, always]) {
-    const reader = client(true);
-    for (let i = 0; i < 20; i++) await sleep(5, await reader.open(path));
-    assert.equal(await granted(), 0);
-    assert.equal(master.namespace.featureLevel < 7, master === old.master);
-  }
+test("there are no leases on a mount that checks its store on every read", async (t) => {
+  const { client, granted } = await start(t, {}, "always");
+  const reader = client(true);
+  for (let i = 0; i < 20; i++) await sleep(5, await reader.open(path));
+  assert.equal(await granted(), 0);
 });

@@ -234,12 +234,3 @@ test("a site makes home download no tag that its policy does not keep", async (c
   await untilServed(far, local, served, weights(3));
   assert.equal(registry.blobBytes, sizes.at(-1));
 });
-
-test("before the upgrade is confirmed, a new tag and an image name the remedy", async (context) => {
-  const { registry, mount } = await start(context, { featureLevel: 14 });
-  for (const version of [1, 2]) registry.push(`acme/chat:v${version}`, files(version));
-  pushImage(registry, name, [{ "models/config.json": "{}" }]);
-  await assert.rejects(mount(), /level 15.*confirm-upgrade/);
-  await mount({}, "v1");
-  await assert.rejects(mount({}, "v2"), /level 15.*confirm-upgrade/);
-});

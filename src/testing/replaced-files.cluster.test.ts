@@ -104,7 +104,7 @@ describe("a file:// mount whose files keep their inode, size and modification ti
       await world.close();
       fs.rmSync(root, { recursive: true });
     });
-    const { client } = world;
+    const { cluster, client } = world;
     /** Like `cp -p` from a build with fixed times. Repeats until the file system's clock has ticked. */
     const copy = async (name: string, sizeBytes = 100): Promise<Buffer> => {
       const [path, bytes, startMs] = [join(root, name), randomBytes(sizeBytes), Date.now() + 2];
@@ -120,7 +120,7 @@ describe("a file:// mount whose files keep their inode, size and modification ti
       for await (const _ of client.sync("/disk", { recursive: true }));
     };
     await client.mount("/disk", `file://${root}`, { options: { sync: "never" } });
-    return { client, copy, get, sync };
+    return { cluster, client, copy, get, sync };
   }
 
   test("a replacement is found by a sync, and by a read that needs the store", async (context) => {
@@ -168,12 +168,12 @@ describe("a file:// mount whose files keep their inode, size and modification ti
   });
 
   test("an upgrade keeps the commits of existing files, and then finds their replacement", async (context) => {
-    const { client, copy, get, sync } = await start(context, { featureLevel: changeTimesLevel - 1 });
+    const { cluster, client, copy, get, sync } = await start(context, { featureLevel: changeTimesLevel - 1 });
     await copy("file");
     await get("file");
     const before = await client.revision("/disk");
-    assert.doesNotMatch(before.files[0]?.file.etag ?? ".", /\./, "an older worker can check this etag");
-    await client.membership.confirmUpgrade();
+    assert.doesNotMatch(before.files[0]?.file.etag ?? ".", /\./, "the etag has no change time");
+    await cluster.master.upgrade();
     await sync();
     assert.deepEqual(await client.revision("/disk"), before);
     const bytes = await copy("file");

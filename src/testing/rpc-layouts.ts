@@ -24,7 +24,6 @@ export function layoutsOf(services: readonly Service[], shapeOf: typeof layoutOf
   };
   const typeOf = (shape: Shape, at: string): string => {
     if (shape.kind === "nullable" || shape.kind === "array") return `${shape.kind}(${typeOf(shape.of, at)})`;
-    if (shape.kind === "held") return `reserved(${Object.values(shape.field).join()})`;
     if (shape.kind === "object") add(at, shape.fields);
     if (shape.kind !== "variants") return shape.kind;
     for (const [name, fields] of shape.variants) add(`${at}[${name}]`, fields);
@@ -62,15 +61,16 @@ export function incompatibilities(released: Layouts, current: Layouts): string[]
   return [...released].flatMap(([at, then]) => {
     const now = current.get(at);
     if (now === undefined) return `${at} is gone`;
-    // Releases disagree about a reserved position, so the fields that they have there are read from it too.
-    const reservations = now.map((field) => /:reserved\((.*)\)$/.exec(field)?.[1]?.split(","));
-    const moved = then.filter((field, i) => now[i] !== field && reservations[i] === undefined);
-    const required = now
-      .slice(then.length)
-      .filter((field) => !field.includes("?:") && !reservations.flat().includes(field.split(":")[0]));
+    const moved = then.filter((field, i) => now[i] !== field && !isPromoted(at, field, now[i]));
+    const required = now.slice(then.length).filter((field) => !field.includes("?:"));
     return [
       ...moved.map((field) => `${at}: ${field} is no longer at position ${then.indexOf(field)}`),
       ...required.map((field) => `${at}: ${field} is new and not optional`),
     ];
   });
+}
+
+/** A field of a reply may become required if the released masters always send it. */
+function isPromoted(at: string, field: string, now: string | undefined): boolean {
+  return at.includes(".reply") && field.replace("?:", ":") === now;
 }

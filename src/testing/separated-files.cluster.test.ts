@@ -75,7 +75,7 @@ test("after an upgrade, a wrongly merged file has its own bytes", async (suite) 
     ],
     addCredentials: [{ id: "root", name: "root", hash: digestHex("sha256", "root") }],
   });
-  await node.call(masterService.methods.raiseFeatureLevel, {});
+  await cluster.master.upgrade();
   for (const [where, read] of Object.entries(readers))
     await suite.test(where, async () => assert.equal(await read(), "right"));
 });

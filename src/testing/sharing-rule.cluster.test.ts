@@ -57,7 +57,12 @@ async function start(context: TestContext, options: MemoryClusterOptions = {}) {
         addCredentials: [{ id: "root", name: "root", hash: digestHex("sha256", "root") }],
       }),
     grant: () => node.call(methods.changeAccess, { grant: teams }),
-    confirmUpgrade: () => node.call(methods.raiseFeatureLevel, {}),
+    upgrade: async () => {
+      await cluster.master.upgrade();
+      await cluster.until("the workers are back", async () =>
+        (await client.cluster()).workers.some(({ state }) => state === "live"),
+      );
+    },
     setOption: (path: string, sharing: string) =>
       node.call(methods.mount, { path, uri: `memory:/${path}`, options: { sync: "always", sharing }, update: true }),
     load: async (path: string) =>
@@ -68,7 +73,7 @@ async function start(context: TestContext, options: MemoryClusterOptions = {}) {
       const read = await file.read({ position: 0, length: 1000 }).catch(() => undefined);
       return read !== undefined && bytes.subarray(0, 1000).equals(read);
     },
-    /** As a leader of 0.11.0 would have. */
+    /** As a leader without the sharing rule would have. */
     merge: async (path: string, into: string, sameAs?: string) => {
       await client.stat(path);
       const files = [{ path: path as Path, id: idOf(path), as: idOf(into), ...(sameAs && { sameAs }) }];
@@ -82,18 +87,16 @@ async function start(context: TestContext, options: MemoryClusterOptions = {}) {
   };
 }
 
-for (const featureLevel of [16, 17]) {
-  test(`at level ${featureLevel}, a stated digest gives a team nothing of another's file in the same mount`, async (context) => {
-    const { cluster, client, accessOn, load, reads } = await start(context, { featureLevel });
-    await accessOn();
-    cluster.put(b, weights, { digest });
-    await load(b);
-    cluster.put(a, other, { digest });
-    assert.deepEqual((await client.stat(a)).digest, digest);
-    assert.equal(await reads(a, weights), false);
-    assert.ok(await reads(b, weights));
-  });
-}
+test("a stated digest gives a team nothing of another's file in the same mount", async (context) => {
+  const { cluster, client, accessOn, load, reads } = await start(context);
+  await accessOn();
+  cluster.put(b, weights, { digest });
+  await load(b);
+  cluster.put(a, other, { digest });
+  assert.deepEqual((await client.stat(a)).digest, digest);
+  assert.equal(await reads(a, weights), false);
+  assert.ok(await reads(b, weights));
+});
 
 test("a team's equal files share, also if another team had that file first", async (context) => {
   const { cluster, accessOn, load, fetchedBytes } = await start(context);
@@ -217,8 +220,7 @@ for (const first of [a, b]) {
     const shared = idOf(a);
     assert.equal(shared, idOf(b));
     await stage.accessOn();
-    await cluster.until("doctor warns", async () => (await stage.findings("shared-files")).length === 1);
-    await stage.confirmUpgrade();
+    await stage.upgrade();
     assert.equal(await stage.reads(a, weights), false);
     cluster.store(b).inject({ operation: "read", fault: { kind: "error", error: new Error("it was cached") } });
     await stage.load(b);
@@ -240,7 +242,7 @@ test("after an upgrade, a shared file with one wrong byte is fetched again, and 
   await stage.load(a);
   await stage.merge(b, a, etag);
   await stage.accessOn();
-  await stage.confirmUpgrade();
+  await stage.upgrade();
   assert.ok(await stage.reads(b, weights));
   assert.ok(await stage.reads(a, almost));
   await cluster.until("doctor names it", async () => (await stage.findings("wrong-bytes")).length > 0);
@@ -261,15 +263,14 @@ test("while an upgrade's check is under way, doctor says so, and a shared file g
   await stage.accessOn();
   const sampled = Promise.withResolvers<void>();
   cluster.store(a).inject({ operation: "read", fault: { kind: "wait", until: sampled.promise } });
-  const confirmed = stage.confirmUpgrade();
-  await cluster.until("the level is raised", () => cluster.master.namespace.featureLevel > 16);
+  await stage.upgrade();
   const worker = cluster.workers[0]?.worker.id ?? assert.fail();
   const prepare = () => node.call(methods.prepareLease, { path: "/models/b", worker, isPermanent: false });
   const refused = assert.rejects(prepare(), { code: "not-found" });
   assert.equal((await node.call(methods.clusterStatus, {})).sharing?.isRepairing, true);
   assert.equal((await stage.findings("shared-files")).length, 1);
   sampled.resolve();
-  await Promise.all([confirmed, refused]);
+  await refused;
   await prepare();
 });
 
@@ -283,7 +284,7 @@ test("an upgrade also separates a file from the content of another mount's file 
   assert.equal(stage.idOf("/two/w.bin"), shared);
   await stage.client.remove("/one/w.bin");
   await stage.accessOn();
-  await stage.confirmUpgrade();
+  await stage.upgrade();
   await stage.load("/two");
   assert.notEqual(stage.idOf("/two/w.bin"), shared);
   assert.equal(stage.fetchedBytes(), weights.length);

@@ -36,7 +36,7 @@ const worker = "w1" as WorkerId;
 const hash = digestHex("sha256", "s");
 const secretAccessKey = "s".repeat(40);
 
-async function start(t: TestContext, featureLevel?: number) {
+async function start(t: TestContext) {
   const closing: (() => unknown)[] = [];
   t.after(async () => {
     for (const close of closing.reverse()) await close();
@@ -51,7 +51,7 @@ async function start(t: TestContext, featureLevel?: number) {
   fs.writeFileSync(onDisk(`${model}/model.safetensors`), safetensors([100]));
   fs.symlinkSync("../../base/llm/chat_template.jinja", onDisk(linked));
   const gateways = await startMemoryGateways({
-    ...{ mounts: [], disk: new NodeDisk(), token: nodeToken, ...(featureLevel && { featureLevel }) },
+    ...{ mounts: [], disk: new NodeDisk(), token: nodeToken },
     secrets: new SecretKeys([newSecretKey()]),
     workers: [{ disk: new NodeDisk(), links: new NodeLinks(), showsModels: true, directories: [onDisk("cache")] }],
   });
@@ -328,17 +328,4 @@ test("a FUSE mount shows a token no commit with a link that is hidden from it", 
   };
   await assert.rejects(resolves("ci"), { code: "denied" });
   assert.match(await resolves("a"), /\.versions\/a\/chat\//);
-});
-
-test("before the upgrade is confirmed, a token hides the link from everybody until it expires", async (t) => {
-  const { cluster, owner, as } = await start(t, 18);
-  const expiresMs = Date.now() + 500;
-  await owner.permissions.change({ addCredentials: [{ id: "ci", name: "a", hash, within: writesA }] });
-  await owner.permissions.change({ addCredentials: [{ id: "old", name: "a", hash, within: writesA, expiresMs }] });
-  await assert.rejects(read(as("ci"), linked), { code: "not-found" });
-  await owner.permissions.change({ removeCredentials: ["ci"] });
-  await cluster.until("the other token has expired", () => Date.now() > expiresMs);
-  for await (const _ of owner.sync(model));
-  assert.equal(await read(owner, linked), template);
-  assert.equal(cluster.master.namespace.featureLevel, 18);
 });

@@ -8,7 +8,7 @@ import { test } from "node:test";
 import type { WorkerAddress } from "../base/cluster.ts";
 import type { ClusterId, WorkerId } from "../base/ids.ts";
 import type { Place } from "../base/place.ts";
-import { type WorkerList, WorkerOrder } from "../base/worker-messages.ts";
+import { WorkerOrder } from "../base/worker-messages.ts";
 import { silentLogger } from "../io/logger.ts";
 import { WorkerOrders, type WorkerOrdersDependencies } from "../master/leader/worker-orders.ts";
 import { BlockMap } from "../master/workers/block-map.ts";
@@ -77,12 +77,12 @@ class Leader {
   }
 
   /** Attaches it, and lets it report that it holds nothing. */
-  take(worker: FollowingWorker, takesChanges = true): void {
+  take(worker: FollowingWorker): void {
     const { id } = worker.address;
     const peer = { software: "1", role: "worker", name: id };
     const context = { signal: this.#ends.signal, peer } as unknown as RequestContext;
     const request = { address: worker.address, incarnation: "incarnation", capacityBytes: 1, version: "1" };
-    const orders = this.orders.attach({ ...request, ...(takesChanges ? { takesChanges } : {}) }, context);
+    const orders = this.orders.attach(request, context);
     worker.obey(orders, this);
   }
 
@@ -110,8 +110,6 @@ class Leader {
 class FollowingWorker {
   readonly address: WorkerAddress;
   readonly follower = new ListFollower();
-  /** Whole lists, as an older release gets them. */
-  readonly whole: WorkerList[] = [];
 
   constructor(id: string) {
     this.address = addressOf(id);
@@ -121,7 +119,6 @@ class FollowingWorker {
     const follow = async (): Promise<void> => {
       for await (const order of orders) {
         if (order.kind === "welcome") leader.report(this.address.id);
-        if (order.kind === "workers") this.whole.push(order.list);
         if (order.kind !== "workers-changed") continue;
         leader.count(pack(WorkerOrder, order));
         await this.follower.follow(order, {
@@ -202,18 +199,6 @@ test("a worker that missed changes gets a delta, and a new worker gets the whole
   for (const worker of workers) worker.knows(leader);
   leader.close();
   standby.close();
-});
-
-test("an older worker gets whole lists", async () => {
-  const leader = new Leader();
-  leader.lead(1);
-  const old = new FollowingWorker("old");
-  leader.take(old, false);
-  leader.take(new FollowingWorker("new"));
-  await leader.clock.advance(1000);
-  assert.deepEqual(old.whole.at(-1), leader.registry.list);
-  assert.deepEqual(leader.registry.list.workers, [addressOf("new"), addressOf("old")]);
-  leader.close();
 });
 
 test("a fleet that registers over seconds gets few lists, each worker as soon as a quiet fleet allows", async () => {

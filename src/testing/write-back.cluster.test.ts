@@ -486,14 +486,10 @@ test("an archive that cannot work is refused when it is mounted", () =>
     assert.equal(cluster.memory("/bucket").staged.size, 0);
   }));
 
-test("an archive needs feature level 10, and gets the files that its mount already has", () =>
-  withCluster({ featureLevel: 9 }, async (cluster, client) => {
+test("an archive gets the files that its mount already has", () =>
+  withCluster({}, async (_cluster, client) => {
     await client.mount("/runs", "workers://");
     await client.write("/runs/d/a", Buffer.from("a"));
-    await assert.rejects(
-      cluster.master.client.call(masterService.methods.mount, { path: "/runs", uri: "workers://", options }),
-      failsWith("unsupported", /a mount with an archive needs feature level 10, the cluster has 9/),
-    );
     await client.mount("/runs", "workers://", { options });
     await client.persist("/runs");
     assert.equal(await read(client, "/bucket/runs/d/a"), "a");

@@ -261,11 +261,6 @@ export function addWorkerGauges(metrics: Metrics, parts: MeasuredParts): void {
     () => threads?.connectionCount ?? 0,
   );
   metrics.gauge(
-    name("card_nodes"),
-    "Deprecated, always 0. Workers do not pin threads and buffers to NUMA nodes.",
-    () => 0,
-  );
-  metrics.gauge(
     name("slow"),
     "1 while this worker receives blocks much more slowly than its peers, which then bypass it.",
     () => Number(throughput.isSlow),

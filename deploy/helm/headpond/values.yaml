@@ -187,7 +187,7 @@ workers:
   maxUnavailable: 10%
   # Set to false for GKE's workload identity, or where the host network is forbidden. Blocks then cross the pod network.
   hostNetwork: true
-  # Overrides `image` on the workers' nodes, e.g. { tag: 0.7.0-arm64 }.
+  # Overrides `image` on the workers' nodes, e.g. { tag: 0.13.0-arm64 }.
   image: {}
   # If set, replaces the affinity for gpuNodeLabels.
   affinity: {}

@@ -30,7 +30,7 @@ export const Protection = Type.Object({
   kind: oneOf("lease", "pin", "policy", "load"),
   path: PathSchema,
   bytes: Count,
-  /** Narrows `kind`: `alias` for a `policy`, and `replica` for a `pin` of `workers://` files. Since 0.12.0. */
+  /** Narrows `kind`: `alias` for a `policy`, and `replica` for a `pin` of `workers://` files. */
   reason: Type.Optional(Type.String()),
 });
 export type Protection = Static<typeof Protection>;
@@ -48,9 +48,9 @@ export const QuotaStatus = Type.Object({
   limitBytes: Type.Optional(Count),
   /** The largest first. */
   protections: Type.Array(Protection),
-  /** Smaller protections are left out. They count in `protectedBytes`. Since 0.9.0. */
+  /** Smaller protections are left out. They count in `protectedBytes`. */
   isTruncated: Type.Optional(Type.Boolean()),
-  /** Cached files of its pins and aliases that are beyond the quota, and so not protected. Since 0.12.0. */
+  /** Cached files of its pins and aliases that are beyond the quota, and so not protected. */
   evictableBytes: Type.Optional(Count),
 });
 export type QuotaStatus = Static<typeof QuotaStatus>;

@@ -24,7 +24,7 @@ export type EgressAmounts = {
   readonly encodingSavedMicroDollars?: number;
 };
 export const egressAmountNames = ["bytes", "microDollars", "copyBytes", "copyMicroDollars"] as const;
-/** Amounts that older releases lack. They are absent where they would be 0. */
+/** Amounts that are absent where they would be 0. */
 export const encodingAmountNames = ["encodingSavedBytes", "encodingSavedMicroDollars"] as const;
 
 /** The sum of two sets of amounts, and no other field. The order of the fields is part of the stored state. */
@@ -111,11 +111,11 @@ export const EgressSums = Type.Object({
   /** The cost if each machine had read its copy from the under store. */
   copyDollars: Type.Number(),
   savedDollars: Type.Number(),
-  /** How much more than `bytes` would have moved without compression and deltas. Absent if nothing. Since 0.8.0. */
+  /** How much more than `bytes` would have moved without compression and deltas. Absent if nothing. */
   encodingSavedBytes: Type.Optional(Sum),
   /** Its price, which is part of `savedDollars`. */
   encodingSavedDollars: Type.Optional(Type.Number()),
-  /** The part of `bytes` that workers read free of charge from a store in their own region. Absent if 0. Since 0.8.0. */
+  /** The part of `bytes` that workers read free of charge from a store in their own region. Absent if 0. */
   localBytes: Type.Optional(Sum),
 });
 export type EgressSums = Static<typeof EgressSums>;

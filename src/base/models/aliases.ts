@@ -14,7 +14,7 @@ export const versionProperties = {
   commit: Type.Optional(Type.String({ maxLength: 64 })),
 };
 
-/** Identifies a version through housekeeping, and in its copies. Absent: whatever the directory has. Since 0.11.0. */
+/** Identifies a version through housekeeping, and in its copies. Absent: whatever the directory has. */
 export const Contents = Type.Optional(Type.String({ maxLength: 64 }));
 
 /** The target of an alias. */
@@ -46,7 +46,7 @@ export const Alias = Type.Object({
   history: Type.Array(AliasSwitch),
   /** At a site: home created it. Home changes and removes only these. */
   isFromHome: Type.Optional(Type.Boolean()),
-  /** In listings: the commit that it stays on, while its version directory has other contents. Since 0.11.0. */
+  /** In listings: the commit that it stays on, while its version directory has other contents. */
   servedCommit: Type.Optional(Type.String({ maxLength: 64 })),
 });
 export type Alias = Static<typeof Alias>;

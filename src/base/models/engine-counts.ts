@@ -16,7 +16,7 @@ export const EngineCounts = Type.Object({
   pending: Count,
   /** They had started when they were last observed, which is too long ago. */
   unobserved: Count,
-  /** They have crashed and not recovered, beyond as many as did so before. Since 0.13.0, like the following. */
+  /** They have crashed and not recovered, beyond as many as did so before. */
   crashed: Type.Optional(Count),
   /** They have `failed` before their deadline, while all wanted pods still serve an earlier version. */
   uncompared: Type.Optional(Count),
@@ -29,7 +29,7 @@ export const verdicts = ["good", "bad", "unknown"] as const;
 export const Judgement = Type.Object({
   verdict: oneOf(...verdicts),
   engines: EngineCounts,
-  /** The verdict would be bad, but another team's engines have yet to try the version. Since 0.12.0. */
+  /** The verdict would be bad, but another team's engines have yet to try the version. */
   isDeferred: Type.Optional(Type.Boolean()),
 });
 export type Judgement = Static<typeof Judgement>;

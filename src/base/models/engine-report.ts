@@ -34,9 +34,9 @@ const EngineStanding = Type.Object({
   /** For a planned restart. It is held until the engine serves again. */
   turn: oneOf("none", "wanted", "held"),
   problem: Type.Optional(Type.String({ maxLength: workloadLimits.messageCharactersMax })),
-  /** `untested`: it wants the turn only to test its first reload. `tested`: it has passed that test. Since 0.12.0. */
+  /** `untested`: it wants the turn only to test its first reload. `tested`: it has passed that test. */
   reload: Type.Optional(oneOf("untested", "tested")),
-  /** It has `failed` only by its number of crashes, before its deadline. Since 0.13.0. */
+  /** It has `failed` only by its number of crashes, before its deadline. */
   isEarly: Type.Optional(Type.Boolean()),
 });
 export type EngineStanding = Static<typeof EngineStanding>;

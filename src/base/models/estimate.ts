@@ -25,7 +25,7 @@ export const WorkerEstimate = Type.Object({
   /** Why the model cannot be loaded there. */
   problem: Type.Optional(Type.String()),
   ...saving,
-  /** It caches the model, but must verify it first. `seconds` is the time to read all of it. Since 0.9.0. */
+  /** It caches the model, but must verify it first. `seconds` is the time to read all of it. */
   verifying: Type.Optional(Type.Boolean()),
 });
 export type WorkerEstimate = Static<typeof WorkerEstimate>;

@@ -13,7 +13,7 @@ export const ExportProblem = Type.Object({
 });
 export type ExportProblem = Static<typeof ExportProblem>;
 
-/** Releases before 0.9.0 have no codes, and send and search this text instead. It must not change. */
+/** Marks a verification among the lines of a worker's status. */
 const verifyingText = ": verifying its files: ";
 
 /** `behind` describes the verification that this one waits for. */
@@ -21,7 +21,7 @@ export function verifyingProblem(path: string, progress: string, behind = ""): E
   return { code: "verifying", path, message: `${path}${verifyingText}${progress}${behind}`, progress };
 }
 
-/** It has the code and the text of a verification, because those make released clients wait while the message changes. */
+/** It has the code and the text of a verification, because those make clients wait while the message changes. */
 export function syncingProblem(path: string, directory: string, completedRequests: number): ExportProblem {
   const wait = `waiting for the drive of ${directory}, which has completed ${completedRequests} requests`;
   return { code: "verifying", path, message: `${path}${verifyingText}${wait}` };
@@ -34,11 +34,11 @@ export function exportError({ code, path, message }: ExportProblem): HeadpondErr
 export function exportProblemOf(error: unknown): Pick<ExportProblem, "code" | "message"> | undefined {
   if (!isHeadpondError(error, "unavailable")) return undefined;
   const { message, details } = error;
-  const code = details?.["problem"] ?? (message.includes(verifyingText) ? "verifying" : undefined);
+  const code = details?.["problem"];
   return typeof code === "string" ? { code, message } : undefined;
 }
 
-/** For a worker that cannot be asked, as before 0.9.0: finds the problem among the lines of its status. */
+/** For a worker that cannot be asked: finds the problem among the lines of its status. */
 export function listedExportProblem(lines: readonly string[], path: string): ExportProblem | undefined {
   const message = lines.find((line) => line.startsWith(`${path}:`));
   if (message === undefined) return undefined;

@@ -17,7 +17,7 @@ export const homeStateLimits = {
   historyMax: 10,
 } as const;
 
-/** The entries that a site asks for. Their tags differ between formats, so an upgraded site gets them again. */
+/** The format of the entries that a site asks for. Every supported home sends this one. */
 export const homeStateFormat = 7;
 
 const Commit = Type.String({ maxLength: 64 });

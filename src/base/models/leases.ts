@@ -42,7 +42,7 @@ export const LeaseStatus = Type.Object({
   expiresMs: Type.Optional(TimeMs),
   /** The authenticated caller that acquired it. Absent without access control, and for cluster nodes. */
   owner: Type.Optional(Type.String()),
-  /** The team whose quota it counts against. Since 0.8.0. */
+  /** The team whose quota it counts against. */
   team: Type.Optional(Type.String()),
   /** It only keeps its version from being pruned, and `directory` may be gone. Set for replaced adapters. */
   isEvictable: Type.Optional(Type.Boolean()),

@@ -56,9 +56,9 @@ export const ModelStatus = Type.Object({
       leases: Type.Optional(Type.Array(LeaseStatus)),
       /** The complete selections. With these alone the state is READY, but `directory` is absent. */
       selections: Type.Optional(Type.Array(SelectionStatus)),
-      /** The progress of a verification that starts there wait for, e.g. `3 of 900 blocks`. Since 0.9.0. */
+      /** The progress of a verification that starts there wait for, e.g. `3 of 900 blocks`. */
       verifying: Type.Optional(Type.String()),
-      /** It becomes READY without a load: the worker is replacing files that it shared with another team. Since 0.12.0. */
+      /** It becomes READY without a load: the worker is replacing files that it shared with another team. */
       isSeparating: Type.Optional(Type.Boolean()),
     }),
   ),
@@ -70,12 +70,12 @@ export const ModelStatus = Type.Object({
   subset: Type.Optional(Type.String()),
   /**
    * For workers, with access control: whether the model may be exported under the name that its path suggests, and
-   * whether other `trusted` ones may have the same directory. Since 0.12.0.
+   * whether other `trusted` ones may have the same directory.
    */
   naming: Type.Optional(oneOf("trusted", "own", "none")),
-  /** For workers: changes when the files get other ids. Since 0.13.0. */
+  /** For workers: changes when the files get other ids. */
   idsDigest: Type.Optional(Type.String()),
-  /** Names the files that the model lacks, because grants hide their symbolic links. Since 0.13.0. */
+  /** Names the files that the model lacks, because grants hide their symbolic links. */
   warning: Type.Optional(Type.String()),
 });
 export type ModelStatus = Static<typeof ModelStatus>;

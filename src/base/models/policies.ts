@@ -15,7 +15,7 @@ export const freeAfterMsDefault = 600_000;
 /** Maximum retained versions per model. */
 export const keepMax = 100;
 
-/** Messages are positional, so fields that were added after the first release come last in each (`laterPolicyFields`). */
+/** Messages are positional, so fields that were added later come last in each (`laterPolicyFields`). */
 export const firstPolicyFields = {
   /** Absolute patterns (path-pattern.ts). */
   match: Type.Array(Type.String({ minLength: 1, maxLength: 4096, pattern: "^/" }), { minItems: 1, maxItems: 100 }),
@@ -49,22 +49,19 @@ export const laterPolicyFields = {
    * version is loaded onto the targets of each, and retained while any of them retains it. It cannot have a `marker`.
    */
   owner: Type.Optional(Type.String({ minLength: 1, maxLength: 512, pattern: "^[!-~]+$" })),
-  /** The sites that the policy drives. Absent: all. Since 0.8.0, like the following. */
+  /** The sites that the policy drives. Absent: all. */
   sites: Type.Optional(Type.Array(Type.String({ minLength: 1, maxLength: 63 }), { maxItems: 100 })),
   /** Placement at each site. Default: `to`. */
   siteTo: Type.Optional(Type.String({ minLength: 1, maxLength: 1024 })),
   /** The alias also waits until the sites are READY, except for those that have been silent for this long. */
   waitForSitesMs: Type.Optional(Count),
-  /** Sites whose alias switches before that of this cluster and the other sites, in order. Since 0.9.0. */
+  /** Sites whose alias switches before that of this cluster and the other sites, in order. */
   waves: Type.Optional(Type.Array(Wave, { minItems: 1, maxItems: rolloutLimits.wavesMax })),
-  /** Reject a version on which most engines fail. Since 0.10.0. */
+  /** Reject a version on which most engines fail. */
   autoAbort: Type.Optional(Type.Boolean()),
-  /** For how long engines must run a version until `autoAbort` is disarmed. Since 0.11.0. */
+  /** For how long engines must run a version until `autoAbort` is disarmed. */
   abortWindowMs: Type.Optional(Count),
-  /**
-   * The teams whose pods and engines count for verdicts and gates. Absent or empty: all. A request that has `ifVersion`
-   * and lacks the field keeps the stored teams, because its client may not know them. Since 0.12.0.
-   */
+  /** The teams whose pods and engines count for verdicts and gates. Absent or empty: all. */
   verdictTeams: Type.Optional(VerdictTeams),
 };
 
@@ -91,7 +88,7 @@ const firstStoredFields = {
   changedBy: Type.String(),
 };
 
-/** The team of the caller that set the policy, whose quota applies. Stored, but not sent. Since 0.8.0. */
+/** The team of the caller that set the policy, whose quota applies. Stored, but not sent. */
 export type PolicyTeam = { readonly team?: string };
 
 export const StoredPolicy = Type.Object({ ...firstStoredFields, ...laterPolicyFields });
@@ -136,10 +133,10 @@ export const SiteRollout = Type.Object({
   /** Whether the policy waits for this site. */
   isAwaited: Type.Boolean(),
   reason: Type.Optional(Type.String()),
-  /** While the site loads it. Since 0.9.0. */
+  /** While the site loads it. */
   bytesDone: Type.Optional(Count),
   bytesTotal: Type.Optional(Count),
-  /** Why it is `blocked`, as in `VersionStatus`. Since 0.10.0. */
+  /** Why it is `blocked`, as in `VersionStatus`. */
   cause: Type.Optional(Type.String()),
 });
 export type SiteRollout = Static<typeof SiteRollout>;
@@ -164,15 +161,14 @@ export const VersionStatus = Type.Object({
   reason: Type.Optional(Type.String()),
   /** The alias that would point to this version but for `reason`. */
   blocks: Type.Optional(Type.String()),
-  /** The kind of `reason`, if it holds up a rollout, e.g. `room` or `load`. `progress` resolves by itself. Since 0.3.0. */
+  /** The kind of `reason`, if it holds up a rollout, e.g. `room` or `load`. `progress` resolves by itself. */
   cause: Type.Optional(Type.String()),
-  /** The alias that its policy moves. Since 0.7.0. */
+  /** The alias that its policy moves. */
   policyAlias: Type.Optional(Type.String()),
-  /** For a version that its policy rolls out or retains. Since 0.8.0. */
+  /** For a version that its policy rolls out or retains. */
   sites: Type.Optional(Type.Array(SiteRollout)),
-  /** It was rolled back. Since 0.9.0. */
+  /** It was rolled back. */
   isRejected: Type.Optional(Type.Boolean()),
-  /** Since 0.10.0, like the following. */
   stage: Type.Optional(VersionStage),
   /** Its policy's alias leads to it, and the rollout still waits for workloads or for sites. `reason` says which. */
   isFinishing: Type.Optional(Type.Boolean()),
@@ -195,7 +191,7 @@ export const PlannedStep = Type.Object({
   /** For `load`: the transfer cost, if prices are known. */
   dollars: Type.Optional(Type.Number()),
   reason: Type.Optional(Type.String()),
-  /** For a `load` at a site. `bytes` is then what crosses its link, before compression. Since 0.9.0. */
+  /** For a `load` at a site. `bytes` is then what crosses its link, before compression. */
   site: Type.Optional(Type.String()),
 });
 export type PlannedStep = Static<typeof PlannedStep>;
@@ -209,13 +205,13 @@ export const PolicyPlan = Type.Object({
   dollars: Type.Optional(Type.Number()),
   /** Loads that do not fit, conflicting policies, and patterns without a match. */
   problems: Type.Array(Type.String()),
-  /** For each of `problems`: `policy` with its name, `no-space` with a path, or `steps-cut`. Since 0.9.0. */
+  /** For each of `problems`: `policy` with its name, `no-space` with a path, or `steps-cut`. */
   problemCodes: Type.Optional(
     Type.Array(
       Type.Object({ code: Type.String(), policy: Type.Optional(Type.String()), path: Type.Optional(Type.String()) }),
     ),
   ),
-  /** What the given policy removes from the one that it replaces, and the rollouts that it does not change. Since 0.10.0. */
+  /** What the given policy removes from the one that it replaces, and the rollouts that it does not change. */
   changes: Type.Optional(Type.Array(Type.String())),
 });
 export type PolicyPlan = Static<typeof PolicyPlan>;

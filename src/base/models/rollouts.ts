@@ -46,12 +46,12 @@ export const Rejection = Type.Object({
   ...versionProperties,
   by: Type.String(),
   timeMs: TimeMs,
-  /** Its rollout was aborted. Since 0.10.0, like the following. */
+  /** Its rollout was aborted. */
   isAbort: Type.Optional(Type.Boolean()),
   /** Why a policy has aborted it. Absent unless the caller administers the model. */
   reason: Type.Optional(Type.String()),
   contents: Contents,
-  /** The name has stayed on earlier contents of the same directory. Since 0.11.0. */
+  /** The name has stayed on earlier contents of the same directory. */
   isChange: Type.Optional(Type.Boolean()),
 });
 export type Rejection = Static<typeof Rejection>;
@@ -90,7 +90,7 @@ export const RolloutWorkload = Type.Object({
   /** Its engines have missed their deadline on the served version, as have most in its cluster. */
   hasMissedDeadline: Type.Optional(Type.Boolean()),
   reason: Type.Optional(Type.String({ maxLength: 500 })),
-  /** On the served version. Since 0.11.0, like the following. */
+  /** On the served version. */
   engines: Type.Optional(EngineCounts),
   /** False if a later version need not wait for it, e.g. because it was preempted. True: even if it has failed. */
   isAwaited: Type.Optional(Type.Boolean()),
@@ -98,7 +98,7 @@ export const RolloutWorkload = Type.Object({
   isBroken: Type.Optional(Type.Boolean()),
   /** Only for an engine under `run --reload`, which counts as one pod: e.g. `serves v12`. */
   activity: Type.Optional(Type.String({ maxLength: 300 })),
-  /** It is progressing, and an engine has recently crashed on the served version. Since 0.12.0, like the following. */
+  /** It is progressing, and an engine has recently crashed on the served version. */
   hasCrashed: Type.Optional(Type.Boolean()),
   /** Only for an engine under `run --reload` whose caller has one. Absent unless the caller administers the model. */
   team: Type.Optional(Team),
@@ -127,7 +127,7 @@ export const RolloutRow = Type.Object({
   isRejected: Type.Boolean(),
   outdated: Type.Array(OutdatedUse, { maxItems: rolloutLimits.holdersMax }),
   reason: Type.Optional(Type.String({ maxLength: 500 })),
-  /** Those that hold up the rollout come first. Since 0.10.0, like the following. */
+  /** Those that hold up the rollout come first. */
   workloads: Type.Optional(Type.Array(RolloutWorkload)),
   /** The cluster's wave, from 1, if the name has waves. */
   wave: Type.Optional(Count),
@@ -138,9 +138,9 @@ export const RolloutRow = Type.Object({
   approvedMs: Type.Optional(TimeMs),
   /** The site has been told to switch, and has not confirmed that it holds still. */
   maySwitch: Type.Optional(Type.Boolean()),
-  /** Of all its workloads that count, on `serving`. Since 0.11.0. */
+  /** Of all its workloads that count, on `serving`. */
   engines: Type.Optional(EngineCounts),
-  /** The same by team, if a site had no room for all workloads. Only for callers that administer the model. Since 0.12.0. */
+  /** The same by team, if a site had no room for all workloads. Only for callers that administer the model. */
   teams: Type.Optional(Type.Array(TeamEngines, { maxItems: rolloutLimits.siteTeamsMax })),
 });
 export type RolloutRow = Static<typeof RolloutRow>;
@@ -167,7 +167,7 @@ export const RolloutStatus = Type.Object({
   rejected: Type.Array(Rejection),
   /** This cluster, and then its sites. */
   rows: Type.Array(RolloutRow),
-  /** What it waits for, e.g. `promotion` or `workload-failed`. Since 0.10.0, like the following. */
+  /** What it waits for, e.g. `promotion` or `workload-failed`. */
   cause: Type.Optional(Type.String()),
   /** The workload and pod behind `reason`. Absent unless the caller administers the model. */
   detail: Type.Optional(Type.String()),
@@ -180,11 +180,11 @@ export const RolloutStatus = Type.Object({
   idleMs: Type.Optional(Count),
   /** The served version's weights or configuration have changed since it passed the waves. */
   isOverwritten: Type.Optional(Type.Boolean()),
-  /** The name's version is damaged in its store, or the name has gone back for that reason. Since 0.11.0. */
+  /** The name's version is damaged in its store, or the name has gone back for that reason. */
   defect: Type.Optional(Type.String()),
-  /** Names the files of its version that were changed in the store. Since 0.11.0. */
+  /** Names the files of its version that were changed in the store. */
   warning: Type.Optional(Type.String()),
-  /** On the version in the waves, or else on the served one, if workloads follow the name. Since 0.11.0, like the following. */
+  /** On the version in the waves, or else on the served one, if workloads follow the name. */
   judgement: Type.Optional(Type.Object({ version: ModelVersion, ...Judgement.properties })),
   /** The last earlier version on which engines stayed ready. An automatic abort returns only to this. */
   lastGood: Type.Optional(ModelVersion),
@@ -284,7 +284,7 @@ export function describeLaggards({ rows }: Pick<RolloutStatus, "rows">): string[
   );
 }
 
-/** Undefined unless the served version has changed in its store. A leader of 0.10.0 sets only `isOverwritten`. */
+/** Undefined unless the served version has changed in its store. */
 export function describeOverwrite({
   path,
   serving,

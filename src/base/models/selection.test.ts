@@ -105,7 +105,7 @@ test("safetensors takes one copy of a pipeline, without its variants and single-
   );
 });
 
-test("onnx selects the ONNX files with the configuration, in a form that earlier masters know", () => {
+test("onnx selects the ONNX files with the configuration", () => {
   assert.deepEqual(
     select(filesOf("gpt2, in every framework"), { weights: "ONNX" }),
     words("config.json merges.txt vocab.json onnx/config.json onnx/decoder_model.onnx"),

@@ -62,7 +62,7 @@ const Baseline = Type.Object({
   startsMs: Type.Optional(Type.Array(Count)),
   /** Its engines kept crashing on the present commit before any edit. */
   hasCrashedUnedited: Type.Optional(Type.Boolean()),
-  /** When it first ran each of `workedOn`, which orders the moves of its aliases. Since 0.12.0. */
+  /** When it first ran each of `workedOn`, which orders the moves of its aliases. */
   firstRuns: Type.Optional(Type.Array(Type.Object({ commit: Type.String(), atMs: TimeMs }))),
 });
 export type Baseline = Static<typeof Baseline>;
@@ -94,7 +94,6 @@ const WorkloadProgress = Type.Object({
   isStarved: Type.Optional(Type.Boolean()),
   /** Since when its pods cannot be observed. */
   outdatedSinceMs: Type.Optional(TimeMs),
-  /** Since 0.12.0. */
   backOffs: Type.Optional(Type.Array(BackOff)),
 });
 export type WorkloadProgress = Static<typeof WorkloadProgress>;
@@ -108,7 +107,7 @@ export const WorkloadRecord = Type.Object({
     Type.Object({
       name: Type.String(),
       commit: Type.String(),
-      /** Its templates have the name's present commit. Since 0.12.0. */
+      /** Its templates have the name's present commit. */
       isWritten: Type.Optional(Type.Boolean()),
     }),
   ),
@@ -126,7 +125,7 @@ export const WorkloadRecord = Type.Object({
       retry: Type.Optional(Type.String()),
     }),
   ),
-  /** Its new ranks wait for the controller. Since 0.12.0. */
+  /** Its new ranks wait for the controller. */
   needsController: Type.Optional(Type.Boolean()),
 });
 export type WorkloadRecord = Static<typeof WorkloadRecord>;

@@ -59,17 +59,17 @@ export const WorkloadReportRow = Type.Object({
    */
   state: oneOf("available", "progressing", "paused", "failed"),
   /**
-   * Only if `failed`. `deadline`: most of its engines have failed on `commit`, for which a leader of 0.10.0 aborts.
+   * Only if `failed`. `deadline`: most of its engines have failed on `commit`.
    * `cannot-follow`: the controller cannot update its template. Absent: it has made no progress for another reason.
    */
   failure: Type.Optional(oneOf("deadline", "cannot-follow")),
   /** What keeps it from being available, if known. */
   problem: Type.Optional(WorkloadProblem),
-  /** Its pods by the commit that they have mounted or will mount, `commit` first. Controllers up to 0.10.0 send none. */
+  /** Its pods by the commit that they have mounted or will mount, `commit` first. */
   commits: Type.Optional(Type.Array(CommitPods, { maxItems: workloadLimits.commitsMax })),
   /** A pod has crashed on `commit` since the last progress, even if its operator has replaced it by now. */
   hasCrashed: Type.Optional(Type.Boolean()),
-  /** On `commit`. Controllers up to 0.10.0 send neither this nor the following. */
+  /** On `commit`. */
   engines: Type.Optional(EngineCounts),
   /** False if a later version need not wait for it, e.g. because it was preempted. */
   isAwaited: Type.Optional(Type.Boolean()),
@@ -77,7 +77,7 @@ export const WorkloadReportRow = Type.Object({
   isBroken: Type.Optional(Type.Boolean()),
   /** Its pods have not been observable for `staleMs`. */
   isOutdated: Type.Optional(Type.Boolean()),
-  /** Those of `engines.failed` whose deadline has not passed. Since 0.13.0. */
+  /** Those of `engines.failed` whose deadline has not passed. */
   earlyFailures: Type.Optional(Count),
 });
 export type WorkloadReportRow = Static<typeof WorkloadReportRow>;

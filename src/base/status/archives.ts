@@ -30,7 +30,7 @@ export const ArchiveStatus = Type.Object({
       attempts: Count,
     }),
   ),
-  /** Files that were deleted during their upload in the last hour, under this leader. Since 0.7.0. */
+  /** Files that were deleted during their upload in the last hour, under this leader. */
   missedFiles: Type.Optional(Count),
 });
 export type ArchiveStatus = Static<typeof ArchiveStatus>;

@@ -343,10 +343,8 @@ export function checkUpgrade(status: ClusterStatus): Finding[] {
       message: `mixed: ${groups.join("; ")}: finish the upgrade`,
     });
   }
-  if (status.featureLevel !== undefined) {
-    const state = status.featureLevelAvailable === undefined ? "ok" : "warning";
-    findings.push({ code: "feature-level", check: "feature level", state, message: describeFeatureLevel(status) });
-  }
+  const state = status.featureLevelAvailable === undefined ? "ok" : "warning";
+  findings.push({ code: "feature-level", check: "feature level", state, message: describeFeatureLevel(status) });
   return findings;
 }
 

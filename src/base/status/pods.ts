@@ -32,7 +32,6 @@ const WorkloadFinding = Type.Object({
 });
 export type WorkloadFinding = Static<typeof WorkloadFinding>;
 
-/** Controllers up to 0.10.0 send none. */
 const workloadFindings = Type.Optional(Type.Array(WorkloadFinding, { maxItems: 1000 }));
 
 const podFields = {
@@ -53,7 +52,7 @@ export const KubernetesStatus = Type.Object({
   /** Blocked pods that the caller may not see. */
   hiddenBlockedCount: Type.Optional(Count),
   workloadFindings,
-  /** While the controller is silent: the workloads whose new ranks wait for it. Since 0.12.0. */
+  /** While the controller is silent: the workloads whose new ranks wait for it. */
   dependentWorkloads: Type.Optional(Type.Array(Type.String({ maxLength: 400 }), { maxItems: 1000 })),
 });
 export type KubernetesStatus = Static<typeof KubernetesStatus>;

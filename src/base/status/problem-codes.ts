@@ -6,7 +6,7 @@
 import type { ErrorDetails } from "../error-details.ts";
 import { isDamaged, wasReplaced } from "../models/published-files.ts";
 
-/** Older peers and the kubelet's events carry only a message, so these phrases in it must not change. */
+/** The kubelet's events and the jobs of old journals carry only a message, so these phrases in it must not change. */
 export const overQuota = "would exceed its quota";
 export const tooLarge = {
   file: "a file must fit in one directory",
@@ -60,7 +60,7 @@ export function recognizeProblem(code: string | undefined, message: string | und
   return problemCodes.find((known) => message?.includes(knownProblems[known].phrase));
 }
 
-/** Part of the problem that a worker of any release reports for a failed cache directory. */
+/** Part of the problem that a worker reports for a failed cache directory. */
 export const outOfService = "its files are out of service";
 /** The same for a stalled drive. */
 export const driveStalled = "its drive has completed no request";

@@ -17,25 +17,23 @@ const Mismatch = Type.Object({
 export type Mismatch = Static<typeof Mismatch>;
 
 export const SharingStatus = Type.Object({
-  /** Cached contents of several teams that wait for `cluster confirm-upgrade`. */
+  /** Always 0. Clients of 0.13.0 require it. */
   unseparated: Count,
   mismatches: Type.Array(Mismatch),
-  /** The upgrade is confirmed, and the leader may yet find more mismatches. */
+  /** The leader is checking the files of an upgraded cluster, and may yet find more mismatches. */
   isRepairing: Type.Optional(Type.Boolean()),
 });
 export type SharingStatus = Static<typeof SharingStatus>;
 
-export function checkSharing({ unseparated, mismatches, isRepairing }: SharingStatus) {
-  const waiting = {
+export function checkSharing({ mismatches, isRepairing }: SharingStatus) {
+  const repairing = {
     code: "shared-files",
     check: "teams",
     state: "warning",
-    message: `different teams still share ${formatCount(unseparated, "file")} in the cache, as earlier releases allowed`,
-    remedy: "Run `headpond cluster confirm-upgrade`, which separates and verifies them.",
+    message: "the leader is still checking the files that earlier releases have shared",
+    remedy: "Run `headpond doctor` again in a few minutes.",
   } as const;
-  const message = "the leader is still checking the files that earlier releases have shared";
-  const repairing = { ...waiting, message, remedy: "Run `headpond doctor` again in a few minutes." };
-  return [...(unseparated > 0 ? [waiting] : []), ...(isRepairing ? [repairing] : []), ...mismatches.map(checkMismatch)];
+  return [...(isRepairing ? [repairing] : []), ...mismatches.map(checkMismatch)];
 }
 
 function checkMismatch({ path, foundMs, leaseCount, leases }: Mismatch) {

@@ -19,7 +19,7 @@ const SiteStatus = Type.Object({
   invitationExpiresMs: Type.Optional(Count),
   /** Present if this leader has refused the site in the last few minutes. */
   refused: Type.Optional(SiteRefusal),
-  /** How blocks reach a site that has joined, for its first path. Since 0.9.0. */
+  /** How blocks reach a site that has joined, for its first path. */
   route: Type.Optional(
     Type.Object({
       place: Type.String(),

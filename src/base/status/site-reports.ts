@@ -33,9 +33,9 @@ export const ReportedVersion = Type.Object({
   /** The aliases that point to it at the site. */
   aliases: Type.Array(Word, { maxItems: siteReportLimits.listedMax }),
   reason: Type.Optional(Text),
-  /** It is only cached: no name, policy, pin or lease at the site needs it. Sites before 0.9.0 do not say. */
+  /** It is only cached: no name, policy, pin or lease at the site needs it. */
   isUnused: Type.Optional(Type.Boolean()),
-  /** Why it is `blocked`, as in `VersionStatus`. Since 0.10.0. */
+  /** Why it is `blocked`, as in `VersionStatus`. */
   cause: Type.Optional(Word),
   contents: Contents,
 });
@@ -63,7 +63,7 @@ export const SiteHealth = Type.Object({
   egress: Type.Optional(EgressSums),
   /** The rate of the site's last load from home. */
   bytesPerSecond: Type.Optional(Amount),
-  /** The names that are loading or held, or have outdated leases or workloads. Since 0.9.0, like the following. */
+  /** The names that are loading or held, or have outdated leases or workloads. */
   names: Type.Optional(
     Type.Array(Type.Object({ path: PathSchema, row: RolloutRow }), { maxItems: rolloutLimits.reportedMax }),
   ),
@@ -73,9 +73,9 @@ export const SiteHealth = Type.Object({
       maxItems: rolloutLimits.reportedMax,
     }),
   ),
-  /** `names` lacks some whose workloads are not available. Since 0.10.0. */
+  /** `names` lacks some whose workloads are not available. */
   hasMoreWorkloads: Type.Optional(Type.Boolean()),
-  /** The first copies of deleted files that it still has. Since 0.12.0. */
+  /** The first copies of deleted files that it still has. */
   deleted: Type.Optional(Type.Array(RemainingCopy, { maxItems: siteReportLimits.listedMax })),
 });
 export type SiteHealth = Static<typeof SiteHealth>;

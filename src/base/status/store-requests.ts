@@ -47,9 +47,9 @@ export const MountHealth = Type.Object({
   /** The workers' reads now, and the cluster-wide limit, in bytes per second. */
   bytesPerSecond: Type.Optional(Type.Number()),
   bytesPerSecondMax: Type.Optional(Type.Number()),
-  /** Features that the store has refused that master since its start (store-features.ts). Since 0.9.0. */
+  /** Features that the store has refused that master since its start (store-features.ts). */
   missingFeatures: Type.Optional(Type.Array(Type.String())),
-  /** How long that master has been waiting for a stalled listing or lookup. Since 0.9.0. */
+  /** How long that master has been waiting for a stalled listing or lookup. */
   stalledMs: Type.Optional(Count),
 });
 export type MountHealth = Static<typeof MountHealth>;

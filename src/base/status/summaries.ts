@@ -51,7 +51,7 @@ export const ClusterEvent = Type.Object({
   path: Type.Optional(PathSchema),
   /** Free text that may name any path. */
   detail: Type.Optional(Type.String()),
-  /** Set for an eviction: the workers, at most 100. Since 0.4.0. */
+  /** Set for an eviction: the workers, at most 100. */
   evictedOn: Type.Optional(Type.Array(WorkerIdSchema)),
 });
 export type ClusterEvent = Static<typeof ClusterEvent>;

@@ -63,7 +63,7 @@ export const ReadCause = Type.Object({
   /** The slow peer. */
   peer: Type.Optional(WorkerIdSchema),
   budget: Type.Optional(Type.String()),
-  /** The error's `details.problem`. Older workers omit it. */
+  /** The error's `details.problem`. */
   problem: Type.Optional(Type.String()),
 });
 export type ReadCause = Static<typeof ReadCause>;
@@ -132,16 +132,16 @@ export const Wait = Type.Object({
   bytesTotal: Type.Optional(Count),
   /** The name of the budget that stops the load. */
   budget: Type.Optional(Type.String()),
-  /** The number of clients that wait, and the first few, if the caller may know them. Since 0.4.0. */
+  /** The number of clients that wait, and the first few, if the caller may know them. */
   readerCount: Type.Optional(Count),
   readers: Type.Optional(Type.Array(NamedReader)),
-  /** The worker that sends too slowly. Since 0.4.0. */
+  /** The worker that sends too slowly. */
   peer: Type.Optional(WorkerIdSchema),
-  /** The site that has reported the wait. Since 0.8.0. */
+  /** The site that has reported the wait. */
   site: Type.Optional(Type.String()),
-  /** The cause stops a load or reader that has not given up. Since 0.9.0. */
+  /** The cause stops a load or reader that has not given up. */
   isBlocked: Type.Optional(Type.Boolean()),
-  /** The `problem` of a load's failure. Older masters omit it. */
+  /** The `problem` of a load's failure. */
   problem: Type.Optional(Type.String()),
 });
 export type Wait = Static<typeof Wait>;

@@ -43,11 +43,7 @@ async function presentCommit(client: HeadpondClient, model: Path, signal: AbortS
 
 /** Returns `COMMIT PATH` of each retained version. */
 async function retainedVersions(client: HeadpondClient, signal: AbortSignal): Promise<ReadonlySet<string>> {
-  const versions = await client.policies.versions({ olderMax: 0, signal }).catch((error: unknown) => {
-    // The masters predate policies.
-    if (isHeadpondError(error, "unsupported")) return [];
-    throw error;
-  });
+  const versions = await client.policies.versions({ olderMax: 0, signal });
   const retained = versions.filter(({ state, aliases }) => state !== "replaced" || aliases.length > 0);
   return new Set(retained.map(({ commit, path }) => `${commit} ${path}`));
 }

@@ -1,7 +1,6 @@
 /** Collects the cluster status from every reachable master, because the leader knows only the others' last reports. */
 
 import type { ClusterStatus, MasterStatus } from "../../base/cluster.ts";
-import type { HeadpondClient } from "../../client/connect.ts";
 import type { Context } from "./context.ts";
 
 /** Limits how long a hung master can delay the result. */
@@ -11,7 +10,7 @@ export const askTimeoutMs = 1000;
 export async function askMasters(context: Context): Promise<ClusterStatus> {
   const { signal } = context;
   const first = await context.client().cluster({ signal });
-  if (first.masters.length < 2) return withVersion(first, first.masters[0]?.id, context.client(), signal);
+  if (first.masters.length < 2) return first;
   const statuses = new Map<string, ClusterStatus>();
   const foreign = new Map<string, ClusterStatus>();
   await Promise.all(
@@ -19,7 +18,7 @@ export async function askMasters(context: Context): Promise<ClusterStatus> {
       const client = context.connect({ masters: [address], follow: false, timeoutMs: askTimeoutMs });
       try {
         const status = await client.cluster({ signal });
-        if (status.clusterId === first.clusterId) statuses.set(id, await withVersion(status, id, client, signal));
+        if (status.clusterId === first.clusterId) statuses.set(id, status);
         else foreign.set(id, status);
       } catch {
         // Its row will show it as unreachable.
@@ -42,31 +41,7 @@ export async function askMasters(context: Context): Promise<ClusterStatus> {
     const notReady = `a master of another cluster answers there: ${other.name} (${other.clusterId})`;
     return { ...known, reachable: false, notReady };
   });
-  // A leader of 0.1.0 omits the workers' versions, but workers attach to every master.
-  const reported = [...statuses.values()].flatMap(({ workers }) => workers.filter(({ state }) => state !== "lost"));
-  const versions = new Map(reported.flatMap(({ id, version }) => (version === undefined ? [] : [[id, version]])));
-  const workers = newest.workers.map((worker) => {
-    const version = worker.version ?? versions.get(worker.id);
-    return version === undefined ? worker : { ...worker, version };
-  });
-  // It also omits the feature level, which an upgraded standby knows too.
-  const level = [newest, ...statuses.values()].find(({ featureLevel }) => featureLevel !== undefined) ?? newest;
-  const levelFields = Object.entries(level).filter(([name]) => name.startsWith("featureLevel"));
-  return { ...newest, masters, workers, ...Object.fromEntries(levelFields) };
-}
-
-/** A master of 0.1.0 reports its version only in `serverInfo`, which the caller may not be allowed to read. */
-async function withVersion(
-  status: ClusterStatus,
-  id: string | undefined,
-  client: HeadpondClient,
-  signal: AbortSignal,
-): Promise<ClusterStatus> {
-  const own = status.masters.find((master) => master.id === id);
-  if (own === undefined || own.version !== undefined) return status;
-  const { version } = (await client.serverInfo({ signal }).catch(() => undefined)) ?? {};
-  if (version === undefined) return status;
-  return { ...status, masters: status.masters.map((master) => (master === own ? { ...own, version } : master)) };
+  return { ...newest, masters };
 }
 
 function isLeader(masters: readonly MasterStatus[], id: string): boolean {

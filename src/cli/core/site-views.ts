@@ -20,12 +20,12 @@ export type ModelAtSite = {
   readonly reason?: string;
 };
 
-/** Empty if the masters are too old, or the caller may not see sites. */
+/** Empty if the caller may not see sites. */
 export async function sitesOf(context: Context, path?: string): Promise<readonly SiteView[]> {
   try {
     return (await context.client().policies.sites({ ...(path && { path }), signal: context.signal })).sites;
   } catch (error) {
-    if (isHeadpondError(error, "unsupported", "denied")) return [];
+    if (isHeadpondError(error, "denied")) return [];
     throw error;
   }
 }

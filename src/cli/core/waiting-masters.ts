@@ -17,6 +17,6 @@ async function reasonForWaiting(context: Context): Promise<string | undefined> {
   const { probe } = await import("../../server/bootstrap-probe.ts");
   const runtime = (await import("../../server/serve.ts")).makeRuntime(config);
   const members = Object.values(config["journal.raft.members"]);
-  const answers = await Promise.all(members.map((address) => probe(runtime, address, true)));
+  const answers = await Promise.all(members.map((address) => probe(runtime, address)));
   return answers.find((answer) => answer?.reason !== undefined)?.reason;
 }

@@ -99,7 +99,7 @@ export async function askNodes<T>(
     if (signal.aborted) return;
     answers[i] = await run().then(
       (value) => ({ ...name, value }),
-      (error: unknown) => ({ ...name, error: explained(error) }),
+      (error: unknown) => ({ ...name, error: toHeadpondError(error) }),
     );
     if (output.interactive) output.transient(`\r\u001b[2Kasked ${++done} of ${tasks.length} nodes`);
   });
@@ -120,20 +120,10 @@ async function workerAccess(
   } catch (error) {
     if (isHeadpondError(error, "denied", "unauthenticated")) throw error;
     return () => {
-      if (isHeadpondError(error, "unsupported")) {
-        const message = "the master runs a release before 0.3.0, and cannot authorize the request: upgrade it";
-        throw new HeadpondError("unavailable", message);
-      }
       throw new HeadpondError(
         "unavailable",
         `the master did not authorize the request: ${toHeadpondError(error).message}`,
       );
     };
   }
-}
-
-function explained(thrown: unknown): HeadpondError {
-  const error = toHeadpondError(thrown);
-  if (error.code !== "unsupported") return error;
-  return new HeadpondError("unsupported", "it runs a release before 0.3.0: upgrade it");
 }

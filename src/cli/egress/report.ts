@@ -17,9 +17,7 @@ import { modelLabel } from "../../base/models/model-label.ts";
 import { parseMoment } from "../../base/moments.ts";
 import { parsePath } from "../../base/path.ts";
 import { formatBytes } from "../../base/units.ts";
-import { egressLevel } from "../../namespace/feature-level.ts";
 import { leaf } from "../core/command.ts";
-import type { Context } from "../core/context.ts";
 import { queryClusters } from "../core/many-clusters.ts";
 import type { Column, Output } from "../core/output.ts";
 import { egressOfSites, showEgressOfSites, sitesOf } from "../core/site-views.ts";
@@ -66,7 +64,6 @@ export function addEgressReport(egress: Command, signal: AbortSignal): void {
             },
             { signal },
           );
-          if (statement.rows.length === 0) await noteIfNotRecorded(one);
           const sites = isCsv ? [] : egressOfSites(await sitesOf(one));
           return { ...statement, ...(sites.length > 0 && { sites }) };
         },
@@ -80,17 +77,6 @@ export function addEgressReport(egress: Command, signal: AbortSignal): void {
         order: (a, b) => b.dollars - a.dollars,
       });
     });
-}
-
-async function noteIfNotRecorded(context: Context): Promise<void> {
-  const status = await context
-    .client()
-    .cluster({ signal: context.signal })
-    .catch(() => undefined);
-  if (status?.featureLevel === undefined || status.featureLevel >= egressLevel) return;
-  context.output.note(
-    `traffic is recorded from feature level ${egressLevel}, the cluster has ${status.featureLevel}: run \`headpond cluster confirm-upgrade\``,
-  );
 }
 
 export function parseGroups(text: string): readonly EgressGrouping[] {

@@ -338,8 +338,7 @@ export async function fetchBackup(
           master,
           createdMs,
           toIndex,
-          // A master of an earlier release does not say, but it has TLS on if this command uses it.
-          usesTls: item.about.usesTls ?? (context.tls() !== undefined || undefined),
+          usesTls: item.about.usesTls,
           checkpoint: checkpoint === undefined ? undefined : plain(checkpoint),
         };
         await writer.begin(about);

@@ -1,7 +1,7 @@
 /** `alias` manages names such as `acme/chat@prod` that point to a model version. `rollback` reverts one. */
 
 import { defined } from "../../base/defined.ts";
-import { HeadpondError, ignoring, partlyDone } from "../../base/errors.ts";
+import { HeadpondError, partlyDone } from "../../base/errors.ts";
 import { type Alias, type ModelVersion, mainName, splitAlias } from "../../base/models/aliases.ts";
 import { versionLabel } from "../../base/models/model-label.ts";
 import {
@@ -99,8 +99,7 @@ async function rollBack(context: Context, flags: Readonly<Record<string, unknown
   const client = context.client();
   const { path } = await aliasOf(context, word);
   const now = splitAlias(path).name === mainName ? undefined : await find(context, word);
-  // Masters of 0.8.2 have no rollouts.
-  const [status] = (await client.rollouts.list({ path, signal }).catch(ignoring("unsupported"))) ?? [];
+  const [status] = await client.rollouts.list({ path, signal });
   const before = status === undefined ? now && versionBefore(now) : status.previous;
   const to =
     flags["to"] === undefined ? before && asTarget(path, before) : await switchOf(context, word, String(flags["to"]));

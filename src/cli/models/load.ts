@@ -210,7 +210,7 @@ async function showDirectory(
   const acquiring =
     durationMs === 0
       ? directories.wait(loaded, found.worker).then((exported) => ({ ...exported, lease: undefined }))
-      : directories.lease(loaded, found, terms).catch((error: unknown) => {
+      : directories.lease(found, terms).catch((error: unknown) => {
           if (!isHeadpondError(error, "not-found")) throw error;
           // Its drive has just stopped, or it was evicted.
           return context.client().acquireModel(wanted, { ...terms, worker: found.worker, signal: context.signal });

@@ -2,7 +2,7 @@
 
 import type { WorkerStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
-import { HeadpondError, ignoring } from "../../base/errors.ts";
+import { HeadpondError } from "../../base/errors.ts";
 import { versionLabel, withModelNames } from "../../base/models/model-label.ts";
 import { areasOf, parseSpread } from "../../base/models/placement.ts";
 import {
@@ -116,27 +116,6 @@ export function addPolicy({ program, signal }: Commands): void {
         );
       }
       const stored = await client.policies.set(name, policy, { signal, ...defined({ ifVersion: before?.version }) });
-      if (policy.selection !== undefined && stored.selection === undefined) {
-        context.output.note("the policy loads all files: selections need release 0.3.0 on the masters");
-      }
-      if (policy.owner !== undefined && stored.owner === undefined) {
-        context.output.note("the policy competes with the others: owners need release 0.3.0 on the masters");
-      }
-      if (
-        (policy.sites ?? policy.siteTo ?? policy.waitForSitesMs) !== undefined &&
-        (stored.sites ?? stored.siteTo ?? stored.waitForSitesMs) === undefined
-      ) {
-        context.output.note("the options for sites were ignored: they need release 0.8.0 on the masters");
-      }
-      if (policy.autoAbort === true && stored.autoAbort === undefined) {
-        context.output.note("--auto-abort was ignored: it needs release 0.10.0 on the masters");
-      }
-      if (policy.abortWindowMs !== undefined && stored.abortWindowMs === undefined) {
-        context.output.note("--abort-window was ignored: it needs release 0.11.0 on the masters");
-      }
-      if (policy.verdictTeams !== undefined && stored.verdictTeams === undefined) {
-        context.output.note("--verdict-teams was ignored, so all teams count: it needs release 0.12.0 on the masters");
-      }
       context.output.result(stored, () => {
         showPlan(context, plan);
         context.output.line(`policy ${name} is set`);
@@ -153,7 +132,7 @@ export function addPolicy({ program, signal }: Commands): void {
       const { policies, rollouts } = context.client();
       await policies.remove(name, { signal });
       // The list of all names may predate the removal, but that of one name is made for the request.
-      const all = (await rollouts.list({ signal }).catch(ignoring("unsupported"))) ?? [];
+      const all = await rollouts.list({ signal });
       for (const { path } of all.filter(({ wave }) => wave !== undefined)) {
         const [{ cause, reason = "" } = {}] = await rollouts.list({ path, signal });
         if (cause === "no-policy" && reason.startsWith(`policy ${name} `))

@@ -20,7 +20,6 @@ import { noEngines } from "../../base/models/engine-counts.ts";
 import { manifestName } from "../../base/models/model-files.ts";
 import type { Path } from "../../base/path.ts";
 import { connect, HeadpondError, type PublishPlan, type PublishProgress } from "../../client/connect.ts";
-import { publishTarget } from "../../client/models/publish-target.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { runCli as runCliAlone } from "../../testing/processes/cluster.ts";
 import { reusedCli } from "../../testing/processes/reused-cli.ts";
@@ -221,8 +220,6 @@ test("publish", { timeout: 300_000 }, async (context) => {
     for (const [name, message] of Object.entries(names)) {
       await assert.rejects(client.publish(saved("x"), name), message);
     }
-    const old = { serverInfo: async () => ({ version: "0.6.0" }) } as never;
-    await assert.rejects(publishTarget(old, "acme/chat", {}), { code: "unsupported" });
     assert.deepEqual(readdirSync(store, { recursive: true }), before);
   });
 

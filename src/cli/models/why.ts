@@ -105,7 +105,7 @@ async function ask(context: Context, word: string): Promise<Answer> {
     return answerOf(await client.why({ ...(word.startsWith("/") && { path: word }), signal }), "");
   const path = await ifFound(allVersionsPath(context, word));
   const waits = path === undefined ? [] : await client.why({ path, signal });
-  const deleted = path && (await client.remainingCopies(path, { signal }).catch(ignoring("unsupported")));
+  const deleted = path && (await client.remainingCopies(path, { signal }));
   const { copies = [], count: copyCount = 0 } = deleted || {};
   const remaining = copyCount === 0 ? {} : { copies, copyCount };
   if (waits.length > 0) return { ...answerOf(waits, ""), ...remaining };
@@ -153,13 +153,13 @@ function answerOfProblem(problem: Finding): Answer {
   };
 }
 
-/** Empty without a leader, and if the masters are too old or the caller may not see pods. */
+/** Empty without a leader, and if the caller may not see pods. */
 async function pendingPods(context: Context, waits: readonly Wait[]): Promise<readonly PendingPod[]> {
   if (waits[0]?.kind === "cluster") return [];
   try {
     return (await context.client().kubernetesStatus({ signal: context.signal })).pods;
   } catch (error) {
-    if (isHeadpondError(error, "unsupported", "denied")) return [];
+    if (isHeadpondError(error, "denied")) return [];
     throw error;
   }
 }

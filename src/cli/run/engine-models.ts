@@ -155,7 +155,7 @@ async function lease(
   selection: FileSelection | undefined,
 ): Promise<EngineModel> {
   const leased = await loadAndLease(context, resolved, { worker, holder, selection, startedMs });
-  if (leased.lease !== undefined) leases.push(leased.lease);
+  leases.push(leased.lease);
   const { path, directory, commit } = leased;
   // The directory may be that of a version, such as `org/name/v12`.
   const name = resolved.name ?? (versionOfPath(directory)?.name ?? "").split("/").slice(0, 2).join("/");

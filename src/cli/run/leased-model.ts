@@ -17,10 +17,7 @@ import { holderHere, waitOptions } from "../core/model-directory.ts";
 import { sizeOf } from "./copied-repository.ts";
 import type { HandedLease } from "./handover.ts";
 
-type LeasedModel = ModelDirectory & {
-  /** Undefined if the cluster predates leases. */
-  readonly lease: HandedLease | undefined;
-};
+type LeasedModel = ModelDirectory & { readonly lease: HandedLease };
 
 type Wanted = {
   readonly worker: WorkerId;
@@ -71,7 +68,7 @@ export async function loadAndLease(context: Context, model: ResolvedModel, wante
     path,
     commit,
     directory,
-    lease: lease && {
+    lease: {
       worker,
       path: lease.path,
       directory,

@@ -57,7 +57,7 @@ export async function joinByToken(config: Config, role: Role, word: string, nowM
   try {
     admitted = await applyFor(token, names, { role: isShared ? "master" : role });
   } catch (error) {
-    // Release 0.1.0 did not record its token, which may still be in a service file.
+    // A used token may still be in a service file, and not every release recorded it.
     if (current === undefined || current.validToDate.getTime() <= nowMs) throw error;
     const reason = toHeadpondError(error).message;
     if (before.masters.length === 0 && isJoined(config, role)) writeJoinRecord(certificate, { ...before, masters });

@@ -5,7 +5,7 @@
  */
 
 import type { Command } from "commander";
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError } from "../../base/errors.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import type { SecretKeysReport } from "../../rpc/master/administration.ts";
 import { askMasters } from "../core/ask-masters.ts";
@@ -162,10 +162,7 @@ async function withKeyHolders(
     const holders = await Promise.all(
       clients.map(async (each) => ({
         ...each,
-        report: await each.client.membership.secretKeys({ step: "report" }, { signal }).catch((error: unknown) => {
-          if (!isHeadpondError(error, "unsupported")) throw error;
-          throw new HeadpondError("unsupported", `master ${each.id} is too old to seal secrets: update it first`);
-        }),
+        report: await each.client.membership.secretKeys({ step: "report" }, { signal }),
       })),
     );
     const leader = holders.find(({ isLeader }) => isLeader);

@@ -183,7 +183,7 @@ export abstract class FilesApi extends NamespaceApi {
   }
 
   /**
-   * Identifies a file's object in its under store. Older masters throw `unsupported`.
+   * Identifies a file's object in its under store.
    * @internal
    */
   storedObject(path: string, options: CallOptions): Promise<{ etag: string; sha256?: string; storeDigest?: string }> {

@@ -46,7 +46,7 @@ export type LoadOptions = ChangeOptions & {
   readonly priority?: number;
   /** An engine waits for this load, so it goes before all prefetches. `acquireModel` sets it. Default false. */
   readonly isStart?: boolean;
-  /** The files to load from each model, e.g. `{ weights: "auto" }`. Default: all. Masters before 0.3.0 ignore it. */
+  /** The files to load from each model, e.g. `{ weights: "auto" }`. Default: all. */
   readonly selection?: FileSelection | undefined;
   /** Protect the loaded files from eviction. Default false. */
   readonly pin?: boolean;
@@ -146,10 +146,7 @@ export abstract class ModelsApi extends FilesApi {
     const request = { ...defined({ path, worker, client, job, waitingPod, limit }), withReaders: true };
     const { waits, isTruncated } = await this.#core.read(methods.why, request, options);
     if (isTruncated === true) options.onTruncated?.();
-    // A master of 0.3.0 ignores `client`.
-    return client === undefined
-      ? waits
-      : waits.filter(({ kind, readers }) => kind === "cluster" || readers !== undefined);
+    return waits;
   }
 
   /**
@@ -350,8 +347,7 @@ export abstract class ModelsApi extends FilesApi {
           path,
           revision,
           ...defined({
-            // An older master would call the list unchanged whatever its ids are.
-            known: last?.current === true && last.separation !== undefined ? last.commit : undefined,
+            known: last?.current === true ? last.commit : undefined,
             selection,
             separation: last?.separation,
           }),
@@ -376,7 +372,7 @@ export abstract class ModelsApi extends FilesApi {
   }
 
   /**
-   * Describes how a version differs from its manifest; undefined if it does not. Older masters throw `unsupported`.
+   * Describes how a version differs from its manifest; undefined if it does not.
    * @internal
    */
   async checkManifest(path: string, options: CallOptions = {}): Promise<string | undefined> {

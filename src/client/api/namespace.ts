@@ -140,7 +140,6 @@ export abstract class NamespaceApi {
    * await client.unmount("/models");
    */
   async unmount(path: string, options: ChangeOptions & { readonly force?: boolean } = {}): Promise<void> {
-    // Older masters do not know `force`.
     const request = { path, ...(options.force === true ? { force: true } : {}), ...requested(options) };
     await this.#core.session.change(methods.unmount, request, options);
   }
@@ -270,7 +269,7 @@ export abstract class NamespaceApi {
   /**
    * Creates a symbolic link at `path`. `target` is any text of at most 4,095 bytes, normally a path relative to the
    * link's directory. `stat` and `list` show it as `linkTarget`. No call follows a link, except `followLinks`. Throws
-   * `already-exists`, and `unsupported` below feature level 8.
+   * `already-exists`.
    *
    * @example
    * await client.symlink("step-200", "/runs/7/latest");

@@ -53,8 +53,7 @@ export type AcquiredModel = ModelDirectory &
   AsyncDisposable & {
     /** The result of resolving the name. */
     readonly resolved: ResolvedModel;
-    /** Undefined if the worker or the masters predate leases. */
-    readonly lease: Lease | undefined;
+    readonly lease: Lease;
     /** Ends the lease. Needs no master, and does nothing if the lease has ended. */
     release(options?: CallOptions): Promise<void>;
   };
@@ -88,7 +87,7 @@ export async function acquireModel(
   const directories = new ModelDirectories({ client, clock: parts.clock, signal, timeoutMs, onNote });
   const terms = { holder, key, ...defined({ kind, durationMs, onLost, endsWithBoot }) };
   for (let attempt = 1; ; attempt++) {
-    const [loaded, version] = await cacheModel(
+    const version = await cacheModel(
       { client, directories, worker, options, clock: parts.clock, startedMs },
       wanted,
       attempt > 1,
@@ -98,8 +97,8 @@ export async function acquireModel(
         : await explainUnfinished(client, resolved.path, error, defined({ signal, timeoutMs }));
     });
     try {
-      const { lease, ...exported } = await directories.lease(loaded, version, terms);
-      const release = async (call?: CallOptions): Promise<void> => lease?.release(call);
+      const { lease, ...exported } = await directories.lease(version, terms);
+      const release = (call?: CallOptions): Promise<void> => lease.release(call);
       return { ...exported, resolved, lease, release, [Symbol.asyncDispose]: () => release() };
     } catch (error) {
       if (!isHeadpondError(error, "not-found") || attempt === attemptsMax) throw error;
@@ -116,32 +115,27 @@ type Export = {
   readonly options: AcquireModelOptions;
 };
 
-async function cacheModel(
-  request: Export,
-  wanted: ResolvedModel,
-  wasEvicted: boolean,
-): Promise<[WantedModel, CachedVersion]> {
+async function cacheModel(request: Export, wanted: ResolvedModel, wasEvicted: boolean): Promise<CachedVersion> {
   const { directories, worker, options } = request;
   const present = await directories.find(wanted, worker);
   // A Hub commit never changes, and an alias means one version whatever its store has now.
-  if (present !== undefined && !wasEvicted && (wanted.source === "hub" || mayHaveAlias(wanted.path)))
-    return [wanted, present];
+  if (present !== undefined && !wasEvicted && (wanted.source === "hub" || mayHaveAlias(wanted.path))) return present;
   try {
     if (present !== undefined && !wasEvicted) {
       // A dry run checks the store as a load does, but waits for no journal write.
       noteWarning(request, wanted, await request.client.planLoad(wanted.path, loadOptions(request, wanted)));
       const current = await directories.find(wanted, worker);
-      if (current !== undefined) return [wanted, current];
+      if (current !== undefined) return current;
     }
     const loaded = { ...wanted, ...(await load(request, wanted)) };
-    return [loaded, await directories.loaded(loaded, worker)];
+    return await directories.loaded(loaded, worker);
   } catch (error) {
     if (present === undefined) throw error;
     // A lease needs only `read`, and nothing had to be loaded.
-    if (present.commit === wanted.commit && isRefusedByMasters(error)) return [wanted, present];
+    if (present.commit === wanted.commit && isRefusedByMasters(error)) return present;
     if (!isHeadpondError(error, "unavailable", "timeout", "overloaded")) throw error;
     options.onNote?.(`using the cached version of ${wanted.path}: ${error.message}`);
-    return [wanted, present];
+    return present;
   }
 }
 

@@ -55,11 +55,7 @@ export function modelCatalogue(client: ModelsApi, worker: WorkerId): ModelCatalo
       return files.map((entry) => [entry.path, entry.file.id]);
     },
     aliases: async (onRejected) => {
-      const { aliases, rejected = [] } = await client.aliases.withRejected({ timeoutMs }).catch((error: unknown) => {
-        // The masters predate aliases.
-        if (isHeadpondError(error, "unsupported")) return { aliases: [], rejected: [] };
-        throw error;
-      });
+      const { aliases, rejected = [] } = await client.aliases.withRejected({ timeoutMs });
       aliased = new Set(aliases.flatMap(({ path, target }) => [path, target.path]));
       await onRejected(rejected);
       return aliases.map(namedVersion);

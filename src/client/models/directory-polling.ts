@@ -1,4 +1,4 @@
-/** Waits for a directory without leasing it: at workers up to 0.10.0, which cannot lease a version, and for `--lease 0`. */
+/** Waits for a directory without leasing it, for `--lease 0`. */
 
 import type { WorkerStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
@@ -35,7 +35,7 @@ export async function pollDirectory(
   const { client, clock, signal } = parts;
   const call = defined({ signal });
   const deadline = new WaitDeadline(parts);
-  /** Undefined while the worker cannot be asked, e.g. before 0.9.0. The masters are then polled. */
+  /** Undefined while the worker's data port cannot be reached. The masters are then polled. */
   let tag: string | undefined = "";
   let problem: ReturnType<typeof exportProblemOf>;
   let askedMs = clock.monotonicMs();
@@ -87,7 +87,7 @@ export function requireExports(worker: WorkerStatus | undefined): void {
 function notExported({ path, places }: ModelStatus, worker: WorkerId): string {
   const isReady = places.some((place) => place.worker === worker && place.state === "READY");
   const why = isReady
-    ? "a model outside gateways.hubRoot needs release 0.9.0 on the worker, and a connection to its data port"
+    ? "a model outside gateways.hubRoot needs a connection to the data port of the worker"
     : "it was evicted or has changed";
   return `worker ${worker} does not show ${path} as files: ${why}`;
 }

@@ -13,7 +13,7 @@ const stat = () => Promise.reject(new HeadpondError("not-found", "no such path")
 const checkManifest = async () => undefined;
 
 /** Waits with a timeout of 10 s for a worker that verifies for a minute. Returns the requests to the masters. */
-async function wait(context: TestContext, { isOld = false, stopsAtSeconds = 60 }): Promise<number> {
+async function wait(context: TestContext, { isUnreachable = false, stopsAtSeconds = 60 }): Promise<number> {
   const clock = new RunningClock();
   context.after(() => clock.stop());
   const beganMs = clock.monotonicMs();
@@ -33,7 +33,7 @@ async function wait(context: TestContext, { isOld = false, stopsAtSeconds = 60 }
     }),
     leases: {
       awaitExport: async () => {
-        if (isOld) throw new HeadpondError("unsupported", "no such method");
+        if (isUnreachable) throw new HeadpondError("unavailable", "no route to the data port");
         await clock.sleep(2000);
         throw exportError({ code: "verifying", path, message: `in other words: ${seconds()} of 60` });
       },
@@ -49,9 +49,9 @@ test("a wait at the worker lasts as long as its verification advances, whatever 
   await assert.rejects(wait(context, { stopsAtSeconds: 30 }), { code: "unavailable", message: /30 of 60/ });
 });
 
-test("for a worker of an older release, the masters are polled instead", async (context) => {
-  await wait(context, { isOld: true });
-  await assert.rejects(wait(context, { isOld: true, stopsAtSeconds: 30 }), { message: /30 of 60/ });
+test("for a worker whose data port cannot be reached, the masters are polled instead", async (context) => {
+  await wait(context, { isUnreachable: true });
+  await assert.rejects(wait(context, { isUnreachable: true, stopsAtSeconds: 30 }), { message: /30 of 60/ });
 });
 
 test("a start asks the worker again after a failed request, because only that spares it the sync", async (context) => {

@@ -35,7 +35,7 @@ export type ModelDirectory = {
  */
 export type DirectoryClient = Pick<ModelsApi, "models"> &
   UploadClient &
-  PollingClient & { readonly leases: Pick<Leases, "acquire" | "acquireVersion"> };
+  PollingClient & { readonly leases: Pick<Leases, "acquireVersion"> };
 
 /** @internal */
 export type DirectoryParts = WaitParts & { readonly client: DirectoryClient };
@@ -113,32 +113,18 @@ export class ModelDirectories {
     return { worker, path: model.path, commit: commitOf(wanted, model), directory };
   }
 
-  /** Throws `not-found` if the model was just evicted. `lease` is undefined if the worker or the masters predate leases. */
+  /** Throws `not-found` if the model was just evicted. */
   async lease(
-    wanted: WantedModel,
-    { worker, path, commit, version, subset, directory }: CachedVersion,
+    { worker, path, commit, version, subset }: CachedVersion,
     options: Pick<AcquireLeaseOptions, "kind" | "durationMs" | "holder" | "key" | "onLost" | "endsWithBoot">,
-  ): Promise<ModelDirectory & { readonly lease: Lease | undefined }> {
-    const { client, timeoutMs, onNote } = this.#parts;
+  ): Promise<ModelDirectory & { readonly lease: Lease }> {
+    const { client, timeoutMs } = this.#parts;
     const terms = { key: crypto.randomUUID(), ...options, ...this.#call, ...defined({ timeoutMs }) };
-    const granted = await this.#whileProgressing(() =>
-      client.leases.acquireVersion({ ...terms, worker, path, version, subset }),
-    );
-    if (granted !== undefined) return { worker, path, commit, directory: granted.directory, lease: granted };
-    const found = directory === undefined ? await this.wait(wanted, worker) : { worker, path, commit, directory };
-    const lease = await this.#whileProgressing(() => client.leases.acquire({ ...terms, ...found }));
-    if (lease === undefined)
-      onNote?.(`${path} is not protected from eviction: leases need release 0.3.0 on the masters and on ${worker}`);
-    return { ...found, lease };
-  }
-
-  /** Undefined if the worker or the masters do not know the request. */
-  async #whileProgressing(acquire: () => Promise<Lease>): Promise<Lease | undefined> {
     for (const deadline = new WaitDeadline(this.#parts); ; await deadline.pause(retryMs)) {
       try {
-        return await acquire();
+        const lease = await client.leases.acquireVersion({ ...terms, worker, path, version, subset });
+        return { worker, path, commit, directory: lease.directory, lease };
       } catch (error) {
-        if (isHeadpondError(error, "unsupported")) return undefined;
         const problem = exportProblemOf(error);
         if (problem?.code !== "verifying") throw error;
         deadline.noteProgress(problem.message);

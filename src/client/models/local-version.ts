@@ -1,6 +1,6 @@
 /** Fixes which files of a local directory become a version, and in which state, before any of them is uploaded. */
 
-import { HeadpondError, ignoring, isMissingFile } from "../../base/errors.ts";
+import { HeadpondError, isMissingFile } from "../../base/errors.ts";
 import {
   type FileRole,
   isDecisiveRole,
@@ -56,8 +56,6 @@ export type LocalVersion = {
   readonly skipped: readonly SkippedFile[];
   /** Covers the names, sizes and samples of the decisive files, so a copy of the directory has the same. */
   readonly fingerprint: string;
-  /** What releases up to 0.9.0 put on their marker. It covers all files, and logs by name. */
-  readonly formerFingerprint: string;
 };
 
 /**
@@ -93,24 +91,7 @@ export async function readLocalVersion(
       files.filter(({ isDecisive }) => isDecisive).map(({ name, source, sample }) => [name, source.sizeBytes, sample]),
     ),
   );
-  return {
-    directory,
-    options,
-    files,
-    skipped,
-    fingerprint,
-    formerFingerprint: await formerFingerprintOf(files, signal),
-  };
-}
-
-async function formerFingerprintOf(files: readonly LocalFile[], signal: AbortSignal): Promise<string> {
-  const rows: unknown[] = [];
-  for (const { name, source, sample } of files) {
-    signal.throwIfAborted();
-    if (source.mayGrow) rows.push([name]);
-    else rows.push([name, source.sizeBytes, sample || (await source.sample().catch(ignoring("version-mismatch")))]);
-  }
-  return shortDigest(JSON.stringify(rows));
+  return { directory, options, files, skipped, fingerprint };
 }
 
 /**

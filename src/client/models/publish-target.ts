@@ -31,10 +31,9 @@ export type PublisherClient = Pick<
 
 export type PublishTarget = { readonly model: Path; readonly version: string | undefined };
 
-/** `name` is `org/name`, `org/name@VERSION` or a path. Throws `invalid`, or `unsupported` if the masters are too old. */
+/** `name` is `org/name`, `org/name@VERSION` or a path. Throws `invalid`. */
 export async function publishTarget(client: PublisherClient, name: string, call: CallOptions): Promise<PublishTarget> {
-  const { hub = hubSettingsDefault, version: release } = await client.serverInfo(call);
-  requirePublishing(release);
+  const { hub = hubSettingsDefault } = await client.serverInfo(call);
   const root = parsePath(hub.root);
   const target = parseTarget(name, root);
   if (name.trim().startsWith("/")) return target;
@@ -52,13 +51,6 @@ export async function childrenOf(client: PublisherClient, path: Path, call: List
     if (!isHeadpondError(error, "not-found")) throw error;
   }
   return entries;
-}
-
-/** Earlier masters ignore the marker and `main`, and do not say which alias a rollout has yet to move. */
-function requirePublishing(release: string): void {
-  if (!/^0\.[0-6]\./.test(release)) return;
-  const remedy = "upgrade them, or upload a version directory with `headpond fs cp -r`";
-  throw new HeadpondError("unsupported", `publishing needs masters of 0.7.0 or later, not ${release}: ${remedy}`);
 }
 
 /** To Hub clients and to an engine's mirror, `Acme/Chat` is `acme/chat`. As a new directory it would be another model. */

@@ -6,7 +6,6 @@ import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
 import { manifestName, uploadMarker } from "../../base/models/model-files.ts";
-import { SourceFile, shortDigest } from "../../io/disk/source-file.ts";
 import { clusterWithClient, localModel, versionKey, versionPath } from "../../testing/fixtures/published.ts";
 import { polling } from "../../testing/until.ts";
 
@@ -111,23 +110,6 @@ test("a refused upload does not use up the name of its version", async (context)
   await assert.rejects(client.publish(directory, "acme/chat"), { code: "denied" });
   allow();
   assert.equal((await client.publish(directory, "acme/chat")).version, "v1");
-});
-
-test("an interrupted upload of 0.9.0, whose fingerprint covers all files, is resumed", async (context) => {
-  const made = await clusterWithClient(context);
-  const { client, store } = made;
-  const { directory } = localModel(context, { "README.md": "card", "train.log": "1" });
-  const rows: unknown[] = [];
-  for (const { name, sizeBytes } of (await client.planPublish(directory, "acme/chat")).manifest) {
-    const source = await SourceFile.at(join(directory, name));
-    rows.push(name === "train.log" ? [name] : [name, sizeBytes, await source.sample()]);
-  }
-  store.inject({ operation: "publish", key: `${versionKey}/${manifestName}`, times: 1, fault: denied });
-  await assert.rejects(client.publish(directory, "acme/chat"));
-  const set = { "publish.manifest": shortDigest(JSON.stringify(rows)) };
-  await client.setAttributes(`${versionPath}/${uploadMarker}`, { set, remove: ["publish.claim", "publish.finishing"] });
-  assert.partialDeepStrictEqual(await client.publish(directory, "acme/chat"), { action: "resume", uploadBytes: 0 });
-  await assertVerifies(context, made);
 });
 
 test("configuration under an unknown name makes a new version, unlike a trainer's records", async (context) => {

@@ -276,7 +276,7 @@ async function reuse(
 async function defectOf(publisher: Publisher, path: Path): Promise<string | undefined> {
   const { client, call } = publisher;
   await syncPath(publisher, path).catch(ignoring("denied", "not-found"));
-  return client.checkManifest(path, call).catch(ignoring("unsupported"));
+  return client.checkManifest(path, call);
 }
 
 async function claimVersion(publisher: Publisher): Promise<Choice> {
@@ -361,7 +361,7 @@ async function writeManifest(publisher: Publisher, path: Path): Promise<Manifest
   return files;
 }
 
-/** Only masters that predate manifests need this, so for the others a role without the permission to delete will do. */
+/** The manifest outranks the marker, so a role without the permission to delete will do. */
 async function removeMarker({ client, call }: Publisher, path: Path): Promise<void> {
   try {
     await client.remove(joinPath(path, uploadMarker), call);
@@ -405,7 +405,7 @@ function isBeingClaimed(publisher: Publisher, marker: FileStatus): boolean {
 }
 
 function isOwn({ local }: Publisher, marker: FileStatus): boolean {
-  return [local.fingerprint, local.formerFingerprint].includes(marker.attributes[fingerprintAttribute] ?? "");
+  return marker.attributes[fingerprintAttribute] === local.fingerprint;
 }
 
 /** The names of the version directories, oldest first. Throws `invalid` for a model that is overwritten in place. */

@@ -83,8 +83,6 @@ type Lookup = {
   readonly settings: HubSettings;
   readonly offline: boolean;
   readonly token: string | undefined;
-  /** Older masters cannot use a caller's token. */
-  readonly checksAccess: boolean;
   readonly onWarning: (warning: string) => void;
 };
 
@@ -111,7 +109,7 @@ export async function resolveModel(
   const onWarning = (text: string): void => {
     warning = text;
   };
-  const lookup = { client, call, settings, offline, token: hubToken, checksAccess: ofMasters !== undefined, onWarning };
+  const lookup = { client, call, settings, offline, token: hubToken, onWarning };
   if (named.kind === "path") return locatePath(lookup, named.path);
   const { repository, revision, quantization } = named;
   const literal = await directoryWithColon(lookup, named);
@@ -309,19 +307,19 @@ async function findOnHub(
   revision: string,
   local: Path | undefined,
 ): Promise<HubSnapshot | undefined> {
-  const { call, settings, offline, token, checksAccess } = lookup;
+  const { call, settings, offline, token } = lookup;
   if (offline) return hub.find(repository, revision, { ...call, consistency: "local" }).catch(ignoring("denied"));
   if (settings.endpoint === "off") return undefined;
   try {
     const snapshot = await hub.snapshot(repository, revision).catch(async (error: unknown) => {
       // A private repository appears only after a token with access has been presented.
       const isHidden = isHubRefusal(error) && error.details?.["hubError"] !== "RevisionNotFound";
-      if (!checksAccess || token === undefined || !isHidden) throw error;
+      if (token === undefined || !isHidden) throw error;
       await hub.open(repository);
       await requireAccess(hub.directory(repository), lookup);
       return hub.snapshot(repository, revision);
     });
-    if (checksAccess) await requireAccess(snapshot.directory, lookup);
+    await requireAccess(snapshot.directory, lookup);
     return snapshot;
   } catch (error) {
     throw explained(error, repository, local);

@@ -159,12 +159,6 @@ test("a manifest alone gives a file none of another's bytes", async (context) =>
   }
 });
 
-test("below its feature level, a cluster fetches each version", async (context) => {
-  const other = await reader(context, (await publishTwice(context)).home, { featureLevel: 15 });
-  await assertServes(other, "v2");
-  assert.notEqual(await idOf(other, "v2"), await idOf(other, "v1"));
-});
-
 test("a version that matches its manifest is rolled out without a quiet time", async (context) => {
   const { cluster, client } = await clusterWithClient(context, { limits: { publishing: { quietMs: 3_600_000 } } });
   await client.policies.set("chat", { match: [model], to: "all", alias: "prod" });
@@ -190,7 +184,7 @@ test("weights whose earlier object is garbled are uploaded", async (context) => 
   const stored = (version: string) => present(cluster.memory(model).peek(`acme/chat/${version}/model.onnx`), version);
   const { directory } = localModel(context);
   await client.publish(directory, "acme/chat@v1");
-  // As release 0.11.0 may have left it: the masters know it by the right SHA-256.
+  // As an old cache may have it: the masters know it by the right SHA-256.
   stored("v1").reverse();
   await client.publish(directory, "acme/chat@v2");
   assert.ok(weights.equals(stored("v2")));

@@ -91,17 +91,12 @@ async function obstacleOf(
   { hasMarker, hasManifest, wasWhole }: Readonly<Record<"hasMarker" | "hasManifest" | "wasWhole", boolean>>,
   call: CallOptions,
 ): Promise<"unfinished" | HeadpondError | undefined> {
-  const byMarker = hasMarker ? "unfinished" : undefined;
-  if (!hasManifest && (hasMarker || !wasWhole)) return byMarker;
-  try {
-    const reason = await client.checkManifest(directory, call);
-    if (reason === undefined) return undefined;
-    const details = { unfinished: directory };
-    return new HeadpondError("not-found", `${modelLabel(directory)} is not complete: ${reason}`, { details });
-  } catch (error) {
-    if (isHeadpondError(error, "unsupported")) return byMarker;
-    throw error;
-  }
+  if (!hasManifest && hasMarker) return "unfinished";
+  if (!hasManifest && !wasWhole) return undefined;
+  const reason = await client.checkManifest(directory, call);
+  if (reason === undefined) return undefined;
+  const details = { unfinished: directory };
+  return new HeadpondError("not-found", `${modelLabel(directory)} is not complete: ${reason}`, { details });
 }
 
 /** @internal */

@@ -22,7 +22,7 @@ export type ServerStatus = {
   readonly openFiles: { readonly passthrough: number; readonly cached: number };
   /** Writable mounts only. */
   readonly unpublished?: Unpublished;
-  /** The first few files whose publish failed after their last close, or with `EIO`. Since 0.9.0. */
+  /** The first few files whose publish failed after their last close, or with `EIO`. */
   readonly lost?: readonly Problem[];
   readonly waitingRequests: number;
   /** The request that has waited longest, if it is slow. */
@@ -44,11 +44,11 @@ export type MountStatus = Pick<
   readonly passthroughProblem?: string;
   readonly keeper: { readonly pid: number; readonly version: string };
   readonly server?: ServerStatus;
-  /** What the last server of a writable mount has left, while it has none. Since 0.9.0. */
+  /** What the last server of a writable mount has left, while it has none. */
   readonly unserved?: { readonly unpublishedFiles: number; readonly lost: readonly Problem[] };
 };
 
-/** The credentials that a keeper without its own needs to continue a mount. Null before 0.4.0. */
+/** The credentials that a keeper without its own needs to continue a mount. */
 export type Handover = Pick<MountCredentials, "hubToken"> | null;
 
 type Call<Takes, Gives = null> = { readonly takes: Takes; readonly gives: Gives };
@@ -86,7 +86,7 @@ export type KeeperMethods = {
   /** Takes a memory file, and puts its bytes into the node's page cache. */
   readonly store: Call<{ readonly node: number; readonly position: number; readonly lengthBytes: number }>;
   readonly describeThread: Call<number, ThreadInfo | null>;
-  /** Whether a thread has a descriptor that can write this file. Since 0.6.0. */
+  /** Whether a thread has a descriptor that can write this file. */
   readonly hasOpen: Call<{ readonly thread: number; readonly ino: number; readonly name: string }, boolean>;
 };
 

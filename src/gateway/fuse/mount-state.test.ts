@@ -109,7 +109,7 @@ test("a full state refuses new rows, and takes them again after a deletion", () 
 test("the state of another format is refused with a remedy", () => {
   const header = encodeHeader({ id: "é", options: {} } as MountRecord);
   assert.deepEqual(decodeHeader(header), { id: "é", options: {} });
-  assert.equal(header.readUInt32LE(8), 1, "release 0.3.0 can serve a read-only mount");
+  assert.equal(header.readUInt32LE(8), 1, "the format of a read-only mount");
   header.writeUInt32LE(3, 8);
   assert.throws(() => decodeHeader(header), { code: "unsupported", message: /format 3.*mount it again/ });
 });

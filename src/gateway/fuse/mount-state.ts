@@ -75,7 +75,7 @@ export const stateLimits: StateLayout = {
 export const headerBytes = 64 * KiB;
 
 const magic = "HPFUSE\0\0";
-/** A read-only mount keeps the first format, so that release 0.3.0 can serve it. */
+/** The state of a writable mount also has large slots. */
 const formats = { readOnly: 1, writable: 2 };
 /** The kernel refuses smaller buffers, and fits BATCH_FORGET to the size. */
 export const slotBytes = 8 * KiB;

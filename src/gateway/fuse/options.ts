@@ -4,7 +4,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import { parseDurationMs } from "../../base/units.ts";
 
 export type MountOptions = {
-  /** Absent in the state of a mount that 0.3.0 made. */
+  /** Absent in the stored state of some read-only mounts. */
   readonly writable?: boolean;
   /** Show the directory as it is now, instead of each model at one commit. */
   readonly live: boolean;

@@ -59,12 +59,12 @@ export type Operations = {
 
 export type ThreadInfo = {
   readonly name: string;
-  /** The id of its process. Absent before 0.6.0. */
+  /** The id of its process. */
   readonly process?: number;
   readonly isDying: boolean;
-  /** It is closing its files because its process ends. Absent before 0.6.0. */
+  /** It is closing its files because its process ends. */
   readonly isExiting?: boolean;
-  /** A signal such as SIGINT waits for its handler. Absent before 0.4.0. */
+  /** A signal such as SIGINT waits for its handler. */
   readonly isAskedToStop?: boolean;
 };
 

@@ -276,8 +276,7 @@ export class HubRepositories {
     const aliases = await this.#client.aliases
       .list({ path: directory, historyMax: 0, ...options })
       .catch((error: unknown) => {
-        // Masters that predate aliases return `unsupported`.
-        if (isOutage(error) || isHeadpondError(error, "unsupported")) return [];
+        if (isOutage(error)) return [];
         throw error;
       });
     const names = aliases.map(({ path }) => splitAlias(path)).filter(({ series }) => series === directory);

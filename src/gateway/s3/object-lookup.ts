@@ -30,7 +30,7 @@ export async function openObject(client: GatewayClient, path: Path, options: Cal
     const known = described.get(file.descriptor);
     if (known !== undefined) return { file, stored: known.stored, etag: known.etag };
     let { metadata } = file;
-    // Masters of an older release do not send it.
+    // Absent if the file was replaced while the master answered.
     if (metadata === undefined) {
       const status = await client.stat(path, options).catch(() => undefined);
       if (status?.etag === file.descriptor.etag) metadata = status;

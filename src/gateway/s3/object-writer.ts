@@ -116,7 +116,7 @@ function multipartEtag(parts: readonly UploadPart[]): string {
 function writeError(error: unknown, conditions: Conditions): unknown {
   if (isHeadpondError(error, "is-a-directory", "not-a-directory")) return nameConflict(error);
   if (!isHeadpondError(error, "version-mismatch", "already-exists")) return error;
-  // Only without staged writes: below their feature level, and on `headpond://` mounts.
+  // Only without staged writes, as on `headpond://` mounts.
   if (!isConditional(conditions)) {
     return new S3Error("SlowDown", "A concurrent write of this key superseded this one: try again.", { cause: error });
   }

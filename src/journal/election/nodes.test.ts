@@ -16,7 +16,7 @@ import {
 } from "./nodes.ts";
 
 function node(mark: string, number: number): CandidateNode {
-  const candidate = { id: `id-${mark}`, rpc: "h:1", http: "h:2", featureLevel: 1, incarnation: mark };
+  const candidate = { id: `id-${mark}`, rpc: "h:1", http: "h:2", featureLevel: 19, incarnation: mark };
   return { ...candidate, mark, number, name: `${mark}-${number}` };
 }
 
@@ -90,7 +90,7 @@ test("exactly one candidate is first in every combination of four candidates, a 
 });
 
 test("node data is read back, ignoring fields of later releases", () => {
-  const candidate = { id: "m1", rpc: "h:1", http: "h:2", featureLevel: 3, incarnation: "i" };
+  const candidate = { id: "m1", rpc: "h:1", http: "h:2", featureLevel: 19, incarnation: "i" };
   assert.deepEqual(decodeCandidate(encodeNode(candidate)), candidate);
   assert.deepEqual(decodeLeader(encodeNode(leads("a", "b"))), leads("a", "b"));
   assert.equal(decodeLeader(Buffer.alloc(0)), undefined);

@@ -104,7 +104,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
         acl: openAcl,
         clusterId: options.clusterId ?? "c1",
         software: "test",
-        candidate: () => ({ id, rpc: `127.0.0.1:${listener.address.port}`, http: "127.0.0.1:1", featureLevel: 1 }),
+        candidate: () => ({ id, rpc: `127.0.0.1:${listener.address.port}`, http: "127.0.0.1:1", featureLevel: 19 }),
         incarnation: this.incarnation,
         newMark: () => randomUUID().replaceAll("-", ""),
         limits: options.limits ?? {},

@@ -21,7 +21,7 @@ export type PeerIdentity = {
    * written.
    */
   readonly address?: string;
-  /** The longest read lease that this process takes as leader. Absent up to 0.9.0: nearly the election timeout. */
+  /** The longest read lease that this process takes as leader. */
   readonly leaseMs?: number;
 };
 
@@ -51,7 +51,6 @@ export type PeerReport = {
   readonly moved?: Readonly<Record<NodeId, string>>;
   /** Its wall-clock time, if it reports one. */
   readonly wallMs?: number;
-  /** Absent up to 0.9.0. */
   readonly health?: MasterHealth;
   readonly declaredDigest?: string | undefined;
 };

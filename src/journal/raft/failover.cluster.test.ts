@@ -20,10 +20,9 @@ const timing = { electionTimeoutMs: 1500, heartbeatMs: 150, tickMs: 50 };
 const command = new TextEncoder().encode("x");
 
 type Member = { readonly id: string; readonly journal: RaftJournal<string>; readonly kill: () => Promise<void> };
-/** `isOld`: as up to 0.9.0, the lease is nearly an election timeout long, and not announced. */
-type Setup = { readonly count?: number; readonly latencyMs?: number; readonly isOld?: boolean };
+type Setup = { readonly count?: number; readonly latencyMs?: number };
 
-async function start(t: TestContext, { count = 3, latencyMs = 1, isOld = false }: Setup) {
+async function start(t: TestContext, { count = 3, latencyMs = 1 }: Setup) {
   const clock = new RunningClock();
   const network = new MemoryNetwork({ clock, latencyMs });
   const ids = Array.from({ length: count }, (_, i) => `m${i + 1}`);
@@ -38,8 +37,6 @@ async function start(t: TestContext, { count = 3, latencyMs = 1, isOld = false }
     const parts = { clock, logger: silentLogger, random: new Random(seed) };
     const snapshots = { disk: common.disk, directory: "/journal/incoming" };
     const peers = new TcpPeers({ ...parts, network: { ...own, connect }, listen: { host: id, port: 1 }, snapshots });
-    const startPeers = peers.start.bind(peers);
-    if (isOld) peers.start = ({ leaseMs: _, ...self }, events) => startPeers(self, events);
     const journal = new RaftJournal({
       ...common,
       ...parts,
@@ -51,7 +48,7 @@ async function start(t: TestContext, { count = 3, latencyMs = 1, isOld = false }
       addresses: () => ({ rpc: `${id}:2`, http: `${id}:3` }),
       limits: {
         wal: { ...defaultWalLimits, segmentBytes: 65_536, reserveBytes: 0 },
-        raft: { ...timing, ...(isOld && { leaseMs: 0.9 * timing.electionTimeoutMs }) },
+        raft: timing,
       },
       onFatal: (error) => assert.fail(error),
     });
@@ -106,12 +103,6 @@ for (const count of [3, 5]) {
     });
   }
 }
-
-test("a leader that announces no lease, as up to 0.9.0, is replaced only after the election timeout", async (t) => {
-  const { refuse, failOver } = await start(t, { isOld: true });
-  const { hasTimedOut, hasStaleLease } = await failOver(refuse);
-  assert.deepEqual({ hasTimedOut, hasStaleLease }, { hasTimedOut: true, hasStaleLease: false });
-});
 
 test("reads keep up a lease that is shorter than the heartbeat interval", async (t) => {
   const { clock, leader } = await start(t, {});

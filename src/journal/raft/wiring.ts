@@ -3,6 +3,7 @@
 import type { HeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
 import type { Random } from "../../base/random.ts";
+import { newestFeatureLevel } from "../../base/releases.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -207,7 +208,7 @@ export function assembleRaft<Result>(all: RaftPartsOptions<Result>): RaftParts<R
     transferTimeoutMs: transferShare * config.electionTimeoutMs,
     succeeds: options.succession === "led",
     software: options.software ?? "",
-    featureLevel: options.featureLevel ?? 1,
+    featureLevel: options.featureLevel ?? newestFeatureLevel,
     limits: { ...defaultRaftJournalLimits.members, ...limits.members },
     addresses,
     state: () => ({

@@ -8,7 +8,7 @@
 import type { V1Node } from "@kubernetes/client-node";
 import type { WorkerStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
-import { HeadpondError, ignoring, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import { podLimits } from "../../base/status/pods.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
@@ -147,9 +147,7 @@ export class Controller {
     const problem = this.#failure?.message.slice(0, podLimits.detailCharactersMax);
     const report = { pods: [...follower.pendingPods], workloadFindings, ...defined({ problem }) };
     // Briefly, so that an outage of the masters does not delay startup taints any further.
-    await client
-      .reportKubernetes(report, { signal, timeoutMs: controllerLimits.reportMs })
-      .catch(ignoring("unsupported"));
+    await client.reportKubernetes(report, { signal, timeoutMs: controllerLimits.reportMs });
   }
 
   /** Undefined while a new leader waits for its workers: their absence would look like lost copies. */
@@ -176,7 +174,7 @@ export class Controller {
             client.why({ limit: controllerLimits.jobsRead, signal }),
           ]);
     const hasAliases = resources.some(({ spec }) => spec.alias !== undefined);
-    const rollouts = hasAliases ? await client.rollouts.list({ signal }).catch(ignoring("unsupported")) : [];
+    const rollouts = hasAliases ? await client.rollouts.list({ signal }) : [];
     const byName = new Map(rollouts?.map((rollout) => [rollout.path as string, rollout]));
     // Only a resource whose policy is in effect has the right to its alias.
     const rolloutOf = (resource: CachedModel) => {

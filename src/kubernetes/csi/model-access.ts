@@ -192,8 +192,6 @@ export class ModelAccess {
         (await client.load(what, { to, isStart: true, signal, ...selectionOf(spec) })).id;
       if (chosen === undefined) return start(path);
       return start(commitPath(path, chosen)).catch((error: unknown) => {
-        // Masters before 0.11.0 know no such path.
-        if (isHeadpondError(error, "not-found")) return start(path);
         // Neither the store nor a worker has the commit any more.
         if (isHeadpondError(error, "unsupported") && alias !== undefined && spec.commit === undefined)
           return start(alias);
@@ -252,19 +250,10 @@ export class ModelAccess {
     }
   }
 
-  /** For a worker that cannot lease a version. */
-  async awaitDirectory(spec: VolumeSpec, model: AdmittedModel, signal: AbortSignal): Promise<ExportedModel> {
-    const { worker, path, directory } = await this.#directories(signal).wait(
-      wantedOf(spec, model),
-      await this.#deps.worker(),
-    );
-    return { worker, path, directory };
-  }
-
   /** A version that the alias serves is not rejected under that name: someone has chosen it. */
   async #isRejected(alias: Path, version: ModelVersion, signal: AbortSignal): Promise<boolean> {
     const call = { path: alias, signal, timeoutMs: modelAccessLimits.mastersMs };
-    const [rollout] = (await this.#deps.node.rollouts.list(call).catch(ignoring("unsupported"))) ?? [];
+    const [rollout] = await this.#deps.node.rollouts.list(call);
     if (rollout === undefined) return false;
     const { serving, rejected } = rollout;
     const { series } = splitAlias(alias);

@@ -147,7 +147,7 @@ export class Volume {
     // The worker reports a model that is still incomplete.
     const layers = await mounts.layersOf(exported.directory).catch(ignoring("unavailable", "unsupported"));
     if (layers === undefined) return undefined;
-    // A driver of 0.12.0 has mounted it.
+    // The record is of an earlier release, which noted no layers.
     if (this.#record.layers === undefined) this.#record = { ...this.#record, layers: layers.identity };
     const name = await mounts.lostFile(this.#record, model, commit, layers);
     return name === undefined && layers.identity === this.#record.layers ? undefined : { model, commit, layers, name };
@@ -265,7 +265,7 @@ export class Volume {
           await this.#load(step.model, step.jobId, signal);
           break;
         case "mount": {
-          const lease = await this.#lease(step.model, step.wanted, signal);
+          const lease = await this.#lease(step.wanted, signal);
           if (lease === undefined) break;
           if (!isJustAdmitted) await this.#refuseRolledBack(step.model, lease, signal);
           await this.#mount(step.model, lease, signal);
@@ -399,12 +399,8 @@ export class Volume {
    * Asks the worker directly, which needs no master. Without a node certificate it needs a master's ticket. Undefined
    * while a verification or a sync makes progress.
    */
-  async #lease(
-    model: AdmittedModel,
-    wanted: ExportedModel | CachedModel,
-    signal: AbortSignal,
-  ): Promise<Lease | undefined> {
-    const { access, leases, workerAddress: address } = this.#deps;
+  async #lease(wanted: ExportedModel | CachedModel, signal: AbortSignal): Promise<Lease | undefined> {
+    const { leases, workerAddress: address } = this.#deps;
     const { pod, target, leaseKey: key } = this.#record;
     const holder = pod === undefined ? `volume ${target}` : `pod ${pod.namespace}/${pod.name}`;
     const request = {
@@ -432,8 +428,6 @@ export class Volume {
         this.#isFailing = false;
         return undefined;
       }
-      if (isHeadpondError(error, "unsupported") && "version" in wanted)
-        return this.#lease(model, await access.awaitDirectory(this.#record.spec, model, signal), signal);
       if (!isHeadpondError(error, "not-found")) throw error;
       // After a crash, an earlier lease may protect a damaged directory.
       await leases.release({ worker: wanted.worker, key, address }, { signal });

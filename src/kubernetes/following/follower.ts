@@ -4,7 +4,7 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import { HeadpondError, ignoring, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import { type WorkloadReportRow, workloadLimits } from "../../base/models/workload-report.ts";
 import { type PendingPod, podLimits, type WorkloadFinding } from "../../base/status/pods.ts";
@@ -174,7 +174,7 @@ export class WorkloadFollower {
     }
     this.#noteFindings(found, incomplete);
     metrics.workloads = results.flatMap(({ rows, updates }) => [...rows, ...updates]);
-    await records.save(call).catch(ignoring("unsupported")).catch(failed);
+    await records.save(call).catch(failed);
     await this.#report(results, incomplete);
   }
 
@@ -191,9 +191,7 @@ export class WorkloadFollower {
       incomplete: [...incomplete].slice(0, rowsMax),
       updates: results.flatMap((each) => each.updates).slice(0, rowsMax),
     };
-    await client
-      .reportWorkloads(report, { signal, timeoutMs: followerLimits.requestMs })
-      .catch(ignoring("unsupported"));
+    await client.reportWorkloads(report, { signal, timeoutMs: followerLimits.requestMs });
     if (rows.length <= rowsMax) return;
     const limit = `rollouts can wait for at most ${rowsMax}: let some name a fixed version`;
     throw new HeadpondError("overloaded", `workloads follow ${rows.length} aliases in all, but ${limit}`);

@@ -1,9 +1,8 @@
 /**
  * The controller's copy of its records, which the masters journal. Changes take effect here at once, so an outage of the
- * masters, or masters up to 0.10.0, only cost what a restart of the controller would forget.
+ * masters only costs what a restart of the controller would forget.
  */
 
-import { ignoring } from "../../base/errors.ts";
 import { recordLimits, type WorkloadRecord } from "../../base/models/workload-record.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import type { CallOptions } from "../../client/master-calls.ts";
@@ -27,8 +26,8 @@ export class Records {
   /** Does nothing once it has succeeded. */
   async load(call: CallOptions): Promise<void> {
     if (this.#isLoaded) return;
-    const records = await this.#client.workloadRecords(call).catch(ignoring("unsupported"));
-    for (const record of records ?? []) this.#records.set(record.workload, record);
+    const records = await this.#client.workloadRecords(call);
+    for (const record of records) this.#records.set(record.workload, record);
     this.#isLoaded = true;
   }
 

@@ -1,7 +1,6 @@
 /** Deletes the outdated pods that keep Kubernetes from updating their workload: broken ones, and the rest of a group. */
 
 import type { V1Pod } from "@kubernetes/client-node";
-import { ignoring } from "../../base/errors.ts";
 import { isBlocked, type PendingPod } from "../../base/status/pods.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -64,7 +63,7 @@ async function obstaclesOf(owner: Owner, { alias, commit, pods }: Followed, cont
     return strandedPods(owner, { outdated, current }, lacksVersion);
   }
   const call = { path: alias, signal, timeoutMs: rejectionsMs };
-  const [rollout] = (await client.rollouts.list(call).catch(ignoring("unsupported"))) ?? [];
+  const [rollout] = await client.rollouts.list(call);
   const isRejected = (pod: V1Pod): boolean =>
     rollout?.rejected.some((each) => each.commit !== undefined && each.commit === commits.get(pod)) === true;
   return blockingPods(owner, outdated, isRejected, clock.wallMs());

@@ -3,7 +3,6 @@ import { test } from "node:test";
 import type { FileVersionId, MountId } from "../../base/ids.ts";
 import { silentLogger } from "../../io/logger.ts";
 import type { Network } from "../../io/network.ts";
-import { archiveLevel } from "../../namespace/feature-level.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import type { RegisteredWorker } from "../workers/worker-registry.ts";
 import { WorkerUploads } from "./worker-uploads.ts";
@@ -11,10 +10,8 @@ import { WorkerUploads } from "./worker-uploads.ts";
 const upload = { id: "5-1" as FileVersionId, sizeBytes: 1, sha256: "", mountId: 1 as MountId, key: "a", handle: "h" };
 
 /** No worker can be reached, so the error of an upload tells which one was chosen. */
-function uploadWith(levels: Readonly<Record<string, number>>, holders: readonly string[]): () => Promise<string> {
-  const workers = Object.entries(levels).map(
-    ([id, featureLevel]) => ({ id, featureLevel, address: { data: `${id}:1` } }) as RegisteredWorker,
-  );
+function uploadWith(ids: readonly string[], holders: readonly string[]): () => Promise<string> {
+  const workers = ids.map((id) => ({ id, address: { data: `${id}:1` } }) as RegisteredWorker);
   const uploads = new WorkerUploads({
     registry: { serving: () => workers },
     blockMap: { isComplete: (worker) => holders.includes(worker) },
@@ -27,12 +24,7 @@ function uploadWith(levels: Readonly<Record<string, number>>, holders: readonly 
 }
 
 test("a worker that has the file uploads it, and another replica is tried after a failure", async () => {
-  const stage = uploadWith({ other: archiveLevel, a: archiveLevel, b: archiveLevel }, ["a", "b"]);
+  const stage = uploadWith(["other", "a", "b"], ["a", "b"]);
   await assert.rejects(stage(), /worker a:/);
   await assert.rejects(stage(), /worker b:/);
-});
-
-test("a worker of an older release is never asked: a newer one reads its replica", async () => {
-  await assert.rejects(uploadWith({ old: archiveLevel - 1, new: archiveLevel }, ["old"])(), /worker new:/);
-  await assert.rejects(uploadWith({ old: archiveLevel - 1 }, ["old"])(), /release without archives: upgrade them/);
 });

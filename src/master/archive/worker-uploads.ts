@@ -6,7 +6,6 @@ import { parseFileVersionId, type WorkerId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Network } from "../../io/network.ts";
-import { archiveLevel } from "../../namespace/feature-level.ts";
 import { RpcClient } from "../../rpc/client.ts";
 import type { PeerInfo } from "../../rpc/hello.ts";
 import type { RequestOf } from "../../rpc/method.ts";
@@ -87,21 +86,16 @@ export class WorkerUploads {
     }
   }
 
-  /** The least busy holder. If all holders run an older release, another worker reads the content from them. */
+  /** The least busy holder. The archived copy of a content without holders can be read by any worker. */
   #choose(upload: Upload, isArchived: boolean): RegisteredWorker {
     const holders = this.#holders(upload);
-    if ((isArchived ? this.#deps.registry.serving() : holders).length === 0) {
-      const remedy = "start its workers again, or remove the file";
-      throw new HeadpondError("unavailable", `no live worker has a replica: ${remedy}`);
-    }
-    const isAble = ({ featureLevel = 0 }: RegisteredWorker): boolean => featureLevel >= archiveLevel;
-    const able = (holders.some(isAble) ? holders : this.#deps.registry.serving()).filter(isAble);
+    const able = holders.length === 0 && isArchived ? this.#deps.registry.serving() : holders;
     const recentMs = this.#deps.clock.monotonicMs() - avoidedMs;
     const failedMs = (worker: RegisteredWorker): number => Math.max(recentMs, this.#failedMs.get(worker) ?? recentMs);
     const running = ({ id }: RegisteredWorker): number => this.#running.get(id) ?? 0;
     const [worker] = able.toSorted((a, b) => failedMs(a) - failedMs(b) || running(a) - running(b));
     if (worker !== undefined) return worker;
-    throw new HeadpondError("unsupported", "all live workers run a release without archives: upgrade them");
+    throw new HeadpondError("unavailable", "no live worker has a replica: start its workers again, or remove the file");
   }
 
   #holders({ id, sizeBytes }: Pick<Upload, "id" | "sizeBytes">): RegisteredWorker[] {

@@ -35,7 +35,7 @@ const workersNamedMax = 5;
 export type AccessServiceDependencies = {
   readonly access: Access;
   readonly leadership: Leadership;
-  readonly owners: Pick<WorkerOwners, "unauthenticated" | "older">;
+  readonly owners: Pick<WorkerOwners, "unauthenticated">;
   readonly links: Pick<LinkReview, "beforeScopes" | "lostWithin" | "uncheckedWithin">;
   readonly secrets: Pick<SecretKeys, "seal">;
   readonly configured?: ConfiguredAccess | undefined;
@@ -147,7 +147,7 @@ export class AccessService {
     });
   }
 
-  /** The command spells out every consequence, so that masters of earlier releases reach the same state. */
+  /** The command spells out every consequence, so that the state machine needs no rule for them. */
   #commandOf(request: Request<"changeAccess">, requester: Requester | undefined): ChangeAccess {
     const { access, leadership, configured } = this.#deps;
     const { isOn, addCredentials = [], removeCredentials = [], grant = [] } = request;
@@ -242,22 +242,14 @@ export class AccessService {
     };
   }
 
-  /** Refuses to turn access control on if it would lock out a worker, or if a worker is too old to enforce it. */
+  /** Refuses to turn access control on if it would lock out a worker. */
   #checkWorkers(): void {
     const { owners } = this.#deps;
     const unauthenticated = owners.unauthenticated();
-    const named = (ids: readonly string[]): string => ids.slice(0, workersNamedMax).join(", ");
-    const older = owners.older();
-    if (older.length > 0) {
-      throw new HeadpondError(
-        "unsupported",
-        `${older.length} workers are of an older release, which does not enforce access control (${named(older)}): update them first`,
-      );
-    }
     if (unauthenticated.length === 0) return;
     throw new HeadpondError(
       "invalid",
-      `${unauthenticated.length} workers have not authenticated as nodes of this cluster (${named(unauthenticated)}): give them certificates, or the same access.tokenFile as the masters`,
+      `${unauthenticated.length} workers have not authenticated as nodes of this cluster (${unauthenticated.slice(0, workersNamedMax).join(", ")}): give them certificates, or the same access.tokenFile as the masters`,
     );
   }
 

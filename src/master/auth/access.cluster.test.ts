@@ -168,7 +168,7 @@ test("access control is not turned on while a live worker could not authenticate
       code: "unsupported",
       message: /worker-1.*update/,
     });
-    worker = await FakeWorker.attach(master, { id: "worker-1", takesChanges: true });
+    worker = await FakeWorker.attach(master, { id: "worker-1" });
     await master.client.call(methods.heartbeat, beat);
     await assert.rejects(master.client.call(methods.changeAccess, on as AccessChange), {
       code: "invalid",

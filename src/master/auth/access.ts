@@ -249,14 +249,7 @@ export class Access {
   }
 
   /** Only cluster nodes may look up access keys. Any holder of a token may look that token up. */
-  identify(credential: Credential, context: RequestContext): Identification {
-    const identity = this.#identify(credential, context);
-    const link = credential.hidesLinks === true ? undefined : hiddenWithin(identity.caller, rootPath);
-    if (link === undefined || !this.isNode(context)) return identity;
-    throw new HeadpondError("unsupported", "this worker's release cannot hide symbolic links from a token: update it");
-  }
-
-  #identify({ isNobody, token, accessKeyId }: Credential, context: RequestContext): Identification {
+  identify({ isNobody, token, accessKeyId }: Credential, context: RequestContext): Identification {
     this.#requireCurrent();
     if (!this.policy.isOn || isNobody === true)
       return this.#identification(new Requester(anonymousCaller, this.policy));
@@ -393,7 +386,7 @@ export class Access {
   #used(credential: StoredCredential): Requester {
     const { id, name, issuer } = credential;
     const lineage = lineageOf(credential, this.policy.credentials);
-    // A leader of an earlier release revokes a token without its descendants.
+    // A stored token may have outlived its creator: earlier releases revoked no descendants.
     if (lineage === undefined) {
       throw new HeadpondError("unauthenticated", `${id} of ${name} was revoked with the token that created it`);
     }

@@ -69,7 +69,7 @@ before(async () => {
   for (const key of ["open/a/model.safetensors", "secret/b/model.safetensors", "openly/c"]) {
     master.memory.put(key, Buffer.from("weights"));
   }
-  worker = await FakeWorker.attach(master, { id: "worker-1", takesChanges: true });
+  worker = await FakeWorker.attach(master, { id: "worker-1" });
   const { job } = await master.client.call(methods.load, { path: "/m/secret", to: "all" });
   jobId = job.id;
   await master.client.call(methods.changeAccess, {
@@ -333,7 +333,7 @@ test("a worker of a release without access control is refused while it is on, be
   const request = { address, incarnation: "a-life-of-its-own", capacityBytes: 1, version: "x" };
   try {
     assert.equal(await code(other, methods.attachWorker, request), "denied");
-    assert.equal(await code(other, methods.attachWorker, { ...request, takesChanges: true }), "ok");
+    assert.equal(await code(other, methods.attachWorker, { ...request }), "ok");
   } finally {
     await other.close();
   }

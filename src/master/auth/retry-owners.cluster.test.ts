@@ -2,12 +2,11 @@ import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import type { SessionId } from "../../base/ids.ts";
 import { digestHex } from "../../io/hash/hash.ts";
-import { teamsLevel } from "../../namespace/feature-level.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import type { Method } from "../../rpc/method.ts";
 import { TestMaster } from "../../testing/fixtures/master.ts";
 
-const { mkdir, openSession, keepSession, closeSession, changeAccess, raiseFeatureLevel } = masterService.methods;
+const { mkdir, openSession, keepSession, closeSession, changeAccess } = masterService.methods;
 
 /** `ann2` is a second token of `ann`. */
 async function start(context: TestContext, isOn: boolean, options: { featureLevel?: number } = {}) {
@@ -81,13 +80,4 @@ test("a retry across `access on` is applied once, and the session is then its ca
   await call("root", changeAccess, { isOn: true });
   assert.deepEqual(await send(), first);
   await assert.rejects(call("bob", closeSession, { sessionId }), { code: "not-found" });
-});
-
-test("an older leader would recognize a request id, and a retry across the upgrade is applied once", async (context) => {
-  const { master, call } = await start(context, true, { featureLevel: teamsLevel - 1 });
-  const first = await call("ann", mkdir, { path: "/a", requestId: "x" });
-  assert.ok(master.namespace.hasRequestId("x"));
-  await call("root", raiseFeatureLevel, {});
-  assert.equal(master.namespace.featureLevel >= teamsLevel, true);
-  assert.deepEqual(await call("ann", mkdir, { path: "/a", requestId: "x" }), first);
 });

@@ -12,7 +12,6 @@ import type { SessionId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { quote } from "../../base/quote.ts";
 import { digestHex } from "../../io/hash/hash.ts";
-import { teamsLevel } from "../../namespace/feature-level.ts";
 import { sessionsMax } from "../../namespace/session-table.ts";
 import type { Origin } from "../../rpc/master/fields.ts";
 import { type MasterMethods, masterService } from "../../rpc/master-service.ts";
@@ -132,8 +131,6 @@ class RetryOwners {
   #journaledId(given: string, context: RequestContext): string {
     const { access, leadership } = this.#deps;
     const { namespace } = leadership;
-    // An older master may lead next, and would not recognize the retry.
-    if (namespace.featureLevel < teamsLevel) return given;
     const isKnown = (id: string) => this.#running.has(id) || namespace.hasRequestId(id);
     const owned = () => this.#tagOf(context) + digestHex("sha256", given).slice(0, tagDigits);
     if (access.policy.isOn) return !given.startsWith(tagMark) && isKnown(given) ? given : owned();

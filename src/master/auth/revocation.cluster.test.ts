@@ -117,7 +117,7 @@ test("signing out of the status page ends the session's event stream", async () 
   assert.equal(await stream.text(), "");
 });
 
-test("any printable group or user can be granted, in a form that earlier releases store", async () => {
+test("any printable group or user can be granted, in the stored form", async () => {
   for (const [to, token] of [
     ["group:ML Team", "eyJ.dora.ML Team"],
     ["group:/research/vision", "eyJ.dora./research/vision"],

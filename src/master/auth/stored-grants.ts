@@ -1,8 +1,8 @@
 /**
- * Maps grants to and from their stored form, in ways that masters of earlier releases store unchanged.
+ * Maps grants to and from their stored form.
  *
  * - The state machine accepts only plain names. Any other, such as `group:ML Team`, is stored under its hash, with the
- *   real name in `spelled`. To an earlier release, such a grant applies to no caller.
+ *   real name in `spelled`.
  * - `isLocal` marks the grants of a local user or group whose tokens were revoked, so that an issuer's user of the same
  *   name does not inherit them.
  */

@@ -142,7 +142,7 @@ test("a worker certificate cannot speak for another machine's worker, even a los
   const id = "w2" as WorkerId;
   const address = { id, place: "a/b/c/d" as Place, data: "127.0.0.1:1", http: "127.0.0.1:2", gateways: {} };
   const attach = (client: RpcClient): Promise<unknown> => {
-    const request = { address, incarnation: "incarnation-1", version: "test", capacityBytes: 1, takesChanges: true };
+    const request = { address, incarnation: "incarnation-1", version: "test", capacityBytes: 1 };
     return client.openStream(methods.attachWorker, request)[Symbol.asyncIterator]().next();
   };
   const [owner, other] = [await as("gpu-2", "worker"), await as("gpu-1", "worker")];

@@ -4,7 +4,7 @@
  * certificate, are distinguished only by each worker's secret incarnation.
  *
  * While access control is off, it also tracks the workers that prevent turning it on: those that cannot authenticate as
- * nodes and would be locked out, and those too old to enforce it, which would continue to serve all files.
+ * nodes and would be locked out.
  */
 
 import type { WorkerId } from "../../base/ids.ts";
@@ -17,7 +17,6 @@ export class WorkerOwners {
   readonly #access: Pick<Access, "isNode">;
   readonly #owners = new WeakMap<RegisteredWorker, string>();
   readonly #unauthenticated = new WeakSet<RegisteredWorker>();
-  readonly #older = new WeakSet<RegisteredWorker>();
 
   constructor(parts: {
     readonly registry: Pick<WorkerRegistry, "get" | "all">;
@@ -42,24 +41,12 @@ export class WorkerOwners {
     if (worker === undefined) return;
     if (this.#access.isNode(context)) this.#unauthenticated.delete(worker);
     else this.#unauthenticated.add(worker);
-    // `takesChanges` came in the same release as tickets.
-    if (worker.takesChanges) this.#older.delete(worker);
-    else this.#older.add(worker);
   }
 
   /** Live workers that have not authenticated as cluster nodes. */
   unauthenticated(): WorkerId[] {
-    return this.#live(this.#unauthenticated);
-  }
-
-  /** Live workers whose release does not enforce access control. */
-  older(): WorkerId[] {
-    return this.#live(this.#older);
-  }
-
-  #live(noted: WeakSet<RegisteredWorker>): WorkerId[] {
     return [...this.#registry.all()]
-      .filter((worker) => worker.state !== "lost" && noted.has(worker))
+      .filter((worker) => worker.state !== "lost" && this.#unauthenticated.has(worker))
       .map(({ id }) => id);
   }
 }

@@ -46,14 +46,14 @@ export function toneOf(wait: Pick<Wait, "cause">): Tone {
 
 /** Empty if the leader cannot be asked. */
 export async function waitsOf({ api, context }: Visit, request: RequestOf<MasterMethods["why"]>): Promise<Wait[]> {
-  return (await optional(() => api.why({ ...request, withReaders: true }, context)))?.waits ?? [];
+  return (await optional(() => api.why(request, context)))?.waits ?? [];
 }
 
 export const waiting: View = async (visit) => {
   const { api, context, query } = visit;
   const term = query.get("q") ?? "";
-  const found = (await api.why({ withReaders: true, limit: waitsReadMax }, context)).waits.filter(
-    ({ cause, message, readers = [] }) => matches(term, cause, message, ...readers.map(describeReader)),
+  const found = (await api.why({ limit: waitsReadMax }, context)).waits.filter(({ cause, message, readers = [] }) =>
+    matches(term, cause, message, ...readers.map(describeReader)),
   );
   const { rows: chosen, facets } = faceted(visit, "cause", found, (wait) => [wait.cause, toneOf(wait)]);
   const { rows, pager } = paged(visit, chosen);

@@ -63,7 +63,7 @@ test("a report that comes while the state is being closed is refused, and nothin
     throw new HeadpondError("unavailable", "the state is closed");
   };
   const recorder = new EgressRecorder({
-    namespace: { ledger: undefined as never, featureLevel: 1 },
+    namespace: { ledger: undefined as never },
     proposer: { propose: closed, nowMs: () => 0 },
     modelOf: closed,
     budgets: {

@@ -16,7 +16,6 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import { egressReportsMax, egressRowsMax } from "../../namespace/command.ts";
-import { encodingSavingsLevel } from "../../namespace/feature-level.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { EgressBudgets, Settlement } from "./budgets.ts";
@@ -35,7 +34,7 @@ export const mastersMeter = "masters";
 export type ModelName = { readonly model: string; readonly version: string };
 
 export type EgressRecorderDependencies = {
-  readonly namespace: Pick<Namespace, "ledger" | "featureLevel">;
+  readonly namespace: Pick<Namespace, "ledger">;
   readonly proposer: Pick<Proposer, "propose" | "nowMs">;
   /** The model that the files of a directory belong to. */
   readonly modelOf: (directory: Path) => Promise<ModelName>;
@@ -148,8 +147,7 @@ export class EgressRecorder {
       );
       if (reports.length === 0 && reserved.length === 0) return allowances;
       const sequences = reports.map(({ meter, sequence }) => [meter, sequence] as const);
-      const stored = namespace.featureLevel >= encodingSavingsLevel ? rows : rows.map(withoutSavings);
-      const fields = { reports: sequences, rows: stored, ...(reserved.length === 0 ? {} : { aside: reserved }) };
+      const fields = { reports: sequences, rows, ...(reserved.length === 0 ? {} : { aside: reserved }) };
       try {
         await proposer.propose({ kind: "record-egress", timeMs: proposer.nowMs(), ...fields });
       } catch (error) {

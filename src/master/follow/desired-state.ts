@@ -5,7 +5,7 @@
 
 import { defined } from "../../base/defined.ts";
 import { getOrCreate } from "../../base/maps.ts";
-import { type HomeEntry, homeStateFormat, homeStateLimits } from "../../base/models/home-state.ts";
+import { type HomeEntry, homeStateLimits } from "../../base/models/home-state.ts";
 import { drivesSite, type StoredPolicy, teamOfPolicy } from "../../base/models/policies.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import { PathMap } from "../../base/path-index.ts";
@@ -16,7 +16,6 @@ import type { PreparedOffers, SiteOffers } from "../policies/model-evaluator.ts"
 import type { Decision } from "../rollout/decisions.ts";
 import type { Terms } from "../state/term.ts";
 import { Buckets, tagged, tagOf } from "./buckets.ts";
-import { inFormat } from "./earlier-formats.ts";
 import { HomeModels, type HomeModelsDependencies } from "./home-models.ts";
 import { type ModelAtHome, modelForSite } from "./model-for-site.ts";
 
@@ -37,7 +36,6 @@ type Offer = {
 /** The state of one site, apart from what has changed since it last asked. */
 type Projection = {
   readonly site: Site;
-  readonly format: number;
   readonly buckets: Buckets;
   readonly changedPolicies: Set<string>;
   readonly changedModels: Set<Path>;
@@ -116,10 +114,9 @@ export class DesiredState implements SiteOffers {
     return { models: [...models.keys()], commit };
   }
 
-  /** `format`: that of the site's request. */
-  async of(site: Site, format = 1): Promise<SiteState> {
+  async of(site: Site): Promise<SiteState> {
     const { rollouts, slices, closing, wakeRollouts } = this.#deps;
-    const projection = this.#projectionOf(site, Math.min(format, homeStateFormat));
+    const projection = this.#projectionOf(site);
     const { buckets, changedPolicies, changedModels } = projection;
     const isRestored = rollouts.restore.epoch !== undefined;
     if (!this.#isComplete(site.paths)) {
@@ -147,13 +144,13 @@ export class DesiredState implements SiteOffers {
     return paths.every((path) => this.#state().complete.includes(path));
   }
 
-  #projectionOf(site: Site, format: number): Projection {
+  #projectionOf(site: Site): Projection {
     const { projections, offers } = this.#state();
     const known = projections.get(site.name);
-    if (known?.format === format && known.site.paths.join() === site.paths.join()) return known;
+    if (known?.site.paths.join() === site.paths.join()) return known;
     const changedPolicies = new Set(this.#deps.rollouts.policies.rules.all().map(({ policy }) => policy.name));
-    const projection = { site, format, buckets: new Buckets(), changedPolicies, changedModels: new Set(offers.keys()) };
-    projection.buckets.set(entryKeys.paths, tagged(inFormat({ key: entryKeys.paths, paths: [...site.paths] }, format)));
+    const projection = { site, buckets: new Buckets(), changedPolicies, changedModels: new Set(offers.keys()) };
+    projection.buckets.set(entryKeys.paths, tagged({ key: entryKeys.paths, paths: [...site.paths] }));
     projections.set(site.name, projection);
     return projection;
   }
@@ -183,17 +180,15 @@ export class DesiredState implements SiteOffers {
       .map(({ text }) => text);
   }
 
-  #policyEntry(name: string, { site, format }: Projection): HomeEntry | undefined {
+  #policyEntry(name: string, { site }: Projection): HomeEntry | undefined {
     const { policy } = this.#deps.rollouts.policies.rules.get(name) ?? {};
     const match = this.#patternsFor(name, site);
     if (policy === undefined || match.length === 0) return undefined;
     const team = teamOfPolicy(policy);
-    return tagged(
-      inFormat({ key: entryKeys.policy(name), ...defined({ team }), policy: forSite(policy, match) }, format),
-    );
+    return tagged({ key: entryKeys.policy(name), ...defined({ team }), policy: forSite(policy, match) });
   }
 
-  #modelEntry(path: Path, { site, format }: Projection): HomeEntry | undefined {
+  #modelEntry(path: Path, { site }: Projection): HomeEntry | undefined {
     const offer = this.#state().offers.get(path);
     const isShared = (each: { readonly path: Path }): boolean => site.paths.some((root) => isWithin(each.path, root));
     if (offer === undefined || !isShared(offer.model)) return undefined;
@@ -201,8 +196,10 @@ export class DesiredState implements SiteOffers {
     const policies = new Set(names.filter((name) => this.#patternsFor(name, site).length > 0));
     const model = modelForSite(offer.model, { site: site.name, isShared, policies, epoch: offer.epoch });
     if (model === undefined) return undefined;
-    const epoch = tagOf(this.#deps.clusterId);
-    const entry = tagged(inFormat({ key: entryKeys.model(path), model: { ...model, epoch } }, format));
+    // The order of the fields is a part of the tag, so a change to it makes every site fetch its whole state again.
+    const { epoch: _, paused, keepsCommits, hasTags, good, verdictTeams, ...first } = model;
+    const last = defined({ epoch: tagOf(this.#deps.clusterId), paused, keepsCommits, hasTags, good, verdictTeams });
+    const entry = tagged({ key: entryKeys.model(path), model: { ...first, ...last } });
     return getOrCreate(offer.entries, entry.tag, () => entry);
   }
 }

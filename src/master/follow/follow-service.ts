@@ -35,13 +35,13 @@ export class FollowService {
 
   async follow(request: Request<"followHome">, context: RequestContext): Promise<Reply<"followHome">> {
     const { siteOf, desired, tracker, leadership, clock, limits } = this.#deps;
-    const { tags, waitMs, format, cursor } = request;
+    const { tags, waitMs, cursor } = request;
     const untilMs = clock.monotonicMs() + Math.min(waitMs, limits.pollMs);
     for (;;) {
       leadership.requireLeader();
       // Checked each time, because a site may be revoked while it waits.
       const site = siteOf(context);
-      const wanted = await desired.of(site, format);
+      const wanted = await desired.of(site);
       const buckets = wanted.isComplete ? differingBuckets(wanted.buckets, tags) : [];
       const partial = wanted.isComplete || cursor === undefined ? undefined : wanted.changesAfter(cursor);
       tracker.onCompared(site, wanted.isComplete && buckets.length === 0);

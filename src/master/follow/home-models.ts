@@ -5,7 +5,6 @@ import { getOrCreate } from "../../base/maps.ts";
 import { isHubMount, parseHubUri } from "../../base/models/hub-uri.ts";
 import { baseName, isWithin, type Path, parentPath, relativePath } from "../../base/path.ts";
 import { showsTags } from "../../base/repository-mounts.ts";
-import { registriesLevel } from "../../namespace/feature-level.ts";
 import { etagOf } from "../../under-store/cluster/contents.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { digestOf } from "../models/commits.ts";
@@ -79,8 +78,7 @@ export class HomeModels {
     const { path, commit, contents = rollouts.earlier.contentsIn(version) } = version;
     const isOverwritten = version.isCurrent === false && path !== model.path;
     const mount = leadership.mountOf(model.path);
-    if (mount?.path === model.path && mount.root !== undefined && namespace.featureLevel >= registriesLevel)
-      model.keepsCommits = true;
+    if (mount?.path === model.path && mount.root !== undefined) model.keepsCommits = true;
     const listing = this.#listingOf(path, isOverwritten ? committedFiles(namespace, path, commit) : version.files);
     model.versions.set(`${commit} ${path}`, {
       path,

@@ -72,7 +72,7 @@ async function check(deps: Dependencies, mount: MountRow, paths: readonly Path[]
   for (let at = 0; at < paths.length; at += scopedPathsMax) {
     using deadline = timeoutSignal(clock, timeoutMs, { signal });
     const keys = paths.slice(at, at + scopedPathsMax).map((path) => relativePath(path, mount.path));
-    const unknown = await store.unknownKeys?.(keys, deadline.signal).catch(ignoring("unsupported"));
+    const unknown = await store.unknownKeys?.(keys, deadline.signal);
     // The other cluster may only have no record of it, so a lookup decides.
     for (const key of unknown ?? []) await leadership.sync.refreshPath(joinPath(mount.path, key), mount);
   }

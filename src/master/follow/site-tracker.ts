@@ -30,7 +30,6 @@ import type { NameStore } from "../policies/name-store.ts";
 import type { SiteReport } from "../rollout/facts.ts";
 import { type NameState, pathOf, targetAt } from "../rollout/state.ts";
 import type { Terms } from "../state/term.ts";
-import { fromSite } from "../workloads/earlier-reports.ts";
 import type { Site } from "./desired-state.ts";
 
 type TrackedSite = {
@@ -206,7 +205,7 @@ export class SiteTracker {
           : row.state === "blocked" && row.wantedWorkers === 0;
       const { bytesDone, bytesTotal } =
         tracked.health?.loading?.find((each) => each.path === path && each.commit === commit) ?? {};
-      const isMain = row !== undefined && policy.alias === mainName && servesAs(tracked, row, mainName);
+      const isMain = row !== undefined && policy.alias === mainName && row.aliases.includes(mainName);
       return {
         site,
         state: silence === undefined ? state : "silent",
@@ -247,7 +246,7 @@ export class SiteTracker {
       wanted &&
       tracked.versions
         .get(wanted.path)
-        ?.some((each) => isSameVersion(each, wanted, name.series) && servesAs(tracked, each, name.name));
+        ?.some((each) => isSameVersion(each, wanted, name.series) && each.aliases.includes(name.name));
     return {
       site,
       silence: describeSilence(this.#stateOf(tracked)),
@@ -378,11 +377,6 @@ function changedNames(before: SiteHealth["names"] = [], after: SiteHealth["names
   return new Set(changed.map(([, path]) => path.replace(/@[\w.-]+$/, "") as Path));
 }
 
-/** A site of 0.8.2 does not report `main`, which moves there as soon as home says so. */
-function servesAs({ health, hasState }: TrackedSite, { aliases }: ReportedVersion, name: string): boolean {
-  return aliases.includes(name) || (name === mainName && health?.names === undefined && hasState);
-}
-
 function modelOf(version: Path): Path {
   return (
     (snapshotOf(version)?.repository as Path | undefined) ??
@@ -405,7 +399,7 @@ function cleanRow(
     ...defined({
       engines,
       teams: teams?.map(withCleanTexts),
-      workloads: workloads?.slice(0, rolloutLimits.siteWorkloadsMax).map(withCleanTexts).map(fromSite),
+      workloads: workloads?.slice(0, rolloutLimits.siteWorkloadsMax).map(withCleanTexts),
     }),
     outdated: outdated.flatMap((use) =>
       isShared(use.version)

@@ -164,7 +164,6 @@ function whyRequest(request: HttpRequest): RequestOf<MasterMethods["why"]> {
     client: query(request, "client"),
     job: id === undefined ? undefined : (wholeNumber("job", id) as JobId),
     limit: limitOf(request),
-    withReaders: true,
   });
 }
 

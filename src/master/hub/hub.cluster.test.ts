@@ -190,12 +190,6 @@ test("a pinned model that becomes gated, or is shown to be private, is no longer
   assert.deepEqual([await mayRead(gated), await mayRead(secret)], [false, false]);
 });
 
-test("below feature level 7 the journal gets no Hub records", async (context) => {
-  const { cluster, load } = await start(context, { featureLevel: 6 });
-  await load("acme/m", { pin: true });
-  assert.deepEqual(cluster.master.namespace.documents.settings("hub/", 10), []);
-});
-
 test("the masters' settings replace those of the client that mounted the Hub, and pins stay", async (context) => {
   const { hub, client, cluster } = await start(context, { clusterToken: "good" });
   const { id } = await client.mount("/hub", "hf://", {

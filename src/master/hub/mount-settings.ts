@@ -13,7 +13,6 @@ import {
 } from "../../base/models/hub-settings.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
-import { hubRecordsLevel } from "../../namespace/feature-level.ts";
 import type { Leadership } from "../leader/leadership.ts";
 
 /** Present in the journal while the mount follows the masters' settings. */
@@ -72,9 +71,6 @@ export class HubMountSettings {
     if (!isSet && !follows) return undefined;
     const options = hubMountOptions(settings);
     const differs = ["endpoint", "token"].some((name) => options[name] !== mount.options[name]);
-    if (namespace.featureLevel < hubRecordsLevel) {
-      return differs ? notInEffect(settings, "run headpond cluster confirm-upgrade") : undefined;
-    }
     const hadToken = namespace.documents.setting(followsKey) === JSON.stringify({ hasToken: true });
     const hasToken = settings.tokenFile !== undefined;
     const record = async (): Promise<void> => {

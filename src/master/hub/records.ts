@@ -1,11 +1,10 @@
 /**
  * Durable records of what the Hub last returned to anonymous callers about each mounted repository. They let a new leader
- * serve public models while the Hub is unreachable. Nothing is recorded below `hubRecordsLevel`.
+ * serve public models while the Hub is unreachable.
  */
 
 import type { MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
-import { hubRecordsLevel } from "../../namespace/feature-level.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { MountRow } from "../../namespace/registry.ts";
 import type { AccessNotes } from "../../under-store/under-store.ts";
@@ -27,16 +26,14 @@ export type HubRecord = MountedRepository & {
 const hubRecordsMax = 10_000;
 
 export class HubRecords {
-  readonly #namespace: Pick<Namespace, "featureLevel">;
   readonly #stored: StoredDocuments<HubRecord>;
 
   constructor(parts: {
-    readonly namespace: Pick<Namespace, "documents" | "featureLevel">;
+    readonly namespace: Pick<Namespace, "documents">;
     readonly proposer: StoredDocumentsParts["proposer"];
     readonly terms: Terms;
   }) {
     const { namespace, proposer, terms } = parts;
-    this.#namespace = namespace;
     this.#stored = new StoredDocuments(
       { documents: () => namespace.documents, proposer, terms },
       "hub/repository/",
@@ -57,7 +54,6 @@ export class HubRecords {
     repository: MountedRepository,
     step: (now: HubRecord | undefined) => HubRecord | undefined,
   ): Promise<void> {
-    if (this.#namespace.featureLevel < hubRecordsLevel) return;
     await this.#stored.change(nameOf(repository), (now) => {
       if (now === undefined && this.#stored.isFull) return now;
       const next = step(now);

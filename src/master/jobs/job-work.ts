@@ -7,10 +7,7 @@ type Request = Pick<JobSeed, "to" | "priority" | "pin" | "wish" | "isStart" | "t
 
 export const priorityDefault = 5;
 
-/**
- * Clients before 0.12.0 do not say whether a load is a start. Each of their starts names one worker, pins nothing, and has
- * at least the default priority.
- */
+/** Unless its request says, a load is a start if it names one worker, pins nothing, and has at least the default priority. */
 export function isStart({ isStart: stated, to, priority, pin, wish }: Request): boolean {
   return stated ?? (/^worker=[^|]+$/.test(to) && priority >= priorityDefault && !pin && wish === undefined);
 }

@@ -191,8 +191,8 @@ test("a user who may not read a base can neither name it nor use it by retrying 
   publish("chat/v2", 2);
   const failure = { ok: false, code: "no-space", message: "full" } as const;
   const onLoad = ({ path }: { readonly path: string }) => (path.includes("/v2/") ? failure : { ok: true });
-  const target = await attach("far", { onLoad, takesChanges: true });
-  await attach("entry", { takesChanges: true });
+  const target = await attach("far", { onLoad });
+  await attach("entry", {});
   await ended((await master.client.call(methods.load, toFar)).job.id);
   const next = { ...toFar, path: "/m/chat/v2", base: toFar.path };
   const { id } = (await master.client.call(methods.load, next)).job;
@@ -253,13 +253,12 @@ for (const [kind, directory, match] of [
   });
 }
 
-test("the ledger adds up reports with and without savings, once every master can store them", async () => {
-  await begin({ featureLevel: 10 });
+test("the ledger adds up reports with and without savings", async () => {
+  await begin();
   const target = await attach("far");
   const total = async () => (await master.client.call(methods.egress, {})).total;
-  await report(target, 1, saving);
+  await report(target, 1, {});
   assert.deepEqual([(await total()).bytes, (await total()).encodingSavedBytes], [200, undefined]);
-  await master.client.call(methods.raiseFeatureLevel, {});
   for (const [i, fields] of [saving, {}, saving].entries()) await report(target, 2 + i, fields);
   const { bytes, encodingSavedBytes, encodingSavedDollars } = await total();
   assert.deepEqual([bytes, encodingSavedBytes, encodingSavedDollars], [800, 200, 20 / 1e6]);

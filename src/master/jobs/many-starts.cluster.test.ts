@@ -17,7 +17,7 @@ async function start(context: TestContext, workerCount: number, jobs = {}) {
   }
   await master.mount();
   const gate = Promise.withResolvers<Verdict>();
-  const options = { keeps: true, takesChanges: true, capacityBytes: 500 * shards, onLoad: () => gate.promise };
+  const options = { capacityBytes: 500 * shards, onLoad: () => gate.promise };
   const workers = await Promise.all(
     Array.from({ length: workerCount }, (_, i) => FakeWorker.attach(master, { ...options, id: `w${i}` })),
   );

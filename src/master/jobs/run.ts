@@ -68,7 +68,6 @@ export function workerView(
   };
 }
 
-/** Workers before 0.9.0 do not say whether an error is `retryable`. */
 export type FileVerdict = Readonly<{
   ok: boolean;
   code?: string;

@@ -18,7 +18,6 @@ import { formatBytes, formatCount, formatDuration } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
-import { registriesLevel } from "../../namespace/feature-level.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { BlobOwners } from "../../rpc/blob-owners.ts";
 import { orderedEntries } from "../../under-store/archive-parts.ts";
@@ -100,14 +99,7 @@ export class LayerIndexes {
     signal: AbortSignal,
     ifMissing: "make" | "leave",
   ): Promise<ArchiveEntry[][]> {
-    const { clock, namespace } = this.#deps;
-    if (namespace.featureLevel < registriesLevel) {
-      const remedy = "finish the upgrade, then run `headpond cluster confirm-upgrade`";
-      throw new HeadpondError(
-        "unsupported",
-        `tar and compressed layers need feature level ${registriesLevel}: ${remedy}`,
-      );
-    }
+    const { clock } = this.#deps;
     if (ifMissing === "leave" && requests.some((request) => this.#storedKey(request) === undefined))
       throw inProgress("its layers are not indexed", 0);
     const begun = this.#pending(mountId, requests);

@@ -25,7 +25,6 @@ import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Journal } from "../../journal/journal.ts";
 import type { CommandResults, StoredContent } from "../../namespace/command.ts";
-import { changeTimesLevel } from "../../namespace/feature-level.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Intent } from "../../namespace/registry.ts";
 import type { ObjectInfo, UnderStore } from "../../under-store/under-store.ts";
@@ -75,7 +74,6 @@ export type IntentsDependencies = {
   readonly namespace: Pick<
     Namespace,
     | "intent"
-    | "featureLevel"
     | "configuredAbove"
     | "intentAbove"
     | "openIntents"
@@ -369,7 +367,7 @@ export class Intents {
     const known = this.#fileOf(intent);
     const replaced = intent.toPath === undefined ? undefined : namespace.find(intent.toPath);
     const isKnownMoved = await renameFile(change, key, toKey, known, replaced);
-    if (!isKnownMoved || done.isCopied || namespace.featureLevel < changeTimesLevel) return done;
+    if (!isKnownMoved || done.isCopied) return done;
     // Without the new etag, the next sync would take the file for a new content and drop its cached data and digest.
     const info = await retagged(change, toKey, known);
     return info === undefined ? done : { ...done, stored: storedOf(info) };

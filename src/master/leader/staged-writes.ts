@@ -16,7 +16,6 @@ import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { CommittedFile, CommitWrite } from "../../namespace/command.ts";
-import { customersLevel, stagedWritesLevel } from "../../namespace/feature-level.ts";
 import { keyOf, type MountRow } from "../../namespace/registry.ts";
 import type { StagedWrite } from "../../namespace/staged-writes.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -85,18 +84,15 @@ export class StagedWriteService {
     this.#discardSlots = new Slots({ name: "discards", limit, reserve: { perStore } });
   }
 
-  /** Throws `unsupported` if the client must write directly: below the feature level, or for a store without staging. */
+  /** Throws `unsupported` for a store without staging, to which the client must write directly. */
   async begin(
     request: Request<"beginWrite">,
     { signal, isSoleWriter }: Pick<RequestContext, "signal"> & { readonly isSoleWriter?: boolean },
   ): Promise<Reply<"beginWrite">> {
     const { leadership, workersWithSpace } = this.#deps;
-    const { namespace, proposer } = leadership;
+    const { proposer } = leadership;
     const path = parsePath(request.path);
     const condition = conditionOf(request);
-    if (namespace.featureLevel < stagedWritesLevel) {
-      throw new HeadpondError("unsupported", `staged writes need feature level ${stagedWritesLevel}`);
-    }
     await (leadership.beforeChange(path) ?? leadership.backPressure());
     const mount = leadership.mountOf(path);
     if (mount === undefined) {
@@ -141,7 +137,7 @@ export class StagedWriteService {
     const { id, sha256, sizeBytes, etag, modifiedMs, receipt, metadata = {}, recursive = true } = request;
     const path = parsePath(request.path);
     const { leadership } = this.#deps;
-    const isCharged = leadership.namespace.featureLevel >= customersLevel && isWorkerStorage(leadership.mountOf(path));
+    const isCharged = isWorkerStorage(leadership.mountOf(path));
     const command = {
       kind: "commit-write",
       id,

@@ -125,10 +125,7 @@ export class WorkerOrders {
       orders.push({ kind: "masters", list: lists.current });
       if (isLeader) {
         orders.push(this.#mountsOrder());
-        const { list } = this.#published;
-        if (list !== undefined) {
-          orders.push(request.takesChanges === true ? this.#published.greeting() : { kind: "workers", list });
-        }
+        if (this.#published.list !== undefined) orders.push(this.#published.greeting());
       }
       yield* orders;
     } finally {
@@ -152,10 +149,9 @@ export class WorkerOrders {
   pushWorkerList(): void {
     const { leadership, registry, clock } = this.#deps;
     if (!this.isSettled || !leadership.leads || registry.listVersion === this.#published.list?.version) return;
-    const { list } = registry;
-    const update = this.#published.publish(list);
+    const update = this.#published.publish(registry.list);
     this.#publishedMs = clock.monotonicMs();
-    for (const { sink, takesChanges } of registry.all()) sink?.push(takesChanges ? update : { kind: "workers", list });
+    for (const { sink } of registry.all()) sink?.push(update);
   }
 
   /** The part of the published list that a worker lacks. */

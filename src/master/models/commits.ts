@@ -11,7 +11,6 @@ import { commitPattern } from "../../base/models/name.ts";
 import type { Path } from "../../base/path.ts";
 import { Digest } from "../../io/hash/hash.ts";
 import { revisionsKeptMax } from "../../namespace/command.ts";
-import { registriesLevel } from "../../namespace/feature-level.ts";
 import type { Leadership } from "../leader/leadership.ts";
 
 /** At a site, on a directory that home reads from the Hub: the words `DIGEST=COMMIT`, oldest first, or `none`. */
@@ -23,8 +22,6 @@ export const keepsCommitsAttribute = "home.keepsCommits";
 /** Whether the earlier commits of a directory can still be loaded, as those of a registry's tag or a Hub branch can. */
 export function keepsCommits(directory: Path, sources: Pick<Leadership, "mountOf" | "namespace">): boolean {
   const { namespace } = sources;
-  // An older leader would resume the load of a commit with the directory's current files.
-  if (namespace.featureLevel < registriesLevel) return false;
   return (
     sources.mountOf(directory)?.root !== undefined ||
     namespace.find(directory)?.attributes[keepsCommitsAttribute] !== undefined

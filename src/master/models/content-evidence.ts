@@ -26,7 +26,7 @@ export function haveSameBytes(one: Evidence, other: Evidence): boolean {
   if (a.sizeBytes !== b.sizeBytes) return false;
   const [first, second] = [provenSha256(one), provenSha256(other)];
   if (first !== undefined && second !== undefined) return first === second;
-  // Manifests of 0.10.0 and those in a replica name no object of this store, so the store must find the two equal.
+  // Manifests in the first format and those in a replica name no object of this store, so the store must find the two equal.
   if (one.entry === undefined || one.entry.sha256 !== other.entry?.sha256) return false;
   return compareChecksums(a, b) === true;
 }

@@ -141,24 +141,11 @@ export class Manifests {
 
   /**
    * `waits`: the worker is about to read the store itself, so it waits as long as the store takes. `suspect`: a block that
-   * it has found to differ from the manifest. Workers before 0.12.0 name no `path`.
+   * it has found to differ from the manifest.
    */
-  async answer(id: FileVersionId, path: Path | undefined, waits: boolean, suspect?: number): Promise<ManifestAnswer> {
+  answer(id: FileVersionId, path: Path | undefined, waits: boolean, suspect?: number): Promise<ManifestAnswer> {
     const { namespace } = this.#deps.leadership;
-    if (path !== undefined) return this.#answerAt(namespace.currentAt(id, path), waits, suspect);
-    const first = namespace.current(id);
-    let answer = await this.#answerAt(first, waits, suspect);
-    // Old versions are the ones that get archived.
-    const last =
-      answer.state === "unreadable"
-        ? namespace.places(id, namesMax).findLast((each) => each.mountId === first?.mountId && each.path !== first.path)
-        : undefined;
-    const other = last && (await this.#answerAt(namespace.currentAt(id, last.path), waits, suspect));
-    if (other?.state === "published") answer = other;
-    // Such a worker hashes only the files that no manifest names.
-    return answer.published?.needsHash === true && first !== undefined && sha256Of(first) !== undefined
-      ? notNamed
-      : answer;
+    return this.#answerAt(path === undefined ? namespace.current(id) : namespace.currentAt(id, path), waits, suspect);
   }
 
   async #answerAt(file: FileDescriptor | undefined, waits: boolean, suspect?: number): Promise<ManifestAnswer> {

@@ -20,7 +20,6 @@ import type { Logger } from "../../io/logger.ts";
 import { timeoutSignal } from "../../io/timeout-signal.ts";
 import { syncRowsMax } from "../../namespace/command.ts";
 import { namesMax } from "../../namespace/contents.ts";
-import { reuseLevel } from "../../namespace/feature-level.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { ClusterScopes } from "../sharing/cluster-scopes.ts";
 import type { Twin } from "../sharing/shared-contents.ts";
@@ -67,7 +66,7 @@ export class UnchangedWeights {
   /** The files that may have a cached twin. Makes no request. */
   async twinsOf(files: readonly FileDescriptor[], signal: AbortSignal | undefined): Promise<Twin[]> {
     const { leadership, sharing, slices } = this.#deps;
-    if (!leadership.leads || leadership.namespace.featureLevel < reuseLevel) return [];
+    if (!leadership.leads) return [];
     const byVersion = new Map<Path, FileDescriptor[]>();
     const group = (file: FileDescriptor): void => {
       if (file.sizeBytes < reusedBytesMin || sharing.keepsOwnIds(file) || this.#isCached(file)) return;
@@ -95,7 +94,7 @@ export class UnchangedWeights {
     originals: readonly FileDescriptor[],
   ): Promise<FileDescriptor[]> {
     const { leadership, sharing } = this.#deps;
-    const { namespace, proposer } = leadership;
+    const { proposer } = leadership;
     const cached = new Map(originals.filter((each) => this.#isCached(each)).map((each) => [each.path, each]));
     const current = (file: FileDescriptor): FileDescriptor => {
       const now = this.#describe(file.path);
@@ -107,7 +106,7 @@ export class UnchangedWeights {
       if (other?.sizeBytes !== sizeBytes || other.id === id || !sharing.mayReuse(file, other)) return [];
       return this.#isOnlyIn(parentPath(version) ?? version, other) ? { path, id, ...reuseOf(other) } : [];
     });
-    for (let at = 0; at < shared.length && namespace.featureLevel >= reuseLevel; at += syncRowsMax)
+    for (let at = 0; at < shared.length; at += syncRowsMax)
       await proposer.propose({
         kind: "share-contents",
         files: shared.slice(at, at + syncRowsMax),

@@ -55,7 +55,7 @@ class History {
 
   /** Its pin orders take effect after a delay, and are checked when they do. */
   async #attach(id: string): Promise<void> {
-    const worker = await FakeWorker.attach(this.#master, { id, keeps: true, place: `c/r/z/${id}` });
+    const worker = await FakeWorker.attach(this.#master, { id, place: `c/r/z/${id}` });
     const pin = worker.pin.bind(worker);
     worker.pin = async (versions, pinned) => {
       await this.#master.clock.sleep(this.#random.pick([0, 0, 30]));
@@ -192,7 +192,7 @@ test("a policy pins copies only within its placement, also after that has change
   await master.mount();
   master.memory.put("chat/config.json", Buffer.from("{}"));
   master.memory.put("chat/model.safetensors", Buffer.from("weights of chat/v1"));
-  const workers = await Promise.all(["w1", "w2"].map((id) => FakeWorker.attach(master, { id, keeps: true })));
+  const workers = await Promise.all(["w1", "w2"].map((id) => FakeWorker.attach(master, { id })));
   try {
     await master.client.call(methods.load, { path: "/m/chat", to: "all" });
     for (const { id } of workers) {
@@ -211,7 +211,7 @@ test("a free reaches a worker that was restarting, except for what has been pinn
   const master = await TestMaster.start({ virtual: true });
   await master.mount();
   for (const key of ["a", "b"]) master.memory.put(key, Buffer.from(key));
-  const worker = await FakeWorker.attach(master, { id: "w1", keeps: true });
+  const worker = await FakeWorker.attach(master, { id: "w1" });
   try {
     const { file: a } = await master.client.call(methods.open, { path: "/m/a" });
     const { file: b } = await master.client.call(methods.open, { path: "/m/b" });

@@ -149,13 +149,13 @@ export class Protection {
     };
   }
 
-  /** Undefined if it is not known: only complete files report it, and workers of the first release never do. */
+  /** Undefined if it is not known: only complete files report it. */
   pinBit(worker: WorkerId, { id, inodeId, contentVersion }: VersionKey): boolean | undefined {
     const { blockMap, registry } = this.#deps;
     if (blockMap.isPinned(worker, inodeId, contentVersion)) {
       return this.#released.has(`${worker} ${id}`) ? undefined : true;
     }
-    const isReported = registry.get(worker)?.keeps === true && blockMap.isComplete(worker, inodeId, contentVersion);
+    const isReported = registry.get(worker) !== undefined && blockMap.isComplete(worker, inodeId, contentVersion);
     return isReported ? false : undefined;
   }
 
@@ -172,7 +172,7 @@ export class Protection {
     blockMap.forEachHolder(version.inodeId, version.contentVersion, (id, { complete }) => {
       const worker = complete ? registry.get(id) : undefined;
       if (worker?.state === "draining") draining.push(id);
-      else if (worker?.keeps === true) (this.pinBit(id, version) === true ? pinned : cached).push(id);
+      else if (worker !== undefined) (this.pinBit(id, version) === true ? pinned : cached).push(id);
     });
     return { pinned, cached, draining };
   }

@@ -143,7 +143,6 @@ export class PinReconciler {
     const freed: ByWorker = new Map();
     for (const [worker, ids] of copies) {
       const isDeferred = isRequested && this.#deps.registry.get(worker)?.sink === undefined;
-      // Workers before 0.12.0 subtract the bytes of a repeated id twice.
       for (const id of new Set(ids)) {
         if (getOrCreate(verdicts, id, () => this.mustKeep(parseFileVersionId(id)))(worker)) continue;
         if (isDeferred) getOrCreate(this.#marks().unsentFrees, worker, () => new Set()).add(id);

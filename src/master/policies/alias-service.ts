@@ -58,7 +58,7 @@ export class AliasService {
     const { aliases } = this.#deps;
     const path = request.path === undefined ? rootPath : parsePath(request.path);
     const isMeant = (alias: Path): boolean => isWithin(alias, path) || splitAlias(alias).series === path;
-    // Workers of 0.8.2 refuse an alias called main.
+    // `main` is the model's plain name, and no alias to its readers.
     const found = (request.onlyRejected === true ? [] : aliases.near(path)).filter(
       (alias) => isMeant(alias.path) && splitAlias(alias.path).name !== mainName,
     );
@@ -87,7 +87,7 @@ export class AliasService {
     const mayExist = name.name === mainName || aliases.get(path) !== undefined;
     const isAtSite = request.rollback === true && mayExist && aliases.isManaged(path);
     if (!isAtSite) aliases.requireOwn(path);
-    // A site of 0.9.0 may have listed the name at home before it had the alias.
+    // A site's namespace may have the name from a listing of home, made before it had the alias.
     if (!isAtSite && leadership.namespace.find(path) !== undefined) {
       throw new HeadpondError("already-exists", `${path} already exists: an alias would hide it`);
     }

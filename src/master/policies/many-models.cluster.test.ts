@@ -4,7 +4,6 @@ import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { compareCodePoints } from "../../base/compare.ts";
-import { customersLevel } from "../../namespace/feature-level.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { eventually, FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
 import { TreeListing } from "../../under-store/object/tree-listing.ts";
@@ -112,16 +111,6 @@ test("a publish, a rollback and a policy's change evaluate only their own model"
     [...new Set(evaluated)].filter((path) => path !== "/m/c0"),
     ["/m/c7"],
   );
-});
-
-test("policy 1,001 needs feature level 19, because an older leader would not read it", async (t) => {
-  const master = await TestMaster.start({ featureLevel: customersLevel - 1 });
-  t.after(() => master.close());
-  const set = (i: number) => master.client.call(methods.setPolicy, { name: `c${i}`, match: [`/m/c${i}`] });
-  for (let i = 0; i < 1000; i++) await set(i);
-  await assert.rejects(set(1000), { code: "overloaded", message: /confirm the upgrade/ });
-  await master.client.call(methods.raiseFeatureLevel, { level: customersLevel });
-  await eventually("it is accepted", () => set(1000).catch((error) => assert.equal(error.code, "overloaded")));
 });
 
 test("a model whose evaluation fails delays no other", async (t) => {

@@ -70,7 +70,7 @@ export class NameStore {
 
   constructor(parts: NameStoreParts) {
     this.#parts = parts;
-    this.#aliases = new StoredDocuments(parts, "alias/", aliasesMax, 10_000);
+    this.#aliases = new StoredDocuments(parts, "alias/", aliasesMax);
     this.#others = new StoredDocuments(parts, "rollout/", otherNamesMax);
     const update = (path: Path): void => {
       const after = this.find(path);

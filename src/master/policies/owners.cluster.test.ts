@@ -170,10 +170,3 @@ test("a forgotten worker is removed, and is monitored again if it returns", asyn
   await worker.detach();
   await eventually("it is lost again", async () => (await states()) === "a lost");
 });
-
-test("owners and labels are refused until the upgrade is confirmed", async (context) => {
-  const { set } = await start(context, { featureLevel: 6 });
-  for (const policy of [{ owner: "a" }, { to: "2,label:a=b" }, { to: "Label\t:a" }])
-    await assert.rejects(set("p", policy), /needs feature level 7/);
-  await set("p", { to: "worker=label", marker: "label:" });
-});

@@ -26,7 +26,7 @@ export class PolicyStore {
   readonly refresh: () => void;
 
   constructor(parts: FollowedDocumentsParts) {
-    this.#stored = new StoredDocuments(parts, "policy/", policiesMax, 1000);
+    this.#stored = new StoredDocuments(parts, "policy/", policiesMax);
     this.refresh = this.#stored.follow(parts.changedSettings, (before, after) => {
       const [was, now] = [before && this.ruleOf(before), after && this.ruleOf(after)];
       this.#index.set((after ?? before)?.name ?? "", now);
@@ -102,9 +102,7 @@ export class PolicyStore {
   /** Idempotent. Durable when it resolves. */
   set(name: string, given: Policy, by: string, ifVersion?: number): Promise<StoredPolicy> {
     return this.#stored.change(name, (now) => {
-      // The `--patch` of an older client sends back only the fields that it knows.
-      const kept = ifVersion === undefined || given.alias === undefined ? undefined : now?.verdictTeams;
-      const policy = { ...given, verdictTeams: given.verdictTeams ?? kept ?? [] };
+      const policy = { ...given, verdictTeams: given.verdictTeams ?? [] };
       if (now !== undefined && isSame(now, normalized(policy))) return now;
       const version = now?.version ?? 0;
       if (ifVersion !== undefined && ifVersion !== version) {

@@ -34,7 +34,6 @@ import {
 } from "../../base/path.ts";
 import { isTagsDirectory, showsTags } from "../../base/repository-mounts.ts";
 import { type Clock } from "../../io/clock.ts";
-import { selectionsLevel } from "../../namespace/feature-level.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import { isUnusableVersion } from "../../under-store/under-store.ts";
 import type { Leadership } from "../leader/leadership.ts";
@@ -339,12 +338,11 @@ export class PolicyVersions {
     const found = rules.governing(model.path);
     // A version is published once for all policies, so the governing policy's marker applies to the owners too.
     const versions = this.#versionsOf(model, series, entries, context, () => waits(model, found?.rule));
-    const level = this.#deps.leadership.namespace.featureLevel;
     const views = [
-      { found, versions: versions.map((version) => withSelection(version, found?.rule.policy.selection, level)) },
+      { found, versions: versions.map((version) => withSelection(version, found?.rule.policy.selection)) },
       ...rules.owned(model.path).map((rule) => ({
         found: { rule, rivals: [] },
-        versions: versions.map((version) => forOwner(version, rule, this.#entryOf(version), level)),
+        versions: versions.map((version) => forOwner(version, rule, this.#entryOf(version))),
       })),
     ];
     return { series, views };
@@ -547,14 +545,14 @@ export class PolicyVersions {
   }
 }
 
-function forOwner(version: Version, { policy }: Rule, entry: PublishedVersion | undefined, level: number): Version {
+function forOwner(version: Version, { policy }: Rule, entry: PublishedVersion | undefined): Version {
   const readyMs = readyMsFor(entry, policy.name);
-  return withSelection({ ...version, ownedPolicy: policy.name, readyMs }, policy.selection, level);
+  return withSelection({ ...version, ownedPolicy: policy.name, readyMs }, policy.selection);
 }
 
 /** A version without the selected weights waits, like one whose upload is incomplete. */
-function withSelection(version: Version, given: FileSelection | undefined, level: number): Version {
-  const selection = given ?? (level >= selectionsLevel ? defaultSelection(version) : undefined);
+function withSelection(version: Version, given: FileSelection | undefined): Version {
+  const selection = given ?? defaultSelection(version);
   if (selection === undefined) return version;
   const subset = subsetOf(version, selection);
   if (!(subset instanceof HeadpondError)) return { ...version, selection, selected: subset.files };

@@ -244,7 +244,7 @@ describe("policies", () => {
     await set("chat", { match: ["/m/chat"], to: "all", alias: "main" });
     publish("v4");
     await test.until("main is v4", async () => (await main()) === "v4" || undefined);
-    assert.equal(await alias("/m/chat@main"), undefined, "workers of 0.8.2 refuse it");
+    assert.equal(await alias("/m/chat@main"), undefined, "main is not listed as an alias");
     await test.client.call(methods.removePolicy, { name: "chat" });
     await test.until("main is the latest upload again", async () => (await main()) === "v3" || undefined);
   });

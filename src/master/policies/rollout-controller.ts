@@ -31,7 +31,7 @@ const narrowMax = 16;
 const passMs = 1000;
 
 export type RolloutControllerDependencies = ModelEvaluatorDependencies & {
-  readonly namespace: Pick<Namespace, "featureLevel" | "mountChanges">;
+  readonly namespace: Pick<Namespace, "mountChanges">;
   readonly events: Pick<EventLog, "changes" | "onPlacement">;
   readonly lines: Pick<PolicyVersions, "directoryOf" | "partsOf">;
   readonly restore: RestoreHold;
@@ -201,8 +201,8 @@ export class RolloutController implements PolicyDemands {
 
   /** What the verdict of any model may depend on. */
   #conditions(): string {
-    const { registry, restore, namespace, offers } = this.#deps;
-    return `${registry.listVersion} ${restore.epoch} ${namespace.featureLevel} ${offers.paths().join()}`;
+    const { registry, restore, offers } = this.#deps;
+    return `${registry.listVersion} ${restore.epoch} ${offers.paths().join()}`;
   }
 
   #dueInMs(): number {

@@ -129,16 +129,3 @@ test("a drain copies the selections that a worker has, and fetches no other form
       await leaving.close();
     }
   }));
-
-test("selections are refused until the upgrade is confirmed, because an older leader would load everything", () =>
-  withMaster(
-    async (master) => {
-      const selection = { weights: "auto" };
-      publish(master, "a", "model.safetensors");
-      const refusal = /needs feature level 7/;
-      await assert.rejects(master.client.call(methods.load, { path: "/m/a", to: "all", selection }), refusal);
-      await assert.rejects(master.client.call(methods.setPolicy, { name: "p", match: ["/m/a"], selection }), refusal);
-      await master.client.call(methods.load, { path: "/m/a", to: "all", selection: { weights: "all" } });
-    },
-    { featureLevel: 6 },
-  ));

@@ -7,7 +7,6 @@ import { HeadpondError } from "../../base/errors.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Documents } from "../../namespace/documents.ts";
-import { customersLevel } from "../../namespace/feature-level.ts";
 import type { ChangedSettings } from "../state/changed-settings.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { Terms } from "../state/term.ts";
@@ -21,7 +20,6 @@ export type StoredDocumentsParts = {
   readonly terms: Terms;
   readonly documents: () => Pick<Documents, "setting" | "settings">;
   readonly proposer: Pick<Proposer, "propose" | "nowMs">;
-  readonly featureLevel?: () => number;
   /** With it, a document that was read is not read again until it changes. */
   readonly changedSettings?: Pick<ChangedSettings, "listen">;
 };
@@ -40,7 +38,6 @@ export class StoredDocuments<T extends object> {
   readonly #parts: StoredDocumentsParts;
   readonly #prefix: string;
   readonly #countMax: number;
-  readonly #earlierMax: number;
   readonly #parsed = new Map<string, { readonly text: string; readonly document: T }>();
   /** The keys whose entries in `#parsed` are known to be up to date, and the whole list if that is. */
   readonly #current = new Set<string>();
@@ -49,9 +46,7 @@ export class StoredDocuments<T extends object> {
   readonly #mutex = new Mutex();
   readonly #state: () => TermState;
 
-  /** `earlierMax` applies below `customersLevel`, because an older leader reads no more than that. */
-  constructor(parts: StoredDocumentsParts, prefix: string, countMax: number, earlierMax = countMax) {
-    this.#earlierMax = earlierMax;
+  constructor(parts: StoredDocumentsParts, prefix: string, countMax: number) {
     this.#state = parts.terms.local(() => new TermState());
     this.#parts = parts;
     this.#prefix = prefix;
@@ -66,20 +61,18 @@ export class StoredDocuments<T extends object> {
   get isFull(): boolean {
     const { nowMs } = this;
     if (this.#state().freeEntries <= 0 && Math.abs(nowMs - this.#state().countedMs) >= countAgainMs) {
-      this.#state().freeEntries = this.#limit - (this.#followedCount?.() ?? this.all().length);
+      this.#state().freeEntries = this.#countMax - (this.#followedCount?.() ?? this.all().length);
       this.#state().countedMs = nowMs;
     }
     return this.#state().freeEntries <= 0;
   }
 
   fullError(): HeadpondError {
-    const remedy = this.#limit < this.#countMax ? "confirm the upgrade, or remove some" : "remove some";
     const kind = this.#prefix.replace(/\/$/, "");
-    return new HeadpondError("overloaded", `cannot store more than ${this.#limit} entries of kind ${kind}: ${remedy}`);
-  }
-
-  get #limit(): number {
-    return (this.#parts.featureLevel?.() ?? 0) >= customersLevel ? this.#countMax : this.#earlierMax;
+    return new HeadpondError(
+      "overloaded",
+      `cannot store more than ${this.#countMax} entries of kind ${kind}: remove some`,
+    );
   }
 
   get nowMs(): number {

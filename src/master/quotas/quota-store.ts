@@ -19,7 +19,7 @@ export class QuotaStore {
 
   constructor(parts: FollowedDocumentsParts, configured: Readonly<Record<string, string>>, declared?: DeclaredSource) {
     this.#declared = new DeclaredSection("quota", parts, declared);
-    this.#stored = new StoredDocuments(parts, "quota/", quotasMax, 10_000);
+    this.#stored = new StoredDocuments(parts, "quota/", quotasMax);
     this.#recount = this.#stored.follow(parts.changedSettings, (before, after) => {
       this.#storedCount += Number(after !== undefined) - Number(before !== undefined);
     });

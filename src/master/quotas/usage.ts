@@ -8,7 +8,7 @@ import { formatBytes } from "../../base/units.ts";
 import type { Claim } from "../state/team-space.ts";
 
 const protectionsNamedMax = 3;
-/** Clients before 0.12.0 know four kinds. */
+/** The API has four kinds, and a `reason` that narrows two of them. */
 const shownKinds: Record<Claim["kind"], Pick<Protection, "kind" | "reason">> = {
   lease: { kind: "lease" },
   pin: { kind: "pin" },

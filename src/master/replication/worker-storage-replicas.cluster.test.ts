@@ -35,7 +35,6 @@ describe("workers:// files", () => {
     const worker = await FakeWorker.attach(test, {
       id,
       beatsBy: test.clock,
-      keeps: true,
       place: `c/r/z/${id}`,
       ...options,
     });
@@ -88,11 +87,10 @@ describe("workers:// files", () => {
     await test.until("w2 has it", () => workers[1]?.held.has(file.id));
   });
 
-  it("are kept by workers with space, on other machines first, and on none of an older release", async () => {
+  it("are kept by workers with space, on other machines first", async () => {
     await begin(3);
     const writer = await attach("w1");
     await attach("beside", { place: "c/r/z/w1" });
-    await attach("old", { keeps: false });
     await attach("abroad", { place: "c/other/z/w9" });
     await attach("full", { capacityBytes: 99 });
     await assert.rejects(

@@ -98,7 +98,7 @@ export class WriteTargets {
     const copies = copiesOf(namespace.mountOf(file.path));
     if (copies === 0) throw new HeadpondError("invalid", `${file.path} is in a mount that has an under store`);
     const self = registry.get(writer);
-    const peers = this.#inRegionOf(writer).filter((worker) => worker.keeps && worker.id !== writer);
+    const peers = this.#inRegionOf(writer).filter((worker) => worker.id !== writer);
     const fit = peers.filter((worker) => this.#fits(worker, sizeBytes));
     // A copy on a draining worker does not count.
     const own = self?.state === "live" ? 1 : 0;

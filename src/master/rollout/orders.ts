@@ -1,7 +1,4 @@
-/**
- * Both ends of what home tells a site about a name. It travels as an alias whose target is the site's own, so a site of
- * 0.8.2 keeps to its wave too, and a home of 0.8.2 gives valid orders.
- */
+/** Both ends of what home tells a site about a name. It travels as an alias whose target is the site's own. */
 
 import { type Alias, type AliasSwitch, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
 import { type HomeModel, homeStateLimits } from "../../base/models/home-state.ts";

@@ -43,7 +43,7 @@ test("an engine counts by the team of its caller, whatever its name, and always 
   assert.deepEqual([{ ...engine, team: "a" }, { ...engine, team: "b" }, engine].map(counts), [false, true, true]);
 });
 
-test("home leaves out the pods that an older site has counted, and does so once", () => {
+test("home leaves out the pods that a site without its teams has counted, and does so once", () => {
   const row: RolloutRow = {
     ...{ state: "current", bytesDone: 0, bytesTotal: 0, isRejected: false, outdated: [] },
     ...{ workloads: [failing("a"), failing("b")], engines: { ...noEngines, failed: 2 } },

@@ -29,7 +29,7 @@ export function marked(workload: RolloutWorkload, teams: VerdictTeams): RolloutW
   return counts(teamOfWorkload(workload), teams) ? workload : { ...workload, isIgnored: true };
 }
 
-/** Home marks a site's workloads again, because the site may be too old for that, or not have the teams yet. */
+/** Home marks a site's workloads again, because the site may not have the teams yet. */
 export function markedRow(row: RolloutRow | undefined, teams: VerdictTeams): RolloutRow | undefined {
   if (row?.workloads === undefined || teams === undefined) return row;
   const missed = row.workloads.filter((each) => isCounted(each) && !counts(teamOfWorkload(each), teams));

@@ -60,7 +60,6 @@ export function workloadsFrom(
   const workloads = rows.map((row) =>
     marked(workloadFrom(row, isCommitOf({ equivalents }, row.commit) ? row.commit : commit), teams),
   );
-  // A home of 0.10.0 aborts as soon as it sees the flag.
   const isBad = judge(evidenceOf([{ workloads: workloads.filter(isCounted) }])).verdict === "bad";
   return workloads
     .map((each) =>

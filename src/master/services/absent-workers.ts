@@ -6,7 +6,6 @@ import { leavingLabel } from "../../base/labels.ts";
 import { leaseDurationMaxMs } from "../../base/models/leases.ts";
 import { isWithin, type Path, parentPath } from "../../base/path.ts";
 import { documentBytesMax } from "../../namespace/apply/documents.ts";
-import { pruningLevel } from "../../namespace/feature-level.ts";
 import type { DeletedCopies } from "../pins/deleted-copies.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "../policies/stored-documents.ts";
 import type { Term } from "../state/term.ts";
@@ -23,7 +22,6 @@ const returnedMs = 60_000;
 type AbsentWorker = { readonly worker: WorkerId; readonly directories?: readonly Path[]; readonly timeMs: number };
 
 type Dependencies = StoredDocumentsParts & {
-  readonly namespace: { readonly featureLevel: number };
   readonly registry: Pick<WorkerRegistry, "get">;
   readonly known: Pick<KnownWorkers, "unheard">;
   readonly forgotten: Pick<ForgottenWorkers, "has">;
@@ -90,7 +88,7 @@ export class AbsentWorkers {
   }
 
   async #pass(): Promise<void> {
-    const { registry, namespace } = this.#deps;
+    const { registry } = this.#deps;
     const { unsaved, backMs } = this.#state();
     const { nowMs } = this.#stored;
     for (const record of this.#all()) {
@@ -100,7 +98,7 @@ export class AbsentWorkers {
       if (nowMs - (backMs.get(worker) ?? nowMs) >= returnedMs || nowMs - record.timeMs > leaseDurationMaxMs) {
         await this.forget(worker);
         backMs.delete(worker);
-      } else if (namespace.featureLevel >= pruningLevel) {
+      } else {
         await this.#stored.change(worker, () => record).catch(ignoring("overloaded"));
         if (unsaved.get(worker) === record) unsaved.delete(worker);
       }

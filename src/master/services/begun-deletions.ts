@@ -5,7 +5,6 @@
 
 import type { InodeId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
-import { pruningLevel } from "../../namespace/feature-level.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "../policies/stored-documents.ts";
 
@@ -13,9 +12,9 @@ const deletionsMax = 10_000;
 
 export class BegunDeletions {
   readonly #stored: StoredDocuments<{ readonly path: Path; readonly inodeId: InodeId }>;
-  readonly #namespace: Pick<Namespace, "find" | "featureLevel">;
+  readonly #namespace: Pick<Namespace, "find">;
 
-  constructor(parts: StoredDocumentsParts, namespace: Pick<Namespace, "find" | "featureLevel">) {
+  constructor(parts: StoredDocumentsParts, namespace: Pick<Namespace, "find">) {
     this.#stored = new StoredDocuments(parts, "pruning/", deletionsMax);
     this.#namespace = namespace;
   }
@@ -28,7 +27,7 @@ export class BegunDeletions {
 
   async add(path: Path): Promise<void> {
     const inodeId = this.#namespace.find(path)?.inodeId;
-    if (inodeId === undefined || this.has(path) || this.#namespace.featureLevel < pruningLevel) return;
+    if (inodeId === undefined || this.has(path)) return;
     await this.#stored.change(path, () => ({ path, inodeId }));
   }
 

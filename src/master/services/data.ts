@@ -10,7 +10,6 @@ import { parsePath } from "../../base/path.ts";
 import { notFollowed } from "../../base/symlinks.ts";
 import type { Clock } from "../../io/clock.ts";
 import { idsDigest } from "../../io/hash/ids-digest.ts";
-import type { PeerInfo } from "../../rpc/hello.ts";
 import { placesMax } from "../../rpc/master/locations.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
@@ -23,7 +22,6 @@ import type { Manifests } from "../models/manifests.ts";
 import type { Revisions } from "../models/revisions.ts";
 import { selectedFiles } from "../models/subsets.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
-import { readableBy } from "../state/change-times.ts";
 import type { LinkNotes } from "../state/link-notes.ts";
 import type { SharingRule } from "../state/sharing-rule.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
@@ -123,7 +121,7 @@ export class DataService {
     return read === undefined ? reply : { ...reply, read };
   }
 
-  async describe(request: Request<"describe">, peer: PeerInfo): Promise<Reply<"describe">> {
+  async describe(request: Request<"describe">): Promise<Reply<"describe">> {
     await this.#deps.leadership.barrier(request);
     const read = this.#deps.leadership.readInfo(request);
     const { namespace } = this.#deps.leadership;
@@ -140,12 +138,11 @@ export class DataService {
     const archived = archivedCopyOf(this.#deps.leadership, file);
     if (archived !== undefined) places.push(archived);
     if (archived !== undefined && file === sources?.[0]) sources.push(archived);
-    const readable = (each: FileDescriptor): FileDescriptor => readableBy(peer.software, each, namespace);
     const reply = {
-      file: readable(file),
+      file,
       holders: this.#holders(file),
-      ...(places.length === 0 ? {} : { places: places.map(readable) }),
-      ...(sources && { sources: sources.map(readable) }),
+      ...(places.length === 0 ? {} : { places }),
+      ...(sources && { sources }),
     };
     return read === undefined ? reply : { ...reply, read };
   }

@@ -96,7 +96,7 @@ import { StatusService } from "./status.ts";
 import { addReuseMetrics, StoreCopies } from "./store-copies.ts";
 import { StuckWrites, withStuckWrites } from "./stuck-writes.ts";
 import { markTruncated } from "./truncation-middleware.ts";
-import { UpgradeService } from "./upgrade.ts";
+import { laterLevels, UpgradeService } from "./upgrade.ts";
 import { VersionDependents } from "./version-dependents.ts";
 import { VersionLinks } from "./version-links.ts";
 import { VersionNeeds } from "./version-needs.ts";
@@ -238,7 +238,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     tls: context.network.tls,
     workerStorageProblem: () => (leadership.leads ? kept.problem : undefined),
   });
-  const upgrade = new UpgradeService({ id, leadership, registry, known, logger });
+  const upgrade = new UpgradeService({ id, levels: laterLevels, leadership, registry, known, logger });
   const namespaceChanges = new NamespaceChanges({
     leadership,
     unpinSelected: (path) => selections.unpinWithin(path, files),

@@ -21,7 +21,7 @@ function member(id: string, fields: Partial<JournalMember> = {}): JournalMember 
     digestIndex: undefined,
     digest: undefined,
     reachable: true,
-    featureLevel: 1,
+    featureLevel: 19,
     ...fields,
   };
 }

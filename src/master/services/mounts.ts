@@ -13,7 +13,6 @@ import { optionsKeptByUpdate, showsSameHome } from "../../base/site-mount.ts";
 import { formatBytes, formatCount, MiB } from "../../base/units.ts";
 import { archiveOf, isWorkerStorage, workersUri } from "../../base/worker-storage.ts";
 import type { Mount } from "../../namespace/command.ts";
-import { registriesLevel, siteRoutesLevel } from "../../namespace/feature-level.ts";
 import { keyOf, type MountRow } from "../../namespace/registry.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
@@ -198,13 +197,7 @@ export class MountService {
     const mount = this.#leadership.mounts().find((each) => each.path === path);
     if (mount === undefined || mount.uri === uri) return mount;
     if (isDefaultStore(mount)) return undefined;
-    const isOtherTag = isSameRepository(mount.uri, uri);
-    if (isOtherTag || showsSameHome(mount, { uri, options })) {
-      const level = isOtherTag ? registriesLevel : siteRoutesLevel;
-      if (this.#leadership.namespace.featureLevel >= level) return mount;
-      const remedy = "upgrade this cluster, and run `headpond cluster confirm-upgrade`";
-      throw new HeadpondError("unsupported", `${path} can move to ${uri} only at feature level ${level}: ${remedy}`);
-    }
+    if (isSameRepository(mount.uri, uri) || showsSameHome(mount, { uri, options })) return mount;
     throw new HeadpondError(
       "already-exists",
       `${path} shows ${mount.uri}, and only a mount's options can change, and its tag or revision: to show ${uri} there, run \`headpond unmount ${path}\` first, which drops its cached files`,
@@ -309,7 +302,7 @@ export class MountService {
         const store = await this.#stores.of(mount);
         await store.checkChain?.(keyOf(mount, path), chain, { signal: context.signal, timeoutMs });
       } catch (error) {
-        // An unreachable cluster forwards nothing, and one without this method is too old to have cluster mounts.
+        // An unreachable cluster forwards nothing.
         if (isChainError(error)) throw error;
       }
     }

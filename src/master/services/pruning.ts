@@ -254,7 +254,7 @@ function whyNotOld(model: Model, { kept, old }: Cut = { kept: [], old: [] }): st
   return isLater ? `it was written after ${baseName(newest.path)}` : undefined;
 }
 
-/** Released clients know no other kind for it. The caller may have no right to see names outside the model. */
+/**  The caller may have no right to see names outside the model. */
 function linkNeed(link: string): VersionNeed {
   const shown = link.startsWith("../") ? "a symbolic link beside the model" : `the symbolic link ${link}`;
   return { kind: "alias", detail: `${shown} leads to it` };

@@ -10,7 +10,6 @@ import { rootPath } from "../../base/path.ts";
 import type { SiteView } from "../../base/status/site-reports.ts";
 import type { Clock } from "../../io/clock.ts";
 import { documentBytesMax } from "../../namespace/apply/documents.ts";
-import { pruningLevel } from "../../namespace/feature-level.ts";
 import type { SiteTracker } from "../follow/site-tracker.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "../policies/stored-documents.ts";
 import type { Term } from "../state/term.ts";
@@ -34,7 +33,6 @@ export type RecordedUse = {
 };
 
 export type RecordedUsesDependencies = StoredDocumentsParts & {
-  readonly namespace: { readonly featureLevel: number };
   readonly registry: Pick<WorkerRegistry, "all">;
   readonly forgotten: Pick<ForgottenWorkers, "has">;
   readonly sites: Pick<SiteTracker, "views">;
@@ -53,12 +51,11 @@ export class RecordedUses {
   }
 
   lead(term: Term): void {
-    const { namespace, clock } = this.#deps;
+    const { clock } = this.#deps;
     term.loop(
       "version-uses",
       { everyMs: compareEveryMs, after: clock.sleep(compareEveryMs, term.signal) },
       async () => {
-        if (namespace.featureLevel < pruningLevel) return;
         await this.#recordSites();
         await this.#recordWorkers();
       },

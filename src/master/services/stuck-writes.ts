@@ -90,10 +90,9 @@ export function withStuckWrites(handlers: Handlers<MasterMethods>, writes: Stuck
     },
     why: async (request, context) => {
       const reply = await handlers.why(request, context);
-      const { path = rootPath, job, worker, client, withReaders, limit = waitLimits.listedDefault } = request;
+      const { path = rootPath, job, worker, client, limit = waitLimits.listedDefault } = request;
       // Without a leader, that is the cause of everything.
-      if (withReaders !== true || (job ?? worker ?? client) !== undefined || reply.waits[0]?.kind === "cluster")
-        return reply;
+      if ((job ?? worker ?? client) !== undefined || reply.waits[0]?.kind === "cluster") return reply;
       return { ...reply, waits: [...writes.waits(parsePath(path)), ...reply.waits].slice(0, limit) };
     },
   };

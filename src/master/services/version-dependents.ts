@@ -99,7 +99,7 @@ export class VersionDependents {
       await untilAborted(ask(model), wait.signal).catch(() => this.#signal.throwIfAborted());
     };
     const ask = async (model: Model): Promise<void> => {
-      // The caller may have no right to see names outside the model, and released clients know no other kind.
+      // The caller may have no right to see names outside the model.
       const user = isWithin(model.path, this.#series) ? baseName(model.path) : "a version of another model";
       const note = (version: Path, detail: string): void => {
         if (version !== model.path && !this.#needs.has(version)) this.#needs.set(version, { kind: "alias", detail });

@@ -140,7 +140,7 @@ test("a load that stalls at a site without a link names home, and one that its p
   assert.deepEqual(only({ isCutOff: true }), only({}));
 });
 
-test("a problem code chooses the remedy, and the message does only for an older peer", () => {
+test("a problem code chooses the remedy, and the message does only without one", () => {
   const failed = (fields: object) => only({ job: { failed: [{ ...failure("no-space")[0], ...fields }] } });
   const coded = failed({ problem: "file-too-large" });
   const message = "a file must fit in one directory";

@@ -109,9 +109,9 @@ export class Waits {
     }
   }
 
-  /** Undefined if there is a leader to ask, or the caller does not know this answer. */
+  /** Undefined if there is a leader to ask. */
   withoutLeader(request: WhyRequest): Wait[] | undefined {
-    if (request.withReaders !== true || this.#deps.knowsLeader()) return undefined;
+    if (this.#deps.knowsLeader()) return undefined;
     const path = request.path === undefined ? rootPath : parsePath(request.path);
     const workers = request.worker === undefined ? undefined : this.#workersNamed(request.worker);
     const readers = readerWaits(this.#readers(request, path, workers), () => undefined);
@@ -123,7 +123,7 @@ export class Waits {
   /** On the leader. The most urgent first. Throws `not-found` for an unknown job or worker. */
   async why(request: WhyRequest): Promise<Wait[]> {
     const { jobs } = this.#deps;
-    const { client, withReaders = false } = request;
+    const { client } = request;
     const path = request.path === undefined ? undefined : parsePath(request.path);
     const workers = request.worker === undefined ? undefined : this.#workersNamed(request.worker);
     // Every waiting pod asks about its own job, so the last sample must do for those.
@@ -138,8 +138,7 @@ export class Waits {
       .filter((job) => path === undefined || overlaps(job.path, path))
       .flatMap((job) => (workers === undefined ? job : narrowed(job, workers)))
       .flatMap((job) => (client === undefined ? job : onWorkersOf(job, podsOf.get(job.id) ?? [])))
-      .flatMap((job) => this.#waitsOf(job, podsOf.get(job.id)).map((wait) => this.#dated("load", wait)))
-      .map((wait) => (withReaders ? wait : asBeforeReaders(wait)));
+      .flatMap((job) => this.#waitsOf(job, podsOf.get(job.id)).map((wait) => this.#dated("load", wait)));
     if (request.job === undefined && workers === undefined && client === undefined) {
       for (const { wait, series } of this.#sampleRollouts(failed)) {
         if (path === undefined || overlaps(series, path)) waits.push(wait);
@@ -153,7 +152,7 @@ export class Waits {
     if (path !== undefined && request.job === undefined && client === undefined) {
       waits.push(...(await this.#idleModels(path, waits, request.limit ?? waitLimits.listedDefault, workers)));
     }
-    if (withReaders) waits.push(...(await this.#readerWaits(this.#readers(request, path ?? rootPath, workers))));
+    waits.push(...(await this.#readerWaits(this.#readers(request, path ?? rootPath, workers))));
     return waits.sort(bySeverity).slice(0, request.limit ?? waitLimits.listedDefault);
   }
 
@@ -357,11 +356,6 @@ function narrowed(job: JobStatus, workers: readonly RegisteredWorker[]): JobStat
 function onWorkersOf(job: JobStatus, pods: readonly WaitingPod[]): JobStatus[] {
   const workers = job.workers.filter((part) => pods.some(({ worker }) => worker === part.worker));
   return pods.length === 0 ? [] : [{ ...job, workers }];
-}
-
-/** A client of 0.3.0 rejects a cause that it does not know. */
-function asBeforeReaders(wait: Wait): Wait {
-  return wait.cause === "peer-slow" ? { ...wait, cause: "transferring" } : wait;
 }
 
 function hasFailed({ state }: JobStatus): boolean {

@@ -38,9 +38,9 @@ export function makeSharing(parts: Parts) {
   events.onRename((from, to) => sharing.noteRename(from, to, separator.isChecking));
   addSharingMetrics(metrics, separator);
   const sharingStatus = (): SharingStatus | undefined => {
-    const status = { unseparated: separator.waitingCount, mismatches: separated.mismatches() };
+    const status = { unseparated: 0, mismatches: separated.mismatches() };
     if (separator.isRepairing) return { ...status, isRepairing: true };
-    return status.unseparated + status.mismatches.length === 0 ? undefined : status;
+    return status.mismatches.length === 0 ? undefined : status;
   };
   return { contents, separator, separated, scopes, sharingStatus };
 }

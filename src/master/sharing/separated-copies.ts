@@ -11,7 +11,6 @@ import { isWithin, type Path, parentPath, rootPath } from "../../base/path.ts";
 import { type Mismatch, mismatchLimits } from "../../base/status/sharing.ts";
 import type { SeparatedFile } from "../../base/worker-messages.ts";
 import { separationKeys } from "../../namespace/command.ts";
-import { teamsLevel } from "../../namespace/feature-level.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { Term } from "../state/term.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
@@ -213,8 +212,8 @@ export class SeparatedCopies {
     const tag = leadership.namespace.documents.setting(separationKeys.last);
     if (tag === undefined) return;
     for (const [id, files] of orders) {
-      const { sink, featureLevel = 0 } = registry.get(id) ?? {};
-      for (let at = 0; featureLevel >= teamsLevel && at < Math.max(1, files.length); at += orderFilesMax)
+      const sink = registry.get(id)?.sink;
+      for (let at = 0; at < Math.max(1, files.length); at += orderFilesMax)
         sink?.push({ kind: "separated", tag, files: files.slice(at, at + orderFilesMax) });
     }
   }

@@ -18,7 +18,6 @@ import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { Logger } from "../../io/logger.ts";
 import { separationKeys } from "../../namespace/command.ts";
 import type { ContentName } from "../../namespace/content-names.ts";
-import { teamsLevel } from "../../namespace/feature-level.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { SharingRule } from "../state/sharing-rule.ts";
 import type { Term } from "../state/term.ts";
@@ -46,7 +45,6 @@ type Division = { readonly groups: readonly ContentName[][]; readonly isSuspect:
 const passEveryMs = 100;
 /** A pass does this much of a sweep. */
 const passMs = 50;
-const repairWaitMs = 5000;
 const contentsAtOnce = 16;
 const checkedMax = 200_000;
 /** Names of one scope in one command. Further ones get a further id. */
@@ -103,25 +101,14 @@ export class Separator {
     return this.#deps.leadership.terms.isLeading && this.#sweep.rest.length > 0;
   }
 
-  /** Contents of several teams that only a higher feature level can separate. */
-  get waitingCount(): number {
-    return this.#canSeparate ? 0 : (this.#state().sweep?.found ?? 0);
-  }
-
   /** Whether the merges of earlier releases are still being checked. */
   get isRepairing(): boolean {
-    return this.#deps.leadership.terms.isLeading && this.#canSeparate && this.#hasEarlierMerges;
-  }
-
-  /** Waits briefly, so that the result is known when the confirmation of an upgrade returns. */
-  async repaired(signal: AbortSignal): Promise<void> {
-    for (let waitedMs = 0; this.isRepairing && waitedMs < repairWaitMs; waitedMs += passMs)
-      await this.#deps.leadership.clock.sleep(passMs, signal);
+    return this.#deps.leadership.terms.isLeading && this.#hasEarlierMerges;
   }
 
   /** Call before files are handed out. Returns whether any of them may now have another id. */
   async check(files: readonly FileDescriptor[], signal: AbortSignal | undefined): Promise<boolean> {
-    if (!this.#deps.leadership.terms.isLeading || !this.#canSeparate || this.isComplete) return false;
+    if (!this.#deps.leadership.terms.isLeading || this.isComplete) return false;
     const before = this.separatedCount;
     await untilAborted(
       this.#checkAll(
@@ -133,22 +120,18 @@ export class Separator {
     return this.separatedCount !== before || this.#sweep.found > 0;
   }
 
-  get #canSeparate(): boolean {
-    return this.#deps.leadership.namespace.featureLevel >= teamsLevel;
-  }
-
   get #hasEarlierMerges(): boolean {
     const { documents } = this.#deps.leadership.namespace;
-    return !this.#canSeparate || documents.setting(separationKeys.unchecked) !== undefined;
+    return documents.setting(separationKeys.unchecked) !== undefined;
   }
 
   get #sweep(): Sweep {
     const { leadership, sharing, scopes } = this.#deps;
     const state = this.#state();
-    const tag = `${leadership.namespace.policy.isOn} ${scopes.tag} ${this.#canSeparate}`;
+    const tag = `${leadership.namespace.policy.isOn} ${scopes.tag}`;
     const doubts = sharing.takeDoubts();
     if (state.sweep?.tag === tag) return this.#extend(state.sweep, doubts);
-    const isNeeded = sharing.tag + scopes.tag !== "" || (this.#canSeparate && this.#hasEarlierMerges);
+    const isNeeded = sharing.tag + scopes.tag !== "" || this.#hasEarlierMerges;
     state.sweep = new Sweep(tag);
     return this.#extend(state.sweep, isNeeded ? [rootPath] : []);
   }
@@ -160,7 +143,7 @@ export class Separator {
     const isWhole = (path: Path): boolean =>
       path === rootPath ||
       [namespace.mountOf(path), ...namespace.mountsWithin(path)].some((mount) => mount?.root !== undefined);
-    const roots = !this.#canSeparate || paths.some(isWhole) ? [rootPath] : paths;
+    const roots = paths.some(isWhole) ? [rootPath] : paths;
     if (roots[0] === rootPath) {
       sweep.rest.length = 0;
       sweep.found = 0;
@@ -189,7 +172,7 @@ export class Separator {
         );
         if (next.at(-1)?.done !== true) continue;
         const isLast = sweep === this.#sweep && sweep.rest.length === 1 && sweep.rest[0] === rest;
-        if (isLast && this.#canSeparate) {
+        if (isLast) {
           const [roots, isClean] = [[...sweep.roots], sweep.found === 0];
           sweep.roots.clear();
           sweep.found = 0;
@@ -214,7 +197,7 @@ export class Separator {
   #checkAll(ids: readonly FileVersionId[], sweep: Sweep): Promise<void> {
     const check = async (id: FileVersionId): Promise<boolean> => {
       if ((await this.#divide(id, false)) === undefined) return false;
-      if (this.#canSeparate) await this.#separate(id);
+      await this.#separate(id);
       return true;
     };
     return forEachConcurrently(ids, contentsAtOnce, async (id) => {
@@ -253,7 +236,7 @@ export class Separator {
     // The index of digests still has the mounts of files that were removed since.
     const former = leadership.namespace.contentsLike(file).flatMap((each) => (each.id === id ? each.mountId : []));
     if (!sharing.maySpan([...mounts, ...former])) return { groups, isSuspect: true };
-    if (mounts.length === 1 || !this.#canSeparate || !names.some((name) => proofs.hasManifest(name))) return undefined;
+    if (mounts.length === 1 || !names.some((name) => proofs.hasManifest(name))) return undefined;
     await this.#deps.settled();
     if ((await proofs.hasDigest(file)) !== false) return undefined;
     return { groups: [...Map.groupBy(names, ({ mountId }) => mountId).values()], isSuspect: true };

@@ -150,7 +150,7 @@ export class HomeMembership {
         : await this.#deps.mount(joined, signal);
     });
     const options = { signal, timeoutMs: this.#deps.limits.callTimeoutMs, readOnly: true };
-    // A home before 0.9.0 lacks the method, and the follower reports a link that is down.
+    // The follower reports a link that is down.
     await this.client()
       ?.call(announceSite, this.#deps.announcement(), options)
       .catch(() => {});

@@ -161,8 +161,8 @@ function placeOf({ settings, announced }: Member): PriceLocation {
 
 function problemOf({ settings, announced }: Member, via: string | undefined): string | undefined {
   if (settings.relay !== undefined && announced.ca === undefined)
-    return "cannot relay: it needs release 0.9.0, TLS, access control and a worker";
+    return "cannot relay: it needs TLS, access control and a worker";
   if (settings.via === undefined || settings.via === (via ?? "home")) return undefined;
-  if (announced.place === undefined) return "reads from home: to use a relay, it needs release 0.9.0 and a worker";
+  if (announced.place === undefined) return "reads from home: to use a relay, it needs a worker";
   return `reads from home, because ${settings.via} is silent, does not relay, or was not invited to the same path`;
 }

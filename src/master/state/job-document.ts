@@ -47,11 +47,10 @@ const requestFields = {
   version: Type.Optional(LoadedCommit),
   /** The team whose quota applies. A policy's loads have none, because the policy counts. */
   team: Type.Optional(Type.String()),
-  /** The team of the policy, whose turns the load takes. Since 0.12.0, like `isStart`. */
+  /** The team of the policy, whose turns the load takes. */
   policyTeam: Type.Optional(Type.String()),
   /** Absent where the other fields imply it (master/jobs/job-work.ts). */
   isStart: Type.Optional(Type.Boolean()),
-  /** Since 0.13.0. */
   isForDrain: Type.Optional(Type.Boolean()),
 };
 
@@ -179,7 +178,7 @@ export type VersionKey = { readonly inodeId: InodeId; readonly contentVersion: n
 /**
  * Packs file versions into about 3 characters each: sorted by inode and separated by spaces, each is the difference
  * from the previous inode id, plus `.contentVersion` unless that is 1, in base 36. A dot alone repeats the previous
- * content version. Only the long ones of a restored cluster are written so, which older releases never see.
+ * content version. Only the long ones of a restored cluster are written so.
  */
 export function packVersions(versions: readonly VersionKey[]): string {
   const sorted = [...versions].sort((a, b) => a.inodeId - b.inodeId);

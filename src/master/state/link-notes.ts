@@ -11,13 +11,12 @@ import { isWithin, type Path } from "../../base/path.ts";
 import { lostLinksWarning } from "../../base/symlinks.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { NotedLink } from "../../namespace/access-rows.ts";
-import { customersLevel } from "../../namespace/feature-level.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Policy } from "../../namespace/policy.ts";
 import type { Proposer } from "./proposer.ts";
 
 type Dependencies = {
-  readonly namespace: Pick<Namespace, "policy" | "featureLevel">;
+  readonly namespace: Pick<Namespace, "policy">;
   readonly proposer: Pick<Proposer, "propose" | "nowMs">;
   readonly logger: Logger;
 };
@@ -38,10 +37,6 @@ export class LinkNotes {
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
-  }
-
-  get isSupported(): boolean {
-    return this.#deps.namespace.featureLevel >= customersLevel;
   }
 
   /** Until the result is disposed of, links that leave one of these paths are noted, and their notes stay. */
@@ -122,7 +117,7 @@ export class LinkNotes {
 
   async #propose(change: { readonly noteLinks: NotedLink[] } | { readonly forgetLinks: Path[] }): Promise<void> {
     const { proposer } = this.#deps;
-    if (this.isSupported) await proposer.propose({ kind: "change-access", ...change, timeMs: proposer.nowMs() });
+    await proposer.propose({ kind: "change-access", ...change, timeMs: proposer.nowMs() });
   }
 }
 

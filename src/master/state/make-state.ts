@@ -5,7 +5,6 @@ import { SecretKeys } from "../../io/crypto/seal.ts";
 import { type MasterContext } from "../options.ts";
 import { changeTimeOptions } from "./change-times.ts";
 import { EventLog } from "./events.ts";
-import { FeatureLevels } from "./feature-levels.ts";
 import { LeaderClock } from "./leader-clock.ts";
 import { LinkNotes } from "./link-notes.ts";
 import { MachineClocks } from "./machine-clocks.ts";
@@ -44,7 +43,6 @@ export function makeState(context: MasterContext) {
     clusterMs: () => leaderClock.nowMs(),
   });
   const leaderClock: LeaderClock = new LeaderClock({ clock, clocks });
-  const features = new FeatureLevels({ id, namespace, journal, clock });
   let holderCount = 0;
   const readLeases = new ReadLeases({
     terms,
@@ -53,7 +51,7 @@ export function makeState(context: MasterContext) {
     newId: () => `${id}-${clock.wallMs().toString(36)}-${++holderCount}`,
     clock,
   });
-  const proposer: Proposer = new Proposer({ journal, clock: leaderClock, features, leases: readLeases });
+  const proposer: Proposer = new Proposer({ journal, clock: leaderClock, leases: readLeases });
   const slices = new TimeSlices({ clock });
   const stores = new UnderStores({
     open: openUnderStore,
@@ -72,13 +70,11 @@ export function makeState(context: MasterContext) {
     terms,
     documents,
     changedSettings: events.settings,
-    featureLevel: () => namespace.featureLevel,
     secretKeys,
     secrets,
     events,
     clocks,
     leaderClock,
-    features,
     proposer,
     readLeases,
     slices,

@@ -1,15 +1,14 @@
 /**
  * Proposes commands to the journal, which makes them durable and applies them. A command that fails when applied
- * rejects with its own error, and a journal failure with the journal's. Commands above the cluster's feature level are
- * refused as `unsupported` (feature-levels.ts). `alone` blocks other proposals during an exclusive change. A
- * command waits until the read leases in its scope have ended (read-leases.ts), so later commands can overtake it.
+ * rejects with its own error, and a journal failure with the journal's. `alone` blocks other proposals during an
+ * exclusive change. A command waits until the read leases in its scope have ended (read-leases.ts), so later commands
+ * can overtake it.
  */
 
 import { errorFromDocument } from "../../base/errors.ts";
 import type { Journal } from "../../journal/journal.ts";
 import type { Command, CommandResult, CommandResults } from "../../namespace/command.ts";
 import { encodeCommand } from "../../namespace/command-codec.ts";
-import type { FeatureLevels } from "./feature-levels.ts";
 import type { LeaderClock } from "./leader-clock.ts";
 import type { ReadLeases } from "./read-leases.ts";
 
@@ -23,7 +22,6 @@ export class Proposer {
   proposals: Proposals = { submitted: 0, committed: 0 };
   readonly #journal: Journal<CommandResult>;
   readonly #clock: LeaderClock;
-  readonly #features: Pick<FeatureLevels, "check">;
   readonly #leases: Leases | undefined;
   /** Set during `alone`; other proposals wait for it. */
   #exclusive: Promise<void> | undefined;
@@ -31,12 +29,10 @@ export class Proposer {
   constructor(dependencies: {
     readonly journal: Journal<CommandResult>;
     readonly clock: LeaderClock;
-    readonly features: Pick<FeatureLevels, "check">;
     readonly leases?: Leases;
   }) {
     this.#journal = dependencies.journal;
     this.#clock = dependencies.clock;
-    this.#features = dependencies.features;
     this.#leases = dependencies.leases;
     this.#journal.onRoleChange((role) => {
       if (role === "leader") this.proposals = { submitted: 0, committed: 0 };
@@ -80,7 +76,6 @@ export class Proposer {
   }
 
   async #propose<C extends Command>(command: C, isAlone = false): Promise<CommandResults[C["kind"]]> {
-    this.#features.check(command);
     const payload = encodeCommand(command);
     const leases = this.#activeLeases();
     const submit = () => this.#submit(payload, (result: CommandResults[C["kind"]]) => result);
@@ -100,7 +95,6 @@ export class Proposer {
   /** Like `propose`, with one promise fewer and the reply built in the same tick. For the hottest command. */
   proposeWith<C extends Command, R>(command: C, reply: (result: CommandResults[C["kind"]]) => R): Promise<R> {
     if (this.#exclusive !== undefined || this.#activeLeases() !== undefined) return this.propose(command).then(reply);
-    this.#features.check(command);
     return this.#submit(encodeCommand(command), reply);
   }
 

@@ -45,7 +45,7 @@ export class StoreLinks {
 
   /** For the leader's own stores. A link is noted before anything is listed through it. */
   follow(mountId: MountId, link: FollowedLink): Promise<boolean> {
-    return this.#decide(mountId, link, link.use === "read" && this.#deps.notes.isSupported);
+    return this.#decide(mountId, link, link.use === "read");
   }
 
   /** Whether a path of the mount leads through a link now. A missing one is `plain`. */

@@ -14,7 +14,6 @@ import { untilAborted } from "../../base/until-aborted.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { timeoutSignal } from "../../io/timeout-signal.ts";
 import type { NotedLink } from "../../namespace/access-rows.ts";
-import { teamsLevel } from "../../namespace/feature-level.ts";
 import { keyOf, type MountRow } from "../../namespace/registry.ts";
 import { isFileSystem } from "../state/change-times.ts";
 import type { BaseParts } from "../state/make-state.ts";
@@ -85,8 +84,7 @@ export class LinkReview {
       }
       queued = value;
       if (queues.size > 0) return;
-      // Below this level, an older master may lead next and list the links again.
-      if (namespace.featureLevel >= teamsLevel && value !== saved())
+      if (value !== saved())
         await proposer.propose({ kind: "set-setting", key: settingKey, value, timeMs: proposer.nowMs() });
       finished = value;
     });
@@ -98,7 +96,7 @@ export class LinkReview {
    */
   async beforeScopes<T>(scopes: readonly Path[], signal: AbortSignal, change: () => Promise<T>): Promise<T> {
     const { namespace, linkNotes } = this.#deps;
-    if (!namespace.policy.isOn || !linkNotes.isSupported) return change();
+    if (!namespace.policy.isOn) return change();
     using _expected = linkNotes.expect(scopes);
     // No link leaves the root.
     const places = this.#onFileSystems(scopes.filter((scope) => scope !== rootPath));
@@ -110,7 +108,7 @@ export class LinkReview {
   async beforeRename<T>(from: Path, to: Path, signal: AbortSignal, rename: () => Promise<T>): Promise<T> {
     const { namespace, linkNotes } = this.#deps;
     const { isOn, index } = namespace.policy;
-    if (!isOn || !linkNotes.isSupported || this.#onFileSystems([from]).length === 0) return rename();
+    if (!isOn || this.#onFileSystems([from]).length === 0) return rename();
     const { audiences } = index;
     const entered = audiences.writeScopesWithin(to).map((scope) => moved(scope, to, from));
     const around = audiences.writeScopeOf(to);
@@ -175,7 +173,7 @@ export class LinkReview {
 
   /** The policy's version, and a digest of all else that the verdict on a link depends on. */
   #fingerprint(): string {
-    const { namespace, storeLinks, linkNotes } = this.#deps;
+    const { namespace, storeLinks } = this.#deps;
     const { policy, mountChanges } = namespace;
     const mounts = policy.isOn ? storeLinks.mounts() : [];
     if (mounts.length === 0) return unrestricted;
@@ -183,7 +181,7 @@ export class LinkReview {
       const layout = mounts.map(({ id, path, uri, options }) => [id, path, uri, options["sharing"]]);
       this.#layout = { mountChanges, digest: digestHex("sha256", JSON.stringify(layout)) };
     }
-    return `${policy.version} ${linkNotes.isSupported}-${this.#layout.digest}`;
+    return `${policy.version} true-${this.#layout.digest}`;
   }
 
   /** The paths at and below which a link may have become forbidden. */

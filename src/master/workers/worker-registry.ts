@@ -21,6 +21,7 @@ import type { ExportProblem } from "../../base/models/export-problems.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
 import type { ShownModel } from "../../base/models/model-status.ts";
 import { type ShownChanges, withShownChanges } from "../../base/models/shown-changes.ts";
+import { oldestFeatureLevel } from "../../base/releases.ts";
 import type { StagedUploads } from "../../base/staged-uploads.ts";
 import type { MountRequests } from "../../base/status/store-requests.ts";
 import type { Eviction } from "../../base/status/summaries.ts";
@@ -66,10 +67,7 @@ export type Attach = {
   readonly incarnation: string;
   readonly capacityBytes: number;
   readonly version: string;
-  readonly takesChanges?: boolean;
-  readonly keeps?: boolean;
   readonly featureLevel?: number;
-  readonly takesZones?: boolean;
   readonly encodes?: boolean;
   readonly labels?: Labels;
   readonly refusal?: string;
@@ -125,14 +123,8 @@ export type RegisteredWorker = {
   sink: OrderSink | undefined;
   /** Its release. */
   version: string;
-  /** It understands the order `workers-changed`. */
-  takesChanges: boolean;
-  /** It can store `workers://` files. */
-  keeps: boolean;
-  /** The highest feature level that it supports, if it reports one. */
-  featureLevel: number | undefined;
-  /** It understands `zoned` in the worker list. */
-  takesZones: boolean;
+  /** The highest feature level that it supports. */
+  featureLevel: number;
   /** It sends and receives encoded blocks. */
   encodes: boolean;
   /** A worker reattaches when they change, so `onLive` follows each change. */
@@ -168,7 +160,7 @@ export type RegisteredWorker = {
   hasRestarted?: boolean;
   /** Its current bottleneck. */
   limit: WorkerLimit | undefined;
-  /** Absent if it has no S3 gateway, or is of an older release. */
+  /** Absent if it has no S3 gateway. */
   uploads?: StagedUploads | undefined;
   /** The clients that wait at it, and when it reported them. */
   readers: readonly WaitingReader[];
@@ -267,12 +259,10 @@ export class WorkerRegistry {
     return this.#list;
   }
 
-  /** The sharing domains of `list`. While a worker of an older release serves, all of them are regions. */
+  /** The sharing domains of `list`. */
   get domains(): Domains {
     if (this.#zones === undefined) {
-      const serving = this.serving();
-      const isUnderstood = serving.every(({ takesZones }) => takesZones);
-      const candidates = isUnderstood ? regionsWithZones(serving.map(({ address }) => address.place)) : [];
+      const candidates = regionsWithZones(this.serving().map(({ address }) => address.place));
       this.#zones = { candidates, domains: this.#priced(candidates) };
     }
     return this.#zones.domains;
@@ -341,10 +331,7 @@ export class WorkerRegistry {
       const sinceMs = (known.state === "registering" ? known.joining?.sinceMs : undefined) ?? this.#clock.monotonicMs();
       known.joining = { sinceMs, refusal: attach.refusal };
       known.version = attach.version;
-      known.takesChanges = attach.takesChanges === true;
-      known.keeps = attach.keeps === true;
-      known.featureLevel = attach.featureLevel;
-      known.takesZones = attach.takesZones === true;
+      known.featureLevel = attach.featureLevel ?? oldestFeatureLevel;
       known.encodes = attach.encodes === true;
       const isRelabelled = JSON.stringify(known.labels) !== JSON.stringify(labels);
       known.labels = labels;
@@ -385,10 +372,7 @@ export class WorkerRegistry {
       state: "registering",
       sink,
       version: attach.version,
-      takesChanges: attach.takesChanges === true,
-      keeps: attach.keeps === true,
-      featureLevel: attach.featureLevel,
-      takesZones: attach.takesZones === true,
+      featureLevel: attach.featureLevel ?? oldestFeatureLevel,
       encodes: attach.encodes === true,
       labels,
       seenMonotonicMs: this.#clock.monotonicMs(),
@@ -541,7 +525,6 @@ export class WorkerRegistry {
     return Math.max(this.#limits.lossTimeoutMs, 2 * this.beatMs("standby"));
   }
 
-  /** Workers before 0.9.0 give no reason. */
   #joiningProblem({ state, joining }: RegisteredWorker): string[] {
     if (state !== "registering" || joining === undefined) return [];
     if (joining.refusal !== undefined) return [`does not join this cluster: ${joining.refusal}`];

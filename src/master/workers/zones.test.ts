@@ -14,10 +14,10 @@ function fleet() {
   const registry = new WorkerRegistry({ blockMap, clock: new ManualClock(), logger: silentLogger });
   const prices = { current: new Prices({ version: 0, links: [] }) };
   registry.followPrices(prices);
-  const add = (name: string, zone: string, takesZones = true): void => {
+  const add = (name: string, zone: string): void => {
     const id = name as WorkerId;
     const address = { id, place: `${zone}/${id}` as Place, data: id, http: id, gateways: {}, zoned: true };
-    const attach = { address, incarnation: "incarnation", capacityBytes: 1, version: "1", takesZones };
+    const attach = { address, incarnation: "incarnation", capacityBytes: 1, version: "1" };
     registry.attach(attach, { push: () => true, end: () => {} }, { kind: "welcome" } as never);
     registry.report({ workerId: id, incarnation: "incarnation", sequence: 0, full: true, last: true, holdings: [] });
   };
@@ -33,8 +33,6 @@ test("the leader splits a region once it has several zones that charge for traff
   assert.deepEqual(zoned(), []);
   add("b", "aws/us-east-1/b");
   assert.deepEqual(zoned(), ["a", "b"]);
-  add("old", "gcp/us-east4/a", false);
-  assert.deepEqual(zoned(), [], "a worker of an older release would not agree on owners");
 });
 
 test("a price change that joins the zones makes a new list with another checksum", () => {

@@ -5,7 +5,6 @@ import { type WorkloadReportRow, workloadLimits } from "../../base/models/worklo
 import type { Path } from "../../base/path.ts";
 import { silentLogger } from "../../io/logger.ts";
 import type { Command } from "../../namespace/command.ts";
-import { workloadsLevel } from "../../namespace/feature-level.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import type { StoredDocumentsParts } from "../policies/stored-documents.ts";
 import { Terms } from "../state/term.ts";
@@ -19,7 +18,7 @@ function rowOf(name: string, more: Partial<WorkloadReportRow> = {}): WorkloadRep
   return { workload: `Deployment/team/${name}`, model: chat, alias: "prod", ...pods, state: "available", ...more };
 }
 
-function start(featureLevel = workloadsLevel) {
+function start() {
   const clock = new ManualClock();
   const terms = new Terms({ clock, logger: silentLogger });
   const settings = new Map<string, string>();
@@ -38,7 +37,6 @@ function start(featureLevel = workloadsLevel) {
   const parts = { terms, documents: () => documents, proposer: { propose, nowMs: () => clock.wallMs() } };
   const table = new WorkloadTable({
     ...(parts as unknown as StoredDocumentsParts),
-    namespace: { featureLevel },
     clock,
   });
   const changed: Path[] = [];
@@ -83,25 +81,6 @@ test("an update replaces a row, and adds none", async () => {
   await table.receive({ rows: [rowOf("a")] });
   await table.receive({ rows: [], updates: ["a", "b"].map((name) => rowOf(name, { state: "failed" })) });
   assert.deepEqual(table.all(), [{ ...rowOf("a", { state: "failed" }), ageMs: 0 }]);
-});
-
-test("below its feature level, the table works from memory", async () => {
-  const { table, written } = start(workloadsLevel - 1);
-  await table.receive({ rows: [rowOf("a")] });
-  assert.deepEqual([table.of(chat).length, written], [1, []]);
-});
-
-test("a failed workload of a 0.10.0 controller counts as one engine only if its pod has started", async () => {
-  const { table } = start();
-  const rows = ["container engine exited with code 1", "Unschedulable: no GPU"].map((message, index) => {
-    const { engines: _, ...row } = rowOf(`w${index}`, { readyPods: 0, state: "failed", failure: "deadline" });
-    return { ...row, problem: { message } };
-  });
-  await table.receive({ rows });
-  assert.partialDeepStrictEqual(table.all(), [
-    { engines: { failed: 1 }, isAwaited: true },
-    { engines: { failed: 0 }, isAwaited: true },
-  ]);
 });
 
 test("a new leader knows whose ranks wait for the controller, until their workloads are forgotten", async () => {

@@ -1,7 +1,7 @@
 /**
  * The Kubernetes workloads that follow aliases. The leader has the controller's rows in memory, and journals which
  * workload follows which alias. A row never expires: only a report without it removes it. An election or a silent
- * controller therefore cannot make a rollout forget a workload. Below `workloadsLevel`, an election does.
+ * controller therefore cannot make a rollout forget a workload.
  */
 
 import {
@@ -12,9 +12,7 @@ import {
 } from "../../base/models/workload-report.ts";
 import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
-import { workloadsLevel } from "../../namespace/feature-level.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "../policies/stored-documents.ts";
-import { fromController } from "./earlier-reports.ts";
 import { WorkloadRecords } from "./workload-records.ts";
 
 type Follower = Pick<WorkloadReportRow, "workload" | "alias">;
@@ -24,7 +22,6 @@ type StoredFollowers = { readonly model: Path; readonly followers: readonly Foll
 type Entry = { readonly row: WorkloadReportRow; readonly confirmedMs?: number };
 
 type Dependencies = StoredDocumentsParts & {
-  readonly namespace: { readonly featureLevel: number };
   readonly clock: Clock;
 };
 
@@ -70,8 +67,8 @@ export class WorkloadTable {
     const confirmedMs = this.#deps.clock.monotonicMs();
     const former = this.#entries();
     const staying = new Set(incomplete);
-    const updated = new Map(updates.map((row) => [keyOf(row), fromController(row)]));
-    const entries = new Map<string, Entry>(rows.map((row) => [keyOf(row), { row: fromController(row), confirmedMs }]));
+    const updated = new Map(updates.map((row) => [keyOf(row), row]));
+    const entries = new Map<string, Entry>(rows.map((row) => [keyOf(row), { row, confirmedMs }]));
     for (const entry of former) {
       const key = keyOf(entry.row);
       if (entries.has(key) || entries.size >= workloadLimits.rowsMax) continue;
@@ -87,7 +84,7 @@ export class WorkloadTable {
       if (textOf(before.get(model), confirmedMs) === textOf(after.get(model), confirmedMs)) continue;
       for (const listener of this.#listeners) listener(model);
     }
-    if (this.#deps.namespace.featureLevel >= workloadsLevel) await this.#journal(after.keys());
+    await this.#journal(after.keys());
   }
 
   async #journal(reported: Iterable<Path>): Promise<void> {

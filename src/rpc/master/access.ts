@@ -18,7 +18,7 @@ export const accessMethods = {
   changeAccess: unary(
     "changeAccess",
     Type.Object({ ...AccessChange.properties, ...mutation, ...AccessChangeOptions.properties }),
-    // `warning` (since 0.13.0) names the symbolic links that the change hides from everybody, or from its token.
+    // `warning` names the symbolic links that the change hides from everybody, or from its token.
     Type.Object({ version: Count, warning: Type.Optional(Type.String()) }),
   ),
 };

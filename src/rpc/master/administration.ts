@@ -49,11 +49,10 @@ export const ServerInfo = Type.Object({
   freeBytes: Count,
   /** Cluster time, with which new entries are stamped. */
   clusterMs: Type.Optional(TimeMs),
-  /** This master's settings for model names. Since 0.3.0. */
+  /** This master's settings for model names. */
   hub: Type.Optional(HubSettings),
-  /** When this master last sent a complete backup, if it has since it started. Since 0.4.0. */
+  /** When this master last sent a complete backup, if it has since it started. */
   lastBackupMs: Type.Optional(TimeMs),
-  /** Since 0.8.0. */
   usesTls: Type.Optional(Type.Boolean()),
 });
 export type ServerInfo = Static<typeof ServerInfo>;

@@ -12,13 +12,13 @@ export const diagnosticsMethods = {
   /** Checks that the caller may measure workers, and returns the ticket for their `bench…` methods. */
   prepareBench: unary("prepareBench", Empty, Type.Object({ ...ticket })),
 
-  /** The Kubernetes controller reports the pods that wait for a model volume. Since 0.7.0. */
+  /** The Kubernetes controller reports the pods that wait for a model volume. */
   reportKubernetes: unary("reportKubernetes", KubernetesReport, Empty),
-  /** The controller's last report. Since 0.7.0. */
+  /** The controller's last report. */
   kubernetesStatus: unary("kubernetesStatus", Empty, KubernetesStatus),
-  /** The controller reports the workloads that follow an alias. Masters up to 0.9.0 lack it. */
+  /** The controller reports the workloads that follow an alias. */
   reportWorkloads: unary("reportWorkloads", WorkloadReport, Empty),
-  /** The controller's records of those workloads. Masters up to 0.10.0 lack both methods. */
+  /** The controller's records of those workloads. */
   workloadRecords: unary("workloadRecords", Empty, Type.Object({ records: Type.Array(WorkloadRecord) })),
   changeWorkloadRecords: unary("changeWorkloadRecords", WorkloadRecordChanges, Empty),
 

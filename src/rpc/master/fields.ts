@@ -48,8 +48,8 @@ export const ticket = { ticket: Type.Optional(Type.String()) };
 /** The files of a model that a request refers to. Absent: all. */
 export const selection = Type.Optional(FileSelection);
 
-/** The reply can never become stale, so a client may repeat it while no master is reachable. Since 0.5.0. */
+/** The reply can never become stale, so a client may repeat it while no master is reachable. */
 export const immutable = { isImmutable: Type.Optional(Type.Boolean()) };
 
-/** The limit has left out rows. Since 0.9.0. */
+/** The limit has left out rows. */
 export const truncated = { isTruncated: Type.Optional(Type.Boolean()) };

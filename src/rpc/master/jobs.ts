@@ -25,16 +25,16 @@ const firstLoadFields = {
   pin: Type.Optional(Type.Boolean()),
 };
 const baseFields = {
-  /** A model that the targets have cached. Between regions, only the differences from it are sent. Since 0.8.0. */
+  /** A model that the targets have cached. Between regions, only the differences from it are sent. */
   base: Type.Optional(PathText),
   /** The commit of `base`, if its directory has been overwritten since. */
   baseCommit: Type.Optional(Type.String({ maxLength: 64 })),
 };
-/** A listing of the store that began at most this long ago is not repeated. Since 0.10.0. */
+/** A listing of the store that began at most this long ago is not repeated. */
 const maxListingAgeMs = Type.Optional(Count);
 /**
  * An engine waits for the load, so it goes before prefetches. Default: true for a load onto one named worker, without
- * `pin`, at priority 5 or more. Since 0.12.0.
+ * `pin`, at priority 5 or more.
  */
 const isStart = Type.Optional(Type.Boolean());
 export const LoadRequest = Type.Object({ ...firstLoadFields, selection, ...baseFields, maxListingAgeMs, isStart });
@@ -50,9 +50,9 @@ export const FreedBytes = Type.Object({
   skippedInUse: Type.Optional(Count),
   /** Files of models that are leased on a worker. They are freed when the last lease ends. */
   skippedLeased: Type.Optional(Count),
-  /** Files whose bytes a cached version outside the path uses too. Absent if there are none. Since 0.12.0. */
+  /** Files whose bytes a cached version outside the path uses too. Absent if there are none. */
   skippedShared: Type.Optional(Count),
-  /** Workers that may have some of the files, and are not connected. Absent if there are none. Since 0.12.0. */
+  /** Workers that may have some of the files, and are not connected. Absent if there are none. */
   unreached: Type.Optional(Type.Array(WorkerIdSchema)),
 });
 export type FreedBytes = Static<typeof FreedBytes>;
@@ -94,18 +94,18 @@ export const jobMethods = {
     Empty,
     Type.Object({ samples: Type.Array(ThroughputSample), events: Type.Array(ClusterEvent) }),
   ),
-  /** Latency, errors and throttling of each mount's under store in the last five minutes. Any master answers. Since 0.4.0. */
+  /** Latency, errors and throttling of each mount's under store in the last five minutes. Any master answers. */
   mountHealth: unary("mountHealth", Empty, Type.Object({ mounts: Type.Array(MountHealth) })),
   /**
    * The archive backlogs that hold changes at or below a path. A request without `asOf` starts these changes at once.
-   * With the `asOf` of its reply, later requests leave out newer changes. Since 0.6.0.
+   * With the `asOf` of its reply, later requests leave out newer changes.
    */
   persist: unary(
     "persist",
     Type.Object({ path: PathText, asOf: Type.Optional(Count) }),
     Type.Object({ asOf: Count, archives: Type.Array(ArchiveStatus) }),
   ),
-  /** Why readers, loads and rollouts are waiting, most urgent first. `worker` is an id, a host or an address. Since 0.3.0. */
+  /** Why readers, loads and rollouts are waiting, most urgent first. `worker` is an id, a host or an address. */
   why: unary(
     "why",
     Type.Object({
@@ -113,7 +113,7 @@ export const jobMethods = {
       worker: Type.Optional(Type.String({ maxLength: 300 })),
       job: Type.Optional(JobIdSchema),
       limit: Type.Optional(Count),
-      /** The caller knows the kinds and causes of 0.4.0. Without it, readers are left out, and a leader is required. */
+      /** Only masters of 0.13.0 read it. Without it, they leave out readers and require a leader. */
       withReaders: Type.Optional(Type.Boolean()),
       /** Only the waits of this client: a pod, an IP address, a caller or the directory of a FUSE mount. */
       client: Type.Optional(Type.String({ maxLength: 500 })),
@@ -175,7 +175,7 @@ export const jobMethods = {
       path: PathText,
       worker: WorkerIdSchema,
       isPermanent: Type.Boolean(),
-      /** Counts only if the caller has no team, like the CSI driver. Since 0.8.0, like the reply's last two fields. */
+      /** Counts only if the caller has no team, like the CSI driver. */
       team: Type.Optional(TeamName),
     }),
     Type.Object({

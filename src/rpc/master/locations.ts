@@ -5,7 +5,7 @@ import { WorkerAddress } from "../../base/cluster.ts";
 import { Attributes, FileDescriptor } from "../../base/file.ts";
 import { Revision } from "../../base/models/model-status.ts";
 import { manifestAnswersMax } from "../../base/models/published-files.ts";
-import { Count, FileVersionIdSchema, oneOf, Type, WorkerIdSchema, withHeldPosition } from "../../base/schema.ts";
+import { Count, FileVersionIdSchema, oneOf, Type, WorkerIdSchema, withGap } from "../../base/schema.ts";
 import { RemainingCopy } from "../../base/status/remaining-copies.ts";
 import { WorkerList } from "../../base/worker-messages.ts";
 import { bytes, stream, unary } from "../method.ts";
@@ -70,12 +70,12 @@ export const locationMethods = {
     Type.Object({
       id: FileVersionIdSchema,
       ...read,
-      /** The file to describe, if it has this content. Since 0.12.0, like `allPlaces` and `sources`. */
+      /** The file to describe, if it has this content. */
       path: Type.Optional(PathText),
       /** Lifts the limit on `places`, so that access control finds those that the caller may read. */
       allPlaces: Type.Optional(Type.Boolean()),
     }),
-    withHeldPosition(
+    withGap(
       Type.Object({
         file: FileDescriptor,
         holders: Type.Array(WorkerIdSchema),
@@ -83,24 +83,23 @@ export const locationMethods = {
         ...ticket,
         /** Other sources of the same bytes. */
         places: Type.Optional(Type.Array(FileDescriptor)),
-        /** Present if the caller is a site. Since 0.9.0. */
+        /** Present if the caller is a site. */
         site: Type.Optional(SiteRead),
         /** The files from which a worker may fetch the content for `path`, best first. */
         sources: Type.Optional(Type.Array(FileDescriptor)),
       }),
       2,
-      {},
     ),
   ),
-  /** Leader only. What the manifests of their versions say about files, in the order of `ids`. Since 0.10.0. */
+  /** Leader only. What the manifests of their versions say about files, in the order of `ids`. */
   manifestEntries: unary(
     "manifestEntries",
     Type.Object({
       ids: Type.Array(FileVersionIdSchema, { maxItems: manifestAnswersMax }),
       waits: Type.Boolean(),
-      /** A block that differs from the manifest. The leader reads it, to tell a change from damage. Since 0.11.0. */
+      /** A block that differs from the manifest. The leader reads it, to tell a change from damage. */
       suspect: Type.Optional(Count),
-      /** For each id, the path that the worker reads. Since 0.12.0, like `needsHash`. */
+      /** For each id, the path that the worker reads. */
       paths: Type.Optional(Type.Array(PathText, { maxItems: manifestAnswersMax })),
     }),
     Type.Object({
@@ -116,13 +115,13 @@ export const locationMethods = {
               needsHash: Type.Optional(Type.Boolean()),
             }),
           ),
-          /** The `ProblemCode` of a refusal. Older masters omit it. */
+          /** The `ProblemCode` of a refusal. */
           problem: Type.Optional(Type.String()),
         }),
       ),
     }),
   ),
-  /** Compares a version directory with its manifest. `reason` is absent if engines may use it. Since 0.10.0. */
+  /** Compares a version directory with its manifest. `reason` is absent if engines may use it. */
   checkManifest: unary(
     "checkManifest",
     Type.Object({ path: PathText }),
@@ -137,7 +136,7 @@ export const locationMethods = {
       ...readInfo,
     }),
   ),
-  /** With `etag` (since 0.10.0), an earlier content of the path if its store has kept it. */
+  /** With `etag`, an earlier content of the path if its store has kept it. */
   location: unary(
     "location",
     Type.Object({ path: PathText, ...read, etag: Type.Optional(Type.String({ maxLength: 1024 })) }),
@@ -154,19 +153,19 @@ export const locationMethods = {
       path: PathText,
       token: Type.Optional(Type.String({ maxLength: 4096 })),
       to: oneOf("names", "bytes"),
-      /** The mount's own token suffices too, as it does for loads. Since 0.3.0. */
+      /** The mount's own token suffices too, as it does for loads. */
       orMount: Type.Optional(Type.Boolean()),
-      /** Also return the branches and tags of a Hub repository. Since 0.3.0. */
+      /** Also return the branches and tags of a Hub repository. */
       withRefs: Type.Optional(Type.Boolean()),
-      /** The revision that led to this snapshot of the Hub. Asks for `vacant`. Since 0.7.0. */
+      /** The revision that led to this snapshot of the Hub. Asks for `vacant`. */
       revision: Type.Optional(Type.String({ maxLength: 256 })),
     }),
     Type.Object({
       notes: Type.Record(Type.String(), Type.String()),
       refs: Type.Optional(Type.Array(Type.Object({ ref: Type.String(), commit: Type.String() }))),
-      /** The directory that would take the name from the Hub, if the cluster has nothing there. Since 0.7.0. */
+      /** The directory that would take the name from the Hub, if the cluster has nothing there. */
       vacant: Type.Optional(PathText),
-      /** For the user: the store does not respond, so its files may be outdated. Since 0.12.0. */
+      /** For the user: the store does not respond, so its files may be outdated. */
       warning: Type.Optional(Type.String()),
     }),
   ),
@@ -178,7 +177,7 @@ export const locationMethods = {
   ),
   /**
    * For a cluster that mounts this one: files may share cached bytes only if their opaque `scopes` are equal. `tag` changes
-   * whenever a scope may have. Both are empty without access control. Since 0.12.0.
+   * whenever a scope may have. Both are empty without access control.
    */
   sharingScopes: unary(
     "sharingScopes",
@@ -186,20 +185,20 @@ export const locationMethods = {
     Type.Object({
       scopes: Type.Array(Type.String()),
       tag: Type.String(),
-      /** Files that already share a content may continue to if these are equal. Since 0.13.0. */
+      /** Files that already share a content may continue to if these are equal. */
       writerScopes: Type.Optional(Type.Array(Type.String())),
     }),
   ),
   /**
    * For a cluster that mounts this one: those of the paths that the namespace lacks, or their topmost missing ancestors.
-   * It asks no under store. Since 0.12.0.
+   * It asks no under store.
    */
   unknownPaths: unary(
     "unknownPaths",
     Type.Object({ paths: Type.Array(PathText, { maxItems: scopedPathsMax }) }),
     Type.Object({ paths: Type.Array(PathText) }),
   ),
-  /** The copies of deleted files at or below a path. `count` includes those beyond the limit. Since 0.12.0. */
+  /** The copies of deleted files at or below a path. `count` includes those beyond the limit. */
   remainingCopies: unary(
     "remainingCopies",
     Type.Object({ path: PathText, limit: Type.Optional(Count) }),
@@ -215,7 +214,7 @@ export const locationMethods = {
       known: Type.Optional(Type.String({ maxLength: 256 })),
       /** Lists only the selected files. The commit is that of the whole tree. */
       selection,
-      /** That of the reply which listed `known`. Since 0.12.0. */
+      /** That of the reply which listed `known`. */
       separation: Type.Optional(Type.String({ maxLength: 256 })),
     }),
     Type.Object({
@@ -223,15 +222,15 @@ export const locationMethods = {
       /** The commit equals `known`, its files have the same ids, and `files` is empty. */
       unchanged: Type.Optional(Type.Boolean()),
       ...immutable,
-      /** See `Revision`. Since 0.10.0. */
+      /** See `Revision`. */
       isInStore: Type.Optional(Type.Boolean()),
-      /** See `Revision`. Since 0.11.0, like the following. */
+      /** See `Revision`. */
       equivalents: Type.Optional(Type.Array(Type.String())),
       defect: Type.Optional(Type.String()),
       warning: Type.Optional(Type.String()),
-      /** Changes when the files get other ids, which needs no new commit. In 0.12.0, only at a separation. */
+      /** Changes when the files get other ids, which needs no new commit. */
       separation: Type.Optional(Type.String()),
-      /** See `Revision`. Since 0.13.0. */
+      /** See `Revision`. */
       linkWarning: Type.Optional(Type.String()),
     }),
   ),

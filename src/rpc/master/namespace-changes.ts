@@ -66,7 +66,7 @@ export const namespaceChangeMethods = {
     Type.Object({ sessionId: SessionIdSchema, acknowledged: Count }),
     Type.Object({ expiresAfterMs: Count }),
   ),
-  /** With `background` (since 0.10.0), the reply does not wait for the journal. If that fails, the session expires. */
+  /** With `background`, the reply does not wait for the journal. If that fails, the session expires. */
   closeSession: unary(
     "closeSession",
     Type.Object({ sessionId: SessionIdSchema, background: Type.Optional(Type.Boolean()) }),
@@ -134,20 +134,20 @@ export const namespaceChangeMethods = {
     StagedWriteRef,
     Type.Object({
       isOpen: Type.Boolean(),
-      /** The under store is working on the commit, and has not failed so far. Since 0.9.0. */
+      /** The under store is working on the commit, and has not failed so far. */
       isPublishing: Type.Optional(Type.Boolean()),
     }),
   ),
   /**
    * Stages a begun write as a copy of a file of the same mount, which its store makes. Throws `version-mismatch` unless
-   * the source has this etag, and `unsupported` if the store cannot copy. Since 0.11.0.
+   * the source has this etag, and `unsupported` if the store cannot copy.
    */
   copyWrite: unary(
     "copyWrite",
     Type.Object({ path: PathText, id: FileVersionIdSchema, from: PathText, etag: Type.String({ maxLength: 1024 }) }),
     Type.Object({ sizeBytes: Count, receipt: Type.String() }),
   ),
-  /** Asks the store about a file's object. `sha256` is set if the object is known to have it. Since 0.11.0. */
+  /** Asks the store about a file's object. `sha256` is set if the object is known to have it. */
   storedObject: unary(
     "storedObject",
     Type.Object({ path: PathText }),
@@ -171,7 +171,7 @@ export const namespaceChangeMethods = {
       /** Stored with the content (base/content-metadata.ts). */
       metadata: Type.Optional(Type.Record(Type.String(), Attributes)),
       ...mutation,
-      /** For a caller without a team, such as a gateway: the team for which a `workers://` file counts. Since 0.13.0. */
+      /** For a caller without a team, such as a gateway: the team for which a `workers://` file counts. */
       team: Type.Optional(TeamName),
     }),
     Type.Object({ ...InodeRef.properties, sizeBytes: Count, etag: Type.String() }),
@@ -182,11 +182,11 @@ export const namespaceChangeMethods = {
     Type.Object({
       path: PathText,
       id: FileVersionIdSchema,
-      /** The temporary error that has ended the write, for `why`. Since 0.9.0. */
+      /** The temporary error that has ended the write, for `why`. */
       failure: Type.Optional(
         Type.Object({ code: Type.String({ maxLength: 64 }), message: Type.String({ maxLength: 500 }) }),
       ),
-      /** Only if the write is certainly not committed: the staged object to discard. Since 0.13.0. */
+      /** Only if the write is certainly not committed: the staged object to discard. */
       handle: Type.Optional(Type.String()),
     }),
     Empty,
@@ -202,7 +202,7 @@ export const namespaceChangeMethods = {
     }),
     InodeRef,
   ),
-  /** Creates a symbolic link at `path`, which must not exist. Since 0.4.0. */
+  /** Creates a symbolic link at `path`, which must not exist. */
   symlink: unary(
     "symlink",
     Type.Object({ path: PathText, linkTarget: Type.String({ maxLength: 4096 }), ...mutation }),
@@ -253,7 +253,7 @@ export const namespaceChangeMethods = {
     Type.Object({ path: PathText, pinned: Type.Boolean(), ...mutation }),
     Type.Object({
       ...InodeRef.properties,
-      /** Only the caller's team has removed its pin. Since 0.12.0. */
+      /** Only the caller's team has removed its pin. */
       isPinnedByOthers: Type.Optional(Type.Boolean()),
     }),
   ),
@@ -277,9 +277,9 @@ export const namespaceChangeMethods = {
       readOnly: Type.Optional(Type.Boolean()),
       options: Type.Optional(Type.Record(Type.String(), Type.String())),
       ...mutation,
-      /** Replace the options of the automatic Hub mount, unless the masters' settings define them. Since 0.3.0. */
+      /** Replace the options of the automatic Hub mount, unless the masters' settings define them. */
       replaces: Type.Optional(Type.Boolean()),
-      /** If this URI is mounted at the path, replace its options and `readOnly`. Since 0.7.0. */
+      /** If this URI is mounted at the path, replace its options and `readOnly`. */
       update: Type.Optional(Type.Boolean()),
     }),
     MountInfo,

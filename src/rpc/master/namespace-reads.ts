@@ -54,7 +54,7 @@ export const namespaceReadMethods = {
       skipsUnindexed: Type.Optional(Type.Boolean()),
       /** Fail after waiting this long for a silent under store. A deadline would also end a stream that advances. */
       storeTimeoutMs: Type.Optional(Count),
-      /** Each page of a recursive listing names, in `stale`, its directories that are due for a sync. Since 0.13.0. */
+      /** Each page of a recursive listing names, in `stale`, its directories that are due for a sync. */
       namesStale: Type.Optional(Type.Boolean()),
     }),
     Type.Object({
@@ -76,9 +76,9 @@ export const namespaceReadMethods = {
     Type.Object({
       path: PathText,
       recursive: Type.Optional(Type.Boolean()),
-      /** Looks up this one name and lists nothing, which needs only `read`. Masters before 0.8.0 ignore it. */
+      /** Looks up this one name and lists nothing, which needs only `read`. */
       isLookup: Type.Optional(Type.Boolean()),
-      /** No user has asked for it, so a store that lists nothing at all is doubted. Since 0.12.0. */
+      /** No user has asked for it, so a store that lists nothing at all is doubted. */
       isAutomatic: Type.Optional(Type.Boolean()),
     }),
     SyncProgress,

@@ -1,4 +1,4 @@
-/** Methods for the teams' quotas on protected cache space. Since 0.8.0. */
+/** Methods for the teams' quotas on protected cache space. */
 
 import { QuotaStatus, TeamLease, TeamName } from "../../base/auth/quotas.ts";
 import { Count, Type, WorkerIdSchema } from "../../base/schema.ts";

@@ -96,7 +96,7 @@ export const siteMethods = {
       place: Type.Optional(Type.String()),
     }),
   ),
-  /** Changes the given settings of a site. Since 0.9.0, like the following. */
+  /** Changes the given settings of a site. */
   configureSite: unary(
     "configureSite",
     Type.Object({

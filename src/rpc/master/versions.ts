@@ -26,10 +26,10 @@ export const versionMethods = {
       path: Type.Optional(PathText),
       /** Maximum history entries per alias, keeping the newest. Absent: all. */
       historyMax: Type.Optional(Count),
-      /** The reply may leave out the aliases. Since 0.13.0. */
+      /** The reply may leave out the aliases. */
       onlyRejected: Type.Optional(Type.Boolean()),
     }),
-    /** `rejected`, without `path`: the versions that were rolled back, with a commit if overwritten in place. Since 0.9.0. */
+    /** `rejected`, without `path`: the versions that were rolled back, with a commit if overwritten in place. */
     Type.Object({ aliases: Type.Array(Alias), rejected: Type.Optional(Type.Array(ModelVersion)) }),
   ),
   /** Atomically points an alias (`/models/acme/chat@prod`) at a version. Idempotent. */
@@ -46,16 +46,16 @@ export const versionMethods = {
       /** Wait until the new version is READY wherever the current one is. */
       whenReady: Type.Optional(Type.Boolean()),
       /**
-       * By default an unfinished version fails with `corrupt`; masters before 0.10.0 accept it. `true` also requires
+       * By default an unfinished version fails with `corrupt`. `true` also requires
        * weights, and reads a published version again. `false` skips the check.
        */
       check: Type.Optional(Type.Boolean()),
-      /** Reject what the alias has served since `target`. Default: if a policy drives it, and it moves back. Since 0.9.0. */
+      /** Reject what the alias has served since `target`. Default: if a policy drives it, and it moves back. */
       rollback: Type.Optional(Type.Boolean()),
     }),
     Alias,
   ),
-  /** The status of the name `path`, or of all names of the models at or below it. Since 0.9.0. */
+  /** The status of the name `path`, or of all names of the models at or below it. */
   rollouts: unary(
     "rollouts",
     Type.Object({
@@ -66,7 +66,6 @@ export const versionMethods = {
     /** `isRestored`: a restore holds names. */
     Type.Object({ rollouts: Type.Array(RolloutStatus), isRestored: Type.Optional(Type.Boolean()) }),
   ),
-  /** Since 0.9.0. */
   changeRollout: unary(
     "changeRollout",
     Type.Object({

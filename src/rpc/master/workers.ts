@@ -52,18 +52,16 @@ export const workerMethods = {
       incarnation: Type.String({ minLength: 8, maxLength: 64 }),
       capacityBytes: Count,
       version: Type.String({ maxLength: 64 }),
-      /** The worker understands `workers-changed`. Otherwise it gets the full worker list on each change. */
+      /** These three are always true. Only masters of 0.13.0 read them. */
       takesChanges: Type.Optional(Type.Boolean()),
-      /** The worker can store `workers://` files, and reports whether each cached file is pinned. */
       keeps: Type.Optional(Type.Boolean()),
-      /** The worker understands `zoned` in the worker list. */
       takesZones: Type.Optional(Type.Boolean()),
       labels: WorkerStatus.properties.labels,
-      /** The highest feature level that it supports. Absent before 0.5.0, when its version tells. */
+      /** The highest feature level that it supports. */
       featureLevel: Type.Optional(Count),
       /** The worker sends and receives encoded blocks. */
       encodes: Type.Optional(Type.Boolean()),
-      /** Why the worker rejected this master's last welcome. Since 0.9.0. */
+      /** Why the worker rejected this master's last welcome. */
       refusal: Type.Optional(Type.String({ maxLength: refusalLengthMax })),
     }),
     WorkerOrder,
@@ -104,7 +102,7 @@ export const workerMethods = {
       problems: Type.Array(Type.String(), { maxItems: 100 }),
       /** The worker's wall clock. */
       wallMs: Type.Optional(TimeMs),
-      /** Bytes received for blocks that are not complete yet. `originBytes` is as in a holding, since 0.9.0. */
+      /** Bytes received for blocks that are not complete yet. `originBytes` is as in a holding. */
       arriving: Type.Optional(
         Type.Array(Type.Object({ id: FileVersionIdSchema, bytes: Count, originBytes: Type.Optional(Count) }), {
           maxItems: 100,
@@ -125,20 +123,19 @@ export const workerMethods = {
       /** Its reads of under stores in the last minutes, and its latest evictions. */
       originRequests: Type.Optional(Type.Array(MountRequests, { maxItems: 1000 })),
       evictions: Type.Optional(Type.Array(Eviction, { maxItems: 1000 })),
-      /** Sent with `leases`: the files that each team leases. Since 0.8.0. */
+      /** Sent with `leases`: the files that each team leases. */
       teamLeases: Type.Optional(Type.Array(TeamLease, { maxItems: workerLeasesMax })),
       /** Bytes per second served to readers, and the part of them that were cache hits. Absent: none. */
       readRate: Type.Optional(Type.Number()),
       hitRate: Type.Optional(Type.Number()),
-      /** The verifications among `problems`, with their codes. Since 0.9.0. */
+      /** The verifications among `problems`, with their codes. */
       exportProblems: Type.Optional(Type.Array(ExportProblem, { maxItems: 100 })),
-      /** Since 0.9.0. */
       notices: Type.Optional(TransferNotices),
-      /** Separated files whose former content did not have their SHA-256. Since 0.12.0. */
+      /** Separated files whose former content did not have their SHA-256. */
       wrongCopies: Type.Optional(Type.Array(FileVersionIdSchema, { maxItems: wrongCopiesMax })),
-      /** That of this master's last reply. Since 0.13.0. */
+      /** That of this master's last reply. */
       aliases: Type.Optional(Type.String({ maxLength: 256 })),
-      /** Instead of `shown`, once a reply has had `takesShownChanges`. Since 0.13.0. */
+      /** Instead of `shown`, once a reply has had `takesShownChanges`. */
       shownChanges: Type.Optional(ShownChanges),
     }),
     Type.Object({
@@ -150,7 +147,7 @@ export const workerMethods = {
       prices: Type.Optional(PriceTableSchema),
       /** Changes whenever an alias is switched or a Hub ref may have moved. */
       aliases: Type.Optional(Type.String()),
-      /** Only the aliases of these models have changed since the request's `aliases`. `/`: rejections too. Since 0.13.0. */
+      /** Only the aliases of these models have changed since the request's `aliases`. `/`: rejections too. */
       changedModels: Type.Optional(Type.Array(Type.Unsafe<Path>(Type.String()))),
       takesShownChanges: Type.Optional(Type.Boolean()),
     }),
@@ -204,7 +201,7 @@ export const workerMethods = {
     Type.Object({ workerId: WorkerIdSchema, incarnation: Type.String(), id: FileVersionIdSchema, sizeBytes: Count }),
     Type.Object({ workers: Type.Array(WorkerIdSchema), needed: Count, wanted: Count }),
   ),
-  /** Leader only. Whether a `file://` store may follow a symbolic link (`FollowedLink`). Since 0.12.0. */
+  /** Leader only. Whether a `file://` store may follow a symbolic link (`FollowedLink`). */
   mayFollowLink: unary(
     "mayFollowLink",
     Type.Object({ mountId: MountIdSchema, key: Type.String(), target: Type.String(), use: oneOf("read", "write") }),
@@ -217,7 +214,7 @@ export const workerMethods = {
       mountId: MountIdSchema,
       key: Type.String(),
       etag: Type.String({ maxLength: 1024 }),
-      /** Return these `bytes` instead, if the leader has a caller's token for them. At most one block. Since 0.3.0. */
+      /** Return these `bytes` instead, if the leader has a caller's token for them. At most one block. */
       range: Type.Optional(Type.Object({ position: Count, length: Count })),
     }),
     Type.Object({ text: Type.Optional(Type.String()), bytes: Type.Optional(bytes()) }),
@@ -234,9 +231,9 @@ export const workerMethods = {
           ok: Type.Boolean(),
           code: Type.Optional(Type.String()),
           message: Type.Optional(Type.String()),
-          /** Whether the error may pass. Since 0.9.0. */
+          /** Whether the error may pass. */
           retryable: Type.Optional(Type.Boolean()),
-          /** The error's `details.problem`. Older workers omit it. */
+          /** The error's `details.problem`. */
           problem: Type.Optional(Type.String()),
         }),
         { maxItems: 1000 },
@@ -244,7 +241,7 @@ export const workerMethods = {
     }),
     Empty,
   ),
-  /** Answers a `drop-version` order with the latest paths at which other versions hold its files. Since 0.13.0. */
+  /** Answers a `drop-version` order with the latest paths at which other versions hold its files. */
   reportDrop: unary(
     "reportDrop",
     Type.Object({

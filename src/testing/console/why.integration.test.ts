@@ -11,7 +11,6 @@ import type { Wait } from "../../base/status/waits.ts";
 import { connect } from "../../client/connect.ts";
 import { type CachedModel, policyNameOf, policyOf } from "../../kubernetes/controller/cached-model.ts";
 import { observe } from "../../kubernetes/controller/status.ts";
-import { masterService } from "../../rpc/master-service.ts";
 import { assertDiagnosed } from "../diagnosed.ts";
 import { type Showcase, startShowcase, tokens } from "./showcase.ts";
 
@@ -111,11 +110,6 @@ test("a reader without a load has a cause, and only its own caller and administr
   const [seen] = await ann.why();
   assert.deepEqual([seen?.readerCount, seen?.readers], [1, []]);
   assert.deepEqual(await ann.why({ client: "127.0.0.1" }), []);
-  // A client of 0.3.0 would reject the whole reply.
-  const old = cluster.master.connect(tokens.admin);
-  const reply = await old.call(masterService.methods.why, {});
-  await old.close();
-  assert.deepEqual(reply, { waits: [] });
   remove();
   resolve();
   await reading;

@@ -106,7 +106,7 @@ async function start(context: TestContext) {
     addNode: async (id: string, options: Partial<FakeWorkerOptions> = {}, taint?: string) => {
       const taints = taint === undefined ? [] : [{ key: startupTaint, value: taint, effect: "NoSchedule" }];
       objects.nodes.push({ metadata: { name: id, uid: id, labels: {} }, spec: { taints } });
-      const worker = await FakeWorker.attach(master, { id, takesChanges: true, ...options });
+      const worker = await FakeWorker.attach(master, { id, ...options });
       workers.push(worker);
       return worker;
     },

@@ -55,7 +55,7 @@ export type MemoryClusterOptions = {
   readonly siteLinks?: SiteLinks;
   /** For tests with several clusters. */
   readonly clusterId?: string;
-  /** The level that an older release left. Default: a new cluster. */
+  /** The level until `master.upgrade()`. Default: a new cluster. */
   readonly featureLevel?: number;
   /** The master's `hub.*` settings. */
   readonly hub?: HubSettings;

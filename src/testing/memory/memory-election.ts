@@ -4,6 +4,7 @@
  */
 
 import { HeadpondError } from "../../base/errors.ts";
+import { newestFeatureLevel } from "../../base/releases.ts";
 import type { Candidate, Election, ElectionView } from "../../journal/election/election.ts";
 
 export class MemoryElections {
@@ -22,7 +23,7 @@ export class MemoryElections {
       id,
       rpc: `${id}:7070`,
       http: `${id}:7071`,
-      featureLevel: 1,
+      featureLevel: newestFeatureLevel,
     });
     this.#members.set(id, member);
     return member;

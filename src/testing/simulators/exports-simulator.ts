@@ -122,7 +122,7 @@ export class ExportsSimulator {
   }
 
   /** Loads and leases as a client does, and then runs an engine. */
-  async start(version: Version, { isLong = false, isOld = false, maps = true } = {}): Promise<Engine> {
+  async start(version: Version, { isLong = false, waitsFirst = false, maps = true } = {}): Promise<Engine> {
     const { node } = this;
     const { disk, brokenUntilMs } = this.machine;
     const key = `key ${this.#keyCount++}`;
@@ -140,10 +140,10 @@ export class ExportsSimulator {
       try {
         await node.load(version);
         const { path, version: commit } = version;
-        // As a client of 0.10.0 does.
-        if (isOld) await node.files.awaitExport(path, "", commit);
+        // As `awaitExport` and then `leases.acquire` do.
+        if (waitsFirst) await node.files.awaitExport(path, "", commit);
         const shown = node.files.shown().find((each) => each.commit === commit);
-        const wanted = isOld ? { directory: shown?.directory } : { version: commit };
+        const wanted = waitsFirst ? { directory: shown?.directory } : { version: commit };
         const lease = await node.files.lease({ ...terms, path, ...wanted });
         getOrCreate(this.#directories, version, () => new Set()).add(lease.directory);
         if (!isLong) volume = await this.#mount(lease.directory);
@@ -293,7 +293,9 @@ export class ExportsSimulator {
     // They may fail during a fault, or for lack of space.
     const begin = (work: Promise<unknown>): void => void work.catch(() => {});
     const start = (): void =>
-      begin(this.start(version, { isLong: random.chance(0.2), isOld: random.chance(0.2), maps: random.chance(0.7) }));
+      begin(
+        this.start(version, { isLong: random.chance(0.2), waitsFirst: random.chance(0.2), maps: random.chance(0.7) }),
+      );
     const number = Number(version.version);
     const faults = {
       [`hang ${drive}`]: () => {

@@ -108,13 +108,13 @@ async function opened(profile?: Profile) {
   return { simulator, machine: simulator.machine, version: simulator.machine.versions[0] ?? assert.fail() };
 }
 
-for (const isOld of [false, true]) {
-  test(`a waiting start ${isOld ? "of an old client " : ""}is woken by its export, not by the end of its wait`, async () => {
+for (const waitsFirst of [false, true]) {
+  test(`a waiting start ${waitsFirst ? "that leases a directory  " : ""}is woken by its export, not by the end of its wait`, async () => {
     const { simulator, version } = await opened();
-    await simulator.finish("a cold start", simulator.start(version, { isOld }), limits.leaseWaitMs / 2);
+    await simulator.finish("a cold start", simulator.start(version, { waitsFirst }), limits.leaseWaitMs / 2);
     await simulator.finish(
       "a start that needs the sync",
-      simulator.start(version, { isOld, isLong: true }),
+      simulator.start(version, { waitsFirst, isLong: true }),
       limits.leaseWaitMs,
     );
   });

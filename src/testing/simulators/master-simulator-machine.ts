@@ -9,6 +9,7 @@ import { defined } from "../../base/defined.ts";
 import { errorFromDocument, HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { ClusterId, MasterId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
+import { newestFeatureLevel } from "../../base/releases.ts";
 import type { LogFields, Logger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
 import type { Network } from "../../io/network.ts";
@@ -71,8 +72,6 @@ export type MachineOptions = {
   /** Absent: the journal is Raft's. */
   readonly shared: SharedStorage | undefined;
   readonly masterLimits: Partial<MasterLimits>;
-  /** The highest feature level that its Raft journal reports. Default 1. */
-  readonly featureLevel?: number;
   /** Absent: the journal makes no test writes. */
   readonly probeEveryMs?: number;
   /** Absent: masters of a shared journal know nothing of each other's progress. */
@@ -291,7 +290,7 @@ export class Machine {
     if (shared !== undefined) {
       const { store, troubles, elections, parallelCalls } = shared;
       const all = [troubles, this.storeTroubles];
-      const candidate = { id: this.#id, rpc: `${host}:${rpcPort}`, http: "", featureLevel: 1 };
+      const candidate = { id: this.#id, rpc: `${host}:${rpcPort}`, http: "", featureLevel: newestFeatureLevel };
       return new parts.SharedJournal<CommandResult>({
         ...common,
         store: new SimSharedStore({ store, process, disk, troubles: all, parallelCalls }),
@@ -314,7 +313,6 @@ export class Machine {
       peers,
       addresses,
       limits,
-      featureLevel: this.#options.featureLevel ?? 1,
     });
   }
 

@@ -79,7 +79,7 @@ function drawProfile(random: Random) {
     keepEntries: random.pick([0, 5, 50]),
     /** A leader is cut off, and the others find their connections to it refused. */
     refuseMs: every(0.5, 600, 3000),
-    /** The share of processes whose lease is nearly an election timeout long, as up to 0.9.0. */
+    /** The share of processes whose lease is nearly an election timeout long. */
     longLeases: random.pick([0, 0.5, 1]),
   };
 }

@@ -2,7 +2,6 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { WorkloadReportRow } from "../../base/models/workload-report.ts";
 import { numberOf, type Surroundings, series, tickMs, upload, versionOf } from "./rollout-cluster.ts";
 import { realCore as core } from "./rollout-core.ts";
 import { Home } from "./rollout-home.ts";
@@ -27,8 +26,6 @@ class Fleet {
   readonly served: number[] = [];
   outageMs = 0;
   #readyMs = 0;
-  /** The pods' cluster has release 0.12.0. */
-  isOld = false;
 
   constructor(isInWave: boolean) {
     const options = { alias: "prod", loadTicks: 1, capacity: 8, hasWorkload: false };
@@ -76,7 +73,7 @@ class Fleet {
       const nowMs = (this.#world.nowMs += tickMs);
       this.pods.tick(nowMs, false);
       const rows = this.pods.report(cluster.serving, nowMs, false);
-      cluster.reported = { rows: this.isOld ? rows.map(ofLastRelease) : rows, atMs: nowMs };
+      cluster.reported = { rows, atMs: nowMs };
       for (const each of [home, site]) each?.work();
       home.pass(ignore, ignore);
       site?.receive({ ...home.messageTo("eu"), truth });
@@ -87,11 +84,6 @@ class Fleet {
     }
     return this;
   }
-}
-
-function ofLastRelease({ earlyFailures: _, engines, ...row }: WorkloadReportRow): WorkloadReportRow {
-  const { crashed: _crashed, uncompared: _uncompared, ...counts } = engines ?? assert.fail();
-  return { ...row, engines: counts };
 }
 
 const isRejected = (home: Home): boolean => home.isRejected(2);
@@ -179,18 +171,12 @@ const rows: readonly Row[] = [
     "2",
   ],
   [
-    "a rejection by a leader of 0.12.0 is not lifted",
+    "a stored rejection without a doubt is not lifted",
     (f) => {
       f.publish(good).with({ fault: "starts" }).until(isRejected);
       f.home.write({ ...f.home.state, doubt: undefined });
       f.during("starts", 120);
     },
-    "121",
-    "2",
-  ],
-  [
-    "nor is one for the reports of 0.12.0, under which a retry would not get its deadline",
-    (f) => Object.assign(f, { isOld: true }).publish(good).during("starts", 120),
     "121",
     "2",
   ],

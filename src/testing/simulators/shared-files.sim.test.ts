@@ -42,9 +42,9 @@ test("after a hang, two versions that share a file start in turn", async () => {
 });
 
 for (const [clients, how] of [
-  ["this release", {}],
+  ["a version", {}],
   ["long leases", { isLong: true }],
-  ["0.10.0", { isOld: true }],
+  ["a directory", { waitsFirst: true }],
 ] as const) {
   test(`after a hang, two versions that share a file start at once (${clients})`, async () => {
     const failures: string[] = [];
@@ -61,11 +61,11 @@ for (const [clients, how] of [
   });
 }
 
-test("after a hang, a start does not keep a client of 0.10.0 from another version that shares a file", async () => {
+test("after a hang, a start does not keep a client that waits for a directory from another version that shares a file", async () => {
   const { simulator, first, second } = await afterHang();
   await simulator.finish("a start", simulator.start(first));
   await simulator.pass(60_000);
-  await simulator.finish("the old client's start", simulator.start(second, { isOld: true }));
+  await simulator.finish("the waiting client's start", simulator.start(second, { waitsFirst: true }));
 });
 
 test("a file that was pinned during a hang stays pinned after a start", async () => {

@@ -110,7 +110,7 @@ export class SharedMachine {
       this.kill();
       this.#options.onEnd(this, asOurs(reason));
     };
-    const candidate = { id: this.id, rpc: `${this.id}:7070`, http: `${this.id}:7071`, featureLevel: 1 };
+    const candidate = { id: this.id, rpc: `${this.id}:7070`, http: `${this.id}:7071`, featureLevel: 19 };
     const journal = new parts.SharedJournal<string>({
       disk,
       clock: process.clock,

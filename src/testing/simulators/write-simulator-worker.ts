@@ -87,7 +87,7 @@ export class SimulatedWorker {
     };
     beat().catch(() => over.abort());
     const address = { id: workerId, place: `sim/r/z/${workerId}` as Place, data: workerId, http: "", gateways: {} };
-    const request = { address, incarnation: life.incarnation, capacityBytes: 2 ** 30, version: "0", keeps: true };
+    const request = { address, incarnation: life.incarnation, capacityBytes: 2 ** 30, version: "0" };
     try {
       for await (const order of client.openStream(methods.attachWorker, request, { signal: over.signal })) {
         if (order.kind === "free") for (const id of order.versions) void this.set(id, undefined);

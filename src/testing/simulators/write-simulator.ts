@@ -14,8 +14,6 @@ import { TcpPeers } from "../../journal/peers/tcp-peers.ts";
 import { RaftJournal } from "../../journal/raft/raft-journal.ts";
 import { SharedJournal } from "../../journal/shared/shared-journal.ts";
 import { Master } from "../../master/master.ts";
-import { encodeCommand } from "../../namespace/command-codec.ts";
-import { stagedWritesLevel } from "../../namespace/feature-level.ts";
 import { Namespace } from "../../namespace/namespace.ts";
 import { ClusterClient } from "../../rpc/cluster-client.ts";
 import { masterService } from "../../rpc/master-service.ts";
@@ -153,11 +151,6 @@ class WriteSimulation {
       machine.start();
     }
     await this.#until("a leader", () => this.#leader() !== undefined);
-    const raise = encodeCommand({ kind: "set-feature-level", level: stagedWritesLevel, timeMs: 0 });
-    const proposals = this.#machines.flatMap(({ journal }) =>
-      journal?.role === "leader" ? journal.propose(raise) : [],
-    );
-    await this.#finished("the feature level", Promise.all(proposals));
     const admin = this.#client(new SimProcess(world, "admin", this.#clock()), "admin");
     for (const name of mounts) {
       // The namespace follows the stores, so listings race with the commits.
@@ -209,7 +202,6 @@ class WriteSimulation {
           settleMaxMs: 1000,
         },
         openUnderStore: (uri, process) => this.#stores.open(uri, process),
-        featureLevel: stagedWritesLevel,
         flushStateMs: profile.flushStateMs,
         segmentBytes: profile.segmentBytes,
         clock: () => this.#clock(),

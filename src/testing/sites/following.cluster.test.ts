@@ -103,7 +103,7 @@ describe("a site with access control on", () => {
     await protect(site);
     atSite = keep(site.connect("hp_root_root"));
     const onLoad = () => mayLoad.then(() => ({ ok: true }));
-    worker = keep(await FakeWorker.attach(site, { id: "w1", takesChanges: true, onLoad }));
+    worker = keep(await FakeWorker.attach(site, { id: "w1", onLoad }));
   });
   after(async () => {
     for (const part of opened) await part.close();

@@ -1,4 +1,4 @@
-/** Faults by which release 0.11.0 tied teams or versions together. The team checker must find each. */
+/** Faults that tie teams or versions together. The team checker must find each. */
 
 import { type Edit, edit } from "../simulators/planted-copy.ts";
 
@@ -16,11 +16,7 @@ const oneScope = edit(
   "return !namespace.policy.isOn || this.#isTrusted(",
   "return true || this.#isTrusted(",
 );
-const firstManifest = edit(
-  "master/models/manifests",
-  "this.#answerAt(namespace.currentAt(id, path),",
-  "this.#answerAt(namespace.current(id),",
-);
+const firstManifest = edit("master/models/manifests", ": namespace.currentAt(id, path),", ": namespace.current(id),");
 const firstStore = edit("worker/fetch/own-paths", "    file.readFrom(descriptor);\n", "");
 
 export const teamMutations: readonly TeamMutation[] = [
@@ -71,9 +67,7 @@ export const teamMutations: readonly TeamMutation[] = [
   },
   {
     name: "the request ids of teams collide",
-    edits: [
-      edit("master/auth/retry-owners", "if (namespace.featureLevel < teamsLevel) return given;", "return given;"),
-    ],
+    edits: [edit("master/auth/retry-owners", "const isKnown = (id", "if (given) return given; const isKnown = (id")],
     symptom: /at "change" of B: team B gets/,
   },
   {

@@ -1,4 +1,4 @@
-/** The stuck starts and endless transfers of release 0.12.0. The checker must find each. */
+/** Faults that make starts stick and transfers endless. The checker must find each. */
 
 import type { PlantedBugSearch } from "../simulators/find-planted-bug.ts";
 import { type Edit, edit } from "../simulators/planted-copy.ts";

@@ -29,7 +29,7 @@ type Dependencies = {
 
 const sourcesMax = 10_000;
 
-/** An older worker takes every handle for the name of a hidden blob, so the receipt decides how a write is published. */
+/** The receipt decides how a write is published. */
 export function blockStaging({ blobs, upload, copying, mayCopy }: Dependencies): ProtocolStaging {
   /** By handle. A receipt passes through the client, so it must not name the source. A new leader has the file uploaded. */
   const sources = new BoundedMap<string, StoredObject>({ entriesMax: sourcesMax });

@@ -40,7 +40,7 @@ const errorBytesMax = 64 * KiB;
 /** Smaller files are not worth the round trip to an I/O thread. */
 const bulkBytesMin = 256 * KiB;
 
-/** Receives at least one block. Workers before 0.9.0 never send more. */
+/** Receives at least one block. */
 export async function requestBlocks(http: HttpClient, read: RemoteRead, target: BlockTarget): Promise<void> {
   const { file, bases, signal, budget } = read;
   const { relay, digests, servesRuns } = target;

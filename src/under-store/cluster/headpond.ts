@@ -352,28 +352,15 @@ export class HeadpondUnderStore implements UnderStore {
   /** The remote cluster delegates to its own under store. */
   async authorize(key: string, access: AccessRequest, { signal }: CallOptions = {}): Promise<AccessNotes> {
     checkKey(key);
-    return this.#call("authorize", signal, async (options) => {
-      try {
-        return await this.#client.authorize(this.#pathOf(key), { ...options, ...access });
-      } catch (error) {
-        // Releases without this call have no store that authorizes callers.
-        if (isHeadpondError(error, "unsupported")) return {};
-        throw error;
-      }
-    });
+    return this.#call("authorize", signal, (options) =>
+      this.#client.authorize(this.#pathOf(key), { ...options, ...access }),
+    );
   }
 
   /** The remote cluster's digests are only as trustworthy as its under store's. */
   async confirm(key: string, etag: string, signal?: AbortSignal): Promise<boolean> {
     checkFileKey(key);
-    return this.#call("confirm", signal, async (options) => {
-      try {
-        return await this.#client.confirm(this.#pathOf(key), etag, options);
-      } catch (error) {
-        if (isHeadpondError(error, "unsupported")) return true;
-        throw error;
-      }
-    });
+    return this.#call("confirm", signal, (options) => this.#client.confirm(this.#pathOf(key), etag, options));
   }
 
   async unknownKeys(keys: readonly string[], signal: AbortSignal): Promise<string[]> {
@@ -404,7 +391,7 @@ export class HeadpondUnderStore implements UnderStore {
 
   sharingScopes(keys: readonly string[], signal: AbortSignal): Promise<SharingScopes | undefined> {
     const paths = keys.map((key) => this.#pathOf(key));
-    return this.#client.sharingScopes(paths, { signal }).catch(ignoring("unsupported"));
+    return this.#client.sharingScopes(paths, { signal });
   }
 
   async checkChain(key: string, passed: readonly ClusterLink[], options: ChainOptions = {}): Promise<void> {

@@ -4,11 +4,11 @@ import type { FileStatus } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
 import { treePages } from "./tree-listing.ts";
 
-function pageOf(stale: readonly string[] | undefined) {
+function pageOf(stale: readonly string[]) {
   return treePages({
     root: "/m" as Path,
     async *list(onStale) {
-      if (stale !== undefined) onStale(stale as Path[]);
+      onStale(stale as Path[]);
       for (const path of ["/m/a", "/m/a/v1", "/m/a-b"]) yield { path, kind: "directory" } as FileStatus;
     },
     keyOf: (path) => path.slice("/m/".length),
@@ -28,8 +28,4 @@ test("the entries are in a store's order, and a directory that the cluster would
     ["", ["a-b", "a"]],
   ]);
   assert.ok(isLast);
-});
-
-test("a cluster that does not name its stale directories has no recursive listing", async () => {
-  assert.equal(await pageOf(undefined), undefined);
 });

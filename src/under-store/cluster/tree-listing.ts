@@ -14,11 +14,10 @@ export type TreeRows = {
   readonly entryOf: (status: FileStatus, key: string) => ListEntry | undefined;
 };
 
-/** Leaves out the stale directories. A cluster before 0.13.0 does not name them, and so has no recursive listing. */
+/** Leaves out the stale directories. */
 export function treePages({ root, list, keyOf, entryOf }: TreeRows): NextTreePage {
-  let stale: Set<Path> | undefined;
+  const stale = new Set<Path>();
   const rows = list((directories) => {
-    stale ??= new Set();
     for (const directory of directories) stale.add(directory);
   });
   const open = [{ path: root, entries: [] as ListEntry[] }];
@@ -26,7 +25,6 @@ export function treePages({ root, list, keyOf, entryOf }: TreeRows): NextTreePag
     const directories: ListedDirectory[] = [];
     for (let left = pageRows; left > 0 && open.length > 0; left--) {
       const row = (await rows.next()).value as FileStatus | undefined;
-      if (stale === undefined) return undefined;
       const parent = row && parentPath(row.path);
       for (let last = open.at(-1); last !== undefined && last.path !== parent; last = open.at(-1)) {
         open.pop();

@@ -1,6 +1,6 @@
 /**
  * Binds the cache to a cluster, and reconciles it when the worker joins another: a restored one, or a new one. A file
- * keeps its id only if restored masters confirm it, because a new cluster, or one below feature level 13, gives the same
+ * keeps its id only if restored masters confirm it, because a new cluster gives the same
  * ids to other content. Other complete files become leftovers, and possible last copies are also set aside.
  */
 

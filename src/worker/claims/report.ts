@@ -16,7 +16,7 @@ export type QueuePosition = {
   readonly share?: number;
 };
 
-/** A worker's schedule for the file's mount. Workers before 0.3.0 report none. */
+/** A worker's schedule for the file's mount. */
 export type Schedule = {
   readonly queue?: QueuePosition | undefined;
   readonly window?: WindowSize | undefined;

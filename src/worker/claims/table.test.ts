@@ -363,7 +363,7 @@ test("blocks that are missing from earlier files count against the window, but n
   claims.report(report(b, [], queued(12, { wanted: [20] })), 20);
   assert.notEqual(claims.claimant(20), undefined);
   claims.report(report(b), 30);
-  assert.equal(claims.claimedCount, 4, "a worker before 0.3.0 reports no queue, and is not kept waiting");
+  assert.equal(claims.claimedCount, 4, "a worker that reports no queue is not kept waiting");
 });
 
 test("workers that join after the first claims feed each other behind the ring", () => {

@@ -6,7 +6,7 @@ import { claimRoute, type RingPlan } from "./route.ts";
 
 export class ClaimView {
   readonly self: WorkerId;
-  /** Undefined with a coordinator before 0.3.0, which keeps a window of its own. */
+  /** Undefined until the coordinator's first update. */
   pacer: ClaimUpdate["pacer"];
   hasHeadStart = false;
   readonly #claimants = new Map<number, WorkerId>();

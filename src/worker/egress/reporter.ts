@@ -6,7 +6,7 @@
 import { defined } from "../../base/defined.ts";
 import type { BudgetAllowance, BudgetDemand } from "../../base/egress/budget.ts";
 import type { EgressReport } from "../../base/egress/egress.ts";
-import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Allowances } from "./allowances.ts";
@@ -17,8 +17,6 @@ export type ReporterLimits = {
   readonly gatherMs: number;
   /** Interval between reports, unless the masters ask for fewer or a read waits for an allowance. */
   readonly everyMs: number;
-  /** Retry interval for masters that predate the egress ledger. */
-  readonly oldMastersRetryMs: number;
   /** How long a stopping worker waits for its last report. */
   readonly closeMs: number;
 };
@@ -26,7 +24,6 @@ export type ReporterLimits = {
 export const reporterLimits: ReporterLimits = {
   gatherMs: 200,
   everyMs: 5000,
-  oldMastersRetryMs: 30_000,
   closeMs: 2000,
 };
 
@@ -115,7 +112,7 @@ export class EgressReporter {
 
   /** Returns the delay that the masters request before the next report. */
   async #report(): Promise<number> {
-    const { meter, send, logger, limits } = this.#options;
+    const { meter, send, logger } = this.#options;
     const report = await meter.report();
     const demands = this.#options.allowances.releaseIdleAndDemand();
     if (report === undefined && demands.length === 0) return 0;
@@ -130,7 +127,7 @@ export class EgressReporter {
     } catch (error) {
       const { message } = toHeadpondError(error);
       logger.debug("no master accepted the egress report", { error: message });
-      return isHeadpondError(error, "unsupported") ? limits.oldMastersRetryMs : 0;
+      return 0;
     }
   }
 

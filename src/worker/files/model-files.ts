@@ -258,7 +258,7 @@ export class ModelFiles implements CacheExports {
   }
 
   /**
-   * For clients up to 0.10.0, and starts without a lease. Waits briefly until the directories of a model differ from those
+   * For starts without a lease. Waits briefly until the directories of a model differ from those
    * that `knownTag` stands for, and returns their tag, which is empty for none. Throws `unavailable` with an obstacle.
    */
   async awaitExport(path: Path, knownTag: string, commit?: string): Promise<string> {

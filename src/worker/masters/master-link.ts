@@ -8,13 +8,13 @@ import { backoffMs } from "../../base/backoff.ts";
 import type { WorkerAddress } from "../../base/cluster.ts";
 import type { PriceTable } from "../../base/egress/prices.ts";
 import { toHeadpondError } from "../../base/errors.ts";
-import { newestFeatureLevel } from "../../base/feature-level-max.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { Labels } from "../../base/labels.ts";
 import type { AliasNews } from "../../base/models/catalogue.ts";
 import type { ShownModel } from "../../base/models/model-status.ts";
 import { shownChanges, withShownChanges } from "../../base/models/shown-changes.ts";
 import type { Random } from "../../base/random.ts";
+import { newestFeatureLevel } from "../../base/releases.ts";
 import type { Holding, WorkerOrder } from "../../base/worker-messages.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -45,11 +45,11 @@ export interface MasterConnection {
   holders(request: RequestOf<Methods["holders"]>): Promise<ReplyOf<Methods["holders"]>>;
   /** Throws when it does not lead. */
   leaseOrigins(request: OriginLeaseRequest): Promise<ReplyOf<Methods["leaseOrigins"]>>;
-  /** Throws when it does not lead, or predates this call. */
+  /** Throws when it does not lead. */
   admitLease?(request: RequestOf<Methods["admitLease"]>): Promise<ReplyOf<Methods["admitLease"]>>;
   /** Throws when it does not lead. */
   reportEgress(request: EgressRequest): Promise<ReplyOf<Methods["reportEgress"]>>;
-  /** Throws when it does not lead, or predates this call. */
+  /** Throws when it does not lead. */
   copiers(request: RequestOf<Methods["copiers"]>): Promise<ReplyOf<Methods["copiers"]>>;
   /** Throws when it does not lead, or no worker can store the file. */
   keepers(request: RequestOf<Methods["keepers"]>): Promise<Keepers>;
@@ -57,11 +57,11 @@ export interface MasterConnection {
   signpost(request: SignpostRequest): Promise<ReplyOf<Methods["signpost"]>>;
   /** Throws when it does not lead. */
   workerChanges(request: RequestOf<Methods["workerChanges"]>): Promise<ReplyOf<Methods["workerChanges"]>>;
-  /** Throws when it does not lead, or predates this call. */
-  manifestEntries?(request: RequestOf<Methods["manifestEntries"]>): Promise<ReplyOf<Methods["manifestEntries"]>>;
-  /** Throws when it does not lead, or predates this call. */
-  mayFollowLink?(request: RequestOf<Methods["mayFollowLink"]>): Promise<ReplyOf<Methods["mayFollowLink"]>>;
-  /** Throws when it does not lead, or predates this call. */
+  /** Throws when it does not lead. */
+  manifestEntries(request: RequestOf<Methods["manifestEntries"]>): Promise<ReplyOf<Methods["manifestEntries"]>>;
+  /** Throws when it does not lead. */
+  mayFollowLink(request: RequestOf<Methods["mayFollowLink"]>): Promise<ReplyOf<Methods["mayFollowLink"]>>;
+  /** Throws when it does not lead. */
   admitRelayPass?(pass: string): Promise<ReplyOf<Methods["admitRelayPass"]>>;
   close(): Promise<void>;
 }
@@ -356,7 +356,6 @@ export class MasterLink {
         prices,
         aliases,
         changedModels,
-        takesShownChanges = false,
       } = await master.heartbeat({
         workerId,
         incarnation,
@@ -370,8 +369,7 @@ export class MasterLink {
       if (aliases !== undefined) this.#deps.onAliases?.({ tag: aliases, since: known.aliases, models: changedModels });
       known = aliases === undefined ? {} : { aliases };
       sent = { ...sent, ...changed };
-      if (takesShownChanges)
-        atMaster = changes ? withShownChanges(atMaster ?? [], changes) : (changed.shown ?? atMaster);
+      atMaster = changes ? withShownChanges(atMaster ?? [], changes) : (changed.shown ?? atMaster);
       for (const resolve of this.#awaitingBeat.splice(0, awaiting)) resolve();
       // Jitter, so that workers that attached together do not stay synchronized.
       const restMs = nextMs <= limits.heartbeatMs ? 0 : Math.min(nextMs, heartbeatMsMax) - limits.heartbeatMs;

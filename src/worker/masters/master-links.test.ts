@@ -64,6 +64,8 @@ class FakeMaster {
         const prices = this.prices && { ...this.prices, links: [...this.prices.links] };
         return { workersVersion: 0, nextMs: this.nextMs, ...(prices === undefined ? {} : { prices }) };
       },
+      manifestEntries: async () => ({ answers: [] }),
+      mayFollowLink: async () => ({ isAllowed: true }),
       reportLoad: async () => {},
       describe: () => Promise.reject(new HeadpondError("not-found", "none")),
       holders: async () => ({ held: [] }),

@@ -7,7 +7,7 @@
 import { present } from "../../base/assert.ts";
 import type { TeamLease } from "../../base/auth/quotas.ts";
 import { defined } from "../../base/defined.ts";
-import { HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, MountId, WorkerId } from "../../base/ids.ts";
 import type { ListedWorkers } from "../../base/listed-workers.ts";
@@ -167,12 +167,12 @@ export class MasterLinks {
     return (await master.admitLease?.({ workerId: this.#served.worker.id, lease, others }))?.limitBytes;
   }
 
-  /** A leader before 0.12.0 follows every link. Throws `unavailable` if there is no leader. */
+  /** Throws `unavailable` if there is no leader. */
   async mayFollowLink(mountId: MountId, link: FollowedLink): Promise<boolean> {
     const master = this.inCharge()?.master;
     if (master === undefined)
       throw new HeadpondError("unavailable", "no leading master can be reached to check a link");
-    return (await master.mayFollowLink?.({ mountId, ...link }).catch(ignoring("unsupported")))?.isAllowed ?? true;
+    return (await master.mayFollowLink({ mountId, ...link })).isAllowed;
   }
 
   /** Asks the leader, which asks home. Throws `unavailable` if there is no leader. */
@@ -216,7 +216,7 @@ export class MasterLinks {
     return reply && new Map(reply.held.map(({ id, workers }) => [id, workers]));
   }
 
-  /** Asks the leader. Empty if it predates manifests. Throws `unavailable` if there is none. */
+  /** Asks the leader. Throws `unavailable` if there is none. */
   async manifestEntries(
     files: readonly FileDescriptor[],
     waits: boolean,
@@ -230,7 +230,7 @@ export class MasterLinks {
       ...defined({ suspect }),
       paths: files.map(({ path }) => path),
     };
-    return (await master.manifestEntries?.(request).catch(ignoring("unsupported")))?.answers ?? [];
+    return (await master.manifestEntries(request)).answers;
   }
 
   /** Workers that should cache a version being written through this one. Throws `unavailable` without a leader. */

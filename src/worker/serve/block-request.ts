@@ -64,7 +64,7 @@ export function parseBlockRequest({ query }: Pick<HttpRequest, "query">, blockTe
     skipped: new Set(after.split(",").filter((text) => text !== "") as WorkerId[]),
     heldOnly: query.get("held") === "1",
     passesOn: query.get("passes") === "1",
-    // A requester that omits this is too old to take over a fetch.
+    // Only a requester that says so can take over a fetch.
     isSlow: query.get("slow") !== "0",
     workersVersion,
     priority: Number.isFinite(priority) && priority >= 0 ? priority : readerPriority,

@@ -218,7 +218,7 @@ export class SiteRoutes {
     const { frameSending, chargeSite } = this.#deps;
     const { request, response } = call;
     const { file, bases } = wanted;
-    // A budget may let readers continue. Sites before 0.9.0 do not say whether one waits.
+    // A budget may let readers continue, but a request that states no urgency is not one of theirs.
     const priority = () => (request.query.has("urgency") ? wanted.priority : readerPriority + 1);
     const permit: Permit = async (bytes, plainBytes) => {
       const to = await admit();

@@ -243,7 +243,7 @@ export class FileRepairs {
     if (hasNoSource) this.#unsourced.set(path, true);
     // Further attempts would only evict other files, or pay for the same wrong bytes again.
     const isFutile = (repair.lost !== undefined && isHeadpondError(error, "no-space")) || hasNoSource;
-    // A cluster of an earlier release finds its wrong block only when the whole file is read.
+    // The source keeps sending the wrong block, and may notice only when the whole file is read from it.
     if (next.kind === "peers" && next.isRepeated) file?.discard(error);
     if (isFutile || isHeadpondError(error, "version-mismatch", "not-found")) {
       logger.warn("a cached file cannot be repaired", { id, path, error: message });

@@ -42,7 +42,7 @@ export function sendMismatchNotice(peers: Peers, id: FileVersionId, notice: Mism
   return postToPeers(peers, id, body);
 }
 
-/** Earlier releases take it for a mismatch notice, and drop the whole copy. Never rejects. */
+/**  Never rejects. */
 export function sendWrongBlock(peers: Peers, { id, block, expected }: WrongBlock): Promise<void> {
   return postToPeers(peers, `${id}?block=${block}&${expectedParameter}=${expected}`, Buffer.from("[]"));
 }

@@ -4,7 +4,7 @@
  * (`GET /v1/digests`, docs/formats/blocks.md).
  *
  * No agreement is needed: workers with different views only duplicate work. A peer can confirm a file but never condemn
- * it. If the verifier disagrees, fails, is slow or predates the request, the worker computes the digest itself.
+ * it. If the verifier disagrees, fails or is slow, the worker computes the digest itself.
  */
 
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";

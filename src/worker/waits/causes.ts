@@ -195,8 +195,6 @@ export class ReadCauses {
         idleTimeoutMs: timeoutMs,
       });
       const text = await response.text(replyBytesMax);
-      // A release before 0.4.0 cannot tell whether it is waiting itself.
-      if (response.status === 404) return;
       const own: unknown = response.status === 200 ? JSON.parse(text) : undefined;
       if (checkCause.Check(own) && isKnownCause(own)) verdict = isOfWorker(own) ? verdict : own;
       // The peer may have received the block only after the request was sent.

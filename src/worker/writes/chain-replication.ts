@@ -13,7 +13,7 @@ import type { Logger } from "../../io/logger.ts";
 import type { WrittenFile } from "../cache/written-file.ts";
 import type { PeerClient } from "../fetch/peer-client.ts";
 import type { Members } from "../peers/members.ts";
-import { type CopyConfirmation, copyLine, pinnedStatus } from "./copy-wire.ts";
+import { type CopyConfirmation, copyLine } from "./copy-wire.ts";
 
 /** Earlier targets that a target may pull from, before it falls back to this worker. */
 const upstreamsMax = 3;
@@ -190,9 +190,6 @@ export class ChainReplication {
     });
     const text = await response.text(64 * 1024);
     if (response.status >= 300) throw errorFromDocument(parseJson(text));
-    if (this.#pins && response.status !== pinnedStatus) {
-      throw new HeadpondError("unsupported", "its release cannot store workers:// files: upgrade it");
-    }
   }
 
   /** The leader may know of a worker a moment before this one does. */

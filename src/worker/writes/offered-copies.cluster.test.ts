@@ -227,7 +227,7 @@ test("blocks that are missing when a file is complete are loaded, and the replic
   });
 });
 
-test("workers that are dead, too old or full are skipped, as is one that dies midway", async () => {
+test("workers that are dead, refusing or full are skipped, as is one that dies midway", async () => {
   await withCluster(async (cluster) => {
     const [writer = assert.fail(), dying = assert.fail()] = await cluster.addWorkers(2);
     await cluster.addWorker("full", { capacityBytes: 10 * testBlockBytes });

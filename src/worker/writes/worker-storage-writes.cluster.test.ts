@@ -247,22 +247,6 @@ test("a worker whose own disk is full keeps nothing, and says so", async () => {
   });
 });
 
-test("a worker of an older release, which guarantees no durability, does not count", async () => {
-  await withCluster(async (cluster) => {
-    const [writer = assert.fail()] = await cluster.addWorkers(2);
-    const old = createServer((request, response) => {
-      request.resume().on("end", () => response.writeHead(204).end());
-    });
-    await withOther(cluster, "old", old, async () => {
-      keep(cluster, ["old", "w2"], 1);
-      assert.equal((await put(cluster, writer, new Random(5).bytes(sizeBytes))).status, 200);
-      assert.deepEqual(keptBy(cluster), ["w1", "w2"]);
-      keep(cluster, ["old"], 1);
-      assert.equal((await put(cluster, writer, new Random(5).bytes(9), { file: "901-1" })).code, "under-store");
-    });
-  });
-});
-
 test("a damaged block comes from another worker that keeps the file, and loads take it from there", async () => {
   await withCluster(async (cluster) => {
     const [writer = assert.fail(), other = assert.fail(), third = assert.fail()] = await cluster.addWorkers(3);

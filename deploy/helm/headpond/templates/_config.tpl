@@ -156,10 +156,8 @@ gateways:
 {{ merge (omit $config "access") (ternary (dict) (dict "access" $access) (empty $access)) | toYaml }}
 {{- end -}}
 
-{{/* masters.imageTag may select a release before 0.9.0, which revokes the grants that its settings lack. */}}
 {{- define "headpond.masterConfig" -}}
-{{- $all := include "headpond.allMasterSettings" . -}}
-{{ ternary (include "headpond.withoutDeclared" $all) $all (empty .Values.masters.imageTag) }}
+{{ include "headpond.allMasterSettings" . | include "headpond.withoutDeclared" }}
 {{- end -}}
 
 {{- define "headpond.workerConfig" -}}

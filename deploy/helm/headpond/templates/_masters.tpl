@@ -1,4 +1,3 @@
-{{/* The settings here are variables, which a release before 0.9.0 ignores. In a file it would refuse them. */}}
 {{- define "headpond.masterEnv" -}}
 - name: HEADPOND_MASTER_ID
   valueFrom: { fieldRef: { fieldPath: metadata.name } }
@@ -54,10 +53,7 @@ spec:
         - --json
         - --auto-join
         - {{ include "headpond.masters" . | quote }}
-        {{- /* An earlier release, which masters.imageTag selects during an upgrade, lacks the option. */}}
-        {{- if not .Values.masters.imageTag }}
         - --restore-request=/run/headpond/restore/request.json
-        {{- end }}
       env: {{- include "headpond.masterEnv" . | include "headpond.uniqueEnv" | nindent 8 }}
       envFrom: {{ toJson .Values.envFrom }}
       ports:
@@ -109,9 +105,8 @@ spec:
     - name: journal-secret
       secret: { secretName: {{ quote . }}, defaultMode: 0440 }
     {{- end }}
-    # Optional, because a rollback to a chart before 0.9.0 removes it while these pods still run.
     - name: declared
-      configMap: { name: {{ $name }}-declared, optional: true }
+      configMap: { name: {{ $name }}-declared }
     # Written by the hook in prepare.yaml, once a restore has been requested.
     - name: restore
       configMap: { name: {{ $name }}-restore, optional: true }

@@ -102,7 +102,6 @@ spec:
             {{- if .Values.csi.enabled }}
             - --csi-driver=csi.headpond.dev
             {{- end }}
-          {{- /* Variables, because the earlier release that masters.imageTag selects would refuse unknown options. */}}
           env:
             - { name: HEADPOND_WORKLOAD_KINDS, value: {{ join "," .Values.controller.workloadKinds | quote }} }
             - { name: HEADPOND_GROUP_LABELS, value: {{ join "," .Values.controller.groupLabels | quote }} }

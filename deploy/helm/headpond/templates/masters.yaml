@@ -44,7 +44,7 @@ data:
   # GitOps tools do not compare hooks. This makes a new id start its own sync, instead of waiting for the next change.
   restore-id: {{ (.Values.restore).id | default "" | quote }}
 ---
-# For inspection, and for pods of releases before 0.7.0 during an upgrade. Pods have their settings in an annotation.
+# For inspection. Pods have their settings in an annotation.
 apiVersion: v1
 kind: ConfigMap
 metadata:

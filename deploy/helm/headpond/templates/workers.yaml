@@ -54,7 +54,7 @@ description: Headpond workers, which the other pods of a GPU node depend on.
 value: 1000000000
 {{- end }}
 ---
-# For inspection, and for pods of releases before 0.7.0 during an upgrade. Pods have their settings in an annotation.
+# For inspection. Pods have their settings in an annotation.
 apiVersion: v1
 kind: ConfigMap
 metadata:

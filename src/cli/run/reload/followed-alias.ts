@@ -57,7 +57,7 @@ export class FollowedAlias {
     return this.#target.commit ?? "";
   }
 
-  /** Waits for a while if the alias has this tag. Throws `unsupported` if the masters predate `--reload`. */
+  /** Waits for a while if the alias has this tag. */
   async nextTag(tag: string | undefined, signal: AbortSignal): Promise<string> {
     const call = { signal, timeoutMs: engineLimits.aliasWaitMs + engineLimits.reportMs };
     return this.#start.context.client().leases.awaitAlias({ ...this.#name, ...(tag && { tag }) }, call);
@@ -102,10 +102,8 @@ export class FollowedAlias {
     const held = await timed("fetch", holdModel(this.#start, this.terms.provide, signal));
     try {
       const { directory, source, commit: leased } = held.model;
-      if (directory === undefined || held.leaseKey === undefined) {
-        const why = `it has no weights, or worker ${this.#start.worker} predates leases`;
-        throw new HeadpondError("unsupported", `--reload cannot lease ${this.terms.word}: ${why}`);
-      }
+      if (directory === undefined || held.leaseKey === undefined)
+        throw new HeadpondError("unsupported", `--reload cannot lease ${this.terms.word}: it has no weights`);
       const { readStructure } = this.terms;
       const structure = readStructure && (await timed("compare", readStructure(directory)));
       // A header that cannot be read is the engine's to refuse.

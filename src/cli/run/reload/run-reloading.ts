@@ -7,7 +7,7 @@ import { resolve } from "node:path";
 import { parse } from "yaml";
 import { formatAddress } from "../../../base/address.ts";
 import { present } from "../../../base/assert.ts";
-import { HeadpondError, isHeadpondError, toHeadpondError } from "../../../base/errors.ts";
+import { HeadpondError, toHeadpondError } from "../../../base/errors.ts";
 import { parseDurationMs } from "../../../base/units.ts";
 import { movingAlias } from "../../../client/models/name-paths.ts";
 import { findProgram } from "../../artifacts/engine-process.ts";
@@ -107,10 +107,7 @@ async function sourcesOf(start: Start, command: VllmCommand, word: string): Prom
   const followed = sources.find((source) => source instanceof FollowedAlias);
   if (followed === undefined)
     throw refusal(`has no alias to follow in ${word}: write org/name@alias, and see \`headpond alias ls\``);
-  await followed.nextTag(undefined, context.signal).catch((error: unknown) => {
-    if (!isHeadpondError(error, "unsupported")) throw error;
-    throw new HeadpondError("unsupported", "the masters predate --reload: upgrade them, or drop it", { cause: error });
-  });
+  await followed.nextTag(undefined, context.signal);
   return sources;
 }
 

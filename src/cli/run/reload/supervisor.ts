@@ -345,7 +345,7 @@ export class Supervisor {
 
   #record(phase: TimedPhase, beganMs: number, hasFailed: boolean): void {
     const durationMs = Math.round(this.#parts.context.clock.monotonicMs() - beganMs);
-    // Masters of 0.11.0 refuse a report with any other phase.
+    // Reports have no phase of its own for the test.
     if (this.#timings.length < engineLimits.timingsMax)
       this.#timings.push({ phase: phase === "test" ? "compare" : phase, durationMs, hasFailed });
     this.#durationsMs.set(phase, durationMs);

@@ -27,7 +27,7 @@ import { Spool, type SpoolDirectory } from "./spool.ts";
 export type DraftRow = {
   /** Where its bytes are. `empty` needs no file. */
   readonly bytes: Opened | "spool" | "empty";
-  /** The state of its path when it began, or was last published. Absent if a release before 0.6.0 has begun it. */
+  /** The state of its path when it began, or was last published. Absent in the spools of early releases. */
   readonly base?: Base;
   /** It was opened with O_TRUNC since then, or written through such a handle, so nothing of `base` is meant to stay. */
   readonly replaces?: boolean;

@@ -1,6 +1,6 @@
 /**
  * The requests of a writable mount to its keeper, which sees the callers in `/proc` and writes the kernel's notifications.
- * The mount is correct without an answer, so a keeper that is away, slow or of an older release counts as not knowing.
+ * The mount is correct without an answer, so a keeper that is away or slow counts as not knowing.
  */
 
 import type { Clock } from "../../../io/clock.ts";

@@ -180,7 +180,6 @@ export class NamespaceWriter {
     try {
       await this.#once(path, key, (client, options) => client.symlink(target, path, options));
     } catch (error) {
-      // The cluster's feature level is too low. The message says how to raise it.
       throw isHeadpondError(error, "unsupported") ? new FuseError("EPERM", error.message) : error;
     }
     return this.#adjust(path, await this.#stat(path), attributes);

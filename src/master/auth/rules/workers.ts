@@ -13,16 +13,7 @@ export const ownWorker = speaksFor<{ readonly workerId: WorkerId }>(({ workerId 
 export const workerRules: RulesOf<typeof workerMethods> = {
   mayFollowLink: { ...node, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
   signpost: { ...node, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
-  attachWorker: {
-    allows: (requester, request, where) => enforcesAccess(request) && attachingWorker.allows(requester, request, where),
-    names: (request) =>
-      enforcesAccess(request)
-        ? attachingWorker.names(request)
-        : `attach worker ${request.address.id}: its release does not enforce access control, update it`,
-    audit: "quiet",
-    workerCertificate: attachingWorker.workerCertificate,
-    aliases: "ignore",
-  },
+  attachWorker: { ...attachingWorker, audit: "quiet", aliases: "ignore" },
   reportHoldings: { ...ownWorker, audit: "quiet", aliases: "ignore" },
   heartbeat: { ...ownWorker, audit: "quiet", aliases: "ignore" },
   reportDrop: { ...ownWorker, audit: "quiet", aliases: "ignore" },
@@ -33,11 +24,6 @@ export const workerRules: RulesOf<typeof workerMethods> = {
   reportEgress: { ...ownWorker, audit: "quiet", aliases: "ignore" },
   workerChanges: { ...node, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
 };
-
-/** Workers enforce access control since the release that added `takesChanges`. */
-function enforcesAccess({ takesChanges }: RequestOf<MasterMethods["attachWorker"]>): boolean {
-  return takesChanges === true;
-}
 
 /** Requires the cluster node that owns the worker, whether it is known by its token or by its certificate. */
 function speaksFor<Request>(
