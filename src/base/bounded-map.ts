@@ -61,6 +61,12 @@ export class BoundedMap<Key, Value> {
     return entry?.value;
   }
 
+  getOrInsertComputed(key: Key, create: () => Value): Value {
+    let value = this.get(key);
+    if (value === undefined) this.set(key, (value = create()));
+    return value;
+  }
+
   /** The entry becomes the newest, also if the key was present. */
   set(key: Key, value: Value): void {
     const { expiry, weight: limit } = this.#options;

@@ -1,4 +1,4 @@
-/** Joins, compares and reuses byte arrays. */
+/** Joins and reuses byte arrays. */
 
 /** The result has its own memory, unlike that of `Buffer.concat`, so posting it to a thread copies nothing else. */
 export function joinBytes(parts: readonly Uint8Array[]): Uint8Array<ArrayBuffer> {
@@ -22,8 +22,4 @@ export function scratchBuffer(): (length: number) => Uint8Array {
     if (bytes.length < length) bytes = new Uint8Array(length);
     return bytes.subarray(0, length);
   };
-}
-
-export function equalBytes(a: Uint8Array, b: Uint8Array): boolean {
-  return a.length === b.length && a.every((byte, i) => byte === b[i]);
 }

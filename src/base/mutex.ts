@@ -1,7 +1,5 @@
 /** An asynchronous mutex: tasks run one at a time, in the order of submission. A failed task does not block later ones. */
 
-import { getOrCreate } from "./maps.ts";
-
 export class Mutex {
   /** Settles when the last submitted task has; never rejects. */
   #last: Promise<unknown> = Promise.resolve();
@@ -33,7 +31,7 @@ export class KeyedMutex<Key> {
   readonly #mutexes = new Map<Key, Mutex>();
 
   run<T>(key: Key, task: () => T | Promise<T>): Promise<T> {
-    const mutex = getOrCreate(this.#mutexes, key, () => new Mutex());
+    const mutex = this.#mutexes.getOrInsertComputed(key, () => new Mutex());
     const release = (): void => {
       if (mutex.isIdle && this.#mutexes.get(key) === mutex) this.#mutexes.delete(key);
     };

@@ -8,7 +8,6 @@
  */
 
 import { HeadpondError } from "./errors.ts";
-import { getOrCreate } from "./maps.ts";
 import { isAwaited, type Priority, readerPriority, Turns, urgencyOf, type Work } from "./urgency.ts";
 
 /** Slots beyond the limit. No reserve counts for more than the limit itself. */
@@ -240,7 +239,7 @@ export class Slots {
   }
 
   #store(key: unknown): Store {
-    return getOrCreate(this.#stores, key, () => newStore(key));
+    return this.#stores.getOrInsertComputed(key, () => newStore(key));
   }
 
   #dequeue(store: Store, waiter: Waiter): void {

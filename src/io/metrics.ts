@@ -5,7 +5,6 @@
 
 import { Counter, collectDefaultMetrics, Gauge, type Metric, Registry } from "prom-client";
 import { assert } from "../base/assert.ts";
-import { getOrCreate } from "../base/maps.ts";
 
 export type Labels = Readonly<Record<string, string>>;
 
@@ -66,7 +65,8 @@ export class Metrics {
     });
     return (amount = 1, labels) => {
       if (labels === undefined) waiting += amount;
-      else if (constantLabels.has(labels)) getOrCreate(waitingBy, labels, () => ({ amount: 0 })).amount += amount;
+      else if (constantLabels.has(labels))
+        waitingBy.getOrInsertComputed(labels, () => ({ amount: 0 })).amount += amount;
       else counter.inc(labels, amount);
     };
   }
@@ -132,7 +132,7 @@ export class Metrics {
     const all = new Map<string, HistogramSeries>();
     const ofConstant = new Map<Labels, HistogramSeries>();
     const seriesOf = (labels: Labels): HistogramSeries =>
-      getOrCreate(all, labelNames.map((label) => labels[label]).join("\0"), () => ({
+      all.getOrInsertComputed(labelNames.map((label) => labels[label]).join("\0"), () => ({
         labels,
         counts: Array.from({ length: buckets.length + 1 }, () => 0),
         sum: 0,

@@ -5,7 +5,7 @@
  */
 
 import type { FileVersionId, InodeId, MountId } from "../base/ids.ts";
-import { appendTo, getOrCreate } from "../base/maps.ts";
+import { appendTo } from "../base/maps.ts";
 import { archivedFilePrefix, archiveEntryPrefix, archiveSequenceKey, rowKey } from "./keys.ts";
 import type { RowTable } from "./row-table.ts";
 
@@ -239,7 +239,7 @@ export class ArchiveBacklog {
   }
 
   #remember(entry: ArchiveEntry): void {
-    getOrCreate(this.#queues, entry.mountId, () => new ArchiveQueue()).set(entry);
+    this.#queues.getOrInsertComputed(entry.mountId, () => new ArchiveQueue()).set(entry);
   }
 }
 

@@ -10,7 +10,6 @@
 
 import type { ContentDigest } from "../base/file.ts";
 import { type FileVersionId, fileVersionId, type InodeId, type MountId, parseFileVersionId } from "../base/ids.ts";
-import { some } from "../base/maps.ts";
 import type { Path } from "../base/path.ts";
 import type { RevisionFile } from "./command.ts";
 import { contentsLevel, customersLevel, teamsLevel } from "./feature-level.ts";
@@ -189,7 +188,7 @@ export class Contents {
     let [directoryId, below] = [0, path as string];
     for (const { id, name } of directories.reverse()) {
       below += `/${name}`;
-      if (granted && some(granted.grantsByPath.eachAt(below as Path), () => true)) directoryId = id;
+      if (granted && Iterator.from(granted.grantsByPath.eachAt(below as Path)).some(() => true)) directoryId = id;
     }
     return { mountId, directoryId };
   }

@@ -3,7 +3,6 @@
  * one comparison shows whether a cached decision is still valid. All of them read the same index, which is current.
  */
 
-import { getOrCreate } from "../base/maps.ts";
 import type { Path } from "../base/path.ts";
 import { type AccessDelta, AccessIndex } from "./access-index.ts";
 import { grantName, type NotedLink, type StoredCredential, type StoredGrant } from "./access-rows.ts";
@@ -74,7 +73,7 @@ export class PolicyTable {
     const { version } = delta;
     let number = 0;
     const store = (prefix: Buffer, keys: Map<string, Buffer>, name: string, value: object | undefined): void => {
-      const key = value ? getOrCreate(keys, name, () => numberedKey(prefix, version, number++)) : keys.get(name);
+      const key = value ? keys.getOrInsertComputed(name, () => numberedKey(prefix, version, number++)) : keys.get(name);
       if (key !== undefined) this.#rows.set(key, value && json(value));
       if (value === undefined) keys.delete(name);
     };

@@ -3,7 +3,6 @@
  * counted in plain numbers that are exported at scrape time.
  */
 
-import { getOrCreate } from "../base/maps.ts";
 import type { Metrics } from "../io/metrics.ts";
 
 type Observed = { readonly connectionCount: number; readonly requestsInFlight: number };
@@ -12,7 +11,7 @@ const registered = new WeakMap<Metrics, RpcServerMetrics>();
 
 /** One instance per registry, shared by all its servers. */
 export function rpcServerMetrics(metrics: Metrics): RpcServerMetrics {
-  return getOrCreate(registered, metrics, () => new RpcServerMetrics(metrics));
+  return registered.getOrInsertComputed(metrics, () => new RpcServerMetrics(metrics));
 }
 
 export class RpcServerMetrics {

@@ -9,7 +9,6 @@
 import { HeadpondError } from "../base/errors.ts";
 import type { FileDescriptor } from "../base/file.ts";
 import type { FileVersionId, JobId } from "../base/ids.ts";
-import { getOrCreate } from "../base/maps.ts";
 import type { Clock } from "../io/clock.ts";
 import type { EndedWait, PendingRead, ReadObserver, ReadWaits } from "../io/read-waits.ts";
 import { parseTraceparent, type SpanContext } from "../io/tracing/context.ts";
@@ -69,7 +68,8 @@ export class FileSpans {
 
   /** Notes the trace of a load's order. A new leader sends another one. */
   ordered(job: JobId, traceparent: string | undefined): void {
-    getOrCreate(this.#loads, job, () => ({ parent: undefined, count: 0 })).parent = parseTraceparent(traceparent);
+    this.#loads.getOrInsertComputed(job, () => ({ parent: undefined, count: 0 })).parent =
+      parseTraceparent(traceparent);
   }
 
   forget(job: JobId): void {
@@ -120,7 +120,7 @@ export class FileSpans {
   }
 
   #noteWaiting(read: PendingRead): void {
-    const open = getOrCreate(this.#reads, read, (): OpenRead => {
+    const open = this.#reads.getOrInsertComputed(read, (): OpenRead => {
       const span = this.#tracer.start("read file", { parent: read.span, startMs: read.startMs });
       read.onWait = (wait) => addWait(span, wait);
       return { span, file: undefined };
@@ -150,7 +150,7 @@ export class FileSpans {
   #enter(file: FileVersionId, span: Span): void {
     const owner = this.ownerOf(file);
     if (owner !== undefined) span.link(owner);
-    getOrCreate(this.#open, file, () => new Set()).add(span);
+    this.#open.getOrInsertComputed(file, () => new Set()).add(span);
   }
 
   #leave(file: FileVersionId, span: Span): void {

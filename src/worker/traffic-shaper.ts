@@ -9,7 +9,6 @@
  */
 
 import type { MountId } from "../base/ids.ts";
-import { getOrCreate } from "../base/maps.ts";
 import { isAwaited, prefetchShare, urgencyOf, type Work } from "../base/urgency.ts";
 import type { Clock, Timer } from "../io/clock.ts";
 import { Valve } from "../io/ring/valve.ts";
@@ -104,7 +103,7 @@ export class TrafficShaper {
     const hasTurns = urgencyOf(priority) === "start" && team !== undefined;
     const kind = hasTurns ? "start" : isAwaited(priority) ? "free" : "prefetch";
     const key = { free: "", start: `start ${team}`, prefetch: `prefetch ${mountId} ${isFromOutside}` }[kind];
-    return getOrCreate(this.#flows, key, () => ({
+    return this.#flows.getOrInsertComputed(key, () => ({
       kind,
       store: kind === "prefetch" && isFromOutside ? mountId : undefined,
       throttle: new Throttle(),

@@ -4,7 +4,6 @@
  * nothing. A comparison skips the grants above both paths, and ends at the first difference. Pure.
  */
 
-import { some } from "../maps.ts";
 import { isWithin, type Path, rootPath } from "../path.ts";
 import { PathMap } from "../path-index.ts";
 import { contains, type Grant, granteesOf, type Limit } from "./access.ts";
@@ -144,10 +143,11 @@ export class Audience {
     if (this.has(role, "everyone") && other.has(role, "everyone")) return true;
     const pairs = [[this, other] as const, [other, this] as const];
     const hasGrantees = (one: Audience, two: Audience): boolean =>
-      !one.has(role, "everyone") && !some(one.grantees(role, [two]), (grantee) => !two.has(role, grantee));
+      !one.has(role, "everyone") &&
+      !Iterator.from(one.grantees(role, [two])).some((grantee) => !two.has(role, grantee));
     return (
       pairs.every(([one, two]) => hasGrantees(one, two)) &&
-      pairs.every(([one, two]) => !some(one.tokens(role, [two]), (token) => !two.hasToken(role, token)))
+      pairs.every(([one, two]) => !Iterator.from(one.tokens(role, [two])).some((token) => !two.hasToken(role, token)))
     );
   }
 

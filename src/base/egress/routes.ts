@@ -8,7 +8,6 @@
  */
 
 import { BoundedMap } from "../bounded-map.ts";
-import { getOrCreate } from "../maps.ts";
 import { hashText } from "../rendezvous.ts";
 import type { PriceLocation, Prices } from "./prices.ts";
 
@@ -102,7 +101,7 @@ class Trees {
     const index = Math.abs(Math.trunc(block)) % treesMax;
     const node = this.#domains.indexOf(to) + 1;
     const key = index * (this.#domains.length + 1) + node;
-    return getOrCreate(this.#sources, key, () => this.#sourcesIn(this.#tree(index), node));
+    return this.#sources.getOrInsertComputed(key, () => this.#sourcesIn(this.#tree(index), node));
   }
 
   #tree(index: number): Tree {

@@ -3,7 +3,6 @@
 import { toHeadpondError } from "../errors.ts";
 import type { MountId } from "../ids.ts";
 import { isInProgress } from "../in-progress.ts";
-import { getOrCreate } from "../maps.ts";
 import { Count, MountIdSchema, PathSchema, type Static, TimeMs, Type } from "../schema.ts";
 
 export const storeRequestLimits = {
@@ -125,8 +124,8 @@ export class RecentStoreRequests {
   }
 
   #current(mount: MountId): StoreRequests {
-    const mounts = getOrCreate(this.#minutes, this.#minute(), () => new Map<MountId, StoreRequests>());
-    return getOrCreate(mounts, mount, () => ({ ...noRequests }));
+    const mounts = this.#minutes.getOrInsertComputed(this.#minute(), () => new Map<MountId, StoreRequests>());
+    return mounts.getOrInsertComputed(mount, () => ({ ...noRequests }));
   }
 
   /** Returns the current minute, and drops those that are too old. */

@@ -4,7 +4,6 @@ import { randomUUID } from "node:crypto";
 import { defined } from "../../base/defined.ts";
 import { toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { isModelWeights } from "../../base/models/model-files.ts";
 import type { Lease } from "../../client/leases.ts";
 import type { FetchedModel, LeaseHost } from "../../gateway/hub/fetched-leases.ts";
@@ -42,7 +41,7 @@ export class DownloadedModels implements LeaseHost {
   async acquire(id: string, model: FetchedModel): Promise<void> {
     const { context, signal } = this.#parts;
     signal.throwIfAborted();
-    const download = getOrCreate(this.#downloads, id, () => ({ key: randomUUID(), model }));
+    const download = this.#downloads.getOrInsertComputed(id, () => ({ key: randomUUID(), model }));
     const acquiring = this.#leaseAndLink(download, model);
     download.acquiring = acquiring.catch((error: unknown) => {
       const message = `${model.name} is not leased, so the engine downloads a copy: ${toHeadpondError(error).message}`;

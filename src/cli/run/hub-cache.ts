@@ -28,7 +28,6 @@ import {
 } from "node:fs/promises";
 import { basename, dirname, isAbsolute, join, resolve } from "node:path";
 import { errnoOf } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { directoryOfRepository, refPath, snapshotPath } from "../../base/models/hub-layout.ts";
 import type { NamedRepository } from "../../gateway/hub/engine-repositories.ts";
 import { filesBelow } from "../../io/disk/local-tree.ts";
@@ -209,7 +208,8 @@ async function fill(cache: string, models: readonly NamedRepository[]): Promise<
   const commits = new Map<string, string>();
   for (const model of models) {
     const repository = join(cache, directoryOfRepository(model));
-    for (const ref of ["main", ...model.refs]) getOrCreate(commits, refPath(repository, ref), () => model.commit);
+    for (const ref of ["main", ...model.refs])
+      commits.getOrInsertComputed(refPath(repository, ref), () => model.commit);
     await linkFiles(cache, model);
   }
   for (const [path, commit] of commits) {

@@ -6,7 +6,6 @@
 
 import { assert } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 import { GiB, KiB, MiB } from "../../base/units.ts";
@@ -201,7 +200,7 @@ export class StateTables {
   }
 
   #rows(name: string): Map<string | number, unknown> {
-    return getOrCreate(this.#tables, name, () => new Map());
+    return this.#tables.getOrInsertComputed(name, () => new Map());
   }
 
   #append(line: string): boolean {

@@ -6,7 +6,7 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { isHeadpondError, isOutage } from "../../base/errors.ts";
-import { getOrCreate, getOrRequest } from "../../base/maps.ts";
+import { getOrRequest } from "../../base/maps.ts";
 import { isOnRejectedList, snapshotOf } from "../../base/models/hub-layout.ts";
 import { type HubSettings, hubRootsDefault, hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { formatHubUri, type HubRepository, isRepositoryNamePart } from "../../base/models/hub-uri.ts";
@@ -145,7 +145,9 @@ export class EngineRepositories {
   /** For a file that the engine names although it was not selected. Undefined if the cluster cannot list the commit. */
   unselected(named: NamedRepository, access: EngineAccess): Promise<ClusterCommit | undefined> {
     const key = keyOf(named, named.commit);
-    return getOrCreate(this.#unselected, key, () => this.inCluster(named, "allowed", access).catch(() => undefined));
+    return this.#unselected.getOrInsertComputed(key, () =>
+      this.inCluster(named, "allowed", access).catch(() => undefined),
+    );
   }
 
   /** What the Hub says of the repository with this directory, such as its task. Empty if that cannot be learned now. */
@@ -156,7 +158,7 @@ export class EngineRepositories {
         () => {},
       );
     if (!this.#notes.has(directory) && this.#deps.clock.monotonicMs() >= this.#outageEndMs)
-      await getOrCreate(this.#noteRequests, directory, request);
+      await this.#noteRequests.getOrInsertComputed(directory, request);
     return this.#notes.get(directory) ?? {};
   }
 

@@ -5,7 +5,6 @@
  */
 
 import { HeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { Slots } from "../../base/slots.ts";
 import type { Disk } from "./disk.ts";
 
@@ -54,7 +53,7 @@ const synchronous = new Set<string | symbol>(["makeReader", "readSync", "writeSy
 
 /** `disk` for a store in `directory`: its calls, and those of the files that it opens, count against the limits. */
 export function foreignDisk(disk: Disk, directory: string): Disk {
-  const calls = getOrCreate(callsOfDisks, disk, () => new ForeignCalls());
+  const calls = callsOfDisks.getOrInsertComputed(disk, () => new ForeignCalls());
   const limited = <T extends object>(inner: T): T =>
     new Proxy(inner, {
       get(_, name) {

@@ -4,7 +4,6 @@
  */
 
 import type net from "node:net";
-import { getOrCreate } from "../../base/maps.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../clock.ts";
 import type { IoThreads } from "../io-threads.ts";
@@ -35,7 +34,7 @@ const pools = new WeakMap<IoThreads, BufferPool>();
 export function batchPool(threads: IoThreads, clock: Clock): BufferPool {
   const { batchBytes, bodiesMax: countMax } = batchLimits;
   const options = { bufferBytes: 2 * batchBytes, countMax, isShared: true, keptMax: { count: 0, clock } };
-  return getOrCreate(pools, threads, () => new BufferPool(options));
+  return pools.getOrInsertComputed(threads, () => new BufferPool(options));
 }
 
 /** `read` fills the start of a buffer, and may return 0. No read is running when this ends. */

@@ -7,7 +7,6 @@
 import type tls from "node:tls";
 import { formatAddress } from "../../base/address.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { KiB } from "../../base/units.ts";
 import { AddressGuard } from "../address-guard.ts";
 import type { Clock, Timer } from "../clock.ts";
@@ -249,7 +248,10 @@ export class HttpClient {
   #requestOn(thread: IoThread, { onQueued, ...request }: HttpClientRequest, url: URL): Promise<HttpClientResponse> {
     const start = (on: IoThread): ThreadExchange => this.#startOn(on, request, url);
     if (onQueued === undefined) return start(thread).head;
-    const queue = getOrCreate(this.#queues, url.origin, () => new ConnectionQueue(this.#clock, this.#limits.keptMs));
+    const queue = this.#queues.getOrInsertComputed(
+      url.origin,
+      () => new ConnectionQueue(this.#clock, this.#limits.keptMs),
+    );
     return queue.request(thread, { start, onQueued, signal: request.signal });
   }
 

@@ -4,7 +4,6 @@
  * beside `transfer-encoding`, and any coding but `chunked`.
  */
 
-import { getOrCreate } from "../../base/maps.ts";
 import { type BodyFraming, type BodyHandlers, HttpMessageParser } from "./message-parser.ts";
 import { Refusal } from "./refusal.ts";
 
@@ -64,7 +63,7 @@ export class HttpRequestParser extends HttpMessageParser {
       if (name === "host" && value === earlier) return;
       if (name === "content-length" || name === "host") throw this.malformed(`it has two ${name} headers`);
       repeated ??= new Map();
-      getOrCreate(repeated, name, () => [earlier]).push(value);
+      repeated.getOrInsertComputed(name, () => [earlier]).push(value);
       if (!singleValued.has(name)) headers[name] = `${earlier}${name === "cookie" ? "; " : ", "}${value}`;
     });
     if (!isHttp10 && headers["host"] === undefined) throw this.malformed("it has no host header");

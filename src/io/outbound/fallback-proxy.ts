@@ -7,7 +7,6 @@ import type { Socket } from "node:net";
 import { type Address, formatAddress } from "../../base/address.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { isHeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { type ProxySettings, proxyFor } from "./proxy-rules.ts";
 import { connectRoute, openRoute, type RouteOptions } from "./route.ts";
 
@@ -27,7 +26,7 @@ export async function tunnelIfUnreachable(
   const origin = { host, port, secure: true };
   if (proxies === undefined || proxyFor(proxies, origin) === undefined) return undefined;
   const key = formatAddress(origin);
-  if (await getOrCreate(probes, key, () => mustDial(origin, guard))) return undefined;
+  if (await probes.getOrInsertComputed(key, () => mustDial(origin, guard))) return undefined;
   try {
     return (await openRoute(origin, { outbound: { proxies, authorities: [] }, guard, signal })).tls?.socket as Socket;
   } catch (error) {

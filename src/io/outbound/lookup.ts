@@ -6,7 +6,6 @@
 import dns from "node:dns";
 import type net from "node:net";
 import { BoundedMap } from "../../base/bounded-map.ts";
-import { getOrCreate } from "../../base/maps.ts";
 
 const hostsMax = 1000;
 /** The number of lookups so far, by host. Starts at a random value, so that processes do not act in step. */
@@ -34,9 +33,9 @@ export function rotatingLookup(lookup: net.LookupFunction = dns.lookup): net.Loo
 
 /** Joins a running lookup of the same host. Each takes a pool thread, so a name that hangs would otherwise take many. */
 function lookUpOnce(lookup: net.LookupFunction, host: string, options: dns.LookupOptions, callback: Callback): void {
-  const queries = getOrCreate(running, lookup, () => new Map<string, Callback[]>());
+  const queries = running.getOrInsertComputed(lookup, () => new Map<string, Callback[]>());
   const query = JSON.stringify([host, options]);
-  const callers = getOrCreate(queries, query, () => []);
+  const callers = queries.getOrInsertComputed(query, () => []);
   if (callers.push(callback) > 1) return;
   const answer: Callback = (error, found) => {
     queries.delete(query);

@@ -4,7 +4,6 @@
  */
 
 import type { Socket } from "node:net";
-import { getOrCreate } from "../../base/maps.ts";
 import type { Operation } from "../io-threads.ts";
 import { parentSocket, plainDescriptor } from "../system/node-internals.ts";
 import { systemCalls } from "../system/system-calls.ts";
@@ -17,7 +16,7 @@ const outcomes = new WeakMap<Socket, Promise<BbrOutcome>>();
 
 /** Asks the kernel once per connection. Never rejects. */
 export function requestBbr(socket: Socket): Promise<BbrOutcome> {
-  return getOrCreate(outcomes, socket, () =>
+  return outcomes.getOrInsertComputed(socket, () =>
     socket instanceof ThreadSocket
       ? socket.thread.run(useBbr, socket.id).catch(() => "unknown" as const)
       : setBbr(socket),

@@ -1,6 +1,5 @@
 /** All compile cache volumes of a node, by target path. They are unmounted like any other volume. */
 
-import { getOrCreate } from "../../base/maps.ts";
 import { Mutex } from "../../base/mutex.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import type { BindMounts } from "../../io/system/bind-mounts.ts";
@@ -56,7 +55,7 @@ export class CompileCaches {
     const mount = async (): Promise<void> => {
       if (!(await this.#deps.mounts.isMounted(target))) await this.#add(request).mount(request);
     };
-    return getOrCreate(this.#mounting, target, () => mount().finally(() => this.#mounting.delete(target)));
+    return this.#mounting.getOrInsertComputed(target, () => mount().finally(() => this.#mounting.delete(target)));
   }
 
   /** Ends all work on the target, if it is a compile cache, so that it can be unmounted. Needs no master. */

@@ -8,7 +8,6 @@
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { ConnectOptions, HeadpondClient } from "../../client/connect.ts";
 import { type GatewayCaller, GatewayCallers, needsToken } from "../../gateway/gateway-callers.ts";
 import { EngineMirror } from "../../gateway/hub/engine-mirror.ts";
@@ -138,7 +137,10 @@ export class PodMirrors {
       makeEvictable: async (id) => volume.retireFetched(id, await worker(), "makeEvictable"),
       release: async (id) => volume.retireFetched(id, await worker(), "release"),
     };
-    return getOrCreate(this.#leases, volume, () => new FetchedLeases({ host, clock, earlier: volume.record.fetched }));
+    return this.#leases.getOrInsertComputed(
+      volume,
+      () => new FetchedLeases({ host, clock, earlier: volume.record.fetched }),
+    );
   }
 
   async #lease(volume: Volume, id: string, model: FetchedModel, { client }: EngineAccess): Promise<void> {

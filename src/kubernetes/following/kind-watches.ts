@@ -2,7 +2,6 @@
 
 import { ApisApi, CustomObjectsApi, type KubernetesListObject } from "@kubernetes/client-node";
 import { HeadpondError, ignoring, toHeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { Timer } from "../../io/clock.ts";
 import { callKubernetes } from "../api.ts";
 import { Informer, type InformerParts } from "../informer.ts";
@@ -105,7 +104,7 @@ export class KindWatches {
       const [, plural = "", group = ""] = /^([^.]*)\.(.*)$/.exec(name) ?? [];
       // The API server lists the preferred version first.
       for (const { version, groupVersion } of groups.find((each) => each.name === group)?.versions ?? []) {
-        const served = await getOrCreate(lists, groupVersion, () => list(group, version));
+        const served = await lists.getOrInsertComputed(groupVersion, () => list(group, version));
         const kind = served?.resources.find((each) => each.name === plural && each.namespaced)?.kind;
         if (kind !== undefined) return { resource: { group, version, plural }, kind };
       }

@@ -2,7 +2,6 @@
 
 import { mayDo } from "../../base/auth/access.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { mainName, splitAlias } from "../../base/models/aliases.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
 import { commitsOfVersion } from "../../base/models/version-identity.ts";
@@ -137,7 +136,7 @@ export class WorkloadNames {
 
   #commitAt(path: Path, revision: string): Promise<string | undefined> {
     const { client, signal } = this.#inputs;
-    return getOrCreate(this.#commits, `${revision} ${path}`, () =>
+    return this.#commits.getOrInsertComputed(`${revision} ${path}`, () =>
       client.revision(path, revision, { signal, timeoutMs: resolveMs }).then(
         (found) => this.#noted(found).commit,
         () => undefined,
@@ -147,7 +146,7 @@ export class WorkloadNames {
 
   #resolve(name: string, offline: boolean): Promise<ResolvedModel> {
     const { client, access, signal } = this.#inputs;
-    return getOrCreate(this.#resolved, `${offline} ${name}`, async () => {
+    return this.#resolved.getOrInsertComputed(`${offline} ${name}`, async () => {
       if (access === undefined) throw new HeadpondError("unavailable", "no master responds");
       const resolved = await client.resolveModel(name, { offline, signal, timeoutMs: resolveMs });
       this.directories.set(name, resolved.repository ?? resolved.path.replace(/@[^/]*$/, ""));

@@ -7,7 +7,6 @@
 
 import type { V1Pod } from "@kubernetes/client-node";
 import { defined } from "../../base/defined.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
 import { noEngines } from "../../base/models/engine-counts.ts";
 import { countEngines, excuseOf } from "../../base/models/standings.ts";
@@ -369,7 +368,7 @@ function podsByCommit({ workload, nowMs }: WorkloadFacts, followed: Followed): C
   const counts = new Map<string, CommitPods>();
   for (const { pod, commit } of followed.pods) {
     if (commit === undefined) continue;
-    const own = getOrCreate(counts, commit, () => ({ commit, pending: 0, started: 0, ready: 0, failing: 0 }));
+    const own = counts.getOrInsertComputed(commit, () => ({ commit, pending: 0, started: 0, ready: 0, failing: 0 }));
     own[countNames[healthOf(pod, workload.owner, nowMs)]]++;
   }
   const weight = ({ commit, pending, started, ready, failing }: CommitPods): number =>

@@ -1,7 +1,6 @@
 /** Groups the pods that have models by their topmost owner, which is their workload, and says what each follows. No I/O. */
 
 import type { V1PersistentVolume, V1Pod } from "@kubernetes/client-node";
-import { getOrCreate } from "../../base/maps.ts";
 import { annotatedNames, followLabel, hasEarlierCommit } from "../model-annotations.ts";
 import { declaredGroup } from "../pod-groups.ts";
 import { commitAt, type Marker, modelVolume } from "./markers.ts";
@@ -95,7 +94,7 @@ export function workloadsOf({ pods, owners, volumes, kinds, groupLabels }: Clust
     const top = chain?.at(-1);
     if (top === undefined || top.metadata.deletionTimestamp !== undefined) return undefined;
     const { namespace, name, uid } = top.metadata;
-    return getOrCreate(workloads, `${namespace} ${uid}`, () => {
+    return workloads.getOrInsertComputed(`${namespace} ${uid}`, () => {
       // These kinds do not replace their pods.
       const isListed = top === ownersByUid.get(uid) && top.kind !== "ReplicaSet" && top.kind !== "Job";
       const owner = isListed ? (top as Owner) : ownerOf(top, { metadata: { namespace, name, uid } });
@@ -146,7 +145,7 @@ export function workloadsOf({ pods, owners, volumes, kinds, groupLabels }: Clust
   const createdMs = ({ pod }: Member): number => timeOf(pod.metadata?.creationTimestamp);
   for (const { members } of workloads.values()) members.sort((a, b) => createdMs(a) - createdMs(b));
   for (const member of [...workloads.values()].flatMap(({ members }) => members))
-    getOrCreate(groups, member.group, () => []).push(member);
+    groups.getOrInsertComputed(member.group, () => []).push(member);
   return [...workloads.values()];
 }
 

@@ -6,7 +6,6 @@
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { isWithin, joinPath, type Path } from "../../base/path.ts";
 import { type ArchiveStatus, checkArchive } from "../../base/status/archives.ts";
 import { archiveOf } from "../../base/worker-storage.ts";
@@ -258,7 +257,7 @@ export class Archiver {
   }
 
   #runOf(mountId: MountId): Run {
-    return getOrCreate(this.#runs(), mountId, () => ({
+    return this.#runs().getOrInsertComputed(mountId, () => ({
       schedule: new ArchiveSchedule(this.#limits),
       transfers: new Map(),
     }));

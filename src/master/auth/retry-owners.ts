@@ -9,7 +9,6 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { SessionId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { quote } from "../../base/quote.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { sessionsMax } from "../../namespace/session-table.ts";
@@ -145,8 +144,7 @@ class RetryOwners {
   #tagOf(context: RequestContext): string {
     const requester = this.#deps.access.requesterOf(context);
     const { isPart, name } = requester.caller;
-    return getOrCreate(
-      this.#tags,
+    return this.#tags.getOrInsertComputed(
       requester,
       () => tagMark + digestHex("sha256", isPart ? "" : name).slice(0, tagDigits),
     );

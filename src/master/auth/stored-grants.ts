@@ -16,7 +16,6 @@ import {
   isGrantee,
   isPrintableName,
 } from "../../base/auth/access.ts";
-import { some } from "../../base/maps.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { StoredCredential, StoredGrant } from "../../namespace/access-rows.ts";
 import type { Policy } from "../../namespace/policy.ts";
@@ -45,7 +44,7 @@ export function grantsFor(caller: Pick<Caller, "name" | "groups">, { index }: Po
 /** Whether it is a local user or group (`group:NAME`). An issuer cannot claim these names. */
 export function isLocalGrantee(to: string, { index }: Policy): boolean {
   return (
-    some(index.credentialsOf(to), (credential) => localGranteesOf(credential).includes(to)) ||
+    Iterator.from(index.credentialsOf(to)).some((credential) => localGranteesOf(credential).includes(to)) ||
     index.grantsTo([to]).some(({ isLocal }) => isLocal === true)
   );
 }

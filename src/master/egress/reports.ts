@@ -13,7 +13,6 @@ import {
 } from "../../base/egress/egress.ts";
 import { type PeriodKind, periodAt, periodName, periodStartMs } from "../../base/egress/periods.ts";
 import type { PriceLocation, Prices } from "../../base/egress/prices.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { isWithin, type Path, rootPath } from "../../base/path.ts";
 import type { LedgerRow } from "../../namespace/ledger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -59,7 +58,7 @@ export function egressStatement(
     for (const sums of [group.sums, total]) addTo(sums, row);
     const { from, to, bytes } = row;
     if (bytes > 0 && prices !== undefined && isUnpriced(row, prices)) {
-      getOrCreate(unpriced, `${from}>${to}`, () => ({ from, to, bytes: 0 })).bytes += bytes;
+      unpriced.getOrInsertComputed(`${from}>${to}`, () => ({ from, to, bytes: 0 })).bytes += bytes;
     }
   }
   if (unit !== undefined && by.length === 1) addEmpty(groups, unit, fromMs, untilMs);

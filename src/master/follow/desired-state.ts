@@ -4,7 +4,6 @@
  */
 
 import { defined } from "../../base/defined.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { type HomeEntry, homeStateLimits } from "../../base/models/home-state.ts";
 import { drivesSite, type StoredPolicy, teamOfPolicy } from "../../base/models/policies.ts";
 import { isWithin, type Path } from "../../base/path.ts";
@@ -200,7 +199,7 @@ export class DesiredState implements SiteOffers {
     const { epoch: _, paused, keepsCommits, hasTags, good, verdictTeams, ...first } = model;
     const last = defined({ epoch: tagOf(this.#deps.clusterId), paused, keepsCommits, hasTags, good, verdictTeams });
     const entry = tagged({ key: entryKeys.model(path), model: { ...first, ...last } });
-    return getOrCreate(offer.entries, entry.tag, () => entry);
+    return offer.entries.getOrInsertComputed(entry.tag, () => entry);
   }
 }
 

@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { noEngines } from "../../base/models/engine-counts.ts";
 import type { Path } from "../../base/path.ts";
 import { silentLogger } from "../../io/logger.ts";
@@ -55,7 +54,10 @@ function siteOf(t: TestContext, name: string, leader: () => number | undefined):
   const link = (): RpcClient => {
     const port = leader();
     if (port === undefined) throw new HeadpondError("unavailable", "the link is cut");
-    return getOrCreate(links, port, () => new RpcClient({ ...parts, self, address: { host: "127.0.0.1", port } }));
+    return links.getOrInsertComputed(
+      port,
+      () => new RpcClient({ ...parts, self, address: { host: "127.0.0.1", port } }),
+    );
   };
   return {
     ...homeOf([]),

@@ -1,7 +1,6 @@
 /** Reads, at home, what sites must know of the models in a directory: their versions, their names, and their `main`. */
 
 import type { FileDescriptor } from "../../base/file.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { isHubMount, parseHubUri } from "../../base/models/hub-uri.ts";
 import { baseName, isWithin, type Path, parentPath, relativePath } from "../../base/path.ts";
 import { showsTags } from "../../base/repository-mounts.ts";
@@ -41,7 +40,7 @@ export class HomeModels {
     const { rollouts, aliases, finder, versionDirectories, leadership, slices } = this.#deps;
     const models = new Map<Path, ModelAtHome>();
     const modelAt = (series: Path): ModelAtHome =>
-      getOrCreate(models, series, () => ({ path: series, versions: new Map(), rollouts: [], names: [] }));
+      models.getOrInsertComputed(series, () => ({ path: series, versions: new Map(), rollouts: [], names: [] }));
     for (const state of aliases.names.index.within(directory)) modelAt(state.series).names.push(state);
     for (const { mount } of leadership.mountsWithin(directory).filter((each) => isWithin(each.mount.path, directory))) {
       if (isHubMount(mount) && parseHubUri(mount.uri).repository?.kind === "model")
@@ -55,7 +54,7 @@ export class HomeModels {
     };
     await slices.forEach(decisions, offer, signal);
     const mains = new Map<Path, Promise<Path | undefined>>();
-    const mainOf = (series: Path) => getOrCreate(mains, series, () => versionDirectories.main(series));
+    const mainOf = (series: Path) => mains.getOrInsertComputed(series, () => versionDirectories.main(series));
     const onlyMain = async (series: Path): Promise<string[]> => [(await mainOf(series)) ?? []].flat().map(baseName);
     for (const model of await finder.select(directory, onlyMain, signal)) {
       await slices.pauseIfDue();
@@ -90,7 +89,7 @@ export class HomeModels {
   }
 
   #listingOf(path: Path, files: readonly FileDescriptor[]): string {
-    return getOrCreate(this.#listings, files, () =>
+    return this.#listings.getOrInsertComputed(files, () =>
       digestOf(files.map((file) => ({ path: relativePath(file.path, path), file: { ...file, etag: etagOf(file) } }))),
     );
   }

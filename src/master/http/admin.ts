@@ -14,7 +14,6 @@ import { Compile, type Validator } from "typebox/schema";
 import { mayDo } from "../../base/auth/access.ts";
 import { redactMetrics } from "../../base/auth/metric-redaction.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { rootPath } from "../../base/path.ts";
 import { Type } from "../../base/schema.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -192,7 +191,7 @@ export class Admin {
   }
 
   #check(name: string, schema: TSchema, message: unknown): void {
-    const checker = getOrCreate(this.#checkers, schema, () => Compile(schema));
+    const checker = this.#checkers.getOrInsertComputed(schema, () => Compile(schema));
     if (checker.Check(message)) return;
     const [, [first]] = checker.Errors(message);
     const why = first === undefined ? "" : ` (${first.instancePath.slice(0, 64) || "it"} ${first.message})`;

@@ -8,7 +8,6 @@
  */
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { joinPath, type Path, relativePath } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { keyOf, type MountRow } from "../../namespace/registry.ts";
@@ -85,7 +84,7 @@ export class HubAccess {
 
   /** Returns what anonymous callers may know, or undefined if the repository is hidden from them. Updates its record. */
   check(mount: MountRow, repository: MountedRepository): Promise<AccessNotes | undefined> {
-    return getOrCreate(this.#checks, repository.path, async () => {
+    return this.#checks.getOrInsertComputed(repository.path, async () => {
       const asked = this.#observe(mount, repository).finally(() => this.#checks.delete(repository.path));
       const recorded = (): HubRecord | undefined => this.#deps.records.get(repository);
       const found = await this.#orLate(

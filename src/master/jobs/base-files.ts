@@ -4,7 +4,6 @@
  */
 
 import type { FileDescriptor } from "../../base/file.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { indexEntries } from "../../base/models/weight-formats.ts";
 import { type Path, relativePath } from "../../base/path.ts";
 import { baseFilesMax } from "../../base/worker-messages.ts";
@@ -56,7 +55,7 @@ function sharedTensors(model: ModelFiles, base: ModelFiles): Map<FileDescriptor,
   for (const [tensor, file] of indexedTensors(model)) {
     const baseFile = inBase.get(tensor);
     if (baseFile === undefined) continue;
-    const counts = getOrCreate(shared, file, () => new Map<FileDescriptor, number>());
+    const counts = shared.getOrInsertComputed(file, () => new Map<FileDescriptor, number>());
     counts.set(baseFile, (counts.get(baseFile) ?? 0) + 1);
   }
   return shared;

@@ -9,7 +9,6 @@
 import { compareText } from "../../base/compare.ts";
 import { locationOfPlace, type PriceLocation } from "../../base/egress/prices.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { LoadEstimate, WorkerEstimate } from "../../base/models/estimate.ts";
 import { assumedBytesPerSecond, type Candidate, type LoadPlanner, type LoadRates } from "./load-planner.ts";
 import type { PricedLoad } from "./load-price.ts";
@@ -36,7 +35,7 @@ export function estimateLoad(inputs: EstimateInputs): Omit<LoadEstimate, "path" 
   const { planner, replicas: wanted } = inputs;
   const alone = new Map<PriceLocation, PricedLoad>();
   const rows = planner.candidates().map((candidate): Row => {
-    const priced = getOrCreate(alone, candidate.domain, () => planner.priceOf([candidate.domain]));
+    const priced = alone.getOrInsertComputed(candidate.domain, () => planner.priceOf([candidate.domain]));
     return { candidate, estimate: estimateWorker(candidate, priced, inputs) };
   });
   // Equal workers stay together by domain, because each further domain has to fetch the model again.

@@ -11,7 +11,6 @@ import { isWorthEncoding, isWorthEncodingFromCluster } from "../../base/egress/e
 import { internet, microDollars, type PriceLocation, type PriceView, regionOf } from "../../base/egress/prices.ts";
 import { type BlockSource, sharesOfSources } from "../../base/egress/routes.ts";
 import type { LoadPlan } from "../../base/jobs.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { PlannedMovement } from "./load-budgets.ts";
 
 export type LoadPrices = {
@@ -86,7 +85,7 @@ export class LoadPrice {
         : [];
     const isCluster = this.#given.isCluster?.(file.mountId) === true;
     const key = [store, isCluster, ...holders].join(" ");
-    const batch = getOrCreate(this.#batches, key, () => ({ store, isCluster, holders, missing: new Map() }));
+    const batch = this.#batches.getOrInsertComputed(key, () => ({ store, isCluster, holders, missing: new Map() }));
     for (const [region, bytes] of missingBytes) batch.missing.set(region, (batch.missing.get(region) ?? 0) + bytes);
   }
 
@@ -152,7 +151,7 @@ export class LoadPrice {
       if (!isEncoded && (!store || from === internet || prices.dollarsPerGb(from, to) === 0)) continue;
       const sum = isEncoded
         ? encoded
-        : getOrCreate(missed, from, () => ({ region: from, savedBytes: 0, microDollars: 0 }));
+        : missed.getOrInsertComputed(from, () => ({ region: from, savedBytes: 0, microDollars: 0 }));
       const savedBytes = Math.round(bytes * (1 - ratioOf(link, wireRatio)));
       sum.savedBytes += savedBytes;
       sum.microDollars += microDollars(savedBytes, prices.dollarsPerGb(...ends, wayOf(store)));
@@ -180,7 +179,7 @@ export class LoadPrice {
         const isStore = from === "origin";
         const ends = [isStore ? store : from, to] as const;
         const link = { from: regionOf(ends[0]), to: regionOf(to), store: isStore, isCluster, ends, bytes: 0 };
-        getOrCreate(links, `${link.from}>${link.to}>${isStore}`, () => link).bytes += bytes * share;
+        links.getOrInsertComputed(`${link.from}>${link.to}>${isStore}`, () => link).bytes += bytes * share;
       }
     }
   }

@@ -5,7 +5,6 @@ import { defined } from "../../base/defined.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import type { LoadPlan } from "../../base/jobs.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
 import type { Protection } from "../pins/protection.ts";
@@ -44,7 +43,7 @@ export class OrderSender {
     const sharedFile = runs.find(({ id }) => id === only)?.files[0]?.id ?? "";
     for (const run of runs) {
       if (only !== undefined && !run.hasFile(sharedFile)) continue;
-      const { domains, shared } = getOrCreate(loadersByFile, run.files[0]?.id, () => this.#loadersOf(run, runs));
+      const { domains, shared } = loadersByFile.getOrInsertComputed(run.files[0]?.id, () => this.#loadersOf(run, runs));
       // A load of the same files started in another region. The repeated order only updates the region list.
       if (domains.length > (this.#sentDomains.get(run) ?? domains).length) run.orderAgain(nowMs);
       this.#sentDomains.set(run, domains);
@@ -115,7 +114,7 @@ export class OrderSender {
       if (other !== run && (first === undefined || !other.hasFile(first.id))) continue;
       for (const id of loadingWorkers(other.document.plan)) {
         const place = registry.get(id)?.address.place;
-        if (place !== undefined) getOrCreate(byDomain, registry.domains.of(place), () => new Set()).add(id);
+        if (place !== undefined) byDomain.getOrInsertComputed(registry.domains.of(place), () => new Set()).add(id);
       }
     }
     const shared = [...byDomain.values()].flatMap((workers) => (workers.size > 1 ? [...workers] : []));

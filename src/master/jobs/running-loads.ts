@@ -4,7 +4,6 @@
  */
 
 import type { JobId, WorkerId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { Path } from "../../base/path.ts";
 import { compareWork, lineOf, type Work } from "../../base/urgency.ts";
 import { workOf } from "./job-work.ts";
@@ -93,7 +92,7 @@ export class RunningLoads {
     };
     this.#jobs.set(run.id, job);
     for (const worker of loadingWorkers(run.document.plan))
-      getOrCreate(this.#byWorker, worker, () => new Set()).add(run);
+      this.#byWorker.getOrInsertComputed(worker, () => new Set()).add(run);
     this.fileCount += run.files.length;
     this.#isAdmissionDue = true;
     return job;
@@ -119,7 +118,7 @@ export class RunningLoads {
     for (const job of this.#jobs.values()) {
       if (job.isQueued || !(hasQueue || job.isBlocked)) continue;
       const { path } = job.run.document;
-      if (job.isBlocked === getOrCreate(answers, path, () => isBlocked(path))) continue;
+      if (job.isBlocked === answers.getOrInsertComputed(path, () => isBlocked(path))) continue;
       job.isBlocked = !job.isBlocked;
       this.#isAdmissionDue = true;
     }

@@ -6,7 +6,6 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { InodeId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -39,7 +38,7 @@ export class DirectoryMarkers {
     const mount = namespace.mountWithSecrets(mountId);
     const directory = mount === undefined ? undefined : namespace.configuredAbove(path, mount.path);
     if (mount === undefined || directory === undefined) return;
-    await getOrCreate(this.#created, directory.inodeId, () =>
+    await this.#created.getOrInsertComputed(directory.inodeId, () =>
       store.makeDirectory(keyOf(mount, directory.path), { signal }).catch((error: unknown) => {
         logger.warn("failed to create a directory marker in the under store", { path: directory.path, error });
       }),

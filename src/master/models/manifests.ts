@@ -8,7 +8,6 @@ import { compareText } from "../../base/compare.ts";
 import { HeadpondError, isHeadpondError, messageOf, toHeadpondError } from "../../base/errors.ts";
 import { type FileDescriptor, sha256Of } from "../../base/file.ts";
 import type { FileVersionId, MountId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { type FileRole, isNeeded, rolesOf } from "../../base/models/file-roles.ts";
 import { type Inspection } from "../../base/models/inspection.ts";
 import { belongsToModel, isModelWeights, manifestName, uploadMarker } from "../../base/models/model-files.ts";
@@ -336,7 +335,7 @@ export class Manifests {
   }
 
   #isNeeded(entries: Entries, name: string): boolean {
-    return isNeeded(getOrCreate(this.#roles, entries, () => rolesOf(sizesOf(entries))).get(name));
+    return isNeeded(this.#roles.getOrInsertComputed(entries, () => rolesOf(sizesOf(entries))).get(name));
   }
 
   #isStrict({ mountId }: FileDescriptor): boolean {

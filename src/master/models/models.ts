@@ -9,7 +9,6 @@ import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId, WorkerId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { verificationOf } from "../../base/models/export-problems.ts";
 import { protectsFiles } from "../../base/models/leases.ts";
 import { type IsSeries, modelRoots } from "../../base/models/model-roots.ts";
@@ -217,7 +216,7 @@ export class Models {
       path: model.path,
       mountId: model.files[0]?.mountId ?? (0 as MountId),
     });
-    const digest = getOrCreate(this.#idsDigests, model.files, () => idsDigest(model.files.map(({ id }) => id)));
+    const digest = this.#idsDigests.getOrInsertComputed(model.files, () => idsDigest(model.files.map(({ id }) => id)));
     return { idsDigest: digest, ...statusAt(model, [place]), ...defined({ naming }) };
   }
 
@@ -314,6 +313,6 @@ const shownByPath = new WeakMap<Shown, ReadonlyMap<Path, Shown>>();
 
 function shownAt(shown: Shown | undefined, path: Path): Shown {
   if (shown === undefined) return [];
-  const byPath = getOrCreate(shownByPath, shown, () => Map.groupBy(shown, (model) => model.path as Path));
+  const byPath = shownByPath.getOrInsertComputed(shown, () => Map.groupBy(shown, (model) => model.path as Path));
   return byPath.get(path) ?? [];
 }

@@ -1,7 +1,6 @@
 /** The files of a version that engines need. Commits that agree in them differ only by housekeeping. Pure. */
 
 import type { FileDescriptor } from "../../base/file.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { type FileRole, formerlyNeeded, isNeeded, rolesOf } from "../../base/models/file-roles.ts";
 import { type Path, relativePath } from "../../base/path.ts";
 import { etagOf } from "../../under-store/cluster/contents.ts";
@@ -47,7 +46,7 @@ export function without({ path, files }: VersionFiles, names: readonly string[])
 
 /** A digest of their etags. `EarlierCommits.contentsIn` makes `ModelVersion.contents` of it. */
 export function listedContents(version: VersionFiles, scope: Scope = "directory"): string {
-  const known = getOrCreate(digests, version.files, (): Partial<Record<Scope, string>> => ({}));
+  const known = digests.getOrInsertComputed(version.files, (): Partial<Record<Scope, string>> => ({}));
   return (known[scope] ??= digestOf(
     Array.from(neededFiles(version, scope), ([path, file]) => ({ path, file: { ...file, etag: etagOf(file) } })),
   ));

@@ -7,7 +7,6 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { type FileDescriptor, sha256Of } from "../../base/file.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { manifestName } from "../../base/models/model-files.ts";
 import { versionsAbove } from "../../base/models/published-files.ts";
 import { positionOfVersion, schemeOf } from "../../base/models/version-names.ts";
@@ -71,7 +70,7 @@ export class UnchangedWeights {
     const group = (file: FileDescriptor): void => {
       if (file.sizeBytes < reusedBytesMin || sharing.keepsOwnIds(file) || this.#isCached(file)) return;
       const version = this.#manifestAbove(file)?.version;
-      if (version !== undefined) getOrCreate(byVersion, version, () => []).push(file);
+      if (version !== undefined) byVersion.getOrInsertComputed(version, () => []).push(file);
     };
     await slices.forEach(files, group, signal);
     const twins: Twin[] = [];

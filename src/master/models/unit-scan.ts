@@ -2,7 +2,6 @@
 
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { belongsToModel, isModelWeights, unfinishedFile } from "../../base/models/model-files.ts";
 import { type IsSeries, marksModel, modelOf, modelRoots, versionAbove } from "../../base/models/model-roots.ts";
 import { baseName, type Path, parentPath, relativePath } from "../../base/path.ts";
@@ -52,7 +51,7 @@ export async function scanUnit(
   }
   const answers = new Map<Path, [ReturnType<IsSeries>]>();
   const isSeries: IsSeries = (directory) =>
-    getOrCreate(answers, directory, (): [ReturnType<IsSeries>] => [dependencies.isSeries(directory)])[0];
+    answers.getOrInsertComputed(directory, (): [ReturnType<IsSeries>] => [dependencies.isSeries(directory)])[0];
   const paths = found.map(({ path }) => path);
   const withWeights = isOneModel
     ? new Set(paths.some((path) => marksModel(baseName(path))) ? [unit] : [])

@@ -6,7 +6,7 @@
 
 import { contentKeyOf, type FileStatus } from "../../base/file.ts";
 import { type FileVersionId, fileVersionId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
-import { appendTo, getOrCreate } from "../../base/maps.ts";
+import { appendTo } from "../../base/maps.ts";
 import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -75,7 +75,7 @@ export class PinReconciler {
     this.#marks = terms.local(() => new Marks());
     blockMap.onChange(({ worker, version, after }) => {
       if (!after.complete || !isServing(registry.get(worker)?.state)) return;
-      this.#mark("files", ({ copies }) => getOrCreate(copies, version.id, () => new Set()).add(worker));
+      this.#mark("files", ({ copies }) => copies.getOrInsertComputed(version.id, () => new Set()).add(worker));
     });
     events.onPlacement((path) => {
       if (this.#marks().paths.size >= markedPathsMax) this.checkAll();
@@ -144,8 +144,11 @@ export class PinReconciler {
     for (const [worker, ids] of copies) {
       const isDeferred = isRequested && this.#deps.registry.get(worker)?.sink === undefined;
       for (const id of new Set(ids)) {
-        if (getOrCreate(verdicts, id, () => this.mustKeep(parseFileVersionId(id)))(worker)) continue;
-        if (isDeferred) getOrCreate(this.#marks().unsentFrees, worker, () => new Set()).add(id);
+        if (verdicts.getOrInsertComputed(id, () => this.mustKeep(parseFileVersionId(id)))(worker)) continue;
+        if (isDeferred)
+          this.#marks()
+            .unsentFrees.getOrInsertComputed(worker, () => new Set())
+            .add(id);
         else appendTo(freed, worker, id);
       }
     }

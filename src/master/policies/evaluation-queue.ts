@@ -4,7 +4,6 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { Path } from "../../base/path.ts";
 import { PathIndex } from "../../base/path-index.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -102,7 +101,8 @@ export class EvaluationQueue {
 
   /** Counts the cost of an evaluation that has just ended. */
   charge({ path, lane }: Queued, costMs: number): void {
-    const pacing = this.#lanePacing[lane] ?? getOrCreate(this.#modelPacing, path, () => new PassPacing(this.#clock));
+    const pacing =
+      this.#lanePacing[lane] ?? this.#modelPacing.getOrInsertComputed(path, () => new PassPacing(this.#clock));
     pacing.add(costMs);
     if (this.#lanePacing[lane] === undefined) this.#modelPacing.touch(path);
   }

@@ -1,7 +1,6 @@
 /** Gives the core of rollouts its view of this cluster (rollout/facts.ts). */
 
 import { isHeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
 import { type LeaseStatus, protectsFiles } from "../../base/models/leases.ts";
 import type { WorkloadRow } from "../../base/models/workload-report.ts";
@@ -98,7 +97,8 @@ export function gatherFacts(sources: FactSources): RolloutFacts {
       registry
         .present()
         .flatMap(
-          ({ leases }) => (leases && getOrCreate(indexedLeases, leases, () => leasesByModel(leases)).get(series)) ?? [],
+          ({ leases }) =>
+            (leases && indexedLeases.getOrInsertComputed(leases, () => leasesByModel(leases)).get(series)) ?? [],
         ),
     workloadsOf: (series) =>
       sources.workloads.of(series).map((row) => ({ ...row, ageMs: row.ageMs ?? sources.awaitedMs() })),
@@ -112,7 +112,7 @@ function leasesByModel(leases: readonly LeaseStatus[]): Map<Path, LeaseStatus[]>
   const byModel = new Map<Path, LeaseStatus[]>();
   for (const lease of leases.filter(protectsFiles)) {
     for (const model of [lease.path, snapshotOf(lease.path)?.repository ?? parentPath(lease.path)])
-      getOrCreate(byModel, model as Path, () => []).push(lease);
+      byModel.getOrInsertComputed(model as Path, () => []).push(lease);
   }
   return byModel;
 }

@@ -6,7 +6,6 @@
 
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { type Alias, mainName, splitAlias } from "../../base/models/aliases.ts";
 import { isSameVersion, withoutContents } from "../../base/models/version-identity.ts";
 import { Mutex } from "../../base/mutex.ts";
@@ -192,12 +191,12 @@ export class NameStore {
   }
 
   #completed(state: StoredName): StoredName {
-    return getOrCreate(this.#states, state, () => withWatch(state));
+    return this.#states.getOrInsertComputed(state, () => withWatch(state));
   }
 
   /** An earlier release changes the alias's own fields only, so those have the last word. */
   #stateOf(document: AliasDocument): StoredName {
-    return getOrCreate(this.#states, document, () => {
+    return this.#states.getOrInsertComputed(document, () => {
       const { path, target, next: pending, rollout, ...rest } = document;
       const { series, name } = splitAlias(path);
       let next: Next | undefined = rollout?.next;
@@ -217,7 +216,7 @@ const views = new WeakMap<StoredName, Alias>();
 export function aliasOf(state: StoredName): Alias | undefined {
   const { serving: target, version = 0, heldAt, history, isFromHome } = state;
   if (target === undefined) return undefined;
-  return getOrCreate(views, state, () => ({
+  return views.getOrInsertComputed(state, () => ({
     path: pathOf(state),
     target,
     version,

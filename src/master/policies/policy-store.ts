@@ -2,7 +2,6 @@
 
 import { isTeam } from "../../base/auth/quotas.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
 import { parseSpread } from "../../base/models/placement.ts";
 import type { Policy, StoredPolicy } from "../../base/models/policies.ts";
@@ -49,7 +48,7 @@ export class PolicyStore {
 
   /** Throws `invalid`. */
   ruleOf(policy: StoredPolicy): Rule {
-    return getOrCreate(this.#rules, policy, () => {
+    return this.#rules.getOrInsertComputed(policy, () => {
       const patterns = policy.match.map((text) => PathPattern.parse(text, rootPath));
       return { policy, patterns, spread: policy.to === undefined ? undefined : parseSpread(policy.to) };
     });

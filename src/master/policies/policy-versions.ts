@@ -6,7 +6,6 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { Alias, ModelVersion } from "../../base/models/aliases.ts";
 import { refPath } from "../../base/models/hub-layout.ts";
 import { isHubMount } from "../../base/models/hub-uri.ts";
@@ -233,7 +232,7 @@ export class PolicyVersions {
     const visit = (model: Model): void => {
       const isStray = this.#isStray(model, versioned, rules);
       const own = seriesOf(model.path, this.#hubRoot);
-      const context = getOrCreate(contexts, own, () => this.#contextOf(own));
+      const context = contexts.getOrInsertComputed(own, () => this.#contextOf(own));
       const { series, views } = isStray ? this.#stray(context, model, rules) : this.#seenIn(context, model, scope);
       for (const { found, versions: all } of views) {
         if (found === undefined && !all.some((version) => version.isAliased)) continue;

@@ -7,7 +7,6 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import { parseFileVersionId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { Spread } from "../../base/models/placement.ts";
 import { freeAfterMsDefault } from "../../base/models/policies.ts";
 import type { Path } from "../../base/path.ts";
@@ -86,7 +85,7 @@ export class Retention {
       for (const version of held) {
         for (const { id } of wantedFiles(version)) {
           if (spread === undefined || policy?.to === undefined || !version.isCurrent) everywhere.add(id);
-          else getOrCreate(placements, id, () => new Map()).set(policy.to, spread);
+          else placements.getOrInsertComputed(id, () => new Map()).set(policy.to, spread);
         }
       }
     }

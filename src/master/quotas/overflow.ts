@@ -5,7 +5,7 @@
 
 import type { SizedFile } from "../../base/auth/quotas.ts";
 import { type FileVersionId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
-import { appendTo, getOrCreate } from "../../base/maps.ts";
+import { appendTo } from "../../base/maps.ts";
 import type { Logger } from "../../io/logger.ts";
 import { namesMax } from "../../namespace/contents.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -127,10 +127,10 @@ async function unprotected(
       await slices.pauseIfDue();
       const isBeyond = (team: string | undefined): boolean =>
         team !== undefined && excesses.get(team)?.get(worker)?.has(id) === true;
-      if (getOrCreate(pinTeams, id, () => findPinTeams(id)).every(isBeyond))
-        getOrCreate(overQuota.pin, id, () => new Set()).add(worker);
+      if (pinTeams.getOrInsertComputed(id, () => findPinTeams(id)).every(isBeyond))
+        overQuota.pin.getOrInsertComputed(id, () => new Set()).add(worker);
       if (!aliases.otherwiseHeld.has(id) && aliasTeams.get(id)?.every(isBeyond) === true)
-        getOrCreate(overQuota.policy, id, () => new Set()).add(worker);
+        overQuota.policy.getOrInsertComputed(id, () => new Set()).add(worker);
     }
   }
   return overQuota;

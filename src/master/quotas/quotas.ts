@@ -18,7 +18,6 @@ import type { DeclaredSource } from "../../base/declared-state.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { teamOfPolicy } from "../../base/models/policies.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { isWithin, type Path, rootPath } from "../../base/path.ts";
@@ -149,7 +148,7 @@ export class Quotas implements TeamSpace {
     const { reports } = this.#deps.rollouts();
     const known = new Map<Path, AliasClaims>();
     const ofModel = (series: Path): AliasClaims =>
-      getOrCreate(known, series, () => this.aliases.claimsIn(series, reports.of(series)?.decisions ?? []));
+      known.getOrInsertComputed(series, () => this.aliases.claimsIn(series, reports.of(series)?.decisions ?? []));
     return {
       claims: [...this.#state().aliases.values()].flat().sort((a, b) => a.setMs - b.setMs),
       otherwiseHeld: { has: (id) => [...reports.modelsWith(id)].some((each) => ofModel(each).otherwiseHeld.has(id)) },
@@ -257,7 +256,7 @@ export class Quotas implements TeamSpace {
       policies.get(team)?.delete(series);
       if (policies.get(team)?.size === 0) policies.delete(team);
     }
-    for (const [team, own] of claims) getOrCreate(policies, team, () => new Map()).set(series, own);
+    for (const [team, own] of claims) policies.getOrInsertComputed(team, () => new Map()).set(series, own);
     teams.set(series, claims.keys());
     const ofAliases = this.aliases.claimsIn(series, decisions).claims;
     if (ofAliases.length === 0) aliases.delete(series);

@@ -6,7 +6,6 @@
 
 import type { SizedFile } from "../../base/auth/quotas.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { areasOf } from "../../base/models/placement.ts";
 import { teamOfPolicy } from "../../base/models/policies.ts";
 import type { Path } from "../../base/path.ts";
@@ -46,7 +45,7 @@ export function withinQuotas(
   const all = decisions.flatMap((decision) => retainedBy(decision, inputs));
   const usages = new Map<string, TeamUsage>();
   const claims: PolicyClaim[] = [];
-  const usageOf = (team: string): TeamUsage => getOrCreate(usages, team, () => inputs.usageOf(team));
+  const usageOf = (team: string): TeamUsage => usages.getOrInsertComputed(team, () => inputs.usageOf(team));
   const charge = (claim: PolicyClaim): void => {
     claims.push(claim);
     usageOf(claim.team).add(claim);
@@ -64,7 +63,7 @@ export function withinQuotas(
     const usage = usageOf(cached.team);
     const refusal = usage.refusalOnAny([...targets, ...holders], filesOn);
     if (refusal === undefined) charge({ ...cached, filesOn, admittedName: nameOf(version) });
-    else getOrCreate(refused, decision, () => new Map()).set(version, refusal);
+    else refused.getOrInsertComputed(decision, () => new Map()).set(version, refusal);
   }
   return { claims, decisions: decisions.map((decision) => without(decision, refused.get(decision))) };
 }

@@ -4,7 +4,7 @@ import { contains } from "../../base/auth/access.ts";
 import { teamOfGrantee } from "../../base/auth/quotas.ts";
 import { ignoring } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import { appendTo, getOrCreate } from "../../base/maps.ts";
+import { appendTo } from "../../base/maps.ts";
 import { isWithin, type Path, parentPath } from "../../base/path.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { Leadership } from "../leader/leadership.ts";
@@ -39,7 +39,7 @@ export async function storageClaims(
       const status = namespace.find(path);
       const writer = status && namespace.writerOf(status.inodeId);
       const directory = index.grantsByPath.at(path).length > 0 ? path : (parentPath(path) ?? path);
-      const charges = getOrCreate(chargedIn, directory, () => granted(directory));
+      const charges = chargedIn.getOrInsertComputed(directory, () => granted(directory));
       if (writer === undefined) return charges;
       return [charges.find(({ team }) => team === writer) ?? { team: writer, path: mount.path }];
     };
@@ -48,7 +48,7 @@ export async function storageClaims(
     for (const file of (known ?? []).filter(({ mountId }) => mountId === mount.id))
       for (const { team, path } of chargesOf(file).filter((charge) => isLimited(charge.team)))
         appendTo(
-          getOrCreate(byTeam, team, () => new Map()),
+          byTeam.getOrInsertComputed(team, () => new Map()),
           path,
           file,
         );

@@ -2,7 +2,7 @@
 
 import { distinctBytes, exceedsQuota, type Protection, type SizedFile } from "../../base/auth/quotas.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { appendTo, getOrCreate } from "../../base/maps.ts";
+import { appendTo } from "../../base/maps.ts";
 import { overQuota } from "../../base/status/problem-codes.ts";
 import { formatBytes } from "../../base/units.ts";
 import type { Claim } from "../state/team-space.ts";
@@ -89,7 +89,7 @@ export class TeamUsage {
   }
 
   #tallyOn(worker: WorkerId): Tally {
-    return getOrCreate(this.#tallies, worker, () => {
+    return this.#tallies.getOrInsertComputed(worker, () => {
       const tally = { ids: new Set<string>(), bytes: 0 };
       for (const { filesOn } of this.#claimsOn(worker)) count(tally, filesOn(worker));
       return tally;

@@ -2,7 +2,6 @@
 
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { modelOf, modelRoots } from "../../base/models/model-roots.ts";
 import type { Path } from "../../base/path.ts";
 import { nearness, type Place } from "../../base/place.ts";
@@ -63,7 +62,7 @@ export function planCopies(demands: readonly Demand[], cluster: CopyCluster): Co
     const key = `${path} ${absent.length} ${first?.id}`;
     tasks.push({ demand, path, key, bytes, workers: fit.map(({ id }) => id), lacking: missing - fit.length });
     for (const file of absent) {
-      const receivers = getOrCreate(planned, file.id, () => new Set<WorkerId>());
+      const receivers = planned.getOrInsertComputed(file.id, () => new Set<WorkerId>());
       for (const { id } of fit) receivers.add(id);
     }
   }

@@ -11,7 +11,6 @@ import { defined } from "../../base/defined.ts";
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { type FileVersionId, type JobId, type WorkerId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import { type Release, Slots } from "../../base/slots.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -334,7 +333,7 @@ export class ReplicationManager {
     const first: PolicyDemand[] = [];
     for (const demand of due) {
       if (passed.has(demand.name)) continue;
-      const store = getOrCreate(stores, demand, () => this.#deps.files.mountsOf(demand.path));
+      const store = stores.getOrInsertComputed(demand, () => this.#deps.files.mountsOf(demand.path));
       if (!planning.has(store) && slots.hasSlotFor(store) && first.push(demand) === plannedMax) break;
     }
     return first;

@@ -3,7 +3,6 @@
 import type { DrainedVersions } from "../../base/cluster.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { type FileVersionId, fileVersionId, type InodeId, type WorkerId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { isModelWeights } from "../../base/models/model-files.ts";
 import { modelOf, modelRoots } from "../../base/models/model-roots.ts";
 import { baseName, type Path, parentPath } from "../../base/path.ts";
@@ -147,7 +146,7 @@ function classify(
 /** Those of the nearest directory that has any. */
 function commitsWith(file: FileDescriptor, index: CommitIndex, namespace: Namespace): readonly LoadedCommit[] {
   for (let path = parentPath(file.path); path !== undefined; path = parentPath(path)) {
-    const commits = getOrCreate(index, path, () => commitsByContent(path, namespace)).get(file.id);
+    const commits = index.getOrInsertComputed(path, () => commitsByContent(path, namespace)).get(file.id);
     if (commits !== undefined) return commits;
   }
   return [];
@@ -158,7 +157,7 @@ function commitsByContent(path: Path, namespace: Namespace): Map<FileVersionId, 
   const directory = namespace.find(path);
   for (const { commit, files } of directory === undefined ? [] : namespace.revisions(directory.inodeId)) {
     for (const { inodeId, contentVersion } of files)
-      getOrCreate(commits, fileVersionId(inodeId as InodeId, contentVersion), () => []).push({ path, commit });
+      commits.getOrInsertComputed(fileVersionId(inodeId as InodeId, contentVersion), () => []).push({ path, commit });
   }
   return commits;
 }

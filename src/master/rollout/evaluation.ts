@@ -1,6 +1,5 @@
 /** The verdicts on many models, from one set of decisions. Each model is evaluated at most once, when it is asked for. */
 
-import { getOrCreate } from "../../base/maps.ts";
 import type { Path } from "../../base/path.ts";
 import type { Decision } from "./decisions.ts";
 import { evaluate, type Verdict } from "./evaluate.ts";
@@ -30,7 +29,9 @@ export class Evaluation {
   }
 
   of(series: Path): Verdict {
-    return getOrCreate(this.#verdicts, series, () => evaluate(series, this.#names.get(series) ?? [], this.loads));
+    return this.#verdicts.getOrInsertComputed(series, () =>
+      evaluate(series, this.#names.get(series) ?? [], this.loads),
+    );
   }
 
   obstaclesOf(decision: Decision): readonly Obstacle[] {

@@ -1,7 +1,6 @@
 /** Formats the verdict on one name as the status that users see, with a row for each cluster. */
 
 import { defined } from "../../base/defined.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { type ModelVersion } from "../../base/models/aliases.ts";
 import { type Judgement } from "../../base/models/engine-counts.ts";
 import { isCounted, type Rejection, type RolloutRow, type RolloutStatus } from "../../base/models/rollouts.ts";
@@ -39,7 +38,7 @@ export function statusOf(step: Step, names: readonly NameState[], loads: NameLoa
     const reported = facts.sites.reportOf(site, state);
     const report = { ...reported, row: markedRow(reported.row, plan?.verdictTeams) };
     const progressOf = (version: ModelVersion) =>
-      getOrCreate(progress, version, () => plan?.atSites(version) ?? []).find((each) => each.site === site);
+      progress.getOrInsertComputed(version, () => plan?.atSites(version) ?? []).find((each) => each.site === site);
     // A site's `main` keeps pace with its policy, and need not be home's.
     const isOwnPace = isUpload && report.serving !== undefined && !isRejected(report.serving);
     const told = isOwnPace ? { ...state, serving: report.serving } : state;

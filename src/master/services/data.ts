@@ -4,7 +4,6 @@ import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { type MasterId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { normalizeSelection } from "../../base/models/selection.ts";
 import { parsePath } from "../../base/path.ts";
 import { notFollowed } from "../../base/symlinks.ts";
@@ -205,7 +204,7 @@ export class DataService {
     const path = parsePath(request.path);
     const listed = await this.#deps.revisions.find(path, request.revision, context.signal, { isReader: true });
     // Equal versions share their ids, but not their paths.
-    const tag = getOrCreate(this.#listTags, listed.files, () =>
+    const tag = this.#listTags.getOrInsertComputed(listed.files, () =>
       idsDigest(listed.files.map(({ file }) => `${file.id} ${file.mountId} ${file.path}`)),
     );
     const linkWarning = this.#deps.linkNotes.warningFor(listed.path, () => listed.files.map(({ file }) => file));

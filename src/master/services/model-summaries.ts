@@ -1,7 +1,6 @@
 /** Finds models by name and counts their workers per region. Any master can answer, from its own state. */
 
 import { compareText } from "../../base/compare.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { versionLabel } from "../../base/models/model-label.ts";
 import type { Path } from "../../base/path.ts";
 import { egressDomain } from "../../base/place.ts";
@@ -60,8 +59,14 @@ export class ModelSummaries {
       const regions = new Map<string, ModelSummary["regions"][number]>();
       const behind: NonNullable<ModelSummary["behind"]> = [];
       for (const { worker, place, state, bytes } of places) {
-        const region = getOrCreate(regionOf, place, () => egressDomain(place));
-        const counts = getOrCreate(regions, region, () => ({ region, workers: 0, ready: 0, arriving: 0, partial: 0 }));
+        const region = regionOf.getOrInsertComputed(place, () => egressDomain(place));
+        const counts = regions.getOrInsertComputed(region, () => ({
+          region,
+          workers: 0,
+          ready: 0,
+          arriving: 0,
+          partial: 0,
+        }));
         const isArriving = loading.has(worker);
         counts.workers++;
         if (state === "READY") counts.ready++;

@@ -1,7 +1,6 @@
 /** Lists the copies of deleted files that remain: on workers, on lost workers, and at sites. */
 
 import { parseFileVersionId, type WorkerId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { protectsFiles } from "../../base/models/leases.ts";
 import { isWithin, type Path, parentPath } from "../../base/path.ts";
 import type { RemainingCopy, RemainingReason } from "../../base/status/remaining-copies.ts";
@@ -32,7 +31,7 @@ export async function remainingCopies(deps: Dependencies, path: Path, signal: Ab
 
 function onWorkers({ deleted, blockMap, registry, namespace }: Dependencies, asked: Path): Copy[] {
   const copies = new Map<WorkerId, Map<Path, Copy>>();
-  const on = (worker: WorkerId) => getOrCreate(copies, worker, () => new Map<Path, Copy>());
+  const on = (worker: WorkerId) => copies.getOrInsertComputed(worker, () => new Map<Path, Copy>());
   for (const [id, { path: file, keptBy, sizeBytes }] of deleted.all) {
     if (file === undefined || !isWithin(file, asked)) continue;
     const path = file === asked ? file : (parentPath(file) ?? file);
@@ -40,7 +39,7 @@ function onWorkers({ deleted, blockMap, registry, namespace }: Dependencies, ask
     if (keptBy === "commit" && (namespace.find(path)?.childCount ?? 0) > 0) continue;
     const { inodeId, contentVersion } = parseFileVersionId(id);
     for (const worker of blockMap.holders(inodeId, contentVersion)) {
-      const copy = getOrCreate(on(worker), path, (): Copy => ({ path, worker, reason: "freeing", bytes: 0 }));
+      const copy = on(worker).getOrInsertComputed(path, (): Copy => ({ path, worker, reason: "freeing", bytes: 0 }));
       Object.assign(copy, { reason: keptBy ?? copy.reason, bytes: (copy.bytes ?? 0) + sizeBytes });
     }
   }

@@ -1,6 +1,5 @@
 /** Gets evidence about the bytes that workers have cached, where a stated digest is not enough. Nothing here rejects. */
 
-import { equalBytes } from "../../base/bytes.ts";
 import { type FileDescriptor, sha256Of } from "../../base/file.ts";
 import { isWithin, type Path, parentPath } from "../../base/path.ts";
 import { KiB } from "../../base/units.ts";
@@ -57,7 +56,7 @@ export class ContentProofs {
     if (foreign === undefined) return true;
     const hasEqualChecksums = await this.#briefly(async () => {
       const own = await manifests.checksumsOf(file);
-      return own !== undefined && equalBytes(own, (await manifests.checksumsOf(foreign)) ?? new Uint8Array());
+      return own !== undefined && Buffer.compare(own, (await manifests.checksumsOf(foreign)) ?? new Uint8Array()) === 0;
     });
     return hasEqualChecksums === true || (await this.hasDigest(file)) === true;
   }
@@ -82,8 +81,10 @@ export class ContentProofs {
     const { signal } = deadline;
     const compare = async (position: number): Promise<boolean> => {
       const range = [file, position, length, signal] as const;
-      return equalBytes(
-        ...(await untilAborted(Promise.all([reader.read(...range), reader.readReplica(...range)]), signal)),
+      return (
+        Buffer.compare(
+          ...(await untilAborted(Promise.all([reader.read(...range), reader.readReplica(...range)]), signal)),
+        ) === 0
       );
     };
     const results = await Promise.all(Array.from(positions, (position) => compare(position).catch(() => undefined)));

@@ -5,7 +5,7 @@
 
 import { contentKeyOf, type FileDescriptor } from "../../base/file.ts";
 import { type FileVersionId, fileVersionId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
-import { appendTo, getOrCreate } from "../../base/maps.ts";
+import { appendTo } from "../../base/maps.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
 import { isWithin, type Path, parentPath, rootPath } from "../../base/path.ts";
 import { type Mismatch, mismatchLimits } from "../../base/status/sharing.ts";
@@ -85,7 +85,7 @@ export class SeparatedCopies {
     const { leadership, registry } = this.#deps;
     for (const id of ids) {
       const value = leadership.namespace.documents.setting(separationKeys.record + id);
-      if (value !== undefined) getOrCreate(this.#entries(), id, () => entryOf(value));
+      if (value !== undefined) this.#entries().getOrInsertComputed(id, () => entryOf(value));
     }
     this.addedCount += ids.length;
     this.#tell(registry.serving(), ids);

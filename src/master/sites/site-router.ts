@@ -8,7 +8,6 @@ import { internet, type PriceLocation, type PriceView } from "../../base/egress/
 import { planSiteRoutes } from "../../base/egress/site-routes.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import type { SiteStatus } from "../../base/status/site-membership.ts";
 import { siteReportLimits } from "../../base/status/site-reports.ts";
@@ -83,7 +82,7 @@ export class SiteRouter {
       const site = members.get(status.name);
       const [path] = status.paths;
       if (site === undefined || path === undefined) return status;
-      const via = getOrCreate(plans, path, () => this.#routes(path)).get(site.name);
+      const via = plans.getOrInsertComputed(path, () => this.#routes(path)).get(site.name);
       const place = placeOf(site);
       const dollarsPerGb = this.#priceTo(site, members.get(via ?? ""));
       const about = { via, dollarsPerGb, relayAddress: site.settings.relay, problem: problemOf(site, via) };
@@ -139,7 +138,7 @@ export class SiteRouter {
   #isRelay({ name, settings, announced }: Member): boolean {
     if (settings.relay === undefined || announced.ca === undefined) return false;
     const nowMs = this.#deps.clock.monotonicMs();
-    return nowMs - getOrCreate(this.#seenMs(), name, () => nowMs) < siteReportLimits.silentMs;
+    return nowMs - this.#seenMs().getOrInsertComputed(name, () => nowMs) < siteReportLimits.silentMs;
   }
 
   #mayRead({ name, paths }: Member, path: Path): boolean {

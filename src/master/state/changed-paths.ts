@@ -4,7 +4,6 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { type Path, parentPath } from "../../base/path.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import { ChangeRing } from "./change-ring.ts";
@@ -108,7 +107,7 @@ export class ChangedPaths {
     }
     this.#ring.forEachSince(this.#markedIndex + 1, (path, kind, changed) => {
       for (let at: Path | undefined = path; at !== undefined; at = parentPath(at)) {
-        const marks = getOrCreate(this.#marks, at, () => ({ within: 0, inherited: 0 }));
+        const marks = this.#marks.getOrInsertComputed(at, () => ({ within: 0, inherited: 0 }));
         if (at === path && kind !== "note") marks.inherited = Math.max(marks.inherited, changed);
         // A later change has marked the ancestors.
         if (marks.within >= changed) break;

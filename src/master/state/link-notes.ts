@@ -5,7 +5,6 @@
 
 import { defined } from "../../base/defined.ts";
 import { isHeadpondError } from "../../base/errors.ts";
-import { some } from "../../base/maps.ts";
 import { movedPath } from "../../base/models/aliases.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import { lostLinksWarning } from "../../base/symlinks.ts";
@@ -46,7 +45,7 @@ export class LinkNotes {
   }
 
   isExpected(path: Path): boolean {
-    return some(this.#expected, (scopes) => scopes.some((scope) => isWithin(path, scope)));
+    return Iterator.from(this.#expected).some((scopes) => scopes.some((scope) => isWithin(path, scope)));
   }
 
   /** Whether the link leads out of a token's write scope. */

@@ -5,7 +5,6 @@
 
 import { isSealed, keyOfSealed } from "../../base/auth/sealed.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { SecretKeys } from "../../io/crypto/seal.ts";
 import type { MountRow } from "../../namespace/registry.ts";
 
@@ -42,7 +41,7 @@ export class MountSecrets {
   open({ path, options }: Pick<StoredMount, "path" | "options">): Options {
     const sealed = sealedIn(options);
     if (sealed.length === 0) return options;
-    return getOrCreate(this.#opened, options, () => {
+    return this.#opened.getOrInsertComputed(options, () => {
       const plain = sealed.map((name) => [name, this.#keys.open(options[name] ?? "", contextOf(path, name))]);
       return { ...options, ...(Object.fromEntries(plain) as Options) };
     });

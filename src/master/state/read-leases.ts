@@ -8,7 +8,6 @@
  */
 
 import { HeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { isWithin, type Path, parentPath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Command } from "../../namespace/command.ts";
@@ -189,7 +188,7 @@ export class ReadLeases {
     if (earlier !== undefined) this.#end(earlier);
     holder.leases.set(key, lease);
     this.#leases.add(lease);
-    for (const prefix of lease.prefixes) getOrCreate(this.#below, prefix, () => new Set()).add(lease);
+    for (const prefix of lease.prefixes) this.#below.getOrInsertComputed(prefix, () => new Set()).add(lease);
     this.counts.granted++;
     this.#expireLater();
     return true;

@@ -14,7 +14,6 @@ import { contains } from "../../base/auth/access.ts";
 import { type Audience, hasInScope, type Role, type ScopedToken } from "../../base/auth/audiences.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
-import { getOrCreate, some } from "../../base/maps.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
 import { type HubSettings, hubSettingsDefault, isAutomaticHubMount } from "../../base/models/hub-settings.ts";
 import { isHubMount } from "../../base/models/hub-uri.ts";
@@ -128,7 +127,7 @@ export class SharingRule {
       if (this.isCommon(file)) return commonScope;
       const audience = this.audienceOf(file.path);
       const users = () => digestHex("sha256", roles.map((role) => audience.format(role)).join());
-      return `${file.mountId} ${getOrCreate(names, audience.boundary, users)}`;
+      return `${file.mountId} ${names.getOrInsertComputed(audience.boundary, users)}`;
     };
   }
 
@@ -162,7 +161,7 @@ export class SharingRule {
     const own = this.audienceOf(link.path);
     const others = targets.map(({ path }) => this.audienceOf(path));
     const areAmong = (role: Role, atTarget: Role): boolean =>
-      !some(own.grantees(role, others), (name) => !others.some((other) => other.has(atTarget, name)));
+      !Iterator.from(own.grantees(role, others)).some((name) => !others.some((other) => other.has(atTarget, name)));
     if (use === "read-own-blob") return areAmong("writers", "readers");
     return areAmong("readers", "readers") && (use === "read" || areAmong("writers", "writers"));
   }
@@ -175,7 +174,7 @@ export class SharingRule {
       return audience.has("readers", "everyone") || hasInScope(token, path);
     };
     const tokens = this.audienceOf(link.path).tokens("writers");
-    return !some(tokens, (token) => !targets.some((target) => reaches(token, target)));
+    return !Iterator.from(tokens).some((token) => !targets.some((target) => reaches(token, target)));
   }
 
   /** A directory `models--org--name` only states its name, which counts where Hub clients would look for it. */

@@ -15,7 +15,6 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
 import { isInProgress } from "../../base/in-progress.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import { waitLimits } from "../../base/status/waits.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
@@ -342,7 +341,7 @@ export class SilentStores {
   }
 
   #storeOf(id: MountId): Store {
-    return getOrCreate(this.#stores, id, () => new Store());
+    return this.#stores.getOrInsertComputed(id, () => new Store());
   }
 
   get #nowMs(): number {

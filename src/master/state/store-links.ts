@@ -6,7 +6,6 @@
 
 import { isHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { isWithin, joinPath, type Path, parentPath, relativePath } from "../../base/path.ts";
 import { type FollowedLink, isRefusedLink } from "../../base/symlinks.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -35,7 +34,7 @@ export class StoreLinks {
   /** The mounts whose stores can have links. */
   mounts(): readonly MountRow[] {
     const all = this.#deps.namespace.mountsWithSecrets();
-    return getOrCreate(this.#fileSystems, all, () => all.filter(isFileSystem));
+    return this.#fileSystems.getOrInsertComputed(all, () => all.filter(isFileSystem));
   }
 
   /** For a worker. Its clients were admitted earlier, so a note would come too late for them. */

@@ -6,7 +6,6 @@
 import { HeadpondError, ignoring } from "../../base/errors.ts";
 import { contentKeyOf, type FileStatus } from "../../base/file.ts";
 import type { InodeId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { isWithin, joinPath, type Path, parentPath, parsePath } from "../../base/path.ts";
 import type { RecentStoreRequests } from "../../base/status/store-requests.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -137,7 +136,10 @@ export class RemovalCheck {
       near.size > 0 && path !== undefined && (near.has(path) || isAtSite(parentPath(path)));
     const served = new Map<Path, boolean>();
     const wasServed = (path: Path): boolean =>
-      getOrCreate(served, path, () => namespace.revisions(namespace.find(path)?.inodeId ?? (0 as InodeId)).length > 0);
+      served.getOrInsertComputed(
+        path,
+        () => namespace.revisions(namespace.find(path)?.inodeId ?? (0 as InodeId)).length > 0,
+      );
     let rows = 0;
     const isInUse = (file: FileStatus): boolean =>
       ++rows > rowsMax ||

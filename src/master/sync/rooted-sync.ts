@@ -7,7 +7,6 @@
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
 import { isInProgress } from "../../base/in-progress.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { Path } from "../../base/path.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
@@ -228,7 +227,7 @@ export class RootedSync extends MetadataSync {
   /** Below a root nothing changes. */
   #belowRoot(mount: SyncedMount): SyncedMount {
     if (mount.root === undefined) return mount;
-    return getOrCreate(this.#below, mount, () => {
+    return this.#below.getOrInsertComputed(mount, () => {
       const { id, path, uri, readOnly, options } = mount;
       return { id, path, uri, readOnly, options: { ...options, sync: "never" } };
     });

@@ -5,7 +5,6 @@
  */
 
 import { toHeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { isWithin, type Path, parentPath, rootPath } from "../../base/path.ts";
 import { Slots } from "../../base/slots.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -155,7 +154,7 @@ class StorePolling {
       paths.delete(path);
       if (!sets.some((set) => set.has(path))) continue;
       const store = files.mountsOf(path);
-      const group = getOrCreate(this.#groups, store, () => {
+      const group = this.#groups.getOrInsertComputed(store, () => {
         const maxAgeMs = files.maxAgeMs(path);
         return { store, maxAgeMs, roots: new Set<Root>(), turn: [], bulkMs: 0, isListing: false };
       });

@@ -10,7 +10,6 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
 import { isInProgress } from "../../base/in-progress.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { baseName, joinPath, type Path, parentPath, relativePath } from "../../base/path.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
 import { Slots } from "../../base/slots.ts";
@@ -633,7 +632,7 @@ export class MetadataSync {
   }
 
   #policyOf(mount: SyncedMount): SyncPolicy {
-    return getOrCreate(this.#policies, mount, () => syncPolicy(mount.options));
+    return this.#policies.getOrInsertComputed(mount, () => syncPolicy(mount.options));
   }
 }
 

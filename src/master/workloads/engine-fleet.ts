@@ -1,7 +1,6 @@
 /** The engines that follow one alias under `run --reload`: their rows for rollouts, and their turns to restart, which each team has for itself. No I/O. */
 
 import { defined } from "../../base/defined.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { asUnobserved, noEngines } from "../../base/models/engine-counts.ts";
 import { type EngineReport, type EngineStanding, engineLimits } from "../../base/models/engine-report.ts";
 import { severalTeams } from "../../base/models/rollouts.ts";
@@ -84,7 +83,7 @@ export class EngineFleet {
     // A new grant can take its caller out of a team.
     if (this.#entries.get(key)?.engine.team !== engine.team) this.remove(key);
     const before = this.#entries.get(key);
-    const team = getOrCreate(this.#teams, engine.team, (): Team => ({ size: 0, turns: 0, tested: new Set() }));
+    const team = this.#teams.getOrInsertComputed(engine.team, (): Team => ({ size: 0, turns: 0, tested: new Set() }));
     if (engine.reload === "tested") team.tested.add(key);
     else team.tested.delete(key);
     if (engine.state === "ready") team.readyCommit = engine.commit;

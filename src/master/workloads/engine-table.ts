@@ -5,7 +5,6 @@
 
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { mainName, splitAlias } from "../../base/models/aliases.ts";
 import { type EngineReply, type EngineReport, engineLimits } from "../../base/models/engine-report.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
@@ -104,7 +103,7 @@ export class EngineTable {
     // A known engine stays while its worker restarts.
     const isKnown = this.#fleets().get(alias)?.has(key) === true;
     if (!isKnown && !this.#admits(report, alias, owner)) return { isCounted: false, mayRestart: false };
-    const fleet = getOrCreate(this.#fleets(), alias, () => new EngineFleet(0, nowMs, () => this.#tagOf(alias)));
+    const fleet = this.#fleets().getOrInsertComputed(alias, () => new EngineFleet(0, nowMs, () => this.#tagOf(alias)));
     for (const { phase, durationMs, hasFailed } of timings)
       this.#observe(durationMs / 1000, { phase, outcome: hasFailed ? "failed" : "ok" });
     if (standing === undefined) fleet.remove(key);
@@ -127,7 +126,7 @@ export class EngineTable {
     const tag = (): string => this.#tagOf(alias);
     const ended = Promise.withResolvers<void>();
     const check = (): void => (tag() === request.tag ? undefined : ended.resolve());
-    const waiters = getOrCreate(this.#waiters, alias, () => new Set()).add(check);
+    const waiters = this.#waiters.getOrInsertComputed(alias, () => new Set()).add(check);
     const timer = clock.timer(engineLimits.aliasWaitMs, ended.resolve);
     try {
       check();

@@ -4,7 +4,6 @@
  */
 
 import { contains, type Grant, isCallerName, isFor, isGrantee, rights } from "../../base/auth/access.ts";
-import { some } from "../../base/maps.ts";
 import { isWithin, type Path, rootPath } from "../../base/path.ts";
 import { quote } from "../../base/quote.ts";
 import { grantName, type NotedLink, type StoredCredential, type StoredGrant } from "../access-rows.ts";
@@ -112,11 +111,11 @@ function hasAdmin({ index }: Policy, { grants, credentials }: Draft, nowMs: numb
   const isUsable = (grant: StoredGrant | undefined): boolean =>
     grant?.path === rootPath &&
     contains(grant.right, "admin") &&
-    (some(index.credentialsOf(grant.to), (kept) => !credentials.has(kept.id) && isWhole(kept)) ||
-      some(credentials.values(), (added) => added !== undefined && isFor(grant, added) && isWhole(added)));
+    (Iterator.from(index.credentialsOf(grant.to)).some((kept) => !credentials.has(kept.id) && isWhole(kept)) ||
+      credentials.values().some((added) => added !== undefined && isFor(grant, added) && isWhole(added)));
   return (
-    some(index.grantsByPath.eachAt(rootPath), (kept) => !grants.has(grantName(kept)) && isUsable(kept)) ||
-    some(grants.values(), isUsable)
+    Iterator.from(index.grantsByPath.eachAt(rootPath)).some((kept) => !grants.has(grantName(kept)) && isUsable(kept)) ||
+    grants.values().some(isUsable)
   );
 }
 

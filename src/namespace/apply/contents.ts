@@ -3,7 +3,6 @@
 import { present } from "../../base/assert.ts";
 import { defined } from "../../base/defined.ts";
 import { fileVersionId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { type Path, parentPath, relativePath } from "../../base/path.ts";
 import { type CommandOf, type ResultOf, syncRowsMax } from "../command.ts";
 import { type ContentKey, idOf } from "../contents.ts";
@@ -41,7 +40,7 @@ function mergeInRevisions(tree: Tree, merged: readonly Merge[]): void {
   const byDirectory = new Map<Path, Map<string, Merge>>();
   for (const merge of merged) {
     for (let at = parentPath(merge.path); at !== undefined; at = parentPath(at))
-      getOrCreate(byDirectory, at, () => new Map()).set(relativePath(merge.path, at), merge);
+      byDirectory.getOrInsertComputed(at, () => new Map()).set(relativePath(merge.path, at), merge);
   }
   for (const [path, merges] of byDirectory) {
     const revisionsId = tree.registry.revisionsId(present(tree.resolve(path), "the directory of a file").id);

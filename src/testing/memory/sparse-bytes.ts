@@ -1,7 +1,5 @@
 /** The contents of an in-memory file. Unwritten pages use no space and read as zeros. */
 
-import { getOrCreate } from "../../base/maps.ts";
-
 export const sparsePageBytes = 4096;
 
 /** Stands for every allocated page that holds only zeros, such as those of a new journal segment. Never written. */
@@ -69,7 +67,7 @@ export class SparseBytes {
 
   #writable(page: number): Uint8Array {
     if (this.#pages.get(page) === zeroPage) this.#pages.delete(page);
-    return getOrCreate(this.#pages, page, () => new Uint8Array(sparsePageBytes));
+    return this.#pages.getOrInsertComputed(page, () => new Uint8Array(sparsePageBytes));
   }
 }
 

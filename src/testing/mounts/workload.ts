@@ -3,7 +3,6 @@
  * state files that are replaced, and checkpoint directories that are renamed into place.
  */
 
-import { getOrCreate } from "../../base/maps.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { Random } from "../../base/random.ts";
 import { type Change, contentOf, type History } from "./history.ts";
@@ -159,7 +158,7 @@ export class Workload {
       path === storeLog ? this.#storeCalls.run(call) : call();
     const spawn = () =>
       new RecordedProcess({ history, site, admit, name: `${site}${actor.number}`, process: stage.spawn(site) });
-    const process = getOrCreate(actor.processes, site, spawn);
+    const process = actor.processes.getOrInsertComputed(site, spawn);
     try {
       await program?.(process, actor);
     } catch (error) {
@@ -234,16 +233,18 @@ export class Workload {
   #overwrite(process: RecordedProcess, random: Random): Promise<void> {
     const path = random.pick(states);
     const content = random.chance(0.2) ? "" : this.#content(random);
-    return getOrCreate(this.#overwriting, `${process.site} ${path}`, () => new Mutex()).run(async () => {
-      const file = await process.open(path, writeOnly | create | truncate, content);
-      try {
-        if (content !== "") await process.write(file, content);
-        if (random.chance(0.3)) await this.#linger(random);
-        await process.close(file);
-      } finally {
-        await process.closeAll();
-      }
-    });
+    return this.#overwriting
+      .getOrInsertComputed(`${process.site} ${path}`, () => new Mutex())
+      .run(async () => {
+        const file = await process.open(path, writeOnly | create | truncate, content);
+        try {
+          if (content !== "") await process.write(file, content);
+          if (random.chance(0.3)) await this.#linger(random);
+          await process.close(file);
+        } finally {
+          await process.closeAll();
+        }
+      });
   }
 
   /** The content of a checkpoint is its names, each followed by its bytes. Either mount may rename it. */

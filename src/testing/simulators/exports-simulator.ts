@@ -6,7 +6,6 @@
 
 import assert from "node:assert/strict";
 import type { FileDescriptor } from "../../base/file.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
 import { findLayers } from "../../kubernetes/csi/model-layers.ts";
@@ -145,7 +144,7 @@ export class ExportsSimulator {
         const shown = node.files.shown().find((each) => each.commit === commit);
         const wanted = waitsFirst ? { directory: shown?.directory } : { version: commit };
         const lease = await node.files.lease({ ...terms, path, ...wanted });
-        getOrCreate(this.#directories, version, () => new Set()).add(lease.directory);
+        this.#directories.getOrInsertComputed(version, () => new Set()).add(lease.directory);
         if (!isLong) volume = await this.#mount(lease.directory);
         ({ directory } = lease);
       } catch (error) {

@@ -3,7 +3,6 @@
  * what each cluster serves and caches. None reads the core's state.
  */
 
-import { getOrCreate } from "../../base/maps.ts";
 import type { Wave } from "../../base/models/rollouts.ts";
 import { type SimulatedCluster, tickMs } from "./rollout-cluster.ts";
 import type { Home } from "./rollout-home.ts";
@@ -63,7 +62,7 @@ export class RolloutOracle {
       servedMs: [],
     };
     if (home.serving === 0) this.#free.add(version);
-    getOrCreate(this.#rollouts, version, () => []).push(rollout);
+    this.#rollouts.getOrInsertComputed(version, () => []).push(rollout);
     this.#moves++;
   }
 
@@ -92,14 +91,14 @@ export class RolloutOracle {
   }
 
   ownRollbacks(site: string): Set<number> {
-    return getOrCreate(this.#own, site, () => new Set());
+    return this.#own.getOrInsertComputed(site, () => new Set());
   }
 
   /** A site stores rejections only with a name that they came with. */
   heard(site: string, told: HomeTruth, hasName: boolean): void {
     const truth = hasName ? told : { ...told, rejected: new Set<number>() };
     const last = this.#heard.get(site);
-    const lost = getOrCreate(this.#lost, site, () => new Set());
+    const lost = this.#lost.getOrInsertComputed(site, () => new Set());
     if (last !== undefined && last.restores !== truth.restores)
       for (const version of last.rejected) if (!this.#forgiven.has(version)) lost.add(version);
     // Once home has an opinion on a version again, that counts.

@@ -4,7 +4,6 @@
  * what the pods run.
  */
 
-import { getOrCreate } from "../../base/maps.ts";
 import { Random } from "../../base/random.ts";
 import { Adapter } from "./rollout-adapter.ts";
 import {
@@ -424,7 +423,7 @@ export class OrdinaryWeek {
   #checkMove(before: Home["state"], after: Home["state"]): void {
     for (const rejection of after.rejected.filter((each) => !before.rejected.includes(each))) {
       const version = numberOf(rejection);
-      const timesMs = getOrCreate(this.#rejectedMs, version, () => []);
+      const timesMs = this.#rejectedMs.getOrInsertComputed(version, () => []);
       check(timesMs.push(this.nowMs) <= 2, `v${version} has had more than one automatic retry`);
       const isLoneCanary =
         this.#fleets.some(({ production }) => production.brokenGpu !== undefined) &&

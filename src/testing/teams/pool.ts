@@ -1,6 +1,5 @@
 /** The few files from which both teams make their versions. All weights have one size, so any digest fits any of them. */
 
-import { getOrCreate } from "../../base/maps.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { safetensors } from "../fixtures/weight-files.ts";
 
@@ -24,7 +23,7 @@ export class Pool {
 
   /** The tensor repeats the name, so that any part of it can be recognized. */
   bytesOf(name: Weights): Buffer {
-    return getOrCreate(this.#made, name, () => {
+    return this.#made.getOrInsertComputed(name, () => {
       const bytes = safetensors([this.#tensorBytes]);
       return bytes.fill(`${name} `, bytes.length - this.#tensorBytes);
     });

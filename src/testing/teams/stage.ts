@@ -7,7 +7,6 @@ import { present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { contentKeyOf } from "../../base/file.ts";
 import { type FileVersionId, fileVersionId, type JobId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { manifestName } from "../../base/models/model-files.ts";
 import type { Path } from "../../base/path.ts";
 import { MiB } from "../../base/units.ts";
@@ -121,7 +120,7 @@ export class Stage implements AsyncDisposable {
   client(user: User, worker: string = workerIds[0]): HeadpondClient {
     const { cluster, clock } = this;
     this.#closing.signal.throwIfAborted();
-    return getOrCreate(this.#clients, `${user} ${worker}`, () =>
+    return this.#clients.getOrInsertComputed(`${user} ${worker}`, () =>
       connect({ masters: cluster.masters, token: tokenOf(user), place: this.worker(worker).address().place, clock }),
     );
   }
@@ -129,7 +128,7 @@ export class Stage implements AsyncDisposable {
   /** A connection without retries, to the master or else to a worker. */
   rpc(user: User, worker?: string): RpcClient {
     this.#closing.signal.throwIfAborted();
-    return getOrCreate(this.#connections, `${user} ${worker}`, () => {
+    return this.#connections.getOrInsertComputed(`${user} ${worker}`, () => {
       if (worker === undefined) return this.cluster.master.connect(tokenOf(user));
       const self = { software: "test", role: "client", name: "test", token: tokenOf(user) };
       const parts = { network: new TcpNetwork(), clock: this.clock, logger: silentLogger };

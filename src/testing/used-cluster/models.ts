@@ -1,6 +1,5 @@
 /** The versions of every history. All have the same small files, and those of `acme/chat` also share shards. */
 
-import { getOrCreate } from "../../base/maps.ts";
 import { KiB } from "../../base/units.ts";
 import { safetensors } from "../fixtures/weight-files.ts";
 import { shardNames } from "../teams/pool.ts";
@@ -56,7 +55,7 @@ function versionOf(model: string, revision: string, labels: readonly [string, st
 }
 
 function shardOf(label: string): Buffer {
-  return getOrCreate(shardsByLabel, label, () => {
+  return shardsByLabel.getOrInsertComputed(label, () => {
     const bytes = safetensors([tensorBytes]);
     return bytes.fill(`${marker} ${label} `, bytes.length - tensorBytes);
   });

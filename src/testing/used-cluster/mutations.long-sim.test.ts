@@ -2,7 +2,6 @@ import { fork } from "node:child_process";
 import { on } from "node:events";
 import { join } from "node:path";
 import { test } from "node:test";
-import { getOrCreate } from "../../base/maps.ts";
 import { releaseOnly } from "../release-check.ts";
 import { findPlantedBug } from "../simulators/find-planted-bug.ts";
 import { plantedEnvironment } from "../simulators/planted-process.ts";
@@ -30,7 +29,7 @@ for (const { name, edits, symptom, firstSeed = 1 } of usedClusterMutations) {
         batch.kill();
         return verdict;
       },
-      withoutBug: (seed) => getOrCreate(verdicts, seed, () => checkUsedCluster(seed)),
+      withoutBug: (seed) => verdicts.getOrInsertComputed(seed, () => checkUsedCluster(seed)),
     });
   });
 }

@@ -1,6 +1,5 @@
 /** The rules on transfers and drives. They judge by the bytes on the drives and by counters of traffic. */
 
-import { getOrCreate } from "../../base/maps.ts";
 import type { MemoryNode } from "../memory/memory-disk-tree.ts";
 import { bytesOf, type Machine } from "./machine.ts";
 import { cacheBytes, marker, shardBytes, type Version } from "./models.ts";
@@ -23,7 +22,7 @@ export class KnownCopies {
   readonly #copies = new Map<Version, Map<MemoryNode, Buffer>>();
 
   note(version: Version, file: MemoryNode, bytes: Buffer): void {
-    getOrCreate(this.#copies, version, () => new Map()).set(file, bytes);
+    this.#copies.getOrInsertComputed(version, () => new Map()).set(file, bytes);
   }
 
   forget(isChanged: (version: Version) => boolean): void {

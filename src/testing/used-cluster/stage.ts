@@ -5,7 +5,6 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { basename, join } from "node:path";
 import { present } from "../../base/assert.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { manifestName } from "../../base/models/model-files.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -81,7 +80,7 @@ export class Stage implements AsyncDisposable {
 
   /** The team's SDK on a machine. */
   client(machine: Machine): HeadpondClient {
-    return getOrCreate(this.#clients, machine, () =>
+    return this.#clients.getOrInsertComputed(machine, () =>
       connect({ masters: this.masters.addresses, token: tokenOf("team"), place: machine.place, clock: this.clock }),
     );
   }

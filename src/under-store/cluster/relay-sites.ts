@@ -6,7 +6,6 @@
 
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { reportedText } from "../../base/status/site-reports.ts";
 import { formatBytes } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
@@ -73,7 +72,7 @@ export class RelaySites {
       const relay = (await permits.permitFor(file.id).catch(() => undefined))?.relay;
       if (relay === undefined) return;
       if (this.#isAvoided(relay)) return read.onRelayFailed?.();
-      const speed = getOrCreate(this.#speeds, relay.name, () => new RelaySpeed());
+      const speed = this.#speeds.getOrInsertComputed(relay.name, () => new RelaySpeed());
       if (speed.decision(clock.monotonicMs()) === "left") {
         await this.#readInstead(read, relay, speed, home);
         continue;

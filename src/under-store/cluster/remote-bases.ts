@@ -5,7 +5,6 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { FileVersionId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { BlocksRead } from "../under-store.ts";
 import type { Permit } from "./relayed-reads.ts";
@@ -39,7 +38,7 @@ export class RemoteBases {
 
   #one(key: string, etag: string): Promise<RemoteBase | undefined> {
     const { clock, resolve } = this.#parts;
-    return getOrCreate(this.#known, `${key}\n${etag}`, () => {
+    return this.#known.getOrInsertComputed(`${key}\n${etag}`, () => {
       const late = Promise.withResolvers<undefined>();
       const timer = clock.timer(resolveTimeoutMs, () => late.resolve(undefined));
       return Promise.race([resolve(key, etag).catch(() => undefined), late.promise]).finally(() => timer.clear());

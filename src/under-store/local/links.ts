@@ -1,7 +1,6 @@
 /** Finds the symbolic links of a `file://` store that would break if an entry of a directory were deleted, and those that are refused. */
 
 import { errnoOf, isMissingFile, throwIfCancelled } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { entriesPassed, isRefusedLink, type LinkUse } from "../../base/symlinks.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import type { CallOptions, LinkSearch } from "../under-store.ts";
@@ -48,7 +47,7 @@ export async function entriesPassedBy(
 ): Promise<string[]> {
   const targets = new Map<string, Promise<string | undefined>>();
   const readLink = (path: string) =>
-    getOrCreate(targets, path, async () => disk.readLink?.(path).catch(ignoreOtherKinds));
+    targets.getOrInsertComputed(path, async () => disk.readLink?.(path).catch(ignoreOtherKinds));
   const entries = new Set<string>();
   for (const path of paths) {
     throwIfCancelled(signal);

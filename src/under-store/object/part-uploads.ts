@@ -5,7 +5,6 @@
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { ProgressDeadline } from "../../base/progress-deadline.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -157,8 +156,7 @@ export class PartUploads {
     const bySize = pools.get(threads) ?? new Map<number, BufferPool>();
     pools.set(threads, bySize);
     const keptMax = { count: 0, clock: this.#clock };
-    return getOrCreate(
-      bySize,
+    return bySize.getOrInsertComputed(
       bufferBytes,
       () => new BufferPool({ bufferBytes, countMax: buffersPerPool, isShared: true, keptMax }),
     );

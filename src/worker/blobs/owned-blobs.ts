@@ -1,7 +1,6 @@
 /** The blobs that this worker reads in order, and the route on which its peers and the leader ask for them. */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { Timer } from "../../io/clock.ts";
 import { crc32 } from "../../io/hash/hash.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
@@ -39,7 +38,7 @@ export class OwnedBlobs {
       offer: (...file) => this.#deps.scratch.offer(...file),
       store: (bytes, of) => this.#store(bytes, of),
     };
-    const owned = getOrCreate(this.#blobs, key, () => new OwnedBlob({ ...this.#deps, scratch }));
+    const owned = this.#blobs.getOrInsertComputed(key, () => new OwnedBlob({ ...this.#deps, scratch }));
     this.#blobs.delete(key);
     this.#blobs.set(key, owned);
     this.#timer ??= this.#deps.clock.timer(sweepMs, () => this.#sweep());

@@ -1,7 +1,6 @@
 /** Cache changes that one master has not received yet: one entry per file version, however often it changed. */
 
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { Holding } from "../../base/worker-messages.ts";
 import type { FileChange } from "./file-dependencies.ts";
 
@@ -28,7 +27,7 @@ export class ChangeSet {
   }
 
   note(id: FileVersionId, change: FileChange): void {
-    const entry = getOrCreate(this.#changes, id, () => ({
+    const entry = this.#changes.getOrInsertComputed(id, () => ({
       added: new Set<BlockIndex>(),
       removed: new Set<BlockIndex>(),
       whole: false,

@@ -4,7 +4,6 @@
  */
 
 import { blockRange } from "../../base/blocks.ts";
-import { equalBytes } from "../../base/bytes.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
@@ -72,7 +71,7 @@ export class CheckedReads {
       const expected = Uint8Array.from(this.#file.checksum(0 as BlockIndex));
       const read = this.#file.withSource((source) => readFully(source, whole, 0));
       const count = await read.catch((error: unknown) => this.readFailed(error));
-      if (count < whole.length || !equalBytes(xxh64(whole), expected)) {
+      if (count < whole.length || Buffer.compare(xxh64(whole), expected) !== 0) {
         this.#file.distrustBlock(0 as BlockIndex);
         return 0;
       }
@@ -118,7 +117,7 @@ export class CheckedReads {
       for (const [i, dropCount] of drops.entries()) {
         const block = (first + i) as BlockIndex;
         const isSame = this.#blocks.present.has(block) && this.#blocks.dropCount(block) === dropCount;
-        if (!isSame || !equalBytes(checksums[i] ?? new Uint8Array(), this.#file.checksum(block))) return block;
+        if (!isSame || Buffer.compare(checksums[i] ?? new Uint8Array(), this.#file.checksum(block)) !== 0) return block;
         this.#noteVerified(block, epoch);
       }
       return "intact";
@@ -142,7 +141,7 @@ export class CheckedReads {
         return readFully(source, bytes, position);
       })
       .catch((error: unknown) => this.readFailed(error));
-    const isRight = count === length && equalBytes(await sum(bytes), expected);
+    const isRight = count === length && Buffer.compare(await sum(bytes), expected) === 0;
     if (this.#file.isGone) throw this.#file.goneError();
     if (isRight) {
       if (this.#blocks.present.has(block)) this.#noteVerified(block, epoch);

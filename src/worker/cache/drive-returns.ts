@@ -4,7 +4,6 @@
  */
 
 import { HoldOff } from "../../base/hold-off.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { Mutex } from "../../base/mutex.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { CacheDirectory, CacheIdentity } from "./cache-directory.ts";
@@ -57,7 +56,7 @@ export class DriveReturns {
   async #retry(directory: CacheDirectory, files: Set<CachedFile>): Promise<void> {
     const { clock } = this.#deps;
     const { signal } = this.#closing;
-    const holdOff = getOrCreate(this.#holdOffs, directory, () => new HoldOff());
+    const holdOff = this.#holdOffs.getOrInsertComputed(directory, () => new HoldOff());
     const { failureCount, identity } = directory;
     await Promise.all([this.#opened.promise, ...Array.from(files, (file) => file.salvage())]);
     while (!signal.aborted && directory.state === "failed" && directory.failureCount === failureCount) {

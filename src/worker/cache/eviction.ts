@@ -7,7 +7,6 @@
 
 import { assert } from "../../base/assert.ts";
 import { IndexedHeap } from "../../base/indexed-heap.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { Path } from "../../base/path.ts";
 import { ModelMembership } from "./model-membership.ts";
 
@@ -182,7 +181,7 @@ export class EvictionOrder<Hold> {
   #add(hold: Hold, state: EvictionState): void {
     const root = state.isAlone || state.isFragment ? undefined : this.#membership.modelOf(state.path);
     const model = root !== undefined && state.isReplaced ? earlierCommits : root;
-    const group = getOrCreate(this.#groups, model, (): Group<Hold> => {
+    const group = this.#groups.getOrInsertComputed(model, (): Group<Hold> => {
       return {
         model,
         entries: new Set(),
@@ -221,7 +220,7 @@ export class EvictionOrder<Hold> {
   #offer(entry: Entry<Hold>): void {
     const { state, group } = entry;
     const queue = this.#queueOf(state.directory);
-    const share = getOrCreate(group.shares, state.directory, () => {
+    const share = group.shares.getOrInsertComputed(state.directory, () => {
       return { group, queue, entries: new IndexedHeap<Entry<Hold>>(isEntryBefore), bytes: 0, next: state };
     });
     this.#changeGroup(group, () => {
@@ -261,7 +260,7 @@ export class EvictionOrder<Hold> {
   }
 
   #queueOf(directory: object): Queue<Hold> {
-    return getOrCreate(this.#queues, directory, () => ({
+    return this.#queues.getOrInsertComputed(directory, () => ({
       shares: new IndexedHeap<Share<Hold>>((a, b) => isBefore(a.next, b.next)),
       bytes: 0,
       others: new IndexedHeap<Entry<Hold>>(isEntryBefore),

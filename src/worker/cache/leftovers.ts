@@ -7,7 +7,6 @@
 
 import { type FileDescriptor, isSameObject } from "../../base/file.ts";
 import { type BlockIndex, fileVersionId, type InodeId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { repositoryOf } from "../../base/models/model-roots.ts";
 import type { Path } from "../../base/path.ts";
 import { replaceFile } from "../../io/disk/disk.ts";
@@ -48,7 +47,7 @@ export class Leftovers {
 
   add(file: CachedFile): void {
     this.#ids.add(file.id);
-    getOrCreate(this.#byNameAndSize, keyOf(file.descriptor), () => new Set()).add(file);
+    this.#byNameAndSize.getOrInsertComputed(keyOf(file.descriptor), () => new Set()).add(file);
   }
 
   delete(file: CachedFile): void {

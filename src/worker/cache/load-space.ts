@@ -1,7 +1,6 @@
 /** The cache space of one load. Its version holds what is cached already, and the other files get their full size. */
 
 import type { FileDescriptor } from "../../base/file.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { BlockCache } from "./block-cache.ts";
 import type { CachedFile } from "./cached-file.ts";
 
@@ -70,7 +69,7 @@ export class LoadSpace {
 
   #use(file: CachedFile | undefined, { path }: FileDescriptor): void {
     if (file === undefined) return;
-    getOrCreate(this.#used, file, () => this.#cache.holds.useUntilReleased(file, path, this.#idleMs));
+    this.#used.getOrInsertComputed(file, () => this.#cache.holds.useUntilReleased(file, path, this.#idleMs));
     this.#cache.revokeFree(file);
   }
 }

@@ -8,10 +8,8 @@
  */
 
 import { blockCount } from "../../base/blocks.ts";
-import { equalBytes } from "../../base/bytes.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { Mutex } from "../../base/mutex.ts";
 import { MiB } from "../../base/units.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
@@ -143,7 +141,7 @@ export class ScratchSpace {
   noteListed(file: CachedFile): void {
     if (!this.#fits(file.descriptor)) return;
     const key = keyOf(file.descriptor);
-    if (getOrCreate(this.#cached, key, () => file) === file) this.#keys.set(file, key);
+    if (this.#cached.getOrInsertComputed(key, () => file) === file) this.#keys.set(file, key);
   }
 
   noteForgotten(file: CachedFile): void {
@@ -177,9 +175,9 @@ export class ScratchSpace {
     if (directory === undefined) return undefined;
     block.stored = { file: new ScratchFile(directory), position: 0 };
     if (key !== undefined) {
-      const unpacked = getOrCreate(this.#unpacked, key, (): Unpacked => ({ blocks: new Map() }));
+      const unpacked = this.#unpacked.getOrInsertComputed(key, (): Unpacked => ({ blocks: new Map() }));
       // The reader of a layer that is being dropped may still have the same block.
-      const isOnly = getOrCreate(unpacked.blocks, index, () => block) === block;
+      const isOnly = unpacked.blocks.getOrInsertComputed(index, () => block) === block;
       if (isOnly && !this.#cached.has(key)) {
         if (!unpacked.file?.blockCount) unpacked.file = block.stored.file;
         if (unpacked.file.directory === directory)
@@ -223,7 +221,9 @@ export class ScratchSpace {
   #holderOf({ key = "", index, checksum }: Block): CachedFile | undefined {
     const file = this.#cached.get(key);
     const hasBlock = file !== undefined && index < file.blockCount && file.has(index);
-    return hasBlock && !this.#damaged.has(file) && equalBytes(file.checksum(index), checksum) ? file : undefined;
+    return hasBlock && !this.#damaged.has(file) && Buffer.compare(file.checksum(index), checksum) === 0
+      ? file
+      : undefined;
   }
 
   /** The cached file that has reserved space for the block, and has yet to use it. */

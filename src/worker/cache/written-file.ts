@@ -12,7 +12,6 @@
  */
 
 import { BlockBitmap, blockCount, blockRange } from "../../base/blocks.ts";
-import { equalBytes } from "../../base/bytes.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
@@ -368,7 +367,7 @@ export class WrittenFile {
       if (position + length > this.#storedBytes) break;
       const from = block * checksumBytes;
       const to = (block + 1) * checksumBytes;
-      if (equalBytes(this.#checksums.subarray(from, to), expected.subarray(from, to))) blocks.add(block);
+      if (Buffer.compare(this.#checksums.subarray(from, to), expected.subarray(from, to)) === 0) blocks.add(block);
     }
     return blocks;
   }

@@ -11,7 +11,6 @@
  */
 
 import type { WorkerId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 
 export type RingPlan = {
   /** All workers of the load that pass blocks on, in ring order; row r is every `rings`-th of them, from r on. */
@@ -68,7 +67,7 @@ const places = new WeakMap<RingPlan["ring"], ReadonlyMap<WorkerId, number>>();
 
 /** A worker's position; -1 outside the rings. A ring never changes, so its positions are cached. */
 export function placeOf({ ring }: RingPlan, worker: WorkerId): number {
-  const known = getOrCreate(places, ring, () => new Map(ring.map((member, at) => [member, at])));
+  const known = places.getOrInsertComputed(ring, () => new Map(ring.map((member, at) => [member, at])));
   return known.get(worker) ?? -1;
 }
 

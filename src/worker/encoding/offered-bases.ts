@@ -5,7 +5,6 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { BlockIndex, FileVersionId, JobId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { WorkerOrder } from "../../base/worker-messages.ts";
 import type { DiskFile } from "../../io/disk/disk.ts";
@@ -47,7 +46,7 @@ export class OfferedBases {
   }
 
   begin({ jobId, bases = [] }: LoadOrder): void {
-    for (const each of bases) getOrCreate(this.#byJob, jobId, () => new Map()).set(each.file, each.bases);
+    for (const each of bases) this.#byJob.getOrInsertComputed(jobId, () => new Map()).set(each.file, each.bases);
     // This counts as a read, so the load evicts other files first.
     for (const base of bases.flatMap((each) => each.bases).flatMap((id) => this.#cache.get(id) ?? [])) {
       if (!isIntact(base)) continue;

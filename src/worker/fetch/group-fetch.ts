@@ -5,7 +5,6 @@
  * Best effort. A file that does not arrive stays missing, and fetcher.ts then fetches it alone and reports any error.
  */
 
-import { equalBytes } from "../../base/bytes.ts";
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, FileVersionId, MountId, WorkerId } from "../../base/ids.ts";
@@ -230,7 +229,7 @@ export class GroupFetch {
     const answers = await peers.readGroup({ address, worker, files, heldOnly, ...waiting, ...counting }, signal);
     // Corrupt files are fetched again individually, which also logs the sender.
     await this.#keep(
-      answers.filter(({ bytes, checksum }) => equalBytes(xxh64(bytes), checksum)),
+      answers.filter(({ bytes, checksum }) => Buffer.compare(xxh64(bytes), checksum) === 0),
       isElsewhere ? "region" : "peer",
     );
   }

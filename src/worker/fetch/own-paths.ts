@@ -8,7 +8,6 @@
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { Path } from "../../base/path.ts";
 import type { Release } from "../../base/slots.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
@@ -57,7 +56,7 @@ export class OwnPaths {
     const { path } = descriptor;
     if (file.isFull && path === file.descriptor.path && !this.#choices.has(file)) return () => {};
     const choice = this.#choiceOf(file);
-    const want = getOrCreate(choice.wants, path, () => ({ descriptor, count: 0 }));
+    const want = choice.wants.getOrInsertComputed(path, () => ({ descriptor, count: 0 }));
     want.count++;
     choice.last = descriptor;
     this.choose(file);
@@ -149,7 +148,7 @@ export class OwnPaths {
   }
 
   #choiceOf(file: CachedFile): Choice {
-    return getOrCreate(this.#choices, file, () => {
+    return this.#choices.getOrInsertComputed(file, () => {
       const { id, descriptor: last } = file;
       // The record may be of an earlier copy.
       this.#deps.damage.note(id, { kind: "moved", path: last.path });

@@ -9,7 +9,6 @@ import { defined } from "../../base/defined.ts";
 import { errorFromDocument, HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
 import { formatDuration } from "../../base/units.ts";
 import { aheadOfReaderPriority, type Priority, urgencyOf } from "../../base/urgency.ts";
@@ -517,7 +516,9 @@ function blockUrl(request: PeerBlockRequest, fill: Fill, blocks: number, cluster
 const descriptions = new WeakMap<FileDescriptor, string>();
 
 function described(descriptor: FileDescriptor): string {
-  return getOrCreate(descriptions, descriptor, () => Buffer.from(JSON.stringify(descriptor)).toString("base64url"));
+  return descriptions.getOrInsertComputed(descriptor, () =>
+    Buffer.from(JSON.stringify(descriptor)).toString("base64url"),
+  );
 }
 
 /** `onBytes` counts the whole response. */

@@ -4,7 +4,6 @@
  * tree counts as it did.
  */
 
-import { getOrCreate } from "../../base/maps.ts";
 import { idsDigest } from "../../io/hash/ids-digest.ts";
 import type { Tree } from "./core/state.ts";
 import type { TreeRecord } from "./model-tree.ts";
@@ -19,7 +18,7 @@ export class FileLists {
 
   /** Whether the tree needs no new list, now or in view of an answer of the masters. */
   isConfirmed({ record }: Tree, asked?: Asked): boolean {
-    const last = getOrCreate(this.#compared, record, () => {
+    const last = this.#compared.getOrInsertComputed(record, () => {
       return { generation: 0, idsDigest: idsDigest(record.files.map(([, id]) => id)), isRight: true };
     });
     if (asked?.idsDigest === undefined) return last.isRight && last.generation === this.generation;

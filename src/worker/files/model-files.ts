@@ -9,7 +9,6 @@
 
 import { defined } from "../../base/defined.ts";
 import type { FileVersionId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { AliasNews, ModelCatalogue } from "../../base/models/catalogue.ts";
 import type { ExportProblem } from "../../base/models/export-problems.ts";
 import type { ShownModel } from "../../base/models/model-status.ts";
@@ -183,7 +182,7 @@ export class ModelFiles implements CacheExports {
     for (const lease of this.leases.protecting.filter(({ tree }) => tree.files.some(([, id]) => id === file.id))) {
       // The tree of a failed drive is forgotten. Any other may have another copy of the file.
       if ((this.#reconciler.state.trees.get(lease.directory)?.held.get(file.id) ?? file) !== file) continue;
-      getOrCreate(this.#lost, lease.id, () => ({ lease, files: new Set<CachedFile>() })).files.add(file);
+      this.#lost.getOrInsertComputed(lease.id, () => ({ lease, files: new Set<CachedFile>() })).files.add(file);
     }
   }
 
@@ -343,7 +342,7 @@ export class ModelFiles implements CacheExports {
       for (const end of ends) end();
     }
     for (const { id, path, tree } of leases.values()) {
-      getOrCreate(this.#uses, id, () => {
+      this.#uses.getOrInsertComputed(id, () => {
         return { tree, ends: namedFiles(cache, path, tree).map((named) => cache.holds.useUntilReleased(...named)) };
       });
     }

@@ -17,11 +17,9 @@
  * some, and each directory is then compared with the cache (docs/reference/model-files.md).
  */
 
-import { equalBytes } from "../../base/bytes.ts";
 import { errnoOf, HeadpondError, isMissingFile } from "../../base/errors.ts";
 import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import type { FileVersionId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import {
   directoryOfRepository,
   hubCacheDirectory,
@@ -406,13 +404,13 @@ export class ModelTrees {
 
   async #isCopy(record: TreeRecord, path: string, held: CachedFile): Promise<boolean> {
     if (held.blockCount === 0) return true;
-    const known = getOrCreate(this.#copies, record, () => new Map<string, string>());
+    const known = this.#copies.getOrInsertComputed(record, () => new Map<string, string>());
     const { inode, modifiedMs, changedMs } = await this.#disk.stat(path);
     const attributes = `${inode} ${modifiedMs} ${changedMs}`;
     if (known.get(path) === attributes) return true;
     const bytes = Buffer.alloc(held.descriptor.sizeBytes);
     await closeAfter(await this.#disk.open(path, "read"), (file) => readFully(file, bytes, 0));
-    if (!held.has(firstBlock) || !equalBytes(xxh64(bytes), held.checksum(firstBlock))) return false;
+    if (!held.has(firstBlock) || Buffer.compare(xxh64(bytes), held.checksum(firstBlock)) !== 0) return false;
     known.set(path, attributes);
     return true;
   }

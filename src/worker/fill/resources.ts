@@ -4,7 +4,6 @@
  */
 
 import type { BlockIndex } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { type Release, type SlotRequest, Slots } from "../../base/slots.ts";
 import { type Priority, readerPriority } from "../../base/urgency.ts";
 import type { CrcAlgorithm } from "../../io/hash/crc-combine.ts";
@@ -120,7 +119,7 @@ export class FillCapacity {
   }
 
   driveOf({ directory }: CachedFile): { readonly reads: Slots; readonly writes: Slots } {
-    return getOrCreate(this.#drives, directory, () => ({
+    return this.#drives.getOrInsertComputed(directory, () => ({
       reads: new Slots({ name: "disk reads", limit: this.limits.diskReadsMax }),
       writes: new Slots({ name: "disk writes", limit: this.limits.diskWritesMax }),
     }));

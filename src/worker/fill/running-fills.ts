@@ -1,7 +1,6 @@
 /** The fills in progress, by file and block. A fast load has thousands, and asks for those of one file in every report. */
 
 import type { FileVersionId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fill } from "./fill.ts";
 
@@ -26,7 +25,9 @@ export class RunningFills {
 
   /** Replaces the block's earlier fill. */
   add(fill: Fill): void {
-    getOrCreate(this.#filesLike(fill.file), fill.file.id, () => new Map()).set(fill.block, fill);
+    this.#filesLike(fill.file)
+      .getOrInsertComputed(fill.file.id, () => new Map())
+      .set(fill.block, fill);
   }
 
   /** Does nothing if the fill has been replaced. */

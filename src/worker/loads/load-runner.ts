@@ -8,7 +8,6 @@ import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, JobId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { originFailuresOf } from "../../base/origin-failures.ts";
 import { MiB } from "../../base/units.ts";
@@ -350,8 +349,8 @@ export class LoadRunner {
 
   /** The ready tasks of this one's line and priority. */
   #queueOf({ line, priority }: Task): Map<string, Task> {
-    const ready = getOrCreate(this.#ready, line, (): ReadyTasks => new Map());
-    return getOrCreate(ready, priority, () => new Map());
+    const ready = this.#ready.getOrInsertComputed(line, (): ReadyTasks => new Map());
+    return ready.getOrInsertComputed(priority, () => new Map());
   }
 
   #run(task: Task): Promise<void> {
@@ -442,7 +441,10 @@ export class LoadRunner {
 
   /** Reserves space for all files of an order before any transfer, so that a later order cannot take it. */
   async #reserve({ jobId, isForDrain = false }: LoadOrder, tasks: readonly Task[]): Promise<void> {
-    const space = getOrCreate(this.#spaces, jobId, () => new LoadSpace(this.#deps.cache, { isUse: !isForDrain }));
+    const space = this.#spaces.getOrInsertComputed(
+      jobId,
+      () => new LoadSpace(this.#deps.cache, { isUse: !isForDrain }),
+    );
     const descriptors = tasks.map(({ descriptor }) => descriptor);
     const late = await space.reserve(descriptors, (work) => this.#reserving.run(work));
     if (this.#closed) return;

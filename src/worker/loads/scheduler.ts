@@ -15,7 +15,6 @@
 import { BlockBitmap } from "../../base/blocks.ts";
 import { toHeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, MountId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { compareWork, isAwaited, lineOf, type Work } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -112,7 +111,8 @@ export class Scheduler<F extends ScheduledFile> {
   fetch(file: F, request: FileRequest): Promise<void> {
     for (const [mountId, queue] of this.#queues) if (queue.isExpired) this.#queues.delete(mountId);
     const queue =
-      this.#queueOf(file) ?? getOrCreate(this.#queues, file.descriptor.mountId, () => new MountQueue(this.#deps));
+      this.#queueOf(file) ??
+      this.#queues.getOrInsertComputed(file.descriptor.mountId, () => new MountQueue(this.#deps));
     return queue.fetch(file, request);
   }
 

@@ -8,7 +8,6 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import { sha256Of } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { type SeparatedFile, wrongCopiesMax } from "../../base/worker-messages.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -44,7 +43,8 @@ export class SeparatedFiles implements FormerContents {
       const { file, from, isWanted } = order;
       if (from !== undefined) this.#formerIds.set(file.id, from);
       if (!isWanted) continue;
-      getOrCreate(this.#queues, file.mountId, () => new Mutex())
+      this.#queues
+        .getOrInsertComputed(file.mountId, () => new Mutex())
         .run(() => this.#cache(order))
         .catch((error: unknown) => {
           if (this.#closing.signal.aborted) return;

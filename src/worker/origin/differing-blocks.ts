@@ -5,7 +5,6 @@
 
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { describeReplaced, type ManifestAnswer } from "../../base/models/published-files.ts";
 import { withOriginFailures } from "../../base/origin-failures.ts";
 import type { ProblemCode } from "../../base/status/problem-codes.ts";
@@ -37,7 +36,7 @@ export class DifferingBlocks {
 
   /** Throws if the block should not be requested again. Calls `onDamage` unless the file has only changed. */
   async note({ file, block, ring, ringBlock }: Fill, onDamage: () => void): Promise<void> {
-    const checksums = getOrCreate(this.#wrong, block, () => []);
+    const checksums = this.#wrong.getOrInsertComputed(block, () => []);
     checksums.push(ring?.checksumOf(ringBlock).join() ?? "");
     const { isSuspect, isRepeated, isExhausted } = judgeWrongTransfers(checksums);
     const { path } = file.descriptor;

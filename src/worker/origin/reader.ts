@@ -6,7 +6,6 @@
 
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import type { MountId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { isAwaited, type Priority } from "../../base/urgency.ts";
 import { type EgressDependencies, ReadAdmission } from "../egress/read-admission.ts";
@@ -120,7 +119,7 @@ export class OriginReader {
   #stallPolicy(run: Run): StallPolicy {
     const { origin } = this.#deps;
     return {
-      late: getOrCreate(this.#stragglers, run.file.descriptor.mountId, () => new StragglerReads()),
+      late: this.#stragglers.getOrInsertComputed(run.file.descriptor.mountId, () => new StragglerReads()),
       yieldsSlot: (silentMs) => this.#stalled.isSecond(run, silentMs, origin.limits.quietMs) && run.isBlockingOthers,
       onFirstBytes: (afterMs) => {
         this.#stalled.firstBytes(run, afterMs);

@@ -1,6 +1,5 @@
 /** Reads cached blocks on an I/O thread and compares them with their stored checksums. */
 
-import { equalBytes } from "../../base/bytes.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { type ScannedBlock, type ScanRequest, scanBlocks } from "../../io/hash/scan-blocks.ts";
@@ -36,7 +35,7 @@ export async function checkRange(
   for (let block = result; block < end; block++) {
     if (!file.has(block)) continue;
     const found = blocks[block - first]?.checksum;
-    if (found === undefined || !equalBytes(found, file.checksum(block))) await confirmDamage(file, block);
+    if (found === undefined || Buffer.compare(found, file.checksum(block)) !== 0) await confirmDamage(file, block);
   }
   return "failed";
 }

@@ -2,7 +2,6 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import { parseFileVersionId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
@@ -23,7 +22,7 @@ export class ContentHashes {
 
   /** Undefined if the file is incomplete or cannot be read. Never rejects. */
   async of(file: CachedFile): Promise<string | undefined> {
-    const hash = await getOrCreate(this.#hashes, file, () => this.#compute(file).catch(() => undefined));
+    const hash = await this.#hashes.getOrInsertComputed(file, () => this.#compute(file).catch(() => undefined));
     if (hash === undefined) this.#hashes.delete(file);
     return hash;
   }

@@ -10,7 +10,6 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type BlockIndex, type FileVersionId, parseFileVersionId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { aheadOfReaderPriority } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -153,7 +152,7 @@ export class FileDigests {
 
   /** Records the CRC of an arriving block, whose xxh64 is `checksum`. */
   onCrc(file: CachedFile, block: BlockIndex, crc: string, checksum: Uint8Array): void {
-    getOrCreate(this.#crcs, file, () => new Map()).set(block, { crc, checksum: Uint8Array.from(checksum) });
+    this.#crcs.getOrInsertComputed(file, () => new Map()).set(block, { crc, checksum: Uint8Array.from(checksum) });
   }
 
   /** `GET /v1/digests/<fileVersionId>`. */

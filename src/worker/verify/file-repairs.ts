@@ -12,7 +12,6 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, MountId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { wrongInStore } from "../../base/status/problem-codes.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -162,7 +161,7 @@ export class FileRepairs {
   }
 
   #add({ id, descriptor }: CachedFile): Repair {
-    return getOrCreate(this.#repairs, id, () => {
+    return this.#repairs.getOrInsertComputed(id, () => {
       const repair = {
         descriptor,
         clusterId: this.#deps.cache.clusterId,
@@ -178,8 +177,7 @@ export class FileRepairs {
   }
 
   #enqueue(repair: Repair): void {
-    const queue = getOrCreate(
-      this.#queues,
+    const queue = this.#queues.getOrInsertComputed(
       repair.descriptor.mountId,
       (): Queue => ({ waiting: new Set(), running: 0 }),
     );

@@ -5,7 +5,6 @@
  */
 
 import { present } from "../../base/assert.ts";
-import { equalBytes } from "../../base/bytes.ts";
 import type { ContentDigest } from "../../base/file.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { loadPriority } from "../../base/urgency.ts";
@@ -96,7 +95,9 @@ export class LocalDigest {
     const block = index as BlockIndex;
     const known = this.#deps.crcOf(block);
     // The block may have been stored by another attempt than the one that was hashed.
-    return known !== undefined && equalBytes(known.checksum, this.#file.checksum(block)) ? known.crc : undefined;
+    return known !== undefined && Buffer.compare(known.checksum, this.#file.checksum(block)) === 0
+      ? known.crc
+      : undefined;
   }
 
   #append(crc: string | undefined): void {

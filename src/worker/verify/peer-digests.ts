@@ -8,7 +8,6 @@
  */
 
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { hashText } from "../../base/rendezvous.ts";
 import { MiB } from "../../base/units.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
@@ -126,7 +125,7 @@ export class PeerDigests {
   }
 
   #choiceOf(file: CachedFile): Choice {
-    return getOrCreate(this.#choices, file, () => {
+    return this.#choices.getOrInsertComputed(file, () => {
       const { members } = this.#deps;
       // The shards of a model have consecutive inode ids, so a load onto all workers spreads them evenly.
       const region = [members.self, ...members.peers()].sort();

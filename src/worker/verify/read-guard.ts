@@ -15,7 +15,6 @@ import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import { type BlockIndex, type FileVersionId, type MountId, parseFileVersionId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
 import { originFailuresOf } from "../../base/origin-failures.ts";
 import { isDigestMismatch, isHandleReader } from "../../base/reader-id.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
@@ -220,7 +219,7 @@ export class ReadGuard {
     const served = this.#servedOf(id);
     for (const { reader, blocks } of notice) {
       if (!this.#hasSpaceFor(served, reader)) continue;
-      const receipt = getOrCreate(served.receipts, reader, () => new Receipt());
+      const receipt = served.receipts.getOrInsertComputed(reader, () => new Receipt());
       receipt.changedMs = clock.monotonicMs();
       for (const row of blocks) receipt.add(...row);
     }
@@ -316,7 +315,7 @@ export class ReadGuard {
     served.noteServed(block, file.blockCount);
     const reader = isWhole ? wholeReadsOf(read.reader) : read.reader;
     if (!this.#hasSpaceFor(served, reader)) return;
-    const receipt = getOrCreate(served.receipts, reader, () => new Receipt());
+    const receipt = served.receipts.getOrInsertComputed(reader, () => new Receipt());
     if (isWhole) receipt.remove(from, to, file.descriptor.blockSizeBytes);
     if (receipt.state !== "unverified" && receipt.isEmpty) receipt.state = "unverified";
     receipt.add(block, checksum, from, to);

@@ -5,7 +5,6 @@
  */
 
 import { HeadpondError, toHeadpondError } from "../../../base/errors.ts";
-import { getOrCreate } from "../../../base/maps.ts";
 import { baseName, isWithin, type Path, parentPath } from "../../../base/path.ts";
 import { errnoFor } from "../failures.ts";
 import type { LocalChanges } from "../file-system.ts";
@@ -420,7 +419,7 @@ export class Drafts implements LocalChanges {
 
   #index(draft: Draft): void {
     for (let path: Path | undefined = this.#pathOf(draft); path !== undefined; path = parentPath(path))
-      getOrCreate(this.#within, path, () => new Set()).add(draft);
+      this.#within.getOrInsertComputed(path, () => new Set()).add(draft);
   }
 
   #unindex(draft: Draft): void {

@@ -7,7 +7,6 @@
  */
 
 import { assert } from "../../../base/assert.ts";
-import { getOrCreate } from "../../../base/maps.ts";
 import type { Path } from "../../../base/path.ts";
 import { type Files, keyOf } from "../model-tree.ts";
 import { type Stage, type State, type Tree, type TreeData, transitions } from "./state.ts";
@@ -324,7 +323,7 @@ const holders = (state: State, name: string): Tree[] => [...(state.byLink.get(na
 const wholeKey = ({ record: { name, commit } }: Tree): string => keyOf({ name, commit });
 
 function include<Key>(index: Map<Key, Set<Tree>>, key: Key, tree: Tree): void {
-  getOrCreate(index, key, () => new Set()).add(tree);
+  index.getOrInsertComputed(key, () => new Set()).add(tree);
 }
 
 function exclude<Key>(index: Map<Key, Set<Tree>>, key: Key, tree: Tree): void {
