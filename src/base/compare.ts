@@ -1,4 +1,4 @@
-/** Orders of strings, which do not depend on the locale, and of ranks. */
+/** Orders of strings, which do not depend on the locale, and of ranks. Search in a sorted list. */
 
 /** Compares by UTF-16 code units, as `<` does. */
 export function compareText(a: string, b: string): number {
@@ -23,6 +23,17 @@ export function compareRanks(a: readonly number[], b: readonly number[]): number
     if (difference !== 0) return difference;
   }
   return 0;
+}
+
+/** Binary search: the number of items that are before some point. Those must all come first. */
+export function partitionPoint<T>(sorted: readonly T[], isBefore: (item: T) => boolean): number {
+  let [low, high] = [0, sorted.length];
+  while (low < high) {
+    const middle = (low + high) >>> 1;
+    if (isBefore(sorted[middle] as T)) low = middle + 1;
+    else high = middle;
+  }
+  return low;
 }
 
 function orderOfUnit(unit: number): number {

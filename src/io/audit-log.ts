@@ -14,6 +14,7 @@ import {
 } from "../base/auth/audit.ts";
 import { BoundedMap } from "../base/bounded-map.ts";
 import { errnoOf } from "../base/errors.ts";
+import { parseJson } from "../base/lenient.ts";
 import { Mutex } from "../base/mutex.ts";
 import { MiB } from "../base/units.ts";
 import type { Clock, Timer } from "./clock.ts";
@@ -210,12 +211,8 @@ function pathOf(directory: string, age: number): string {
 
 /** Undefined for a dropped-entries marker or a line truncated by a crash. */
 function parse(line: string): RecordedEntry | undefined {
-  try {
-    const entry = JSON.parse(line) as RecordedEntry;
-    return entry.action === undefined ? undefined : entry;
-  } catch {
-    return undefined;
-  }
+  const entry = parseJson(line) as RecordedEntry | null | undefined;
+  return entry?.action === undefined ? undefined : entry;
 }
 
 async function* linesOf(disk: Disk, path: string): AsyncGenerator<string> {

@@ -4,6 +4,7 @@
  * cache avoid most store lookups.
  */
 
+import { partitionPoint } from "../base/compare.ts";
 import type { InodeId } from "../base/ids.ts";
 import { ByteWriter } from "./bytes.ts";
 import type { FreshRows } from "./fresh-rows.ts";
@@ -305,12 +306,5 @@ function sortedNames(directory: Inode, fresh: () => readonly string[]): readonly
 
 /** Index of the first name after `name`. */
 function firstAfter(names: readonly string[], name: string): number {
-  let low = 0;
-  let high = names.length;
-  while (low < high) {
-    const middle = (low + high) >> 1;
-    if (compareNames(names[middle] as string, name) <= 0) low = middle + 1;
-    else high = middle;
-  }
-  return low;
+  return partitionPoint(names, (each) => compareNames(each, name) <= 0);
 }

@@ -8,6 +8,7 @@ import { ArchiveEntry, blobName, IndexOrder, StoredBlob } from "../base/blobs.ts
 import { BoundedMap } from "../base/bounded-map.ts";
 import { errorFromDocument, HeadpondError, messageOf, throwIfCancelled } from "../base/errors.ts";
 import type { BlockIndex, FileVersionId, WorkerId } from "../base/ids.ts";
+import { parseJson } from "../base/lenient.ts";
 import { ownerOrder } from "../base/rendezvous.ts";
 import { Count, MountIdSchema, PathSchema, type Static, Type } from "../base/schema.ts";
 import { MiB } from "../base/units.ts";
@@ -81,12 +82,8 @@ const attemptsMax = 3;
 
 /** Throws `invalid`. */
 export function parseBlobRequest(text: string): BlobRequest {
-  try {
-    const value: unknown = JSON.parse(text);
-    if (requestCheck.Check(value)) return value;
-  } catch {
-    // Refused below.
-  }
+  const value = parseJson(text);
+  if (requestCheck.Check(value)) return value;
   throw new HeadpondError("invalid", "the request for a blob is malformed");
 }
 

@@ -1,6 +1,6 @@
 /** The directories of an immutable list of files, such as a Hub commit or an OCI manifest. Does no I/O. */
 
-import { compareCodePoints } from "../base/compare.ts";
+import { compareCodePoints, partitionPoint } from "../base/compare.ts";
 import { pathBytesMax } from "../base/path.ts";
 import { isValidName, type ListEntry } from "./under-store.ts";
 
@@ -103,14 +103,7 @@ export function treePage(
 
 /** Index of the first entry that is not before `order`. */
 function firstFrom(entries: readonly TreeEntry[], order: string): number {
-  let low = 0;
-  let high = entries.length;
-  while (low < high) {
-    const middle = (low + high) >> 1;
-    if (compareCodePoints(orderName(entries[middle] as TreeEntry), order) < 0) low = middle + 1;
-    else high = middle;
-  }
-  return low;
+  return partitionPoint(entries, (entry) => compareCodePoints(orderName(entry), order) < 0);
 }
 
 /** Like `entryOrderKey`, within one directory. */

@@ -2,6 +2,7 @@
 
 import { HeadpondError, toHeadpondError } from "../errors.ts";
 import type { FileStatus } from "../file.ts";
+import { orUndefined } from "../lenient.ts";
 import { type Path, parsePath, rootPath } from "../path.ts";
 
 /** Decides which paths a message may name. */
@@ -18,11 +19,7 @@ const punctuation = /[.,:;)]+$/;
 
 export function redactText(text: string, { sees, known }: Visibility): string {
   const isVisible = (path: string): boolean => {
-    try {
-      return known.includes(path) || path === rootPath || sees(parsePath(path));
-    } catch {
-      return false;
-    }
+    return orUndefined(() => known.includes(path) || path === rootPath || sees(parsePath(path))) ?? false;
   };
   return text.replace(mentions, (mention: string, at: number) => {
     if (mention.startsWith('"')) return isVisible(mention.slice(1, -1).replace(/\\(.)/g, "$1")) ? mention : hiddenPath;

@@ -5,6 +5,7 @@
  */
 
 import { HeadpondError } from "../errors.ts";
+import { orUndefined } from "../lenient.ts";
 
 export type RepositoryKind = "model" | "dataset" | "space" | "kernel";
 /** `name` is `org/name`, or a legacy name such as `gpt2`. */
@@ -79,11 +80,7 @@ function decodeRevision(text: string): string {
 }
 
 function safeDecode(text: string): string {
-  try {
-    return decodeURIComponent(text);
-  } catch {
-    return "";
-  }
+  return orUndefined(() => decodeURIComponent(text)) ?? "";
 }
 
 function notARepository(): HeadpondError {

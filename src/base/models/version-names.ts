@@ -4,6 +4,8 @@
  * `2026-12-22` is newer than `v7`.
  */
 
+import { partitionPoint } from "../compare.ts";
+
 /** The words of version names, by meaning. Words of one meaning are interchangeable. */
 const wordsByLabel = {
   number: ["v", "ver", "version", "r", "rev", "revision", "rel", "release", "snapshot"],
@@ -161,14 +163,7 @@ export function compareVersionKeys(a: VersionKey, b: VersionKey): number {
 /** The number of names in a sorted list that come before `name`. */
 export function positionOfVersion(sorted: readonly string[], name: string): number {
   const key = versionKey(name);
-  let low = 0;
-  let high = sorted.length;
-  while (low < high) {
-    const middle = (low + high) >> 1;
-    if (compareVersionKeys(versionKey(sorted[middle] as string), key) < 0) low = middle + 1;
-    else high = middle;
-  }
-  return low;
+  return partitionPoint(sorted, (each) => compareVersionKeys(versionKey(each), key) < 0);
 }
 
 function compare(a: Parsed, b: Parsed): { readonly order: number; readonly isCertain: boolean } {

@@ -10,6 +10,7 @@ import { type ArtifactOwner, type ArtifactSet, type Saved } from "../../artifact
 import { filesOf } from "../../artifacts/manifest.ts";
 import { findTree } from "../../artifacts/tree.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { orUndefined } from "../../base/lenient.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
 import { parsePath, rootPath } from "../../base/path.ts";
 import { shellQuote } from "../../base/quote.ts";
@@ -272,11 +273,7 @@ async function waitForEngine(context: Context, flags: Flags, directories: readon
 }
 
 function isRunning(pid: number): boolean {
-  try {
-    return process.kill(pid, 0);
-  } catch {
-    return false;
-  }
+  return orUndefined(() => process.kill(pid, 0)) ?? false;
 }
 
 async function removeAll(context: Context, removed: readonly ArtifactSet[]): Promise<void> {

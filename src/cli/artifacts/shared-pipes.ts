@@ -5,6 +5,7 @@
 
 import { spawnSync } from "node:child_process";
 import { closeSync, openSync } from "node:fs";
+import { orUndefined } from "../../base/lenient.ts";
 
 /** Node resets inherited pipes when it spawns a child. Later writes of this process may block. */
 export function makePipesBlocking(): void {
@@ -13,11 +14,7 @@ export function makePipesBlocking(): void {
 
 /** Reopens standard error, so that its mode is independent of the original. A socket can only be shared. */
 export function openErrorOutput(): number {
-  try {
-    return openSync("/proc/self/fd/2", "a");
-  } catch {
-    return 2;
-  }
+  return orUndefined(() => openSync("/proc/self/fd/2", "a")) ?? 2;
 }
 
 /** Sends this process's output to `/dev/null`, so that a caller that reads the pipes to their end does not wait for it. */

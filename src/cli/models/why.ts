@@ -172,12 +172,7 @@ function withPods(answer: Answer, pods: readonly PendingPod[]): Answer {
 }
 
 async function ifFound<T>(pending: Promise<T>): Promise<T | undefined> {
-  try {
-    return await pending;
-  } catch (error) {
-    if (isHeadpondError(error, "not-found")) return undefined;
-    throw error;
-  }
+  return await pending.catch(ignoring("not-found"));
 }
 
 function answerOf(waits: readonly Wait[], otherwise: string): Answer {

@@ -5,6 +5,7 @@
 
 import { randomBytes } from "node:crypto";
 import { readdirSync, readFileSync } from "node:fs";
+import { orUndefined } from "../../base/lenient.ts";
 
 /** Each run has a name of its own, so that a run inside an engine does not replace it. */
 export function newRunVariable(): string {
@@ -49,11 +50,7 @@ export function isGroupRunning(group: number): boolean {
 }
 
 function listProcesses(): string[] {
-  try {
-    return readdirSync("/proc").filter((name) => /^\d+$/.test(name));
-  } catch {
-    return [];
-  }
+  return orUndefined(() => readdirSync("/proc").filter((name) => /^\d+$/.test(name))) ?? [];
 }
 
 function startTimeOf(pid: string): string | undefined {
@@ -71,9 +68,5 @@ function statusOf(pid: string): string[] {
 
 /** Empty if the process has exited, or belongs to another user. */
 function readProcess(pid: string, file: "environ" | "stat"): string {
-  try {
-    return readFileSync(`/proc/${pid}/${file}`, "latin1");
-  } catch {
-    return "";
-  }
+  return orUndefined(() => readFileSync(`/proc/${pid}/${file}`, "latin1")) ?? "";
 }

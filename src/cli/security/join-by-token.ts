@@ -9,6 +9,7 @@ import { existsSync, mkdirSync } from "node:fs";
 import { dirname } from "node:path";
 import type { Config } from "../../base/config.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { orUndefined } from "../../base/lenient.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { certificatesIn, holderOf } from "../../io/tls/certificates.ts";
 import { applyFor, bareToken, readToken } from "../../io/tls/invitation.ts";
@@ -74,9 +75,5 @@ export async function joinByToken(config: Config, role: Role, word: string, nowM
 
 /** Undefined if the file is damaged, which a token repairs. */
 function certificateAt(path: string): X509Certificate | undefined {
-  try {
-    return certificatesIn(path, readPem(path))[0];
-  } catch {
-    return undefined;
-  }
+  return orUndefined(() => certificatesIn(path, readPem(path))[0]);
 }

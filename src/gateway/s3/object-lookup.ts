@@ -1,6 +1,6 @@
 /** Looks objects up in the cluster. */
 
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
 import { isNotFollowed } from "../../base/symlinks.ts";
@@ -56,10 +56,5 @@ export async function statOrNothing(
   path: Path,
   options: CallOptions = {},
 ): Promise<FileStatus | undefined> {
-  try {
-    return await client.stat(path, options);
-  } catch (error) {
-    if (isHeadpondError(error, "not-found", "not-a-directory")) return undefined;
-    throw error;
-  }
+  return await client.stat(path, options).catch(ignoring("not-found", "not-a-directory"));
 }

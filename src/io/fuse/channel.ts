@@ -8,6 +8,7 @@ import { constants } from "node:os";
 import { basename, dirname } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { errnoOf, errorFromDocument, HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { parseJson } from "../../base/lenient.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { KiB } from "../../base/units.ts";
 import { checked, type Linux, type Watch } from "./linux.ts";
@@ -204,12 +205,8 @@ function withSocket(linux: Linux, path: string, use: (socket: number, address: s
 }
 
 function parse(text: string): Message | undefined {
-  try {
-    const message = JSON.parse(text) as Message;
-    return typeof message.id === "number" ? message : undefined;
-  } catch {
-    return undefined;
-  }
+  const message = parseJson(text) as Message | null | undefined;
+  return typeof message?.id === "number" ? message : undefined;
 }
 
 function closedError(): HeadpondError {

@@ -5,6 +5,7 @@
 
 import fs from "node:fs";
 import os from "node:os";
+import { orUndefined } from "../../base/lenient.ts";
 
 /** Fractions from 0 to 1. */
 export type MachineLoad = {
@@ -65,9 +66,5 @@ function speedOf(name: string): number | undefined {
 }
 
 function textOf(path: string): string {
-  try {
-    return fs.readFileSync(path, "utf8");
-  } catch {
-    return "";
-  }
+  return orUndefined(() => fs.readFileSync(path, "utf8")) ?? "";
 }

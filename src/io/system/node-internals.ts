@@ -6,6 +6,7 @@
 import { fstatSync } from "node:fs";
 import type net from "node:net";
 import { getEnvironmentData, setEnvironmentData } from "node:worker_threads";
+import { orUndefined } from "../../base/lenient.ts";
 
 export type NodeFeatures = {
   /** `socket._handle.fd` is the socket's descriptor. Fallback: no `sendfile` or socket options, and TLS on one thread. */
@@ -115,9 +116,5 @@ export function readTarget(bytes: Uint8Array): Uint8Array {
 }
 
 function isSocket(descriptor: number): boolean {
-  try {
-    return fstatSync(descriptor).isSocket();
-  } catch {
-    return false;
-  }
+  return orUndefined(() => fstatSync(descriptor).isSocket()) ?? false;
 }

@@ -5,6 +5,7 @@
  */
 
 import { readFileSync } from "node:fs";
+import { orUndefined } from "../../base/lenient.ts";
 import { KiB } from "../../base/units.ts";
 
 const reserveShare = 0.1;
@@ -75,9 +76,5 @@ function field(text: string, name: string): number {
 }
 
 function textOf(path: string): string {
-  try {
-    return readFileSync(path, "utf8");
-  } catch {
-    return "";
-  }
+  return orUndefined(() => readFileSync(path, "utf8")) ?? "";
 }

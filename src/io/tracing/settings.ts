@@ -3,6 +3,8 @@
  * reported, never fatal: the variables are often set for a whole pod or machine, and meant for another program too.
  */
 
+import { orUndefined } from "../../base/lenient.ts";
+
 type Environment = Readonly<Record<string, string | undefined>>;
 
 export type TraceSettings = {
@@ -121,11 +123,7 @@ function readSampler(variables: Variables): Pick<TraceSettings, "ratio" | "follo
 
 /** A lone `%` is taken literally. */
 function decoded(text: string): string {
-  try {
-    return decodeURIComponent(text);
-  } catch {
-    return text;
-  }
+  return orUndefined(() => decodeURIComponent(text)) ?? text;
 }
 
 class Variables {

@@ -1,5 +1,6 @@
 /** Sparse in-memory index from entries to positions in WAL segments. Also tracks the log's bounds and truncations. */
 
+import { partitionPoint } from "../../base/compare.ts";
 import { KiB } from "../../base/units.ts";
 import { isEntryType, recordType, type WalRecord } from "./record.ts";
 import { type HardState, initialHardState, type SegmentHeader, segmentHeaderBytes } from "./segment.ts";
@@ -127,29 +128,17 @@ export class WalIndex {
   term(index: number): number | undefined {
     if (index < this.firstIndex - 1 || index > this.lastIndex) return undefined;
     if (index === this.lastIndex) return this.lastTerm;
-    let low = 0;
-    let high = this.#terms.length;
-    while (low < high) {
-      const middle = (low + high) >>> 1;
-      if ((this.#terms[middle]?.fromIndex ?? 0) <= index) low = middle + 1;
-      else high = middle;
-    }
-    return this.#terms[low - 1]?.term;
+    const count = partitionPoint(this.#terms, ({ fromIndex }) => fromIndex <= index);
+    return this.#terms[count - 1]?.term;
   }
 
   /** The mark to read from to find `index`, and the first index that stands under another one. */
   locate(index: number): { readonly mark: Mark; readonly until: number } | undefined {
     if (index < this.firstIndex || index > this.lastIndex) return undefined;
-    let low = 0;
-    let high = this.#marks.length;
-    while (low < high) {
-      const middle = (low + high) >>> 1;
-      if ((this.#marks[middle] as Mark).index <= index) low = middle + 1;
-      else high = middle;
-    }
-    const mark = this.#marks[low - 1];
+    const count = partitionPoint(this.#marks, (each) => each.index <= index);
+    const mark = this.#marks[count - 1];
     if (mark === undefined) return undefined;
-    return { mark, until: this.#marks[low]?.index ?? this.lastIndex + 1 };
+    return { mark, until: this.#marks[count]?.index ?? this.lastIndex + 1 };
   }
 
   /** Replaces the single mark of a segment that had not been walked. */

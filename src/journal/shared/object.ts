@@ -6,6 +6,7 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
+import { parseJson } from "../../base/lenient.ts";
 import { crc32 } from "../../io/hash/hash.ts";
 import type { Entry } from "../journal.ts";
 import { decodeRecord, encodeRecord, type RecordBuffer, recordBytes, recordType } from "../log/record.ts";
@@ -134,11 +135,7 @@ function sumOf(bytes: Buffer): number {
 }
 
 function readHead(name: string, text: string): ObjectHead {
-  try {
-    const head = JSON.parse(text) as ObjectHead;
-    if (typeof head.cluster === "string" && typeof head.name === "string" && typeof head.mark === "string") return head;
-  } catch {
-    // Reported below.
-  }
+  const head = parseJson(text) as ObjectHead | null | undefined;
+  if (typeof head?.cluster === "string" && typeof head.name === "string" && typeof head.mark === "string") return head;
   throw damaged(name, fixedBytes, "its head is invalid");
 }

@@ -22,6 +22,7 @@ import { teamOf } from "../../base/auth/quotas.ts";
 import type { Visibility } from "../../base/auth/redaction.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { orUndefined } from "../../base/lenient.ts";
 import { isWithin, parsePath, rootPath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { SecretKeys } from "../../io/crypto/seal.ts";
@@ -264,11 +265,7 @@ export class Access {
 
   /** Whether the caller has authenticated as a master or worker of this cluster. */
   isNode(context: RequestContext): boolean {
-    try {
-      return this.requesterOf(context).caller.isPart;
-    } catch {
-      return false;
-    }
+    return orUndefined(() => this.requesterOf(context).caller.isPart) ?? false;
   }
 
   /** The caller's name for records and messages. Without access control it is the name that the client gives itself. */

@@ -6,8 +6,9 @@
 import type { Static } from "typebox";
 import { Compile } from "typebox/schema";
 import type { JobId, WorkerId } from "../../base/ids.ts";
+import { parseJson } from "../../base/lenient.ts";
 import { TimeMs, Type, WorkerIdSchema } from "../../base/schema.ts";
-import { parseStored, type StoredJob } from "../state/job-document.ts";
+import { type StoredJob } from "../state/job-document.ts";
 import type { Proposer } from "../state/proposer.ts";
 
 const DrainDocument = Type.Object({
@@ -21,7 +22,7 @@ const check = Compile(DrainDocument);
 
 /** Undefined for other kinds of job. */
 export function readDrain(text: string): DrainDocument | undefined {
-  const value = parseStored(text);
+  const value = parseJson(text);
   return check.Check(value) ? value : undefined;
 }
 

@@ -2,6 +2,7 @@
 
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { parseJson } from "../../base/lenient.ts";
 import type { JournalMoves } from "../../journal/journal.ts";
 import type { MoveMember, MoveReport, MoveSettings } from "../../journal/migration.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -34,12 +35,8 @@ export async function moveStep(
 }
 
 function parse<T extends object>(text: string): T {
-  try {
-    const value = JSON.parse(text) as unknown;
-    if (typeof value === "object" && value !== null && !Array.isArray(value)) return value as T;
-  } catch {
-    // Reported below.
-  }
+  const value = parseJson(text);
+  if (typeof value === "object" && value !== null && !Array.isArray(value)) return value as T;
   throw new HeadpondError("invalid", `${text.slice(0, 80)} is not a JSON object`);
 }
 

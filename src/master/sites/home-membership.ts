@@ -4,6 +4,7 @@
  */
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { orUndefined } from "../../base/lenient.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { type Path, parsePath, rootPath } from "../../base/path.ts";
 import type { HomeStatus } from "../../base/status/site-membership.ts";
@@ -277,11 +278,7 @@ export class HomeMembership {
 
   /** The rounds report a record that cannot be decrypted. */
   #readable(): Partial<HomeRecord> {
-    try {
-      return this.#deps.store.get();
-    } catch {
-      return {};
-    }
+    return orUndefined(() => this.#deps.store.get()) ?? {};
   }
 }
 

@@ -9,6 +9,7 @@ import { defined } from "../../base/defined.ts";
 import { HeadpondError, isErrorCode } from "../../base/errors.ts";
 import type { InodeId, JobId } from "../../base/ids.ts";
 import { JobFailure, JobState, JobWorkerProgress, LoadPlan, WireTraffic } from "../../base/jobs.ts";
+import { parseJson } from "../../base/lenient.ts";
 import { FileSelection } from "../../base/models/selection-schema.ts";
 import { Count, FileVersionIdSchema, PathSchema, TimeMs, Type } from "../../base/schema.ts";
 
@@ -160,17 +161,8 @@ export function planOf({ plan, planError }: JobDocument): LoadPlan {
 
 /** An unreadable mark is ignored, because it only affects statistics. */
 export function readJobMark(text: string): JobMark {
-  const value = parseStored(text);
+  const value = parseJson(text);
   return markCheck.Check(value) ? value : { origin: {} };
-}
-
-/** Undefined for invalid JSON. */
-export function parseStored(text: string): unknown {
-  try {
-    return JSON.parse(text) as unknown;
-  } catch {
-    return undefined;
-  }
 }
 
 export type VersionKey = { readonly inodeId: InodeId; readonly contentVersion: number };

@@ -1,8 +1,9 @@
 /** Reads the job documents: loads, and the other kinds that share their table. */
 
 import type { JobId } from "../../base/ids.ts";
+import { parseJson } from "../../base/lenient.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
-import { isLoad, parseStored, type StoredJob } from "./job-document.ts";
+import { isLoad, type StoredJob } from "./job-document.ts";
 import type { TimeSlices } from "./time-slices.ts";
 
 /** `value` is the parsed document. */
@@ -50,6 +51,6 @@ export class StoredJobs {
   #read(limit: number, from?: JobId): ParsedJob[] {
     return this.#deps.namespace.documents
       .jobs(limit, from)
-      .map(({ jobId, document, progress }) => ({ id: jobId, document, progress, value: parseStored(document) }));
+      .map(({ jobId, document, progress }) => ({ id: jobId, document, progress, value: parseJson(document) }));
   }
 }

@@ -10,6 +10,7 @@ import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
 import { isInProgress } from "../../base/in-progress.ts";
+import { orUndefined } from "../../base/lenient.ts";
 import { joinPath, type Path } from "../../base/path.ts";
 import { showsTags } from "../../base/repository-mounts.ts";
 import { answerWithinMs, describeStore, silentStore } from "../../base/silent-store.ts";
@@ -165,7 +166,7 @@ export class UnderStores {
     const wanted = new Map<MountId, string>();
     for (const mount of mounts) {
       // If the secrets cannot be decrypted, any open store is out of date.
-      const options = attempt(() => this.#optionsOf(mount));
+      const options = orUndefined(() => this.#optionsOf(mount));
       if (options !== undefined) wanted.set(mount.id, fingerprintOf({ uri: mount.uri, options }));
     }
     for (const [id, opened] of [...this.#opened]) {
@@ -236,14 +237,6 @@ export class UnderStores {
     store
       .then((opened) => opened.close())
       .catch((error: unknown) => logger.warn("an under store did not close cleanly", { mountId: id, error }));
-  }
-}
-
-function attempt<T>(make: () => T): T | undefined {
-  try {
-    return make();
-  } catch {
-    return undefined;
   }
 }
 

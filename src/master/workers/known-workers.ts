@@ -8,9 +8,10 @@ import type { Static } from "typebox";
 import { Compile } from "typebox/schema";
 import { defined } from "../../base/defined.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
+import { parseJson } from "../../base/lenient.ts";
 import { Type, WorkerIdSchema } from "../../base/schema.ts";
 import type { Clock } from "../../io/clock.ts";
-import { parseStored, type StoredJob } from "../state/job-document.ts";
+import { type StoredJob } from "../state/job-document.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { Terms } from "../state/term.ts";
 import { isServing, type WorkerRegistry } from "./worker-registry.ts";
@@ -35,7 +36,7 @@ export const knownWorkersLimits: KnownWorkersLimits = { steadyMs: 5000, forgetMs
 
 /** Undefined for other kinds of job document. */
 export function readWorkers(text: string): readonly WorkerId[] | undefined {
-  const value = parseStored(text);
+  const value = parseJson(text);
   return check.Check(value) ? value.workers : undefined;
 }
 

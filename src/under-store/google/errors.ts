@@ -1,6 +1,7 @@
 /** Translates Google Cloud Storage error responses ("HTTP status and error codes for JSON" in its documentation). */
 
 import { HeadpondError } from "../../base/errors.ts";
+import { parseJson } from "../../base/lenient.ts";
 import type { Clock } from "../../io/clock.ts";
 import { retryAfterMs } from "../requests/http-headers.ts";
 import { storeIsFull } from "../staging.ts";
@@ -20,12 +21,8 @@ type ErrorBody = {
 };
 
 export function googleFailure(status: number, body: string): GoogleFailure {
-  let parsed: ErrorBody = {};
-  try {
-    parsed = JSON.parse(body) as ErrorBody;
-  } catch {
-    // Plain text, or a response from a proxy.
-  }
+  // The body may be plain text, or come from a proxy.
+  const parsed = (parseJson(body) ?? {}) as ErrorBody;
   const reason = parsed.error?.errors?.[0]?.reason ?? "";
   const message = (parsed.error?.message ?? body).slice(0, 300);
   const isAbsentObject = status === 404 && reason === "notFound" && !/bucket does not exist/i.test(message);

@@ -7,6 +7,7 @@
 import type GoogleAuthLibrary from "google-auth-library";
 import type { AuthClient, AwsClientOptions, IdentityPoolClientOptions } from "google-auth-library";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { parseJson } from "../../base/lenient.ts";
 import type { Clock } from "../../io/clock.ts";
 import { OutboundAgents } from "../../io/outbound/agents.ts";
 import type { OutboundSettings } from "../../io/outbound/settings.ts";
@@ -99,12 +100,8 @@ function useAgents({ transporter, stsCredential, sourceClient }: Requester, agen
 }
 
 function parseCredentials(text: string): Credentials {
-  try {
-    const parsed = JSON.parse(text) as Credentials | null;
-    if (/^(service_account|authorized_user|external_account)$/.test(parsed?.type ?? "")) return parsed as Credentials;
-  } catch {
-    // The parser's message would quote the secret.
-  }
+  const parsed = parseJson(text) as Credentials | null | undefined;
+  if (/^(service_account|authorized_user|external_account)$/.test(parsed?.type ?? "")) return parsed as Credentials;
   throw notCredentials();
 }
 

@@ -5,7 +5,7 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import { compareCodePoints } from "../../base/compare.ts";
+import { compareCodePoints, partitionPoint } from "../../base/compare.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Disk } from "../../io/disk/disk.ts";
@@ -97,12 +97,5 @@ export function isTemporaryName(name: string): boolean {
 
 /** Index of the first key greater than `key`. */
 function positionAfter(orderKeys: readonly string[], key: string): number {
-  let low = 0;
-  let high = orderKeys.length;
-  while (low < high) {
-    const middle = (low + high) >> 1;
-    if (compareCodePoints(orderKeys[middle] as string, key) <= 0) low = middle + 1;
-    else high = middle;
-  }
-  return low;
+  return partitionPoint(orderKeys, (each) => compareCodePoints(each, key) <= 0);
 }

@@ -1,15 +1,13 @@
 /** Reads JSON of unknown shape. Nothing here throws, because the parser's messages quote text that may be secret. */
 
+import { parseJson } from "../../base/lenient.ts";
+
 export type Fields = Readonly<Record<string, unknown>>;
 
 /** Undefined unless the text is a JSON object. */
 export function parseFields(text: string): Fields | undefined {
-  try {
-    const value: unknown = JSON.parse(text);
-    return isFields(value) ? value : undefined;
-  } catch {
-    return undefined;
-  }
+  const value = parseJson(text);
+  return isFields(value) ? value : undefined;
 }
 
 /** Empty unless the value is an object. */

@@ -53,12 +53,8 @@ function parseHtml(url: string, body: string): readonly IndexEntry[] {
 /** Accepts only links to direct children: not sort, parent, external or fragment links. */
 function childOf(base: URL, href: string): IndexEntry | undefined {
   if (href === "" || href.startsWith("?") || href.startsWith("#")) return undefined;
-  let target: URL;
-  try {
-    target = new URL(href, base);
-  } catch {
-    return undefined;
-  }
+  const target = URL.parse(href, base);
+  if (target === null) return undefined;
   if (target.origin !== base.origin || !target.pathname.startsWith(base.pathname)) return undefined;
   const rest = target.pathname.slice(base.pathname.length);
   const isDirectory = rest.endsWith("/");

@@ -1,5 +1,6 @@
 /** The unpacked bytes of one blob that this worker has: segments in scratch space, or a few in memory if that is full. */
 
+import { partitionPoint } from "../../base/compare.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
 import { crc32 } from "../../io/hash/hash.ts";
@@ -33,13 +34,7 @@ export class Segments {
 
   /** For a position that no pass has reached, this is the next new segment. */
   indexAt(position: number): number {
-    let [low, high] = [0, this.#layout.length];
-    while (low < high) {
-      const middle = (low + high) >>> 1;
-      if (position < (this.#layout[middle]?.end ?? 0)) high = middle;
-      else low = middle + 1;
-    }
-    return low;
+    return partitionPoint(this.#layout, ({ end }) => end <= position);
   }
 
   has(index: number): boolean {

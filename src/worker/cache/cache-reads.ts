@@ -7,6 +7,7 @@ import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { isSameFile } from "../../base/file-system-etag.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
+import { orUndefined } from "../../base/lenient.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -264,11 +265,7 @@ export function readOf(file: CachedFile, onEnd?: () => void): CacheRead {
 }
 
 function pathOrNothing(text: string): Path | undefined {
-  try {
-    return parsePath(text);
-  } catch {
-    return undefined;
-  }
+  return orUndefined(() => parsePath(text));
 }
 
 function hasRange(file: CachedFile | undefined, range: ByteRange): boolean {

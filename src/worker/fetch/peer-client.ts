@@ -9,6 +9,7 @@ import { defined } from "../../base/defined.ts";
 import { errorFromDocument, HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
+import { parseJson } from "../../base/lenient.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
 import { formatDuration } from "../../base/units.ts";
 import { aheadOfReaderPriority, type Priority, urgencyOf } from "../../base/urgency.ts";
@@ -525,12 +526,7 @@ function described(descriptor: FileDescriptor): string {
 async function refusal(response: HttpClientResponse, onBytes?: (bytes: number) => void): Promise<HeadpondError> {
   const text = (await response.bytes(64 * 1024, onBytes)).toString("utf8");
   onBytes?.(response.framingBytes);
-  let document: unknown;
-  try {
-    document = JSON.parse(text);
-  } catch {
-    document = { code: "internal", message: `status ${response.status}: ${text.slice(0, 200)}` };
-  }
+  const document = parseJson(text) ?? { code: "internal", message: `status ${response.status}: ${text.slice(0, 200)}` };
   const error = errorFromDocument(document);
   const workers = Number(response.headers[workersHeader]);
   if (!Number.isSafeInteger(workers)) return error;

@@ -7,7 +7,7 @@
 import { present } from "../../base/assert.ts";
 import type { TeamLease } from "../../base/auth/quotas.ts";
 import { defined } from "../../base/defined.ts";
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, MountId, WorkerId } from "../../base/ids.ts";
 import type { ListedWorkers } from "../../base/listed-workers.ts";
@@ -328,12 +328,7 @@ export class MasterLinks {
     { master }: MasterLink,
     update: Extract<WorkerOrder, { readonly kind: "workers-changed" }>,
   ): Promise<ListedWorkers | undefined> {
-    try {
-      return await this.#workers.follow(update, master);
-    } catch (error) {
-      if (isHeadpondError(error, "not-leader", "unavailable")) return undefined;
-      throw error;
-    }
+    return await this.#workers.follow(update, master).catch(ignoring("not-leader", "unavailable"));
   }
 
   #learn(from: string, list: MasterList): void {

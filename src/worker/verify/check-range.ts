@@ -1,6 +1,6 @@
 /** Reads cached blocks on an I/O thread and compares them with their stored checksums. */
 
-import { isHeadpondError } from "../../base/errors.ts";
+import { ignoring } from "../../base/errors.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { type ScannedBlock, type ScanRequest, scanBlocks } from "../../io/hash/scan-blocks.ts";
 import type { IoThreads } from "../../io/io-threads.ts";
@@ -61,9 +61,5 @@ export async function checkAgain(
 
 /** Reads the block again on this thread, which drops and reports it, and accounts for a failing disk. */
 async function confirmDamage(file: CachedFile, block: BlockIndex): Promise<void> {
-  try {
-    await file.readBlock(block, Buffer.allocUnsafeSlow(file.blockLength(block)));
-  } catch (error) {
-    if (!isHeadpondError(error, "corrupt")) throw error;
-  }
+  await file.readBlock(block, Buffer.allocUnsafeSlow(file.blockLength(block))).catch(ignoring("corrupt"));
 }

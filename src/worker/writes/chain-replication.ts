@@ -7,6 +7,7 @@
 
 import { errorFromDocument, HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import { parseJson } from "../../base/lenient.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { HttpClient } from "../../io/http/client.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -211,13 +212,5 @@ export class ChainReplication {
       if (!signal.aborted) yield copyLine(undefined);
     }
     if (this.#confirmation !== undefined) yield copyLine(this.#confirmation);
-  }
-}
-
-function parseJson(text: string): unknown {
-  try {
-    return JSON.parse(text);
-  } catch {
-    return undefined;
   }
 }

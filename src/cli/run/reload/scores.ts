@@ -1,5 +1,7 @@
 /** The engine's output for one fixed input: log-probabilities, or the values of an embedding or reward model. Pure. */
 
+import { parseJson } from "../../../base/lenient.ts";
+
 export type Score = readonly number[];
 
 /** Token ids need no tokenizer, and every vocabulary has these. A model is unsure how they continue, so any change shows. */
@@ -57,14 +59,6 @@ export function isFiniteScore(score: Score): boolean {
 export function isWithinNoise(before: readonly Score[], after: Score): boolean {
   const noise = Math.max(...before.flatMap((one) => before.map((other) => distance(one, other))));
   return before.some((each) => distance(each, after) <= noiseMargin * noise + roundingError);
-}
-
-function parseJson(text: string): unknown {
-  try {
-    return JSON.parse(text);
-  } catch {
-    return undefined;
-  }
 }
 
 function distance(one: Score, other: Score): number {
