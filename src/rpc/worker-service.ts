@@ -54,7 +54,7 @@ import {
   WorkerFacts,
 } from "./bench-schemas.ts";
 import { LogLevelChange, LogLevelStatus, NodeReport } from "./diagnostics-schemas.ts";
-import { bytes, service, stream, unary } from "./method.ts";
+import { bytes, notOverHttp, service, stream, unary } from "./method.ts";
 
 /** Whether a worker's copy of a file has matched the file's digest. */
 export type DigestState = "verified" | "pending";
@@ -130,7 +130,7 @@ const leaseTerms = {
 export const workerService = service("headpond.worker", 1, {
   /** Verified bytes, at most `smallReadBytesMax`, fewer only at the end of the file. */
   read: unary(
-    "read",
+    notOverHttp,
     Type.Object({
       id: FileVersionIdSchema,
       position: Count,
@@ -148,19 +148,19 @@ export const workerService = service("headpond.worker", 1, {
   ),
   /** Evicts these versions, unless they are pinned or open. */
   free: unary(
-    "free",
+    notOverHttp,
     Type.Object({ ids: Type.Array(FileVersionIdSchema, { maxItems: 10_000 }) }),
     Type.Object({ bytes: Count }),
   ),
   /** Checks every block of these versions (default: all), and drops and refetches damaged ones. */
   verify: unary(
-    "verify",
+    notOverHttp,
     Type.Object({ ids: Type.Optional(Type.Array(FileVersionIdSchema, { maxItems: 10_000 })) }),
     Type.Object({ blocks: Count, bytes: Count, damaged: Count }),
   ),
   /** Durably leases an exported model directory (docs/formats/leases.md). Idempotent. Throws `not-found`. */
   acquireLease: unary(
-    "acquireLease",
+    notOverHttp,
     Type.Object({
       ...LeaseKey.properties,
       path: PathSchema,
@@ -174,7 +174,7 @@ export const workerService = service("headpond.worker", 1, {
    * `not-found` unless they are READY there.
    */
   leaseVersion: unary(
-    "leaseVersion",
+    notOverHttp,
     Type.Object({
       ...LeaseKey.properties,
       path: PathSchema,
@@ -189,7 +189,7 @@ export const workerService = service("headpond.worker", 1, {
    * none. Needs the ticket of a lease.
    */
   awaitExport: unary(
-    "awaitExport",
+    notOverHttp,
     Type.Object({
       worker: LeaseKey.properties.worker,
       path: PathSchema,
@@ -204,17 +204,17 @@ export const workerService = service("headpond.worker", 1, {
     Type.Object({ tag: Type.String(), directory: Type.Optional(Type.String()) }),
   ),
   /** Throws `not-found` if the lease has ended. */
-  renewLease: unary("renewLease", LeaseKey, Type.Object({})),
+  renewLease: unary(notOverHttp, LeaseKey, Type.Object({})),
   /** Succeeds if the lease has ended. */
-  releaseLease: unary("releaseLease", LeaseKey, Type.Object({})),
+  releaseLease: unary(notOverHttp, LeaseKey, Type.Object({})),
   /** The lease stays listed, but protects no file until it is acquired again. Succeeds if it has ended. */
-  makeLeaseEvictable: unary("makeLeaseEvictable", LeaseKey, Type.Object({})),
+  makeLeaseEvictable: unary(notOverHttp, LeaseKey, Type.Object({})),
   /**
    * For the leader: stages the content `id` in the under store of a mount, for an archive. Reports its progress twice a
    * second. The last item has the receipt.
    */
   stageCopy: stream(
-    "stageCopy",
+    notOverHttp,
     Type.Object({
       id: FileVersionIdSchema,
       sizeBytes: Count,
@@ -226,13 +226,13 @@ export const workerService = service("headpond.worker", 1, {
     Type.Object({ sentBytes: Count, receipt: Type.Optional(Type.String()) }),
   ),
   // Measurements for `headpond bench`. A worker runs one at a time, and refuses others with `overloaded`.
-  benchInspect: unary("benchInspect", InspectRequest, WorkerFacts),
-  benchDisks: unary("benchDisks", DiskProbeRequest, DiskProbeReply),
-  benchLink: unary("benchLink", LinkProbeRequest, Throughput),
-  benchOrigin: unary("benchOrigin", OriginProbeRequest, OriginProbeReply),
+  benchInspect: unary(notOverHttp, InspectRequest, WorkerFacts),
+  benchDisks: unary(notOverHttp, DiskProbeRequest, DiskProbeReply),
+  benchLink: unary(notOverHttp, LinkProbeRequest, Throughput),
+  benchOrigin: unary(notOverHttp, OriginProbeRequest, OriginProbeReply),
   // For `headpond logs level` and `headpond report`.
-  logLevel: unary("logLevel", Type.Object(addressed), LogLevelStatus),
-  setLogLevel: unary("setLogLevel", Type.Object({ ...addressed, ...LogLevelChange.properties }), LogLevelStatus),
-  nodeReport: unary("nodeReport", Type.Object(addressed), NodeReport),
+  logLevel: unary(notOverHttp, Type.Object(addressed), LogLevelStatus),
+  setLogLevel: unary(notOverHttp, Type.Object({ ...addressed, ...LogLevelChange.properties }), LogLevelStatus),
+  nodeReport: unary(notOverHttp, Type.Object(addressed), NodeReport),
 });
 export type WorkerMethods = typeof workerService.methods;

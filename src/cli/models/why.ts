@@ -171,8 +171,8 @@ function withPods(answer: Answer, pods: readonly PendingPod[]): Answer {
   return { cause: first.cause, message, ...(remedy && { remedy }), waits: answer.waits, pods };
 }
 
-async function ifFound<T>(pending: Promise<T>): Promise<T | undefined> {
-  return await pending.catch(ignoring("not-found"));
+function ifFound<T>(pending: Promise<T>): Promise<T | undefined> {
+  return pending.catch(ignoring("not-found"));
 }
 
 function answerOf(waits: readonly Wait[], otherwise: string): Answer {

@@ -7,7 +7,7 @@ import { MasterList } from "../../base/masters.ts";
 import { HubSettings } from "../../base/models/hub-settings.ts";
 import { ClusterIdSchema, Count, oneOf, TimeMs, Type } from "../../base/schema.ts";
 import { BackupItem, JournalMoveSchema, JournalStatusSchema, MoveReportSchema } from "../journal-schemas.ts";
-import { stream, unary } from "../method.ts";
+import { notOverHttp, stream, unary } from "../method.ts";
 import { Empty, truncated } from "./fields.ts";
 
 const MasterIdText = Type.String({ minLength: 1, maxLength: 63 });
@@ -124,32 +124,39 @@ export type BackupRequest = Static<typeof BackupRequest>;
 
 export const administrationMethods = {
   // Status.
-  clusterStatus: unary("clusterStatus", Empty, ClusterStatus),
-  journalStatus: unary("journalStatus", Empty, JournalStatusSchema),
-  journalCheckpoint: unary("journalCheckpoint", Empty, CheckpointResult),
-  journalVerify: unary("journalVerify", Empty, JournalVerification),
+  clusterStatus: unary("Masters, workers and counters.", Empty, ClusterStatus),
+  journalStatus: unary("The state of this master's journal.", Empty, JournalStatusSchema),
+  journalCheckpoint: unary("Writes a checkpoint now.", Empty, CheckpointResult),
+  journalVerify: unary("Reads the whole journal and checks every entry.", Empty, JournalVerification),
   /** Runs one step of a journal migration on the responding master (docs/internals/migration.md). */
-  journalMove: unary("journalMove", JournalMoveSchema, MoveReportSchema),
+  journalMove: unary("Runs one step of a migration to another kind of journal.", JournalMoveSchema, MoveReportSchema),
   /** Any master. */
-  journalBackup: stream("journalBackup", BackupRequest, BackupItem),
+  journalBackup: stream("Streams a backup of the journal.", BackupRequest, BackupItem),
   /** Any master. Streams its view of the members and the leader: immediately, then on every change. */
-  masters: stream("masters", Empty, MasterList),
+  masters: stream("Follows the list of masters and their leader.", Empty, MasterList),
   // Membership. All methods are idempotent, and all but `members` need the leader.
-  members: unary("members", Empty, MemberList),
+  members: unary("The masters, with their roles and progress.", Empty, MemberList),
   /** Adds a learner, which receives the log but does not vote. It needs an empty disk and a new id. */
-  addMember: unary("addMember", Type.Object({ id: MasterIdText, address: AddressText }), MembershipReply),
-  /** Waits until a learner has caught up, then makes it a voter. */
-  promoteMember: unary("promoteMember", Type.Object({ id: MasterIdText }), MembershipReply),
-  removeMember: unary("removeMember", Type.Object({ id: MasterIdText }), MembershipReply),
+  addMember: unary(
+    "Adds a master as a learner.",
+    Type.Object({ id: MasterIdText, address: AddressText }),
+    MembershipReply,
+  ),
+  promoteMember: unary(
+    "Makes a learner a voter once it has caught up.",
+    Type.Object({ id: MasterIdText }),
+    MembershipReply,
+  ),
+  removeMember: unary("Removes a master.", Type.Object({ id: MasterIdText }), MembershipReply),
   /** Transfers leadership to a voter (default: the most up-to-date one). Replies once that voter leads. */
   transferLeadership: unary(
-    "transferLeadership",
+    "Makes another master the leader.",
     Type.Object({ id: Type.Optional(MasterIdText) }),
     Type.Object({ leader: Type.Optional(Type.String()) }),
   ),
   /** Raises the feature level, by default to the newest that the leader supports. */
   raiseFeatureLevel: unary(
-    "raiseFeatureLevel",
+    "Raises the cluster's feature level.",
     Type.Object({
       level: Type.Optional(Count),
       dryRun: Type.Optional(Type.Boolean()),
@@ -160,7 +167,11 @@ export const administrationMethods = {
     FeatureLevelChange,
   ),
   /** Any master. Its newest `limit` audit entries, oldest first. */
-  audit: unary("audit", AuditRequest, Type.Object({ entries: Type.Array(AuditedEntry), ...truncated })),
+  audit: unary(
+    "This master's newest audit entries.",
+    AuditRequest,
+    Type.Object({ entries: Type.Array(AuditedEntry), ...truncated }),
+  ),
   /**
    * Runs one step of a secret key rotation on the responding master (docs/operations/security.md).
    * - `make`: generate a key, not yet active.
@@ -169,16 +180,16 @@ export const administrationMethods = {
    * - `seal`: re-encrypt all secrets with the active key (leader only).
    * - `forget`: delete all keys but `id`.
    */
-  secretKeys: unary("secretKeys", SecretKeysRequest, SecretKeysReport),
+  secretKeys: unary(notOverHttp, SecretKeysRequest, SecretKeysReport),
   /**
    * Reissues the certificate (PEM) that the calling master or worker presented, on any master that has the CA key. A dry
    * run only checks that this is possible.
    */
   renewCertificate: unary(
-    "renewCertificate",
+    notOverHttp,
     Type.Object({ isDryRun: Type.Optional(Type.Boolean()) }),
     Type.Object({ certificate: Type.Optional(Type.String()) }),
   ),
   /** Facts about the master that `doctor` compares. Contains no secrets. */
-  serverInfo: unary("serverInfo", Empty, ServerInfo),
+  serverInfo: unary("This master's version, clock, disk and Hub settings.", Empty, ServerInfo),
 };

@@ -10,25 +10,41 @@ import { Empty, ticket } from "./fields.ts";
 
 export const diagnosticsMethods = {
   /** Checks that the caller may measure workers, and returns the ticket for their `bench…` methods. */
-  prepareBench: unary("prepareBench", Empty, Type.Object({ ...ticket })),
+  prepareBench: unary("The ticket with which workers can be measured.", Empty, Type.Object({ ...ticket })),
 
-  /** The Kubernetes controller reports the pods that wait for a model volume. */
-  reportKubernetes: unary("reportKubernetes", KubernetesReport, Empty),
-  /** The controller's last report. */
-  kubernetesStatus: unary("kubernetesStatus", Empty, KubernetesStatus),
-  /** The controller reports the workloads that follow an alias. */
-  reportWorkloads: unary("reportWorkloads", WorkloadReport, Empty),
-  /** The controller's records of those workloads. */
-  workloadRecords: unary("workloadRecords", Empty, Type.Object({ records: Type.Array(WorkloadRecord) })),
-  changeWorkloadRecords: unary("changeWorkloadRecords", WorkloadRecordChanges, Empty),
+  reportKubernetes: unary(
+    "For the Kubernetes controller: reports the pods that wait for a model volume.",
+    KubernetesReport,
+    Empty,
+  ),
+  kubernetesStatus: unary(
+    "The pods that wait for a model volume, and when the controller last reported them.",
+    Empty,
+    KubernetesStatus,
+  ),
+  reportWorkloads: unary(
+    "For the Kubernetes controller: reports the workloads that follow an alias, and their pods.",
+    WorkloadReport,
+    Empty,
+  ),
+  workloadRecords: unary(
+    "For the Kubernetes controller: returns its records of the workloads that follow an alias.",
+    Empty,
+    Type.Object({ records: Type.Array(WorkloadRecord) }),
+  ),
+  changeWorkloadRecords: unary(
+    "For the Kubernetes controller: sets and removes its records of workloads.",
+    WorkloadRecordChanges,
+    Empty,
+  ),
 
   // Diagnostics of the responding master, which need not be the leader.
-  logLevel: unary("logLevel", Empty, LogLevelStatus),
-  setLogLevel: unary("setLogLevel", LogLevelChange, LogLevelStatus),
-  nodeReport: unary("nodeReport", Empty, NodeReport),
+  logLevel: unary("This master's log level.", Empty, LogLevelStatus),
+  setLogLevel: unary("Changes this master's log level.", LogLevelChange, LogLevelStatus),
+  nodeReport: unary("This master's part of a support report.", Empty, NodeReport),
   /** Returns the ticket with which workers set `level`, or without one, show their level and report. */
   prepareDiagnostics: unary(
-    "prepareDiagnostics",
+    "The ticket with which workers show their reports or change their log level.",
     Type.Object({ level: Type.Optional(WantedLogLevel) }),
     Type.Object({ ...ticket, level: Type.Optional(WantedLogLevel) }),
   ),

@@ -10,7 +10,7 @@ import { Empty, mutation, PathText } from "./fields.ts";
 export const egressMethods = {
   /** Traffic between locations and its cost. Default: the current month, grouped by model. */
   egress: unary(
-    "egress",
+    "Traffic between locations, and its cost.",
     Type.Object({
       by: Type.Optional(Type.Array(EgressGrouping, { maxItems: 8 })),
       sinceMs: Type.Optional(TimeMs),
@@ -21,16 +21,23 @@ export const egressMethods = {
     }),
     EgressStatement,
   ),
-  egressBudgets: unary("egressBudgets", Empty, Type.Object({ budgets: Type.Array(BudgetStatus) })),
-  /** Creates or replaces the budget of that name. */
-  setEgressBudget: unary("setEgressBudget", Type.Object({ ...EgressBudget.properties, ...mutation }), BudgetStatus),
+  egressBudgets: unary(
+    "The egress budgets, and how much of each is spent.",
+    Empty,
+    Type.Object({ budgets: Type.Array(BudgetStatus) }),
+  ),
+  setEgressBudget: unary(
+    "Creates or replaces an egress budget.",
+    Type.Object({ ...EgressBudget.properties, ...mutation }),
+    BudgetStatus,
+  ),
   removeEgressBudget: unary(
-    "removeEgressBudget",
+    "Removes an egress budget.",
     Type.Object({ name: Type.String({ minLength: 1, maxLength: 63 }), ...mutation }),
     Empty,
   ),
   // Transfer prices between locations.
-  prices: unary("prices", Empty, PriceState),
+  prices: unary("Transfer prices between regions and clouds.", Empty, PriceState),
   /** Replaces the links with the same endpoints and leaves the others. */
-  changePrices: unary("changePrices", Type.Object({ ...PriceChange.properties, ...mutation }), PriceState),
+  changePrices: unary("Changes transfer prices.", Type.Object({ ...PriceChange.properties, ...mutation }), PriceState),
 };

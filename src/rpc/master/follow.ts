@@ -9,7 +9,7 @@ import { PathText } from "./fields.ts";
 export const followMethods = {
   /** Returns the buckets that differ from the site's, as soon as there are any, or none after `waitMs`. */
   followHome: unary(
-    "followHome",
+    "For a site: waits for changes to the policies, versions and aliases that it follows.",
     Type.Object({
       tags: BucketTags,
       waitMs: Count,
@@ -26,7 +26,7 @@ export const followMethods = {
     }),
   ),
   reportSite: unary(
-    "reportSite",
+    "For a site: reports its versions, workers, waits, findings and traffic.",
     Type.Object({
       health: SiteHealth,
       versionsTag: Type.String({ maxLength: 40 }),
@@ -48,9 +48,8 @@ export const followMethods = {
     /** The tag of the versions that home has now. */
     Type.Object({ versionsTag: Type.String(), isCloned: Type.Optional(Type.Boolean()) }),
   ),
-  /** The last report of each site, and at a site the state of its connection to home. */
   siteReports: unary(
-    "siteReports",
+    "The last report of each site and its age. At a site: the state of its connection to home.",
     /** Include the versions at or below `path`. Absent: none. */
     Type.Object({ path: Type.Optional(PathText) }),
     SiteReports,

@@ -13,7 +13,7 @@ import { ArchiveStatus } from "../../base/status/archives.ts";
 import { MountHealth } from "../../base/status/store-requests.ts";
 import { ClusterEvent, ModelSummary, ThroughputSample } from "../../base/status/summaries.ts";
 import { Wait } from "../../base/status/waits.ts";
-import { stream, unary } from "../method.ts";
+import { notOverHttp, stream, unary } from "../method.ts";
 import { Empty, mutation, PathText, selection, ticket, truncated } from "./fields.ts";
 
 /** Messages are positional, so `selection` comes after the other fields of each. */
@@ -58,10 +58,9 @@ export const FreedBytes = Type.Object({
 export type FreedBytes = Static<typeof FreedBytes>;
 
 export const jobMethods = {
-  planLoad: unary("planLoad", LoadRequest, LoadPlan),
-  /** The time and cost until a model is READY, per worker and region. */
+  planLoad: unary("The plan of a load, without starting it.", LoadRequest, LoadPlan),
   estimate: unary(
-    "estimate",
+    "The seconds and dollars until a model is READY, per worker and region.",
     Type.Object({
       path: PathText,
       to: Type.Optional(firstLoadFields.to),
@@ -72,42 +71,46 @@ export const jobMethods = {
     LoadEstimate,
   ),
   load: unary(
-    "load",
+    "Starts a job that loads a model, file or tree into worker caches.",
     Type.Object({ ...firstLoadFields, ...mutation, selection, ...baseFields, maxListingAgeMs, isStart }),
     Type.Object({ job: JobStatus, plan: LoadPlan }),
   ),
   /** The paths of the models whose name contains `search`. Cached models come first. Any master answers. */
   modelPaths: unary(
-    "modelPaths",
+    "The paths of the models whose name contains a text.",
     Type.Object({ search: Type.Optional(Type.String({ maxLength: 4096 })) }),
     Type.Object({ paths: Type.Array(PathText) }),
   ),
   /** The state of some models, counted per region. Any master answers. */
   modelSummaries: unary(
-    "modelSummaries",
+    "The state of some models, counted per region.",
     Type.Object({ paths: Type.Array(PathText, { maxItems: 100 }), withWorkers: Type.Optional(Type.Boolean()) }),
     Type.Object({ models: Type.Array(ModelSummary) }),
   ),
   /** This master's last hour of throughput, oldest first, and its latest events, newest first. */
   activity: unary(
-    "activity",
+    "The last hour of throughput, and the latest events.",
     Empty,
     Type.Object({ samples: Type.Array(ThroughputSample), events: Type.Array(ClusterEvent) }),
   ),
   /** Latency, errors and throttling of each mount's under store in the last five minutes. Any master answers. */
-  mountHealth: unary("mountHealth", Empty, Type.Object({ mounts: Type.Array(MountHealth) })),
+  mountHealth: unary(
+    "Recent latency, errors and throttling of each mount's under store.",
+    Empty,
+    Type.Object({ mounts: Type.Array(MountHealth) }),
+  ),
   /**
    * The archive backlogs that hold changes at or below a path. A request without `asOf` starts these changes at once.
    * With the `asOf` of its reply, later requests leave out newer changes.
    */
   persist: unary(
-    "persist",
+    "Starts and reports the copying of changes to archives.",
     Type.Object({ path: PathText, asOf: Type.Optional(Count) }),
     Type.Object({ asOf: Count, archives: Type.Array(ArchiveStatus) }),
   ),
   /** Why readers, loads and rollouts are waiting, most urgent first. `worker` is an id, a host or an address. */
   why: unary(
-    "why",
+    "Why readers, loads and rollouts are waiting, most urgent first.",
     Type.Object({
       path: Type.Optional(PathText),
       worker: Type.Optional(Type.String({ maxLength: 300 })),
@@ -122,27 +125,35 @@ export const jobMethods = {
     }),
     Type.Object({ waits: Type.Array(Wait), ...truncated }),
   ),
-  free: unary("free", Type.Object({ path: PathText }), FreedBytes),
+  free: unary("Evicts a model, file or tree from all workers.", Type.Object({ path: PathText }), FreedBytes),
   jobs: unary(
-    "jobs",
+    "Load jobs, the newest first.",
     Type.Object({ limit: Type.Optional(Count) }),
     Type.Object({ jobs: Type.Array(JobStatus), ...truncated }),
   ),
-  job: unary("job", Type.Object({ id: JobIdSchema }), JobStatus),
-  watchJob: stream("watchJob", Type.Object({ id: JobIdSchema, intervalMs: Type.Optional(Count) }), JobStatus),
-  cancelJob: unary("cancelJob", Type.Object({ id: JobIdSchema }), JobStatus),
-  retryJob: unary("retryJob", Type.Object({ id: JobIdSchema }), JobStatus),
+  job: unary("The status of a load job.", Type.Object({ id: JobIdSchema }), JobStatus),
+  watchJob: stream(
+    "Follows a load job to its end.",
+    Type.Object({ id: JobIdSchema, intervalMs: Type.Optional(Count) }),
+    JobStatus,
+  ),
+  cancelJob: unary("Cancels a load job. What it has loaded stays cached.", Type.Object({ id: JobIdSchema }), JobStatus),
+  retryJob: unary("Restarts a load job that failed.", Type.Object({ id: JobIdSchema }), JobStatus),
   /** Drains a worker, or returns it to service (`cancel`). Calling it again reports progress. */
-  drain: unary("drain", Type.Object({ worker: WorkerIdSchema, cancel: Type.Optional(Type.Boolean()) }), DrainStatus),
+  drain: unary(
+    "Drains a worker, or returns it to service.",
+    Type.Object({ worker: WorkerIdSchema, cancel: Type.Optional(Type.Boolean()) }),
+    DrainStatus,
+  ),
   /** Declares a worker gone for good: once it stops responding, it is removed instead of being listed as lost. */
   forgetWorker: unary(
-    "forgetWorker",
+    "Declares a worker gone for good.",
     Type.Object({ worker: WorkerIdSchema }),
     Type.Object({ wasKnown: Type.Boolean() }),
   ),
-  drains: unary("drains", Empty, Type.Object({ drains: Type.Array(DrainStatus) })),
+  drains: unary("The workers that are draining or drained.", Empty, Type.Object({ drains: Type.Array(DrainStatus) })),
   models: unary(
-    "models",
+    "Models and their state on each worker.",
     Type.Object({
       path: Type.Optional(PathText),
       limit: Type.Optional(Count),
@@ -164,13 +175,13 @@ export const jobMethods = {
 
   // Leases on exported models (docs/formats/leases.md).
   leases: unary(
-    "leases",
+    "The leases on model directories.",
     Type.Object({ path: Type.Optional(PathText), worker: Type.Optional(WorkerIdSchema) }),
     Type.Object({ leases: Type.Array(LeaseStatus) }),
   ),
   /** Returns what the worker's `acquireLease` needs: its data port, the path with aliases resolved, and a ticket. */
   prepareLease: unary(
-    "prepareLease",
+    "What a client needs to ask a worker for a lease. Without the SDK, use /api/v1/leases/acquire.",
     Type.Object({
       path: PathText,
       worker: WorkerIdSchema,
@@ -188,12 +199,16 @@ export const jobMethods = {
     }),
   ),
   /** Replies when the worker has ended the lease. */
-  revokeLease: unary("revokeLease", Type.Object({ id: LeaseIdSchema }), LeaseStatus),
+  revokeLease: unary(
+    "Ends a lease by its id, although its holder may still read the files.",
+    Type.Object({ id: LeaseIdSchema }),
+    LeaseStatus,
+  ),
   /** For `run --reload`, like the following. */
-  reportEngine: unary("reportEngine", EngineReport, EngineReply),
+  reportEngine: unary(notOverHttp, EngineReport, EngineReply),
   /** Replies when the alias no longer has this tag, or after some seconds. */
   awaitAlias: unary(
-    "awaitAlias",
+    notOverHttp,
     Type.Object({
       path: PathText,
       alias: Type.String({ maxLength: 64 }),

@@ -8,7 +8,7 @@ import { manifestAnswersMax } from "../../base/models/published-files.ts";
 import { Count, FileVersionIdSchema, oneOf, Type, WorkerIdSchema, withGap } from "../../base/schema.ts";
 import { RemainingCopy } from "../../base/status/remaining-copies.ts";
 import { WorkerList } from "../../base/worker-messages.ts";
-import { bytes, stream, unary } from "../method.ts";
+import { bytes, notOverHttp, stream, unary } from "../method.ts";
 import { Empty, immutable, PathText, read, readInfo, selection, ticket } from "./fields.ts";
 import { SiteRead } from "./sites.ts";
 
@@ -32,7 +32,7 @@ export const scopedPathsMax = 500;
 
 export const locationMethods = {
   open: unary(
-    "open",
+    "The current version of a file, and the workers that cache it.",
     Type.Object({
       path: PathText,
       ...read,
@@ -59,14 +59,14 @@ export const locationMethods = {
    * paths whose cached replies it must drop. `replaces` is its previous id, all of whose replies it has dropped.
    */
   readLeaseRecalls: stream(
-    "readLeaseRecalls",
+    notOverHttp,
     Type.Object({ replaces: Type.Optional(LeaseHolder) }),
     Type.Object({ holder: LeaseHolder, sequence: Count, paths: Type.Array(PathText) }),
   ),
   /** Confirms the recalls up to `sequence`. */
-  releaseReadLeases: unary("releaseReadLeases", Type.Object({ holder: LeaseHolder, sequence: Count }), Empty),
+  releaseReadLeases: unary(notOverHttp, Type.Object({ holder: LeaseHolder, sequence: Count }), Empty),
   describe: unary(
-    "describe",
+    "The descriptor of a file version.",
     Type.Object({
       id: FileVersionIdSchema,
       ...read,
@@ -93,7 +93,7 @@ export const locationMethods = {
   ),
   /** Leader only. What the manifests of their versions say about files, in the order of `ids`. */
   manifestEntries: unary(
-    "manifestEntries",
+    notOverHttp,
     Type.Object({
       ids: Type.Array(FileVersionIdSchema, { maxItems: manifestAnswersMax }),
       waits: Type.Boolean(),
@@ -123,13 +123,13 @@ export const locationMethods = {
   ),
   /** Compares a version directory with its manifest. `reason` is absent if engines may use it. */
   checkManifest: unary(
-    "checkManifest",
+    "Whether a version has all the files that its manifest names.",
     Type.Object({ path: PathText }),
     Type.Object({ reason: Type.Optional(Type.String()) }),
   ),
   /** The workers that cache any part of each version. Uncached versions are omitted. */
   holders: unary(
-    "holders",
+    "The workers that cache any part of some file versions.",
     Type.Object({ ids: Type.Array(FileVersionIdSchema, { maxItems: 1000 }), ...read }),
     Type.Object({
       held: Type.Array(Type.Object({ id: FileVersionIdSchema, workers: Type.Array(WorkerIdSchema) })),
@@ -138,17 +138,21 @@ export const locationMethods = {
   ),
   /** With `etag`, an earlier content of the path if its store has kept it. */
   location: unary(
-    "location",
+    "Which worker caches which blocks of a file.",
     Type.Object({ path: PathText, ...read, etag: Type.Optional(Type.String({ maxLength: 1024 })) }),
     FileLocation,
   ),
-  workers: unary("workers", Type.Object(workersTag), Type.Object({ ...WorkerList.properties, ...workersTag })),
+  workers: unary(
+    "The addresses of the workers.",
+    Type.Object(workersTag),
+    Type.Object({ ...WorkerList.properties, ...workersTag }),
+  ),
   /**
    * Asks the mount's under store whether `token` may list or read a path. Throws `unauthenticated`, `denied` or
    * `not-found`. `notes` holds the store's metadata about the path.
    */
   authorize: unary(
-    "authorize",
+    "Asks an under store whether a token may list or read a path.",
     Type.Object({
       path: PathText,
       token: Type.Optional(Type.String({ maxLength: 4096 })),
@@ -171,7 +175,7 @@ export const locationMethods = {
   ),
   /** Checks that the under store really serves the content `etag` at a path, with the digest that it advertises. */
   confirm: unary(
-    "confirm",
+    "Checks that an under store serves a content with the digest that it advertises.",
     Type.Object({ path: PathText, etag: Type.String({ maxLength: 1024 }) }),
     Type.Object({ isThere: Type.Boolean() }),
   ),
@@ -180,7 +184,7 @@ export const locationMethods = {
    * whenever a scope may have. Both are empty without access control.
    */
   sharingScopes: unary(
-    "sharingScopes",
+    "Says which files may share cached bytes, for a cluster that mounts this one.",
     Type.Object({ paths: Type.Array(PathText, { maxItems: scopedPathsMax }) }),
     Type.Object({
       scopes: Type.Array(Type.String()),
@@ -194,19 +198,19 @@ export const locationMethods = {
    * It asks no under store.
    */
   unknownPaths: unary(
-    "unknownPaths",
+    "Says which paths the namespace lacks, for a cluster that mounts this one.",
     Type.Object({ paths: Type.Array(PathText, { maxItems: scopedPathsMax }) }),
     Type.Object({ paths: Type.Array(PathText) }),
   ),
   /** The copies of deleted files at or below a path. `count` includes those beyond the limit. */
   remainingCopies: unary(
-    "remainingCopies",
+    "The copies of deleted files that workers and sites still have, and why.",
     Type.Object({ path: PathText, limit: Type.Optional(Count) }),
     Type.Object({ copies: Type.Array(RemainingCopy), count: Count }),
   ),
   /** The files of a tree now (`main`, `HEAD`) or at a retained commit. Throws `not-found` otherwise. */
   revision: unary(
-    "revision",
+    "The files of a model or tree, now or at a commit.",
     Type.Object({
       path: PathText,
       revision: Type.String({ maxLength: 256 }),

@@ -57,25 +57,25 @@ export type CreatedFile = Static<typeof CreatedFile>;
 export const namespaceChangeMethods = {
   // Sessions.
   openSession: unary(
-    "openSession",
+    "Opens a session, in which each change is applied exactly once.",
     Type.Object({ client: Type.String({ maxLength: 256 }) }),
     Type.Object({ sessionId: SessionIdSchema, expiresAfterMs: Count }),
   ),
   keepSession: unary(
-    "keepSession",
+    "Keeps a session from expiring.",
     Type.Object({ sessionId: SessionIdSchema, acknowledged: Count }),
     Type.Object({ expiresAfterMs: Count }),
   ),
   /** With `background`, the reply does not wait for the journal. If that fails, the session expires. */
   closeSession: unary(
-    "closeSession",
+    "Ends a session.",
     Type.Object({ sessionId: SessionIdSchema, background: Type.Optional(Type.Boolean()) }),
     Empty,
   ),
 
   // Namespace changes.
   create: unary(
-    "create",
+    "Creates an empty file, or begins a direct write of its content.",
     Type.Object({
       path: PathText,
       /** Fail with `already-exists` if the file exists. */
@@ -91,7 +91,7 @@ export const namespaceChangeMethods = {
     CreatedFile,
   ),
   complete: unary(
-    "complete",
+    "Completes a direct write.",
     Type.Object({
       inodeId: InodeIdSchema,
       contentVersion: Count,
@@ -107,13 +107,17 @@ export const namespaceChangeMethods = {
    * Undoes a `create` for writing. The caller guarantees that none of its bytes can still reach the under store.
    * Idempotent; has no effect once the content is complete.
    */
-  abandon: unary("abandon", Type.Object({ inodeId: InodeIdSchema, contentVersion: Count }), Empty),
+  abandon: unary(
+    "Undoes the beginning of a direct write.",
+    Type.Object({ inodeId: InodeIdSchema, contentVersion: Count }),
+    Empty,
+  ),
   /**
    * Begins a staged write (docs/internals/writes.md). The conditions only let it fail early. Throws `unsupported` if the
    * client must use `create` and `complete` instead. A repeated request begins another write; the unused one expires.
    */
   beginWrite: unary(
-    "beginWrite",
+    "Begins a staged write of a file's content.",
     Type.Object({ ...writeTarget, sizeBytes: Type.Optional(Count) }),
     Type.Object({
       id: FileVersionIdSchema,
@@ -130,7 +134,7 @@ export const namespaceChangeMethods = {
   ),
   /** `isOpen` is false if the write was aborted or has ended. */
   renewWrite: unary(
-    "renewWrite",
+    "Keeps a staged write from expiring.",
     StagedWriteRef,
     Type.Object({
       isOpen: Type.Boolean(),
@@ -143,13 +147,13 @@ export const namespaceChangeMethods = {
    * the source has this etag, and `unsupported` if the store cannot copy.
    */
   copyWrite: unary(
-    "copyWrite",
+    "Stages a write as a copy that the under store makes.",
     Type.Object({ path: PathText, id: FileVersionIdSchema, from: PathText, etag: Type.String({ maxLength: 1024 }) }),
     Type.Object({ sizeBytes: Count, receipt: Type.String() }),
   ),
   /** Asks the store about a file's object. `sha256` is set if the object is known to have it. */
   storedObject: unary(
-    "storedObject",
+    "Returns the etag and the digests of a file's object in its under store.",
     Type.Object({ path: PathText }),
     Type.Object({
       etag: Type.String(),
@@ -159,7 +163,7 @@ export const namespaceChangeMethods = {
   ),
   /** Atomically evaluates the conditions and replaces the content. Repeats the fields of the worker's response. */
   commitWrite: unary(
-    "commitWrite",
+    "Atomically replaces a file's content with that of a staged write.",
     Type.Object({
       id: FileVersionIdSchema,
       sizeBytes: Count,
@@ -178,7 +182,7 @@ export const namespaceChangeMethods = {
   ),
   /** No effect if the write is committed or being published. Can be repeated. */
   abortWrite: unary(
-    "abortWrite",
+    "Discards a staged write.",
     Type.Object({
       path: PathText,
       id: FileVersionIdSchema,
@@ -192,7 +196,7 @@ export const namespaceChangeMethods = {
     Empty,
   ),
   mkdir: unary(
-    "mkdir",
+    "Creates a directory.",
     Type.Object({
       path: PathText,
       recursive: Type.Optional(Type.Boolean()),
@@ -204,12 +208,12 @@ export const namespaceChangeMethods = {
   ),
   /** Creates a symbolic link at `path`, which must not exist. */
   symlink: unary(
-    "symlink",
+    "Creates a symbolic link.",
     Type.Object({ path: PathText, linkTarget: Type.String({ maxLength: 4096 }), ...mutation }),
     InodeRef,
   ),
   remove: unary(
-    "remove",
+    "Removes a file or a directory.",
     Type.Object({
       path: PathText,
       recursive: Type.Optional(Type.Boolean()),
@@ -223,7 +227,7 @@ export const namespaceChangeMethods = {
     Empty,
   ),
   rename: unary(
-    "rename",
+    "Renames a file or a directory.",
     Type.Object({
       from: PathText,
       to: PathText,
@@ -234,7 +238,7 @@ export const namespaceChangeMethods = {
     InodeRef,
   ),
   setAttributes: unary(
-    "setAttributes",
+    "Changes the attributes or the mode of a file or a directory.",
     Type.Object({
       path: PathText,
       set: Type.Optional(Attributes),
@@ -249,7 +253,7 @@ export const namespaceChangeMethods = {
     InodeRef,
   ),
   pin: unary(
-    "pin",
+    "Protects a model, file or tree from eviction, or ends that protection.",
     Type.Object({ path: PathText, pinned: Type.Boolean(), ...mutation }),
     Type.Object({
       ...InodeRef.properties,
@@ -258,7 +262,7 @@ export const namespaceChangeMethods = {
     }),
   ),
   ttl: unary(
-    "ttl",
+    "Sets when a file or tree expires.",
     Type.Object({
       path: PathText,
       /** Counted from now. Absent: remove the TTL. */
@@ -268,9 +272,13 @@ export const namespaceChangeMethods = {
     }),
     InodeRef,
   ),
-  replicas: unary("replicas", Type.Object({ path: PathText, min: Count, max: Count, ...mutation }), InodeRef),
+  replicas: unary(
+    "Sets how many workers cache a model, file or tree.",
+    Type.Object({ path: PathText, min: Count, max: Count, ...mutation }),
+    InodeRef,
+  ),
   mount: unary(
-    "mount",
+    "Mounts an under store.",
     Type.Object({
       path: PathText,
       uri: Type.String({ minLength: 1, maxLength: 4096 }),
@@ -285,14 +293,18 @@ export const namespaceChangeMethods = {
     MountInfo,
   ),
   /** `force`: unmount even if files below it have no other copy or are being changed. */
-  unmount: unary("unmount", Type.Object({ path: PathText, ...mutation, force: Type.Optional(Type.Boolean()) }), Empty),
+  unmount: unary(
+    "Removes a mount.",
+    Type.Object({ path: PathText, ...mutation, force: Type.Optional(Type.Boolean()) }),
+    Empty,
+  ),
   /**
    * Detects mount cycles. A cluster that mounts `path` of this one calls it, and it follows further cluster mounts
    * there. Returns this cluster's identity. Throws `invalid` with `details.clusters` if the chain leads back to a
    * cluster in `passed` or is too long.
    */
   checkChain: unary(
-    "checkChain",
+    "Checks that mounting this cluster in another makes no cycle.",
     Type.Object({ path: PathText, passed: Type.Array(ClusterLink, { maxItems: 64 }) }),
     ClusterLink,
   ),

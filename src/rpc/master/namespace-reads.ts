@@ -35,13 +35,13 @@ export type ChangeEvent = Static<typeof ChangeEvent>;
 
 export const namespaceReadMethods = {
   stat: unary(
-    "stat",
+    "The status of a file or a directory.",
     Type.Object({ path: PathText, ...read }),
     Type.Object({ status: FileStatus, ...readInfo, ...immutable }),
   ),
   /** Children in UTF-8 name order, or the whole tree depth first. Paged by the stream's flow control. */
   list: stream(
-    "list",
+    "The children of a directory, or its whole tree.",
     Type.Object({
       path: PathText,
       recursive: Type.Optional(Type.Boolean()),
@@ -64,15 +64,19 @@ export const namespaceReadMethods = {
       stale: Type.Optional(Type.Array(PathSchema)),
     }),
   ),
-  mounts: unary("mounts", Type.Object(read), Type.Object({ mounts: Type.Array(MountInfo), ...readInfo })),
+  mounts: unary(
+    "The mount table, without secrets.",
+    Type.Object(read),
+    Type.Object({ mounts: Type.Array(MountInfo), ...readInfo }),
+  ),
   /** Any master. Namespace changes from `fromIndex` (default: now). Throws `compacted` if they are gone. */
   watch: stream(
-    "watch",
+    "Follows the changes of the namespace.",
     Type.Object({ path: PathText, fromIndex: Type.Optional(Count) }),
     Type.Object({ events: Type.Array(ChangeEvent), index: Count }),
   ),
   sync: stream(
-    "sync",
+    "Compares a directory or tree with its under store now.",
     Type.Object({
       path: PathText,
       recursive: Type.Optional(Type.Boolean()),

@@ -3,7 +3,7 @@
 import { FileDescriptor } from "../../base/file.ts";
 import { Count, PathSchema, type Static, Type } from "../../base/schema.ts";
 import { HomeStatus, SiteMembership } from "../../base/status/site-membership.ts";
-import { unary } from "../method.ts";
+import { notOverHttp, unary } from "../method.ts";
 import { Empty, PathText } from "./fields.ts";
 
 const sitePathsMax = 64;
@@ -50,10 +50,10 @@ const AdmittedPass = Type.Object({ file: FileDescriptor, place: Type.String() })
 export type AdmittedPass = Static<typeof AdmittedPass>;
 
 export const siteMethods = {
-  sites: unary("sites", Empty, SiteMembership),
+  sites: unary("The sites that were invited, and their states. At a site: its home.", Empty, SiteMembership),
   /** Replaces the site's unused invitation, if it has one. */
   inviteSite: unary(
-    "inviteSite",
+    "Creates a one-time invitation for a site.",
     Type.Object({
       name: Word,
       paths: Type.Array(PathText, { minItems: 1, maxItems: sitePathsMax }),
@@ -66,17 +66,29 @@ export const siteMethods = {
     SiteInvitation,
   ),
   /** `remove` also deletes the site's record. */
-  revokeSite: unary("revokeSite", Type.Object({ name: Word, remove: Type.Optional(Type.Boolean()) }), Empty),
+  revokeSite: unary(
+    "Ends a site's access, and optionally removes it from the list.",
+    Type.Object({ name: Word, remove: Type.Optional(Type.Boolean()) }),
+    Empty,
+  ),
   /** At a site: stores an invitation and tries it once. The leader keeps trying unless home refuses it. */
-  joinHome: unary("joinHome", Type.Object({ invitation: Type.String({ maxLength: 65_536 }) }), HomeStatus),
+  joinHome: unary(
+    "Makes this cluster a site of the home that created an invitation.",
+    Type.Object({ invitation: Type.String({ maxLength: 65_536 }) }),
+    HomeStatus,
+  ),
   /** At a site: stops following home, without contacting it. Safe to repeat; `wasSite` is then false. */
-  leaveHome: unary("leaveHome", Empty, Type.Object({ wasSite: Type.Boolean() })),
+  leaveHome: unary(
+    "Stops this cluster being a site. Its mounts, cached models and aliases stay.",
+    Empty,
+    Type.Object({ wasSite: Type.Boolean() }),
+  ),
   /**
    * Sent to home without a token, to join and to renew. Safe to repeat. A refusal is `denied`, with a `SiteRefusal` in
    * `details.refusal`.
    */
   admitSite: unary(
-    "admitSite",
+    notOverHttp,
     Type.Object({
       name: Word,
       /** The invitation's secret. */
@@ -98,7 +110,7 @@ export const siteMethods = {
   ),
   /** Changes the given settings of a site. */
   configureSite: unary(
-    "configureSite",
+    "Makes a site a relay, or sets its route or location.",
     Type.Object({
       name: Word,
       /** The `host:port` at which other sites reach its workers, or `off`. */
@@ -112,7 +124,7 @@ export const siteMethods = {
   ),
   /** Sent to home every few seconds. `ca` is present if the site could relay. */
   announceSite: unary(
-    "announceSite",
+    notOverHttp,
     Type.Object({
       place: Type.Optional(Text),
       ca: Type.Optional(Type.String({ maxLength: 16_384 })),
@@ -122,10 +134,10 @@ export const siteMethods = {
   ),
   /** Sent to home by a relay. Fails unless both sites may read the file now. */
   checkRelayPass: unary(
-    "checkRelayPass",
+    notOverHttp,
     PassRequest,
     Type.Object({ path: PathSchema, etag: Type.String(), place: Type.String() }),
   ),
   /** Sent by a relay's worker to its leader, which asks home. */
-  admitRelayPass: unary("admitRelayPass", PassRequest, AdmittedPass),
+  admitRelayPass: unary(notOverHttp, PassRequest, AdmittedPass),
 };

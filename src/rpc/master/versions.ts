@@ -21,7 +21,7 @@ const VersionName = Type.String({ maxLength: 255 });
 export const versionMethods = {
   /** Aliases at or below `path`, and those of the model at `path`. */
   aliases: unary(
-    "aliases",
+    "Aliases and their history.",
     Type.Object({
       path: Type.Optional(PathText),
       /** Maximum history entries per alias, keeping the newest. Absent: all. */
@@ -34,7 +34,7 @@ export const versionMethods = {
   ),
   /** Atomically points an alias (`/models/acme/chat@prod`) at a version. Idempotent. */
   setAlias: unary(
-    "setAlias",
+    "Atomically points an alias at a version.",
     Type.Object({
       path: PathText,
       /** A directory with a model, or another alias. */
@@ -57,7 +57,7 @@ export const versionMethods = {
   ),
   /** The status of the name `path`, or of all names of the models at or below it. */
   rollouts: unary(
-    "rollouts",
+    "What each name of a model serves and loads, here and at every site.",
     Type.Object({
       path: Type.Optional(PathText),
       /** Only those that are not complete, or whose rejected versions are in use. */
@@ -67,7 +67,7 @@ export const versionMethods = {
     Type.Object({ rollouts: Type.Array(RolloutStatus), isRestored: Type.Optional(Type.Boolean()) }),
   ),
   changeRollout: unary(
-    "changeRollout",
+    "Promotes, pauses, resumes, aborts or retries the rollout of a name.",
     Type.Object({
       /** A name. To resume after a restore, also a model or a directory. */
       path: PathText,
@@ -80,10 +80,10 @@ export const versionMethods = {
     }),
     Empty,
   ),
-  removeAlias: unary("removeAlias", Type.Object({ path: PathText }), Empty),
+  removeAlias: unary("Removes an alias.", Type.Object({ path: PathText }), Empty),
   /** Versions of the models at or below `path` that policies or aliases manage. */
   versions: unary(
-    "versions",
+    "The model versions that policies or aliases manage.",
     Type.Object({
       path: Type.Optional(PathText),
       /** The `next` of the previous page. */
@@ -99,7 +99,7 @@ export const versionMethods = {
   ),
   /** A page of the versions of one model that are beyond both a count and an age, oldest first. Changes nothing. */
   planPrune: unary(
-    "planPrune",
+    "A page of the old versions of a model, and what still needs them.",
     Type.Object({
       path: PathText,
       /** How many of the newest complete versions stay. Default: 1. */
@@ -112,18 +112,18 @@ export const versionMethods = {
   ),
   /** Deletes these version directories of a model from its store, except those that are needed. Idempotent. */
   pruneVersions: unary(
-    "pruneVersions",
+    "Deletes versions of a model from its store, except those that are needed.",
     Type.Object({ path: PathText, versions: Type.Array(VersionName, { maxItems: pruneLimits.deletedMax }) }),
     Type.Object({ versions: Type.Array(OldVersion) }),
   ),
   policies: unary(
-    "policies",
+    "The policies, and how many models each matches.",
     Type.Object({ name: Type.Optional(Type.String({ maxLength: 256 })) }),
     Type.Object({ policies: Type.Array(PolicyStatus) }),
   ),
   /** Idempotent. Throws `invalid`, or `already-exists` if another policy has the pattern. */
   setPolicy: unary(
-    "setPolicy",
+    "Creates or replaces a policy.",
     Type.Object({
       name: StoredPolicy.properties.name,
       ...firstPolicyFields,
@@ -133,10 +133,13 @@ export const versionMethods = {
     StoredPolicy,
   ),
   /** Cancels the policy's running loads. Cached data stays. */
-  removePolicy: unary("removePolicy", Type.Object({ name: StoredPolicy.properties.name }), Empty),
-  /** Dry run of the current policies, optionally with one added or removed. */
+  removePolicy: unary(
+    "Removes a policy. Its models stay cached.",
+    Type.Object({ name: StoredPolicy.properties.name }),
+    Empty,
+  ),
   planPolicies: unary(
-    "planPolicies",
+    "What the policies would do now, optionally with one added or removed.",
     Type.Object({
       policy: Type.Optional(Type.Object({ name: StoredPolicy.properties.name, ...Policy.properties })),
       without: Type.Optional(Type.String({ maxLength: 64 })),

@@ -29,7 +29,7 @@ import { WaitingReader } from "../../base/status/waits.ts";
 import { TransferNotices } from "../../base/transfer-notices.ts";
 import { droppedFilesMax, Holding, holdingPathsMax, WorkerOrder, wrongCopiesMax } from "../../base/worker-messages.ts";
 import { AccessUpdates } from "../access-updates.ts";
-import { bytes, stream, unary } from "../method.ts";
+import { bytes, notOverHttp, stream, unary } from "../method.ts";
 import { PriceTableSchema } from "../price-schemas.ts";
 import { withStatistics } from "../statistics.ts";
 import { Empty } from "./fields.ts";
@@ -45,7 +45,7 @@ function reportOf<Fields extends TProperties>(fields: Fields) {
 export const workerMethods = {
   /** Registers the worker and streams orders to it. The worker counts as lost some time after the stream breaks. */
   attachWorker: stream(
-    "attachWorker",
+    notOverHttp,
     reportOf({
       address: WorkerAddress,
       /** Random; changes with each start of the process. */
@@ -72,7 +72,7 @@ export const workerMethods = {
    * and signals this by setting `last` on the first batch.
    */
   reportHoldings: unary(
-    "reportHoldings",
+    notOverHttp,
     reportOf({
       workerId: WorkerIdSchema,
       incarnation: Type.String(),
@@ -85,7 +85,7 @@ export const workerMethods = {
     Empty,
   ),
   heartbeat: unary(
-    "heartbeat",
+    notOverHttp,
     reportOf({
       workerId: WorkerIdSchema,
       incarnation: Type.String(),
@@ -154,7 +154,7 @@ export const workerMethods = {
   ),
   /** Leader only. Takes the worker's demand for each under store and returns time-limited quotas. */
   leaseOrigins: unary(
-    "leaseOrigins",
+    notOverHttp,
     reportOf({
       workerId: WorkerIdSchema,
       incarnation: Type.String(),
@@ -164,7 +164,7 @@ export const workerMethods = {
   ),
   /** Leader only. Reports metered traffic, which is in the ledger when the call returns. Idempotent. */
   reportEgress: unary(
-    "reportEgress",
+    notOverHttp,
     reportOf({
       workerId: WorkerIdSchema,
       incarnation: Type.String(),
@@ -187,7 +187,7 @@ export const workerMethods = {
    * target or policy requires, if the transfer is free of charge. Each can copy from its predecessor.
    */
   copiers: unary(
-    "copiers",
+    notOverHttp,
     Type.Object({ workerId: WorkerIdSchema, incarnation: Type.String(), id: FileVersionIdSchema, sizeBytes: Count }),
     Type.Object({ workers: Type.Array(WorkerIdSchema) }),
   ),
@@ -197,19 +197,19 @@ export const workerMethods = {
    * `unavailable` if there are too few.
    */
   keepers: unary(
-    "keepers",
+    notOverHttp,
     Type.Object({ workerId: WorkerIdSchema, incarnation: Type.String(), id: FileVersionIdSchema, sizeBytes: Count }),
     Type.Object({ workers: Type.Array(WorkerIdSchema), needed: Count, wanted: Count }),
   ),
   /** Leader only. Whether a `file://` store may follow a symbolic link (`FollowedLink`). */
   mayFollowLink: unary(
-    "mayFollowLink",
+    notOverHttp,
     Type.Object({ mountId: MountIdSchema, key: Type.String(), target: Type.String(), use: oneOf("read", "write") }),
     Type.Object({ isAllowed: Type.Boolean() }),
   ),
   /** Leader only. Resolves the download location of a content (`UnderStore.signpost`) once for all workers. */
   signpost: unary(
-    "signpost",
+    notOverHttp,
     Type.Object({
       mountId: MountIdSchema,
       key: Type.String(),
@@ -220,7 +220,7 @@ export const workerMethods = {
     Type.Object({ text: Type.Optional(Type.String()), bytes: Type.Optional(bytes()) }),
   ),
   reportLoad: unary(
-    "reportLoad",
+    notOverHttp,
     Type.Object({
       workerId: WorkerIdSchema,
       incarnation: Type.String(),
@@ -243,7 +243,7 @@ export const workerMethods = {
   ),
   /** Answers a `drop-version` order with the latest paths at which other versions hold its files. */
   reportDrop: unary(
-    "reportDrop",
+    notOverHttp,
     Type.Object({
       workerId: WorkerIdSchema,
       incarnation: Type.String(),
@@ -262,7 +262,7 @@ export const workerMethods = {
   ),
   /** Leader only. The part of the worker list that the caller lacks after a `workers-changed` order. */
   workerChanges: unary(
-    "workerChanges",
+    notOverHttp,
     Type.Object({
       /** Checksums of the worker's list (`ListedWorkers.partSums`). Absent: send the full list. */
       partSums: Type.Optional(BytesSchema),

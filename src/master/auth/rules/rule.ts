@@ -8,7 +8,7 @@ import type { InodeId, JobId, WorkerId } from "../../../base/ids.ts";
 import type { HubSettings } from "../../../base/models/hub-settings.ts";
 import type { Path } from "../../../base/path.ts";
 import type { LoadRequest } from "../../../rpc/master/jobs.ts";
-import type { ItemOf, Method, ReplyOf, RequestOf } from "../../../rpc/method.ts";
+import type { ItemOf, ReplyOf, RequestOf, Unary } from "../../../rpc/method.ts";
 import type { RequestContext } from "../../../rpc/server.ts";
 import type { TicketSubject, TicketTerms } from "../../../rpc/tickets.ts";
 import type { Requester } from "../access.ts";
@@ -84,7 +84,7 @@ export type View<Answer> = {
   readonly isFull?: () => boolean;
 };
 
-type AnswerOf<M> = M extends Method<unknown, unknown> ? ReplyOf<M> : ItemOf<M>;
+type AnswerOf<M> = M extends Unary<unknown, unknown> ? ReplyOf<M> : ItemOf<M>;
 export type RulesOf<Methods> = { readonly [K in keyof Methods]: Rule<RequestOf<Methods[K]>, AnswerOf<Methods[K]>> };
 
 export type AnyRule = Rule<unknown, unknown>;
