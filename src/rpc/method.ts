@@ -26,7 +26,7 @@ export type Unary<Request, Reply> = {
 };
 
 /** One request; the server answers with items until it ends or fails. */
-type Streamed<Request, Item> = {
+export type Streamed<Request, Item> = {
   readonly summary: Summary;
   readonly kind: "stream";
   readonly request: TSchema;
@@ -35,7 +35,7 @@ type Streamed<Request, Item> = {
 };
 
 /** A method's name is its key in its service. */
-type Named = { readonly name: string };
+export type Named = { readonly name: string };
 export type Method<Request, Reply> = Unary<Request, Reply> & Named;
 export type StreamMethod<Request, Item> = Streamed<Request, Item> & Named;
 export type AnyMethod = Method<unknown, unknown> | StreamMethod<unknown, unknown>;
