@@ -4,7 +4,7 @@ import { readdirSync, readFileSync } from "node:fs";
 import { rm } from "node:fs/promises";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { BenchmarkContext } from "./benchmark.ts";
-import { median } from "./benchmark.ts";
+import { concurrencyOf, median } from "./benchmark.ts";
 import { appliedBy, HeadpondMasters } from "./headpond-masters.ts";
 import type { FailoverResult, LoadResult } from "./peer.ts";
 import { measureGap } from "./peer.ts";
@@ -48,14 +48,15 @@ export async function measureLoads(
     ...(ensemble === undefined ? [] : pidsWith(`${directory}/zookeeper-`)),
     ...(s3 === undefined ? [] : pidsWith(s3.directory)),
   ];
-  await masters.changes("alias", 256, times.warmSeconds);
+  await masters.changes("alias", concurrencyOf(256), times.warmSeconds);
   const loads: Load[] = [];
   for (const outstanding of outstandings) {
     const runs: LoadResult[] = [];
     const before = processBytes([...ours, ...others]);
     const oursBefore = cpuUs(ours);
     const othersBefore = cpuUs(others);
-    for (let n = 0; n < times.runs; n++) runs.push(await masters.changes("alias", outstanding, times.seconds));
+    for (let n = 0; n < times.runs; n++)
+      runs.push(await masters.changes("alias", concurrencyOf(outstanding), times.seconds));
     const after = processBytes([...ours, ...others]);
     const count = runs.reduce((sum, run) => sum + run.count, 0);
     const each = (of: "written" | "sent"): number | undefined =>
