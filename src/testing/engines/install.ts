@@ -41,7 +41,8 @@ export async function findPythonEngines(): Promise<Installed> {
   const download =
     "import sys, huggingface_hub as h; h.snapshot_download(sys.argv[1], local_dir=sys.argv[2], allow_patterns=['*.json', '*.txt', 'model.safetensors'], ignore_patterns='*/*')";
   const model = await environment("smollm2-135m", (directory) => [
-    [`${engines.bin}/python`, "-c", download, modelName, directory],
+    // The HTTP client of huggingface_hub 2.10 fails on a timeout of more than 24 days, which stands for none on some machines.
+    ["env", "HF_HUB_ETAG_TIMEOUT=300", `${engines.bin}/python`, "-c", download, modelName, directory],
   ]);
   return "missing" in model
     ? { missing: `no ${modelName}: ${model.missing}` }

@@ -96,7 +96,7 @@ export async function showResult(
   } else {
     say("\nTry next:  npm run quickstart -- --keep           (leaves it running)");
     say("           npm run quickstart -- --model DIR      (your own model)");
-    say("           npm run quickstart -- --hub org/name   (a Hub model, downloaded once for all workers)");
+    say("           npm run quickstart -- --hub org/name   (another Hub model, downloaded once for all workers)");
   }
 }
 

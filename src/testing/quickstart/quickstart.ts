@@ -2,8 +2,8 @@
  * The quickstart: starts a master and three workers on loopback, loads a model onto every worker, reads it back through
  * the Hugging Face mirror and plain HTTP, and compares digests with the source.
  *
- * By default it mounts a directory of real weights. `--model DIR` uses your own, `--hub org/name` fetches a model from
- * the Hub, and `--keep` leaves the cluster running.
+ * By default it takes a small model from the Hub, and generates weights if it cannot. `--hub org/name` takes another
+ * model, `--model DIR` your own, and `--keep` leaves the cluster running.
  */
 
 import { mkdir } from "node:fs/promises";
@@ -11,12 +11,16 @@ import { join, relative, resolve } from "node:path";
 import { fileURLToPath, pathToFileURL } from "node:url";
 import { parseArgs } from "node:util";
 import { loadConfig } from "../../base/config-loader.ts";
+import { chooseWeights } from "../../base/models/weight-formats.ts";
 import { formatBytes } from "../../base/units.ts";
 import { compare, digestOverHttp, digestsOfHub, digestTree, type FileDigest } from "./digests.ts";
 import { type Fleet, say, showResult, step, withFleet, workerCount } from "./fleet.ts";
-import { downloadWithStockClient, fetchModel, ownModel, type QuickstartModel } from "./model.ts";
+import { generateModel, hubModel, ownModel, type QuickstartModel, whyNoHub } from "./model.ts";
+import { downloadWithStockClient } from "./stock-client.ts";
 
 const root = fileURLToPath(new URL("../../..", import.meta.url));
+
+const hubIsOff = "HEADPOND_HUB_ENDPOINT is off";
 
 type Options = { readonly cache: string; readonly keep: boolean };
 
@@ -26,11 +30,19 @@ async function main(): Promise<void> {
   });
   const options = { cache: join(root, ".cache", "quickstart"), keep: values.keep === true };
   await mkdir(options.cache, { recursive: true });
-  if (values.hub !== undefined) return runFromHub(values.hub.replace(/^hf:\/\//, ""), options);
   // npm runs scripts in the package's directory, and says where it was called.
   const here = process.env["INIT_CWD"] ?? process.cwd();
-  const model = values.model === undefined ? fetchModel(options.cache, say) : ownModel(resolve(here, values.model));
-  return runFromDirectory(await model, options);
+  if (values.model !== undefined) return runFromDirectory(ownModel(resolve(here, values.model)), options);
+  const hub = loadConfig({ environment: process.env }).config["hub.endpoint"];
+  if (values.hub !== undefined) {
+    if (hub === undefined) throw new Error(`${hubIsOff}: there is no Hub to take a model from`);
+    return runFromHub(hub, values.hub.replace(/^hf:\/\//, ""), options);
+  }
+  const problem = hub === undefined ? hubIsOff : await whyNoHub(hub);
+  if (hub !== undefined && problem === undefined) return runFromHub(hub, hubModel, options);
+  say(`No model from the Hub: ${problem}`);
+  say("Using generated weights instead. They are random numbers, which no engine can serve.");
+  return runFromDirectory(await generateModel(join(options.cache, "generated")), options);
 }
 
 async function runFromDirectory({ name, directory }: QuickstartModel, options: Options): Promise<void> {
@@ -51,17 +63,19 @@ async function runFromDirectory({ name, directory }: QuickstartModel, options: O
   });
 }
 
-/** The Hub of the settings; `HEADPOND_HUB_ENDPOINT` names another. */
-async function runFromHub(name: string, options: Options): Promise<void> {
-  const { config } = loadConfig({ environment: process.env });
-  const hub = config["hub.endpoint"];
-  if (hub === undefined) throw new Error("HEADPOND_HUB_ENDPOINT is off: there is no Hub to take a model from");
+async function runFromHub(hub: string, name: string, options: Options): Promise<void> {
   const beganMs = performance.now();
   await withFleet({ hub }, async (fleet) => {
     step(`Load ${name} from ${hub} onto every worker: each byte is fetched once`);
-    await fleet.headpond("load", `hf://${name}`, "--to", "all");
+    // Repositories often have the same weights in several formats.
+    await fleet.headpond("load", `hf://${name}`, "--to", "all", "--weights", "auto");
     await fleet.headpond("models", "ls");
-    const files = await digestsOfHub(fleet.workers[0]?.hf ?? "", name);
+    const listed = await digestsOfHub(fleet.workers[0]?.hf ?? "", name);
+    const chosen = chooseWeights(
+      listed.map(({ path }) => path),
+      { format: "auto" },
+    );
+    const files = listed.filter(({ path }) => chosen.includes(path));
     const { path } = await fleet.lastJob();
     await readBack(fleet, { name, path, files, cache: options.cache });
     await showResult(fleet, { ...options, beganMs, verified: verified(files), next: nextCommands(fleet, name) });
@@ -79,9 +93,15 @@ async function readBack(fleet: Fleet, { name, path, files, cache }: Loaded): Pro
   step("Read it back with a stock Hugging Face client and over plain HTTP, and compare digests with the source");
   const endpoint = fleet.workers[0]?.hf ?? "";
   const target = join(fleet.directory, "downloaded");
-  const { directory, client } = await downloadWithStockClient({ cache, endpoint, name, target, say });
+  const client = await downloadWithStockClient({
+    cache,
+    endpoint,
+    name,
+    target,
+    paths: files.map((file) => file.path),
+  });
   const equal = `${files.length} files, equal to the source`;
-  compare(files, await digestTree(directory, files), client);
+  compare(files, await digestTree(target, files), client);
   say(`  ${client}: ${equal}`);
   for (const worker of fleet.workers) {
     compare(files, await digestOverHttp(`${worker.files}${path}`, files), `HTTP from ${worker.name}`);
@@ -90,11 +110,11 @@ async function readBack(fleet: Fleet, { name, path, files, cache }: Loaded): Pro
 }
 
 function nextCommands({ workers }: Fleet, name: string): readonly string[] {
-  return ["node bin/headpond fs ls -R /models", `HF_ENDPOINT=${workers[0]?.hf} hf download ${name}`];
+  return ["node bin/headpond models ls", `HF_ENDPOINT=${workers[0]?.hf} hf download ${name} config.json`];
 }
 
 function verified(files: readonly FileDigest[]): string {
-  return `${files.length} files x ${workerCount + 1} copies, SHA-256 equal`;
+  return `${files.length} files x ${workerCount + 1} copies, digests equal`;
 }
 
 function sizeOf(files: readonly FileDigest[]): string {
