@@ -1,6 +1,6 @@
 /** Unpacks a release's data, and serves it with today's masters and workers inside this process. */
 
-import { mkdtemp, rm, writeFile } from "node:fs/promises";
+import { mkdtemp, rm, stat, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { SettingKey } from "../../base/config.ts";
@@ -23,7 +23,7 @@ import { type Recording, tokens } from "./report.ts";
 
 type Settings = Partial<Record<SettingKey, unknown>>;
 
-/** Continues from the time of the recording, so that no token or job expires as the data ages. */
+/** Continues from the time of the recording. Otherwise tokens and jobs would expire, and the leader would postpone TTLs. */
 class ResumedClock extends NodeClock {
   readonly #ageMs: number;
 
@@ -40,13 +40,11 @@ class ResumedClock extends NodeClock {
 export class OpenedData implements AsyncDisposable {
   readonly directory: string;
   readonly recording: Recording;
-  readonly #clock: ResumedClock;
   readonly #opened = new AsyncDisposableStack();
 
   private constructor(directory: string, recording: Recording) {
     this.directory = directory;
     this.recording = recording;
-    this.#clock = new ResumedClock(recording.timeMs);
     this.#opened.defer(() => rm(directory, { recursive: true, force: true }));
   }
 
@@ -62,17 +60,20 @@ export class OpenedData implements AsyncDisposable {
   async serve(master: string, { cache, isRaft }: { cache?: string; isRaft?: boolean } = {}): Promise<HeadpondClient> {
     const [rpc, http, listen, data, workerHttp] = (await freePorts(5)).map((port) => `127.0.0.1:${port}`);
     const masters = [`${rpc}`];
-    await this.#start((config, runtime) => serveMaster(config, runtime, { handsOver: false }), {
+    // A master writes this file last when it stops.
+    const { mtimeMs } = await stat(join(this.directory, master, "journal/state.json"));
+    const clock = new ResumedClock(Math.ceil(mtimeMs));
+    await this.#start(clock, (config, runtime) => serveMaster(config, runtime, { handsOver: false }), {
       ...{ "master.dir": join(this.directory, master), "master.rpc": rpc, "master.http": http },
       ...(isRaft && { "journal.type": "raft", "journal.raft.listen": listen, "journal.raft.members": { m1: listen } }),
     });
     if (cache !== undefined)
-      await this.#start(serveWorker, {
+      await this.#start(clock, serveWorker, {
         ...{ "worker.id": "w1", "worker.masters": masters, "worker.data": data, "worker.http": workerHttp },
         ...{ "worker.dirs": [{ path: join(this.directory, cache), capacity: "1GiB" }], "worker.files": "ready" },
         "worker.advertise": "127.0.0.1",
       });
-    return this.#opened.use(connect({ masters, token: tokens.admin, clock: this.#clock }));
+    return this.#opened.use(connect({ masters, token: tokens.admin, clock }));
   }
 
   /** The state that the named backup gives. */
@@ -101,10 +102,10 @@ export class OpenedData implements AsyncDisposable {
     return harness.namespace;
   }
 
-  async #start(serve: typeof serveMaster, settings: Settings): Promise<void> {
+  async #start(clock: NodeClock, serve: typeof serveMaster, settings: Settings): Promise<void> {
     const common = { "tls.mode": "off", "hub.endpoint": "off", "access.tokenFile": join(this.directory, "node-token") };
     const { config } = loadConfig({ flags: { ...common, "log.level": "error", ...settings } });
-    const served = await serve(config, { ...makeRuntime(config), clock: this.#clock });
+    const served = await serve(config, { ...makeRuntime(config), clock });
     this.#opened.defer(() => served.close());
   }
 }

@@ -31,7 +31,6 @@ async function record(release: Release, ensemble: ZooKeeperEnsemble): Promise<vo
     shared: await recordShared(program, directory, ensemble),
     logs: await recordCommands(program),
     ...(release.isAtLeast("0.10.0") && { workload: await recordWorkload(program) }),
-    timeMs: Date.now(),
   };
   await writeFile(join(directory, "recording.json"), JSON.stringify(recording));
   await pack(release, directory, ofThisMachine);

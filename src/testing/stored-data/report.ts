@@ -24,7 +24,6 @@ export type RecordedWorkload = {
 
 /** `recording.json`, beside the data. */
 export type Recording = {
-  readonly timeMs: number;
   readonly home: Report;
   /** The SHA-256 of each file that the worker has cached, by path. */
   readonly cached: Readonly<Record<string, string>>;
@@ -38,7 +37,7 @@ export type Recording = {
 };
 
 /** The data holds only the hashes of these tokens, and no cluster but the recorded ones accepts them. */
-export const tokens = { admin: "hp_admin_recorded", ann: "hp_ann_recorded", node: "recorded-".repeat(4) };
+export const tokens = { admin: "hp_admin_recorded", node: "recorded-".repeat(4) };
 
 /** Leaves out what `release` did not have. */
 export async function reportOf(client: HeadpondClient, { isAtLeast }: Release) {
