@@ -96,7 +96,6 @@ export const WorkerOrder = Type.Union([
     /** The master has this incarnation's reports before this sequence, and needs only later changes. */
     nextSequence: Type.Optional(Count),
   }),
-  Type.Object({ kind: Type.Literal("workers"), list: WorkerList }),
   /** The whole mount table including secrets, because workers read under stores directly. */
   Type.Object({
     kind: Type.Literal("mounts"),

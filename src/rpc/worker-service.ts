@@ -6,8 +6,8 @@
  *   `404`: unknown version. `410`: its content is gone. `429` with `Retry-After`: busy. A request with the
  *   header `x-headpond-digest` gets the `DigestState` of the worker's copy in that header (docs/formats/blocks.md).
  * - `GET /v1/blocks/<fileVersionId>/<blockIndex>?workers=<version>&by=<workerId>`, for peers: streams the unverified
- *   block as it arrives. The checksum follows the bytes with `tail=1`; otherwise it is in the trailer
- *   `x-headpond-xxh64`, or in that header if already known (docs/formats/blocks.md). `409`: this worker neither has the
+ *   block as it arrives. The checksum follows the bytes, or is in the header `x-headpond-xxh64` if it is already
+ *   known (docs/formats/blocks.md). `409`: this worker neither has the
  *   block nor owns it under that worker list. `429` with `details.giver`: request it from that worker with `held=1`.
  *   Every refusal carries `x-headpond-workers`, the version of the list used. The request header
  *   `x-headpond-descriptor` (JSON, base64url) describes the version for a worker that cannot reach a master.
@@ -77,7 +77,7 @@ export const awaitsHeader = "x-headpond-awaits";
 /** The id of the worker that answers a liveness probe, URL-encoded. Another worker may have had its address before. */
 export const answeredByHeader = "x-headpond-worker";
 export const checksumHeader = "x-headpond-xxh64";
-/** The parameter requests the checksum after the bytes; the header confirms it. */
+/** The header says that the checksum follows the bytes. Workers of 0.13.0 do that only if the parameter asks for it. */
 export const tailParameter = "tail";
 export const tailHeader = "x-headpond-tail";
 export const tailBytes = 8;

@@ -10,7 +10,6 @@ import { encodeManifest, manifestBlockBytes } from "../io/hash/version-manifest.
 import { Metrics } from "../io/metrics.ts";
 import { fetcherLimits } from "../worker/fetch/fetcher.ts";
 import { workerLimits } from "../worker/limits.ts";
-import { RpcMaster } from "../worker/masters/rpc-master.ts";
 import { clusterWithClient, weights } from "./fixtures/published.ts";
 
 const [first, second] = ["acme/chat/v1", "acme/chat/v2"];
@@ -60,36 +59,20 @@ async function sharing(context: TestContext, versions = [first, second], workerC
   };
 }
 
-for (const isOlder of [false, true]) {
-  const worker = isOlder ? "a worker that names no paths" : "a worker";
-  const start = (context: TestContext, versions?: string[]) => {
-    const ask = Reflect.get(RpcMaster.prototype, "manifestEntries");
-    if (isOlder)
-      context.mock.method(
-        RpcMaster.prototype,
-        "manifestEntries",
-        function (this: RpcMaster, { paths: _, ...request }: Parameters<typeof ask>[0]) {
-          return ask.call(this, request);
-        },
-      );
-    return sharing(context, versions);
-  };
+test("a worker loads v2 without a hash pass while the manifest of v1 is archived", async (context) => {
+  const { cluster, client, store, load, hasHashed } = await sharing(context);
+  store.inject({ operation: "read", key: `${first}/${manifestName}`, fault: down });
+  cluster.put(`/models/${first}/${manifestName}`, encodeManifest([entry]), { etag: "unread" });
+  for await (const _ of client.sync(`/models/${first}`));
+  assert.equal((await load(second)).state, "succeeded");
+  assert.equal(await hasHashed(), false);
+});
 
-  test(`${worker} loads v2 without a hash pass while the manifest of v1 is archived`, async (context) => {
-    const { cluster, client, store, load, hasHashed } = await start(context);
-    store.inject({ operation: "read", key: `${first}/${manifestName}`, fault: down });
-    cluster.put(`/models/${first}/${manifestName}`, encodeManifest([entry]), { etag: "unread" });
-    for await (const _ of client.sync(`/models/${first}`));
-    assert.equal((await load(second)).state, "succeeded");
-    assert.equal(await hasHashed(), false);
-  });
-
-  test(`${worker} hashes a published file whose digest a file without a manifest has too`, async (context) => {
-    const { load, hasHashed } = await start(context, [first, "public/base"]);
-    assert.equal((await load(first)).state, "succeeded");
-    assert.equal(await hasHashed(), true);
-  });
-}
+test("a worker hashes a published file whose digest a file without a manifest has too", async (context) => {
+  const { load, hasHashed } = await sharing(context, [first, "public/base"]);
+  assert.equal((await load(first)).state, "succeeded");
+  assert.equal(await hasHashed(), true);
+});
 
 for (const workerCount of [1, 3]) {
   for (const use of workerCount === 1 ? ["load", "small read"] : ["read"]) {

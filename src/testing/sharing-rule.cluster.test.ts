@@ -58,6 +58,10 @@ async function start(context: TestContext, options: MemoryClusterOptions = {}) {
       }),
     grant: () => node.call(methods.changeAccess, { grant: teams }),
     upgrade: async () => {
+      const documents = () => cluster.master.namespace.documents.jobs(100).map(({ document }) => document);
+      await cluster.until("the next leader will wait for the workers", () =>
+        documents().join().includes('"kind":"workers"'),
+      );
       await cluster.master.upgrade();
       await cluster.until("the workers are back", async () =>
         (await client.cluster()).workers.some(({ state }) => state === "live"),

@@ -53,17 +53,11 @@ export class HttpClientResponse {
   onLost: ((bytes: number) => void) | undefined;
   /** Bytes of the head, the chunk sizes and the trailers. Final once the body has ended. */
   framingBytes = 0;
-  #trailers: Readonly<Record<string, string>> = {};
 
   constructor(head: Pick<ResponseHead, "status" | "headers">, source: BodySource) {
     this.status = head.status;
     this.headers = head.headers;
     this.#source = source;
-  }
-
-  /** Trailers of a chunked body; complete once the body has ended. */
-  get trailers(): Readonly<Record<string, string>> {
-    return this.#trailers;
   }
 
   /** Bytes that have arrived and wait to be read; 0 if unknown. It costs a system call. */
@@ -243,10 +237,9 @@ export class HttpClientResponse {
   }
 
   /** For the exchange: ends the body, with or without an error. */
-  finish(error: Error | undefined, trailers: Readonly<Record<string, string>> = {}): void {
+  finish(error: Error | undefined): void {
     if (this.#outcome !== undefined) return;
     this.#outcome = { error };
-    this.#trailers = trailers;
     const reader = this.#reader;
     this.#reader = undefined;
     if (error === undefined) reader?.end();

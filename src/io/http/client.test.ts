@@ -65,9 +65,9 @@ test("a body arrives byte for byte through every way of reading, at any pace", a
     },
   };
   const url = await serve(context, async ({ path }, response) => {
-    response.head(200, path === "/length" ? { "content-length": content.length } : { trailer: "x-sum" });
+    response.head(200, path === "/length" ? { "content-length": content.length } : {});
     await response.pump(source, 0, content.length, pool);
-    response.end(path === "/length" ? undefined : { "x-sum": "42" });
+    response.end();
   });
   const client = makeClient(context, { readBufferBytes: 16 * 1024 });
   for (const path of ["/length", "/chunks"]) {
@@ -83,7 +83,6 @@ test("a body arrives byte for byte through every way of reading, at any pace", a
       pieces.push(Buffer.from(bytes));
     });
     assert.ok(Buffer.concat(pieces).equals(content));
-    if (path === "/chunks") assert.equal(slow.trailers["x-sum"], "42");
 
     const pulled = await get();
     const target = Buffer.alloc(content.length + 10);

@@ -29,7 +29,7 @@ function behindNat() {
   };
   const finish = async (): Promise<void> => {
     await nextTurn();
-    current?.resolve({ trailers: {}, framingBytes: 0 });
+    current?.resolve({ framingBytes: 0 });
     await nextTurn();
   };
   return { events, request, finish };

@@ -61,7 +61,7 @@ export class HttpExchange {
         onHead: (head) => this.#onHead(head),
         onContinue: () => this.#onContinue?.(),
         onBody: (bytes) => this.#deliver(bytes),
-        onEnd: (trailers) => this.#onEnd(trailers),
+        onEnd: () => this.#onEnd(),
       },
     );
   }
@@ -173,13 +173,13 @@ export class HttpExchange {
     this.#head.resolve(this.#response);
   }
 
-  #onEnd(trailers: Readonly<Record<string, string>>): void {
+  #onEnd(): void {
     const finish = (): void => this.#finish(this.#keepAlive && this.#requestSent);
     // Release only after the parser has returned, since surplus bytes may follow, and after the consumer has finished
     // with the last chunk, which the next response would overwrite.
     if (this.#response?.busy) this.#response.onIdle = finish;
     else queueMicrotask(finish);
-    this.#response?.finish(undefined, trailers);
+    this.#response?.finish(undefined);
   }
 
   /** Whether arriving bytes have a reader, or come after the end of this response. */

@@ -9,7 +9,7 @@ import { assert } from "../../base/assert.ts";
 export type BodyHandlers = {
   /** Receives body bytes and returns how many it consumed. Fewer than all stops the parser there. */
   readonly onBody: (bytes: Uint8Array) => number;
-  readonly onEnd: (trailers: Readonly<Record<string, string>>) => void;
+  readonly onEnd: () => void;
 };
 
 /** The body framing that the head declares. */
@@ -28,7 +28,6 @@ type State =
 const chunkLineBytesMax = 16 * 1024;
 /** More input than this is searched for the end of the head before it is decoded. */
 const decodedBytesMax = 4096;
-const noTrailers: Readonly<Record<string, string>> = Object.freeze({});
 
 export abstract class HttpMessageParser {
   readonly #handlers: BodyHandlers;
@@ -118,9 +117,9 @@ export abstract class HttpMessageParser {
     this.#state = framing;
   }
 
-  protected end(trailers = noTrailers): void {
+  protected end(): void {
     this.#state = { kind: "ended" };
-    this.#handlers.onEnd(trailers);
+    this.#handlers.onEnd();
   }
 
   /** Parses the fields from `at` on, each preceded by CRLF. Names are in lower case; repeated ones are joined by `, `. */
@@ -183,7 +182,11 @@ export abstract class HttpMessageParser {
     const text = held.slice(0, end);
     this.#held = "";
     if (isHead) this.parseHead(text);
-    else this.end(text === "" ? noTrailers : this.joinedFields(`\r\n${text}`, 0));
+    else {
+      // Trailers are checked like headers, and dropped.
+      if (text !== "") this.joinedFields(`\r\n${text}`, 0);
+      this.end();
+    }
     if (this.#state.kind === "length" && this.#state.left === 0) this.end();
     return from + end + (startsEmpty ? 2 : 4) - before;
   }

@@ -10,7 +10,7 @@ import { HttpResponseParser, type ResponseHead } from "./response-parser.ts";
 type Parsed = {
   readonly head: ResponseHead | undefined;
   readonly body: string;
-  readonly trailers: Readonly<Record<string, string>> | undefined;
+  readonly hasEnded: boolean;
   readonly unused: string;
 };
 
@@ -19,7 +19,7 @@ type Options = { readonly method?: string; readonly random?: Random; readonly cl
 function parse(text: string, { method = "GET", random, close = false }: Options = {}): Parsed {
   let head: ResponseHead | undefined;
   let body = "";
-  let trailers: Readonly<Record<string, string>> | undefined;
+  let hasEnded = false;
   const parser = new HttpResponseParser(
     { method, headerBytesMax: 4096 },
     {
@@ -33,9 +33,9 @@ function parse(text: string, { method = "GET", random, close = false }: Options 
         body += Buffer.from(bytes.subarray(0, taken)).toString("latin1");
         return taken;
       },
-      onEnd: (value) => {
-        assert.equal(trailers, undefined, "one end");
-        trailers = value;
+      onEnd: () => {
+        assert.equal(hasEnded, false, "one end");
+        hasEnded = true;
       },
     },
   );
@@ -45,7 +45,7 @@ function parse(text: string, { method = "GET", random, close = false }: Options 
     rest = rest.subarray(parser.feed(piece));
   }
   if (close) parser.finish();
-  return { head, body, trailers, unused: rest.toString("latin1") };
+  return { head, body, hasEnded, unused: rest.toString("latin1") };
 }
 
 test("every framing yields its body, however the bytes are cut and however little is read at a time", () => {
@@ -63,13 +63,13 @@ test("every framing yields its body, however the bytes are cut and however littl
     assert.equal(byLength.unused, "HTTP/1.1");
     const chunked = parse(`HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n${chunks}\r\n`, options);
     assert.equal(chunked.body, body);
-    assert.deepEqual({ ...chunked.trailers }, {});
+    assert.ok(chunked.hasEnded);
     const trailed = parse(
       `HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n${chunks}X-Sum: 7\r\nY: z\r\n\r\n`,
       options,
     );
     assert.equal(trailed.body, body);
-    assert.deepEqual({ ...trailed.trailers }, { "x-sum": "7", y: "z" });
+    assert.deepEqual([trailed.hasEnded, trailed.unused], [true, ""]);
     const closed = parse(`HTTP/1.0 200 OK\r\n\r\n${body}`, { random, close: true });
     assert.equal(closed.body, body);
     assert.equal(closed.head?.keepAlive, false);
@@ -79,7 +79,7 @@ test("every framing yields its body, however the bytes are cut and however littl
 });
 
 test("HEAD, 204 and 304 have no body, whatever length they announce", () => {
-  assert.equal(parse("HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\n", { method: "HEAD" }).trailers !== undefined, true);
+  assert.equal(parse("HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\n", { method: "HEAD" }).hasEnded, true);
   assert.equal(parse("HTTP/1.1 304 Not Modified\r\ncontent-length: 5\r\n\r\nabcde").unused, "abcde");
   assert.equal(parse("HTTP/1.1 204 No Content\r\n\r\n").head?.keepAlive, true);
 });

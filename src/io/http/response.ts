@@ -113,7 +113,7 @@ export class HttpResponse {
     for (const name in headers) this.#fields.set(name, headers[name] as HttpHeaders[string]);
   }
 
-  /** Status and headers. Without `content-length` the body goes in chunks, and may have trailers. */
+  /** Status and headers. Without `content-length` the body goes in chunks. */
   head(status: number, headers: HttpHeaders = {}): void {
     this.set(headers);
     const { span } = this;
@@ -252,12 +252,9 @@ export class HttpResponse {
     };
   }
 
-  /** Ends the body. Trailers require a chunked body and the `trailer` header. */
-  end(trailers?: Readonly<Record<string, string>>): void {
+  end(): void {
     if (!this.headSent) this.head(200, { "content-length": 0 });
-    const fields = trailers === undefined ? undefined : new ResponseFields();
-    for (const [name, value] of trailers === undefined ? [] : Object.entries(trailers)) fields?.set(name, value);
-    this.#end(nothing, this.#framing === "chunked" ? `0\r\n${fields?.text() ?? ""}\r\n` : "");
+    this.#end(nothing, this.#framing === "chunked" ? "0\r\n\r\n" : "");
   }
 
   /** Closes the connection without completing the response. */

@@ -240,14 +240,14 @@ test("HEAD gets the head of GET and no body", async (context) => {
   assert.equal(await response.text(), "");
 });
 
-test("trailers follow a body in chunks", async (context) => {
+test("a body without a length goes in chunks", async (context) => {
   const { port } = await start(context, async (_request, response) => {
-    response.head(200, { trailer: "x-checksum" });
+    response.head(200, {});
     await response.write(Buffer.from("abc"));
-    response.end({ "x-checksum": "77" });
+    response.end();
   });
   const answer = await raw(port, "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n");
-  assert.match(answer, /3\r\nabc\r\n0\r\nx-checksum: 77\r\n\r\n$/i);
+  assert.match(answer, /3\r\nabc\r\n0\r\n\r\n$/);
 });
 
 test("close lets a running request finish, refuses new connections and cuts what outlives the grace", async (context) => {

@@ -57,9 +57,9 @@ test("a body arrives byte for byte through every way of reading", async (context
   console.log(`seed ${seed}`);
   const url = await serve(context, async ({ path, headers }, response) => {
     if (path === "/length") return response.bytes(200, content, { "x-asked": headers["x-test"] ?? "" });
-    response.head(200, { trailer: "x-sum" });
+    response.head(200, {});
     await response.write(content);
-    response.end({ "x-sum": "42" });
+    response.end();
   });
   const client = threadClient(context);
   for (const path of ["/length", "/chunks"]) {
@@ -68,7 +68,6 @@ test("a body arrives byte for byte through every way of reading", async (context
     assert.equal(whole.status, 200);
     if (path === "/length") assert.equal(whole.headers["x-asked"], "1");
     assert.ok((await whole.bytes(content.length)).equals(content));
-    if (path === "/chunks") assert.equal(whole.trailers["x-sum"], "42");
 
     const parted = await get();
     const start = Buffer.alloc(1000);

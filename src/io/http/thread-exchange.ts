@@ -24,7 +24,6 @@ export type ExchangeUpdate =
   | { readonly kind: "lost"; readonly bytes: number };
 
 export type ExchangeResult = {
-  readonly trailers: Fields;
   readonly framingBytes: number;
   readonly outcome?: ReceiveOutcome;
 };
@@ -46,7 +45,7 @@ export async function serveExchange(
   receive: typeof receiveRun,
 ): Promise<ExchangeResult> {
   response.onLost = (bytes) => call.notify({ kind: "lost", bytes });
-  const ending = (): ExchangeResult => ({ trailers: response.trailers, framingBytes: response.framingBytes });
+  const ending = (): ExchangeResult => ({ framingBytes: response.framingBytes });
   try {
     let command = (await call.ask({ kind: "head", status: response.status, headers: response.headers })) as Command;
     for (let buffer: Uint8Array | undefined; command === "next-piece";) {
@@ -94,9 +93,9 @@ export class ThreadExchange {
     signal?.addEventListener("abort", onAbort, { once: true });
     this.result = start({ signal: this.#aborter.signal, onUpdate: (update) => this.#handle(update) });
     void this.result
-      .then(({ trailers, framingBytes }) => {
+      .then(({ framingBytes }) => {
         if (this.#response !== undefined) this.#response.framingBytes = framingBytes;
-        this.#response?.finish(undefined, trailers);
+        this.#response?.finish(undefined);
       })
       .catch((error: unknown) => {
         if (this.#piece.length > 0) this.#response?.onLost?.(this.#piece.length);

@@ -53,7 +53,6 @@ export const receiveFile: Operation<FileOrder, ReceiveOutcome, ReceiveUpdate, un
 class FileSource implements RunSource {
   readonly queuedBytes = 0;
   readonly headers = {};
-  readonly trailers = {};
   readonly #range: FileRange;
   readonly #calls: ForeignCalls;
   readonly #signal: AbortSignal;

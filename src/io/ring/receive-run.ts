@@ -12,14 +12,13 @@ import { RingWriter, type WriteFailure, type WriteOrder } from "./writer.ts";
 export type RunSource = {
   readonly queuedBytes: number;
   readonly headers: Readonly<Record<string, string | undefined>>;
-  readonly trailers: Readonly<Record<string, string | undefined>>;
   readInto(target: Uint8Array, onBytes?: (bytes: Uint8Array) => void): Promise<number>;
   destroy(): void;
 };
 
 export type ReceiveOrder = WriteOrder &
   ProgressOptions & {
-    /** Where the xxh64 of each block is: nowhere, after its bytes, or in hexadecimal in a header or trailer. */
+    /** Where the xxh64 of each block is: nowhere, after its bytes, or in hexadecimal in a header. */
     readonly checksums: "none" | "tail" | { readonly field: string };
     /** Set if the body is encoded. The frames then have the checksums, and progress counts the bytes on the wire. */
     readonly frames?: FrameOrder | undefined;
@@ -110,7 +109,7 @@ async function receiveBlocks(
     if (expected !== undefined && (await source.readInto(expected)) < checksumBytes) return "no-checksum";
     if (isLast && endsBody && (await source.readInto(new Uint8Array(1))) > 0) return "long";
     if (typeof checksums === "object") {
-      const text = source.trailers[checksums.field] ?? source.headers[checksums.field] ?? "";
+      const text = source.headers[checksums.field] ?? "";
       if (!/^[0-9a-f]{16}$/.test(text)) return "no-checksum";
       expected = Buffer.from(text, "hex");
     }

@@ -292,6 +292,8 @@ test("a wave passes on the named team's pods, beside more failing ones than a si
     );
   });
   const own = { ...row, workload: "Deployment/ml/chat", state: "available", readyPods: 1 } as const;
-  await site.client.call(methods.reportWorkloads, { rows: [...others, own] });
+  await site.client.call(methods.reportWorkloads, {
+    rows: [...others, { ...own, engines: { ...noEngines, ready: 1 } }],
+  });
   await reaches("v2", [home]);
 });

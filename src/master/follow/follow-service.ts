@@ -35,7 +35,7 @@ export class FollowService {
 
   async follow(request: Request<"followHome">, context: RequestContext): Promise<Reply<"followHome">> {
     const { siteOf, desired, tracker, leadership, clock, limits } = this.#deps;
-    const { tags, waitMs, cursor } = request;
+    const { tags, waitMs, cursor = "" } = request;
     const untilMs = clock.monotonicMs() + Math.min(waitMs, limits.pollMs);
     for (;;) {
       leadership.requireLeader();
@@ -43,11 +43,9 @@ export class FollowService {
       const site = siteOf(context);
       const wanted = await desired.of(site);
       const buckets = wanted.isComplete ? differingBuckets(wanted.buckets, tags) : [];
-      const partial = wanted.isComplete || cursor === undefined ? undefined : wanted.changesAfter(cursor);
+      const partial = wanted.isComplete ? undefined : wanted.changesAfter(cursor);
       tracker.onCompared(site, wanted.isComplete && buckets.length === 0);
-      // A site that sends no cursor would take a reply without buckets for the whole state.
-      const mayReply = wanted.isComplete || partial !== undefined;
-      if (mayReply && (buckets.length + (partial?.entries.length ?? 0) > 0 || clock.monotonicMs() >= untilMs)) {
+      if (buckets.length + (partial?.entries.length ?? 0) > 0 || clock.monotonicMs() >= untilMs) {
         // A deposed leader must not undo what its successor has sent.
         await leadership.barrier({});
         leadership.requireLeader();

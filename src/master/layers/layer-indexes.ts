@@ -217,14 +217,7 @@ export class LayerIndexes {
         await clock.sleep(Math.min(pauseMs, retryMs), signal);
       });
       if (answer === undefined) continue;
-      if (answer.kind === "index") {
-        if (answer.isWhole === undefined && (linked?.length ?? 0) > 0)
-          throw new HeadpondError(
-            "unsupported",
-            `links that leave /${directory} need a newer worker: finish the upgrade`,
-          );
-        return { entries: answer.entries, isWhole: answer.isWhole === true };
-      }
+      if (answer.kind === "index") return { entries: answer.entries, isWhole: answer.isWhole === true };
       if (answer.kind !== "wait") continue;
       if (answer.receivedBytes !== receivedBytes) advance(answer.position);
       if (answer.position > furthest) deadline.progressed(clock.monotonicMs());

@@ -70,9 +70,9 @@ describe("replication manager", () => {
       models[0]?.places.map(({ worker, state }) => `${worker} ${state}`),
       ["w1 READY", "w2 READY"],
     );
-    const list = staying.orders.findLast((order) => order.kind === "workers");
+    const { workers } = await test.client.call(methods.workers, {});
     assert.deepEqual(
-      list?.list.workers.map(({ id, draining }) => [id, draining]),
+      workers.map(({ id, draining }) => [id, draining]),
       [
         ["w1", true],
         ["w2", undefined],

@@ -75,18 +75,17 @@ test("a file that was freed right after its load gets a new table, and a late wo
   await service.close();
 });
 
-test("the ring is sent again only if it has changed, or to a worker that does not keep it", async () => {
+test("the ring is sent again only if it has changed", async () => {
   const { service, ask } = openService();
-  const alone = await ask(request(a, {}, { keepsRing: true }));
+  const alone = await ask(request(a, {}, {}));
   await ask(request(b, {}, {}));
-  const known = await ask(request(a, alone, { keepsRing: true, sequence: 2 }));
+  const known = await ask(request(a, alone, { sequence: 2 }));
   assert.deepEqual([known.ringSince, known.ring.toSorted()], [undefined, [a, b]]);
-  const short = await ask(request(a, known, { keepsRing: true, sequence: 3 }));
+  const short = await ask(request(a, known, { sequence: 3 }));
   assert.deepEqual(short.ring, []);
   const view = new ClaimView(a);
   for (const reply of [known, short]) view.learn(reply.table, updateOf(reply, view));
   assert.deepEqual(view.participants, known.ring);
-  assert.deepEqual((await ask(request(a, known, { sequence: 4 }))).ring, known.ring);
-  assert.deepEqual((await ask(request(a, { ...known, table: "old" }, { keepsRing: true }))).ring, known.ring);
+  assert.deepEqual((await ask(request(a, { ...known, table: "old" }, {}))).ring, known.ring);
   await service.close();
 });

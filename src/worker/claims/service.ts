@@ -112,7 +112,7 @@ export class ClaimService {
       await this.#change(entry, asked, signal);
     const since = asked.table === entry.name ? asked.claimsVersion : 0;
     const { planVersion } = entry.table;
-    const ringSince = asked.keepsRing === true && knows >= planVersion ? planVersion : undefined;
+    const ringSince = knows >= planVersion ? planVersion : undefined;
     return replyOf(entry.name, entry.table.update(since), this.#gapMs(entry.table, asked.by), ringSince);
   }
 

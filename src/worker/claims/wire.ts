@@ -58,7 +58,7 @@ export const ClaimRequest = Type.Object({
   window: Type.Optional(Type.Object(windowSize)),
   expects: Type.Optional(Count),
   alone: Type.Optional(Type.Union([Type.Literal("asks"), Type.Literal("reads")])),
-  /** The reply may leave out a ring that the sender knows. */
+  /** Without it, a coordinator of 0.13.0 repeats a ring that the sender knows. */
   keepsRing: Type.Optional(Type.Boolean()),
   /** How long the response may wait for an update. */
   waitMs: Type.Integer({ minimum: 0, maximum: 10_000 }),

@@ -76,12 +76,12 @@ test("a peer that sends wrong bytes is caught by the checksum, and the block com
           const right = bytes.subarray(block * testBlockBytes, (block + 1) * testBlockBytes);
           const sent = Uint8Array.from(right);
           if (kind === "wrong bytes") sent[7] = (sent[7] as number) ^ 1;
-          response.head(200, { trailer: checksumHeader });
+          response.head(200, kind === "no checksum" ? {} : { [checksumHeader]: xxh64Hex(right) });
           if (kind === "too short") await response.write(sent.subarray(0, 100));
           else await response.write(sent);
           if (kind === "too long" || kind === "never ends") await response.write(sent);
           for (let i = 0; kind === "never ends" && i < 1e9; i++) await response.write(sent);
-          response.end(kind === "no checksum" ? {} : { [checksumHeader]: xxh64Hex(right) });
+          response.end();
         },
       });
       servers.push(server);
@@ -215,7 +215,7 @@ test("a worker that is not the owner refuses, and serves its cached blocks whate
     refused.destroy();
     const standIn = await cluster.request(loser, "GET", `${target}&after=${order[0]},${order[1]}`);
     assert.equal(standIn.status, 200);
-    assert.ok((await standIn.bytes(testBlockBytes)).equals(bytes));
+    assert.ok((await standIn.bytes(2 * testBlockBytes)).subarray(0, testBlockBytes).equals(bytes));
     assert.equal(cluster.origin.originBytes(), file.sizeBytes);
     const held = await cluster.request(loser, "GET", target);
     assert.equal(held.headers[checksumHeader], xxh64Hex(bytes));
@@ -301,7 +301,7 @@ test("a worker with an older list waits for the requester's, and includes its ve
     worker.members.setList({ version: 51, workers: [worker.address()] });
     const answer = await waiting;
     assert.equal(answer.status, 200);
-    assert.ok((await answer.bytes(testBlockBytes)).equals(bytes));
+    assert.ok((await answer.bytes(2 * testBlockBytes)).subarray(0, testBlockBytes).equals(bytes));
   });
 });
 

@@ -31,7 +31,7 @@ test("a load waits for no other worker, also if a departed coordinator's address
     const [worker = assert.fail(), ...idle] = await cluster.addWorkers(3, { limits });
     const { list } = cluster.master;
     const gone = { ...(list.workers[1] ?? assert.fail()), id: "gone" as WorkerId };
-    cluster.master.push({ kind: "workers", list: { version: list.version + 1, workers: [...list.workers, gone] } });
+    cluster.master.announce({ version: list.version + 1, workers: [...list.workers, gone] });
     await cluster.until("they list it", () => cluster.workers.every(({ members }) => members.version > list.version));
     for (const coordinator of [worker.id, idle[1]?.id, gone.id]) {
       let added = cluster.addFile(40 * testBlockBytes);

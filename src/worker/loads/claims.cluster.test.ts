@@ -122,10 +122,7 @@ async function withStranger(
       const id = "w0" as WorkerId;
       const { port } = server.address() as AddressInfo;
       const stranger: WorkerAddress = { ...(list.workers[0] ?? assert.fail()), id, data: `127.0.0.1:${port}` };
-      cluster.master.push({
-        kind: "workers",
-        list: { version: list.version + 1, workers: [...list.workers, stranger] },
-      });
+      cluster.master.announce({ version: list.version + 1, workers: [...list.workers, stranger] });
       await cluster.until("they know it", () => cluster.workers.every(({ members }) => members.version > list.version));
       let added = cluster.addFile(20 * testBlockBytes);
       while ((worker?.members.coordinatorOrder(added.file.id, coordinatorBlock)[0] === id) !== coordinates) {

@@ -7,7 +7,7 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import { ListedWorkers } from "../../base/listed-workers.ts";
-import { type WorkerList, WorkerListChanges, type WorkerOrder } from "../../base/worker-messages.ts";
+import { WorkerListChanges, type WorkerOrder } from "../../base/worker-messages.ts";
 import { inflate } from "../../io/deflate.ts";
 import { unpack } from "../../rpc/packed.ts";
 import type { MasterConnection } from "./master-link.ts";
@@ -24,13 +24,6 @@ export class ListFollower {
   #list = ListedWorkers.none;
 
   get list(): ListedWorkers {
-    return this.#list;
-  }
-
-  /** For a master that sends full lists. */
-  replace({ version, workers }: WorkerList): ListedWorkers {
-    // Versions only grow, also across leaders, so an older list is ignored.
-    if (version >= this.#list.version) this.#list = ListedWorkers.of(version, workers);
     return this.#list;
   }
 

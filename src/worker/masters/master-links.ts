@@ -44,7 +44,7 @@ export type MasterLinksDependencies = Pick<
 
 /** The orders that the links pass on to the worker. */
 export type Order =
-  | Exclude<WorkerOrder, { readonly kind: "workers" | "workers-changed" | "masters" | "report-all" }>
+  | Exclude<WorkerOrder, { readonly kind: "workers-changed" | "masters" | "report-all" }>
   | { readonly kind: "workers"; readonly list: ListedWorkers };
 /** The worker that is reported on, and its order handler. */
 type Client = {
@@ -313,9 +313,7 @@ export class MasterLinks {
       return;
     }
     const { handleOrder } = this.#served;
-    if (kind === "workers") {
-      await handleOrder({ kind, list: this.#workers.replace(order.list) }, link.master);
-    } else if (kind === "workers-changed") {
+    if (kind === "workers-changed") {
       const list = await this.#follow(link, order);
       if (list !== undefined) await handleOrder({ kind: "workers", list }, link.master);
     } else {

@@ -10,7 +10,6 @@ import {
   basesParameter,
   encodingsParameter,
   runParameter,
-  tailParameter,
   togetherParameter,
   waitingParameter,
 } from "../../rpc/worker-service.ts";
@@ -31,8 +30,6 @@ export type BlockRequest = {
   readonly from: number;
   /** The block's claimant, as far as the requester knows. */
   readonly claimant: WorkerId | undefined;
-  /** The requester accepts the checksum after the bytes. Otherwise it is a trailer, which needs chunked encoding. */
-  readonly takesTail: boolean;
   /** Number of consecutive blocks requested, starting with this one. */
   readonly run: number;
   /** Set by a requester in another region: the regions that wait for the block, its own first. */
@@ -69,7 +66,6 @@ export function parseBlockRequest({ query }: Pick<HttpRequest, "query">, blockTe
     workersVersion,
     priority: Number.isFinite(priority) && priority >= 0 ? priority : readerPriority,
     from,
-    takesTail: query.get(tailParameter) === "1",
     run: Math.min(runBlocksMax, Number(query.get(runParameter) ?? 1)),
     claimant: (query.get("claimant")?.slice(0, 128) ?? undefined) as WorkerId | undefined,
     waiting: namesIn(query.get(waitingParameter)),

@@ -1,6 +1,6 @@
 /**
- * Routes for other workers. `GET /v1/blocks/<id>/<block>` streams a block while it arrives, with its checksum in a
- * trailer, or in a header if the block is cached. `GET /v1/holdings/<id>` returns the bitmap of blocks that are cached
+ * Routes for other workers. `GET /v1/blocks/<id>/<block>` streams a block while it arrives, with its checksum after
+ * it, or in a header if the block is cached. `GET /v1/holdings/<id>` returns the bitmap of blocks that are cached
  * or arriving from the under store. `POST /v1/damaged/<id>/<block>` reports a block that did not match its checksum.
  * `POST /v1/promoted/<id>/<block>` raises the priority of blocks. `HEAD /v1/alive` is the liveness probe.
  */
@@ -413,22 +413,18 @@ export class PeerRoutes {
    * Sends the head with the first bytes, so that an earlier error can set the status; then the rest and the checksum.
    */
   async #sendGrowing(request: HttpRequest, response: HttpResponse, fill: Fill, asked: Asked): Promise<void> {
-    const { from, takesTail } = asked;
+    const { from } = asked;
     const { throughput } = this.#deps;
     await fill.arrival(from);
     fill.throwIfFailed();
     if (await this.#sendEncoded(request, response, fill.file, asked, fill)) return;
     const type = { "content-type": "application/octet-stream" };
-    if (takesTail)
-      response.head(200, { ...type, "content-length": fill.length - from + tailBytes, [tailHeader]: "xxh64" });
-    else response.head(200, { ...type, trailer: checksumHeader });
+    response.head(200, { ...type, "content-length": fill.length - from + tailBytes, [tailHeader]: "xxh64" });
     const check = (): void => {
       if (throughput.isSlow && canGoElsewhere(fill, asked)) throw slowHere(fill);
     };
-    await this.#sender.send(response, { ...sendOf(request, fill.file, asked), hasTails: takesTail, check });
-    if (takesTail) return response.end();
-    await fill.verified;
-    response.end({ [checksumHeader]: Buffer.from(fill.checksum ?? []).toString("hex") });
+    await this.#sender.send(response, { ...sendOf(request, fill.file, asked), hasTails: true, check });
+    response.end();
   }
 }
 

@@ -16,14 +16,7 @@ import { baseFilesMax } from "../../base/worker-messages.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import { ticketHeader } from "../../rpc/access-updates.ts";
-import {
-  baseTicketsHeader,
-  checksumHeader,
-  clusterParameter,
-  runHeader,
-  tailBytes,
-  tailHeader,
-} from "../../rpc/worker-service.ts";
+import { baseTicketsHeader, clusterParameter, runHeader, tailBytes, tailHeader } from "../../rpc/worker-service.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { ChargeSite } from "../egress/site-traffic.ts";
 import type { Bases } from "../encoding/base-matcher.ts";
@@ -67,7 +60,7 @@ export type BlockCall = {
 };
 
 /** Another cluster has no say in how the workers here share their work, so the other parameters are ignored. */
-type Wanted = Pick<BlockRequest, "block" | "from" | "priority" | "takesTail" | "bases"> & {
+type Wanted = Pick<BlockRequest, "block" | "from" | "priority" | "bases"> & {
   readonly file: FileDescriptor;
   /** This cluster acts as a relay. */
   readonly isRelayed?: boolean;
@@ -300,8 +293,7 @@ export class SiteRoutes {
 
   async #sendPlain({ request: { signal }, response }: BlockCall, wanted: Wanted, permit: Permit): Promise<void> {
     const { cache, fetcher } = this.#deps;
-    const { priority, takesTail: hasTails } = wanted;
-    const parts = hasTails ? wanted.parts : wanted.parts.slice(0, 1);
+    const { priority, parts } = wanted;
     for (const { block, from, plainBytes } of parts) {
       const read = await cache.reads.beginBlock(wanted.file, block);
       const { file } = read;
@@ -311,13 +303,10 @@ export class SiteRoutes {
           ? fetcher.current(file, block)
           : fetcher.start(file, block, { priority });
         // The head waits for the first bytes, so that an earlier error can set the status.
-        if (fill !== undefined) await untilAborted(hasTails ? fill.arrival(from) : fill.verified, signal);
+        if (fill !== undefined) await untilAborted(fill.arrival(from), signal);
         fill?.throwIfFailed();
         await permit(plainBytes, plainBytes);
-        if (!hasTails) {
-          const checksum = Buffer.from(fill?.checksum ?? file.checksum(block)).toString("hex");
-          response.head(200, { "content-length": plainBytes, [checksumHeader]: checksum });
-        } else if (!response.headSent) {
+        if (!response.headSent) {
           const lengthBytes = parts.reduce((sum, part) => sum + part.plainBytes + tailBytes, 0);
           response.head(200, { "content-length": lengthBytes, [tailHeader]: "xxh64", [runHeader]: parts.length });
         }
@@ -326,7 +315,7 @@ export class SiteRoutes {
           block,
           endBlock: block + 1,
           from,
-          hasTails,
+          hasTails: true,
           sending: sendingOf(wanted),
           isInLoad: false,
           signal,
@@ -347,7 +336,7 @@ function sendingOf({ file, block, parts, priority, isRelayed = false }: Wanted):
 }
 
 function wantedOf(call: BlockCall, file: FileDescriptor): Wanted {
-  const { block: first, from, run, priority, takesTail, bases } = parseBlockRequest(call.request, call.block);
+  const { block: first, from, run, priority, bases } = parseBlockRequest(call.request, call.block);
   const count = blockCount(file.sizeBytes, file.blockSizeBytes);
   const lengthOf = (block: BlockIndex): number => blockRange(block, file.sizeBytes, file.blockSizeBytes).length;
   if (first >= count) throw new HeadpondError("invalid", `${call.id} has ${count} blocks: ${first} is not one of them`);
@@ -358,7 +347,7 @@ function wantedOf(call: BlockCall, file: FileDescriptor): Wanted {
     const offset = index === 0 ? from : 0;
     return { block, from: offset, plainBytes: lengthOf(block) - offset };
   });
-  return { file, block: first, from, parts, priority, takesTail, bases };
+  return { file, block: first, from, parts, priority, bases };
 }
 
 function baseTicketsOf({ request }: BlockCall): string[] {

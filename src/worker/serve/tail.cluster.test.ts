@@ -7,7 +7,7 @@ import { xxh64 } from "../../io/hash/hash.ts";
 import type { HttpHandler } from "../../io/http/server.ts";
 import { HttpServer } from "../../io/http/server.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { checksumHeader, tailHeader } from "../../rpc/worker-service.ts";
+import { tailHeader } from "../../rpc/worker-service.ts";
 import { type TestCluster, testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
 import type { Worker } from "../worker.ts";
 
@@ -44,19 +44,13 @@ function tailed(body: Uint8Array): HttpHandler {
   };
 }
 
-test("an arriving block is sent with its length and a trailing checksum, or chunked if the peer does not ask for that", async () => {
+test("an arriving block is sent with its length and a trailing checksum", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1");
-    for (const asksTail of [true, false]) {
-      const { file, bytes } = cluster.addFile(testBlockBytes);
-      const target = `/v1/blocks/${file.id}/0?workers=0&urgency=1${asksTail ? "&tail=1" : ""}`;
-      const response = await cluster.request(worker, "GET", target);
-      const body = await response.bytes(2 * testBlockBytes);
-      assert.equal(response.headers[tailHeader], asksTail ? "xxh64" : undefined);
-      const sum = Buffer.from(xxh64(bytes));
-      assert.ok(body.equals(asksTail ? Buffer.concat([bytes, sum]) : bytes));
-      assert.equal(response.trailers[checksumHeader], asksTail ? undefined : sum.toString("hex"));
-    }
+    const { file, bytes } = cluster.addFile(testBlockBytes);
+    const response = await cluster.request(worker, "GET", `/v1/blocks/${file.id}/0?workers=0&urgency=1`);
+    assert.equal(response.headers[tailHeader], "xxh64");
+    assert.ok((await response.bytes(2 * testBlockBytes)).equals(Buffer.concat([bytes, xxh64(bytes)])));
   });
 });
 

@@ -86,7 +86,7 @@ async function withOther(cluster: TestCluster, name: string, server: Server, use
     const { version, workers } = cluster.master.list;
     const [like = assert.fail()] = workers;
     const list = { version: version + 1, workers: [...workers, { ...like, id: name as WorkerId, data }] };
-    cluster.master.push({ kind: "workers", list });
+    cluster.master.announce(list);
     await cluster.until("it is known", () => cluster.workers.every(({ members }) => members.version === version + 1));
     await use();
   } finally {

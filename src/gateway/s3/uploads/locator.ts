@@ -16,7 +16,7 @@ const holderHeader = "x-headpond-upload-holder";
 const holdersMax = 10_000;
 const hopsMax = 4;
 const replyBytesMax = 1024 * 1024;
-/** `WORKER.TIME.RANDOM`. The first release omitted the time. */
+/** `WORKER.TIME.RANDOM`. A stored id may lack the time. */
 const idPattern = /^([A-Za-z0-9_-]+)\.(?:([0-9a-z]{1,9})\.)?[0-9a-f]{32}$/;
 
 type Location = { readonly holder: string } | "unknown" | "unreachable";
@@ -57,7 +57,7 @@ export class UploadLocator {
     let location: Location = "unknown";
     for (let hop = 0; hop < hopsMax && worker !== self; hop++) {
       const peer = peers.find((each) => each.id === worker);
-      location = peer === undefined ? "unreachable" : await this.#ask(peer, id, signal, { holder: worker });
+      location = peer === undefined ? "unreachable" : await this.#ask(peer, id, signal);
       if (typeof location === "string") break;
       if (location.holder === worker) return this.#found(id, peer);
       worker = location.holder;
@@ -75,7 +75,7 @@ export class UploadLocator {
   }
 
   async holds(peer: UploadPeer, id: string, signal: AbortSignal): Promise<boolean> {
-    const location = await this.#ask(peer, id, signal, "unknown");
+    const location = await this.#ask(peer, id, signal);
     return typeof location !== "string" && location.holder === peer.id;
   }
 
@@ -85,13 +85,12 @@ export class UploadLocator {
     response.empty(200, { [holderHeader]: holder === undefined ? "-" : encodeWorker(holder) });
   }
 
-  /** `ofOldRelease` is the result for a worker that does not know the request. Such a worker never moves an upload. */
-  async #ask(peer: UploadPeer, id: string, signal: AbortSignal, ofOldRelease: Location): Promise<Location> {
+  async #ask(peer: UploadPeer, id: string, signal: AbortSignal): Promise<Location> {
     try {
       const reply = await this.#peers.send(peer, "locate", { id }, signal);
       await reply.text(replyBytesMax);
       const holder = reply.headers[holderHeader];
-      if (holder === undefined) return ofOldRelease;
+      if (holder === undefined) return "unreachable";
       return holder === "-" ? "unknown" : { holder: decodeWorker(holder) };
     } catch {
       return "unreachable";
