@@ -8,6 +8,7 @@ import type { MasterStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type ClusterId, type MasterId, parseMasterId } from "../../base/ids.ts";
+import { isTooOld, tooOldError } from "../../base/releases.ts";
 import { faultOf, storesEntries } from "../../base/status/master-health.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { MutualTls } from "../../io/tls/mutual-tls.ts";
@@ -129,6 +130,8 @@ export class MemberService {
     const cluster = this.#cluster();
     const member = memberOf(cluster, request.id);
     if (member.voter) return { changed: false };
+    // It would stop at the first entry that it cannot apply, and its vote would be missing.
+    if (isTooOld(member.software ?? "")) throw tooOldError(`master ${member.id} (${member.software})`);
     await cluster.changeMembers({ kind: "promote", id: member.id }, signal);
     return { changed: true };
   }

@@ -47,6 +47,30 @@ test("a worker and a client of 0.12.0 are refused, and the cluster goes on witho
   });
 });
 
+test("a master of 0.12.0 cannot join, and the others keep their quorum", options, async () => {
+  await using stack = new AsyncDisposableStack();
+  const { path: directory } = stack.use(await mkdtempDisposable(join(tmpdir(), "headpond-refusals-")));
+  const configOf = async (id: string, isFounder: boolean) => {
+    const [rpc = "", http, listen] = await addresses(3);
+    const raft = { listen, ...(isFounder && { members: { [id]: listen } }) };
+    return { master: { id, dir: join(directory, id), rpc, http }, journal: { type: "raft", raft } };
+  };
+  const first = await configOf("m1", true);
+  const { process: leader } = await startConfiguredRole("m1", "master", directory, first);
+  stack.defer(() => leader.stop("SIGKILL"));
+  const client = stack.use(connect({ masters: first.master.rpc }));
+  const joining = startConfiguredRole("m2", "master", directory, await configOf("m2", false), {
+    ...(await buildRelease(commit)),
+    args: ["--join", first.master.rpc],
+    onSpawn: (old) => stack.defer(() => old.stop("SIGKILL")),
+  });
+  // It gets the refusal, unless it has already stopped at the first entry of the log.
+  await assert.rejects(joining, new RegExp(`${refusal.source}|m2 ended with 70`));
+  await client.mkdir("/afterwards");
+  const voters = (await client.cluster()).masters.flatMap(({ id, voter }) => (voter ? id : []));
+  assert.deepEqual(voters, ["m1"]);
+});
+
 test("a master of 0.12.0 refuses the directory of a later one, and leaves it usable", options, async () => {
   await using stack = new AsyncDisposableStack();
   const { path: directory } = stack.use(await mkdtempDisposable(join(tmpdir(), "headpond-refusals-")));
