@@ -57,7 +57,7 @@ async function start(t: TestContext, policy: Partial<Policy> = {}) {
       readyPods: 2,
       otherPods: 0,
     };
-    const own = { ...row, state: "available" } as const;
+    const own = { ...row, state: "available", engines: { ...noEngines, ready: fields.readyPods ?? 2 } } as const;
     const others = other === undefined ? [] : [{ ...own, workload: "Deployment/other/chat", ...other }];
     await call(methods.reportWorkloads, { rows: [{ ...own, ...fields }, ...others] });
   };

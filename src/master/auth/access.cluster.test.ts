@@ -152,23 +152,16 @@ test("a trusted issuer's token identifies a caller, on its own connection and th
   });
 });
 
-test("access control is not turned on while a live worker could not authenticate as a node, or does not support it", async () => {
+test("access control is not turned on while a live worker could not authenticate as a node", async () => {
   const master = await TestMaster.start();
-  const older = await FakeWorker.attach(master, { id: "worker-1" });
-  let worker = older;
+  const worker = await FakeWorker.attach(master, { id: "worker-1" });
   const beat = {
-    workerId: older.id,
-    incarnation: older.incarnation,
+    workerId: worker.id,
+    incarnation: worker.incarnation,
     ...{ usedBytes: 0, capacityBytes: 1, originBytes: 0, originRate: 0, peerRate: 0, problems: [] },
   };
   const on = { isOn: true, addCredentials: [made("root", "root")], grant: [{ to: "root", right: "admin", path: "/" }] };
   try {
-    await master.client.call(methods.heartbeat, beat);
-    await assert.rejects(master.client.call(methods.changeAccess, on as AccessChange), {
-      code: "unsupported",
-      message: /worker-1.*update/,
-    });
-    worker = await FakeWorker.attach(master, { id: "worker-1" });
     await master.client.call(methods.heartbeat, beat);
     await assert.rejects(master.client.call(methods.changeAccess, on as AccessChange), {
       code: "invalid",
@@ -179,8 +172,7 @@ test("access control is not turned on while a live worker could not authenticate
     await node.close();
     await master.client.call(methods.changeAccess, on as AccessChange);
   } finally {
-    await older.close();
-    if (worker !== older) await worker.close();
+    await worker.close();
     await master.close();
   }
 });

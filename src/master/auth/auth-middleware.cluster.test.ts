@@ -322,19 +322,3 @@ test("a worker reports only for itself, and cannot replace another live worker",
     await other.close();
   }
 });
-
-test("a worker of a release without access control is refused while it is on, because it would serve any caller", async () => {
-  const hash = digestHex("sha256", "secret");
-  await as("root").call(methods.changeAccess, {
-    addCredentials: [{ id: "part-3", name: "gpu-3", hash, isPart: true }],
-  });
-  const other = master.connect("hp_part-3_secret");
-  const address = { id: "w-old", place: "a/b/c/d", data: "127.0.0.1:1", http: "127.0.0.1:1", gateways: {} };
-  const request = { address, incarnation: "a-life-of-its-own", capacityBytes: 1, version: "x" };
-  try {
-    assert.equal(await code(other, methods.attachWorker, request), "denied");
-    assert.equal(await code(other, methods.attachWorker, { ...request }), "ok");
-  } finally {
-    await other.close();
-  }
-});

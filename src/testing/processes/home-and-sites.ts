@@ -14,8 +14,6 @@ import { startSecureHome } from "./secure-home.ts";
 
 export const chat = "/models/acme/chat";
 const stepMsMax = 60_000;
-/** Up to 0.10.0, a leader that has cancelled a load as obsolete waits this long before it starts it again. */
-const oldRestartMs = 60_000;
 
 export function filesOfVersion(number: number): Record<string, string | Buffer> {
   return { "config.json": "{}", "model.safetensors": safetensors([1 << 20], number) };
@@ -29,31 +27,21 @@ export async function startHomeAndSites(
 ) {
   const store = join(directory, "store");
   await mkdir(store);
-  const {
-    admin: home,
-    dataAddresses,
-    upgradeMaster,
-  } = started.use(await startSecureHome(join(directory, "home"), store, 1, options.home));
+  const { admin: home, dataAddresses } = started.use(
+    await startSecureHome(join(directory, "home"), store, 1, options.home),
+  );
   const address = formatAddress(present(dataAddresses[0], "home has a worker"));
-  const upgrades: (() => Promise<void>)[] = [];
   const sites: HeadpondClient[] = [];
   for (const [i, each] of options.sites.entries()) {
     const { invitation } = await home.sites.invite(`s${i}`, ["/models"], { address });
-    const { client, upgrade } = await startSite(join(directory, `s${i}`), invitation, started, each);
+    const { client } = await startSite(join(directory, `s${i}`), invitation, started, each);
     sites.push(client);
-    upgrades.push(upgrade);
   }
   const publish = async (number: number, files = filesOfVersion(number)): Promise<void> => {
     await writeModel(join(store, `acme/chat/v${number}`), files);
     for await (const _ of home.sync("/models", { recursive: true }));
   };
-  return {
-    home,
-    sites,
-    publish,
-    upgradeHome: upgradeMaster,
-    upgradeSites: () => Promise.all(upgrades.map((each) => each())),
-  };
+  return { home, sites, publish };
 }
 
 /** `settings` are those of its worker. */
@@ -67,28 +55,21 @@ export async function startSite(
   await mkdir(directory);
   const processes = started.use(new ProcessCluster(directory));
   const sections = { site: { invitation } };
-  const master = await processes.startMaster({ sections, ...options });
+  await processes.startMaster({ sections, ...options });
   await processes.startWorker("w1", { capacity: "1GiB", settings, ...options });
-  const upgrade = async (): Promise<void> => {
-    await master.process.stop("SIGTERM");
-    await processes.startMaster({ sections });
-  };
-  return { client: started.use(connect({ masters: processes.masters })), upgrade };
+  return { client: started.use(connect({ masters: processes.masters })) };
 }
 
-/** Waits until the alias points to the version, and a worker has it. `isOld`: the cluster runs 0.10.0 or earlier. */
-export async function serves(client: HeadpondClient, number: number, { isOld = false } = {}): Promise<void> {
+/** Waits until the alias points to the version, and a worker has it. */
+export async function serves(client: HeadpondClient, number: number): Promise<void> {
   const startMs = performance.now();
   const path = `${chat}/v${number}`;
   const isCached = async (): Promise<boolean> =>
     (await client.policies.versions({ path })).some(({ readyOn }) => readyOn.length > 0);
   while ((await client.aliases.list({ historyMax: 0 }))[0]?.target.path !== path || !(await isCached())) {
-    const lateMs = performance.now() - startMs - stepMsMax;
-    if (lateMs > 0) {
+    if (performance.now() - startMs > stepMsMax) {
       const jobs = await client.jobs();
-      const isPaused = isOld && jobs.some((job) => job.path === path && job.state === "cancelled");
-      if (!isPaused || lateMs > oldRestartMs)
-        throw new Error(`v${number} is not served: ${JSON.stringify([await client.rollouts.list(), jobs])}`);
+      throw new Error(`v${number} is not served: ${JSON.stringify([await client.rollouts.list(), jobs])}`);
     }
     await sleep(20);
   }

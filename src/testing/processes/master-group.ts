@@ -3,12 +3,10 @@
  * They can be killed, paused, restarted on the same or an empty disk, and joined by new ones.
  */
 
-import { execFile } from "node:child_process";
 import { randomUUID } from "node:crypto";
-import { rename, rm, writeFile } from "node:fs/promises";
+import { rename, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { promisify } from "node:util";
 import type { ClusterStatus } from "../../base/cluster.ts";
 import type { ClusterId, MasterId } from "../../base/ids.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
@@ -17,13 +15,7 @@ import { Metrics } from "../../io/metrics.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { openSharedStore } from "../../journal/stores/open-shared-store.ts";
 import { formatMaster, isEmpty } from "../../server/master-directory.ts";
-import {
-  freePortBlock,
-  headpondBin,
-  type ServerProcess,
-  type StartedRole,
-  startConfiguredRole,
-} from "./role-process.ts";
+import { freePortBlock, type ServerProcess, type StartedRole, startConfiguredRole } from "./role-process.ts";
 
 export type MasterGroupOptions = {
   readonly directory: string;
@@ -37,8 +29,6 @@ export type MasterGroupOptions = {
   readonly storeOf?: (index: number) => string;
   /** Segment size of the initial members' logs. Default: as in production. */
   readonly segmentBytes?: number;
-  /** Format with `headpond format` behind `prefix`, which may run another release, instead of in this process. */
-  readonly formatsByCommand?: boolean;
   readonly environment?: NodeJS.ProcessEnv;
   /** Where master `index` (from 0) listens; 127.0.0.1 if absent. */
   readonly host?: (index: number) => string;
@@ -159,7 +149,7 @@ export class MasterGroup {
       master: { id: node.id, dir: node.directory, rpc: node.rpc, http: node.http, workerTimeout: "2s", ...master },
       journal: { ...(zookeeper === undefined ? replicated : { type: "zookeeper", zookeeper }), ...journal },
     };
-    if (isFounder) await this.#format(node, config);
+    if (isFounder) await this.#format(node);
     node.role = await startConfiguredRole(node.id, "master", directory, config, {
       environment,
       args,
@@ -170,17 +160,10 @@ export class MasterGroup {
   }
 
   /** Formats the directory, which an operator does once, and a careless one again after losing the disk. */
-  async #format({ id, directory, index }: MasterNode, config: object): Promise<void> {
+  async #format({ id, directory, index }: MasterNode): Promise<void> {
     const disk = new NodeDisk({ isPrivate: true });
     await disk.makeDirectory(directory);
     if (!(await isEmpty(disk, directory))) return;
-    if (this.#options.formatsByCommand === true) {
-      const file = `${directory}.yaml`;
-      await writeFile(file, JSON.stringify(config));
-      const [command, ...words] = [...(this.#options.prefix?.(index) ?? []), process.execPath, headpondBin];
-      await promisify(execFile)(command, [...words, "format", "--config", file]);
-      return;
-    }
     const clock = new NodeClock();
     const { clusterId } = this;
     const zookeeper = this.#sharedBy(index);

@@ -18,8 +18,6 @@ export type SecureHome = AsyncDisposable & {
   readonly admin: HeadpondClient;
   readonly workers: readonly StartedRole[];
   readonly dataAddresses: readonly Address[];
-  /** Replaces the master with one of this checkout. */
-  readonly upgradeMaster: () => Promise<void>;
 };
 
 /** Mounts `store` at `/models`. */
@@ -33,7 +31,7 @@ export async function startSecureHome(
   const security = await makeClusterSecurity(directory, "home.internal");
   await using stack = new AsyncDisposableStack();
   const processes = stack.use(new ProcessCluster(directory));
-  let master = await processes.startMaster({ sections: security.master, ...options });
+  await processes.startMaster({ sections: security.master, ...options });
   const workers: StartedRole[] = [];
   while (workers.length < workerCount)
     workers.push(await processes.startWorker(`h${workers.length}`, { sections: security.worker, ...options }));
@@ -52,10 +50,6 @@ export async function startSecureHome(
     admin,
     workers,
     dataAddresses: registered.map(({ data }) => parseAddress(data)),
-    upgradeMaster: async () => {
-      await master.process.stop("SIGTERM");
-      master = await processes.startMaster({ sections: security.master });
-    },
     [Symbol.asyncDispose]: () => started.disposeAsync(),
   };
 }

@@ -67,7 +67,7 @@ describe("a rollout with waves", () => {
     /** The controller of eu reports a workload on the version that is served there. */
     const report = async (fields: object) => {
       const { commit = "" } = (await revisionAt(eu)) ?? {};
-      const pods = { wantedPods: 1, readyPods: 1, otherPods: 0 };
+      const pods = { wantedPods: 1, readyPods: 1, otherPods: 0, engines: { ...noEngines, ready: 1 } };
       const row = { workload: "Deployment/ml/chat", model: model as Path, alias: "prod", commit, ...pods };
       await eu.master.client.call(methods.reportWorkloads, { rows: [{ ...row, state: "available", ...fields }] });
     };
