@@ -8,7 +8,7 @@ import { table } from "./markdown.ts";
 const highlights = [
   ["96 MiB onto 8 cold nodes; links and bucket of 20 MB/s", "start", "eight_nodes", "s5cmd", "s5cmd on each"],
   [
-    "1 GiB onto 3 cold nodes; links and origin of 300 MB/s",
+    "1 GiB into the memory of 3 cold nodes; links and origin of 300 MB/s",
     "distribute",
     "seconds_fast_links_just_started",
     "direct",
@@ -16,11 +16,12 @@ const highlights = [
   ],
   ["Origin traffic for 8 nodes, over file size", "distribute", "origin_amplification_8", "bittorrent", "BitTorrent"],
   ["2 GiB onto one cold node, by HTTPS", "start", "files_https", "s5cmd", "s5cmd"],
-  ["A second pod on a node, 2 GiB", "start", "files_https_second_pod", "cat", "Files already on the host"],
+  ["A second start on a node, 2 GiB", "start", "files_https_second_pod", "cat", "Files already on the host"],
   ["From `publish` until vLLM answers with new weights", "reload", "first_new_answer", "restart", "With a restart"],
   ["Bytes on a paid link, BF16 weights", "encoding", "paid_entry_worker", "model size", "Model size"],
-  ["Durable metadata writes, three masters", "journal-peers", "creates_per_s", "etcd", "etcd"],
-  ["Leader failover after `kill -9`", "journal-peers", "kill_ms", "etcd-tuned", "etcd, tuned"],
+  ["Alias switches, three masters", "journal-peers", "alias_per_s", "etcd", "etcd, puts"],
+  ["Commits of small files, three masters", "journal-peers", "file_per_s", "alluxio-raft", "Alluxio"],
+  ["From `kill -9` of the leader to the next alias switch", "journal-peers", "kill_ms", "etcd-tuned", "etcd, tuned"],
 ] as const;
 
 const linkGigabits = [25, 100];

@@ -7,7 +7,7 @@ import { measuredRow, medianOf } from "./benchmark-tables.ts";
 const starts = [
   ["One cold node\n2 GiB by HTTPS", "start", "files_https", "s5cmd"],
   ["Eight cold nodes\n96 MiB, bucket of 20 MB/s", "start", "eight_nodes", "s5cmd"],
-  ["A second pod on a node\n2 GiB", "start", "files_https_second_pod", "s5cmd"],
+  ["A second start on a node\n2 GiB", "start", "files_https_second_pod", "s5cmd"],
   ["Next checkpoint at a site\n2 % of 269 MB new, 10 MB/s", "encoding", "seconds_next_checkpoint", "curl"],
 ] as const;
 
