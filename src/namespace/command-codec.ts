@@ -10,7 +10,7 @@ import type { ContentDigest, ListedRow } from "../base/file.ts";
 import type { InodeId, MountId, SessionId } from "../base/ids.ts";
 import type { Path } from "../base/path.ts";
 import { ByteReader, ByteWriter } from "./bytes.ts";
-import type { Command, CommandKind, CommandOf, Origin, Stamp } from "./command.ts";
+import type { Command, CommandKind, CommandOf, Stamp } from "./command.ts";
 
 export const commandFormat = 1;
 
@@ -117,42 +117,16 @@ export function decode(payload: Uint8Array): DecodedCommand {
       : { sessionId: r.varint() as SessionId, sequence: r.varint(), acknowledged: r.varint() };
   const requestId = (flags & hasRequestId) === 0 ? undefined : r.string();
   const bodyOffset = r.position;
-  if (kind === "create") {
-    return { command: atEnd(r, kind, readCreate(r, timeMs, origin, requestId)), bodyOffset };
-  }
   const stamp: Stamp = {
     timeMs,
     ...(origin === undefined ? {} : { origin }),
     ...(requestId === undefined ? {} : { requestId }),
   };
-  return { command: atEnd(r, kind, readBody(r, kind, stamp)), bodyOffset };
-}
-
-function atEnd(r: ByteReader, kind: CommandKind, command: Command): Command {
+  const command = readBody(r, kind, stamp);
   if (!r.atEnd) {
     throw new HeadpondError("unsupported", `a ${kind} command has fields that are newer than this software: update it`);
   }
-  return command;
-}
-
-/** The most frequent command: one object of one shape, without spreads. */
-function readCreate(r: ByteReader, timeMs: number, origin: Origin | undefined, requestId: string | undefined): Command {
-  const flags = r.byte();
-  const command: CommandOf<"create"> = {
-    kind: "create",
-    timeMs,
-    path: r.string() as Path,
-    exclusive: (flags & 1) !== 0,
-    recursive: (flags & 2) !== 0,
-    forWriting: (flags & 4) !== 0,
-    mode: r.varint(),
-    owner: name(r),
-    group: name(r),
-    attributes: readRecord(r),
-  };
-  if (origin !== undefined) (command as { origin?: Origin }).origin = origin;
-  if (requestId !== undefined) (command as { requestId?: string }).requestId = requestId;
-  return command;
+  return { command, bodyOffset };
 }
 
 function writeBody(w: ByteWriter, command: Command): void {
@@ -226,7 +200,7 @@ function writeBody(w: ByteWriter, command: Command): void {
   }
 }
 
-function readBody(r: ByteReader, kind: Exclude<CommandKind, "create">, stamp: Stamp): Command {
+function readBody(r: ByteReader, kind: CommandKind, stamp: Stamp): Command {
   switch (kind) {
     case "complete": {
       const command = {
@@ -241,13 +215,13 @@ function readBody(r: ByteReader, kind: Exclude<CommandKind, "create">, stamp: St
       const digest = readDigest(r);
       return digest === undefined ? command : { ...command, digest };
     }
+    case "create":
     case "mkdir": {
       const flags = r.byte();
       const path = r.string() as Path;
       const ownership = { mode: r.varint(), owner: name(r), group: name(r) };
       const attributes = readRecord(r);
-      return {
-        kind,
+      const fields = {
         ...stamp,
         path,
         exclusive: (flags & 1) !== 0,
@@ -255,6 +229,7 @@ function readBody(r: ByteReader, kind: Exclude<CommandKind, "create">, stamp: St
         ...ownership,
         attributes,
       };
+      return kind === "create" ? { kind, ...fields, forWriting: (flags & 4) !== 0 } : { kind, ...fields };
     }
     case "remove": {
       const flags = r.byte();

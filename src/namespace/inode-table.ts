@@ -192,7 +192,6 @@ export class InodeTable {
   /** Takes a directory in that has no name. */
   insertRoot(inode: Inode): void {
     inode.dirty = true;
-    this.#names.begin(inode);
     this.#dirty.push(inode);
     this.#cache.add(inode);
   }

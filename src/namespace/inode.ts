@@ -25,8 +25,6 @@ export class Inode {
   dirty = false;
   /** Flush state: 0 not frozen, 1 frozen but not encoded yet, 2 encoded and being written. */
   frozen: 0 | 1 | 2 = 0;
-  /** For a directory whose names are all in the name filter: the filter's epoch. */
-  filterEpoch = 0;
   /** Cached inherited values, valid while `inheritedEpoch` equals the table's epoch. Not stored. */
   inheritedEpoch = -1;
   inheritedMountId = 0 as MountId;

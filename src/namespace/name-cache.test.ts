@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { NameCache } from "./name-cache.ts";
-import { hashName } from "./name-filter.ts";
+import { hashName, NameCache } from "./name-cache.ts";
 
 test("names are found, also after the cache has grown", () => {
   const cache = new NameCache(2 ** 16);

@@ -67,3 +67,14 @@ export class NameCache {
     }
   }
 }
+
+/** 32 bits, signed. */
+export function hashName(directoryId: number, name: string): number {
+  let hash = Math.imul(directoryId | 0, 0x85ebca6b) ^ 0x27d4eb2f;
+  for (let i = 0; i < name.length; i++) {
+    hash = Math.imul(hash ^ name.charCodeAt(i), 0x01000193);
+    hash ^= hash >>> 15;
+  }
+  hash = Math.imul(hash ^ (hash >>> 16), 0x7feb352d);
+  return hash ^ (hash >>> 15);
+}

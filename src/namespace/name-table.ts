@@ -1,7 +1,7 @@
 /**
  * Directory entries, in the same three layers as inodes (inode-table.ts): dirty, frozen and stored. Names of fresh
- * files are in their rows; other changes are in per-directory maps, which take precedence. A Bloom filter and a hint
- * cache avoid most store lookups.
+ * files are in their rows; other changes are in per-directory maps, which take precedence. A hint cache avoids most
+ * store lookups.
  */
 
 import { partitionPoint } from "../base/compare.ts";
@@ -9,8 +9,7 @@ import type { InodeId } from "../base/ids.ts";
 import { ByteWriter } from "./bytes.ts";
 import type { FreshRows } from "./fresh-rows.ts";
 import { compareNames, findName, type Inode, nameEnd, nameStart } from "./inode.ts";
-import { NameCache } from "./name-cache.ts";
-import { hashName, NameFilter } from "./name-filter.ts";
+import { hashName, NameCache } from "./name-cache.ts";
 import type { RowRing } from "./row-ring.ts";
 import { type Batch, namesTable, type Store } from "./store/store.ts";
 
@@ -23,7 +22,6 @@ export class NameTable {
   readonly #store: Store;
   readonly #ring: RowRing;
   readonly #fresh: FreshLayers;
-  readonly #filter = new NameFilter();
   readonly #cache: NameCache;
   #dirty: Inode[] = [];
   #frozen: Inode[] = [];
@@ -76,14 +74,8 @@ export class NameTable {
     this.#cache.set(hash, id);
   }
 
-  /** A directory that has no names yet. */
-  begin(directory: Inode): void {
-    this.#filter.begin(directory);
-  }
-
   /** Records that a name was given to a new file, whose row will have it. */
   made(directory: Inode, name: string, id: number, hash: number): void {
-    this.#filter.add(directory, hash);
     this.#cache.set(hash, id);
     // A name that has changed since the freeze is looked up there before anywhere else.
     if (directory.names?.has(name) === true) this.link(directory, name, id);
@@ -98,10 +90,6 @@ export class NameTable {
 
   /** The child's id, or 0. */
   find(directory: Inode, name: string, hash: number): number {
-    return this.#filter.isAbsent(directory, hash) ? 0 : this.#lookUp(directory, name, hash);
-  }
-
-  #lookUp(directory: Inode, name: string, hash: number): number {
     const changed = this.#changed(directory, name, hash);
     if (changed !== undefined) return changed;
     this.misses++;
@@ -132,11 +120,7 @@ export class NameTable {
     const { size } = directory.names;
     directory.names.set(name, id);
     directory.sortedNames = undefined;
-    if (id !== 0) {
-      const hash = this.hash(directory.id, name);
-      this.#filter.add(directory, hash);
-      this.#cache.set(hash, id);
-    }
+    if (id !== 0) this.#cache.set(this.hash(directory.id, name), id);
     this.#dirtyCount += directory.names.size - size;
   }
 

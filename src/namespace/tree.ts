@@ -3,6 +3,7 @@
  * parents' versions, counts and times, and the path cache.
  */
 
+import { BoundedMap } from "../base/bounded-map.ts";
 import type { InodeId, MountId } from "../base/ids.ts";
 import { joinPath, lastSlash, type Path, pathNames, rootPath } from "../base/path.ts";
 import { quote } from "../base/quote.ts";
@@ -12,7 +13,6 @@ import { Contents } from "./contents.ts";
 import { fail, nameProblem, pathProblem } from "./failure.ts";
 import { Inode } from "./inode.ts";
 import { detachedPrefix, keptVersionPrefix, revisionPrefix, rowKey, ttlPrefix } from "./keys.ts";
-import { PathCache } from "./path-cache.ts";
 import { PolicyTable } from "./policy.ts";
 import { type MountRow, Registry } from "./registry.ts";
 import { StagedWrites } from "./staged-writes.ts";
@@ -33,7 +33,8 @@ export class Tree {
   readonly writes: StagedWrites;
   readonly archives: ArchiveBacklog;
   readonly policies: PolicyTable;
-  readonly #directories: PathCache;
+  /** Recently resolved paths. An entry counts only while its inode is in memory. */
+  readonly #directories: BoundedMap<string, Inode>;
 
   constructor(state: State, cachedDirectoriesMax: number) {
     this.state = state;
@@ -42,7 +43,7 @@ export class Tree {
     this.contents = new Contents(state, this.registry, this.policies);
     this.writes = new StagedWrites(state.rows);
     this.archives = new ArchiveBacklog(state.rows);
-    this.#directories = new PathCache(cachedDirectoriesMax);
+    this.#directories = new BoundedMap({ entriesMax: cachedDirectoriesMax });
   }
 
   resolve(path: Path): Inode | undefined {
@@ -67,9 +68,12 @@ export class Tree {
   /** The directory that the first `length` characters of a path name; 0: the root. */
   directoryAt(path: Path, length: number): Inode | undefined {
     if (length === 0) return this.state.root;
-    const cached = this.#directories.get(path, length);
-    if (cached !== undefined) return cached;
     const own = path.slice(0, length) as Path;
+    const cached = this.#directories.get(own);
+    if (cached?.live === true && !cached.removed) {
+      cached.referenced = true;
+      return cached;
+    }
     const inode = this.resolve(own);
     if (inode?.isDirectory !== true) return undefined;
     this.#directories.set(own, inode);

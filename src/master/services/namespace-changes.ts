@@ -1,7 +1,6 @@
 /**
  * RPCs that change the namespace. Each validates the request, looks the path up in the under store, stamps the leader's
- * time and proposes the command. Under a mount it also executes the intent before it replies. `create` outside mounts is
- * a hot path: no await before the proposal, and no needless allocation.
+ * time and proposes the command. Under a mount it also executes the intent before it replies.
  */
 
 import { defined } from "../../base/defined.ts";
@@ -10,7 +9,7 @@ import type { FileStatus } from "../../base/file.ts";
 import type { InodeId } from "../../base/ids.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
-import type { CommandResults, Create, InodeDone, Origin } from "../../namespace/command.ts";
+import type { CommandResults, InodeDone } from "../../namespace/command.ts";
 import { createdMark } from "../../namespace/explicit-directories.ts";
 import type { InodeRef } from "../../rpc/master/namespace-changes.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -22,7 +21,6 @@ type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 
 /** A `Create` whose optional fields are assigned after construction. */
-type CreateDraft = Omit<Create, "origin" | "requestId"> & { origin?: Origin; requestId?: string };
 
 /** Default modes of new inodes. */
 const fileMode = 0o644;
@@ -49,15 +47,46 @@ export class NamespaceChanges {
     this.#onRemoved = dependencies.onRemoved;
   }
 
-  create(request: Request<"create">, context: RequestContext): Promise<Reply<"create">> {
+  async create(request: Request<"create">, context: RequestContext): Promise<Reply<"create">> {
     const leadership = this.#leadership;
     const path = parsePath(request.path);
-    const wait =
-      leadership.mountCount === 0
-        ? leadership.backPressure()
-        : (leadership.beforeChange(path) ?? leadership.backPressure());
-    if (wait !== undefined || leadership.mountCount > 0) return this.#createSlowly(request, path, wait, context);
-    return leadership.proposer.proposeWith(this.#createCommand(request, path), createdReply);
+    await (leadership.beforeChange(path) ?? leadership.backPressure());
+    const done = await leadership.proposer.propose({
+      kind: "create",
+      path,
+      exclusive: request.exclusive ?? false,
+      recursive: request.recursive ?? false,
+      forWriting: request.forWriting ?? false,
+      mode: request.mode ?? fileMode,
+      owner: defaultOwner,
+      group: defaultOwner,
+      attributes: request.attributes ?? noAttributes,
+      ...stampOf(request, leadership.proposer.nowMs()),
+    });
+    leadership.sync.nameMade(path);
+    const { mountId, key, intentId } = done;
+    if (intentId === undefined || mountId === undefined || key === undefined || request.forWriting === true) {
+      const reply = createdReply(done);
+      const hasNoStore = mountId !== undefined && isWorkerStorage(leadership.mountById(mountId));
+      return hasNoStore && reply.target !== undefined ? { ...reply, target: { ...reply.target, hasNoStore } } : reply;
+    }
+    // No client uploads an empty file, so the master writes it to the under store.
+    const info = await this.#leadership.intents.writeEmpty(intentId, context.remainingMs());
+    const completing = leadership.proposer.propose({
+      kind: "complete",
+      inodeId: done.inodeId,
+      contentVersion: done.contentVersion,
+      sizeBytes: 0,
+      etag: info.etag,
+      modifiedMs: Math.floor(info.modifiedMs),
+      timeMs: leadership.proposer.nowMs(),
+    });
+    const completed = await completing.catch((cause: unknown) => {
+      if (!isHeadpondError(cause) || !cause.retryable) throw cause;
+      const message = `${path} is in the under store, but is not recorded yet: ${cause.message}`;
+      throw new HeadpondError("unknown-outcome", message, { cause });
+    });
+    return { ...createdReply(done), version: completed.version };
   }
 
   async complete(request: Request<"complete">): Promise<Reply<"complete">> {
@@ -271,61 +300,6 @@ export class NamespaceChanges {
       ...stampOf(request, leadership.proposer.nowMs()),
     });
     return this.#refOf(done);
-  }
-
-  /** Builds the command without a spread, which would allocate about 750 bytes of garbage per create. */
-  #createCommand(request: Request<"create">, path: Path): Create {
-    const { origin, requestId } = request;
-    const command: CreateDraft = {
-      kind: "create",
-      timeMs: this.#leadership.proposer.nowMs(),
-      path,
-      exclusive: request.exclusive ?? false,
-      recursive: request.recursive ?? false,
-      forWriting: request.forWriting ?? false,
-      mode: request.mode ?? fileMode,
-      owner: defaultOwner,
-      group: defaultOwner,
-      attributes: request.attributes ?? noAttributes,
-    };
-    if (origin !== undefined) command.origin = origin;
-    if (requestId !== undefined) command.requestId = requestId;
-    return command;
-  }
-
-  async #createSlowly(
-    request: Request<"create">,
-    path: Path,
-    wait: Promise<void> | undefined,
-    context: RequestContext,
-  ): Promise<Reply<"create">> {
-    await wait;
-    const leadership = this.#leadership;
-    const done = await leadership.proposer.propose(this.#createCommand(request, path));
-    leadership.sync.nameMade(path);
-    const { mountId, key, intentId } = done;
-    if (intentId === undefined || mountId === undefined || key === undefined || request.forWriting === true) {
-      const reply = createdReply(done);
-      const hasNoStore = mountId !== undefined && isWorkerStorage(leadership.mountById(mountId));
-      return hasNoStore && reply.target !== undefined ? { ...reply, target: { ...reply.target, hasNoStore } } : reply;
-    }
-    // No client uploads an empty file, so the master writes it to the under store.
-    const info = await this.#leadership.intents.writeEmpty(intentId, context.remainingMs());
-    const completing = leadership.proposer.propose({
-      kind: "complete",
-      inodeId: done.inodeId,
-      contentVersion: done.contentVersion,
-      sizeBytes: 0,
-      etag: info.etag,
-      modifiedMs: Math.floor(info.modifiedMs),
-      timeMs: leadership.proposer.nowMs(),
-    });
-    const completed = await completing.catch((cause: unknown) => {
-      if (!isHeadpondError(cause) || !cause.retryable) throw cause;
-      const message = `${path} is in the under store, but is not recorded yet: ${cause.message}`;
-      throw new HeadpondError("unknown-outcome", message, { cause });
-    });
-    return { ...createdReply(done), version: completed.version };
   }
 
   /**

@@ -77,8 +77,8 @@ export class Proposer {
 
   async #propose<C extends Command>(command: C, isAlone = false): Promise<CommandResults[C["kind"]]> {
     const payload = encodeCommand(command);
-    const leases = this.#activeLeases();
-    const submit = () => this.#submit(payload, (result: CommandResults[C["kind"]]) => result);
+    const leases = this.#journal.role === "leader" && this.#leases?.isActive === true ? this.#leases : undefined;
+    const submit = () => this.#submit<CommandResults[C["kind"]]>(payload);
     return await (leases === undefined
       ? submit()
       : leases.track(command, async () => {
@@ -88,23 +88,13 @@ export class Proposer {
         }));
   }
 
-  #activeLeases(): Leases | undefined {
-    return this.#journal.role === "leader" && this.#leases?.isActive === true ? this.#leases : undefined;
-  }
-
-  /** Like `propose`, with one promise fewer and the reply built in the same tick. For the hottest command. */
-  proposeWith<C extends Command, R>(command: C, reply: (result: CommandResults[C["kind"]]) => R): Promise<R> {
-    if (this.#exclusive !== undefined || this.#activeLeases() !== undefined) return this.propose(command).then(reply);
-    return this.#submit(encodeCommand(command), reply);
-  }
-
-  #submit<Result, R>(payload: Uint8Array, reply: (result: Result) => R): Promise<R> {
+  #submit<Result>(payload: Uint8Array): Promise<Result> {
     const { proposals } = this;
     const number = ++proposals.submitted;
     return this.#journal.propose(payload).then(({ result }) => {
       proposals.committed = Math.max(proposals.committed, number);
       if (!result.ok) throw errorFromDocument(result.error);
-      return reply(result as Result);
+      return result as Result;
     });
   }
 }
