@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { ClusterStatus } from "../base/cluster.ts";
-import { checkUpgrade } from "../base/status/checks.ts";
+import { checkCluster, checkUpgrade } from "../base/status/checks.ts";
 import type { ServerInfo } from "../rpc/master/administration.ts";
 import { checkStamps } from "./doctor.ts";
 
@@ -38,4 +38,14 @@ test("a cluster time that a wrong clock has left ahead is reported, with its off
   assert.match(found?.message ?? "", /^30d 0h ahead .* until 2026-10-28\. .*time service/);
   assert.match(stampedAhead(-dayMs)[0]?.message ?? "", /^1d 0h behind/);
   assert.equal(stampedAhead(5000)[0]?.state, "ok");
+});
+
+test("a master that is down is to be upgraded if its release is too old, and otherwise started", () => {
+  const remedyFor = (version: string) => {
+    const masters = [{ id: "m1", address: "h:1", version, reachable: false, digest: "" }];
+    const cluster = { masters, workers: [], featureLevel: 19 } as unknown as ClusterStatus;
+    return checkCluster({ cluster, nowMs: 0 }).find(({ code }) => code === "master-down")?.remedy ?? "";
+  };
+  assert.match(remedyFor("0.0.9"), /too old .*: upgrade it/);
+  assert.match(remedyFor("0.13.0"), /^Start it/);
 });

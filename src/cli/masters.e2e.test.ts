@@ -80,7 +80,7 @@ test("three masters form a cluster, survive the leader's kill -9, and report the
     await t.test("a leader that is stopped hands over first, and comes back as a standby", async () => {
       const leader = await masters.leader();
       await leader.role?.process.stop("SIGTERM");
-      assert.match(leader.log, /handed over before stopping/);
+      assert.match(leader.log, /handed over the leadership/);
       assert.equal(leader.role?.process.child.exitCode, 0, leader.log);
       await cluster.ok("fs", "mkdir", "/c");
       await masters.start(leader);

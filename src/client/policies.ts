@@ -144,7 +144,7 @@ export class Policies {
   }
 }
 
-/** Without the field, masters of 0.13.0 might keep the stored teams. */
+/** Without the field, the masters might keep the stored teams. */
 function withTeams<P extends Policy>(policy: P): P {
   return { ...policy, verdictTeams: policy.verdictTeams ?? [] };
 }

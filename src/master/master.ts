@@ -148,9 +148,9 @@ export class Master {
     try {
       await cluster.transferLeadership(undefined, deadline.signal);
       const durationMs = Math.round(this.#clock.monotonicMs() - startMs);
-      this.#logger.info("handed over before stopping", { durationMs });
+      this.#logger.info("handed over the leadership", { durationMs });
     } catch (error) {
-      this.#logger.warn("stopping without a leadership transfer", { error: toHeadpondError(error).message });
+      this.#logger.warn("could not hand over the leadership", { error: toHeadpondError(error).message });
     }
   }
 

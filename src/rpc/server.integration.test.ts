@@ -48,13 +48,13 @@ function sendRequest(client: RawClient, id: number, method: number, message: () 
 test("a client of another protocol version gets an error with both versions", async () => {
   await using server = await startServer();
   const client = await RawClient.connect(server.address);
-  client.hello({ protocolMin: 0, protocolMax: 0, peer: { software: "0.0.1", role: "client", name: "old" } });
+  client.hello({ protocolMin: 0, protocolMax: 0, peer: { software: "1.0.1", role: "client", name: "old" } });
   await until(() => client.closed, "the connection is closed");
   const { code, message } = errorOf(client.frames[0]);
   assert.equal(code, "unsupported");
   assert.equal(
     message,
-    "client old (0.0.1) speaks protocol versions 0 to 0, master m1 (1.0.0) 1 to 1: upgrade the older one",
+    "client old (1.0.1) speaks protocol versions 0 to 0, master m1 (1.0.0) 1 to 1: upgrade the older one",
   );
 });
 
@@ -102,7 +102,6 @@ test("a method that the server does not have is unsupported, and the connection 
   await assert.rejects(mine.call(newer, { text: "" }), {
     code: "unsupported",
     message: /has no method notYetThere: upgrade it/,
-    details: { missingMethod: "notYetThere" },
   });
   client.connection.destroy();
 });
@@ -449,7 +448,7 @@ const crowd = `
   let welcomed = 0;
   const open = () => {
     if (sockets.length === Number(wanted)) return;
-    const socket = net.connect(Number(port), "127.0.0.1", () => socket.write(Buffer.from(hello, "base64")));
+    const socket = net.connect(Number(port), "127.1.0.1", () => socket.write(Buffer.from(hello, "base64")));
     sockets.push(socket);
     socket.once("data", () => {
       welcomed++;

@@ -367,6 +367,8 @@ test("only the named teams count, until the policy says otherwise in so many wor
   assert.equal(await settled(), "v2 complete -");
   assert.match(describeLaggards(await status()).join(), /other.chat is failed.*does not count: team other/);
   await assert.rejects(call(methods.setPolicy, { ...policy, verdictTeams: ["*"] }), /is not a team/);
-  await call(methods.setPolicy, { ...policy, verdictTeams: [], ifVersion: 1 });
+  assert.deepEqual((await call(methods.setPolicy, { ...policy, keep: 2, ifVersion: 1 })).verdictTeams, ["ml"]);
+  assert.equal(await settled(), "v2 complete -");
+  await call(methods.setPolicy, { ...policy, verdictTeams: [], ifVersion: 2 });
   assert.equal(await settled(), "v1 progressing workloads");
 });

@@ -61,7 +61,7 @@ export const laterPolicyFields = {
   autoAbort: Type.Optional(Type.Boolean()),
   /** For how long engines must run a version until `autoAbort` is disarmed. */
   abortWindowMs: Type.Optional(Count),
-  /** The teams whose pods and engines count for verdicts and gates. Absent or empty: all. */
+  /** The teams whose pods and engines count for verdicts and gates. Absent or empty: all. With `ifVersion`, absent keeps them. */
   verdictTeams: Type.Optional(VerdictTeams),
 };
 

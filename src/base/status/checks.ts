@@ -9,6 +9,7 @@ import type { ClusterStatus, MasterStatus } from "../cluster.ts";
 import { type BudgetStatus, formatAmount } from "../egress/budget.ts";
 import { describeUnpricedMount } from "../egress/unpriced.ts";
 import { describeFeatureLevel } from "../feature-level-status.ts";
+import { isTooOld } from "../releases.ts";
 import { type NoticeText, noticeTexts } from "../transfer-notices.ts";
 import { formatBytes, formatCount, formatDuration } from "../units.ts";
 import { checkArchive } from "./archives.ts";
@@ -132,9 +133,11 @@ function checkMasters(cluster: ClusterStatus): Finding[] {
   // A shared journal needs only one master; Raft needs a majority.
   if (masters.length > 1 && journal !== "zookeeper") findings.push({ code: "voters", ...checkVoters(cluster) });
   if (masters.length > 1) findings.push({ code: "states", ...checkStates(cluster) });
-  for (const { id, address, reachable, notReady, problems = [] } of masters) {
+  for (const { id, address, version, reachable, notReady, problems = [] } of masters) {
     const about = { check: checkOf(id), state: "problem" } as const;
-    const remedy = "Start it, or replace it (docs/operations/high-availability.md).";
+    const remedy = isTooOld(version ?? "")
+      ? `It runs ${version}, which is too old for this cluster: upgrade it.`
+      : "Start it, or replace it (docs/operations/high-availability.md).";
     if (reachable === false)
       findings.push({ code: "master-down", ...about, message: `${address} does not answer`, remedy });
     else if (notReady !== undefined)

@@ -26,8 +26,7 @@ test("a file means the same in each encoding that editors save", async () => {
   assert.deepEqual(await read(`\ufeff${text}`), wanted);
   assert.deepEqual(await read(Buffer.concat([mark, little])), wanted);
   assert.deepEqual(await read(Buffer.concat([Buffer.from(mark).swap16(), big])), wanted);
-  assert.deepEqual(await read(little), wanted);
-  assert.deepEqual(await read(big), wanted);
+  for (const unmarked of [little, big]) await assert.rejects(read(unmarked), /save it as UTF-8/);
   assert.deepEqual(await read(text.replaceAll("\n", "\r\n")), wanted);
   assert.deepEqual(await read(text.replace("  place", "\u00a0\u00a0place")), wanted);
   assert.equal(await read(""), null);

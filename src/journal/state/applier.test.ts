@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { HeadpondError } from "../../base/errors.ts";
 import { ListMachine } from "../../testing/contracts/list-machine.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { PausingClock } from "../../testing/memory/pausing-clock.ts";
@@ -103,4 +104,17 @@ test("a leader's clients wait before they propose: what is committed then is app
   ).add(entries(100));
   await until(() => done === 100);
   assert.equal(machine.behind, 100);
+});
+
+test("an entry of a newer release is fatal with its own remedy, and any other failure is internal", async () => {
+  for (const code of ["unsupported", "invalid"] as const) {
+    const machine = new ListMachine(new MemoryDisk());
+    machine.apply = () => {
+      throw new HeadpondError(code, "update it");
+    };
+    const { promise: fatal, resolve: onFatal } = Promise.withResolvers<HeadpondError>();
+    const standby = { isStandby: () => false, retryMs: 1 };
+    new Applier({ machine, clock, sliceEntries: 4, standby, onApplied() {}, onDone() {}, onFatal }).add(entries(1));
+    assert.equal((await fatal).code, code === "unsupported" ? code : "internal");
+  }
 });

@@ -4,7 +4,7 @@
  */
 
 import { assert } from "../../base/assert.ts";
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Entry, StateMachine } from "../journal.ts";
 
@@ -130,8 +130,9 @@ export class Applier<Result> {
         () => `the state machine gave ${results.length} results for ${entries.length} entries`,
       );
     } catch (cause) {
-      const first = entries[0]?.index;
-      onFatal(new HeadpondError("internal", `the state machine failed at entries from ${first} on`, { cause }));
+      const message = `the state machine failed at entries from ${entries[0]?.index} on`;
+      // The entry of a newer release names its remedy.
+      onFatal(isHeadpondError(cause, "unsupported") ? cause : new HeadpondError("internal", message, { cause }));
       return false;
     }
     onApplied(entries, results);

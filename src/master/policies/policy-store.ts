@@ -101,7 +101,9 @@ export class PolicyStore {
   /** Idempotent. Durable when it resolves. */
   set(name: string, given: Policy, by: string, ifVersion?: number): Promise<StoredPolicy> {
     return this.#stored.change(name, (now) => {
-      const policy = { ...given, verdictTeams: given.verdictTeams ?? [] };
+      // A script that sends back only the fields that it knows must not make all teams count.
+      const kept = ifVersion === undefined || given.alias === undefined ? undefined : now?.verdictTeams;
+      const policy = { ...given, verdictTeams: given.verdictTeams ?? kept ?? [] };
       if (now !== undefined && isSame(now, normalized(policy))) return now;
       const version = now?.version ?? 0;
       if (ifVersion !== undefined && ifVersion !== version) {
