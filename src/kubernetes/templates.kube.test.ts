@@ -221,7 +221,7 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
   });
 
   test("give the program settings that it accepts", async () => {
-    const { config, master, worker } = await render({
+    const { config, declared, master, worker } = await render({
       cache: { hostPath: ["/mnt/a", "/mnt/b/"], capacity: "1TiB" },
       hub: { tokenSecret: "hub" },
       masters: { replicas: 5, imageTag: "old" },
@@ -237,8 +237,8 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
     );
     assert.deepEqual([ofWorker["worker.reserve"], ofWorker["worker.files"]], [{ share: 0.2 }, "off"]);
     assert.equal(ofWorker["worker.masters"][4], "cache-headpond-master-4.ml.svc:7070");
-    assert.deepEqual(ofMaster["access.grants"], [{ to: "group:sso:ML Team", right: "admin", path: "/" }]);
-    assert.deepEqual(ofMaster["access.quotas"], { "*": "40%", chat: "2TiB", "123": "unlimited" });
+    assert.deepEqual(declared.grants, [{ to: "group:sso:ML Team", right: "admin", path: "/" }]);
+    assert.deepEqual(declared.quotas, { "*": "40%", chat: "2TiB", "123": "unlimited" });
     assert.deepEqual([ofMaster["log.level"], ofMaster["hub.tokenFile"]], ["debug", "/run/headpond/hub/token"]);
     assert.deepEqual(
       [master, worker].map((pod) => pod?.containers[0]?.image),

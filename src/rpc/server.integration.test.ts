@@ -448,7 +448,7 @@ const crowd = `
   let welcomed = 0;
   const open = () => {
     if (sockets.length === Number(wanted)) return;
-    const socket = net.connect(Number(port), "127.1.0.1", () => socket.write(Buffer.from(hello, "base64")));
+    const socket = net.connect(Number(port), "127.0.0.1", () => socket.write(Buffer.from(hello, "base64")));
     sockets.push(socket);
     socket.once("data", () => {
       welcomed++;
