@@ -105,6 +105,11 @@ export function choice<const T extends string>(initial: NoInfer<T>, values: read
   return { kind: values.join(" \\| "), initial, help, parse };
 }
 
+export function flag(help: string): Setting<boolean> {
+  const { parse } = choice("off", ["true", "false", "on", "off", "yes", "no", "1", "0"], help);
+  return { kind: "true \\| false", initial: false, help, parse: (raw) => /^(true|on|yes|1)$/.test(parse(raw)) };
+}
+
 /** Like `choice`, for a default that depends on other settings. `help` explains it. */
 export function optionalChoice<const T extends string>(values: readonly T[], help: string): Setting<T | undefined> {
   const { kind, parse } = choice(values[0] as NoInfer<T>, values, help);

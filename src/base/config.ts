@@ -11,6 +11,7 @@ import {
   directories,
   duration,
   endpointOrOff,
+  flag,
   grants,
   integer,
   integerOrAuto,
@@ -41,6 +42,9 @@ export const settings = {
   "cluster.name": text("headpond", "Display name of the cluster."),
   "cluster.id": optionalText(
     "Unique id of the cluster; generate it with `uuidgen`. `headpond format` uses it. If it is set, a master refuses to start when its directory is empty or belongs to another cluster, and a worker joins that cluster even with the cache of another.",
+  ),
+  "cluster.open": flag(
+    "Serve callers without a credential from other machines and users. Without access control they can read and change everything, including the nodes' own files. Only for trusted networks; set it on all masters and workers.",
   ),
   "cluster.linkRate": optionalSize(
     "Network bandwidth of one worker in bytes per second, used to compute the minimum load time. Default: 1250MB.",

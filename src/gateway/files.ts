@@ -82,6 +82,7 @@ export class FilesGateway {
     const found = this.#callers.find(own === undefined ? {} : { token: own });
     // Most callers are cached, and an unneeded `await` costs a tick.
     const caller = found instanceof Promise ? await found : found;
+    if (!caller.isLimited) this.#callers.local.require(request, own ?? hub);
     caller.enter(request);
     const client = hub === undefined ? caller.client : caller.clientWith(hub);
     switch (request.method) {
@@ -94,7 +95,7 @@ export class FilesGateway {
       }
       case "PUT": {
         const path = decodePath(request.path);
-        refuseCrossSiteRequest(request);
+        refuseCrossSiteRequest(request, { hasCredential: caller.isLimited && !caller.isAnonymous });
         caller.require("write", path);
         caller.declare(request, "write", path);
         return this.#put(client, path, request, response);

@@ -3,12 +3,13 @@
  * when the worker learns of a newer policy. While no master is reachable, the last result stays valid unless the policy
  * is known to have changed since.
  *
- * With access control off, one cached result covers all callers.
+ * With access control off, one cached result covers all callers, and the local rule decides who is served.
  */
 
 import {
   anonymousCaller,
   type Credential,
+  type Grant,
   hiddenWithin,
   type Identification,
   mayDo,
@@ -21,7 +22,7 @@ import { BoundedMap } from "../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError, isOutage, toHeadpondError } from "../base/errors.ts";
 import type { MountId } from "../base/ids.ts";
 import { mayHaveAlias } from "../base/models/aliases.ts";
-import { type Path, rootPath } from "../base/path.ts";
+import { isWithin, type Path, rootPath } from "../base/path.ts";
 import { SingleFlight } from "../base/single-flight.ts";
 import { hiddenLink } from "../base/symlinks.ts";
 import type { HeadpondClient } from "../client/connect.ts";
@@ -30,6 +31,7 @@ import type { Clock } from "../io/clock.ts";
 import { digestHex } from "../io/hash/hash.ts";
 import type { HttpRequest } from "../io/http/request.ts";
 import type { HttpHandler } from "../io/http/server.ts";
+import { LocalRule } from "../io/local-rule.ts";
 import { clientFor, type GatewayClient, type Permissions, refused } from "./gateway-client.ts";
 import { HubConsents } from "./hub/consent.ts";
 import { type Authenticated, RunningRequests } from "./running-requests.ts";
@@ -53,6 +55,8 @@ export type GatewayCallersParts = {
   readonly rates?: CallerRates;
   /** The worker's knowledge of access control. Without it, a revocation takes effect within `knownMs`. */
   readonly access?: WorkerAccess;
+  /** Default: that of a cluster that is not open. */
+  readonly local?: LocalRule | undefined;
 };
 
 type WorkerAccess = {
@@ -81,6 +85,8 @@ type Known = { readonly caller: GatewayCaller; readonly atMs: number };
 type Refusal = { readonly error: HeadpondError; readonly atMs: number };
 
 export class GatewayCallers {
+  /** For each request of a caller that is not `isLimited`. */
+  readonly local: LocalRule;
   readonly #parts: GatewayCallersParts;
   readonly #shared: Shared;
   readonly #access: WorkerAccess;
@@ -97,6 +103,7 @@ export class GatewayCallers {
 
   constructor(parts: GatewayCallersParts) {
     this.#parts = parts;
+    this.local = parts.local ?? new LocalRule();
     const { client, clock, rates, access = unknownAccess } = parts;
     const identify = async (credential: Credential) => (await this.find(credential)).identity;
     const running = new RunningRequests({ access, identify, clock });
@@ -226,6 +233,19 @@ export class GatewayCaller implements Permissions {
     if (this.#identity === undefined) return;
     request.caller = this.name;
     this.#shared.rates?.take(this.#identity.caller);
+  }
+
+  /** An anonymous caller that may read what this one may below `path`, and nothing else. */
+  readingOnly(path: Path | undefined): GatewayCaller {
+    const { grants = [], version = 0 } = this.#identity ?? {};
+    const all: readonly Grant[] =
+      path === undefined
+        ? []
+        : this.mayDo("read", path)
+          ? [{ to: "everyone", right: "read", path }]
+          : grants.filter((grant) => isWithin(grant.path, path));
+    const identity = { isOn: true, caller: anonymousCaller, grants: all, version };
+    return new GatewayCaller({ credential: {}, identity }, this.#shared);
   }
 
   /** Declares the only permission that a request needs, so that it survives the loss of any other. */

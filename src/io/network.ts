@@ -12,6 +12,8 @@ export interface Connection {
   readonly remote: string;
   /** The peer's certificate, if it presented a trusted one. */
   readonly certificate?: PeerCertificate | undefined;
+  /** For an accepted connection: why its peer does not count as local (local-rule.ts). */
+  readonly outsider?: string | undefined;
   /** `chunk` is only valid during the call. */
   onData: (chunk: Uint8Array) => void;
   /** Called once: the peer ended or the stream broke (`error`). */

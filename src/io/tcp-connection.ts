@@ -4,6 +4,7 @@ import type net from "node:net";
 import { formatAddress, isLoopback } from "../base/address.ts";
 import type { HeadpondError } from "../base/errors.ts";
 import type { Connection, PeerCertificate } from "./network.ts";
+import { ownerOf } from "./system/socket-owner.ts";
 import { handshakeOf } from "./tls/handshake.ts";
 import { refusalIn } from "./tls/reasons.ts";
 
@@ -19,6 +20,8 @@ export class TcpConnection implements Connection {
   readonly #socket: net.Socket;
   readonly #refused: Refused | undefined;
   #onData: ((chunk: Uint8Array) => void) | undefined;
+  /** Kept here too, because every request asks. */
+  #outsider: readonly [string | undefined] | undefined;
   #closed = false;
   #error: Error | undefined;
 
@@ -40,6 +43,10 @@ export class TcpConnection implements Connection {
 
   get certificate(): PeerCertificate | undefined {
     return handshakeOf(this.#socket)?.certificate;
+  }
+
+  get outsider(): string | undefined {
+    return (this.#outsider ??= [outsiderAt(this.#socket)])[0];
   }
 
   get onData(): (chunk: Uint8Array) => void {
@@ -108,13 +115,33 @@ export function isFromLoopback(socket: net.Socket): boolean {
   return host !== undefined && isLoopback({ host, port: 0 });
 }
 
+const outsiders = new WeakMap<net.Socket, string | undefined>();
+
+/** Describes the peer of an accepted connection, unless it is on this machine and runs as this user or as root. */
+export function outsiderAt(socket: net.Socket): string | undefined {
+  return outsiders.getOrInsertComputed(socket, findOutsider);
+}
+
+function findOutsider(socket: net.Socket): string | undefined {
+  const { remotePort, localAddress, localPort } = socket;
+  const host = peerHost(socket);
+  if (host === undefined || !remotePort || !localAddress || !localPort) return "the caller has no address";
+  const user = ownerOf({ peer: { host, port: remotePort }, own: { host: unmapped(localAddress), port: localPort } });
+  if (user === undefined) return `the caller is at ${host}`;
+  return user === 0 || user === process.geteuid?.() ? undefined : `the caller runs as user ${user}`;
+}
+
 /** `host:port` of the peer, IPv6 in brackets; `local` for unix sockets. */
 export function socketAddress(socket: net.Socket): string {
   const host = peerHost(socket);
   return host === undefined ? "local" : formatAddress({ host, port: socket.remotePort ?? 0 });
 }
 
-/** A listener on `::` sees IPv4 peers as `::ffff:a.b.c.d`. */
-function peerHost(socket: net.Socket): string | undefined {
-  return socket.remoteAddress?.replace(/^::ffff:(?=\d+\.)/i, "");
+function peerHost({ remoteAddress }: net.Socket): string | undefined {
+  return remoteAddress === undefined ? undefined : unmapped(remoteAddress);
+}
+
+/** A listener on `::` sees IPv4 addresses as `::ffff:a.b.c.d`. */
+function unmapped(host: string): string {
+  return host.replace(/^::ffff:(?=\d+\.)/i, "");
 }

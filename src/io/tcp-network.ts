@@ -11,6 +11,7 @@ import type { AddressGuard } from "./address-guard.ts";
 import type { Connection, Listener, Network } from "./network.ts";
 import { tunnelIfUnreachable } from "./outbound/fallback-proxy.ts";
 import type { ProxySettings } from "./outbound/proxy-rules.ts";
+import { prepareSocketOwners } from "./system/socket-owner.ts";
 import { type Refused, TcpConnection } from "./tcp-connection.ts";
 import type { MutualTls } from "./tls/mutual-tls.ts";
 import { HandshakeEnded } from "./tls/reasons.ts";
@@ -155,6 +156,7 @@ export function established(
  * for IPv4 alone if the kernel has no IPv6.
  */
 export async function listenOn(server: net.Server, options: net.ListenOptions): Promise<void> {
+  await prepareSocketOwners();
   try {
     await listenOnce(server, options);
   } catch (error) {

@@ -68,6 +68,8 @@ export type MasterOptions = {
   readonly alarm?: () => string | undefined;
   /** Token that authenticates nodes running in the same process. */
   readonly nodeToken?: string | undefined;
+  /** `cluster.open`. */
+  readonly isOpen?: boolean | undefined;
   /** While true, RPC clients without `nodeToken` have to wait. */
   readonly isStarting?: (() => boolean) | undefined;
   /** Recovery token of a locked-out operator who can write to the master's directory. */

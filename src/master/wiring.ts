@@ -309,6 +309,8 @@ export function makeMaster(context: MasterContext) {
     version,
     notReady: lifecycle.notReady,
     rpcAddress: () => lifecycle.addresses().rpc,
+    isAccessOn: () => access.policy.isOn,
+    watchAccess: (check) => void access.watch(check),
     tls: network.tls,
     stateAgeMs: () => leadership.readInfo({ consistency: "local" })?.staleMs,
   });

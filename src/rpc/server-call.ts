@@ -18,6 +18,8 @@ export interface RequestContext {
   readonly peer: PeerInfo;
   /** The peer's verified certificate, if any. */
   readonly certificate?: PeerCertificate | undefined;
+  /** Why the peer does not count as local (io/local-rule.ts). */
+  readonly outsider?: string | undefined;
 }
 
 /** A pending request. Most handlers never use the signal, so it is created on demand. */
@@ -53,6 +55,10 @@ export class ServerCall implements RequestContext {
 
   get certificate(): PeerCertificate | undefined {
     return this.#connection.certificate;
+  }
+
+  get outsider(): string | undefined {
+    return this.#connection.outsider;
   }
 
   get signal(): AbortSignal {

@@ -26,6 +26,7 @@ import { type RaftIdentityFile, readIdentity } from "../journal/raft/identity.ts
 import type { MemberList } from "../rpc/master/administration.ts";
 import { answerProbes, probe, type WaitingMaster } from "./bootstrap-probe.ts";
 import { type BootstrapRecord, bootstrapRecordOf } from "./bootstrap-record.ts";
+import { requireMasterCanServe } from "./closed-start.ts";
 import { Joining, journalAddress } from "./joining.ts";
 import {
   clusterIn,
@@ -61,6 +62,7 @@ export async function serveAutoJoining(
   { seeds, restoreFile }: { readonly seeds: readonly string[]; readonly restoreFile?: string | undefined },
   signal: AbortSignal,
 ): Promise<Served> {
+  await requireMasterCanServe(config, runtime, seeds);
   const master = new ConfiguredMaster(
     config,
     runtime,
@@ -151,7 +153,7 @@ class ConfiguredMaster {
       signal,
     };
     const state = () => ({ clusterId: undefined, reason: this.#reason });
-    const listener = await answerProbes(this.#runtime, this.#config["journal.raft.listen"], state);
+    const listener = await answerProbes(this.#runtime, this.#config, state);
     try {
       await this.#retry("this master is waiting to start", signal, () => prepareSharedStore(parts));
     } finally {
@@ -191,7 +193,7 @@ class ConfiguredMaster {
   /** Answers the other masters' probes until this master has joined, or all initial members are formatted. */
   async #wait(formattedFor: ClusterId | undefined, signal: AbortSignal): Promise<void> {
     let clusterId = formattedFor;
-    const listener = await answerProbes(this.#runtime, this.#config["journal.raft.listen"], () => ({
+    const listener = await answerProbes(this.#runtime, this.#config, () => ({
       clusterId,
       reason: this.#reason,
     }));

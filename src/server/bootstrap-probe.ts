@@ -3,6 +3,7 @@
  * waiting master answers on its Raft port. A running master never does.
  */
 
+import type { Config } from "../base/config.ts";
 import { type ClusterId, parseClusterId } from "../base/ids.ts";
 import type { Address, Connection, Listener } from "../io/network.ts";
 import { timeoutSignal } from "../io/timeout-signal.ts";
@@ -16,7 +17,7 @@ export type WaitingMaster = {
   readonly reason?: string | undefined;
 };
 
-type Parts = Pick<Runtime, "network" | "clock">;
+type Parts = Pick<Runtime, "network" | "clock" | "logger">;
 
 const request = "headpond-bootstrap 2\n";
 /** Masters of 0.13.0 also send this one. */
@@ -24,8 +25,9 @@ const plainRequest = "headpond-bootstrap 1\n";
 const lineBytesMax = 4096;
 const probeTimeoutMs = 3000;
 
-export function answerProbes(parts: Parts, address: Address, state: () => WaitingMaster): Promise<Listener> {
-  return mastersOnly(parts.network).listen(address, (connection) => {
+export function answerProbes(parts: Parts, config: Config, state: () => WaitingMaster): Promise<Listener> {
+  const network = mastersOnly(parts.network, { ...parts, isOpen: config["cluster.open"] });
+  return network.listen(config["journal.raft.listen"], (connection) => {
     void readLine(parts, connection).then((line) => {
       if (line !== request && line !== plainRequest) return connection.destroy();
       const { clusterId, reason } = state();
@@ -41,7 +43,7 @@ export async function probe(parts: Parts, address: Address): Promise<WaitingMast
   let connection: Connection | undefined;
   try {
     using timeout = timeoutSignal(parts.clock, probeTimeoutMs);
-    connection = await mastersOnly(parts.network).connect(address, timeout.signal);
+    connection = await mastersOnly(parts.network, parts).connect(address, timeout.signal);
     const response = readLine(parts, connection);
     connection.write(Buffer.from(request));
     const { waiting, clusterId, reason } = JSON.parse(await response) as {

@@ -169,7 +169,7 @@ async function openRaftJournal(parts: OpenedParts): Promise<InnerJournal<Command
   const { host: listenHost, port } = config["journal.raft.listen"];
   const host = knownHost(listenHost, config);
   const peers = new TcpPeers({
-    network: mastersOnly(network),
+    network: mastersOnly(network, { clock, logger, isOpen: config["cluster.open"] }),
     clock,
     logger,
     random,

@@ -34,6 +34,7 @@ import { MountSecrets } from "../master/state/mount-secrets.ts";
 import { Namespace } from "../namespace/namespace.ts";
 import { LmdbStore } from "../namespace/store/lmdb-store.ts";
 import { certificateSigner } from "./certificate-renewal.ts";
+import { requireMasterCanServe } from "./closed-start.ts";
 import { DeclaredFile } from "./declared-file.ts";
 import { hubSettingsOf } from "./hub-settings.ts";
 import { Joining, type JoinOptions } from "./joining.ts";
@@ -82,6 +83,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
   const { clock, disk, network } = runtime;
   const signCertificate = network.tls === undefined ? undefined : certificateSigner(config, network.tls);
   refuseLimitedCertificate(network.tls);
+  await requireMasterCanServe(config, runtime, joins?.seeds);
   const initialToken = await readInitialToken(config["access.initialTokenFile"]);
   const joining = joins === undefined ? undefined : new Joining(config, runtime, joins);
   const logger = runtime.logger.child({ master: config["master.id"] });
@@ -153,6 +155,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
       namespace,
       alarm: () => journal.alarm,
       nodeToken: given.nodeToken,
+      isOpen: config["cluster.open"],
       isStarting: options.isStarting,
       recovery: () => readRecovery(directory),
       accessMemory: {
@@ -194,6 +197,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
       isReachable: !isLoopback(config["master.rpc"]) || !isLoopback(config["master.http"]),
       isTlsRequired: runtime.network.tls?.mode === "require",
       isAccessOn: namespace.policy.isOn || initialToken !== undefined,
+      isOpen: config["cluster.open"],
     });
     const warnings = [...(warning === undefined ? [] : [warning]), ...issuerWarnings(trusted)];
     for (const text of warnings) logger.warn(text);

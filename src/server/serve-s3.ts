@@ -7,7 +7,7 @@ import { errnoOf, HeadpondError } from "../base/errors.ts";
 import { decodeTextFile } from "../base/text-file.ts";
 import type { HeadpondClient } from "../client/connect.ts";
 import type { GatewayCallers } from "../gateway/gateway-callers.ts";
-import { clusterS3Keys, fixedS3Keys, type S3Keys } from "../gateway/s3/auth/keys.ts";
+import { clusterS3Keys, fixedS3Keys, type S3Keys, wellKnownS3Keys } from "../gateway/s3/auth/keys.ts";
 import { S3Gateway } from "../gateway/s3/s3.ts";
 import { UploadStore } from "../gateway/s3/uploads/store.ts";
 import { HttpClient } from "../io/http/client.ts";
@@ -35,7 +35,7 @@ export async function openS3(
   },
 ): Promise<OpenS3> {
   const logger = parentLogger.child({ gateway: "s3" });
-  const keys = clusterS3Keys(callers, readS3Keys(config));
+  const keys = clusterS3Keys(callers, readS3Keys(config, callers));
   const uploads = await UploadStore.open({
     disk,
     directory: `${config["worker.dirs"][0]?.path ?? ""}/uploads`,
@@ -68,17 +68,14 @@ export async function openS3(
   return { handle: gateway.handle, close };
 }
 
-/** Default key on loopback, for clients that insist on having one. */
-const keysOfLoopback = { headpond: "headpond" };
-
 /** Throws `invalid`, without quoting the file. */
-function readS3Keys(config: Config): S3Keys {
+function readS3Keys(config: Config, { local }: GatewayCallers): S3Keys {
   const file = config["gateways.s3KeysFile"];
   const secrets = { ...config["gateways.s3Keys"], ...(file === undefined ? {} : readKeysFile(file)) };
   const listen = config["gateways.s3"];
   const isLocal = listen !== undefined && isLoopback(listen) && file === undefined;
-  const isOpen = isLocal && Object.keys(secrets).length === 0 && config["gateways.s3Anonymous"] === "none";
-  return fixedS3Keys(isOpen ? keysOfLoopback : secrets, config["gateways.s3Anonymous"]);
+  const hasNoKeys = isLocal && Object.keys(secrets).length === 0 && config["gateways.s3Anonymous"] === "none";
+  return fixedS3Keys(hasNoKeys ? wellKnownS3Keys : secrets, config["gateways.s3Anonymous"], local);
 }
 
 function readKeysFile(path: string): Readonly<Record<string, string>> {

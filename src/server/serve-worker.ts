@@ -1,8 +1,7 @@
 /** Starts a worker and its gateways. */
 
 import { randomBytes } from "node:crypto";
-import { type Address, formatAddress, isLoopback, parseAddressSetting } from "../base/address.ts";
-import { exposureWarning } from "../base/auth/exposure.ts";
+import { type Address, formatAddress, parseAddressSetting } from "../base/address.ts";
 import type { Config } from "../base/config.ts";
 import { defined } from "../base/defined.ts";
 import { HeadpondError } from "../base/errors.ts";
@@ -23,6 +22,7 @@ import { refuseOwnMount } from "../io/fuse/own-mounts.ts";
 import { RequestSpans } from "../io/http/request-spans.ts";
 import { type HttpHandler, HttpServer } from "../io/http/server.ts";
 import { parseAuthorization } from "../io/http/shown-tokens.ts";
+import { LocalRule } from "../io/local-rule.ts";
 import type { Metrics } from "../io/metrics.ts";
 import { currentBoot } from "../io/system/boot.ts";
 import { MachineMeter } from "../io/system/machine-load.ts";
@@ -36,6 +36,7 @@ import type { WorkerOptions } from "../worker/options.ts";
 import { automaticWriteBehindBytes, scaledLimits } from "../worker/scaled-limits.ts";
 import { Worker } from "../worker/worker.ts";
 import { closeCacheToOthers } from "./cache-permissions.ts";
+import { requireWorkerCanServe } from "./closed-start.ts";
 import { hubSettingsOf } from "./hub-settings.ts";
 import { nodeDiagnostics } from "./node-diagnostics.ts";
 import { openRoleTracer } from "./role-tracer.ts";
@@ -52,6 +53,7 @@ type RunningGateway = { readonly name: string; readonly port: number; close(): P
 
 export async function serveWorker(config: Config, runtime: Runtime): Promise<Served & Pick<Worker, "setLabels">> {
   const { clock, network, logger } = runtime;
+  await requireWorkerCanServe(config, runtime);
   const host = advertisedHost(config["worker.data"].host, config["worker.advertise"]);
   const addresses: Record<string, string> = {};
   const threads = await openThreads(config, logger);
@@ -109,9 +111,9 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
       network,
       logger,
     });
-    const callers = new GatewayCallers({ client, clock, rates, access: worker.access });
+    const local = new LocalRule({ isOpen: config["cluster.open"], nodeToken: runtime.nodeToken });
+    const callers = new GatewayCallers({ client, clock, rates, access: worker.access, local });
     known.callers = callers;
-    warnIfOpen(config, runtime, callers);
     for await (const gateway of openGateways(config, runtime, {
       client,
       callers,
@@ -231,6 +233,7 @@ async function startWorker(
     tls: network.tls,
     hasPlainBlocks: config["tls.blocksInZone"] === "plain",
     nodeToken: runtime.nodeToken,
+    isOpen: config["cluster.open"],
     trustsCluster: (clusterId) => network.tls?.mode === "require" || clusterId === config["cluster.id"],
     onRestored: runtime.onFatal,
     software: version,
@@ -294,19 +297,6 @@ async function* openGateways(
     yield await open("hf", hubAt, hub.handle);
   }
   if (filesAt !== undefined) yield await open("files", filesAt, new FilesGateway({ callers, clock, sender }).handle);
-}
-
-/** Warns of an exposed worker, once a master has reported whether access control is on. */
-function warnIfOpen(config: Config, { network, logger }: Runtime, callers: GatewayCallers): void {
-  const listeners = ["worker.data", "worker.http", "gateways.s3", "gateways.hf", "gateways.files"] as const;
-  const isReachable = listeners.some((key) => config[key] !== undefined && !isLoopback(config[key]));
-  const isTlsRequired = network.tls?.mode === "require";
-  if (!isReachable || isTlsRequired) return;
-  Promise.resolve(callers.find({})).then(
-    ({ isLimited }) => logger.warn(exposureWarning({ isReachable, isTlsRequired, isAccessOn: isLimited }) ?? ""),
-    // Unreachable masters log the same warning when they start.
-    () => {},
-  );
 }
 
 /** Converts the concurrency and buffer settings to worker limits. */

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { isWithin, type Path } from "../base/path.ts";
 import { HttpServer } from "../io/http/server.ts";
+import { LocalRule } from "../io/local-rule.ts";
 import { silentLogger } from "../io/logger.ts";
 import { Metrics } from "../io/metrics.ts";
 import { NodeClock } from "../io/node-clock.ts";
@@ -16,6 +17,7 @@ test("only a caller that may read everything sees the names of other models", as
   const shown = ["/own/a", "/merger/b"].map((path) => ({ path, commit: "c", directory: `/cache/files${path}` }));
   const report = { capacityBytes: 0, problems: ["damaged block of /merger/b"], shown } as unknown as WorkerReport;
   const admin = new WorkerAdmin({
+    local: new LocalRule(),
     metrics,
     status: { report: () => report, expiredCertificate: () => undefined },
     cache: { hasUsableDrive: true },

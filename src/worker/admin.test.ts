@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { HttpServer } from "../io/http/server.ts";
+import { LocalRule } from "../io/local-rule.ts";
 import { silentLogger } from "../io/logger.ts";
 import { Metrics } from "../io/metrics.ts";
 import { NodeClock } from "../io/node-clock.ts";
@@ -13,6 +14,7 @@ test("a full cache makes a worker ready only after its first attachment, and not
   const binding = { isBound: false };
   const cache = { hasUsableDrive: true };
   const admin = new WorkerAdmin({
+    local: new LocalRule(),
     metrics: new Metrics(),
     status: { report: () => report, expiredCertificate: () => certificate.expired },
     cache,

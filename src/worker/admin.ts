@@ -6,6 +6,8 @@ import { HeadpondError } from "../base/errors.ts";
 import { type Path, rootPath } from "../base/path.ts";
 import type { HttpRequest } from "../io/http/request.ts";
 import type { HttpResponse } from "../io/http/response.ts";
+import { anyToken } from "../io/http/shown-tokens.ts";
+import type { LocalRule } from "../io/local-rule.ts";
 import type { Metrics } from "../io/metrics.ts";
 import { type BlockCache } from "./cache/block-cache.ts";
 import type { ClusterBinding } from "./masters/cluster-binding.ts";
@@ -25,6 +27,7 @@ export type WorkerAdminOptions = {
   readonly cache: Pick<BlockCache, "hasUsableDrive">;
   readonly binding: Pick<ClusterBinding, "isBound">;
   readonly access: Pick<AccessState, "isOn" | "firstContact">;
+  readonly local: LocalRule;
   /** Called only while access control is on. Rejects for an invalid token. Absent: no client can be authenticated. */
   readonly callerOf?: ((request: HttpRequest) => Promise<StatusReader | undefined>) | undefined;
 };
@@ -59,17 +62,21 @@ export class WorkerAdmin {
 
   /** A scrape never fails for lack of a credential: it gets the metrics without names. */
   async #metrics(request: HttpRequest): Promise<string> {
-    const { access, callerOf, metrics } = this.#options;
+    const { access, local, callerOf, metrics } = this.#options;
     await access.firstContact;
     const caller = access.isOn ? await callerOf?.(request).catch(() => undefined) : undefined;
     const text = await metrics.text();
-    return !access.isOn || caller?.mayDo("read", rootPath) === true ? text : redactMetrics(text);
+    const readsAll = access.isOn ? caller?.mayDo("read", rootPath) : local.admits(request, anyToken(request.headers));
+    return readsAll === true ? text : redactMetrics(text);
   }
 
   async #report(request: HttpRequest): Promise<WorkerReport> {
-    const { access, callerOf, status } = this.#options;
+    const { access, local, callerOf, status } = this.#options;
     await access.firstContact;
-    if (!access.isOn) return status.report();
+    if (!access.isOn) {
+      local.require(request, anyToken(request.headers));
+      return status.report();
+    }
     const caller = await callerOf?.(request);
     if (caller === undefined) throw new HeadpondError("unavailable", "this worker cannot authenticate clients yet");
     caller.requireMember();

@@ -106,6 +106,8 @@ export type WorkerOptions = {
   readonly hasPlainBlocks?: boolean;
   /** Authenticates masters and workers to each other in a cluster without certificates. */
   readonly nodeToken?: string | undefined;
+  /** `cluster.open`. */
+  readonly isOpen?: boolean | undefined;
   /** Whether the worker may take its cache to this cluster, although that was not restored from its own. */
   readonly trustsCluster?: (clusterId: string) => boolean;
   /** The masters were restored or replaced by a new cluster, which the worker joins after a restart. Absent: only logged. */

@@ -2,6 +2,7 @@
 
 import { loadPriority } from "../base/urgency.ts";
 import { HttpServer } from "../io/http/server.ts";
+import { LocalRule } from "../io/local-rule.ts";
 import { WorkerAdmin } from "./admin.ts";
 import { DamageRecords } from "./cache/damage-records.ts";
 import { listenToCache } from "./cache-events.ts";
@@ -34,7 +35,7 @@ export function makeWorker(opened: OpenedWorker) {
   const { id, incarnation, software, address, cache, files, clock, logger, tls, threads, nodeToken } = opened;
   const metrics = new WorkerMetrics(opened.metrics, clock);
   const history = new WorkerHistory(opened);
-  const admission = new Admission({ clock, nodeToken, state: opened.access });
+  const admission = new Admission({ clock, nodeToken, isOpen: opened.isOpen, state: opened.access });
   const masters = makeMasters(opened, admission);
   const { links, prices, descriptors } = masters;
   const damage = new DamageRecords(() => clock.monotonicMs());
@@ -113,6 +114,7 @@ export function makeWorker(opened: OpenedWorker) {
     cache: opened.cache,
     binding: masters.binding,
     access: opened.access,
+    local: new LocalRule(opened),
     callerOf: opened.callerOf,
   });
   const http = new HttpServer({

@@ -14,6 +14,7 @@ import { type Disk, readTextFile } from "../../io/disk/disk.ts";
 import { NodeLinks } from "../../io/disk/links.ts";
 import { requireLinux } from "../../io/fuse/linux.ts";
 import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
+import { LocalRule } from "../../io/local-rule.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import { LinuxBindMounts } from "../../io/system/bind-mounts.ts";
 import { connectToKubernetes } from "../../kubernetes/api.ts";
@@ -102,7 +103,8 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
   const server = new CsiServer({ ...options, version, volumes, commits, compileCaches, metrics, disk, clock, logger });
   const http = new HttpServer({ clock, logger, handler: driverStatus(registry, metrics) });
   const worker = (): Promise<WorkerId> => workerIdIn(disk, config["worker.dirs"][0]?.path ?? "");
-  const mirrors = new PodMirrors({ volumes, node, connectAs, worker, clock, logger, metrics: registry });
+  const local = new LocalRule({ isOpen: config["cluster.open"] });
+  const mirrors = new PodMirrors({ local, volumes, node, connectAs, worker, clock, logger, metrics: registry });
   const mirrorServer = new HttpServer({ clock, logger, handler: mirrors.handle });
   const close = async (): Promise<void> => {
     await mirrorServer.close(0);

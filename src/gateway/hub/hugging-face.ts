@@ -11,6 +11,7 @@ import { defined } from "../../base/defined.ts";
 import { toHeadpondError } from "../../base/errors.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import type { Clock } from "../../io/clock.ts";
+import { foreignPage } from "../../io/http/foreign-pages.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import { parseAuthorization } from "../../io/http/shown-tokens.ts";
@@ -50,10 +51,7 @@ const firstBytesMsDefault = 8000;
 /** Clients time out a HEAD after ten seconds. */
 const originTimeoutDefault = 8000;
 
-/**
- * Any origin is safe: the mirror is read-only and browsers attach no token automatically, so a page can read only
- * public data or what its own token allows.
- */
+/** Any origin is safe: without a token of its own, a foreign page is given only what the Hub gives it. */
 const crossOrigin = {
   "access-control-allow-origin": "*",
   "access-control-expose-headers": [
@@ -198,7 +196,11 @@ export class HuggingFaceGateway {
   /** Identifies the caller for metadata access. Downloads are authorized separately (resolve.ts). */
   async #callerOf(request: HttpRequest): Promise<MirrorCaller> {
     const { own, hub } = parseAuthorization(request.headers);
-    const identity = await this.#deps.callers.find(own === undefined ? {} : { token: own });
+    const { callers } = this.#deps;
+    const found = await callers.find(own === undefined ? {} : { token: own });
+    if (!found.isLimited) callers.local.require({ outsider: request.outsiderOfAnyOrigin }, own ?? hub);
+    const isForeign = (!found.isLimited || found.isAnonymous) && foreignPage(request) !== undefined;
+    const identity = isForeign ? found.readingOnly(this.#origin?.path) : found;
     identity.enter(request);
     return { identity, token: hub, to: "names" };
   }

@@ -1,34 +1,52 @@
 /**
- * Protects against cross-site request forgery. Browsers send a foreign page's requests with stored credentials, so a
- * change is refused unless its `Origin`, which a page cannot omit or forge, is this server's.
+ * Tells requests that a foreign web page has caused. A browser on the server's machine is a local process, and sends a
+ * page's requests with its stored credentials. A page cannot omit or forge `Origin` and the `Sec-Fetch` headers.
  *
- * With DNS rebinding, a foreign page's `Origin` does match. Such a page has no credentials, so a browser request
+ * With DNS rebinding, a foreign page has the server's origin. Such a page has no credentials, so a browser's request
  * without credentials must also use a host name that an outsider cannot register.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
-import type { HttpRequest } from "./request.ts";
+
+type Request = { readonly headers: Readonly<Record<string, string | undefined>> };
+
+/** Throws `denied` for a change that a foreign page asks for. `hasCredential`: the server verifies one. */
+export function refuseCrossSiteRequest(request: Request, { hasCredential = false } = {}): void {
+  const { origin, "sec-fetch-site": site } = request.headers;
+  // A proxy may have rewritten `Host`.
+  if (origin === undefined || (hasCredential && site === "same-origin")) return;
+  const foreign = foreignPage(request);
+  if (foreign !== undefined) throw new HeadpondError("denied", `${foreign}, which may not change anything here`);
+  const name = hasCredential ? undefined : foreignName(request);
+  if (name !== undefined) throw new HeadpondError("denied", `${name}: use the IP address, or a token`);
+}
+
+/** Describes a request from a page of another origin. A link that a person follows is none. */
+export function foreignPage({ headers }: Request): string | undefined {
+  const { origin, host, "sec-fetch-site": site } = headers;
+  if (origin !== undefined) {
+    const isOwn = origin === `http://${host}` || origin === `https://${host}`;
+    return isOwn ? undefined : `the request comes from a page of ${origin.slice(0, 128)}`;
+  }
+  const isEmbedded = (site === "cross-site" || site === "same-site") && headers["sec-fetch-dest"] !== "document";
+  return isEmbedded ? "the request comes from a page of another origin" : undefined;
+}
+
+/** Describes a browser's request by a host name that an outsider could control. */
+export function foreignName({ headers }: Request): string | undefined {
+  const { host } = headers;
+  if (host === undefined || !isBrowser(headers) || isOurs(host)) return undefined;
+  return `a browser asks by the name ${host.slice(0, 128)}, which an outsider could control`;
+}
 
 /**
- * Throws `denied`. Clients other than browsers send no `Origin`. `hasCredential`: the caller has verified a credential
- * that is not in the `Authorization` header, such as a session cookie.
+ * Over plain HTTP, a browser's read has neither `Origin` nor `Sec-Fetch` headers. A page can change `Accept-Language`,
+ * but not remove it. Node's `fetch` sends that too, with `Sec-Fetch-Mode` but without `Sec-Fetch-Site`.
  */
-export function refuseCrossSiteRequest(
-  { headers }: Pick<HttpRequest, "headers">,
-  { hasCredential = false } = {},
-): void {
-  const { origin, host, authorization } = headers;
-  if (origin === undefined || host === undefined) return;
-  // A proxy may have rewritten `Host`, but no page can set this header.
-  if (hasCredential && headers["sec-fetch-site"] === "same-origin") return;
-  if (origin !== `http://${host}` && origin !== `https://${host}`) {
-    throw new HeadpondError("denied", `a page of ${origin.slice(0, 128)} may not change anything here`);
-  }
-  if (hasCredential || authorization !== undefined || isOurs(host)) return;
-  throw new HeadpondError(
-    "denied",
-    `a browser may not change anything here by the name ${host.slice(0, 128)}, which an outsider could control: use the IP address, or a token`,
-  );
+function isBrowser(headers: Request["headers"]): boolean {
+  if (headers["origin"] !== undefined || headers["sec-fetch-site"] !== undefined) return true;
+  if (headers["user-agent"]?.startsWith("Mozilla/") === true) return true;
+  return headers["accept-language"] !== undefined && headers["sec-fetch-mode"] === undefined;
 }
 
 /** An IP address, a single-label name, or a reserved name (RFC 6761, RFC 6762, and ICANN's `internal`). */

@@ -6,8 +6,10 @@ import type { Clock } from "../clock.ts";
 import type { IoThreads } from "../io-threads.ts";
 import type { PeerCertificate } from "../network.ts";
 import type { PendingRead } from "../read-waits.ts";
+import { outsiderAt } from "../tcp-connection.ts";
 import { handshakeOf } from "../tls/handshake.ts";
 import { batchLimits, batchPool, inBatches, LentBody } from "./body-batches.ts";
+import { foreignName, foreignPage } from "./foreign-pages.ts";
 import type { HttpLimits } from "./limits.ts";
 import type { RequestBody } from "./request-body.ts";
 import type { RequestHead } from "./request-parser.ts";
@@ -73,6 +75,16 @@ export class HttpRequest {
   /** The identity in the client's certificate; undefined without a trusted one. */
   get certificate(): PeerCertificate | undefined {
     return handshakeOf(this.#connection.socket)?.certificate;
+  }
+
+  /** Why the caller does not count as local (local-rule.ts). */
+  get outsider(): string | undefined {
+    return this.outsiderOfAnyOrigin ?? foreignPage(this);
+  }
+
+  /** Like `outsider`, for what every page in a local browser may read. */
+  get outsiderOfAnyOrigin(): string | undefined {
+    return outsiderAt(this.#connection.socket) ?? foreignName(this);
   }
 
   /** Whether it arrived over TLS, directly or according to a proxy. */

@@ -28,6 +28,12 @@ export function parseAuthorization(headers: Readonly<Record<string, string | und
   return rest === "" ? { own } : { own, hub: rest };
 }
 
+/** For the nodes' secret, which has no form of its own. */
+export function anyToken(headers: Readonly<Record<string, string | undefined>>): string | undefined {
+  const { own, hub } = parseAuthorization(headers);
+  return own ?? hub;
+}
+
 /** The password of `user:password`, or the user if the password is empty. */
 function passwordIn(encoded: string): string {
   const text = Buffer.from(encoded, "base64").toString("utf8");

@@ -28,9 +28,15 @@ const dialTimeoutMs = 5000;
 export async function serveTunnel(
   response: HttpResponse,
   to: Address,
-  { tls, clock, onClose }: { readonly tls: MutualTls | undefined; readonly clock: Clock; readonly onClose: () => void },
+  options: {
+    readonly tls: MutualTls | undefined;
+    readonly clock: Clock;
+    readonly signal?: AbortSignal;
+    readonly onClose: () => void;
+  },
 ): Promise<void> {
-  const node = net.connect({ ...to, noDelay: true, keepAlive: true }).once("close", onClose);
+  const { tls, clock, signal, onClose } = options;
+  const node = net.connect({ ...to, signal, noDelay: true, keepAlive: true }).once("close", onClose);
   const timer = clock.timer(dialTimeoutMs, () => node.destroy(new Error(`no answer within ${dialTimeoutMs} ms`)));
   try {
     await opened(node, "connect");

@@ -20,7 +20,7 @@ import { keepAliveDelayMs, socketAddress } from "../tcp-connection.ts";
 import { type AcceptorEvents, type AcceptorSettings, TlsAcceptor } from "./acceptor.ts";
 import { type Handshake, handshakeOf, noteHandshake } from "./handshake.ts";
 
-type Ends = { readonly [Name in "remoteAddress" | "remotePort" | "localAddress"]: net.Socket[Name] };
+type Ends = { readonly [Name in "remoteAddress" | "remotePort" | "localAddress" | "localPort"]: net.Socket[Name] };
 
 type AcceptOrder = {
   readonly listener: number;
@@ -231,9 +231,9 @@ export const holdConnection: Operation<{ readonly id: number; readonly isHeld: b
 
 /** Posts what the client sends, one message per turn of the event loop. Returns the function for `holdConnection`. */
 function relay(socket: net.Socket, call: Call<ConnectionUpdate, void>): (isHeld: boolean) => void {
-  const { remoteAddress, remotePort, localAddress } = socket;
+  const { remoteAddress, remotePort, localAddress, localPort } = socket;
   const handshake = present(handshakeOf(socket), "the handshake of a secure connection");
-  call.notify({ kind: "secure", ends: { remoteAddress, remotePort, localAddress }, handshake });
+  call.notify({ kind: "secure", ends: { remoteAddress, remotePort, localAddress, localPort }, handshake });
   const chunks: Buffer[] = [];
   let unreadBytes = 0;
   let isHeld = false;

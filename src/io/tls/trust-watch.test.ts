@@ -179,7 +179,7 @@ test("PEM files may have a byte order mark, UTF-16 and any line ending", async (
 });
 
 test("only masters use the journal port, at either end", async (context) => {
-  const master = mastersOnly(networkOf(node(await sign(first))));
+  const master = mastersOnly(networkOf(node(await sign(first))), { clock, logger: silentLogger });
   const port = await echo(context, master);
   await open(context, master, port);
   for (const use of ["worker", "client"] as const) {

@@ -19,6 +19,7 @@ import type { Clock } from "../../io/clock.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { HttpHandler } from "../../io/http/server.ts";
 import { type PresentedTokens, parseAuthorization } from "../../io/http/shown-tokens.ts";
+import type { LocalRule } from "../../io/local-rule.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import { podMirrorLeaseMetric } from "./metrics.ts";
@@ -27,6 +28,7 @@ import type { VolumeRecord } from "./volume-store.ts";
 import type { Volumes } from "./volumes.ts";
 
 type Dependencies = {
+  readonly local?: LocalRule | undefined;
   readonly volumes: Pick<Volumes, "ofPod">;
   /** Authenticates as this node. It acts for pods only while access control is off. */
   readonly node: HeadpondClient;
@@ -65,7 +67,11 @@ export class PodMirrors {
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
-    this.#callers = new GatewayCallers({ client: dependencies.node, clock: dependencies.clock });
+    this.#callers = new GatewayCallers({
+      client: dependencies.node,
+      clock: dependencies.clock,
+      local: dependencies.local,
+    });
     this.#countLease = podMirrorLeaseMetric(dependencies.metrics);
     this.handle = gatewayMetrics(dependencies.metrics, dependencies.clock)("pod-mirror", this.#respond);
   }
@@ -75,6 +81,7 @@ export class PodMirrors {
     const tokens = parseAuthorization(request.headers);
     try {
       const caller = await this.#callers.find(tokens.own === undefined ? {} : { token: tokens.own });
+      if (!caller.isLimited) this.#callers.local.require(request);
       if (caller.isAnonymous) throw needsToken("a pod's mirror");
       const { mirror, client = this.#deps.node } = await this.#sessionOf(pod, caller, tokens);
       await mirror.handle(prefix, { client, hubToken: tokens.hub }, request, response);

@@ -28,6 +28,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { SecretKeys } from "../../io/crypto/seal.ts";
 import { digestHex, equalSecrets } from "../../io/hash/hash.ts";
 import type { TokenIssuers } from "../../io/http/token-issuers.ts";
+import { LocalRule } from "../../io/local-rule.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { StoredCredential } from "../../namespace/access-rows.ts";
 import type { Policy } from "../../namespace/policy.ts";
@@ -139,6 +140,8 @@ export type AccessDependencies = {
   readonly secrets: Pick<SecretKeys, "open">;
   /** Authenticates a cluster node regardless of the policy. */
   readonly nodeToken?: string | undefined;
+  /** `cluster.open`. */
+  readonly isOpen?: boolean | undefined;
   /** External token issuers, if any. */
   readonly issuers?: Pick<TokenIssuers, "known" | "check"> | undefined;
   /** Returns the recovery token in this master's directory, if any. */
@@ -164,6 +167,7 @@ export class Access {
   /** Last use of each token or key in this process. */
   readonly #usedMs = new Map<string, number>();
   readonly #enforced: EnforcedPolicy;
+  readonly #local: LocalRule;
   readonly #revocations: Revocations;
   readonly #watchers = new Set<() => void>();
   /** The policy up to which revocations were noted. */
@@ -172,12 +176,18 @@ export class Access {
   constructor(dependencies: AccessDependencies) {
     this.#deps = dependencies;
     this.#enforced = new EnforcedPolicy(dependencies);
+    this.#local = new LocalRule(dependencies);
     this.#revocations = new Revocations(dependencies.clock);
     this.#noted = this.policy;
   }
 
   get policy(): Policy {
     return this.#enforced.current;
+  }
+
+  /** Whether access control is off, and the caller is one of those that may then do everything. */
+  admitsFully(context: RequestContext): boolean {
+    return !this.policy.isOn && this.#local.admits(context, context.peer.token);
   }
 
   /** The policy in the form that commands change. */

@@ -1,11 +1,12 @@
 /**
- * Applies the permissions and views of rules/ to the master's handlers. With access control off, requests pass
- * unchanged. A refusal does not reveal whether the path exists.
+ * Applies the permissions and views of rules/ to the master's handlers. With access control off, the callers that the
+ * local rule admits may do everything. A refusal does not reveal whether the path exists.
  */
 
 import { anonymousCaller } from "../../base/auth/access.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { rootPath } from "../../base/path.ts";
+import { refusalOf } from "../../io/local-rule.ts";
 import type { Policy } from "../../namespace/policy.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
@@ -65,7 +66,7 @@ class Guard {
       return reply instanceof Promise ? reply.then(finish) : finish(reply);
     };
     return (request, context) => {
-      if (!access.policy.isOn) return handler(request, context);
+      if (access.admitsFully(context)) return handler(request, context);
       const requester = this.#admit(rule, request, context);
       return requester instanceof Promise
         ? requester.then((admitted) =>
@@ -80,7 +81,7 @@ class Guard {
     const { access } = this.#deps;
     const admit = async (request: unknown, context: RequestContext): Promise<Pass> => {
       const { policy } = access;
-      const requester = policy.isOn ? await this.#admit(rule, request, context) : undefined;
+      const requester = access.admitsFully(context) ? undefined : await this.#admit(rule, request, context);
       return {
         policy,
         requester,
@@ -119,7 +120,7 @@ class Guard {
     };
     return (request, given) => {
       const context = new EndableContext(given);
-      const begun = access.policy.isOn ? undefined : (handler(request, context) as AsyncIterable<unknown>);
+      const begun = access.admitsFully(context) ? (handler(request, context) as AsyncIterable<unknown>) : undefined;
       return serve(request, context, begun);
     };
   }
@@ -142,7 +143,7 @@ class Guard {
       const newer = this.#deps.catchUp();
       if (newer === undefined) throw error;
       return newer.then(
-        () => (this.#deps.access.policy.isOn ? this.#admitNow(rule, request, context) : undefined),
+        () => (this.#deps.access.admitsFully(context) ? undefined : this.#admitNow(rule, request, context)),
         () => {
           throw error;
         },
@@ -151,6 +152,7 @@ class Guard {
   }
 
   #admitNow(rule: AnyRule, request: unknown, context: RequestContext): Requester {
+    if (!this.#deps.access.policy.isOn) throw refusalOf(context);
     const requester = this.#deps.access.requesterOf(context);
     if (rule.allows(requester, request, this.#deps.where)) return requester;
     this.#deps.access.explainRefusal(context);
@@ -176,6 +178,10 @@ class EndableContext implements RequestContext {
 
   get certificate(): RequestContext["certificate"] {
     return this.#given.certificate;
+  }
+
+  get outsider(): string | undefined {
+    return this.#given.outsider;
   }
 
   get signal(): AbortSignal {

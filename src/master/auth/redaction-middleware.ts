@@ -5,6 +5,7 @@
 
 import { redactError } from "../../base/auth/redaction.ts";
 import { isHeadpondError } from "../../base/errors.ts";
+import { refusalOf } from "../../io/local-rule.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import type { Access, Requester } from "./access.ts";
@@ -21,6 +22,7 @@ export function redacted(
 ): Handlers<MasterMethods> {
   return wrapHandlers(handlers, ({ isStream, rule, handler }) => {
     const redact: Redact = (error, request, context) => {
+      if (!access.policy.isOn) return access.admitsFully(context) ? error : refusalOf(context);
       let requester: Requester;
       try {
         requester = access.requesterOf(context);
@@ -35,7 +37,7 @@ export function redacted(
       return redactError(error, requester.visibility(stringsIn(request)));
     };
     const wrapped = isStream ? redactStream(handler, redact) : redactUnary(handler, redact);
-    return (request, context) => (access.policy.isOn ? wrapped : handler)(request, context);
+    return (request, context) => (access.admitsFully(context) ? handler : wrapped)(request, context);
   });
 }
 

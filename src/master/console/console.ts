@@ -73,6 +73,7 @@ const policy =
 export type ConsoleDependencies = {
   readonly handlers: Handlers<MasterMethods>;
   readonly sessions: PageSessions;
+  readonly isAccessOn: () => boolean;
   readonly clock: Clock;
   readonly id: string;
   readonly version: string;
@@ -118,7 +119,8 @@ export class WebConsole {
     try {
       visitor = await this.#visitor(request, name, query);
     } catch (error) {
-      if (!isHeadpondError(error, "unauthenticated", "denied")) throw error;
+      // Without access control there is nothing to sign in to.
+      if (!isHeadpondError(error, "unauthenticated", "denied") || !this.#deps.isAccessOn()) throw error;
       const next = request.method === "POST" ? "" : request.target.slice(1);
       return sendPage(
         response,

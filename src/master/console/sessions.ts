@@ -71,5 +71,6 @@ export function contextOf(request: HttpRequest, session?: PageSession): RequestC
     remote: request.remote,
     peer: { software: "http", role: "client", name: request.remote, ...defined({ token }) },
     certificate: request.certificate,
+    outsider: request.outsider,
   };
 }

@@ -170,7 +170,7 @@ export class Admin {
   async #bodyOf(request: HttpRequest, { operationId: name, body: schema }: Route): Promise<unknown> {
     if (request.method !== "POST")
       throw new HeadpondError("unsupported", `${name} is called by POST, not ${request.method}`);
-    refuseForeign(request);
+    refuseForeign(request, this.#deps.isAccessOn());
     const body = await request.json(requestBytesMax);
     if (schema !== undefined) this.#check(name, schema, body);
     return body;
@@ -207,7 +207,7 @@ async function orElse<T, Other>(ask: () => T | Promise<T>, other: Other): Promis
   }
 }
 
-function refuseForeign(request: HttpRequest): void {
+function refuseForeign(request: HttpRequest, isAccessOn: boolean): void {
   const type = request.headers["content-type"] ?? "";
   if (!/^application\/json\b/i.test(type)) {
     throw new HeadpondError(
@@ -215,5 +215,7 @@ function refuseForeign(request: HttpRequest): void {
       `the content type is ${JSON.stringify(type.slice(0, 64))}, not application/json`,
     );
   }
-  refuseCrossSiteRequest(request);
+  refuseCrossSiteRequest(request, {
+    hasCredential: isAccessOn && parseAuthorization(request.headers).own !== undefined,
+  });
 }

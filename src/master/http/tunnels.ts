@@ -15,12 +15,21 @@ const tunnelsMax = 1024;
 export type TunnelDependencies = {
   /** This master's RPC port. */
   readonly rpcAddress: () => string;
+  readonly isAccessOn: () => boolean;
+  /** Calls `check` after each change of the access policy. */
+  readonly watchAccess: (check: () => void) => void;
   readonly tls: MutualTls | undefined;
   readonly clock: Clock;
   readonly metrics: Metrics;
 };
 
-export function tunnelRoute({ rpcAddress, tls, clock, metrics }: TunnelDependencies): Route {
+export function tunnelRoute(dependencies: TunnelDependencies): Route {
+  const { rpcAddress, isAccessOn, tls, clock, metrics } = dependencies;
+  // A node sees a tunnel as a local caller, which may do everything once access control is off.
+  const limited = new Set<() => void>();
+  dependencies.watchAccess(() => {
+    if (!isAccessOn()) for (const cut of limited) cut();
+  });
   let openCount = 0;
   metrics.gauge("headpond_master_tunnels", "Connections that clients have open through this master", () => openCount);
   return {
@@ -46,7 +55,14 @@ export function tunnelRoute({ rpcAddress, tls, clock, metrics }: TunnelDependenc
       }
       const address = parseAddress(to);
       openCount++;
-      await serveTunnel(response, address, { tls, clock, onClose: () => openCount-- });
+      const ended = new AbortController();
+      const cut = (): void => ended.abort();
+      if (isAccessOn()) limited.add(cut);
+      const onClose = (): void => {
+        openCount--;
+        limited.delete(cut);
+      };
+      await serveTunnel(response, address, { tls, clock, signal: ended.signal, onClose });
     },
   };
 }

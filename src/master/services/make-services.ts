@@ -277,6 +277,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     namespace,
     secrets: secretKeys,
     nodeToken,
+    isOpen: context.isOpen,
     issuers,
     recovery,
     clock,

@@ -73,7 +73,7 @@ export class StatusService {
 
   #warnings(): Pick<ClusterStatus, "warnings"> {
     const { leadership, registry } = this.#deps;
-    const { network, rpcAddress, httpAddress } = this.#deps.master;
+    const { network, rpcAddress, httpAddress, isOpen = false } = this.#deps.master;
     const workers = registry.statuses().map(({ data }) => ({
       host: data.replace(/:[^:]*$/, "").replace(/^\[|\]$/g, ""),
       port: 0,
@@ -82,6 +82,7 @@ export class StatusService {
       isReachable: [rpcAddress, httpAddress, ...workers].some((address) => !isLoopback(address)),
       isTlsRequired: network.tls?.mode === "require",
       isAccessOn: leadership.namespace.policy.isOn,
+      isOpen,
     });
     return warning === undefined ? {} : { warnings: [warning] };
   }

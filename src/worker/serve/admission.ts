@@ -1,6 +1,6 @@
 /**
  * Access control of the data port. While access control is on, it admits masters, workers, and clients with a ticket
- * for the requested content, and it ends the transfers whose tickets are revoked.
+ * for the requested content, and it ends the transfers whose tickets are revoked. While it is off, the local rule applies.
  */
 
 import { redactError } from "../../base/auth/redaction.ts";
@@ -10,7 +10,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
 import { equalSecrets } from "../../io/hash/hash.ts";
-import type { PeerCertificate } from "../../io/network.ts";
+import { type Arrival, LocalRule } from "../../io/local-rule.ts";
 import { type AccessUpdates, everyBasis, type TicketKey } from "../../rpc/access-updates.ts";
 import { checkTicket, decodeHolder, refusal, type TicketHolder, type TicketSubject } from "../../rpc/tickets.ts";
 import type { AccessState } from "./access-state.ts";
@@ -21,8 +21,7 @@ const keysMax = 256;
 const revocationsMax = 10_000;
 
 /** The credentials of a request. */
-export type Shown = {
-  readonly certificate: PeerCertificate | undefined;
+export type Shown = Arrival & {
   readonly token: string | undefined;
   readonly ticket: string | undefined;
 };
@@ -47,12 +46,19 @@ export class Admission {
   readonly #clock: Clock;
   readonly #nodeToken: string | undefined;
   readonly #state: AccessState;
+  readonly #local: LocalRule;
   readonly #keys = new BoundedMap<string, TicketKey>({ entriesMax: keysMax });
   /** The policy version that revoked each basis. */
   readonly #revoked = new Map<string, number>();
   readonly #transfers = new Set<Transfer>();
 
-  constructor(parts: { readonly clock: Clock; readonly state: AccessState; readonly nodeToken?: string | undefined }) {
+  constructor(parts: {
+    readonly clock: Clock;
+    readonly state: AccessState;
+    readonly nodeToken?: string | undefined;
+    readonly isOpen?: boolean | undefined;
+  }) {
+    this.#local = new LocalRule(parts);
     this.#clock = parts.clock;
     this.#nodeToken = parts.nodeToken;
     this.#state = parts.state;
@@ -100,6 +106,7 @@ export class Admission {
   async #admitClient<T>({ shown, subject, serve, cut }: AdmittedRequest<T>): Promise<T> {
     const { firstContact } = this.#state;
     if (firstContact !== undefined) await firstContact;
+    if (!this.#state.isOn) this.#local.require(shown);
     const check = (): TicketHolder => this.#holderOf(shown.ticket, subject);
     const holder = this.#state.isOn ? check() : undefined;
     const own = subject !== undefined && "lease" in subject ? subject.lease : holder?.path;

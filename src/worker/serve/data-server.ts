@@ -190,7 +190,7 @@ export class DataServer {
       return isWriting ? response.empty(204, { [awaitsHeader]: "1" }) : peers.serveAlive(request, response);
     }
     return admission.admit({
-      shown: { certificate, token: headers[nodeHeader], ticket: headers[ticketHeader] },
+      shown: { certificate, outsider: request.outsider, token: headers[nodeHeader], ticket: headers[ticketHeader] },
       subject,
       serve: (redact, ticketHolder, site) => {
         // A starting worker may have learned meanwhile that access control is off, and then no ticket was checked.

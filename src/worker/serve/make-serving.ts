@@ -1,5 +1,6 @@
 /** Builds the data port, for readers, writers and peers. */
 
+import { LocalRule } from "../../io/local-rule.ts";
 import { BufferPool } from "../../io/system/aligned-buffer.ts";
 import { nodeHeader } from "../../rpc/access-updates.ts";
 import { WorkerBench } from "../bench/worker-bench.ts";
@@ -86,7 +87,17 @@ export function makeServing(context: WorkerContext, parts: Parts) {
   const { relayTo, access } = context;
   const self = { software, name: id };
   const server = new DataServer({
-    relay: relayTo && new MasterRelay({ ...relayTo, access, self, clock, logger, onCall: metrics.relayedCall }),
+    relay:
+      relayTo &&
+      new MasterRelay({
+        ...relayTo,
+        access,
+        local: new LocalRule(context),
+        self,
+        clock,
+        logger,
+        onCall: metrics.relayedCall,
+      }),
     isAccessOn: () => access.isOn,
     bench,
     blobs: parts.fetching.blobs,

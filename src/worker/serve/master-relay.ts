@@ -8,6 +8,7 @@ import type { Address } from "../../base/address.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
+import { type LocalRule, refusalOf } from "../../io/local-rule.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Network } from "../../io/network.ts";
 import { ClusterClient } from "../../rpc/cluster-client.ts";
@@ -38,6 +39,7 @@ export type RelayTarget = { readonly network: Network; readonly masters: readonl
 
 export type MasterRelayDependencies = RelayTarget & {
   readonly access: Pick<AccessState, "isOn" | "isAssumed">;
+  readonly local: LocalRule;
   /** This worker's identity, without its token. */
   readonly self: Pick<PeerInfo, "software" | "name">;
   readonly clock: Clock;
@@ -106,17 +108,17 @@ export class MasterRelay {
   }
 
   /** Applies the checks that need no master, and counts the call for its caller. */
-  #enter(method: AnyMethod, { peer, remote, certificate }: RequestContext): Caller {
-    const { access, network } = this.#deps;
+  #enter(method: AnyMethod, context: RequestContext): Caller {
+    const { peer, remote } = context;
+    const { access } = this.#deps;
     const isTokenless = isAmong(tokenlessMethods, method);
     if (!isTokenless && !isAmong(relayedMethods, method)) {
       const remedy = "use the address of a master";
       throw new HeadpondError("denied", `this is a worker, which relays reads but not ${method.name}: ${remedy}`);
     }
     if (access.isAssumed) throw new HeadpondError("unavailable", "this worker has not reached a master yet");
-    if (!access.isOn && network.tls?.mode === "require" && certificate === undefined) {
-      throw certificateRequired();
-    }
+    const refusal = access.isOn ? undefined : this.#refusalWhileOff(context);
+    if (refusal !== undefined) throw refusal;
     if (access.isOn && !isTokenless && peer.token === undefined) {
       throw new HeadpondError("unauthenticated", "this cluster requires a token: set the mount's option token");
     }
@@ -165,11 +167,19 @@ export class MasterRelay {
     caller.isVerified = true;
   }
 
-  /** With access control off, masters answer any caller, and this worker learns that only with its next heartbeat. */
-  async #confirmAccessOn(caller: Caller, { signal, certificate }: RequestContext): Promise<void> {
-    if (certificate !== undefined || this.#deps.network.tls?.mode !== "require") return;
+  /** With access control off, masters answer any call of this worker, which learns that only with its next heartbeat. */
+  async #confirmAccessOn(caller: Caller, context: RequestContext): Promise<void> {
+    const refusal = this.#refusalWhileOff(context);
+    if (refusal === undefined) return;
+    const { signal } = context;
     const { isOn } = await caller.masters.call(masterService.methods.identify, {}, { signal, readOnly: true });
-    if (!isOn) throw certificateRequired();
+    if (!isOn) throw refusal;
+  }
+
+  #refusalWhileOff(context: RequestContext): HeadpondError | undefined {
+    const { network, local } = this.#deps;
+    if (network.tls?.mode === "require" && context.certificate === undefined) return certificateRequired();
+    return local.admits(context, context.peer.token) ? undefined : refusalOf(context);
   }
 
   #leave(caller: Caller): void {

@@ -94,7 +94,7 @@ function guard(admission: Admission, { needs, workerCertificate, isRevocable }: 
     if (needs === "lease-key") return handler(request, context, { holder: undefined, revoked: undefined });
     const revoked = isRevocable && new AbortController();
     return admission.admit({
-      shown: { certificate, token: peer.token, ticket: request.ticket },
+      shown: { certificate, outsider: context.outsider, token: peer.token, ticket: request.ticket },
       subject: needs === "node" ? undefined : needs(request),
       serve: async (_redact, holder) => handler(request, context, { holder, revoked: revoked?.signal }),
       ...(revoked && {

@@ -7,7 +7,6 @@
 import { BoundedMap } from "../../../base/bounded-map.ts";
 import type { Clock } from "../../../io/clock.ts";
 import { equalSignatures } from "../../../io/hash/hash.ts";
-import { refuseCrossSiteRequest } from "../../../io/http/foreign-pages.ts";
 import type { HttpRequest } from "../../../io/http/request.ts";
 import type { S3Target } from "../object-names.ts";
 import { S3Error } from "../s3-error.ts";
@@ -98,8 +97,6 @@ export class Authentication {
       const anonymous = found instanceof Promise ? await found : found;
       if (anonymous === undefined)
         throw new S3Error("AccessDenied", "Anonymous access is forbidden: sign the request.");
-      // Only anonymous writes need this check: a cross-site page cannot make a browser sign a request.
-      if (request.method !== "GET" && request.method !== "HEAD") refuseCrossSiteRequest(request);
       return { caller: anonymous, payload: request.headers["x-amz-content-sha256"] ?? unsignedPayload };
     }
     // Most keys are cached, and an unneeded `await` costs a tick.

@@ -4,6 +4,7 @@
  */
 
 import { isHeadpondError } from "../../../base/errors.ts";
+import { LocalRule } from "../../../io/local-rule.ts";
 import type { GatewayCaller, GatewayCallers } from "../../gateway-callers.ts";
 
 export type S3Caller = {
@@ -12,6 +13,8 @@ export type S3Caller = {
   readonly mayWrite: boolean;
   /** The caller's path permissions. Absent if access control is off. */
   readonly identity?: GatewayCaller;
+  /** Set if the caller has proved nothing, and access control is off. */
+  readonly rule?: LocalRule;
 };
 
 export type S3Key = { readonly secretAccessKey: string; readonly caller: S3Caller };
@@ -27,13 +30,21 @@ export interface S3Keys {
 
 export type S3AnonymousAccess = "none" | "read" | "write";
 
+/** The key for clients that insist on having one. The manual prints it, so it proves nothing. */
+export const wellKnownS3Keys = { headpond: "headpond" };
+
 /** A fixed set of keys. `secrets` maps access key ids to secrets. */
-export function fixedS3Keys(secrets: Readonly<Record<string, string>>, anonymous: S3AnonymousAccess = "none"): S3Keys {
+export function fixedS3Keys(
+  secrets: Readonly<Record<string, string>>,
+  anonymous: S3AnonymousAccess = "none",
+  rule = new LocalRule(),
+): S3Keys {
   const keys = new Map<string, S3Key>();
   for (const [id, secretAccessKey] of Object.entries(secrets)) {
-    keys.set(id, { secretAccessKey, caller: { name: id, mayWrite: true } });
+    const isSecret = secretAccessKey !== wellKnownS3Keys.headpond;
+    keys.set(id, { secretAccessKey, caller: { name: id, mayWrite: true, ...(isSecret ? {} : { rule }) } });
   }
-  const unsigned = anonymous === "none" ? undefined : { name: "anonymous", mayWrite: anonymous === "write" };
+  const unsigned = anonymous === "none" ? undefined : { name: "anonymous", mayWrite: anonymous === "write", rule };
   return { find: (accessKeyId) => keys.get(accessKeyId), anonymous: () => unsigned };
 }
 
