@@ -1,6 +1,6 @@
 /**
  * Decides whom a listener serves while access control is off: callers with a certificate of the cluster or the nodes'
- * secret, and processes on this machine that run as the server's user or as root. In an open cluster, everybody. With
+ * secret, and processes on loopback that run as the server's user or as root. In an open cluster, everybody. With
  * access control on, grants decide instead.
  */
 
@@ -40,6 +40,6 @@ export class LocalRule {
 }
 
 export function refusalOf({ outsider }: Arrival): HeadpondError {
-  const rule = "without a credential, this cluster serves only its own user and root on the same machine";
+  const rule = "without a credential, this cluster serves only its own user and root, on loopback";
   return new HeadpondError("unauthenticated", `${outsider}, and ${rule}: ${waysOut}`);
 }

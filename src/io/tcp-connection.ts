@@ -117,7 +117,7 @@ export function isFromLoopback(socket: net.Socket): boolean {
 
 const outsiders = new WeakMap<net.Socket, string | undefined>();
 
-/** Describes the peer of an accepted connection, unless it is on this machine and runs as this user or as root. */
+/** Describes the peer of an accepted connection, unless it is on loopback and runs as this user or as root. */
 export function outsiderAt(socket: net.Socket): string | undefined {
   return outsiders.getOrInsertComputed(socket, findOutsider);
 }
@@ -126,8 +126,9 @@ function findOutsider(socket: net.Socket): string | undefined {
   const { remotePort, localAddress, localPort } = socket;
   const host = peerHost(socket);
   if (host === undefined || !remotePort || !localAddress || !localPort) return "the caller has no address";
+  if (!isFromLoopback(socket)) return `the caller is at ${host}`;
   const user = ownerOf({ peer: { host, port: remotePort }, own: { host: unmapped(localAddress), port: localPort } });
-  if (user === undefined) return `the caller is at ${host}`;
+  if (user === undefined) return "the caller's user is unknown";
   return user === 0 || user === process.geteuid?.() ? undefined : `the caller runs as user ${user}`;
 }
 

@@ -1,12 +1,12 @@
 /**
- * Finds the user that owns the other end of a TCP connection, if that end is in this network namespace. It asks the
+ * Finds the user that owns the other end of a TCP connection on loopback. It asks the
  * kernel for the one socket (sock_diag(7)). Without `koffi`, or in a kernel or sandbox without that interface, it reads
  * the whole table in /proc instead.
  */
 
 import fs from "node:fs";
 import { endianness } from "node:os";
-import { type Address, isLoopback } from "../../base/address.ts";
+import type { Address } from "../../base/address.ts";
 import { orUndefined } from "../../base/lenient.ts";
 import { type CLibrary, lazyBinding } from "./c-library.ts";
 
@@ -36,13 +36,11 @@ export async function prepareSocketOwners(): Promise<void> {
   askKernel ??= await binding();
 }
 
-/** The peer's user id. Undefined if the peer is on another machine, or has closed its socket. */
+/** The peer's user id. Undefined if the peer has closed its socket. */
 export function ownerOf(ends: Ends): number | undefined {
   const user = askKernel?.(ends);
   hasKernelAnswered ||= user !== undefined;
-  // Other machines must not be able to cause the slow search.
-  const mayBeLocal = isLoopback(ends.peer) || ends.peer.host === ends.own.host;
-  return hasKernelAnswered || !mayBeLocal ? user : ownerInTable(ends);
+  return hasKernelAnswered ? user : ownerInTable(ends);
 }
 
 /** Like `ownerOf`, from /proc alone (proc_net_tcp.rst in the kernel's documentation). */
@@ -93,7 +91,7 @@ function bind({ call }: CLibrary): Lookup {
 function bytesOf(host: string): Buffer {
   if (!host.includes(":")) return Buffer.from(host.split(".").map(Number));
   // A URL writes every IPv6 address as hexadecimal groups.
-  const [before = [], after = []] = new URL(`http://[${host.replace(/%.*/, "")}]`).hostname
+  const [before = [], after = []] = new URL(`http://[${host}]`).hostname
     .slice(1, -1)
     .split("::")
     .map((half) => half.split(":").filter((group) => group !== ""));

@@ -34,20 +34,21 @@ export type InsideResult = { readonly code: number | string; readonly log: strin
 
 /**
  * Runs `node SCRIPT ARGS` in namespaces of its own. Its lines go to `onLine` as they come; its stderr is in the result.
- * When `signal` fires, it and all that it started are killed.
+ * When `signal` fires, it and all that it started are killed. Its nodes have `cluster.open`, unless `isOpen` is false.
  */
 export async function runInNamespaces(
   script: URL,
   args: readonly string[],
-  options: { readonly onLine: (line: string) => void; readonly signal?: AbortSignal },
+  options: { readonly onLine: (line: string) => void; readonly signal?: AbortSignal; readonly isOpen?: boolean },
 ): Promise<InsideResult> {
-  const { onLine, signal } = options;
+  const { onLine, signal, isOpen = true } = options;
+  const env = { ...process.env, ...(isOpen && { HEADPOND_CLUSTER_OPEN: "true" }) };
   // The first process of a process namespace takes all others with it.
   const isolation = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
   const command = [...isolation, process.execPath, fileURLToPath(script), ...args];
   // Applies even if this process is killed and cannot clean up.
   const dying = ["--pdeathsig", "KILL", "unshare", ...command];
-  const child = spawn("setpriv", dying, { stdio: ["ignore", "pipe", "pipe"] });
+  const child = spawn("setpriv", dying, { env, stdio: ["ignore", "pipe", "pipe"] });
   const kill = (): void => void child.kill("SIGKILL");
   signal?.addEventListener("abort", kill, { once: true });
   let log = "";
