@@ -142,6 +142,9 @@ async def serve(app, reader, writer):
     if words:
         path, _, query = words[1].partition("?")
         scope = {"type": "http", "method": words[0], "path": path, "query_string": query.encode()}
+        for end, name in ("client", "peername"), ("server", "sockname"):
+            address = writer.get_extra_info(name)
+            scope[end] = address[:2] if isinstance(address, tuple) else (address, None) if address else None
         await app({**scope, "headers": list(headers.items())}, receive, send)
     writer.close()
 

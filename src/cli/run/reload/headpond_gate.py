@@ -1,8 +1,9 @@
 """ASGI middleware that `headpond run --reload` adds to vLLM. It needs only the standard library.
 
 vLLM's own pause is no boundary between versions: preempted requests continue after it, and newer releases fail new ones.
-The gate holds new requests while the admitted ones finish, so that `run` pauses an empty engine. It also requires the
-engine's API key on the development routes. `run` controls it with `POST /headpond/COMMAND` and a secret header.
+The gate holds new requests while the admitted ones finish, so that `run` pauses an empty engine. The development routes need
+the engine's API key or, if it has none, a caller on this machine. `run` controls the gate with `POST /headpond/COMMAND`
+and a secret header.
 
 Only `run` opens the gate, and no timer does, because the weights behind it may be erased. A request counts as admitted
 only while it can use the model: not while its client is sending it, or reading an answer that is complete.
@@ -12,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import hmac
+import ipaddress
 import json
 import logging
 import os
@@ -34,6 +36,9 @@ DEVELOPMENT = frozenset(
     shutdown_weight_transfer_engine sleep start_draft_weight_update start_weight_update update_weight_version
     update_weights wake_up weight_checker weight_info""".split()
 )
+# A proxy or a browser on this machine sends these, and acts for somebody else.
+INDIRECT = re.compile(rb"forwarded|x-forwarded-.*|x-real-ip|via|origin")
+NOT_LOCAL = "Only programs on the engine's machine may call this route. For other callers, start vLLM with --api-key."
 # A trainer may wait for these before it ends its pause.
 WITHOUT_INFERENCE = frozenset(
     """count_tokens derender detokenize is_scaling_elastic_ep load_lora_adapter render start_profile stop_profile
@@ -81,8 +86,8 @@ class Gate:
             calls = sum(each.name in DEVELOPMENT for each in self.admitted)
             readers = sum(not each.is_stalled() for each in self.delivering)
             return await respond(scope, send, 200, {"calls": calls, "readers": readers})
-        if name in DEVELOPMENT and not self.is_authorized(headers.get(b"authorization", b"")):
-            return await respond(scope, send, 401, {"error": "Unauthorized"})
+        if name in DEVELOPMENT and not (self.has_key(headers) if self.api_keys else is_local(scope)):
+            return await respond(scope, send, 401, {"error": "Unauthorized" if self.api_keys else NOT_LOCAL})
         is_unready = self.state == "starting" or self.refuses(name)
         if name in HEALTH and is_unready:
             return await self.refuse(scope, send)
@@ -172,10 +177,9 @@ class Gate:
         await send(without_header(messages[0], b"content-length"))
         await send({"type": "http.response.body", "body": body})
 
-    def is_authorized(self, header: bytes) -> bool:
-        scheme, _, given = header.partition(b" ")
-        is_known = any(hmac.compare_digest(given, key) for key in self.api_keys)
-        return not self.api_keys or (scheme.lower() == b"bearer" and is_known)
+    def has_key(self, headers: dict[bytes, bytes]) -> bool:
+        scheme, _, given = headers.get(b"authorization", b"").partition(b" ")
+        return scheme.lower() == b"bearer" and any(hmac.compare_digest(given, key) for key in self.api_keys)
 
 
 class Exchange:
@@ -290,6 +294,17 @@ class SocketExchange(Exchange):
     def hurry(self) -> None:
         if self.is_stalled() and not self.is_cut:
             self.cut()
+
+
+def is_local(scope: Message) -> bool:
+    if any(INDIRECT.fullmatch(name.lower()) for name, _ in scope["headers"]):
+        return False
+    client, server = scope.get("client"), scope.get("server")
+    if not client:
+        # ASGI gives a Unix socket a path and no port.
+        return server is not None and server[1] is None
+    address = ipaddress.ip_address(client[0])
+    return (getattr(address, "ipv4_mapped", None) or address).is_loopback or (server is not None and client[0] == server[0])
 
 
 def without_header(message: Message, name: bytes) -> Message:

@@ -8,6 +8,8 @@ from unittest.mock import patch
 from headpond_gate import Gate
 
 TOKENS = 100
+LOCAL = {"client": ("127.0.0.1", 40000), "server": ("127.0.0.1", 8000)}
+REMOTE = {"client": ("192.0.2.7", 40000), "server": ("192.0.2.1", 8000)}
 CALLS = """/wake_up /v1/load_lora_adapter /tokenize /v1/messages/count_tokens /v1/completions/derender
 /is_scaling_elastic_ep""".split()
 PAGES = {
@@ -27,7 +29,7 @@ class Client:
         self.sent.put_nowait({"type": "http.request", "more_body": more_body})
         if reads:
             self.reads.set()
-        scope = {"type": "http", "method": "POST", "path": path, "headers": [], **scope}
+        scope = {"type": "http", "method": "POST", "path": path, "headers": [], **LOCAL, **scope}
         self.task = asyncio.create_task(gate(scope, self.sent.get, self.read))
 
     async def read(self, message):
@@ -143,6 +145,29 @@ class GateTest(unittest.IsolatedAsyncioTestCase):
             await self.command(command)
             await self.switch()
             self.assertEqual(early.statuses + (await self.ask("/v1/models", method="GET")).statuses, [status, status])
+
+    async def test_without_a_key_the_development_routes_serve_only_programs_on_this_machine(self):
+        for status, caller in (
+            (200, LOCAL),
+            (200, {"client": ("::1", 1)}),
+            (200, {"client": ("::ffff:127.0.0.1", 1), "server": ("::ffff:127.0.0.2", 8000)}),
+            (200, {**REMOTE, "client": ("192.0.2.1", 1)}),
+            (200, {"client": None, "server": ("/run/vllm.sock", None)}),
+            (401, REMOTE),
+            (401, {**REMOTE, "headers": [(b"authorization", b"Bearer ")]}),
+            (401, {"client": None}),
+            (401, {"headers": [(b"x-forwarded-for", b"127.0.0.1")]}),
+            (401, {"headers": [(b"origin", b"https://example.com")]}),
+        ):
+            for path, method in ("/collective_rpc", "POST"), ("/root/sleep/", "POST"), ("/server_info", "GET"):
+                self.assertEqual((await self.ask(path, method=method, **caller)).statuses, [status], (path, caller))
+            self.assertEqual((await self.ask(**caller)).statuses, [200], caller)
+
+    async def test_with_a_key_the_development_routes_serve_its_holders_on_any_machine(self):
+        self.gate.api_keys = [b"one", b"two"]
+        for caller in LOCAL, REMOTE:
+            for status, header in (200, b"Bearer two"), (401, b"Bearer three"), (401, b""):
+                self.assertEqual((await self.ask("/sleep", headers=[(b"authorization", header)], **caller)).statuses, [status])
 
 
 unittest.main()

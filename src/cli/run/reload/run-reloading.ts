@@ -36,7 +36,7 @@ export async function runReloading(
   word: string,
   argv: readonly string[],
 ): Promise<number> {
-  const { signal, output } = context;
+  const { signal } = context;
   const command = readVllmCommand(argv, readEngineConfig(argv), process.env);
   const [drainMs = drainMsDefault, loadMs] = [flags["drainTimeout"], flags["reloadTimeout"]].map((text) =>
     typeof text === "string" ? parseDurationMs(text) : undefined,
@@ -51,11 +51,8 @@ export async function runReloading(
     // The command to open would reach only one of several gates.
     startsClosed: !command.isSplit,
   };
-  if (command.isExposed && (typeof gate === "string" || command.apiKeys.length === 0)) {
-    const risk = "any client can pause it or replace its weights";
-    const remedy = `${typeof gate === "string" ? "" : "set --api-key, "}pass --host 127.0.0.1 behind a proxy, or restrict its port`;
-    output.note(`warning: the engine listens beyond loopback in development mode, so ${risk}: ${remedy}`);
-  }
+  if (command.isExposed && typeof gate === "string")
+    throw refusal(`cannot keep other hosts from replacing the weights, because ${gate}: pass --host 127.0.0.1`);
   const worker = await findWorker(context);
   const start: Start = { context, flags, argv, startedMs: 0, worker, holder: holderOf(argv), leases: [] };
   const sources = await sourcesOf(start, command, word);

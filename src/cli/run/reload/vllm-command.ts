@@ -63,12 +63,8 @@ export function readVllmCommand(argv: readonly string[], config: object, environ
   if (words.includes("--grpc")) throw refusal("needs vLLM's HTTP server: remove --grpc");
   if (value("--ssl-cert-reqs") === "2")
     throw refusal("has no client certificate for --ssl-cert-reqs 2: check certificates in a proxy instead");
-  if (!Number(environment["VLLM_SERVER_DEV_MODE"])) {
-    const risk = "Its routes let any client pause the engine or replace its weights";
-    throw refusal(
-      `needs vLLM's development mode: set VLLM_SERVER_DEV_MODE=1. ${risk}, so set --api-key, or guard the engine's port`,
-    );
-  }
+  if (!Number(environment["VLLM_SERVER_DEV_MODE"]))
+    throw refusal("needs vLLM's development mode: set VLLM_SERVER_DEV_MODE=1");
   const [socketPath, host, port] = [value("--uds"), value("--host") || "0.0.0.0", Number(value("--port") ?? 8000)];
   if (socketPath === undefined && !(Number.isInteger(port) && port > 0 && port < 65_536))
     throw refusal(`needs a fixed port, not --port ${value("--port")}`);
