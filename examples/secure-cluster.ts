@@ -74,7 +74,7 @@ async function use(cluster: TestMasters, people: People): Promise<void> {
   };
   const { ca } = people.person;
   const bearer = { authorization: `Bearer ${token}` };
-  const reader = connect({ masters: masters.addresses, tls: people.person, token });
+  const reader = connect({ masters: masters.addresses, tls: { ca }, token });
   try {
     const file = await reader.open(open);
     const read: Readonly<Record<string, Uint8Array>> = {

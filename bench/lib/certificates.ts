@@ -6,12 +6,12 @@ import http from "node:http";
 import https from "node:https";
 import { join } from "node:path";
 import { issue, makeAuthority } from "../../src/io/tls/authority.ts";
-import type { TlsOptions } from "../../src/io/tls/options.ts";
+import type { NodeTlsOptions } from "../../src/io/tls/options.ts";
 
 const days = 2;
 
 /** The paths of its files, in `directory`. */
-export async function makeCertificate(directory: string): Promise<TlsOptions> {
+export async function makeCertificate(directory: string): Promise<NodeTlsOptions> {
   const nowMs = Date.now();
   const authority = await makeAuthority("bench", nowMs, days);
   const issued = await issue(authority, { names: ["localhost", "127.0.0.1"], use: "master", nowMs, days });
@@ -24,7 +24,7 @@ export async function makeCertificate(directory: string): Promise<TlsOptions> {
 
 /** Serves HTTPS if it gets a certificate. */
 export function createWebServer(
-  tls: Pick<TlsOptions, "certificate" | "key"> | undefined,
+  tls: Pick<NodeTlsOptions, "certificate" | "key"> | undefined,
   listener: http.RequestListener,
 ): http.Server {
   if (tls === undefined) return http.createServer(listener);
@@ -32,6 +32,6 @@ export function createWebServer(
 }
 
 /** The environment that turns TLS on in a master or worker. */
-export function tlsEnvironment({ ca, certificate, key }: TlsOptions): NodeJS.ProcessEnv {
+export function tlsEnvironment({ ca, certificate, key }: NodeTlsOptions): NodeJS.ProcessEnv {
   return { HEADPOND_TLS_CA: ca, HEADPOND_TLS_CERTIFICATE: certificate, HEADPOND_TLS_KEY: key };
 }

@@ -2,7 +2,7 @@
 
 import type { ContentDigest } from "../../src/base/file.ts";
 import { MiB } from "../../src/base/units.ts";
-import type { TlsOptions } from "../../src/io/tls/options.ts";
+import type { NodeTlsOptions } from "../../src/io/tls/options.ts";
 import type { Cluster, Rig } from "./unshaped-rig.ts";
 
 export type Model = {
@@ -15,7 +15,7 @@ export type Model = {
 export async function startOrigin(
   rig: Rig,
   { shards, shardBytes, digest }: Model,
-  tls?: TlsOptions,
+  tls?: NodeTlsOptions,
   bytesPerSecond = Number.POSITIVE_INFINITY,
 ): Promise<number> {
   const identity = tls === undefined ? [] : [tls.certificate, tls.key];
@@ -28,7 +28,7 @@ export async function mountOrigin(
   path: string,
   model: Model,
   port: number,
-  tls?: TlsOptions,
+  tls?: NodeTlsOptions,
 ): Promise<void> {
   const { shardBytes, digest } = model;
   const store = { endpoint: `${tls ? "https" : "http"}://127.0.0.1:${port}`, region: "us-east-1", anonymous: "true" };

@@ -4,7 +4,7 @@ import { glob, mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { MiB } from "../../src/base/units.ts";
 import { connect, type HeadpondClient } from "../../src/client/connect.ts";
-import type { TlsOptions } from "../../src/io/tls/options.ts";
+import type { NodeTlsOptions } from "../../src/io/tls/options.ts";
 import {
   freePortBlock,
   freePorts,
@@ -41,7 +41,7 @@ export async function startBucket(
   digests: readonly string[],
   host = "127.0.0.1",
   prefix: readonly string[] = [],
-  { tls, bytesPerSecond }: { readonly tls?: TlsOptions | undefined; readonly bytesPerSecond?: number } = {},
+  { tls, bytesPerSecond }: { readonly tls?: NodeTlsOptions | undefined; readonly bytesPerSecond?: number } = {},
 ): Promise<Bucket> {
   const [command, ...args] = [...prefix, process.execPath, join(import.meta.dirname, "paced-bucket.ts")];
   const server = new ServerProcess("bucket", command, [...args, host, directory, ...digests], {

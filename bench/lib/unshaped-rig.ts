@@ -8,7 +8,8 @@ import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
-import { connect, type HeadpondClient, type TlsOptions } from "../../src/client/connect.ts";
+import { connect, type HeadpondClient } from "../../src/client/connect.ts";
+import type { NodeTlsOptions } from "../../src/io/tls/options.ts";
 import { ServerProcess } from "../../src/testing/processes/role-process.ts";
 import { tlsEnvironment } from "./certificates.ts";
 import { usageOf } from "./process-usage.ts";
@@ -21,7 +22,7 @@ export type ClusterOptions = {
   readonly workers: number;
   /** `worker.threads`. */
   readonly threads: number;
-  readonly tls?: TlsOptions | undefined;
+  readonly tls?: NodeTlsOptions | undefined;
   /** `worker.readAhead`. Default: `auto`, as in the product. */
   readonly readAhead?: "auto" | "off";
   readonly environment?: NodeJS.ProcessEnv;
@@ -59,7 +60,7 @@ export function withRig<T>(use: (rig: Rig) => Promise<T>): Promise<T> {
   });
 }
 
-async function metricsOf(address: string | undefined, tls: TlsOptions | undefined): Promise<string> {
+async function metricsOf(address: string | undefined, tls: NodeTlsOptions | undefined): Promise<string> {
   const [ca, cert, key] = await Promise.all(
     (tls ? [tls.ca, tls.certificate, tls.key] : []).map((path) => readFile(path)),
   );
@@ -159,7 +160,7 @@ export class Rig {
   }
 
   /** A chain from the origin. Only the first relay computes the digest, and `tls` applies to the origin too. */
-  async relays(count: number, originPort: number, digest?: string, tls?: TlsOptions): Promise<Relays> {
+  async relays(count: number, originPort: number, digest?: string, tls?: NodeTlsOptions): Promise<Relays> {
     const processes: ServerProcess[] = [];
     const files = Array.from({ length: count }, (_, i) => join(this.directory, `relay-${i}`));
     let port = originPort;

@@ -4,7 +4,7 @@ import { once } from "node:events";
 import type http from "node:http";
 import type { AddressInfo } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
-import type { TlsOptions } from "../../src/io/tls/options.ts";
+import type { NodeTlsOptions } from "../../src/io/tls/options.ts";
 import { createWebServer } from "./certificates.ts";
 
 export type UploadBucket = AsyncDisposable & {
@@ -26,7 +26,7 @@ export const latencyMs = 20;
 const burstMs = 50;
 const modified = new Date("2026-01-01");
 
-export async function startUploadBucket(bytesPerSecond: number, tls?: TlsOptions): Promise<UploadBucket> {
+export async function startUploadBucket(bytesPerSecond: number, tls?: NodeTlsOptions): Promise<UploadBucket> {
   const objects = new Objects();
   const serve = async (request: http.IncomingMessage, response: http.ServerResponse): Promise<void> => {
     let sizeBytes = 0;

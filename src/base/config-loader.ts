@@ -128,12 +128,20 @@ function s3Problems(config: Config): string[] {
 }
 
 function tlsProblems(config: Config): string[] {
+  const hasNeither = config["tls.certificate"] === undefined && config["tls.key"] === undefined;
+  // Enough for a client with a token.
+  return hasNeither && config["tls.ca"] !== undefined ? [] : nodeTlsProblems(config);
+}
+
+/** A master or worker that uses TLS needs its own certificate. */
+export function nodeTlsProblems(config: Config): string[] {
   const keys = ["tls.ca", "tls.certificate", "tls.key"] as const;
-  const given = keys.filter((key) => config[key] !== undefined);
-  const mode = config["tls.mode"];
-  if (mode === "off" || given.length === keys.length || (given.length === 0 && mode === undefined)) return [];
   const missing = keys.filter((key) => config[key] === undefined);
-  return [`${missing.join(", ")}: TLS needs all of ${keys.join(", ")}; \`headpond certs\` makes them`];
+  const mode = config["tls.mode"];
+  if (mode === "off" || missing.length === 0 || (missing.length === keys.length && mode === undefined)) return [];
+  return [
+    `${missing.join(", ")}: TLS needs all of ${keys.join(", ")} on a master or worker, and tls.ca on a client; \`headpond certs\` makes them`,
+  ];
 }
 
 const sessionTimeoutMsMin = 100;

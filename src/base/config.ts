@@ -315,9 +315,11 @@ export const settings = {
     ["off", "accept", "require"],
     "TLS on all ports of masters and workers (docs/operations/tls.md). `accept` also allows plain text, for a rolling change. Default: `require` if a certificate is set or the node has used one before, else `off`.",
   ),
-  "tls.ca": optionalText("File with the CA certificates (PEM) that verify masters, workers and clients."),
+  "tls.ca": optionalText(
+    "File with the CA certificates (PEM) that verify masters and workers. A client needs only this and a token.",
+  ),
   "tls.certificate": optionalText(
-    "File with this process's certificate (PEM), followed by its chain. Reloaded without a restart.",
+    "File with this master's or worker's certificate (PEM), followed by its chain. Reloaded without a restart.",
   ),
   "tls.key": optionalText("File with the private key (PEM) of `tls.certificate`."),
   "tls.caKey": optionalText(

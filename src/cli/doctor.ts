@@ -145,13 +145,13 @@ function certificateFetcher(
   const { clock } = context;
   const url = context.via();
   const tls = context.tls();
+  const clusterTls = tls && new MutualTls({ ...tls, clock });
   if (url === undefined) {
-    const clusterTls = tls && new MutualTls({ ...tls, clock });
     return clusterTls && ((address) => fetchPeerCertificate(clusterTls, address, askTimeoutMs));
   }
   const given = context.token();
   const token = async () => (typeof given === "function" ? await given() : given)?.trim();
-  const tunnel = new TunnelNetwork({ url, token, clock, logger: silentLogger });
+  const tunnel = new TunnelNetwork({ url, token, tls: clusterTls, clock, logger: silentLogger });
   return async (address) => {
     const socket = await tunnel.open(address, AbortSignal.timeout(tunnelHandshakeMs));
     const certificate = (socket as Partial<TLSSocket>).getPeerX509Certificate?.();

@@ -10,7 +10,7 @@ import { HeadpondError } from "../base/errors.ts";
 import { parsePlace } from "../base/place.ts";
 import type { Clock } from "../io/clock.ts";
 import { HttpClient } from "../io/http/client.ts";
-import { TunnelNetwork } from "../io/http/tunnel.ts";
+import { TunnelNetwork, type TunnelOptions } from "../io/http/tunnel.ts";
 import { type Logger, silentLogger } from "../io/logger.ts";
 import type { Network } from "../io/network.ts";
 import { NodeClock } from "../io/node-clock.ts";
@@ -147,11 +147,12 @@ export type ConnectOptions = {
    * connection, and again when the token is rejected.
    */
   readonly token?: string | (() => string | Promise<string>);
-  /** For a cluster with TLS: a certificate from the cluster's CA, and the CA to verify servers with. */
+  /** For a cluster with TLS: `{ ca: "ca.pem" }`, which verifies its servers. Authenticate with `token`. */
   readonly tls?: TlsOptions;
   /**
    * Reach all masters and workers through this HTTP port of a master, e.g. `http://localhost:7071` with `kubectl
-   * port-forward`. Give its `host:port` as `masters` too. The client learns the cluster's CA there, and needs no `tls`.
+   * port-forward`. Give its `host:port` as `masters` too. The client learns the cluster's CA there. An `https://` URL must
+   * have a certificate of a public CA, or of `tls.ca`.
    */
   readonly via?: string;
   /** This program's location, `cloud/region/zone/host`. Reads prefer a worker on the same host, then nearby ones. */
@@ -282,7 +283,7 @@ function clientParts(
   const clock = options.clock ?? new NodeClock();
   const logger = options.logger ?? silentLogger;
   const tls = options.tls === undefined ? undefined : new MutualTls({ ...options.tls, clock, logger });
-  const tunnel = tunnelOf(options, { clock, logger });
+  const tunnel = tunnelOf(options, { clock, logger, tls });
   const network: Network = options.network ?? tunnel ?? new TcpNetwork({ tls });
   const { localReader, preferredWorker } = options;
   if (localReader !== undefined && preferredWorker === undefined) {
@@ -321,7 +322,7 @@ function clientParts(
 
 function tunnelOf(
   { via: url, token }: Pick<ConnectOptions, "via" | "token">,
-  surroundings: Pick<ClientEnvironment, "clock" | "logger">,
+  surroundings: Pick<TunnelOptions, "clock" | "logger" | "tls">,
 ): TunnelNetwork | undefined {
   const current = async () => (typeof token === "function" ? checkedToken((await token()).trim()) : token);
   return url === undefined ? undefined : new TunnelNetwork({ url, token: current, ...surroundings });

@@ -112,7 +112,7 @@ export class WorkerDataPort implements DataPort {
         signal,
         connectTimeoutMs,
         idleTimeoutMs,
-        keepWaiting: () => this.#awaits(address, id),
+        keepWaiting: () => this.#awaits(address, id, ticket),
       }),
       signal,
     );
@@ -170,7 +170,8 @@ export class WorkerDataPort implements DataPort {
       ).bytes;
     } catch (error) {
       const isLate = isHeadpondError(error, "timeout") && signal?.aborted !== true;
-      if (!isLate || !(await this.#awaits(address, id).catch(() => false))) throw asGone(toHeadpondError(error));
+      if (!isLate || !(await this.#awaits(address, id, ticket).catch(() => false)))
+        throw asGone(toHeadpondError(error));
     }
     // The worker needs longer than the RPC timeout. Fall back to a stream, whose timeout can be extended.
     const chunks: Uint8Array[] = [];
@@ -213,7 +214,7 @@ export class WorkerDataPort implements DataPort {
           idleTimeoutMs,
           keepWaiting: async () => {
             // A worker that does not respond may only be busy.
-            const isWriting = await this.#awaits(address, file).catch(() => undefined);
+            const isWriting = await this.#awaits(address, file, ticket).catch(() => undefined);
             const nowMs = this.#clock.monotonicMs();
             if (isWriting === true) deadline.progressed(nowMs);
             unanswered = isWriting === undefined ? unanswered + 1 : 0;
@@ -257,10 +258,11 @@ export class WorkerDataPort implements DataPort {
   }
 
   /** Whether the worker is alive and is itself waiting for bytes of the file, or writing it. */
-  async #awaits(address: string, id: FileVersionId): Promise<boolean> {
+  async #awaits(address: string, id: FileVersionId, ticket: string | undefined): Promise<boolean> {
     const response = await this.#http.request({
       method: "HEAD",
       url: `http://${address}/v1/alive?awaits=${id}`,
+      headers: ticketHeaders(ticket),
       connectTimeoutMs: aliveTimeoutMs,
       idleTimeoutMs: aliveTimeoutMs,
     });

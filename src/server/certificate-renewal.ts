@@ -7,6 +7,7 @@
 import { existsSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { parseAddress } from "../base/address.ts";
+import { present } from "../base/assert.ts";
 import type { Config } from "../base/config.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
 import { dayMs } from "../base/units.ts";
@@ -125,7 +126,7 @@ export class CertificateRenewal {
 
   #install(renewed: string): void {
     const { tls, logger } = this.#options;
-    const path = tls.options.certificate;
+    const path = present(tls.options.certificate, "a node's certificate");
     const [before, ...chain] = certificatesIn(path, readText(path));
     const [after] = certificatesIn("the renewed certificate", renewed);
     // The files may have been replaced meanwhile.

@@ -52,7 +52,7 @@ test("all errors in a clusters file are reported at once, with their keys", () =
     ["clusters: { a: { masters: h1, timeout: 0s } }", /a: timeout: write how long/],
     ["clusters: { a: { masters: 'http://h1:7071/' } }", /a: http:..h1:7071 is neither encrypted nor on this machine/],
     ["clusters: { a: { masters: h1, tls: { cert: x } } }", /a: unknown key tls\.cert/],
-    ["clusters: { a: { masters: h1, tls: { ca: x } } }", /a: tls\.certificate, tls\.key: TLS needs all of/],
+    ["clusters: { a: { masters: h1, tls: { ca: x, key: y } } }", /a: tls\.certificate: TLS needs all of/],
     ["clusters: { a b: h1 }", /a b: a name is up to 64/],
     ["clusters: { a: h1, b: 'h2,h1:7070' }", /h1:7070 is there twice/],
     ["clusters: [{ name: a, masters: h1 }, { name: a, masters: h2 }]", /a is there twice/],

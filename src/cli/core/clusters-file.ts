@@ -13,7 +13,7 @@ import { nearestName } from "../../base/nearest-name.ts";
 import { decodeTextFile } from "../../base/text-file.ts";
 import { parseDurationMs } from "../../base/units.ts";
 import type { TlsOptions } from "../../client/connect.ts";
-import { tlsOf } from "../../server/tls-settings.ts";
+import { clientTlsOf } from "../../server/tls-settings.ts";
 import { readConfigFile } from "./config-file.ts";
 import { tunnelEntryOf } from "./tunnel-entry.ts";
 
@@ -129,10 +129,10 @@ function parseCluster(directory: string, name: string, entry: unknown): NamedClu
 /** Uses the keys and rules of the configuration's `tls` section. */
 function parseTls(section: unknown, found: (path: unknown) => string): TlsOptions | undefined {
   if (section === undefined || section === null) return undefined;
-  const options = tlsOf(checkedTls(section));
+  const options = clientTlsOf(checkedTls(section));
   if (options === undefined) return undefined;
   const { ca, certificate, key } = options;
-  return { ...options, ca: found(ca), certificate: found(certificate), key: found(key) };
+  return { ...options, ca: found(ca), certificate: certificate && found(certificate), key: key && found(key) };
 }
 
 function checkedTls(section: unknown): Config {

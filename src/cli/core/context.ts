@@ -1,13 +1,13 @@
 /** The context of every command: common options, output, configuration and a lazily created client. */
 
-import { readFileSync } from "node:fs";
+import { accessSync, constants, readFileSync } from "node:fs";
 import { hostname, userInfo } from "node:os";
 import type { Command } from "commander";
 import { formatAddress, parseMasterAddresses } from "../../base/address.ts";
 import { type SettingKey, settings } from "../../base/config.ts";
 import { type LoadedConfig, loadConfig } from "../../base/config-loader.ts";
 import { defined } from "../../base/defined.ts";
-import { HeadpondError } from "../../base/errors.ts";
+import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import { isInProgress } from "../../base/in-progress.ts";
 import { stallTimeoutMsDefault } from "../../base/progress-deadline.ts";
 import { isSilentStore } from "../../base/silent-store.ts";
@@ -17,7 +17,7 @@ import { type ConnectOptions, connect, type HeadpondClient, type TlsOptions } fr
 import { describeRaise } from "../../client/feature-level.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { storedForCommand } from "../../server/stored-tls.ts";
-import { tlsOf } from "../../server/tls-settings.ts";
+import { clientTlsOf } from "../../server/tls-settings.ts";
 import { clusterOfFile, type NamedCluster, readClustersFile, tokenOfCluster } from "./clusters-file.ts";
 import type { CommandTrace } from "./command-trace.ts";
 import { readConfigFile } from "./config-file.ts";
@@ -231,12 +231,15 @@ export class Context {
 
   /** Returns the TLS options, if any. With explicit masters, a broken configuration file is ignored unless it was named. */
   tls(): TlsOptions | undefined {
-    if (this.via() !== undefined) return undefined;
+    if (/^http:/i.test(this.via() ?? "")) return undefined;
     const cluster = this.#chosen();
     if (cluster !== undefined) return cluster.tls;
     const isNeeded = this.flags.masters === undefined && process.env["HEADPOND_MASTERS"] === undefined;
     try {
-      return tlsOf(this.loadConfig().config);
+      const tls = clientTlsOf(this.loadConfig().config);
+      // On a node's machine, the configuration names a key that only the node's user can read.
+      const usesToken = tls?.key !== undefined && isForbidden(tls.key) && this.token() !== undefined;
+      return usesToken ? { ...tls, certificate: undefined, key: undefined } : tls;
     } catch (error) {
       const isNamed = this.flags.config !== undefined || this.flags.set !== undefined;
       if (isNeeded || isNamed || Object.keys(process.env).some((name) => name.startsWith("HEADPOND_TLS_"))) throw error;
@@ -247,6 +250,15 @@ export class Context {
   async close(): Promise<void> {
     await this.#client?.close();
     await this.trace?.close();
+  }
+}
+
+function isForbidden(path: string): boolean {
+  try {
+    accessSync(path, constants.R_OK);
+    return false;
+  } catch (error) {
+    return errnoOf(error) === "EACCES";
   }
 }
 

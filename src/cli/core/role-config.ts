@@ -1,7 +1,7 @@
 /** Loads the configuration of `master`, `worker` and `up`. A setting or option that would have no effect is an error. */
 
 import type { Config } from "../../base/config.ts";
-import { type ConfigInput, type LoadedConfig, loadConfig } from "../../base/config-loader.ts";
+import { type ConfigInput, type LoadedConfig, loadConfig, nodeTlsProblems } from "../../base/config-loader.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { withListenFamily } from "../../server/listen-family.ts";
 import { type Role, storedForRole } from "../../server/stored-tls.ts";
@@ -16,7 +16,7 @@ export function configInput({ flags, settings }: Pick<Context, "flags" | "settin
 /** Adds what the role's directories remember. Throws `invalid`. */
 export function loadRoleConfig(input: ConfigInput, role: Role, isJoining = false): LoadedConfig {
   const loaded = loadConfig({ ...input, stored: (config) => storedForRole(config, role, isJoining) });
-  const problems = ineffective(loaded.config, role);
+  const problems = [...nodeTlsProblems(loaded.config), ...ineffective(loaded.config, role)];
   if (problems.length > 0) throw new HeadpondError("invalid", `configuration: ${problems.join("; ")}`);
   return { ...loaded, config: withListenFamily(loaded.config) };
 }

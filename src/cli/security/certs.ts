@@ -58,21 +58,14 @@ export function addCerts({ program, signal }: Commands): void {
         );
       });
     });
-  leaf(
-    certs,
-    "issue",
-    "Issue a certificate for a machine or a client",
-    "headpond certs issue gpu-17.internal 10.0.0.17",
-    {
-      ...cluster,
-      details:
-        "Replaces an existing certificate of that name. Running masters and workers reload it without a restart.",
-    },
-  )
+  leaf(certs, "issue", "Issue a certificate for a machine", "headpond certs issue gpu-17.internal 10.0.0.17", {
+    ...cluster,
+    details: "Replaces an existing certificate of that name. Running masters and workers reload it without a restart.",
+  })
     .argument("[names...]", "Host names and IP addresses (default: those of this machine)")
     .option("--dir <directory>", "Directory of the CA, and for the new files", directoryDefault)
     .option("--role <role>", "master (full access), worker (no administration) or client (default: master)")
-    .option("--client", "Same as --role client, which cannot act as a master or worker")
+    .option("--client", "Same as --role client. People and programs need none: give them ca.pem and a token")
     .option("--days <count>", "Validity in days", String(certificateDays))
     .run(signal, async (context, flags, given: readonly string[]) => issueFiles(context, flags, given));
   addInvite(certs, signal);

@@ -11,8 +11,10 @@ import type { Clock } from "../clock.ts";
 import type { Logger } from "../logger.ts";
 import type { Connection, Listener, Network } from "../network.ts";
 import { TcpConnection } from "../tcp-connection.ts";
+import { certificatesIn, holderOf, isIssuedBy } from "../tls/certificates.ts";
 import { clientKeyExchange } from "../tls/key-exchange.ts";
 import { MutualTls } from "../tls/mutual-tls.ts";
+import { explained } from "../tls/reasons.ts";
 import type { HttpResponse } from "./response.ts";
 
 export const tunnelPath = "/api/v1/tunnel";
@@ -62,6 +64,8 @@ export type TunnelOptions = {
   /** The master's HTTP port: see `parseTunnelUrl`. */
   readonly url: string;
   readonly token: () => Promise<string | undefined>;
+  /** Its CAs verify an `https://` URL, as do the public ones, which an ingress may use. */
+  readonly tls?: MutualTls | undefined;
   readonly clock: Clock;
   readonly logger: Logger;
 };
@@ -114,7 +118,26 @@ export class TunnelNetwork implements Network {
     const { address, isSecure } = this.#entry;
     if (!isSecure) return net.connect({ ...address, noDelay: true });
     const name = net.isIP(address.host) === 0 ? { servername: address.host } : {};
-    return process.getBuiltinModule("node:tls").connect({ ...address, ...name, ...clientKeyExchange });
+    const { connect, checkServerIdentity, getCACertificates } = process.getBuiltinModule("node:tls");
+    const { tls } = this.#options;
+    if (tls === undefined) return connect({ ...address, ...name, ...clientKeyExchange });
+    const { anchors, ca } = tls.identity();
+    const { serverName } = tls.options;
+    return connect({
+      ...address,
+      ...name,
+      ...clientKeyExchange,
+      ca: [...getCACertificates(), anchors],
+      checkServerIdentity: (host, seen) => {
+        const shown = new (process.getBuiltinModule("node:crypto").X509Certificate)(seen.raw);
+        if (holderOf(shown).limitedTo === "worker")
+          return new HeadpondError("unauthenticated", `${this.#options.url} has a worker certificate: name a master`);
+        // A public CA does not vouch for the cluster's own name.
+        const isOwn = certificatesIn("tls.ca", ca).some((authority) => isIssuedBy(shown, authority));
+        if (isOwn && serverName !== undefined && checkServerIdentity(serverName, seen) === undefined) return undefined;
+        return checkServerIdentity(host, seen);
+      },
+    });
   }
 
   async #upgrade(socket: net.Socket, address: Address, token: string | undefined): Promise<Map<string, string>> {
@@ -135,7 +158,11 @@ export class TunnelNetwork implements Network {
     } catch (cause) {
       if (isHeadpondError(cause)) throw cause;
       const { message, code } = cause as NodeJS.ErrnoException;
-      const remedy = "check that the port-forward is running, and leads to a master's HTTP port (7071)";
+      const refusal = this.#entry.isSecure ? explained(cause, this.#entry.address) : undefined;
+      if (refusal?.code === "unauthenticated") throw refusal;
+      const remedy = isLoopback(this.#entry.address)
+        ? "check that the port-forward is running, and leads to a master's HTTP port (7071)"
+        : "check that this is the HTTP port (7071) of a running master";
       throw new HeadpondError("unavailable", `${url}: ${message || code}: ${remedy}`, { cause });
     }
   }

@@ -96,7 +96,7 @@ export class MutualTls {
    * accepts every server certificate of `ca`, or only those with `serverName`.
    */
   static trusting(options: Pick<MutualTlsOptions, "ca" | "serverName" | "clock" | "logger">): MutualTls {
-    return new MutualTls({ ...options, certificate: "", key: "", isTrustOnly: true });
+    return new MutualTls({ ...options, isTrustOnly: true });
   }
 
   /** The options for creating an equal instance in another thread. */
@@ -217,7 +217,7 @@ export class MutualTls {
   #reloadAuthorities(): void {
     const { cert: certificate, key, ca: previous } = this.#identity;
     try {
-      const identity = readIdentity({ ca: this.#options.ca, certificate, key });
+      const identity = readIdentity({ ca: this.#options.ca, ...(certificate !== "" && { certificate, key }) });
       if (identity.ca !== previous) this.#use(identity);
     } catch {
       // The CA file is the unusable one, which `reload` reports.
@@ -228,7 +228,7 @@ export class MutualTls {
   #stampNow(): string {
     const { ca, certificate, key } = this.#options;
     return [ca, certificate, key]
-      .filter((source) => !isPemText(source))
+      .filter((source): source is string => source !== undefined && !isPemText(source))
       .map((path) => {
         const { ino, size, mtimeMs } = statSync(path, { throwIfNoEntry: false }) ?? {};
         return `${ino} ${size} ${mtimeMs}`;
@@ -244,7 +244,10 @@ function contextOf({ anchors, cert, key }: Identity): tls.SecureContext {
 }
 
 function readIdentity(options: Pick<TlsOptions, "ca" | "certificate" | "key" | "isTrustOnly">): Identity {
-  if (options.isTrustOnly === true) return withoutCertificate(read("ca", options.ca));
+  if (options.certificate === undefined && options.key === undefined)
+    return withoutCertificate(options.isTrustOnly === true ? "option ca" : "tls.ca", read("ca", options.ca));
+  if (options.certificate === undefined || options.key === undefined)
+    throw new HeadpondError("invalid", "tls.certificate and tls.key go together: set both, or neither");
   const { createPrivateKey } = process.getBuiltinModule("node:crypto");
   const ca = read("ca", options.ca);
   const cert = read("certificate", options.certificate);
@@ -279,9 +282,9 @@ function readIdentity(options: Pick<TlsOptions, "ca" | "certificate" | "key" | "
   };
 }
 
-function withoutCertificate(ca: string): Identity {
+function withoutCertificate(name: string, ca: string): Identity {
   const never = Number.POSITIVE_INFINITY;
-  const anchors = trustAnchors(certificatesIn("option ca", ca));
+  const anchors = trustAnchors(certificatesIn(name, ca));
   const times = { expiresMs: never, overdueMs: never, renewalDueMs: never, expiresWithCa: false };
   return { ca, anchors, cert: "", key: "", holder: { name: "", isNode: false }, ...times };
 }

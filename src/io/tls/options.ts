@@ -7,9 +7,9 @@ export type TlsMode = "accept" | "require";
 export type TlsOptions = {
   /** The trusted CAs: one or more certificates. */
   readonly ca: string;
-  /** This process's certificate, followed by its chain, if any. */
-  readonly certificate: string;
-  readonly key: string;
+  /** This process's certificate, followed by its chain, if any. A client with a token needs none. */
+  readonly certificate?: string | undefined;
+  readonly key?: string | undefined;
   /** A name in the certificates of all cluster nodes. A server that has it is accepted at any address. */
   readonly serverName?: string | undefined;
   /** Default: `require`. */
@@ -39,3 +39,6 @@ export type SecureDial = {
   readonly servername?: string;
   readonly checkServerIdentity: (name: string, seen: object) => Error | undefined;
 };
+
+/** Those of a master or worker. */
+export type NodeTlsOptions = TlsOptions & { readonly certificate: string; readonly key: string };

@@ -73,14 +73,14 @@ export function explained(error: unknown, address: Address): HeadpondError | und
 export function whyNotTaken(code: string, hasCertificate: boolean): HeadpondError {
   if (!hasCertificate) {
     return refused(
-      "this port is for parts of the cluster, and no certificate was shown: set tls.certificate and tls.key",
+      "no certificate was shown: a token is enough only for a user's requests, and only while access control is on (`headpond access on` on a master)",
     );
   }
   return refused(`the certificate that was shown ${faults[code] ?? `is not taken (${code})`}`);
 }
 
 export function needsTls(): HeadpondError {
-  return refused("this port takes TLS only: set tls.ca, tls.certificate and tls.key, or use https://");
+  return refused("this port takes TLS only: set tls.ca or HEADPOND_TLS_CA to the cluster's ca.pem, or use https://");
 }
 
 /** Retryable: another master may have a valid certificate, or this one may be renewed. */

@@ -69,7 +69,7 @@ class WorkerLimits {
     if (limit !== "deny" && limit.onlyIf(request, { hub, owns })) return;
     const remedy =
       (limit === "deny" ? undefined : limit.remedy?.(request)) ??
-      `run the command on a master (${masters().join(", ")}), or with a client certificate or a token`;
+      `run the command on a master (${masters().join(", ")}), or with a token`;
     throw new HeadpondError(
       "denied",
       `${certificate.name} has a worker certificate, which may not call ${method}: ${remedy}`,

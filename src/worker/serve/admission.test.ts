@@ -31,3 +31,23 @@ test("turning access control on spares a transfer with a valid ticket, until tha
   admission.learn({ isOn: true, version: 2, key, revoked: [{ basis: "grant", version: 2 }] });
   assert.deepEqual(cut, ["forAnotherFile", "missing", "valid"]);
 });
+
+test("a client may probe a file with its ticket, and after the ticket's expiry while its transfer runs", async () => {
+  const clock = new ManualClock();
+  const given = { directories: [], masters: [], isExpected: false, hasCredentials: false };
+  const admission = new Admission({ clock, state: await AccessState.open({ ...given, clock, logger: silentLogger }) });
+  const key = newTicketKey();
+  admission.learn({ isOn: true, version: 1, key });
+  const id = "1-1" as FileVersionId;
+  const ticket = signTicket(key, { read: id }, "ann", clock.wallMs() + ticketMs);
+  const probes = () => [ticket, `${ticket}x`, undefined].map((each) => admission.mayProbe(id, each));
+  assert.deepEqual(probes(), [true, false, false]);
+  const { promise, resolve } = Promise.withResolvers<void>();
+  const shown = { certificate: undefined, token: undefined, ticket };
+  const transfer = admission.admit({ shown, subject: { read: id }, serve: () => promise });
+  await clock.advance(ticketMs);
+  assert.deepEqual(probes(), [true, false, false]);
+  resolve();
+  await transfer;
+  assert.deepEqual(probes(), [false, false, false]);
+});

@@ -51,6 +51,8 @@ export class Admission {
   /** The policy version that revoked each basis. */
   readonly #revoked = new Map<string, number>();
   readonly #transfers = new Set<Transfer>();
+  /** The number of running requests that each checked ticket has admitted. */
+  readonly #ticketsInUse = new Map<string, number>();
 
   constructor(parts: {
     readonly clock: Clock;
@@ -103,6 +105,12 @@ export class Admission {
     }
   }
 
+  /** Whether a client may ask if this worker is still busy with a file. A transfer may outlast its ticket. */
+  mayProbe(id: FileVersionId, ticket: string | undefined): boolean {
+    if (ticket === undefined || !this.#state.isOn) return false;
+    return this.#ticketsInUse.has(ticket) || this.mayRead(id, ticket);
+  }
+
   async #admitClient<T>({ shown, subject, serve, cut }: AdmittedRequest<T>): Promise<T> {
     const { firstContact } = this.#state;
     if (firstContact !== undefined) await firstContact;
@@ -113,13 +121,23 @@ export class Admission {
     const redact: Redact = holder === undefined ? unchanged : (error) => withoutPaths(error, own);
     const transfer = cut === undefined ? undefined : { holder, check, cut };
     if (transfer !== undefined) this.#transfers.add(transfer);
+    const ticket = holder && shown.ticket;
+    this.#countUse(ticket, 1);
     try {
       return await serve(redact, holder?.name, holder?.site as PriceLocation | undefined);
     } catch (error) {
       throw redact(error);
     } finally {
       if (transfer !== undefined) this.#transfers.delete(transfer);
+      this.#countUse(ticket, -1);
     }
+  }
+
+  #countUse(ticket: string | undefined, change: 1 | -1): void {
+    if (ticket === undefined) return;
+    const count = (this.#ticketsInUse.get(ticket) ?? 0) + change;
+    if (count > 0) this.#ticketsInUse.set(ticket, count);
+    else this.#ticketsInUse.delete(ticket);
   }
 
   #holderOf(ticket: string | undefined, subject: TicketSubject | undefined): TicketHolder {

@@ -119,7 +119,7 @@ export class DataServer {
     const handlers = ticketOnlyHandlers(options.rpc, options.admission);
     const ticketOnly =
       options.tls?.mode === "require"
-        ? new RpcServer({ service: workerService, handlers, self, clock, logger, limits })
+        ? new RpcServer({ service: workerService, handlers, self, clock, logger, limits, tracer: options.tracer })
         : undefined;
     this.#rpc = new RpcServer({
       alongside: relaying as RpcServer | undefined,
@@ -184,11 +184,12 @@ export class DataServer {
     }
     const { headers, certificate } = request;
     const subject = subjectOf(request, kind, first);
-    if (subject === undefined || !this.#options.isAccessOn()) this.#requireCertificate(certificate);
     if (kind === "alive" && isRead && first === undefined) {
-      const isWriting = objects.isWriting(request.query.get("awaits") ?? "");
-      return isWriting ? response.empty(204, { [awaitsHeader]: "1" }) : peers.serveAlive(request, response);
+      const id = (request.query.get("awaits") ?? "") as FileVersionId;
+      if (!admission.mayProbe(id, headers[ticketHeader])) this.#requireCertificate(certificate);
+      return objects.isWriting(id) ? response.empty(204, { [awaitsHeader]: "1" }) : peers.serveAlive(request, response);
     }
+    if (subject === undefined || !this.#options.isAccessOn()) this.#requireCertificate(certificate);
     return admission.admit({
       shown: { certificate, outsider: request.outsider, token: headers[nodeHeader], ticket: headers[ticketHeader] },
       subject,

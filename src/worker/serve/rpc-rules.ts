@@ -38,8 +38,7 @@ export type AdmittedHandlers = {
 type AnyRequest = { readonly ticket?: string };
 type AnyHandler = (request: AnyRequest, context: RequestContext, admitted: Admitted) => unknown;
 
-/** Leases are for processes on the worker's node. */
-const lease = { workerCertificate: "allow", withoutCertificate: "deny" } as const;
+const lease = { workerCertificate: "allow", withoutCertificate: "allow" } as const;
 const acquire: Rule<RequestOf<WorkerMethods["acquireLease" | "leaseVersion"]>> = {
   ...lease,
   needs: ({ path, kind }) => ({ lease: path, isPermanent: kind === "permanent" }),

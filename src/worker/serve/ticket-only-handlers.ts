@@ -1,6 +1,6 @@
 /**
- * The data port's methods for callers without a client certificate while TLS is required, such as a laptop behind a
- * tunnel. Each needs a master's ticket, and a node's token counts for nothing.
+ * The data port's methods for callers without a client certificate while TLS is required: users with a token.
+ * Each needs a master's ticket or a lease's key, and a node's token counts for nothing.
  */
 
 import { whyNotTaken } from "../../io/tls/reasons.ts";
