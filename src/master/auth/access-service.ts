@@ -69,6 +69,7 @@ export class AccessService {
 
   state(context: RequestContext): Reply<"access"> {
     const { access } = this.#deps;
+    access.requireKnownSetting();
     const { policy } = access;
     const { isOn, version, index, credentials } = policy;
     const requester = isOn ? access.requesterOf(context) : undefined;

@@ -195,6 +195,11 @@ export class Access {
     return this.#enforced.stored;
   }
 
+  /** Throws `unavailable` while access control is on only as a precaution. */
+  requireKnownSetting(): void {
+    if (!this.storedPolicy.isOn) this.#requireCurrent();
+  }
+
   /** Throws `unavailable` while this master cannot tell which callers to admit. */
   #requireCurrent(): void {
     if (!this.#enforced.isBehind) return;

@@ -13,6 +13,7 @@ import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import { policyOf } from "../../testing/fixtures/access-policy.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { Access } from "./access.ts";
+import { AccessService } from "./access-service.ts";
 import { guarded } from "./auth-middleware.ts";
 import type { IdResolver } from "./rules/rule.ts";
 
@@ -73,4 +74,13 @@ test("a state that a leader has confirmed counts, whatever was stored", async ()
 test("without a leader, a current state is served, with or without access control", async () => {
   assert.deepEqual(await start(off, undefined).answers(), ["ok", "ok", "ok"]);
   assert.deepEqual(await start(on, { isOn: true, version: 5 }, true).answers(), ["unauthenticated", "ok", "ok"]);
+});
+
+test("a new master does not report that access control is on while it only assumes so", () => {
+  const { state, access } = start(off, undefined, true);
+  const service = new AccessService({ access } as never);
+  const ask = () => service.state({ peer: { token: "node" } } as RequestContext);
+  assert.throws(ask, { code: "unavailable", retryable: true });
+  state.hasCaughtUp = true;
+  assert.equal(ask().isOn, false);
 });
