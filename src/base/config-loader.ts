@@ -25,6 +25,7 @@ export type LoadedConfig = {
 export type ConfigInput = {
   /** The parsed YAML document; undefined or null: no file. */
   readonly file?: unknown;
+  readonly filePath?: string | undefined;
   readonly environment?: Readonly<Record<string, string | undefined>>;
   /** By full key. */
   readonly flags?: Readonly<Partial<Record<SettingKey, unknown>>>;

@@ -133,7 +133,9 @@ export const settings = {
   "journal.zookeeper.tlsServerName": optionalText(
     "Name to verify in the servers' certificates, if it differs from their host names.",
   ),
-  "worker.id": optionalText("Name of this worker. Default: generated once and stored in its first cache directory."),
+  "worker.id": optionalText(
+    "Name of this worker. Default: the one stored in its cache directories, or else that of its host (docs/reference/machines.md).",
+  ),
   "worker.masters": masters(["localhost:7070"], "RPC addresses of all masters."),
   "worker.place": place("local/local/local/localhost", "Location of this worker: `cloud/region/zone/host`."),
   "worker.labels": labels(
@@ -152,7 +154,7 @@ export const settings = {
   "worker.data": address("0.0.0.0:7080", "Listen address of the data port (HTTP ranges and framed RPC)."),
   "worker.http": address("0.0.0.0:7081", "Listen address for health checks and metrics."),
   "worker.advertise": optionalText(
-    "Host name or address by which others reach this worker. Default: the host in `worker.place`.",
+    "Host name or address by which others reach this worker. Default: the host of `worker.data`, or 127.0.0.1 if that is a wildcard.",
   ),
   "worker.cards": names(
     [],

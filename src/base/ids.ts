@@ -13,7 +13,7 @@ export type MountId = Brand<number, "MountId">;
 export type JobId = Brand<number, "JobId">;
 /** A client's session: the scope of its sequence numbers. */
 export type SessionId = Brand<number, "SessionId">;
-/** Set by the operator or generated on the first start, and stored in the worker's directory. */
+/** Set by the operator or taken from the host on the first start, and stored in the worker's directory. */
 export type WorkerId = Brand<string, "WorkerId">;
 /** Chosen by the operator: `master.id`. */
 export type MasterId = Brand<string, "MasterId">;

@@ -1,6 +1,6 @@
 /** Reads and writes certificate and key files. Keys are readable only by their owner, and writes are atomic and durable. */
 
-import { closeSync, fsyncSync, openSync, renameSync, writeFileSync } from "node:fs";
+import { closeSync, fsyncSync, mkdirSync, openSync, renameSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { errnoOf, HeadpondError } from "../base/errors.ts";
 import type { Issued } from "../io/tls/authority.ts";
@@ -20,6 +20,12 @@ export function readText(path: string): string {
     const code = errnoOf(error) === "ENOENT" ? "not-found" : "denied";
     throw new HeadpondError(code, `${(error as Error).message}${hint}`, { cause: error });
   }
+}
+
+/** Creates the directory of `path`, for its owner only. Its parent may also hold a cache, which others must reach. */
+export function makeKeyDirectory(path: string): void {
+  mkdirSync(dirname(dirname(path)), { recursive: true });
+  mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
 }
 
 /** The files briefly mismatch between the two renames. A node that reads them then retries at its next check. */

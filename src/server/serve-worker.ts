@@ -45,6 +45,7 @@ import { serveFuse } from "./serve-fuse.ts";
 import { openS3 } from "./serve-s3.ts";
 import { rememberTls } from "./stored-tls.ts";
 import { version } from "./version.ts";
+import { newWorkerId } from "./worker-name.ts";
 import { memoryLimitBytes, openThreads, type WorkerThreads } from "./worker-threads.ts";
 
 const closeGraceMs = 5000;
@@ -186,6 +187,7 @@ async function startWorker(
     threads: parts.threads.threads,
   });
   const id = config["worker.id"];
+  const incarnation = randomBytes(16).toString("hex");
   const { nodeToken: token } = runtime;
   const self = { software: version, role: "worker", name: id ?? "worker", ...defined({ token }) };
   const connectMaster = (text: string): RpcMaster =>
@@ -194,7 +196,8 @@ async function startWorker(
   return Worker.start({
     ...parts.threads,
     ...(id === undefined ? {} : { id: id as WorkerId }),
-    incarnation: randomBytes(16).toString("hex"),
+    newId: newWorkerId(config, incarnation),
+    incarnation,
     place: config["worker.place"],
     labels: config["worker.labels"],
     directories: config["worker.dirs"],

@@ -5,18 +5,20 @@
  */
 
 import { accessSync, constants, existsSync, readFileSync } from "node:fs";
-import { dirname, join, resolve } from "node:path";
+import { join, resolve } from "node:path";
 import type { Config } from "../base/config.ts";
 import type { StoredSettings } from "../base/config-loader.ts";
 import { HeadpondError } from "../base/errors.ts";
 import { decodeTextFile } from "../base/text-file.ts";
 import { isPemText } from "../io/tls/pem-file.ts";
-import { replaceFile } from "./certificate-files.ts";
+import { makeKeyDirectory, replaceFile } from "./certificate-files.ts";
+import { bestPlace, type Files, filesBeside, workerPlaces } from "./joined-files.ts";
 import { tlsOf } from "./tls-settings.ts";
 
 export type Role = "master" | "worker";
 
-type Files = { readonly ca: string; readonly certificate: string; readonly key: string };
+/** `configFile` is the path of the configuration file, if there is one. */
+export type Start = { readonly configFile?: string | undefined; readonly isJoining?: boolean };
 
 /** `files` is absent if TLS is off, or if the settings contained PEM text. */
 type TlsRecord = { readonly isOn: boolean; readonly files?: Files; readonly serverName?: string | undefined };
@@ -29,17 +31,21 @@ export type JoinRecord = {
 };
 
 export const tlsRecordName = "tls.json";
+const fileNames = ["ca", "certificate", "key"] as const;
 
 /**
  * The stored settings of a role that is about to start. With `isJoining`, the files need not exist yet. Throws `invalid`
  * if TLS was on and cannot be used.
  */
-export function storedForRole(config: Config, role: Role, isJoining = false): StoredSettings {
+export function storedForRole(config: Config, role: Role, { configFile, isJoining }: Start = {}): StoredSettings {
   const certificate = config["tls.certificate"];
   const isComplete = certificate !== undefined && config["tls.ca"] !== undefined && config["tls.key"] !== undefined;
   if (isComplete) return mastersOf(certificate);
-  const record = recordOf(config, role);
-  const own = joinedFiles(config, role);
+  const places = placesOf(config, role, configFile);
+  // An interrupted copy has no key.
+  const joined = places.find(({ key }) => existsSync(key)) ?? places.find(hasJoined);
+  const record: TlsRecord | undefined = recordOf(config, role) ?? (joined && { isOn: true, files: joined });
+  const own = joined ?? (isJoining ? bestPlace(places) : undefined) ?? filesBesideRole(config, role);
   if (config["tls.mode"] === "off") return mastersOf((record?.files ?? own).certificate);
   if (isJoining) {
     // A token never replaces files that the operator manages, unless the configuration names them.
@@ -47,13 +53,13 @@ export function storedForRole(config: Config, role: Role, isJoining = false): St
     return settingsOf(wasJoined ? record.files : own, record?.serverName);
   }
   if (record?.isOn !== true) {
-    const isTurnedOn = config["tls.mode"] !== undefined && hasJoined(config, role);
+    const isTurnedOn = config["tls.mode"] !== undefined && joined !== undefined;
     return isTurnedOn ? settingsOf(own, undefined) : mastersOf(own.certificate);
   }
   const { files } = record;
   const isMissing = (name: keyof Files): boolean =>
     config[`tls.${name}`] === undefined && !existsSync(files?.[name] ?? "");
-  const missing = (["ca", "certificate", "key"] as const).find(isMissing);
+  const missing = fileNames.find(isMissing);
   if (files !== undefined && missing === undefined) return settingsOf(files, record.serverName);
   const what = files === undefined || missing === undefined ? "its settings are" : `${files[missing]} is`;
   throw new HeadpondError(
@@ -63,12 +69,16 @@ export function storedForRole(config: Config, role: Role, isJoining = false): St
 }
 
 /** The stored settings of the master or worker on this machine, if this user may read its key. Never throws. */
-export function storedForCommand(config: Config, masterDirectory: string | undefined): StoredSettings {
+export function storedForCommand(
+  config: Config,
+  masterDirectory: string | undefined,
+  configFile?: string,
+): StoredSettings {
   const named =
     masterDirectory === undefined ? [] : [[{ ...config, "master.dir": masterDirectory }, "master"] as const];
   for (const [own, role] of [...named, [config, "master"], [config, "worker"]] as const) {
     try {
-      const stored = storedForRole(own, role);
+      const stored = storedForRole(own, role, { configFile });
       if (typeof stored["tls.key"] === "string") accessSync(stored["tls.key"], constants.R_OK);
       if (Object.keys(stored).length > 0) return stored;
     } catch {
@@ -78,11 +88,28 @@ export function storedForCommand(config: Config, masterDirectory: string | undef
   return {};
 }
 
+/**
+ * Copies a worker's files from beside its cache to a better place, and returns the configuration with the copies. The
+ * originals stay, because other workers and programs may use them.
+ */
+export function withLastingFiles(config: Config, configFile: string | undefined): Config {
+  const from = filesBesideRole(config, "worker");
+  if (!fileNames.every((name) => config[`tls.${name}`] === from[name] && existsSync(from[name]))) return config;
+  // A master's journal is on a disk that lasts, and its key is not copied.
+  if (hasRecord(config["master.dir"]) && filesBesideRole(config, "master").key === from.key) return config;
+  const to = bestPlace(workerPlaces(config, configFile));
+  if (to === undefined || to.key === from.key) return config;
+  makeKeyDirectory(to.key);
+  writeJoinRecord(to.certificate, readJoinRecord(from.certificate));
+  for (const name of fileNames) replaceFile(to[name], readFileSync(from[name], "utf8"), name === "key" ? 0o600 : 0o644);
+  return { ...config, "tls.ca": to.ca, "tls.certificate": to.certificate, "tls.key": to.key };
+}
+
 /** Records the TLS settings of a role that has started. Throws if none of its directories can be written. */
 export function rememberTls(config: Config, role: Role): void {
   const tls = tlsOf(config);
-  // A node that has never used TLS gets no file.
-  if (tls === undefined && !directoriesOf(config, role).some(hasRecord) && !hasJoined(config, role)) return;
+  // A node that has never had a TLS setting gets no file.
+  if (tls === undefined && config["tls.mode"] !== "off" && !directoriesOf(config, role).some(hasRecord)) return;
   const files =
     tls === undefined || [tls.ca, tls.certificate, tls.key].some(isPemText)
       ? undefined
@@ -117,7 +144,7 @@ export function requireTls(directory: string): void {
 export function isJoined(config: Config, role: Role): boolean {
   const certificate = config["tls.certificate"];
   if (certificate === undefined) return false;
-  return existsSync(joinRecordPath(certificate)) || resolve(certificate) === joinedFiles(config, role).certificate;
+  return existsSync(joinRecordPath(certificate)) || resolve(certificate) === filesBesideRole(config, role).certificate;
 }
 
 export function readJoinRecord(certificate: string): JoinRecord {
@@ -138,18 +165,15 @@ function directoriesOf(config: Config, role: Role): readonly string[] {
   return role === "master" ? [config["master.dir"]] : config["worker.dirs"].map(({ path }) => path);
 }
 
-/** The default paths for an invitation's files: beside the role's directory, so they outlive an erased cache. */
-function joinedFiles(config: Config, role: Role): Files {
-  const directory = join(dirname(resolve(directoriesOf(config, role)[0] ?? "")), "tls");
-  return {
-    ca: join(directory, "ca.pem"),
-    certificate: join(directory, "machine.pem"),
-    key: join(directory, "machine.key"),
-  };
+function filesBesideRole(config: Config, role: Role): Files {
+  return filesBeside(directoriesOf(config, role)[0] ?? "");
 }
 
-function hasJoined(config: Config, role: Role): boolean {
-  const { certificate, key } = joinedFiles(config, role);
+function placesOf(config: Config, role: Role, configFile: string | undefined): Files[] {
+  return role === "master" ? [filesBesideRole(config, role)] : workerPlaces(config, configFile);
+}
+
+function hasJoined({ certificate, key }: Files): boolean {
   return [certificate, key, joinRecordPath(certificate)].some((path) => existsSync(path));
 }
 
@@ -163,8 +187,7 @@ function recordOf(config: Config, role: Role): TlsRecord | undefined {
     .filter(hasRecord)
     .map((directory) => join(directory, tlsRecordName));
   const records = paths.map(readRecord);
-  const joined = hasJoined(config, role) ? { isOn: true, files: joinedFiles(config, role) } : undefined;
-  return records.find(({ isOn }) => isOn) ?? records[0] ?? joined;
+  return records.find(({ isOn }) => isOn) ?? records[0];
 }
 
 function readRecord(path: string): TlsRecord {

@@ -40,8 +40,9 @@ import type { Admission } from "./serve/admission.ts";
 import type { RelayTarget } from "./serve/master-relay.ts";
 
 export type WorkerOptions = {
-  /** Absent: the id stored in the cache directories, or a new one derived from the incarnation. */
+  /** Absent: the id stored in the cache directories, else `newId`, else one derived from the incarnation. */
   readonly id?: WorkerId;
+  readonly newId?: string;
   /** Drawn at random at each start, at least 8 characters. */
   readonly incarnation: string;
   readonly place: Place;

@@ -328,9 +328,9 @@ async function openCache(
 }
 
 /** Prefers the configured id, then the stored one, and stores the result in all directories. */
-async function resolveId({ id, incarnation }: WorkerOptions, cache: BlockCache): Promise<WorkerId> {
+async function resolveId({ id, newId, incarnation }: WorkerOptions, cache: BlockCache): Promise<WorkerId> {
   const kept = cache.directories.find((directory) => directory.identity.workerId !== undefined)?.identity.workerId;
-  const chosen = id ?? kept ?? `worker-${incarnation.slice(0, 8)}`;
+  const chosen = id ?? kept ?? newId ?? `worker-${incarnation.slice(0, 8)}`;
   for (const directory of cache.directories) {
     if (directory.identity.workerId === chosen) continue;
     await directory.starting(() => directory.setIdentity({ ...directory.identity, workerId: chosen }));

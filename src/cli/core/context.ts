@@ -103,7 +103,7 @@ export class Context {
       file: file?.content,
       environment: process.env,
       flags: { ...this.settings, ...overrides },
-      stored: (config) => storedForCommand(config, this.flags.dir),
+      stored: (config) => storedForCommand(config, this.flags.dir, file?.path),
     });
     return this.#loaded;
   }

@@ -4,18 +4,20 @@ import type { Config } from "../../base/config.ts";
 import { type ConfigInput, type LoadedConfig, loadConfig, nodeTlsProblems } from "../../base/config-loader.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { withListenFamily } from "../../server/listen-family.ts";
-import { type Role, storedForRole } from "../../server/stored-tls.ts";
+import { type Role, storedForRole, withLastingFiles } from "../../server/stored-tls.ts";
 import { readConfigFile } from "./config-file.ts";
 import type { Context } from "./context.ts";
 
 /** The configuration file, the environment and `--set`. */
 export function configInput({ flags, settings }: Pick<Context, "flags" | "settings">): ConfigInput {
-  return { file: readConfigFile(flags.config)?.content, environment: process.env, flags: settings };
+  const file = readConfigFile(flags.config);
+  return { file: file?.content, filePath: file?.path, environment: process.env, flags: settings };
 }
 
 /** Adds what the role's directories remember. Throws `invalid`. */
 export function loadRoleConfig(input: ConfigInput, role: Role, isJoining = false): LoadedConfig {
-  const loaded = loadConfig({ ...input, stored: (config) => storedForRole(config, role, isJoining) });
+  const start = { configFile: input.filePath, isJoining };
+  const loaded = loadConfig({ ...input, stored: (config) => storedForRole(config, role, start) });
   const problems = [...nodeTlsProblems(loaded.config), ...ineffective(loaded.config, role)];
   if (problems.length > 0) throw new HeadpondError("invalid", `configuration: ${problems.join("; ")}`);
   return { ...loaded, config: withListenFamily(loaded.config) };
@@ -45,8 +47,10 @@ export function loadCommandRoleConfig(
       ? token?.masters.join(",") || process.env["HEADPOND_MASTERS"] || undefined
       : undefined;
   const given = masters ?? fallback;
-  if (role === "master" || given === undefined) return config;
-  return loadRoleConfig({ ...input, flags: { ...input.flags, "worker.masters": given } }, role, isJoining).config;
+  if (role === "master") return config;
+  const flags = { ...input.flags, "worker.masters": given };
+  const own = given === undefined ? config : loadRoleConfig({ ...input, flags }, role, isJoining).config;
+  return sources["tls.key"] === "stored" ? withLastingFiles(own, input.filePath) : own;
 }
 
 /** Security settings that depend on another one, which is missing. */

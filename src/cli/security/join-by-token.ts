@@ -5,8 +5,7 @@
  */
 
 import type { X509Certificate } from "node:crypto";
-import { existsSync, mkdirSync } from "node:fs";
-import { dirname } from "node:path";
+import { existsSync } from "node:fs";
 import type { Config } from "../../base/config.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { orUndefined } from "../../base/lenient.ts";
@@ -14,7 +13,7 @@ import { digestHex } from "../../io/hash/hash.ts";
 import { certificatesIn, holderOf } from "../../io/tls/certificates.ts";
 import { applyFor, bareToken, readToken } from "../../io/tls/invitation.ts";
 import { isPemText, readPem } from "../../io/tls/pem-file.ts";
-import { replaceFile, writePair } from "../../server/certificate-files.ts";
+import { makeKeyDirectory, replaceFile, writePair } from "../../server/certificate-files.ts";
 import { journalDirectory } from "../../server/master-directory.ts";
 import { isJoined, type Role, readJoinRecord, writeJoinRecord } from "../../server/stored-tls.ts";
 import { tlsOf } from "../../server/tls-settings.ts";
@@ -49,11 +48,7 @@ export async function joinByToken(config: Config, role: Role, word: string, nowM
     existsSync(journalDirectory(config["master.dir"]));
   const advertised = [config[`${role}.advertise`] ?? [], role === "worker" ? config["worker.cards"] : []].flat();
   const names = [...new Set([...advertised, ...namesOfThisMachine()])];
-  for (const directory of [ca, certificate, key].map((path) => dirname(path))) {
-    // The parent may also hold the cache, whose exported models other users must be able to reach.
-    mkdirSync(dirname(directory), { recursive: true });
-    mkdirSync(directory, { recursive: true, mode: 0o700 });
-  }
+  for (const path of [ca, certificate, key]) makeKeyDirectory(path);
   let admitted: Awaited<ReturnType<typeof applyFor>>;
   try {
     admitted = await applyFor(token, names, { role: isShared ? "master" : role });

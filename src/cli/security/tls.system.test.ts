@@ -189,7 +189,7 @@ async function joinByToken({ directory: place, masterAddress, json }: TestCluste
     worker = await startConfiguredRole("newcomer", "worker", place, settings, options);
     const issued = JSON.parse(String((await lines.next()).value)) as { names: readonly string[] };
     assert.ok(issued.names.includes("127.0.0.1"));
-    assert.equal(statSync(join(place, "newcomer", "tls", "machine.key")).mode & 0o077, 0);
+    assert.equal(statSync(join(place, "tls", "newcomer", "machine.key")).mode & 0o077, 0);
     const isLive = async (): Promise<boolean> => {
       const { workers } = await json<{ workers: { id: string; state: string }[] }>("cluster", "status");
       return workers.some(({ id, state }) => id === "newcomer" && state === "live");

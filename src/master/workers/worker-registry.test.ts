@@ -112,6 +112,21 @@ describe("worker registry", () => {
     assert.throws(() => report(registry, "w1", []), { code: "not-found" });
   });
 
+  it("a new id at the address of a disconnected worker replaces it at once, and a connected one stays", () => {
+    const { map, registry, events } = setUp();
+    const sink = new Sink();
+    const ids = () => registry.statuses().map(({ id }) => id);
+    registry.attach(attachOf("old", { data: "gpu:7080" }), sink, welcome);
+    report(registry, "old", ["1-1"]);
+    registry.detach("old" as WorkerId, sink);
+    registry.attach(attachOf("other", { data: "gpu:7090" }), new Sink(), welcome);
+    assert.deepEqual(ids(), ["old", "other"]);
+    registry.attach(attachOf("new", { data: "gpu:7080" }), new Sink(), welcome);
+    assert.deepEqual([ids(), events, map.versionCount], [["new", "other"], ["live old", "lost old"], 0]);
+    registry.attach(attachOf("third", { data: "gpu:7080" }), new Sink(), welcome);
+    assert.deepEqual(ids(), ["new", "other", "third"]);
+  });
+
   it("a wall clock that jumps loses no worker", () => {
     const { clock, registry } = setUp();
     const sink = new Sink();

@@ -361,6 +361,7 @@ export class WorkerRegistry {
       known.hasRestarted = true;
       return known;
     }
+    this.#removePredecessors(attach.address);
     if (this.#workers.size >= this.#limits.workersMax) {
       throw new HeadpondError("overloaded", `there are ${this.#workers.size} workers already, which is the maximum`);
     }
@@ -506,13 +507,27 @@ export class WorkerRegistry {
       if (hasLeft) this.#logger.info("worker has left", { worker: worker.id });
       else this.#logger.warn("worker is lost", { worker: worker.id, silentMs: Math.round(silentMs) });
       worker.sink?.end(new HeadpondError("timeout", `worker ${worker.id} was silent for ${Math.round(silentMs)} ms`));
-      worker.sink = undefined;
-      worker.nextSequence = undefined;
       this.#events.beforeLost?.(worker);
-      this.#blockMap.removeWorker(worker.id);
-      this.#setState(worker, "lost");
-      if (hasLeft) this.#workers.delete(worker.id);
-      this.#events.onLost(worker);
+      this.#lose(worker, hasLeft);
+    }
+  }
+
+  #lose(worker: RegisteredWorker, isGone: boolean): void {
+    worker.sink = undefined;
+    worker.nextSequence = undefined;
+    this.#blockMap.removeWorker(worker.id);
+    this.#setState(worker, "lost");
+    if (isGone) this.#workers.delete(worker.id);
+    this.#events.onLost(worker);
+  }
+
+  /** A disconnected worker is gone for good once another id listens at its address: its disks were erased. */
+  #removePredecessors({ id, data, place }: WorkerAddress): void {
+    for (const worker of this.#workers.values()) {
+      if (worker.sink !== undefined || worker.address.data !== data || worker.address.place !== place) continue;
+      this.#logger.info("worker was replaced", { worker: worker.id, by: id });
+      if (worker.state === "lost") this.#workers.delete(worker.id);
+      else this.#lose(worker, true);
     }
   }
 

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import type { BlockIndex, ClusterId, WorkerId } from "../../base/ids.ts";
 import type { HttpClient, HttpClientRequest } from "../../io/http/client.ts";
 import { HttpClientResponse } from "../../io/http/client-response.ts";
-import { checksumHeader } from "../../rpc/worker-service.ts";
+import { answeredByHeader, checksumHeader } from "../../rpc/worker-service.ts";
 import { withCluster } from "../../testing/fixtures/workers.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
@@ -28,7 +28,9 @@ test("a holder is not blamed while the requester has no buffer for its block", a
     return response;
   };
   const http = { request } as unknown as HttpClient;
-  const control = { request: async () => ({ bytes: async () => Buffer.alloc(0) }) } as unknown as HttpClient;
+  const control = {
+    request: async () => ({ headers: {}, bytes: async () => Buffer.alloc(0) }),
+  } as unknown as HttpClient;
   const client = new PeerClient({
     http,
     control,
@@ -107,4 +109,25 @@ test("a block from a live peer may take any time, but must not stall", async () 
     await clock.advance(peerLimits.blockTimeoutMs);
     assert.match(String(signal.reason), /w2 sent nothing/);
   });
+});
+
+test("a request does not wait for a peer whose address another worker has taken", async () => {
+  const clock = new ManualClock();
+  const request = ({ signal }: HttpClientRequest) =>
+    new Promise((_, fail) => signal?.addEventListener("abort", () => fail(signal.reason)));
+  const answer = { headers: { [answeredByHeader]: "new" }, bytes: async () => Buffer.alloc(0) };
+  const client = new PeerClient({
+    http: { request } as unknown as HttpClient,
+    control: { request: async () => answer } as unknown as HttpClient,
+    ...{ clock, limits: peerLimits, onBytes: () => {}, cache: { clusterId: undefined } },
+  });
+  const file = { id: "1-1", descriptor: {}, blockLength: () => 1 } as unknown as CachedFile;
+  const failed: string[] = [];
+  for (const worker of ["old", "new"] as WorkerId[]) {
+    const asked = { address: "gpu:7080", worker, by: "w1" as WorkerId, isSlow: false, skipped: [], workersVersion: 1 };
+    const fills = [new Fill({ file, block: 0 as BlockIndex, priority: 0 })];
+    client.readBlocks(asked, fills, new AbortController().signal, async () => {}).catch(() => failed.push(worker));
+  }
+  for (let ms = 0; ms < 3 * peerLimits.quietMs; ms += 500) await clock.advance(500);
+  assert.deepEqual(failed, ["old"]);
 });

@@ -405,7 +405,7 @@ export class PeerClient {
       else onQuiet();
     };
     const onQuiet = (): void => {
-      void this.isAlive(request.address).then((alive) => {
+      void this.isAlive(request.address, request.worker).then((alive) => {
         if (ended) return;
         const isStuck =
           (request.heldOnly || request.isUpstream) && clock.monotonicMs() - receivedMs >= this.#limits.heldQuietMs;
@@ -427,9 +427,10 @@ export class PeerClient {
     };
   }
 
-  /** Whether the peer answers a probe in time. Concurrent callers share the result. */
-  async isAlive(address: string): Promise<boolean> {
-    return (await this.#probes.run(address, () => this.#probe(address))) !== undefined;
+  /** Whether the peer answers a probe in time, and is `worker` if that is given. Concurrent callers share the probe. */
+  async isAlive(address: string, worker?: WorkerId): Promise<boolean> {
+    const headers = await this.#probes.run(address, () => this.#probe(address));
+    return headers !== undefined && (worker === undefined || isAnswerOf(worker, headers));
   }
 
   /**
@@ -438,8 +439,7 @@ export class PeerClient {
    */
   async probe(address: string, worker: WorkerId): Promise<ProbeResult> {
     const headers = await this.#probes.run(address, () => this.#probe(address));
-    const id = encodeURIComponent(worker);
-    if (headers !== undefined) return (headers[answeredByHeader] ?? id) === id ? "answers" : "refuses";
+    if (headers !== undefined) return isAnswerOf(worker, headers) ? "answers" : "refuses";
     const { hostname, port } = new URL(`http://${address}`);
     const origin = { secure: false, host: hostname.replace(/^\[|\]$/g, ""), port: Number(port) };
     using deadline = timeoutSignal(this.#clock, this.#limits.probeTimeoutMs);
@@ -487,6 +487,12 @@ export class PeerClient {
 /** A request keeps its connection while the peer waits for a hanging under store, or for its turn in a load. */
 function poolOf(file: CachedFile | undefined, priority: Priority): string {
   return `${file?.descriptor.mountId} ${urgencyOf(priority)}`;
+}
+
+/** False if another worker has taken its address. */
+function isAnswerOf(worker: WorkerId, headers: HttpClientResponse["headers"]): boolean {
+  const id = encodeURIComponent(worker);
+  return (headers[answeredByHeader] ?? id) === id;
 }
 
 function blockUrl(request: PeerBlockRequest, fill: Fill, blocks: number, clusterId: string | undefined): string {
