@@ -2,6 +2,7 @@
  * Example of a network-bound load: six workers and an origin on separate hosts with 10 MB/s links. `load` shows its
  * plan and its progress against the minimum load time, `jobs watch` follows it, and the origin reports its traffic.
  * Then a worker is drained without losing data. Needs Linux and root (network namespaces), and cleans up after itself.
+ * The cluster is open (`cluster.open`), on a network that nothing else can reach.
  *
  * Usage: `node scripts/run.mjs examples/shaped-load.ts`
  */

@@ -2,6 +2,7 @@
  * Example of loading one model in three regions of three clouds: the estimated cost, the recorded cost, and the bytes
  * counted on the links. Exits with 0 only if the ledger and the links agree. The regions are network namespaces joined
  * by 20 MB/s links, with the under store in the first. Needs Linux and root, and cleans up after itself.
+ * The cluster is open (`cluster.open`), on a network that nothing else can reach.
  *
  * Usage: `node scripts/run.mjs examples/three-regions.ts [MIB [MACHINES_IN_EACH_REGION]]`
  */

@@ -1,4 +1,5 @@
-# Three masters with a Raft journal. No TLS, no access control. See "Plain manifests" in docs/reference/helm-chart.md.
+# Three masters with a Raft journal. See "Plain manifests" in docs/reference/helm-chart.md.
+# THIS CLUSTER IS OPEN: without TLS and access control, whoever reaches its ports can read and change everything.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -6,6 +7,7 @@ metadata:
   labels: { app.kubernetes.io/name: headpond, app.kubernetes.io/component: master }
 data:
   HEADPOND_CLUSTER_NAME: headpond
+  HEADPOND_CLUSTER_OPEN: "true"
   HEADPOND_JOURNAL_TYPE: raft
   HEADPOND_JOURNAL_RAFT_MEMBERS: headpond-master-0=headpond-master-0.headpond-masters:7072,headpond-master-1=headpond-master-1.headpond-masters:7072,headpond-master-2=headpond-master-2.headpond-masters:7072
   MASTERS: headpond-master-0.headpond-masters:7070,headpond-master-1.headpond-masters:7070,headpond-master-2.headpond-masters:7070

@@ -1,4 +1,5 @@
 # A worker on each GPU node. It caches models on the node's NVMe disk and serves the node's pods.
+# THIS CLUSTER IS OPEN: without TLS and access control, whoever reaches a node's address can read and change everything.
 apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
 metadata:
@@ -12,6 +13,7 @@ metadata:
   name: headpond-workers
   labels: { app.kubernetes.io/name: headpond, app.kubernetes.io/component: worker }
 data:
+  HEADPOND_CLUSTER_OPEN: "true"
   HEADPOND_WORKER_MASTERS: headpond-master-0.headpond-masters:7070,headpond-master-1.headpond-masters:7070,headpond-master-2.headpond-masters:7070
   # The cluster's location as cloud/region/zone. The node name is appended.
   PLACE: cloud/region/zone

@@ -50,6 +50,13 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
     assert.doesNotMatch(text, /^kind: Secret/m);
   });
 
+  test("turn TLS off only in a cluster that is declared open", async () => {
+    const tls = { mode: "off" };
+    await assert.rejects(template({ config: { tls } }), /set config\.cluster\.open to true/);
+    const { config } = await render({ config: { tls, cluster: { open: true } } });
+    assert.deepEqual([config("master")["cluster.open"], config("worker")["cluster.open"]], [true, true]);
+  });
+
   test("let jobs and the controller use GPU nodes if masters.affinity lets the masters", async () => {
     const ruleCount = async (masters: Values): Promise<number> =>
       (await template({ masters })).split("requiredDuringSchedulingIgnoredDuringExecution").length;

@@ -149,6 +149,29 @@ gateways:
 {{ mergeOverwrite (include "headpond.commonConfig" . | fromYaml) (include "headpond.masterSettings" . | fromYaml) (.Values.config | default dict | deepCopy) | toYaml }}
 {{- end -}}
 
+{{/* What `config` has turned off, in words. Empty by default. YAML reads a bare `off` as false. */}}
+{{- define "headpond.turnedOff" -}}
+{{- $all := include "headpond.allMasterSettings" . | fromYaml -}}
+{{- $off := list -}}
+{{- if ne (toString ($all.tls).mode) "require" -}}
+{{- $off = append $off "does not require TLS" -}}
+{{- end -}}
+{{- if not ($all.access).initialTokenFile -}}
+{{- $off = append $off "does not turn access control on" -}}
+{{- end -}}
+{{- if eq (toString ($all.cluster).open) "true" -}}
+{{- $off = append $off "is open to every caller while access control is off" -}}
+{{- end -}}
+{{- join ", and " $off -}}
+{{- end -}}
+
+{{- define "headpond.checkOpen" -}}
+{{- $all := include "headpond.allMasterSettings" . | fromYaml -}}
+{{- if and (has (toString ($all.tls).mode) (list "off" "false")) (ne (toString ($all.cluster).open) "true") -}}
+{{- fail "config.tls.mode is off, so the nodes could not authenticate each other: remove it, or set config.cluster.open to true on a trusted network" -}}
+{{- end -}}
+{{- end -}}
+
 {{/* Takes settings as YAML, and leaves out those of the declared file, so that changing them restarts no pod. */}}
 {{- define "headpond.withoutDeclared" -}}
 {{- $config := fromYaml . -}}

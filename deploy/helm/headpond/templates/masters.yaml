@@ -1,6 +1,7 @@
 {{- $name := printf "%s-master" (include "headpond.name" .) -}}
 {{- $component := list . "master" -}}
 {{- include "headpond.checkJournal" . -}}
+{{- include "headpond.checkOpen" . -}}
 {{- include "headpond.preflight" . -}}
 apiVersion: v1
 kind: ServiceAccount
