@@ -49,6 +49,7 @@ const programs = [
   { package: "fuse3", program: "fusermount3", purpose: "FUSE mounts without root", gates: ["system", "bench"] },
   { package: "e2fsprogs", program: "mkfs.ext4", purpose: "drives that lose power", gates: ["system"] },
   { package: "xfsprogs", program: "mkfs.xfs", purpose: "drives that lose power", gates: ["release"] },
+  { package: "systemd", program: "systemd-analyze", purpose: "checks the manual's units", gates: ["system"] },
   { package: "rsync", program: "rsync", purpose: "writes to a FUSE mount", gates: ["system"] },
   { package: "docker-registry", program: "docker-registry", purpose: "an OCI registry to mount", gates: ["system"] },
   { package: "fio", program: "fio", purpose: "verified writes to a FUSE mount", gates: ["system"] },

@@ -17,7 +17,7 @@ const pages = ["high-availability.md", "backup-restore.md"].map(
   (name) => new URL(`../../docs/operations/${name}`, import.meta.url),
 );
 const portsPerMachine = 5;
-const hostPattern = /\b([hn][1-9])\b/;
+const hostPattern = /\b(h[1-9])\b/;
 
 type Step =
   | { readonly kind: "config"; readonly hosts: readonly string[]; readonly text: string }
@@ -29,7 +29,7 @@ function stepsOf(markdown: string): Step[] {
   for (const [, language, block = ""] of markdown.matchAll(/```(yaml|console)\n([\s\S]*?)```/g)) {
     if (language === "console") {
       for (const line of block.split("\n")) {
-        const [, host, command] = /^([hn][1-9])\$ (.+)$/.exec(line) ?? [];
+        const [, host, command] = /^(h[1-9])\$ (.+)$/.exec(line) ?? [];
         if (host !== undefined && command !== undefined) steps.push({ kind: "command", host, command });
       }
       continue;
@@ -42,14 +42,14 @@ function stepsOf(markdown: string): Step[] {
   return steps;
 }
 
-/** `on n1; on n2 and n3 with their names`, `on h2 to h5`. */
+/** `on h1; on h2 to h5`. */
 function hostsOf(title: string): string[] {
-  const [, letter, from, to] = /([hn])([1-9]) to [hn]([1-9])/.exec(title) ?? [];
+  const [, letter, from, to] = /(h)([1-9]) to h([1-9])/.exec(title) ?? [];
   const range =
     letter === undefined
       ? []
       : Array.from({ length: Number(to) - Number(from) + 1 }, (_, i) => `${letter}${Number(from) + i}`);
-  return [...new Set([...(title.match(/\b[hn][1-9]\b/g) ?? []), ...range])];
+  return [...new Set([...(title.match(/\bh[1-9]\b/g) ?? []), ...range])];
 }
 
 class Machine {
@@ -76,11 +76,11 @@ class Machine {
     return this.#service !== undefined && !this.#service.process.hasExited;
   }
 
-  /** The block as it is for `h1` (or `n1`), with this machine's own name and id in their place. */
+  /** The block as it is for `h1`, with this machine's own name and id in their place. */
   async configure(text: string): Promise<void> {
     await mkdir(this.directory, { recursive: true });
     const number = this.name.slice(1);
-    const own = text.replace("id: m1", `id: m${number}`).replace(/advertise: [hn]1/, `advertise: ${this.name}`);
+    const own = text.replace("id: m1", `id: m${number}`).replace(/advertise: h1/, `advertise: ${this.name}`);
     await writeFile(join(this.directory, "headpond.yaml"), this.#place(own, this.name));
   }
 
@@ -134,7 +134,7 @@ class Machine {
 
 test("the commands of the high availability and backup pages work", { timeout: 280_000 }, async () => {
   const steps = (await Promise.all(pages.map((page) => readFile(page, "utf8")))).flatMap(stepsOf);
-  assert.ok(steps.filter(({ kind }) => kind === "command").length > 30, "there are commands");
+  assert.ok(steps.filter(({ kind }) => kind === "command").length > 25, "there are commands");
   const directory = await mkdtemp(join(tmpdir(), "headpond-operations-"));
   const portBase = await freePortBlock(99);
   const names = [...new Set(steps.flatMap((step) => (step.kind === "command" ? [step.host] : step.hosts)))].sort();
@@ -142,7 +142,7 @@ test("the commands of the high availability and backup pages work", { timeout: 2
     portBase + names.indexOf(host) * portsPerMachine + Number(port.slice(-1));
   const place = (text: string, machine: string): string =>
     text
-      .replace(/\b([hn][1-9]):(707[0-4])\b/g, (_, host: string, port: string) => `127.0.0.1:${portOf(host, port)}`)
+      .replace(/\b(h[1-9]):(707[0-4])\b/g, (_, host: string, port: string) => `127.0.0.1:${portOf(host, port)}`)
       .replace(/0\.0\.0\.0:(707[0-4])\b/g, (_, port: string) => `127.0.0.1:${portOf(machine, port)}`)
       .replace(new RegExp(`advertise: ${hostPattern.source}`), "advertise: 127.0.0.1")
       .replaceAll("/var/lib/headpond", join(directory, machine));

@@ -26,13 +26,18 @@ export function addRoles({ program, signal }: Commands): void {
     .addOption(
       new Option(
         "--auto-join <addresses>",
-        "For a StatefulSet: bootstrap, restart or replace a lost disk as needed. Takes the host:port of all masters",
-      ).conflicts(["join", "replace", "learner"]),
+        "For a service or a StatefulSet: bootstrap, restart or replace a lost disk as needed. Takes the host:port of all masters",
+      ).conflicts(["replace", "learner"]),
     )
     .option("--restore-request <file>", "With --auto-join: carry out the restore that this file asks for, if it exists")
     .serve(signal, async (context, flags) =>
       serveRole(context, "master", flags["join"], async (config, runtime, masters) => {
         if (flags["autoJoin"] !== undefined) {
+          if (flags["join"] !== undefined && masters === undefined)
+            throw new HeadpondError(
+              "invalid",
+              "with --auto-join, --join takes only a token of `headpond certs invite`",
+            );
           const { serveAutoJoining } = await import("../server/auto-join.ts");
           const seeds = parseMasterAddresses(String(flags["autoJoin"])).map(formatAddress);
           return serveAutoJoining(
