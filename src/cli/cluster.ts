@@ -17,6 +17,7 @@ import { findingText } from "../base/models/model-label.ts";
 import { checkArchive } from "../base/status/archives.ts";
 import { checkCluster, type Finding, worstFindings } from "../base/status/checks.ts";
 import { formatBytes, formatCount } from "../base/units.ts";
+import type { Revocations } from "../client/connect.ts";
 import { describeRaise } from "../client/feature-level.ts";
 import { type JoinParts, joinAsLearner, promoteWhenLevel } from "../server/join-steps.ts";
 import { askMasters, askTimeoutMs } from "./core/ask-masters.ts";
@@ -27,6 +28,7 @@ import type { Column, Output } from "./core/output.ts";
 import { waitWithDeadline } from "./core/wait-deadline.ts";
 import { workerIdOf } from "./core/worker-id.ts";
 import { parseCount } from "./fs/list.ts";
+import { describeRevoked } from "./security/certs-revoke.ts";
 
 const findingsShownMax = 5;
 
@@ -313,16 +315,27 @@ function addDrain(cluster: Command, signal: AbortSignal): void {
 }
 
 function addForget(cluster: Command, signal: AbortSignal): void {
-  leaf(cluster, "forget", "Stop reporting a removed worker as lost", "headpond cluster forget gpu-17", {
-    details: "A worker that is still running is forgotten if it stops within ten minutes. It can rejoin at any time.",
+  leaf(cluster, "forget", "Remove a worker for good, and revoke its certificate", "headpond cluster forget gpu-17", {
+    details:
+      "The machine needs a new invitation to return. A certificate that other nodes may need stays valid. A worker that keeps running is forgotten if it stops within ten minutes.",
   })
     .argument("<worker>", "The worker's id, host or address")
-    .run<[string]>(signal, async (context, _flags, word) => {
-      const worker = await workerIdOf(context, word);
-      if (!(await context.client().forgetWorker(worker, { signal }))) {
-        throw new HeadpondError("not-found", `there is no worker ${worker}: see headpond status`);
-      }
-      context.output.message({ forgotten: worker }, `forgot worker ${worker}`);
+    .option("--keep-certificate", "Let the machine return with its certificate")
+    .run<[string]>(signal, async (context, flags, word) => {
+      const worker = await workerIdOf(context, word, "lost");
+      let outcome: Revocations | undefined;
+      const wasKnown = await context.client().forgetWorker(worker, {
+        signal,
+        keepCertificate: flags["keepCertificate"] === true,
+        onCertificates: (given) => (outcome = given),
+      });
+      if (!wasKnown) throw new HeadpondError("not-found", `there is no worker ${worker}: see headpond status`);
+      context.output.result({ forgotten: worker, ...outcome }, () => {
+        context.output.line(`forgot worker ${worker}`);
+        for (const entry of outcome?.revoked ?? []) context.output.line(describeRevoked(entry));
+        if (outcome?.kept !== undefined)
+          context.output.line(`its certificate stays valid: ${outcome.kept}. See \`headpond certs revoke --help\``);
+      });
     });
 }
 

@@ -83,6 +83,7 @@ export type { LogFields, Logger } from "../io/logger.ts";
 export type { Connection, Listener, Network } from "../io/network.ts";
 export type { TlsMode, TlsOptions } from "../io/tls/options.ts";
 export type { AccessChange, AccessState, CredentialInfo, NewCredential } from "../rpc/access-schemas.ts";
+export type { Revocations, RevocationTarget } from "../rpc/certificate-schemas.ts";
 export type { HookStatus, HookTest, NewHook } from "../rpc/hook-schemas.ts";
 export type { BackupItem, JournalMove, JournalStatus, MoveReport } from "../rpc/journal-schemas.ts";
 export type {

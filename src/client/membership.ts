@@ -7,6 +7,7 @@ import type { AuditQuery, RecordedEntry } from "../base/auth/audit.ts";
 import type { FeatureLevelChange } from "../base/cluster.ts";
 import { defined } from "../base/defined.ts";
 import { isHeadpondError } from "../base/errors.ts";
+import type { Revocations, RevocationTarget } from "../rpc/certificate-schemas.ts";
 import type { JournalMove, MoveReport } from "../rpc/journal-schemas.ts";
 import type { MemberList, SecretKeysReport, SecretKeysRequest } from "../rpc/master/administration.ts";
 import { masterService } from "../rpc/master-service.ts";
@@ -64,6 +65,21 @@ export class Membership {
   /** Returns the newest `limit` matching entries of the responding master's audit log, oldest first. */
   async audit(query: AuditQuery, limit: number, options: CallOptions = {}): Promise<readonly RecordedEntry[]> {
     return (await this.#masters.call(methods.audit, { ...query, limit }, { ...options, readOnly: true })).entries;
+  }
+
+  /**
+   * Makes all masters and workers refuse a certificate, for good. Throws `invalid` if a master or another worker uses it.
+   *
+   * @example
+   * await client.membership.revokeCertificate({ client: "alice" });
+   */
+  revokeCertificate(target: RevocationTarget, options: CallOptions = {}): Promise<Revocations> {
+    return this.#masters.call(methods.revokeCertificate, target, { ...options, retryUnknown: true });
+  }
+
+  /** Lists the revoked certificates. */
+  async revokedCertificates(options: CallOptions = {}): Promise<Revocations["revoked"]> {
+    return (await this.#masters.call(methods.revokedCertificates, {}, { ...options, readOnly: true })).revoked;
   }
 
   /** Runs one step of an encryption key rotation on one master. Connect to that master alone, with `follow: false`. */

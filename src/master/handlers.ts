@@ -12,6 +12,7 @@ import type { MasterMethods } from "../rpc/master-service.ts";
 import type { Handlers, RequestContext } from "../rpc/server.ts";
 import type { Archiver } from "./archive/archiver.ts";
 import type { AccessService } from "./auth/access-service.ts";
+import type { CertificateRevocation } from "./auth/certificate-revocation.ts";
 import type { FollowService } from "./follow/follow-service.ts";
 import type { HookService } from "./hooks/hook-service.ts";
 import type { Jobs } from "./jobs/jobs.ts";
@@ -85,6 +86,7 @@ export type Services = {
   readonly replication: ReplicationManager;
   readonly uses: RecordedUses;
   readonly forgotten: ForgottenWorkers;
+  readonly revocation: CertificateRevocation;
   readonly models: Models;
   readonly leases: LeaseService;
   readonly quotas: QuotaService;
@@ -264,11 +266,20 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     drain: settled((request) =>
       request.cancel === true ? replication.undrain(request.worker) : replication.drain(request.worker),
     ),
-    forgetWorker: change(async ({ worker }) => {
+    forgetWorker: change(async ({ worker, keepCertificate = false }) => {
+      // A new leader must know which workers are running, or it could revoke a certificate that they need.
+      if (services.revocation.isOn) await orders.requireSettled();
+      const { wasKnown: wasRecorded, certificates } = await services.revocation.forget(worker, keepCertificate);
       const wasListed = await services.forgotten.add(worker);
       const wasAbsent = await services.absent.forget(worker);
-      return { wasKnown: (await services.uses.forgetWorker(worker)) || wasListed || wasAbsent };
+      const wasKnown = (await services.uses.forgetWorker(worker)) || wasListed || wasAbsent || wasRecorded;
+      return { wasKnown, ...(certificates && { certificates }) };
     }),
+    revokeCertificate: change(async (request) => {
+      await orders.requireSettled();
+      return services.revocation.revoke(request);
+    }),
+    revokedCertificates: read(() => services.revocation.list()),
     drains: settled(() => ({ drains: replication.statuses() })),
     models: settled(async ({ path = rootPath, after, selection, ...query }, context) => {
       const page = await models.list(parsePath(path), {

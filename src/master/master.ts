@@ -289,6 +289,7 @@ export class Master {
       this.#parts.activity.tick(this.#isLeading());
       this.#parts.waits.tick();
       void this.#parts.access.refresh();
+      if (!this.#options.namespace.isResetting) this.#parts.revocation.refresh();
       this.#followTime(tick % clocksEveryTicks === 0);
       // Events trigger most refreshes; this catches a term change without one.
       lists.refresh();

@@ -277,7 +277,7 @@ export function makeMaster(context: MasterContext) {
     hooks,
   };
   const services = makeServices(context, parts);
-  const { handlers, activity, waits, housekeeping, archiver, access, declarations } = services;
+  const { handlers, activity, waits, housekeeping, archiver, access, declarations, revocation } = services;
   addMasterMetrics(context, parts);
   const rpc = new RpcServer({
     service: masterService,
@@ -349,5 +349,5 @@ export function makeMaster(context: MasterContext) {
     hooks.refresh,
     hooks.outgoing,
   ];
-  return { ...parts, duties, activity, waits, access, declarations, handlers, rpc, http, forwarding };
+  return { ...parts, duties, activity, waits, access, revocation, declarations, handlers, rpc, http, forwarding };
 }

@@ -27,5 +27,7 @@ export const AccessUpdates = Type.Object({
   revoked: Type.Optional(Type.Array(Revocation)),
   /** The master has just started and its state may be outdated, so only `key` counts. */
   isBehind: Type.Optional(Type.Boolean()),
+  /** It will replace `key`. */
+  nextKey: Type.Optional(TicketKey),
 });
 export type AccessUpdates = Static<typeof AccessUpdates>;

@@ -1,8 +1,8 @@
 /**
  * Tickets: signed capabilities that a master issues and any worker can verify offline. A ticket names a caller and an
  * expiry, with an HMAC-SHA-256 over both and over the content to read or write, which the request itself names. Each
- * master signs with its own key, which lasts as long as its process. Workers receive the keys with heartbeat replies
- * and keep them, so reads continue when that master is gone.
+ * master signs with its own key, which it replaces when a certificate is revoked. Workers receive the keys with
+ * heartbeat replies and keep them for a ticket's lifetime, so reads continue when that master is gone.
  *
  * Tickets are bearer tokens: without TLS, an eavesdropper can use one until it expires.
  */

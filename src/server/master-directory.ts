@@ -16,6 +16,7 @@ import { settleMoves } from "../journal/migration.ts";
 import { formatJournal } from "../journal/raft/format.ts";
 import { formatSharedJournal } from "../journal/shared/format.ts";
 import type { SharedStore } from "../journal/stores/shared-store.ts";
+import { revokedRecordName } from "./revoked-record.ts";
 import { tlsRecordName } from "./stored-tls.ts";
 
 /** Held by the process that works on the directory. */
@@ -33,6 +34,8 @@ const ignoredNames: readonly string[] = [
   `${secretsName}.new`,
   "audit",
   tlsRecordName,
+  revokedRecordName,
+  `${revokedRecordName}.new`,
   accessRecordName,
   `${accessRecordName}.new`,
 ];

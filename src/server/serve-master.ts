@@ -52,6 +52,7 @@ import { journalOfFirstStart } from "./new-journal.ts";
 import { nodeDiagnostics } from "./node-diagnostics.ts";
 import { podIssuer } from "./pod-issuer.ts";
 import { readRecovery } from "./recovery.ts";
+import { loadRevoked } from "./revoked-record.ts";
 import { openRoleTracer } from "./role-tracer.ts";
 import {
   advertisedHost,
@@ -83,6 +84,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
   const { clock, disk, network } = runtime;
   const signCertificate = network.tls === undefined ? undefined : certificateSigner(config, network.tls);
   refuseLimitedCertificate(network.tls);
+  loadRevoked(config, "master", runtime);
   await requireMasterCanServe(config, runtime, joins?.seeds);
   const initialToken = await readInitialToken(config["access.initialTokenFile"]);
   const joining = joins === undefined ? undefined : new Joining(config, runtime, joins);

@@ -39,6 +39,7 @@ import { closeCacheToOthers } from "./cache-permissions.ts";
 import { requireWorkerCanServe } from "./closed-start.ts";
 import { hubSettingsOf } from "./hub-settings.ts";
 import { nodeDiagnostics } from "./node-diagnostics.ts";
+import { loadRevoked } from "./revoked-record.ts";
 import { openRoleTracer } from "./role-tracer.ts";
 import { advertisedHost, makeAudit, makeMetrics, openUnderStoreWith, type Runtime, type Served } from "./serve.ts";
 import { serveFuse } from "./serve-fuse.ts";
@@ -57,6 +58,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
   await requireWorkerCanServe(config, runtime);
   const host = advertisedHost(config["worker.data"].host, config["worker.advertise"]);
   const addresses: Record<string, string> = {};
+  loadRevoked(config, "worker", runtime);
   const threads = await openThreads(config, logger);
   // The gateways' client reads through the worker, so the worker must start first.
   const known: { callers?: GatewayCallers; worker?: Worker } = {};

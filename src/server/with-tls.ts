@@ -1,7 +1,8 @@
-/** The TLS duties of a role that has started: remembering the settings, and renewing the certificate. */
+/** The TLS duties of a role that has started: remembering the settings and revocations, and renewing the certificate. */
 
 import type { Config } from "../base/config.ts";
 import { CertificateRenewal } from "./certificate-renewal.ts";
+import { saveRevoked } from "./revoked-record.ts";
 import type { Runtime, Served } from "./serve.ts";
 import { isJoined, type Role, rememberTls } from "./stored-tls.ts";
 
@@ -15,6 +16,7 @@ export async function withTls(served: Served, config: Config, role: Role, runtim
   }
   const { tls } = runtime.network;
   if (tls === undefined) return served;
+  saveRevoked(config, role, runtime);
   const masters = isJoined(config, role) ? served.masters : undefined;
   const renewal = new CertificateRenewal({ ...runtime, tls, masters });
   renewal.start();

@@ -33,7 +33,8 @@ const masterMethods = {
   root: `mount unmount drain forgetWorker prepareBench reportKubernetes reportWorkloads workloadRecords changeWorkloadRecords
     logLevel setLogLevel nodeReport prepareDiagnostics journalCheckpoint journalVerify journalMove journalBackup addMember
     promoteMember removeMember transferLeadership raiseFeatureLevel audit secretKeys hooks setHook testHook setEgressBudget
-    removeEgressBudget changePrices setQuota inviteSite revokeSite configureSite joinHome leaveHome`,
+    removeEgressBudget changePrices setQuota inviteSite revokeSite configureSite joinHome leaveHome revokeCertificate
+    revokedCertificates`,
   node: `readLeaseRecalls releaseReadLeases manifestEntries holders renewCertificate lookAtStores admitLease attachWorker
     reportHoldings heartbeat leaseOrigins reportEgress copiers keepers signpost reportLoad reportDrop
     workerChanges admitRelayPass

@@ -15,13 +15,16 @@ import type { Context } from "../core/context.ts";
 import { namesOfThisMachine, ownNames } from "../core/machine-names.ts";
 import { addInvite } from "./certs-invite.ts";
 import { certificateDays, parseDays, parseRole } from "./certs-options.ts";
+import { addRevoke } from "./certs-revoke.ts";
 
 const directoryDefault = "certs";
 const authorityDays = 3650;
 const cluster = { isCluster: true };
 
 export function addCerts({ program, signal }: Commands): void {
-  const certs = program.command("certs").description("Create a CA and issue TLS certificates for the cluster");
+  const certs = program
+    .command("certs")
+    .description("Create a CA, and issue and revoke TLS certificates for the cluster");
   leaf(certs, "init", "Create a certificate authority (CA)", "headpond certs init --dir certs", {
     ...cluster,
     details:
@@ -69,6 +72,7 @@ export function addCerts({ program, signal }: Commands): void {
     .option("--days <count>", "Validity in days", String(certificateDays))
     .run(signal, async (context, flags, given: readonly string[]) => issueFiles(context, flags, given));
   addInvite(certs, signal);
+  addRevoke(certs, signal);
   leaf(certs, "ls", "List certificates and their expiry dates", "headpond certs ls", {
     ...cluster,
     details: "Exits with code 1 if one has expired.",

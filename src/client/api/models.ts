@@ -8,6 +8,7 @@ import type { LoadEstimate } from "../../base/models/estimate.ts";
 import type { ModelStatus, Revision } from "../../base/models/model-status.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Wait } from "../../base/status/waits.ts";
+import type { Revocations } from "../../rpc/certificate-schemas.ts";
 import type { FreedBytes } from "../../rpc/master/jobs.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { Aliases } from "../aliases.ts";
@@ -259,15 +260,25 @@ export abstract class ModelsApi extends FilesApi {
   }
 
   /**
-   * Declares a worker gone for good. Once it stops responding, it is removed instead of being reported as lost. Returns
-   * false if there is no such worker.
+   * Declares a worker gone for good. Once it stops responding, it is removed instead of being reported as lost. Its
+   * certificate is revoked, unless `keepCertificate` is set or other nodes may need it: `onCertificates` gets the
+   * outcome. Returns false if there is no such worker.
    *
    * @example
    * await client.forgetWorker("worker-3");
    */
-  async forgetWorker(worker: string, options: CallOptions = {}): Promise<boolean> {
-    const request = { worker: worker as WorkerId };
-    return (await this.#core.masters.call(methods.forgetWorker, request, { ...options, retryUnknown: true })).wasKnown;
+  async forgetWorker(
+    worker: string,
+    options: CallOptions & {
+      readonly keepCertificate?: boolean;
+      readonly onCertificates?: (outcome: Revocations) => void;
+    } = {},
+  ): Promise<boolean> {
+    const { keepCertificate, onCertificates, ...call } = options;
+    const request = { worker: worker as WorkerId, ...(keepCertificate && { keepCertificate }) };
+    const reply = await this.#core.masters.call(methods.forgetWorker, request, { ...call, retryUnknown: true });
+    if (reply.certificates !== undefined) onCertificates?.(reply.certificates);
+    return reply.wasKnown;
   }
 
   /**

@@ -1,6 +1,6 @@
 /**
  * A certificate authority for clusters that have none, issuing X.509 v3 certificates (RFC 5280). Keys are P-256, which
- * is widely supported and much cheaper than RSA in handshakes. There is no revocation: replace the CA instead. Import
+ * is widely supported and much cheaper than RSA in handshakes. Import
  * it lazily, because its library is larger than most commands.
  */
 
@@ -87,7 +87,7 @@ export async function renew(der: Uint8Array, authority: Issued, nowMs: number): 
     throw new HeadpondError("denied", "only the certificates of masters and workers are renewed");
   }
   if (expiresMs <= nowMs) throw new HeadpondError("denied", "the certificate has expired");
-  // Otherwise a certificate could escape the removal of its CA, which is how it is revoked.
+  // Otherwise a certificate could escape the removal of its CA.
   if (!isIssuedBy(current, known)) {
     throw new HeadpondError("denied", `the certificate is not from ${known.subject}, whose key this master has`);
   }

@@ -44,6 +44,11 @@ export function isIssuedBy(certificate: X509Certificate, authority: X509Certific
   return certificate.checkIssued(authority) && certificate.verify(authority.publicKey);
 }
 
+/** The SHA-256 of the public key, in hexadecimal. Renewal keeps it. */
+export function keyIdOf({ publicKey }: X509Certificate): string {
+  return process.getBuiltinModule("node:crypto").hash("sha256", publicKey.export({ type: "spki", format: "der" }));
+}
+
 /** The name and role that a certificate states. Does not verify it. */
 export function holderOf({ subject, keyUsage: uses }: X509Certificate): PeerCertificate {
   // Like OpenSSL, uses the last of several common names.

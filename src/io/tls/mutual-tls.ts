@@ -1,7 +1,7 @@
 /**
  * One process's mutual TLS configuration: its certificate, the CAs that it trusts, and whether it still allows plain
  * text. `TcpNetwork`, `HttpClient` and `HttpServer` consult it for each new connection, and it ends established
- * connections whose CA is removed or whose certificate expires.
+ * connections whose CA is removed or whose certificate expires or is revoked.
  *
  * Changed files are reloaded, so renewal needs no restart. If certificate and key do not match, as when only one has
  * been written yet, the previous pair stays in use.
@@ -22,6 +22,7 @@ import { clientKeyExchange } from "./key-exchange.ts";
 import type { PeerCertificate, SecureDial, TlsMode, TlsOptions } from "./options.ts";
 import { isPemText, readPem } from "./pem-file.ts";
 import { explained, speaksNoTls } from "./reasons.ts";
+import { RevokedCertificates, revokedError } from "./revoked-certificates.ts";
 import { TrustWatch } from "./trust-watch.ts";
 
 export type MutualTlsOptions = TlsOptions & {
@@ -56,6 +57,7 @@ export class MutualTls {
   readonly mode: TlsMode;
   readonly clock: Clock;
   readonly logger: Logger;
+  readonly revoked = new RevokedCertificates();
   /** Why a due automatic renewal fails, with the remedy. Set by the code that renews. */
   renewalProblem: string | undefined;
   readonly #options: MutualTlsOptions;
@@ -84,6 +86,7 @@ export class MutualTls {
       clock: this.clock,
       logger: this.logger,
       checkEveryMs: options.checkEveryMs ?? checkEveryMsDefault,
+      revoked: this.revoked,
       current: () => {
         this.reload();
         return this.#identity;
@@ -185,6 +188,7 @@ export class MutualTls {
       ...(net.isIP(host) === 0 ? { servername: host } : {}),
       checkServerIdentity: (_name, shown) => {
         const seen = shown as tls.PeerCertificate;
+        if (this.revoked.has(seen.raw.toString("base64"))) return revokedError(`the certificate of ${host}`);
         if (isTrustOnly === true) return serverName === undefined ? undefined : checkServerIdentity(serverName, seen);
         const isOfCluster = serverName !== undefined && checkServerIdentity(serverName, seen) === undefined;
         return isOfCluster ? undefined : checkServerIdentity(host, seen);

@@ -19,6 +19,7 @@ import { type AcceptorEvents, type AcceptorSettings, TlsAcceptor } from "./accep
 import { handshakeOf } from "./handshake.ts";
 import type { MutualTls } from "./mutual-tls.ts";
 import { needsTls, refusalBytes, whyNotTaken } from "./reasons.ts";
+import { revokedError } from "./revoked-certificates.ts";
 import { ThreadAcceptor } from "./thread-socket.ts";
 
 export type Admission = "nodes" | "anyone" | "pages";
@@ -145,6 +146,12 @@ export class TlsListener {
     tls.watch(socket);
     const { certificate, hasShownCertificate, doubt } = present(handshakeOf(socket), "a handshake");
     if (this.#isClosed) socket.destroy();
+    else if (certificate !== undefined && tls.revoked.has(certificate.chain?.[0]))
+      this.#refuse(
+        socket,
+        revokedError(`the certificate of ${certificate.name}`, certificate.limitedTo === "client"),
+        403,
+      );
     else if (certificate !== undefined || admits !== "nodes") onSocket(socket);
     else if (!hasShownCertificate && knowsCallers?.() === true) onSocket(socket);
     else this.#refuse(socket, whyNotTaken(doubt, hasShownCertificate), 403);

@@ -1,6 +1,6 @@
 /**
  * Ends open TLS connections that a new handshake would refuse: the peer's CA is no longer trusted, or a certificate has
- * expired. TLS checks certificates only once, and cluster connections last for months.
+ * expired or was revoked. TLS checks certificates only once, and cluster connections last for months.
  */
 
 import type { X509Certificate } from "node:crypto";
@@ -9,11 +9,13 @@ import type { Clock, Timer } from "../clock.ts";
 import type { Logger } from "../logger.ts";
 import { certificatesIn, isIssuedBy } from "./certificates.ts";
 import { handshakeOf } from "./handshake.ts";
+import type { RevokedCertificates } from "./revoked-certificates.ts";
 
 export type TrustWatchOptions = {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly checkEveryMs: number;
+  readonly revoked: Pick<RevokedCertificates, "has" | "onChange">;
   /** Reloads the trusted CAs (PEM) and this process's own expiry. */
   readonly current: () => { readonly ca: string; readonly expiresMs: number };
 };
@@ -37,6 +39,7 @@ export class TrustWatch {
 
   constructor(options: TrustWatchOptions) {
     this.#options = options;
+    options.revoked.onChange(() => this.#check());
   }
 
   /** Watches a socket from the end of its handshake until it closes. */
@@ -60,7 +63,7 @@ export class TrustWatch {
   }
 
   #check(): void {
-    const { clock, logger, current } = this.#options;
+    const { clock, logger, current, revoked } = this.#options;
     const { ca, expiresMs } = current();
     const nowMs = clock.wallMs();
     const known = ca === this.#ca ? this.#untilMs : new Map<string, number>();
@@ -70,6 +73,7 @@ export class TrustWatch {
       // After a renewal, the peer decides when a connection with the previous certificate ends.
       if (Math.max(ownExpiresMs, expiresMs) <= nowMs) return "this node's certificate has expired";
       if (chain.length === 0) return undefined;
+      if (revoked.has(chain[0])) return "the peer's certificate was revoked";
       const id = chain.join();
       const endMs =
         untilMs.get(id) ?? known.get(id) ?? trustedUntilMs(chain, (authorities ??= certificatesIn("tls.ca", ca)));

@@ -159,7 +159,7 @@ export class Controller {
     const applied = await applyPolicies(resources, { policies: client.policies, access, resolved, logger, signal });
     const { workers, awaitsWorkers } = await client.cluster({ signal });
     await this.#forEach(this.#deletedNodes.toForget(nodes, workers), async (worker) => {
-      await client.forgetWorker(worker, { signal });
+      await client.forgetWorker(worker, { signal, keepCertificate: true });
       this.#deletedNodes.noteForgotten(worker);
       metrics.workerForgotten();
       logger.info("forgot the worker of a removed Node", { worker });

@@ -36,7 +36,6 @@ import type { AccessUpdates } from "../../rpc/access-updates.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import {
   encodeHolder,
-  newTicketKey,
   rightFor,
   signTicket,
   type TicketSubject,
@@ -47,6 +46,7 @@ import { hiddenLinksOf } from "../state/hidden-links.ts";
 import { type AccessMemory, EnforcedPolicy } from "./enforced-policy.ts";
 import { credentialBasis, grantBasis, Revocations } from "./revocations.ts";
 import { grantsFor, isLocalGrantee } from "./stored-grants.ts";
+import { TicketKeys } from "./ticket-keys.ts";
 
 /** The stored token or key that a caller presented, and the external issuer that vouches for its name. */
 type CallerSource = { readonly credentialId?: string; readonly issuer?: string | undefined };
@@ -163,7 +163,7 @@ export class Access {
   readonly #requesters = new WeakMap<object, Requester>();
   #lastPeer: object | undefined;
   #lastRequester: Requester | undefined;
-  readonly #ticketKey = newTicketKey();
+  readonly ticketKeys: TicketKeys;
   /** Last use of each token or key in this process. */
   readonly #usedMs = new Map<string, number>();
   readonly #enforced: EnforcedPolicy;
@@ -178,6 +178,7 @@ export class Access {
     this.#enforced = new EnforcedPolicy(dependencies);
     this.#local = new LocalRule(dependencies);
     this.#revocations = new Revocations(dependencies.clock);
+    this.ticketKeys = new TicketKeys(dependencies.clock);
     this.#noted = this.policy;
   }
 
@@ -298,7 +299,7 @@ export class Access {
   /** Sent to workers with each heartbeat reply. */
   updates(): AccessUpdates {
     const { isOn, version } = this.storedPolicy;
-    const update = { isOn, version, key: this.#ticketKey };
+    const update = { isOn, version, ...this.ticketKeys.announced() };
     if (this.#enforced.isBehind) return { ...update, isBehind: true };
     this.#noteRevocations();
     const revoked = this.#revocations.list();
@@ -319,7 +320,7 @@ export class Access {
     ];
     const holder = encodeHolder({ name: caller.name, version: policy.version, bases, ...terms });
     const expiresMs = Math.min(requester.expiresMs, this.#deps.clock.wallMs() + ticketMs);
-    return signTicket(this.#ticketKey, subject, holder, expiresMs);
+    return signTicket(this.ticketKeys.current, subject, holder, expiresMs);
   }
 
   usedMs(id: string): number | undefined {

@@ -14,6 +14,7 @@ import { Access } from "../auth/access.ts";
 import { AccessService } from "../auth/access-service.ts";
 import { recorded } from "../auth/audit-middleware.ts";
 import { guarded } from "../auth/auth-middleware.ts";
+import { CertificateRevocation } from "../auth/certificate-revocation.ts";
 import { redacted } from "../auth/redaction-middleware.ts";
 import { withRetryOwners } from "../auth/retry-owners.ts";
 import { limitWorkerCertificates } from "../auth/worker-certificates.ts";
@@ -291,6 +292,14 @@ export function makeServices(context: MasterContext, parts: Components) {
     },
   });
   addAccessMetrics(context.metrics, access);
+  context.network.tls?.revoked.onChange(() => access.ticketKeys.replace());
+  const revocation = new CertificateRevocation({
+    ...parts.state,
+    network: context.network,
+    isAttached: (worker) => registry.get(worker)?.sink !== undefined,
+    otherMasters: () => members.statuses().filter((master) => master.id !== id),
+    logger,
+  });
   const owners = new WorkerOwners({ registry, access });
   const accessService = new AccessService({
     access,
@@ -457,6 +466,7 @@ export function makeServices(context: MasterContext, parts: Components) {
       remainingCopies({ ...parts, namespace, blockMap, registry, sites: parts.follow.tracker }, path, signal),
     uses: parts.uses,
     forgotten: parts.forgotten,
+    revocation,
     quotas: new QuotaService({
       quotas: parts.quotas,
       access,
@@ -504,6 +514,8 @@ export function makeServices(context: MasterContext, parts: Components) {
       aliases,
       otherNamesTag: () => `${selections.tag} ${hubMonitor.tag}`,
       egress: recorder,
+      machines: revocation.machines,
+      revoked: context.network.tls?.revoked,
       writeTargets,
     }),
     backups,
@@ -576,6 +588,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     archiver,
     mounts,
     access,
+    revocation,
     declarations,
   };
 }

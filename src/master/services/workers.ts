@@ -1,10 +1,12 @@
 /** RPCs that workers call. Standbys accept reports too. Orders to workers are in `master/leader/worker-orders.ts`. */
 
 import { parseAddress } from "../../base/address.ts";
+import type { RevokedCertificates } from "../../io/tls/revoked-certificates.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import type { Access } from "../auth/access.ts";
+import type { MachineCertificates } from "../auth/machine-certificates.ts";
 import type { WorkerOwners } from "../auth/worker-owners.ts";
 import type { PriceStore } from "../egress/price-store.ts";
 import type { EgressRecorder } from "../egress/recorder.ts";
@@ -30,6 +32,9 @@ export type WorkerServiceDependencies = {
   readonly clocks: Pick<MachineClocks, "record">;
   readonly access: Pick<Access, "updates" | "policy">;
   readonly owners: Pick<WorkerOwners, "record">;
+  readonly machines: Pick<MachineCertificates, "note">;
+  /** Absent without TLS. */
+  readonly revoked: Pick<RevokedCertificates, "since"> | undefined;
   readonly egress: Pick<EgressRecorder, "take">;
   readonly prices: Pick<PriceStore, "updateFor">;
   readonly aliases: Pick<AliasStore, "tag" | "changedSince">;
@@ -59,7 +64,9 @@ export class WorkerService {
       const { address } = registry.check(workerId, incarnation);
       clocks.record(workerId, parseAddress(address.data).host, wallMs);
     }
-    const common = { access: access.updates(), takesShownChanges: true };
+    if (leadership.leads) this.#deps.machines.note(registry.check(workerId, incarnation).address, context.certificate);
+    const revoked = request.revokedCursor === undefined ? undefined : this.#deps.revoked?.since(request.revokedCursor);
+    const common = { access: access.updates(), takesShownChanges: true, ...(revoked && { revoked }) };
     if (!leadership.leads) return { ...common, workersVersion: 0, nextMs: registry.beatMs("standby") };
     const prices = this.#deps.prices.updateFor(request.pricesVersion);
     return {

@@ -6,6 +6,7 @@ import { ClusterStatus, FeatureLevelChange, MasterStatus } from "../../base/clus
 import { MasterList } from "../../base/masters.ts";
 import { HubSettings } from "../../base/models/hub-settings.ts";
 import { ClusterIdSchema, Count, oneOf, TimeMs, Type } from "../../base/schema.ts";
+import { Revocations, RevocationTarget } from "../certificate-schemas.ts";
 import { BackupItem, JournalMoveSchema, JournalStatusSchema, MoveReportSchema } from "../journal-schemas.ts";
 import { notOverHttp, stream, unary } from "../method.ts";
 import { Empty, truncated } from "./fields.ts";
@@ -190,6 +191,8 @@ export const administrationMethods = {
     Type.Object({ isDryRun: Type.Optional(Type.Boolean()) }),
     Type.Object({ certificate: Type.Optional(Type.String()) }),
   ),
+  revokeCertificate: unary("Makes all masters and workers refuse a certificate.", RevocationTarget, Revocations),
+  revokedCertificates: unary("The revoked certificates.", Empty, Revocations),
   /** Facts about the master that `doctor` compares. Contains no secrets. */
   serverInfo: unary("This master's version, clock, disk and Hub settings.", Empty, ServerInfo),
 };

@@ -8,11 +8,12 @@ import { EngineReply, EngineReport } from "../../base/models/engine-report.ts";
 import { LoadEstimate } from "../../base/models/estimate.ts";
 import { LeaseIdSchema, LeaseStatus } from "../../base/models/leases.ts";
 import { ModelStatus } from "../../base/models/model-status.ts";
-import { Count, JobIdSchema, PathSchema, Type, WorkerIdSchema } from "../../base/schema.ts";
+import { Appended, Count, JobIdSchema, PathSchema, Type, WorkerIdSchema } from "../../base/schema.ts";
 import { ArchiveStatus } from "../../base/status/archives.ts";
 import { MountHealth } from "../../base/status/store-requests.ts";
 import { ClusterEvent, ModelSummary, ThroughputSample } from "../../base/status/summaries.ts";
 import { Wait } from "../../base/status/waits.ts";
+import { Revocations } from "../certificate-schemas.ts";
 import { notOverHttp, stream, unary } from "../method.ts";
 import { Empty, mutation, PathText, selection, ticket, truncated } from "./fields.ts";
 
@@ -147,9 +148,9 @@ export const jobMethods = {
   ),
   /** Declares a worker gone for good: once it stops responding, it is removed instead of being listed as lost. */
   forgetWorker: unary(
-    "Declares a worker gone for good.",
-    Type.Object({ worker: WorkerIdSchema }),
-    Type.Object({ wasKnown: Type.Boolean() }),
+    "Declares a worker gone for good, and revokes its certificate.",
+    Type.Object({ worker: WorkerIdSchema, keepCertificate: Appended(Type.Boolean()) }),
+    Type.Object({ wasKnown: Type.Boolean(), certificates: Type.Optional(Revocations) }),
   ),
   drains: unary("The workers that are draining or drained.", Empty, Type.Object({ drains: Type.Array(DrainStatus) })),
   models: unary(

@@ -12,6 +12,7 @@ import { ShownChanges } from "../../base/models/shown-changes.ts";
 import { OriginDemand, OriginLease } from "../../base/origin-lease.ts";
 import type { Path } from "../../base/path.ts";
 import {
+  Appended,
   BytesSchema,
   Count,
   FileVersionIdSchema,
@@ -29,6 +30,7 @@ import { WaitingReader } from "../../base/status/waits.ts";
 import { TransferNotices } from "../../base/transfer-notices.ts";
 import { droppedFilesMax, Holding, holdingPathsMax, WorkerOrder, wrongCopiesMax } from "../../base/worker-messages.ts";
 import { AccessUpdates } from "../access-updates.ts";
+import { RevokedCertificateSchema } from "../certificate-schemas.ts";
 import { bytes, notOverHttp, stream, unary } from "../method.ts";
 import { PriceTableSchema } from "../price-schemas.ts";
 import { withStatistics } from "../statistics.ts";
@@ -137,6 +139,8 @@ export const workerMethods = {
       aliases: Type.Optional(Type.String({ maxLength: 256 })),
       /** Instead of `shown`, once a reply has had `takesShownChanges`. */
       shownChanges: Type.Optional(ShownChanges),
+      /** The last `revoked.cursor` from this master, or empty. */
+      revokedCursor: Appended(Type.String({ maxLength: 64 })),
     }),
     Type.Object({
       workersVersion: Count,
@@ -150,6 +154,8 @@ export const workerMethods = {
       /** Only the aliases of these models have changed since the request's `aliases`. `/`: rejections too. */
       changedModels: Type.Optional(Type.Array(Type.Unsafe<Path>(Type.String()))),
       takesShownChanges: Type.Optional(Type.Boolean()),
+      /** The certificates that were revoked since the request's `revokedCursor`, if any. */
+      revoked: Type.Optional(Type.Object({ cursor: Type.String(), added: Type.Array(RevokedCertificateSchema) })),
     }),
   ),
   /** Leader only. Takes the worker's demand for each under store and returns time-limited quotas. */

@@ -25,6 +25,7 @@ export function makePeering(context: WorkerContext) {
     clusterTls !== undefined && context.hasPlainBlocks === true
       ? new PlainBlocks({ clock, place, members, control, plain: new HttpClient({ clock, threads, limits: many }) })
       : undefined;
+  clusterTls?.revoked.onChange(() => plainBlocks?.discardTokens());
   const peers = new PeerClient({
     http: bulk,
     control,

@@ -18,6 +18,7 @@ export function makeMasters(opened: OpenedWorker, admission: WorkerContext["admi
     logger,
     limits: limits.masterLink,
     onAccess: (update) => admission.learn(update),
+    onRevoked: (added) => opened.tls?.revoked.add(added),
     onFailure: (master, isRefusal) => opened.access.noteFailure(master, isRefusal),
     onPrices: (table) => prices.learn(table),
     onAliases: (news) => opened.files?.noteAliases(news),

@@ -18,6 +18,7 @@ import { newestFeatureLevel } from "../../base/releases.ts";
 import type { Holding, WorkerOrder } from "../../base/worker-messages.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
+import type { RevokedCertificate } from "../../io/tls/revoked-certificates.ts";
 import type { AccessUpdates } from "../../rpc/access-updates.ts";
 import { refusalLengthMax } from "../../rpc/master/workers.ts";
 import { masterService } from "../../rpc/master-service.ts";
@@ -127,6 +128,7 @@ export type MasterLinkDependencies = {
   readonly onAccess?: ((update: AccessUpdates | undefined) => void) | undefined;
   /** An attempt to attach has failed. `isRefusal`: the master's access control rejected this worker. */
   readonly onFailure?: ((master: string, isRefusal: boolean) => void) | undefined;
+  readonly onRevoked?: ((added: readonly RevokedCertificate[]) => void) | undefined;
   readonly onPrices?: ((table: PriceTable) => void) | undefined;
   readonly onAliases?: ((news: AliasNews) => void) | undefined;
   /** Attaching failed, or the link was lost. */
@@ -338,6 +340,7 @@ export class MasterLink {
     const { master, worker, clock, random, limits } = this.#deps;
     let sent: Pick<HeartbeatRequest, "shown" | "leases"> = {};
     let known: Pick<HeartbeatRequest, "aliases"> = {};
+    let revokedCursor = "";
     /** The exports in the master's order, if it takes their changes. */
     let atMaster: readonly ShownModel[] | undefined;
     while (!signal.aborted) {
@@ -356,15 +359,19 @@ export class MasterLink {
         prices,
         aliases,
         changedModels,
+        revoked,
       } = await master.heartbeat({
         workerId,
         incarnation,
         ...beat,
         ...(changes ? { ...withoutShown, shownChanges: changes } : changed),
         ...known,
+        revokedCursor,
         wallMs: clock.wallMs(),
       });
       this.#deps.onAccess?.(access);
+      if (revoked !== undefined) this.#deps.onRevoked?.(revoked.added);
+      revokedCursor = revoked?.cursor ?? revokedCursor;
       if (prices !== undefined) this.#deps.onPrices?.(prices);
       if (aliases !== undefined) this.#deps.onAliases?.({ tag: aliases, since: known.aliases, models: changedModels });
       known = aliases === undefined ? {} : { aliases };

@@ -34,7 +34,7 @@ import {
 
 export type MasterLinksDependencies = Pick<
   MasterLinkDependencies,
-  "clock" | "random" | "logger" | "limits" | "onAccess" | "onFailure" | "onPrices" | "onAliases"
+  "clock" | "random" | "logger" | "limits" | "onAccess" | "onRevoked" | "onFailure" | "onPrices" | "onAliases"
 > & {
   /** The configured seeds. */
   readonly masters: readonly MasterConnection[];
@@ -269,7 +269,7 @@ export class MasterLinks {
   }
 
   #open(master: MasterConnection): void {
-    const { clock, random, logger, limits, onAccess, onFailure, onPrices, onAliases } = this.#deps;
+    const { clock, random, logger, limits, onAccess, onRevoked, onFailure, onPrices, onAliases } = this.#deps;
     const link = new MasterLink({
       master,
       worker: this.#served.worker,
@@ -280,6 +280,7 @@ export class MasterLinks {
       fleetSize: () => this.#workers.list.workers.length,
       onOrder: (from, order) => this.#onOrder(from, order),
       onAccess,
+      onRevoked,
       onFailure,
       onPrices,
       onAliases,

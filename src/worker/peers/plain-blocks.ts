@@ -93,6 +93,11 @@ export class PlainBlocks {
     );
   }
 
+  /** Makes all peers ask for a new token, which one with a revoked certificate does not get. */
+  discardTokens(): void {
+    this.#own = [];
+  }
+
   close(): Promise<void> {
     return this.#deps.plain.close();
   }

@@ -51,3 +51,20 @@ test("a client may probe a file with its ticket, and after the ticket's expiry w
   await transfer;
   assert.deepEqual(probes(), [false, false, false]);
 });
+
+test("a key that the masters have replaced stops working once its tickets have expired", async () => {
+  const clock = new ManualClock();
+  const given = { directories: [], masters: [], isExpected: false, hasCredentials: false };
+  const admission = new Admission({ clock, state: await AccessState.open({ ...given, clock, logger: silentLogger }) });
+  const [key, nextKey] = [newTicketKey(), newTicketKey()];
+  const id = "1-1" as FileVersionId;
+  const accepted = () =>
+    [key, nextKey].map((each) => admission.mayRead(id, signTicket(each, { read: id }, "ann", clock.wallMs() + 1000)));
+  admission.learn({ isOn: true, version: 1, key, nextKey });
+  assert.deepEqual(accepted(), [true, true]);
+  for (const isAccepted of [true, false]) {
+    await clock.advance(ticketMs);
+    admission.learn({ isOn: true, version: 1, key: nextKey });
+    assert.deepEqual(accepted(), [isAccepted, true]);
+  }
+});

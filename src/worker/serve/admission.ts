@@ -12,11 +12,20 @@ import type { Clock } from "../../io/clock.ts";
 import { equalSecrets } from "../../io/hash/hash.ts";
 import { type Arrival, LocalRule } from "../../io/local-rule.ts";
 import { type AccessUpdates, everyBasis, type TicketKey } from "../../rpc/access-updates.ts";
-import { checkTicket, decodeHolder, refusal, type TicketHolder, type TicketSubject } from "../../rpc/tickets.ts";
+import {
+  checkTicket,
+  decodeHolder,
+  refusal,
+  type TicketHolder,
+  type TicketSubject,
+  ticketMs,
+} from "../../rpc/tickets.ts";
 import type { AccessState } from "./access-state.ts";
 
 /** The newest signing keys that are remembered; each master start adds one. */
 const keysMax = 256;
+/** The last ticket of a key that no master announces has expired by then. */
+const keyKeptMs = ticketMs + 60_000;
 /** A longer list of revocations is replaced by one that covers all older tickets. */
 const revocationsMax = 10_000;
 
@@ -47,7 +56,7 @@ export class Admission {
   readonly #nodeToken: string | undefined;
   readonly #state: AccessState;
   readonly #local: LocalRule;
-  readonly #keys = new BoundedMap<string, TicketKey>({ entriesMax: keysMax });
+  readonly #keys = new BoundedMap<string, TicketKey & { readonly heardMs: number }>({ entriesMax: keysMax });
   /** The policy version that revoked each basis. */
   readonly #revoked = new Map<string, number>();
   readonly #transfers = new Set<Transfer>();
@@ -69,8 +78,11 @@ export class Admission {
 
   /** Applies a heartbeat reply. */
   learn(update: AccessUpdates | undefined): void {
-    const { key, revoked = [] } = update ?? {};
-    if (key !== undefined) this.#keys.set(key.id, key);
+    const { key, nextKey, revoked = [] } = update ?? {};
+    const nowMs = this.#clock.monotonicMs();
+    for (const each of [key, nextKey]) if (each !== undefined) this.#keys.set(each.id, { ...each, heardMs: nowMs });
+    // A removed worker may know such a key.
+    for (const [id, { heardMs }] of [...this.#keys]) if (nowMs - heardMs > keyKeptMs) this.#keys.delete(id);
     const unknown = revoked.filter(({ basis, version }) => version > (this.#revoked.get(basis) ?? -1));
     for (const { basis, version } of unknown) this.#revoked.set(basis, version);
     if (this.#revoked.size > revocationsMax) {

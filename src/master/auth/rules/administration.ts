@@ -34,6 +34,8 @@ export const administrationRules: RulesOf<typeof administrationMethods> = {
   journalVerify: { ...administrator, audit: "quiet", workerCertificate: "deny", aliases: "ignore" },
   secretKeys: { ...administrator, audit: "change", workerCertificate: "deny", aliases: "ignore" },
   renewCertificate: { ...node, audit: "change", workerCertificate: "allow", aliases: "ignore" },
+  revokeCertificate: { ...administrator, audit: "change", workerCertificate: "deny", aliases: "ignore" },
+  revokedCertificates: { ...administrator, audit: "quiet", workerCertificate: "deny", aliases: "ignore" },
   audit: { ...administrator, audit: "change", workerCertificate: "deny", aliases: "ignore" },
   serverInfo: { ...member, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
 };
