@@ -308,9 +308,20 @@ test("a team removes only its own pin, however often it tries, and the last hold
   for (const holder of [chat, search]) await holder.pin(a);
   await Promise.all([chat.pin(a, false), search.pin(a, false)]);
   assert.ok(!(await isPinned(a)));
-  await chat.pin(a);
-  await alice.pin(a, false);
-  assert.ok(!(await isPinned(a)));
+  for (const holder of [chat, root]) {
+    await holder.pin(a);
+    assert.equal((await alice.pin(a, false)).isPinnedByOthers, true);
+    assert.ok(await isPinned(a));
+    await holder.pin(a, false);
+    assert.ok(!(await isPinned(a)));
+  }
+
+  await preload(c);
+  await root.load(c, { to: "all", pin: true, selection: { include: ["*.json"] } });
+  await root.quotas.set("user:alice", "1GiB");
+  await alice.pin("/models");
+  for (const team of [chat, alice]) await team.pin("/models", false);
+  assert.deepEqual([await isPinned(`${c}/config.json`), await isPinned(`${c}/model.bin`)], [true, false]);
 
   await preload(b);
   await chat.load(b, { to: "all", pin: true, selection: { include: ["*.json", "*.bin"] } });

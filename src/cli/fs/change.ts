@@ -146,7 +146,7 @@ function addCacheSettings({ fs, signal }: Commands): void {
         const path = await wholeModelPath(context, word, { command: "a pin", use: pinned ? "load" : "cached" });
         const ref = await context.client().pin(path, pinned, { signal });
         if (ref.isPinnedByOthers === true)
-          context.output.note(`your team's pin is removed, but others still pin ${word}`);
+          context.output.note(`your team has no pin on ${word} now, but others still pin it`);
         return done(context, ref, `${verb}ned ${word}`);
       });
   }

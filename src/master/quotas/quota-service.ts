@@ -32,7 +32,7 @@ type Dependencies = {
   readonly leadership: Pick<Leadership, "namespace" | "beforeChange">;
   /** Has the model evaluated, which finds the files of its aliases. */
   readonly onAliasCharged: (model: Path) => void;
-  readonly files: Pick<TreeFiles, "collect">;
+  readonly files: Pick<TreeFiles, "collect" | "known">;
   /** Resolves when the workers have reported to this leader. */
   readonly settled: () => Promise<void>;
 };
@@ -95,16 +95,34 @@ export class QuotaService {
     const path = parsePath(request.path);
     const team = this.teamOf(context);
     return this.#pinning.run(path, () =>
-      request.pinned ? this.#pin(team, path, context.signal, change) : this.#unpin(team, path, change),
+      request.pinned ? this.#pin(team, path, context.signal, change) : this.#unpin(team, path, context.signal, change),
     );
   }
 
-  async #unpin(team: string | undefined, path: Path, change: () => Promise<InodeRef>): Promise<Reply<"pin">> {
+  async #unpin(
+    team: string | undefined,
+    path: Path,
+    signal: AbortSignal,
+    change: () => Promise<InodeRef>,
+  ): Promise<Reply<"pin">> {
     const { quotas, leadership } = this.#deps;
-    const isShared = team !== undefined && (await quotas.pins.releaseOwn(team, path));
+    const isShared = team !== undefined && (await this.#releaseOwn(team, path, signal));
     const { inodeId, version, contentVersion } = isShared ? leadership.namespace.stat(path) : await change();
     await quotas.afterUnpin();
     return { inodeId, version, contentVersion, ...(isShared && { isPinnedByOthers: true }) };
+  }
+
+  /** Returns whether pins of others remain, which unpinning the path itself would end. */
+  async #releaseOwn(team: string, path: Path, signal: AbortSignal): Promise<boolean> {
+    const { quotas, files, leadership } = this.#deps;
+    await leadership.beforeChange(path);
+    const { hadPin } = await quotas.pins.releaseOwn(team, path);
+    const pins = leadership.namespace.pinsOver(path);
+    // The namespace refuses that, and names the directory.
+    if (!hadPin && pins.length > 0 && !pins.includes(path)) return false;
+    if (pins.length > 0) return true;
+    const below = await files.known(path, Number.POSITIVE_INFINITY, signal);
+    return below.some((file) => leadership.namespace.pinsOver(file.path).includes(file.path));
   }
 
   async #pin(team: string | undefined, path: Path, signal: AbortSignal, change: () => Promise<InodeRef>) {

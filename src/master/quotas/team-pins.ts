@@ -27,7 +27,7 @@ const listedMs = 5000;
 type Pin = { readonly inodeId: InodeId; readonly selection?: FileSelection };
 /** `bytes`: its size when it was made, which stays protected if the quota is lowered. */
 type TeamPin = Pin & { readonly team: string; readonly bytes?: number };
-/** Beside a team's pin: that of a caller without a team, or the note that the team `leftBy` has removed its own. */
+/** Beside a team's pin: that of a caller without a team. One with `leftBy` is of release 0.13.0, and is no pin. */
 type PinNote = Pin & { readonly leftBy?: string };
 type Pinned = { readonly path: Path; readonly files: FileDescriptor[]; readonly overwritten: SizedFile[] };
 
@@ -79,40 +79,25 @@ export class TeamPins {
     await this.#stored.change(nameOf(pin, team), (now) => now ?? { ...pin, team, bytes });
   }
 
-  /**
-   * Ends the team's own pins at and below the path, if others have some there too. Otherwise returns false, and the caller
-   * removes all: they are the team's, or it has never had one.
-   */
-  async releaseOwn(team: string, path: Path): Promise<boolean> {
+  /** Ends the team's own pins of the path and of selections below it. What others have pinned too stays pinned. */
+  async releaseOwn(team: string, path: Path): Promise<{ readonly hadPin: boolean }> {
     const { namespace, proposer } = this.#deps;
     const isMeant = ({ inodeId, selection }: Pin): boolean => {
       const at = namespace.get(inodeId)?.path;
       return at === path || (at !== undefined && selection !== undefined && isWithin(at, path));
     };
     const own = this.#stored.all().filter((pin) => pin.team === team && isMeant(pin));
-    const notes = this.#notes.all().filter(isMeant);
-    const asked = [...own, ...notes.filter(({ leftBy }) => leftBy === team)];
-    if (asked.length === 0) return false;
-    const foreign = [
-      ...this.#stored.all().filter((pin) => pin.team !== team),
-      ...this.#notes.all().filter(({ leftBy }) => leftBy === undefined),
-    ];
-    const overlapping = foreign.filter((other) => asked.some((pin) => this.#mayOverlap(other, pin)));
-    const [staying, ofAsked] = [await this.#pathsOf(foreign.filter(isMeant)), await this.#pathsOf(asked)];
-    for (const each of await this.#pathsOf(overlapping)) if (ofAsked.has(each)) staying.add(each);
-    if (staying.size === 0) return false;
-    for (const each of await this.#pathsOf(own)) {
+    const foreign = [...this.#stored.all().filter((pin) => pin.team !== team), ...this.#withoutTeam()];
+    const staying = await this.#pathsOf(foreign.filter((other) => own.some((pin) => this.#mayOverlap(other, pin))));
+    // A directory first, because its files cannot be unpinned while it is pinned.
+    for (const each of [...(await this.#pathsOf(own))].toSorted((a, b) => a.length - b.length)) {
       if (staying.has(each)) continue;
       await proposer
         .propose({ kind: "pin", path: each, pinned: false, timeMs: proposer.nowMs() })
         .catch(ignoring("not-found"));
     }
-    for (const { inodeId, selection } of own) {
-      const pin = { inodeId, ...defined({ selection }) };
-      await this.#note({ ...pin, leftBy: team });
-      await this.#stored.change(nameOf(pin, team), () => undefined);
-    }
-    return true;
+    for (const pin of own) await this.#stored.change(nameOf(pin, team), () => undefined);
+    return { hadPin: own.length > 0 };
   }
 
   /** The teams whose pins cover a file, as of the last `refresh`. Undefined stands for a caller without a team. */
@@ -127,8 +112,7 @@ export class TeamPins {
       if (!isChanged && clock.monotonicMs() - this.#listedAtMs < listedMs) return;
       const claims: PinClaim[] = [];
       const holders = new Map<Path, (string | undefined)[]>();
-      const shared = this.#notes.all().filter(({ leftBy }) => leftBy === undefined);
-      for (const pin of [...this.#stored.all(), ...shared] as (Pin & Partial<TeamPin>)[]) {
+      for (const pin of [...this.#stored.all(), ...this.#withoutTeam()] as (Pin & Partial<TeamPin>)[]) {
         const { team, bytes } = pin;
         const pinned = await this.#pinned(pin);
         if (pinned === undefined) continue;
@@ -149,11 +133,13 @@ export class TeamPins {
       await this.#stored.change(nameOf(pin, pin.team), (now) => (isBeingPinned(pin.team) ? now : undefined));
     }
     for (const note of this.#notes.all()) {
-      // A team that has left must not remove the remaining pins with a repeated request.
-      const { inodeId, leftBy } = note;
-      const pins = leftBy === undefined ? [note] : [note, { inodeId }, ...this.#stored.all(`${inodeId} `)];
-      if ((await this.#pathsOf(pins)).size === 0) await this.#notes.change(nameOf(note, leftBy), () => undefined);
+      if (note.leftBy === undefined && (await this.#pinned(note)) !== undefined) continue;
+      await this.#notes.change(nameOf(note, note.leftBy), () => undefined);
     }
+  }
+
+  #withoutTeam(): Pin[] {
+    return this.#notes.all().filter(({ leftBy }) => leftBy === undefined);
   }
 
   /** Whether both may have pinned one path: a selection pins files below its own. */
@@ -167,8 +153,8 @@ export class TeamPins {
   }
 
   /** Without space for it, pins end as if they had one holder. */
-  async #note(note: PinNote): Promise<void> {
-    await this.#notes.change(nameOf(note, note.leftBy), (now) => now ?? note).catch(ignoring("overloaded"));
+  async #note(note: Pin): Promise<void> {
+    await this.#notes.change(nameOf(note), (now) => now ?? note).catch(ignoring("overloaded"));
   }
 
   async #pathsOf(pins: readonly Pin[]): Promise<Set<Path>> {
