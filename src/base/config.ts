@@ -246,7 +246,7 @@ export const settings = {
     "Upstream from which the Hub mirror fetches repositories that are not mounted. With `off`, it serves only mounted ones. Set it on masters and workers.",
   ),
   "hub.tokenFile": optionalText(
-    "File with the cluster's Hub token, at the same path on all masters and workers. It raises the rate limits, and lets policies load gated models. Without it, those need the caller's `HF_TOKEN`.",
+    "File with the cluster's Hub token, at the same path on all masters and workers. It raises the rate limits, and lets policies and administrators load gated models. Other callers need their own `HF_TOKEN`.",
   ),
   "hub.allow": names(
     ["*/*", "*"],

@@ -54,6 +54,8 @@ type WireDetails = {
   hubStatus: number;
   hubError: string;
   hubMessage: string;
+  /** The directory of the repository for which the masters want a Hub token. */
+  hubRepository: string;
   /** The worker to ask for the block instead. */
   giver: string;
   coordinator: string;

@@ -9,6 +9,7 @@ import { defined } from "../base/defined.ts";
 import { HeadpondError } from "../base/errors.ts";
 import { parsePlace } from "../base/place.ts";
 import type { Clock } from "../io/clock.ts";
+import { tokenDigest } from "../io/hash/token-digest.ts";
 import { HttpClient } from "../io/http/client.ts";
 import { TunnelNetwork, type TunnelOptions } from "../io/http/tunnel.ts";
 import { type Logger, silentLogger } from "../io/logger.ts";
@@ -22,6 +23,7 @@ import { masterService } from "../rpc/master-service.ts";
 import type { ClientParts } from "./api/core.ts";
 import { HeadpondClient } from "./client.ts";
 import { describeRaise, withFeatureLevelRaising } from "./feature-level.ts";
+import { HubTokenCalls } from "./hub-token.ts";
 import { LocalDataPort, type LocalReader, type LocalWriter } from "./local-data-port.ts";
 import { type MasterCalls, withCheckedPaths, withStoreTimeout } from "./master-calls.ts";
 import type { OutageMode } from "./outage-cache.ts";
@@ -148,6 +150,8 @@ export type ConnectOptions = {
    * connection, and again when the token is rejected.
    */
   readonly token?: string | (() => string | Promise<string>);
+  /** A Hugging Face token for gated and private repositories. It is sent only when the masters refuse one without it. */
+  readonly hubToken?: string | undefined;
   /** For a cluster with TLS: `{ ca: "ca.pem" }`, which verifies its servers. Authenticate with `token`. */
   readonly tls?: TlsOptions;
   /**
@@ -244,6 +248,7 @@ function connectParts(options: ConnectOptions): ClientParts {
   const { masters } = options;
   const token = typeof options.token === "string" ? checkedToken(options.token) : undefined;
   const changing = typeof options.token === "function" ? options.token : undefined;
+  const hubTokenDigest = options.hubToken === undefined ? undefined : tokenDigest(options.hubToken);
   const addresses = parseMasterAddresses(typeof masters === "string" ? masters : masters.join(","));
   if (addresses.length === 0) throw new HeadpondError("invalid", "masters is empty: name at least one host:port");
   return clientParts(
@@ -261,7 +266,7 @@ function connectParts(options: ConnectOptions): ClientParts {
         },
         service: masterService,
         mastersMethod: masterService.methods.masters,
-        self: { software: "headpond", role: "client", name: clientName, ...defined({ token }) },
+        self: { software: "headpond", role: "client", name: clientName, ...defined({ token, hubTokenDigest }) },
         // Token files usually end with a newline.
         token: changing && (async () => checkedToken((await changing()).trim())),
         clock,
@@ -306,10 +311,12 @@ function clientParts(
     localReader === undefined || preferredWorker === undefined
       ? others
       : new LocalDataPort({ address: preferredWorker.data, reader: localReader, writer: options.localWriter, others });
-  const calls = withCheckedPaths(withStoreTimeout(masters, options.storeTimeoutMs));
+  const presenting = new HubTokenCalls(masters, options.hubToken);
+  const calls = withCheckedPaths(withStoreTimeout(presenting, options.storeTimeoutMs));
   const { raiseFeatureLevel = true, onFeatureLevelRaised = warnOfRaise } = options;
   return {
     masters: raiseFeatureLevel ? withFeatureLevelRaising(calls, onFeatureLevelRaised) : calls,
+    useHubToken: (token) => presenting.remember(token),
     dataPort,
     clock,
     logger,

@@ -173,15 +173,16 @@ test("both Hub and cluster permissions apply on every gateway", async () => {
   const [free, gated, hidden] = [await path("free"), await path("gated"), await path("private")];
   assert.equal(await (await get(world.files + free, reader)).text(), "free");
   assert.equal((await get(world.files + gated, reader)).status, 403);
-  assert.equal(await (await get(world.files + gated, both)).text(), "gated");
   assert.equal((await get(world.files + hidden, reader)).status, 404);
-  assert.equal(await (await get(world.files + hidden, both)).text(), "private");
+  assert.equal(await (await get(config("private"), both)).text(), "private");
   const listed = await (await get(`${world.files}/hub?format=json`, reader)).text();
   assert.match(listed, /models--acme--gated/);
   assert.doesNotMatch(listed, /private/);
   const byKey = (target: string): Promise<S3Answer> => sendSigned(world.s3, "GET", target, { accessKeyId: "READER" });
   assert.equal(String((await byKey(free)).body), "free");
   assert.equal(codeOf(await byKey(gated)), "AccessDenied");
+  assert.equal(await (await get(world.files + gated, both)).text(), "gated");
+  assert.equal(await (await get(world.files + hidden, both)).text(), "private");
   for (const { headers } of hub.requestsOf({})) assert.doesNotMatch(headers.authorization ?? "", /hp_/);
 });
 
@@ -189,11 +190,14 @@ test("an alias of a Hub model gives no access that the Hub denies", async () => 
   const both = `${reader}+${hub.tokens.good}`;
   // The first request mounts the Hub.
   await get(`${world.hub}/acme/free/resolve/main/config.json`, reader);
-  for (const name of ["free", "gated"]) {
+  for (const name of ["free", "closed"]) {
     const commit = hub.addCommit(`acme/${name}`, { "config.json": name });
+    if (name === "closed") hub.setTraits("acme/closed", { gated: "manual" });
     const alias = `/models/acme/open@${name}`;
     await world.client.aliases.set(alias, `/hub/models--acme--${name}/snapshots/${commit}`);
     const file = `${alias}/config.json`;
+    const { status } = await sendSigned(world.s3, "GET", file, { accessKeyId: "READER" });
+    assert.equal(status, name === "free" ? 200 : 403, name);
     const answers = [await get(world.files + file, reader), await get(world.files + file, both)];
     assert.deepEqual(
       answers.map(({ status }) => status),
@@ -201,14 +205,13 @@ test("an alias of a Hub model gives no access that the Hub denies", async () => 
       name,
     );
     assert.equal(await answers[1]?.text(), name);
-    const { status } = await sendSigned(world.s3, "GET", file, { accessKeyId: "READER" });
-    assert.equal(status, name === "free" ? 200 : 403, name);
     await world.client.aliases.remove(alias);
   }
   // Its own path, cut where the Hub's begins, is that of a public repository.
   const disguised = "/abc/models--acme--free/x@y";
-  const gated = hub.addCommit("acme/gated", { "config.json": "gated" });
-  await world.client.aliases.set(disguised, `/hub/models--acme--gated/snapshots/${gated}`);
+  const gated = hub.addCommit("acme/unasked", { "config.json": "gated" });
+  hub.setTraits("acme/unasked", { gated: "manual" });
+  await world.client.aliases.set(disguised, `/hub/models--acme--unasked/snapshots/${gated}`);
   assert.equal((await get(`${world.files}${disguised}/config.json`, reader)).status, 403);
   await world.client.aliases.remove(disguised);
 });

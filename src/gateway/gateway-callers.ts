@@ -32,8 +32,15 @@ import { digestHex } from "../io/hash/hash.ts";
 import type { HttpRequest } from "../io/http/request.ts";
 import type { HttpHandler } from "../io/http/server.ts";
 import { LocalRule } from "../io/local-rule.ts";
-import { clientFor, type GatewayClient, type Permissions, refused } from "./gateway-client.ts";
-import { HubConsents } from "./hub/consent.ts";
+import {
+  clientFor,
+  clientForHub,
+  type GatewayClient,
+  type HubCheck,
+  type Permissions,
+  refused,
+} from "./gateway-client.ts";
+import { HubVerdicts } from "./hub/verdicts.ts";
 import { type Authenticated, RunningRequests } from "./running-requests.ts";
 
 /** How long a cached identity is trusted. */
@@ -74,7 +81,7 @@ const unknownAccess: WorkerAccess = { isOn: false, isAssumed: false, version: 0,
 type Shared = {
   /** The gateway's own client. */
   readonly client: HeadpondClient;
-  readonly hub: HubConsents;
+  readonly hub: HubVerdicts;
   readonly running: RunningRequests;
   readonly rates: CallerRates | undefined;
   /** Asks the masters again. */
@@ -109,7 +116,7 @@ export class GatewayCallers {
     const running = new RunningRequests({ access, identify, clock });
     this.#access = access;
     const identifyAfterLookup = (credential: Credential) => this.#identify(keyOf(credential), credential, true);
-    this.#shared = { client, hub: new HubConsents(parts), running, rates, identifyAfterLookup };
+    this.#shared = { client, hub: new HubVerdicts(parts), running, rates, identifyAfterLookup };
     access.onChange(() => {
       this.#known.clear();
       if (access.isOn) this.#sharedEntry = undefined;
@@ -215,8 +222,17 @@ export class GatewayCaller implements Permissions {
 
   /** Like `client`, for a caller that also presented a Hub token. */
   clientWith(hubToken: string | undefined): GatewayClient {
-    const { client, hub } = this.#shared;
-    return this.#identity === undefined ? client : clientFor(this, hub.of(hubToken), client);
+    const [{ client }, hub] = [this.#shared, this.#hubCheck(hubToken)];
+    return this.#identity === undefined ? clientForHub(hub, client) : clientFor(this, hub, client);
+  }
+
+  /** Without access control, an administrator's mount of one repository is open to all, like any other mount. */
+  #hubCheck(token: string | undefined): HubCheck {
+    const { hub } = this.#shared;
+    const user = this.isLimited && !this.isAnonymous ? this.name : undefined;
+    return (path, to, mount) =>
+      hub.require(path, { token, user, to }) ??
+      (this.isLimited ? hub.requireMount(mount, path, { token, to }) : undefined);
   }
 
   get identity(): Identification | undefined {
@@ -312,10 +328,10 @@ export class GatewayCaller implements Permissions {
     throw this.isAnonymous ? needsToken("this resource") : refused("read", rootPath, this);
   }
 
-  /** Requires `read`, and the Hub's consent for a file from there. The path need not have this file any more. */
+  /** Requires `read`, and the Hub's permission for a file from there. The path need not have this file any more. */
   async requireBytes(path: Path, mount: MountId, hubToken: string | undefined): Promise<void> {
     ((await this.afterLookup()) ?? this).require("read", path);
-    if (this.#identity !== undefined) await this.#shared.hub.of(hubToken).require(path, mount, "bytes");
+    await this.#hubCheck(hubToken)(path, "bytes", mount);
   }
 
   /** Throws `unauthenticated` for an anonymous caller without the permission, and `denied` for any other. */

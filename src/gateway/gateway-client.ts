@@ -8,11 +8,12 @@
 
 import type { Right } from "../base/auth/access.ts";
 import { redactError, redactStatus } from "../base/auth/redaction.ts";
-import { HeadpondError, isHeadpondError } from "../base/errors.ts";
+import { defined } from "../base/defined.ts";
+import { HeadpondError, isHeadpondError, isOutage } from "../base/errors.ts";
 import type { FileStatus } from "../base/file.ts";
 import type { MountId } from "../base/ids.ts";
 import { mayHaveAlias } from "../base/models/aliases.ts";
-import { type Path, parsePath, rootPath } from "../base/path.ts";
+import { baseName, type Path, parsePath, rootPath } from "../base/path.ts";
 import type { HeadpondClient } from "../client/connect.ts";
 import { mayNeedFollowing } from "../client/links.ts";
 
@@ -34,21 +35,17 @@ export type Permissions = {
   readonly team?: string | undefined;
 };
 
-/** The Hub's authorization for files that come from it. Both the cluster and the Hub must allow access. */
-export type HubConsent = {
-  /** Whether any Hub mount exists. May be a few seconds stale. */
-  isWanted(): Promise<boolean>;
-  /**
-   * Rejects with `not-found` or `denied`, or returns undefined if the path is not from the Hub. `path` has its aliases
-   * resolved, and `mount` contains it.
-   */
-  require(path: Path, mount: MountId | Path | undefined, to: "names" | "bytes"): Promise<void> | undefined;
-};
+/**
+ * Asks the masters for the Hub's permission. Rejects with `not-found` or `denied`, or returns undefined if the path is not
+ * from the Hub. `mount` contains the path, and is known after a lookup.
+ */
+export type HubCheck = (path: Path, to: "names" | "bytes", mount?: MountId | Path) => Promise<void> | undefined;
 
 /** Rows of a listing for which a scoped token is identified again. */
 const rowsAtOnce = 256;
 
-export function clientFor(permissions: Permissions, hub: HubConsent, client: HeadpondClient): GatewayClient {
+export function clientFor(permissions: Permissions, hub: HubCheck, own: HeadpondClient): GatewayClient {
+  const client = clientForHub(hub, own);
   const writable = (text: string): void => {
     const path = parsePath(text);
     if (!permissions.mayDo("write", path)) throw refused("write", path, permissions);
@@ -82,8 +79,6 @@ export function clientFor(permissions: Permissions, hub: HubConsent, client: Hea
     const later = permissions.afterLookup?.();
     if ((isMaybeAlias || later) && !(later ? await later : permissions).maySee(status.target ?? path))
       throw hidden(path, permissions);
-    const consent = hub.require(status.target ?? path, status.mount, "names");
-    if (consent !== undefined) await orHidden(consent, path);
     return shown(status);
   };
   return {
@@ -94,18 +89,15 @@ export function clientFor(permissions: Permissions, hub: HubConsent, client: Hea
       // Every caller may list the root, though it may appear empty.
       if (isMaybeAlias) await stat(path);
       else if (path !== rootPath && !permissions.maySee(path)) throw hidden(path, permissions);
-      const isOfHub = await hub.isWanted();
       const { isScoped = false } = permissions;
-      if (!isOfHub && !isMaybeAlias && !isScoped && permissions.mayDo("read", path))
-        return yield* client.list(path, options);
-      if (isOfHub && path !== rootPath) await stat(path);
+      if (!isMaybeAlias && !isScoped && permissions.mayDo("read", path)) return yield* client.list(path, options);
       const { limit = Number.POSITIVE_INFINITY, ...rest } = options ?? {};
       let count = 0;
       for await (const rows of inBatches(client.list(path, rest), isScoped ? rowsAtOnce : 1)) {
         const current = isScoped ? ((await permissions.afterLookup?.()) ?? permissions) : permissions;
         for (const row of rows) {
           if (count >= limit) return;
-          if (!current.maySee(row.target ?? row.path) || (isOfHub && !(await isGranted(hub, row)))) continue;
+          if (!current.maySee(row.target ?? row.path)) continue;
           yield shown(row);
           count++;
         }
@@ -127,8 +119,6 @@ export function clientFor(permissions: Permissions, hub: HubConsent, client: Hea
         !(later ? await later : permissions).mayDo("read", isMaybeAlias ? file.descriptor.path : path)
       )
         throw hidden(path, permissions);
-      const consent = hub.require(isMaybeAlias ? file.descriptor.path : path, file.descriptor.mountId, "bytes");
-      if (consent !== undefined) await orHidden(consent, path);
       return file;
     },
     write: async (path, body, options) => {
@@ -159,6 +149,61 @@ export function clientFor(permissions: Permissions, hub: HubConsent, client: Hea
   };
 }
 
+/** Restricts only what comes from the Hub, which applies without access control too. */
+export function clientForHub(hub: HubCheck, client: HeadpondClient): GatewayClient {
+  return {
+    stat: async (text, options) => {
+      const path = parsePath(text);
+      const check = hub(path, "names");
+      if (check !== undefined) await check;
+      const status = await client.stat(path, options);
+      const after = hub(status.target ?? path, "names", status.mount);
+      if (after !== undefined) await after;
+      return status;
+    },
+    open: async (text, options) => {
+      const path = parsePath(text);
+      const check = hub(path, "bytes");
+      if (check !== undefined) await check;
+      // A probe of an alias would read the file before its target is known.
+      if (options?.probe === true && mayHaveAlias(path))
+        await hub((await client.stat(path, options)).target ?? path, "bytes");
+      const file = await client.open(path, options);
+      const after = hub(mayHaveAlias(path) ? file.descriptor.path : path, "bytes", file.descriptor.mountId);
+      if (after !== undefined) await after;
+      return file;
+    },
+    list: async function* (text, { limit = Number.POSITIVE_INFINITY, ...options } = {}) {
+      const path = parsePath(text);
+      await hub(path, "names");
+      let { afterName } = options;
+      // Hidden rows do not count, so a listing with a limit may need more requests.
+      for (let left = limit; left > 0;) {
+        const wanted = options.recursive === true || !Number.isFinite(left) ? undefined : left;
+        let received = 0;
+        for await (const row of client.list(path, { ...options, ...defined({ afterName, limit: wanted }) })) {
+          received++;
+          afterName = baseName(row.path);
+          const check = hub(row.target ?? row.path, "names", row.mount);
+          if (check === undefined || (await isGranted(check))) {
+            yield row;
+            left--;
+          }
+          // Listing a file yields only that file.
+          if (left === 0 || row.path === path) return;
+        }
+        if (received !== wanted) return;
+      }
+    },
+    write: (...call) => client.write(...call),
+    mkdir: (...call) => client.mkdir(...call),
+    symlink: (...call) => client.symlink(...call),
+    remove: (...call) => client.remove(...call),
+    rename: (...call) => client.rename(...call),
+    setAttributes: (...call) => client.setAttributes(...call),
+  };
+}
+
 /** The same error for hidden and for missing paths. */
 export function hidden(path: string, { name }: Pick<Permissions, "name">): HeadpondError {
   return new HeadpondError("not-found", `no such path: ${JSON.stringify(path)}, as far as ${name} may see`);
@@ -179,11 +224,12 @@ async function* inBatches<T>(items: AsyncIterable<T>, size: number): AsyncGenera
   if (batch.length > 0) yield batch;
 }
 
-async function isGranted(hub: HubConsent, { path, target = path, mount }: FileStatus): Promise<boolean> {
-  try {
-    await hub.require(target, mount, "names");
-    return true;
-  } catch {
-    return false;
-  }
+function isGranted(check: Promise<void>): Promise<boolean> {
+  return check.then(
+    () => true,
+    (error: unknown) => {
+      if (isOutage(error)) throw error;
+      return false;
+    },
+  );
 }

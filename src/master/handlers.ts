@@ -15,6 +15,7 @@ import type { AccessService } from "./auth/access-service.ts";
 import type { CertificateRevocation } from "./auth/certificate-revocation.ts";
 import type { FollowService } from "./follow/follow-service.ts";
 import type { HookService } from "./hooks/hook-service.ts";
+import type { HubGuard } from "./hub/permission-middleware.ts";
 import type { Jobs } from "./jobs/jobs.ts";
 import { fenceOf } from "./leader/fence.ts";
 import type { Leadership } from "./leader/leadership.ts";
@@ -78,6 +79,7 @@ export type Services = {
   readonly data: DataService;
   readonly frees: FreeService;
   readonly mounts: MountService;
+  readonly hubGuard: Pick<HubGuard, "isListed">;
   readonly separator: Separator;
   readonly scopes: ClusterScopes;
   readonly sessions: SessionService;
@@ -157,6 +159,8 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       await orders.requireSettled();
       return await read(handler)(request, context);
     };
+  const mayRead = (context: RequestContext, path: string): boolean =>
+    access.mayRead(context, path) && services.hubGuard.isListed(context, path);
   const charged = <Request>(request: Request, context: RequestContext) => ({
     ...request,
     team: quotas.teamOf(context),
@@ -228,14 +232,14 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       const isUnknown = (path: Path): boolean => leadership.namespace.find(path) === undefined;
       const topmost = (path: Path): Path => {
         const parent = parentPath(path);
-        return parent !== undefined && isUnknown(parent) && access.mayRead(context, parent) ? topmost(parent) : path;
+        return parent !== undefined && isUnknown(parent) && mayRead(context, parent) ? topmost(parent) : path;
       };
-      const readable = paths.map(parsePath).filter((path) => access.mayRead(context, path));
+      const readable = paths.map(parsePath).filter((path) => mayRead(context, path));
       return { paths: [...new Set(readable.filter(isUnknown).map(topmost))] };
     }),
     remainingCopies: settled(async ({ path, limit = remainingListedMax }, context) => {
       const all = await services.remaining(parsePath(path), context.signal);
-      const copies = all.filter((copy) => access.mayRead(context, copy.path));
+      const copies = all.filter((copy) => mayRead(context, copy.path));
       return { copies: copies.slice(0, limit), count: copies.length };
     }),
     sharingScopes: read(({ paths }) => services.scopes.answer(paths)),
@@ -260,7 +264,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     retryJob: change((request, context) =>
       jobs.retry(request.id, context.signal, {
         team: quotas.teamOf(context),
-        mayRead: (path) => access.mayRead(context, path),
+        mayRead: (path) => mayRead(context, path),
       }),
     ),
     drain: settled((request) =>
@@ -286,7 +290,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
         ...query,
         after: after === undefined ? undefined : parsePath(after),
         selection: normalizeSelection(selection),
-        mayRead: (model) => access.mayRead(context, model),
+        mayRead: (model) => mayRead(context, model),
       });
       const labelled: ModelStatus[] = [];
       await services.slices.forEach(page.models, (model) => void labelled.push(...services.policies.labelled([model])));

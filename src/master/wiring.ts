@@ -342,6 +342,7 @@ export function makeMaster(context: MasterContext) {
     rollouts.controller,
     replication.manager,
     housekeeping,
+    services.hubApprovals,
     linkReview,
     { lead: (term) => forgetStaleLinkNotes(term, core) },
     uses,

@@ -37,6 +37,10 @@ export const PeerInfo = Type.Object({
   token: Type.Optional(Type.String({ maxLength: 16_384 })),
   /** The host whose calls a worker relays on this connection. The worker's certificate then identifies no caller. */
   relayedFor: Type.Optional(shortText),
+  /** Names the client's Hub token, which it sends only when a repository needs it (io/hash/token-digest.ts). */
+  hubTokenDigest: Type.Optional(shortText),
+  /** For an HTTP request, also one that a standby forwards: its Hub token, or an empty string. */
+  hubToken: Type.Optional(Type.String({ maxLength: 16_384 })),
 });
 export type PeerInfo = Static<typeof PeerInfo>;
 

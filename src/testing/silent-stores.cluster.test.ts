@@ -122,8 +122,8 @@ test("a silent Hub stays silent while its cache answers, and a gated model does 
   const gated = await client.resolveModel("hf://org/gated", { hubToken: hub.tokens.other });
   assert.equal(gated.commit, commit);
   assert.match(gated.warning ?? "", outdated);
-  const access = { to: "bytes", token: hub.tokens.other, orMount: true } as const;
-  await assert.rejects(client.authorize(gated.path, { ...access, timeoutMs: 2000 }), /is gated, and the Hub/);
+  const access = { to: "bytes", token: hub.tokens.other, timeoutMs: 2000 } as const;
+  await assert.rejects(client.authorize(gated.path, access), /is gated or private, and the Hub/);
   answer();
   await assert.rejects(client.resolveModel("hf://org/unknown"), { code: "not-found" });
   assert.equal((await start("hf://org/open")).said, "");

@@ -37,7 +37,7 @@ location:
 hub:
   # The upstream of the Hugging Face mirror, or "off".
   endpoint: https://huggingface.co
-  # Name of a Secret whose key `token` is a Hub token, for gated models.
+  # Name of a Secret whose key `token` is a Hub token, with which policies load gated models.
   tokenSecret: ""
 
 # Access control is always on. Each grant has a right (read, load, write, admin), a path, and one of:

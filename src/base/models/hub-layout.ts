@@ -37,6 +37,19 @@ export function repositoryOfDirectory(directory: string): HubRepository | undefi
   return { kind, name: parts.join("/") };
 }
 
+/** A quick test of an unparsed path. If it fails, no part of the path is a repository's directory. */
+export function mayBeInRepository(path: string): boolean {
+  return path.includes("s--");
+}
+
+/** The first directory of `path` that is named like a repository, without an alias. */
+export function repositoryDirectoryIn(path: string): string | undefined {
+  if (!mayBeInRepository(path)) return undefined;
+  const names = path.split("/");
+  const index = names.findIndex((name) => repositoryOfDirectory(name.replace(/@.*/s, "")) !== undefined);
+  return index < 0 ? undefined : [...names.slice(0, index), names[index]?.replace(/@.*/s, "")].join("/");
+}
+
 /** The file that names the commit of a branch or tag. Without `ref`, the directory of these files. */
 export function refPath(repository: string, ref?: string): string {
   return ref === undefined ? `${repository}/refs` : `${repository}/refs/${ref}`;

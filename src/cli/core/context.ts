@@ -22,6 +22,7 @@ import { clusterOfFile, type NamedCluster, readClustersFile, tokenOfCluster } fr
 import type { CommandTrace } from "./command-trace.ts";
 import { readConfigFile } from "./config-file.ts";
 import { commonOption } from "./help.ts";
+import { userHubToken } from "./hub-token.ts";
 import { Output } from "./output.ts";
 import { savedToken } from "./saved-tokens.ts";
 import { tunnelEntryOf } from "./tunnel-entry.ts";
@@ -214,6 +215,7 @@ export class Context {
     const { follow, timeoutMs } = options;
     return connect({
       clientName: localUser(),
+      hubToken: userHubToken(process.env),
       onFeatureLevelRaised: (change) => this.output.note(`this command ${describeRaise(change)}`),
       ...options,
       ...defined({ via }),

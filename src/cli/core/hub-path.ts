@@ -1,16 +1,15 @@
 /** Resolves model arguments with the SDK's resolver, this machine's settings and the user's Hugging Face token. */
 
-import { existsSync, readFileSync } from "node:fs";
-import { homedir } from "node:os";
+import { existsSync } from "node:fs";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { HubSettings } from "../../base/models/hub-settings.ts";
 import { refuseQuantization } from "../../base/models/name.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import type { ResolvedModel, ResolveModelOptions } from "../../client/connect.ts";
 import { type NamedPattern, pathFor, patternOfName } from "../../client/models/name-paths.ts";
-import { parseAuthorization } from "../../io/http/shown-tokens.ts";
 import { hubSettingsOf } from "../../server/hub-settings.ts";
 import type { Context } from "./context.ts";
+import { userHubToken } from "./hub-token.ts";
 
 const settingKeys = {
   root: "gateways.hubRoot",
@@ -86,18 +85,4 @@ function resolveOptions(context: Context, offline: boolean): ResolveModelOptions
   const hubToken = offline ? undefined : userHubToken(process.env);
   const options = { hub: localHubSettings(context), signal: context.signal };
   return offline ? { ...options, offline } : { ...options, hubToken };
-}
-
-/** Finds the token as huggingface_hub does: `HF_TOKEN`, else the file of `hf auth login`. */
-export function userHubToken(environment: NodeJS.ProcessEnv): string | undefined {
-  const { HF_TOKEN, HUGGING_FACE_HUB_TOKEN, HF_TOKEN_PATH, HF_HOME, XDG_CACHE_HOME } = environment;
-  let text = (HF_TOKEN || HUGGING_FACE_HUB_TOKEN || "").trim();
-  try {
-    const home = HF_HOME || `${XDG_CACHE_HOME || `${homedir()}/.cache`}/huggingface`;
-    text ||= readFileSync(HF_TOKEN_PATH || `${home}/token`, "utf8").trim();
-  } catch {
-    return undefined;
-  }
-  // `HF_TOKEN` may hold a token of this cluster as well, which must not reach the Hub.
-  return parseAuthorization({ authorization: `Bearer ${text}` }).hub;
 }

@@ -17,7 +17,7 @@ import { detachFileSystem } from "../../io/fuse/mounting.ts";
 import { createLogger } from "../../io/pino-logger.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
-import { userHubToken } from "../core/hub-path.ts";
+import { userHubToken } from "../core/hub-token.ts";
 import { waitWithDeadline } from "../core/wait-deadline.ts";
 import { describeLost, describeStuck } from "./check-mounts.ts";
 import { keep } from "./keep.ts";

@@ -74,10 +74,14 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
   const { clock, disk, logger, network } = runtime;
   const registry = makeMetrics(runtime);
   const metrics = new CsiMetrics(registry);
-  const connectAs = (token: ConnectOptions["token"]): HeadpondClient =>
+  const connectAs = (
+    token: ConnectOptions["token"] = runtime.nodeToken,
+    pod?: Pick<ConnectOptions, "hubToken">,
+  ): HeadpondClient =>
     connect({
       masters: config["worker.masters"],
-      clientName: `CSI driver of ${options.nodeName}`,
+      clientName: `${pod === undefined ? "CSI driver of" : "pod on"} ${options.nodeName}`,
+      ...pod,
       clock,
       network,
       logger,
@@ -88,7 +92,7 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
       // The kubelet starts the driver again, and volumes outlive it.
       onClusterReplaced: runtime.onFatal,
     });
-  const node = connectAs(runtime.nodeToken);
+  const node = connectAs();
   const parts = { node, connectAs, metrics, events: openEvents(options.nodeName, runtime), ...options };
   const commits = new PodCommits({
     api: options.followsAliases ? connectToKubernetes() : undefined,
@@ -130,7 +134,7 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
 type VolumeParts = CsiOptions & {
   readonly events: PodEvents;
   readonly node: HeadpondClient;
-  readonly connectAs: (token: string) => HeadpondClient;
+  readonly connectAs: (token: string | undefined, pod?: Pick<ConnectOptions, "hubToken">) => HeadpondClient;
   readonly metrics: CsiMetrics;
 };
 

@@ -21,6 +21,8 @@ import { Session } from "../session.ts";
  */
 export type ClientParts = {
   readonly masters: MasterCalls;
+  /** Has `masters` present this Hub token from now on, where one is needed. */
+  readonly useHubToken?: ((token: string) => void) | undefined;
   readonly dataPort: DataPort;
   readonly clock: Clock;
   readonly logger: Logger;

@@ -441,12 +441,14 @@ export abstract class ModelsApi extends FilesApi {
       readonly to: "names" | "bytes";
       readonly token?: string | undefined;
       readonly orMount?: boolean;
+      /** @internal */
+      readonly user?: string | undefined;
       /** Called if the store does not respond, so that what the cluster knows of the path may be outdated. */
       readonly onWarning?: ((warning: string) => void) | undefined;
     },
   ): Promise<Readonly<Record<string, string>>> {
-    const { to, token, orMount, onWarning } = access;
-    const request = { path, to, ...defined({ token, orMount }) };
+    const { to, token, orMount, user, onWarning } = access;
+    const request = { path, to, ...defined({ token, orMount, user }) };
     const { notes, warning } = await this.#core.read(methods.authorize, request, access);
     if (warning !== undefined) onWarning?.(warning);
     return notes;

@@ -30,6 +30,11 @@ export type ResolveModelOptions = CallOptions & {
   readonly hubToken?: string | undefined;
   /** Use only what the cluster already knows: do not mount or contact the Hub, and do not fail for unknown names. */
   readonly offline?: boolean;
+  /**
+   * For a client of the cluster, which the masters do not check: ask the Hub's permission before any lookup.
+   * @internal
+   */
+  readonly isForAnother?: boolean;
   /** Overrides the masters' `hub.*` settings. They matter mainly if the Hub has not been mounted yet. */
   readonly hub?: Partial<HubSettings>;
 };
@@ -82,6 +87,7 @@ type Lookup = {
   readonly call: CallOptions;
   readonly settings: HubSettings;
   readonly offline: boolean;
+  readonly isForAnother: boolean;
   readonly token: string | undefined;
   readonly onWarning: (warning: string) => void;
 };
@@ -99,7 +105,7 @@ const listingTimeoutMs = 10_000;
 export async function resolveModel(
   client: NameClient,
   model: string,
-  { hubToken, offline = false, hub: overrides, ...call }: ResolveModelOptions,
+  { hubToken, offline = false, isForAnother = false, hub: overrides, ...call }: ResolveModelOptions,
 ): Promise<ResolvedModel> {
   const named = parseModelName(model);
   if (named.kind === "path" && named.path.startsWith("/")) return { path: parsePath(named.path), source: "cluster" };
@@ -109,7 +115,7 @@ export async function resolveModel(
   const onWarning = (text: string): void => {
     warning = text;
   };
-  const lookup = { client, call, settings, offline, token: hubToken, onWarning };
+  const lookup = { client, call, settings, offline, isForAnother, token: hubToken, onWarning };
   if (named.kind === "path") return locatePath(lookup, named.path);
   const { repository, revision, quantization } = named;
   const literal = await directoryWithColon(lookup, named);
@@ -311,6 +317,11 @@ async function findOnHub(
   if (offline) return hub.find(repository, revision, { ...call, consistency: "local" }).catch(ignoring("denied"));
   if (settings.endpoint === "off") return undefined;
   try {
+    if (lookup.isForAnother) {
+      await hub.open(repository);
+      await requireAccess(hub.directory(repository), lookup);
+      return await hub.snapshot(repository, revision);
+    }
     const snapshot = await hub.snapshot(repository, revision).catch(async (error: unknown) => {
       // A private repository appears only after a token with access has been presented.
       const isHidden = isHubRefusal(error) && error.details?.["hubError"] !== "RevisionNotFound";

@@ -93,14 +93,13 @@ export class ModelResolver {
    * Returns undefined if there is no such repository. Throws `not-found` with `details.hubError` `RevisionNotFound`,
    * or the error of the Hub lookup.
    */
-  async find(repository: HubRepository, written: string): Promise<FoundRevision | undefined> {
+  async find(repository: HubRepository, written: string, hub = this.#parts.hub): Promise<FoundRevision | undefined> {
     const revision = normalRevision(written);
     const found = await this.#findSpelled(repository, revision).catch((error: unknown) => {
       if (!isHeadpondError(error, "denied")) throw error;
       return this.#findWithoutGrant(repository, revision, error);
     });
     if (typeof found === "object") return found;
-    const { hub } = this.#parts;
     const asksHub = hub !== undefined && (found === "no-repository" || (await this.#isMountOf(repository)));
     const snapshot = asksHub ? await hub.snapshot(repository, revision) : undefined;
     if (hub !== undefined && snapshot !== undefined) return foundOnHub(hub.directory(repository), snapshot);
@@ -109,8 +108,8 @@ export class ModelResolver {
   }
 
   /** Like `find`, but returns the files, under the commit that Hub clients know. */
-  async files(repository: HubRepository, revision: string): Promise<Revision | undefined> {
-    const found = await this.find(repository, revision);
+  async files(repository: HubRepository, revision: string, hub?: HubLookup): Promise<Revision | undefined> {
+    const found = await this.find(repository, revision, hub);
     if (found === undefined) return undefined;
     const listed = found.listed ?? (await this.#list(found.path, "main"));
     if (listed === undefined) throw revisionNotFound(repository.name, revision);

@@ -111,7 +111,7 @@ export class FuseServer {
     const caller = await access.caller();
     // Resolving a name may mount the Hub, which a caller without any grant must not cause.
     if (!source.startsWith("/")) await caller.client.stat(rootPath);
-    const model = await client.resolveModel(source, hubToken === undefined ? {} : { hubToken });
+    const model = await client.resolveModel(source, { hubToken, isForAnother: true });
     const hubRoot = parsePath((await client.serverInfo()).hub?.root ?? hubRootDefault);
     // A name's `main` may be one of its version directories, but changes go to the repository.
     const showsRepository = model.source === "cluster" && model.revision === undefined && (live || request.writable);

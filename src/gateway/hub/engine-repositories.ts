@@ -19,13 +19,13 @@ import type { HeadpondClient, ResolvedModel } from "../../client/connect.ts";
 import { HubMount } from "../../client/models/hub-mount.ts";
 import { type FoundRevision, type HubLookup, ModelResolver } from "../../client/models/resolve.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { HubNotes } from "./callers.ts";
 import { HubCommit } from "./commit.ts";
 import { asHubAnswers, HubError, repositoryNotFound, revisionNotFound } from "./error.ts";
 import { isAdapter } from "./fetched-weights.ts";
 import { normalEndpoint } from "./hub-proxy.ts";
 import { detachedCommit, type LocalFile, localCommit, localRejectedList } from "./local-files.ts";
 import { isTrustedPublisher, organizationNotFound } from "./publishers.ts";
+import type { HubNotes } from "./verdicts.ts";
 
 /** A version that an engine was started with. Of several versions of one repository, `main` is the first. */
 export type NamedRepository = HubRepository & {

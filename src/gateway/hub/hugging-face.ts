@@ -19,7 +19,6 @@ import type { Logger } from "../../io/logger.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
 import { AbortedDownloads } from "../aborted-downloads.ts";
 import type { GatewayCallers } from "../gateway-callers.ts";
-import { HubCallers } from "./callers.ts";
 import { warningHeaders } from "./commit.ts";
 import { agentHarnessesDocument, summaryDocument, whoamiDocument } from "./documents.ts";
 import { HubError, sendHubError, uploadRemedy } from "./error.ts";
@@ -39,6 +38,7 @@ import { organizationDocument, organizationNotFound } from "./publishers.ts";
 import { HubRepositories, type HubRepositoriesLimits, type HubRoots, type MirrorCaller } from "./repositories.ts";
 import { resolveFile } from "./resolve.ts";
 import { type HubRoute, parseHubRoute, type RepositoryKind } from "./routes.ts";
+import { HubVerdicts } from "./verdicts.ts";
 
 export type HuggingFaceLimits = HubRepositoriesLimits &
   ListingLimits & {
@@ -95,7 +95,7 @@ export class HuggingFaceGateway {
       clock,
       client,
       origin,
-      callers: new HubCallers({ client, clock, timeoutMs }),
+      verdicts: new HubVerdicts({ client, clock, timeoutMs }),
       roots,
       limits,
     });

@@ -4,12 +4,12 @@ import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpHeaders, HttpResponse } from "../../io/http/response.ts";
 import { publicAddress } from "../public-address.ts";
 import { encodePath } from "../request-path.ts";
-import type { HubNotes } from "./callers.ts";
 import type { HubCommit, ListedFile } from "./commit.ts";
 import { commitsDocument, type Refs, refsDocument, repositoryDocument, treeEntry } from "./documents.ts";
 import { entryNotFound, HubError } from "./error.ts";
 import { ggufManifest, ggufNames } from "./gguf-manifest.ts";
 import type { HubRoute } from "./routes.ts";
+import type { HubNotes } from "./verdicts.ts";
 
 export type ListingLimits = {
   /** Maximum tree entries or repositories per response. */

@@ -1,6 +1,6 @@
 /**
  * Pull-through access to repositories that have no directory in the cluster (client/models/hub-mount.ts), with errors in the
- * Hub's format. Authorization is in callers.ts.
+ * Hub's format. Authorization is in verdicts.ts.
  */
 
 import type { Path } from "../../base/path.ts";
@@ -37,10 +37,15 @@ export class HubOrigin {
     return this.#mount.directory(repository);
   }
 
-  /** Finds a revision's directory. Throws `RepoNotFound`, `RevisionNotFound`, or the error of the Hub request. */
-  async snapshot(repository: Repository, revision: string): Promise<HubSnapshot> {
+  /**
+   * Finds a revision's directory, once `admit` has accepted the caller. Throws `RepoNotFound`, `RevisionNotFound`, or the
+   * error of the Hub request.
+   */
+  async snapshot(repository: Repository, revision: string, admit: () => Promise<unknown>): Promise<HubSnapshot> {
     await this.#applySettings();
     try {
+      await this.#mount.open(repository);
+      await admit();
       return await this.#mount.snapshot(repository, revision);
     } catch (error) {
       throw asHubAnswers(error, repository.name);

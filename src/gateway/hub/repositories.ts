@@ -18,16 +18,17 @@ import { baseName, isWithin, type Path, parsePath } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import { attributedNames } from "../../client/models/named-commits.ts";
-import { isAbsent, ModelResolver } from "../../client/models/resolve.ts";
+import { type HubLookup, isAbsent, ModelResolver } from "../../client/models/resolve.ts";
 import type { Clock } from "../../io/clock.ts";
+import { digestHex } from "../../io/hash/hash.ts";
 import { timeoutSignal } from "../../io/timeout-signal.ts";
 import type { GatewayCaller } from "../gateway-callers.ts";
 import type { GatewayClient } from "../gateway-client.ts";
-import type { HubCaller, HubCallers, HubNotes } from "./callers.ts";
 import { HubCommit, type HubFile } from "./commit.ts";
 import { asHubAnswers, HubError, repositoryNeedsToken, repositoryNotFound } from "./error.ts";
 import type { HubOrigin } from "./origin.ts";
 import type { Repository, RepositoryKind } from "./routes.ts";
+import type { HubCaller, HubNotes, HubVerdicts } from "./verdicts.ts";
 
 /** The root directory of each kind of repository. */
 export type HubRoots = Readonly<Record<RepositoryKind, string>>;
@@ -66,7 +67,7 @@ export class HubRepositories {
   readonly #limits: HubRepositoriesLimits;
   readonly #resolver: ModelResolver;
   readonly #origin: HubOrigin | undefined;
-  readonly #callers: HubCallers;
+  readonly #verdicts: HubVerdicts;
   /** Directories that have been listed before. */
   readonly #found = new Set<Path>();
   /** By directory and commit. */
@@ -81,13 +82,13 @@ export class HubRepositories {
     readonly roots?: Partial<HubRoots> | undefined;
     /** If absent, only mounted repositories exist. */
     readonly origin?: HubOrigin | undefined;
-    readonly callers: HubCallers;
+    readonly verdicts: HubVerdicts;
     readonly limits?: Partial<HubRepositoriesLimits> | undefined;
   }) {
     this.#client = parts.client;
     this.#clock = parts.clock;
     this.#origin = parts.origin;
-    this.#callers = parts.callers;
+    this.#verdicts = parts.verdicts;
     const roots = { ...hubRootsDefault, ...parts.roots };
     this.#roots = {
       model: parsePath(roots.model),
@@ -105,10 +106,9 @@ export class HubRepositories {
     this.#resolver = new ModelResolver({
       client: parts.client,
       rootOf: (kind) => this.#roots[kind],
-      hub: parts.origin,
       call: { timeoutMs: this.#limits.metadataTimeoutMs },
       list: (directory, revision) => this.#revision(directory, revision),
-      mountOf: (directory) => parts.callers.mountOf(directory),
+      mountOf: (directory) => parts.verdicts.mountOf(directory),
     });
   }
 
@@ -117,11 +117,12 @@ export class HubRepositories {
    * caller may not read it), `RevisionNotFound`, or the Hub's own error for a repository from the Hub.
    */
   async commit(repository: Repository, revision: string, caller: MirrorCaller): Promise<HubCommit> {
-    const { identity } = caller;
     const find = async (): Promise<HubCommit> =>
-      identity.isLimited ? this.#readable(repository, revision, identity) : this.#commit(repository, revision);
+      caller.identity.isLimited
+        ? this.#readable(repository, revision, caller)
+        : this.#commit(repository, revision, caller.token);
     const commit = await find().catch(async (error: unknown) => {
-      if (!(await this.#presentToken(repository, caller, error))) throw error;
+      if (!(await this.#presentToken(repository, caller, error))) throw withTokenHint(error, caller);
       return find();
     });
     await this.notes(repository, commit, caller);
@@ -137,14 +138,14 @@ export class HubRepositories {
     const directory = origin.directory(repository);
     if (!caller.identity.mayDo("read", directory) || !(await origin.isOpen(repository))) return false;
     const access = { token: caller.token, to: "bytes" } as const;
-    this.#callers.forget(directory, access);
-    await this.#callers.authorize(directory, repository.name, access);
+    this.#verdicts.forget(directory, access);
+    await this.#verdicts.authorize(directory, repository.name, access);
     return true;
   }
 
   /** After the Hub refused a download: a new leader does not have the caller's token yet. */
   forgetVerdict({ directory }: HubCommit, { token }: MirrorCaller): void {
-    this.#callers.forget(directory, { token, to: "bytes" });
+    this.#verdicts.forget(directory, { token, to: "bytes" });
   }
 
   /** Lists the Hub's own branches and tags, if this mirror resolves them. */
@@ -156,7 +157,7 @@ export class HubRepositories {
     if (!isOfHub || this.#origin === undefined) return [];
     const isPulled = isWithin(directory, this.#origin.directory(repository));
     const uri = formatHubUri({ repository, revision: undefined });
-    if (!isPulled && (await this.#callers.mountOf(directory))?.uri.replace(/@.*$/s, "") !== uri) return [];
+    if (!isPulled && (await this.#verdicts.mountOf(directory))?.uri.replace(/@.*$/s, "") !== uri) return [];
     return this.#client
       .hubRefs(directory, { token, timeoutMs: this.#limits.metadataTimeoutMs })
       .catch((error: unknown) => {
@@ -168,16 +169,12 @@ export class HubRepositories {
   /** Returns the Hub's metadata, if the repository comes from the Hub. */
   async notes({ name }: Repository, { directory, isOfHub }: HubCommit, caller: MirrorCaller): Promise<HubNotes> {
     if (!isOfHub) return {};
-    try {
-      return await this.#callers.authorize(directory, name, caller);
-    } catch (error) {
-      const isKnownHereOnly = caller.identity.isLimited && caller.token === undefined;
-      if (!(error instanceof HubError) || error.code !== "GatedRepo" || !isKnownHereOnly) throw error;
-      throw new HubError(error.status, `${error.message} Combine both tokens: HF_TOKEN=hp_...+hf_...`, error.code);
-    }
+    return this.#verdicts.authorize(directory, name, caller).catch((error: unknown) => {
+      throw withTokenHint(error, caller);
+    });
   }
 
-  async #readable(repository: Repository, revision: string, identity: GatewayCaller): Promise<HubCommit> {
+  async #readable(repository: Repository, revision: string, { identity, token }: MirrorCaller): Promise<HubCommit> {
     const mayRead = (path: Path): boolean => identity.mayDo("read", path);
     const hidden = (): HubError =>
       identity.isAnonymous ? repositoryNeedsToken(repository.name) : repositoryNotFound(repository.name);
@@ -187,7 +184,7 @@ export class HubRepositories {
     // A caller that may read none of the candidates must not start a lookup, which could reach the Hub.
     if (!candidates.some(mayRead)) throw hidden();
     try {
-      const commit = await this.#commit(repository, revision);
+      const commit = await this.#commit(repository, revision, token);
       // A commit names every file, so none can be left out.
       if (mayRead(commit.directory)) return await identity.requireWhole(commit.directory).then(() => commit);
     } catch (error) {
@@ -201,15 +198,17 @@ export class HubRepositories {
     throw hidden();
   }
 
-  #commit(repository: Repository, revision: string): Promise<HubCommit> | HubCommit {
+  #commit(repository: Repository, revision: string, token: string | undefined): Promise<HubCommit> | HubCommit {
     const directory = this.directory(repository);
     const key = `${directory}@${revision}`;
-    const load = (): Promise<HubCommit> => this.#load(repository, directory, revision);
-    if (!commitPattern.test(revision)) return this.#join(key, load, false);
+    const load = (): Promise<HubCommit> => this.#load(repository, directory, revision, token);
+    // The Hub's answer depends on the token.
+    const lookup = token === undefined ? key : `${digestHex("sha256", token)} ${key}`;
+    if (!commitPattern.test(revision)) return this.#join(lookup, load, false);
     const known = this.#commits.touch(key);
-    if (known === undefined) return this.#join(key, load, true);
+    if (known === undefined) return this.#join(lookup, load, true);
     const isDue = this.#clock.monotonicMs() - (this.#checkedMs.get(known) ?? 0) >= this.#limits.recheckMs;
-    return isDue ? this.#rechecked(key, known, this.#join(key, load, true)) : known;
+    return isDue ? this.#rechecked(key, known, this.#join(lookup, load, true)) : known;
   }
 
   /** A cached commit is also served without a master, and after the masters have dropped it. */
@@ -356,8 +355,13 @@ export class HubRepositories {
     return lookup.answer;
   }
 
-  async #load(repository: Repository, directory: Path, revision: string): Promise<HubCommit> {
-    const answer = await this.#find(repository, revision);
+  async #load(
+    repository: Repository,
+    directory: Path,
+    revision: string,
+    token: string | undefined,
+  ): Promise<HubCommit> {
+    const answer = await this.#find(repository, revision, token);
     const key = `${directory}@${answer.commit}`;
     const known = this.#commits.get(key);
     if (known !== undefined) {
@@ -367,7 +371,7 @@ export class HubRepositories {
     }
     // The mount list may be stale while no master is reachable, but the mirror's own path is always the Hub.
     const isTaken = this.#origin !== undefined && isWithin(answer.path, this.#origin.path);
-    const isOfHub = isTaken || (await this.#callers.mountOf(answer.path)) !== undefined;
+    const isOfHub = isTaken || (await this.#verdicts.mountOf(answer.path)) !== undefined;
     const commit = new HubCommit(answer, isOfHub);
     // A directory of repositories is an organisation, not a repository.
     const isOrganisation = !repository.name.includes("/") && commit.files.every((file) => file.path.includes("/"));
@@ -383,10 +387,18 @@ export class HubRepositories {
   }
 
   /** Throws `RepoNotFound` or `RevisionNotFound`, and passes other errors on. */
-  async #find(repository: Repository, revision: string): Promise<Revision> {
+  async #find(repository: Repository, revision: string, token: string | undefined): Promise<Revision> {
     const { name } = repository;
+    const origin = this.#origin;
+    const hub: HubLookup | undefined = origin && {
+      directory: (each) => origin.directory(each),
+      snapshot: (each, asked) =>
+        origin.snapshot(each, asked, () =>
+          this.#verdicts.authorize(origin.directory(each), name, { token, to: "names" }),
+        ),
+    };
     try {
-      const found = await this.#resolver.files(repository, revision);
+      const found = await this.#resolver.files(repository, revision, hub);
       if (found === undefined) throw repositoryNotFound(name);
       return found;
     } catch (failure) {
@@ -422,6 +434,12 @@ export class HubRepositories {
       throw error;
     }
   }
+}
+
+function withTokenHint(error: unknown, { identity, token }: MirrorCaller): unknown {
+  if (!(error instanceof HubError) || error.code !== "GatedRepo" || !identity.isLimited || token !== undefined)
+    return error;
+  return new HubError(error.status, `${error.message} Combine both tokens: HF_TOKEN=hp_...+hf_...`, error.code);
 }
 
 async function* directoriesIn(

@@ -18,7 +18,8 @@ import type { HttpResponse } from "../../io/http/response.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
 import { AbortedDownloads } from "../aborted-downloads.ts";
-import type { GatewayClient } from "../gateway-client.ts";
+import { clientForHub, type GatewayClient } from "../gateway-client.ts";
+import { HubVerdicts } from "../hub/verdicts.ts";
 import { requireAccess } from "./access.ts";
 import { joinRepeated, queryHeaders } from "./amz-headers.ts";
 import { Authentication } from "./auth/authentication.ts";
@@ -81,7 +82,8 @@ export type S3GatewayParts = {
 type Servers = { readonly buckets: BucketRequests; readonly objects: ObjectRequests };
 
 export class S3Gateway {
-  readonly #client: HeadpondClient;
+  /** For callers without an identity. */
+  readonly #client: GatewayClient;
   readonly #logger: Logger;
   readonly #authentication: Authentication;
   readonly #locator: UploadLocator;
@@ -96,7 +98,8 @@ export class S3Gateway {
     const { client, clock, logger, keys, http, uploads: store, isDraining = () => false } = parts;
     const root = parsePath(parts.root ?? "/");
     const { metadataTimeoutMs, idleTimeoutMs } = { ...defaultLimits, ...parts.limits };
-    this.#client = client;
+    const verdicts = new HubVerdicts({ client, clock });
+    this.#client = clientForHub((path, to) => verdicts.require(path, { token: undefined, to }), client);
     this.#logger = logger;
     this.#authentication = new Authentication({ keys, clock });
     this.#root = root;

@@ -55,8 +55,8 @@ type Admission = {
 type Dependencies = {
   /** Authenticates as this node. */
   readonly node: HeadpondClient;
-  /** Creates a client that authenticates with a pod's token. */
-  readonly connectAs: (token: string) => HeadpondClient;
+  /** Creates a client for a pod. Without a token it authenticates as this node. */
+  readonly connectAs: (token: string | undefined, pod: { readonly hubToken: string | undefined }) => HeadpondClient;
   /** Throws `unavailable` until this node's worker has started once. */
   readonly worker: () => Promise<WorkerId>;
   readonly hubRoot: Path;
@@ -95,7 +95,7 @@ export class ModelAccess {
   #admit(spec: VolumeSpec, credentials: Credentials, signal: AbortSignal): Promise<Admission> {
     return this.#asPod(credentials, signal, async (pod) => {
       const { hubToken } = credentials;
-      if (pod !== this.#deps.node) await this.#requireGrant(pod, spec, signal);
+      if (credentials.token !== undefined) await this.#requireGrant(pod, spec, signal);
       const named = await this.#resolve(pod, spec, hubToken, signal);
       const pinned = `${named.source === "hub" ? "hf://" : ""}${named.name}@${spec.commit}`;
       const isMeant = spec.commit === undefined || spec.commit === named.commit;
@@ -267,15 +267,18 @@ export class ModelAccess {
   }
 
   /** Without a token the pod would act with the node's certificate, which is harmless only without access control. */
-  async #asPod<T>({ token }: Credentials, signal: AbortSignal, act: (pod: HeadpondClient) => Promise<T>): Promise<T> {
+  async #asPod<T>(
+    { token, hubToken }: Credentials,
+    signal: AbortSignal,
+    act: (pod: HeadpondClient) => Promise<T>,
+  ): Promise<T> {
     const { node, connectAs } = this.#deps;
-    if (token !== undefined) {
-      await using pod = connectAs(token);
-      return await act(pod);
+    if (token === undefined && (await node.identify({}, { signal, timeoutMs: modelAccessLimits.mastersMs })).isOn) {
+      const remedy = "the CSIDriver object needs tokenRequests with the audience headpond";
+      throw new HeadpondError("unauthenticated", `the kubelet sent no service account token: ${remedy}`);
     }
-    if (!(await node.identify({}, { signal, timeoutMs: modelAccessLimits.mastersMs })).isOn) return act(node);
-    const remedy = "the CSIDriver object needs tokenRequests with the audience headpond";
-    throw new HeadpondError("unauthenticated", `the kubelet sent no service account token: ${remedy}`);
+    await using pod = connectAs(token, { hubToken });
+    return await act(pod);
   }
 
   /** Refuses early and names the grant that is missing. The masters check each later request too. */

@@ -32,7 +32,8 @@ type Dependencies = {
   readonly volumes: Pick<Volumes, "ofPod">;
   /** Authenticates as this node. It acts for pods only while access control is off. */
   readonly node: HeadpondClient;
-  readonly connectAs: (token: ConnectOptions["token"]) => HeadpondClient;
+  /** Without a token it authenticates as this node. */
+  readonly connectAs: (token: ConnectOptions["token"], pod?: Pick<ConnectOptions, "hubToken">) => HeadpondClient;
   readonly worker: () => Promise<WorkerId>;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -45,8 +46,7 @@ type MountedModel = NamedRepository & { readonly source: NonNullable<NamedReposi
 type Session = {
   readonly pod: string;
   readonly mirror: EngineMirror;
-  /** Absent while access control is off. */
-  readonly client: HeadpondClient | undefined;
+  readonly client: HeadpondClient;
   /** The kubelet rotates a pod's token. */
   readonly latest: { token: string };
 };
@@ -83,7 +83,7 @@ export class PodMirrors {
       const caller = await this.#callers.find(tokens.own === undefined ? {} : { token: tokens.own });
       if (!caller.isLimited) this.#callers.local.require(request);
       if (caller.isAnonymous) throw needsToken("a pod's mirror");
-      const { mirror, client = this.#deps.node } = await this.#sessionOf(pod, caller, tokens);
+      const { mirror, client } = await this.#sessionOf(pod, caller, tokens);
       await mirror.handle(prefix, { client, hubToken: tokens.hub }, request, response);
     } catch (error) {
       if (response.headSent) throw error;
@@ -92,7 +92,7 @@ export class PodMirrors {
   };
 
   async close(): Promise<void> {
-    await Promise.all(Array.from(this.#sessions.values(), async ({ client }) => client?.close()));
+    await Promise.all(Array.from(this.#sessions.values(), async ({ client }) => client.close()));
   }
 
   async #sessionOf(pod: string, caller: GatewayCaller, { own = "", hub }: PresentedTokens): Promise<Session> {
@@ -115,7 +115,12 @@ export class PodMirrors {
       const latest = { token: own };
       const onAdapterMoved = (warning: string): void => first.warn("AdapterChanged", warning);
       const mirror = new EngineMirror({ named, leases: this.#leasesOf(first), onAdapterMoved, refusal, clock });
-      session = { pod, latest, mirror, client: caller.isLimited ? connectAs(() => latest.token) : undefined };
+      session = {
+        pod,
+        latest,
+        mirror,
+        client: connectAs(caller.isLimited ? () => latest.token : undefined, { hubToken: hub }),
+      };
       this.#sessions.set(key, session);
     }
     session.latest.token = own;
@@ -133,7 +138,7 @@ export class PodMirrors {
     for (const [key, { pod, client }] of this.#sessions) {
       if (this.#sessions.size < sessionsMax && this.#deps.volumes.ofPod(pod).length > 0) continue;
       this.#sessions.delete(key);
-      client?.close().catch(() => {});
+      client.close().catch(() => {});
     }
   }
 

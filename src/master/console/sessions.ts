@@ -61,7 +61,7 @@ export function randomId(): string {
 
 /** A token in the request takes precedence over a browser session. */
 export function contextOf(request: HttpRequest, session?: PageSession): RequestContext {
-  const token = parseAuthorization(request.headers).own ?? session?.token;
+  const { own: token = session?.token, hub: hubToken = "" } = parseAuthorization(request.headers);
   return {
     get signal() {
       return session === undefined ? request.signal : AbortSignal.any([request.signal, session.ended]);
@@ -69,7 +69,7 @@ export function contextOf(request: HttpRequest, session?: PageSession): RequestC
     deadlineMs: Number.POSITIVE_INFINITY,
     remainingMs: () => Number.POSITIVE_INFINITY,
     remote: request.remote,
-    peer: { software: "http", role: "client", name: request.remote, ...defined({ token }) },
+    peer: { software: "http", role: "client", name: request.remote, hubToken, ...defined({ token }) },
     certificate: request.certificate,
     outsider: request.outsider,
   };

@@ -104,10 +104,11 @@ export class Forwarding {
     const address = leaderAddress();
     const token = peer.token ?? (isAccessOn() ? undefined : noToken);
     if (address === undefined || token === undefined) return undefined;
-    const key = `${address} ${token}`;
+    const { hubToken = "" } = peer;
+    const key = `${address} ${token} ${hubToken}`;
     if (!this.#connections.has(key)) {
       if (this.#connections.size >= connectionsMax) return undefined;
-      const self = { software: version, role: "client", name: `HTTP client of ${id}`, token } as const;
+      const self = { software: version, role: "client", name: `HTTP client of ${id}`, token, hubToken } as const;
       const client = new RpcClient({
         network,
         address: parseAddress(address),

@@ -70,15 +70,20 @@ export class HubAccess {
     if (visible !== undefined && isAnonymous && this.#checks.has(repository.path)) throw silentHubError(path);
     const { records } = this.#deps;
     const isKept = records.get(repository)?.missingSinceMs !== undefined && (await this.isPinned(path));
+    // The note tells gateways that this verdict is not about the whole repository.
+    const kept = (): AccessNotes | undefined => {
+      const notes = records.get(repository)?.notes;
+      return notes && { ...notes, deleted: "true" };
+    };
     try {
       const asked = this.#ask(mount, repository, access, signal);
       if (!isKept) return await asked;
       // The Hub is asked only to learn whether the repository is private, which must not delay a pinned model.
-      return (await this.#orLate(repository, asked, () => records.get(repository)?.notes)) ?? (await asked);
+      return (await this.#orLate(repository, asked, kept)) ?? (await asked);
     } catch (error) {
-      const record = records.get(repository);
-      if (!isKept || record === undefined) throw error;
-      return record.notes;
+      const notes = isKept ? kept() : undefined;
+      if (notes === undefined) throw error;
+      return notes;
     }
   }
 
@@ -130,7 +135,7 @@ export class HubAccess {
   }
 
   async #observe(mount: MountRow, repository: MountedRepository): Promise<AccessNotes | undefined> {
-    const { records, leadership, closing } = this.#deps;
+    const { records, closing } = this.#deps;
     let notes: AccessNotes;
     try {
       notes = await this.#ask(mount, repository, { to: "names" }, closing);
@@ -151,9 +156,7 @@ export class HubAccess {
       if (record === undefined) throw thrown;
       return visibleNotes(record);
     }
-    if (leadership.namespace.find(repository.path) !== undefined) {
-      await records.change(repository, () => ({ ...repository, notes }));
-    }
+    await records.change(repository, () => ({ ...repository, notes }));
     return notes;
   }
 
@@ -210,8 +213,8 @@ export function missingWarning({ path, notes, missingSinceMs = 0 }: HubRecord): 
   );
 }
 
-function silentHubError(path: Path): HeadpondError {
-  const message = `${path} is gated, and the Hub, which grants access to it, does not respond: retry later with a Hub token`;
+export function silentHubError(path: Path): HeadpondError {
+  const message = `${path} is gated or private, and the Hub, which grants access to it, does not respond: retry later with a Hub token`;
   return new HeadpondError("under-store", message, { retryable: true });
 }
 

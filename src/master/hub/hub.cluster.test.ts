@@ -138,7 +138,10 @@ test("after a restart during an outage, public models stay readable and gated on
   // A silent Hub is the harder case: nothing fails quickly.
   hub.inject({ kind: "silence" }, {}, Number.POSITIVE_INFINITY);
   await restart();
-  const refused = assert.rejects(client.authorize(gated, { to: "bytes" }), /is gated, and the Hub.* does not respond/);
+  const refused = assert.rejects(
+    client.authorize(gated, { to: "bytes" }),
+    /is gated or private, and the Hub.* does not respond/,
+  );
   assert.equal(await mayRead(open), true);
   await refused;
   assert.equal((await client.resolveModel("acme/m")).path, open);

@@ -46,6 +46,8 @@ export class HubMonitor {
   #checkedMs = new Map<Path, number>();
   /** Repositories that were missing and had no pinned file at the last sweep. */
   #unpinned = new Set<Path>();
+  /** Records that had no directory at the last sweep. */
+  #absent = new Set<Path>();
   #sweptMs: number;
   #isSweeping = false;
   #seenIndex = 0;
@@ -97,13 +99,17 @@ export class HubMonitor {
   async #sweep(mounts: readonly MountRow[], signal: AbortSignal): Promise<void> {
     const { access, records, leadership, clock, logger } = this.#deps;
     const unpinned = new Set<Path>();
+    const absent = new Set<Path>();
     for (const record of records.all()) {
-      const isGone =
-        leadership.mountById(record.mountId) === undefined || leadership.namespace.find(record.path) === undefined;
+      const isAbsent = leadership.namespace.find(record.path) === undefined;
+      if (isAbsent) absent.add(record.path);
+      // A record is made just before the lookup that creates its directory.
+      const isGone = leadership.mountById(record.mountId) === undefined || (isAbsent && this.#absent.has(record.path));
       if (isGone) await records.change(record, () => undefined);
       else if (record.isReported === true && !(await access.isPinned(record.path))) unpinned.add(record.path);
     }
     this.#unpinned = unpinned;
+    this.#absent = absent;
     const checkedMs = new Map<Path, number>();
     let checks = 0;
     for (const mount of mounts) {

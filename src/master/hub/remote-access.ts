@@ -76,8 +76,7 @@ export class RemoteAccess {
       throw error;
     });
     const isPublic = notes["gated"] === undefined && notes["private"] === undefined;
-    const isKnown = this.#parts.namespace.find(repository.path) !== undefined;
-    await this.#records.change(repository, () => (isPublic && isKnown ? { ...repository, notes } : undefined));
+    await this.#records.change(repository, () => (isPublic ? { ...repository, notes } : undefined));
     return notes;
   }
 

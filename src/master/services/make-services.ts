@@ -5,8 +5,9 @@ import { blockSizeBytesDefault } from "../../base/blocks.ts";
 import type { InodeId, JobId, WorkerId } from "../../base/ids.ts";
 import { hubSettingsDefault, wholeHubUri } from "../../base/models/hub-settings.ts";
 import { hubRootDefault } from "../../base/models/model-roots.ts";
-import type { Path } from "../../base/path.ts";
+import { type Path, parsePath } from "../../base/path.ts";
 import type { Metrics } from "../../io/metrics.ts";
+import { keyOf } from "../../namespace/registry.ts";
 import type { LoadRequest } from "../../rpc/master/jobs.ts";
 import { normaliseUnderStoreUri, redactUnderStoreOptions } from "../../under-store/open.ts";
 import { makeArchiver, withBacklogLimit } from "../archive/make-archiver.ts";
@@ -24,8 +25,13 @@ import type { Follow } from "../follow/make-follow.ts";
 import { masterHandlers } from "../handlers.ts";
 import type { Hooks } from "../hooks/make-hooks.ts";
 import { HubAccess } from "../hub/access.ts";
+import { HubApprovals } from "../hub/approvals.ts";
+import { HubCallers } from "../hub/callers.ts";
 import { addHubMetrics, HubMonitor } from "../hub/monitor.ts";
 import { HubMountSettings } from "../hub/mount-settings.ts";
+import { HubPermission } from "../hub/permission.ts";
+import { HubGuard } from "../hub/permission-middleware.ts";
+import { PulledRepositories } from "../hub/pulled-repositories.ts";
 import { HubRecords } from "../hub/records.ts";
 import { VacantNames } from "../hub/vacant-names.ts";
 import { Jobs } from "../jobs/jobs.ts";
@@ -52,6 +58,7 @@ import { addQuotaMetrics, QuotaService } from "../quotas/quota-service.ts";
 import type { Quotas } from "../quotas/quotas.ts";
 import type { ReplicationParts } from "../replication/make-replication.ts";
 import type { Sites } from "../sites/make-sites.ts";
+import { siteOfRequester } from "../sites/site-tokens.ts";
 import type { StateParts } from "../state/make-state.ts";
 import type { LinkReview } from "../sync/link-review.ts";
 import type { WorkerParts } from "../workers/make-workers.ts";
@@ -436,7 +443,30 @@ export function makeServices(context: MasterContext, parts: Components) {
     clock,
     logger,
   });
+  const job = (id: JobId): Path => {
+    leadership.requireLeader();
+    return jobs.status(id).path;
+  };
+  const hubApprovals = new HubApprovals({ terms, proposer, documents: () => namespace.documents });
+  const hubGuard = new HubGuard({
+    repositories: new PulledRepositories(leadership, parsePath((context.hub ?? hubSettingsDefault).path)),
+    permission: new HubPermission({
+      records,
+      approvals: hubApprovals,
+      leadership,
+      ask: async (path, asked, signal) => (await mounts.authorize({ path, ...asked }, { signal })).notes,
+      usesCallerToken: async ({ mountId, path }) => {
+        const mount = leadership.mountById(mountId);
+        return mount !== undefined && (await stores.of(mount)).usesCallerToken?.(keyOf(mount, path)) === true;
+      },
+      clock,
+    }),
+    callers: new HubCallers({ access, approvals: hubApprovals, isSite: (who) => siteOfRequester(who) !== undefined }),
+    leadership,
+    jobPath: job,
+  });
   const handlers = masterHandlers({
+    hubGuard,
     pruning,
     waits,
     kubernetes,
@@ -547,10 +577,6 @@ export function makeServices(context: MasterContext, parts: Components) {
       leadership,
     }),
   });
-  const job = (id: JobId): Path => {
-    leadership.requireLeader();
-    return jobs.status(id).path;
-  };
   const isRestoring = (request: LoadRequest): boolean =>
     isRestoringLoad({ namespace, blockMap, separated: parts.models.separated }, request);
   const where = { inode: (id: InodeId) => leadership.namespace.get(id)?.path, job, owners, isRestoring };
@@ -571,6 +597,7 @@ export function makeServices(context: MasterContext, parts: Components) {
       aliased(next, { aliases, leadership, versionDirectories, earlier, manifests, damageOf: parts.rollouts.damageOf }),
     (next) => guarded(next, { access, where, catchUp: () => leadership.barrier({}) }),
     (next) => namingSilentStores(next, leadership),
+    (next) => hubGuard.wrap(next),
     (next) => declarations.guard(next),
     (next) => withAwaitedMounts(next, awaited),
     (next) => pinnedReads(next, { trees, earlier, manifests, leadership, data, models, policies }),
@@ -585,6 +612,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     activity,
     waits,
     housekeeping,
+    hubApprovals,
     archiver,
     mounts,
     access,

@@ -218,7 +218,10 @@ export class MountService {
     );
   }
 
-  async authorize(request: Request<"authorize">, { signal }: RequestContext): Promise<Reply<"authorize">> {
+  async authorize(
+    request: Request<"authorize">,
+    { signal }: Pick<RequestContext, "signal">,
+  ): Promise<Reply<"authorize">> {
     const path = parsePath(request.path);
     const mount = this.#leadership.mountOf(path);
     if (mount === undefined) return { notes: {} };

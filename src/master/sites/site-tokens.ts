@@ -9,7 +9,7 @@ import { randomId, randomSecret } from "../../io/crypto/random-secret.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { ChangeAccess } from "../../namespace/command.ts";
 import type { RequestContext } from "../../rpc/server.ts";
-import type { Access } from "../auth/access.ts";
+import type { Access, Requester } from "../auth/access.ts";
 import type { Proposer } from "../state/proposer.ts";
 
 const siteTokenMsMax = 7 * 86_400_000;
@@ -60,9 +60,7 @@ export class SiteTokens {
 
   /** The site whose token the caller presents, if any. Throws `unauthenticated` if the token is not valid. */
   siteOf(context: RequestContext): string | undefined {
-    const { caller, source } = this.#deps.access().requesterOf(context);
-    const isSite = source.credentialId !== undefined && caller.name.startsWith(userPrefix);
-    return isSite ? caller.name.slice(userPrefix.length) : undefined;
+    return siteOfRequester(this.#deps.access().requesterOf(context));
   }
 
   /** False also if an operator has removed the site's grant by hand. */
@@ -91,4 +89,9 @@ export class SiteTokens {
 
 export function tokenIdOf(token: string): string | undefined {
   return /^hp_([^_]+)_/.exec(token)?.[1];
+}
+
+export function siteOfRequester({ caller, source }: Requester): string | undefined {
+  const isSite = source.credentialId !== undefined && caller.name.startsWith(userPrefix);
+  return isSite ? caller.name.slice(userPrefix.length) : undefined;
 }

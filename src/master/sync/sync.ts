@@ -10,6 +10,7 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
 import { isInProgress } from "../../base/in-progress.ts";
+import { wholeHubUri } from "../../base/models/hub-settings.ts";
 import { baseName, joinPath, type Path, parentPath, relativePath } from "../../base/path.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
 import { Slots } from "../../base/slots.ts";
@@ -256,7 +257,17 @@ export class MetadataSync {
   #syncTree(tree: Tree): AsyncGenerator<SyncProgress> {
     const { view, slices } = this.#deps;
     const { listingsAtOnce } = this.#limits;
-    return new TreeSync({ view, slices, directories: this.#directories, listingsAtOnce }, tree).run();
+    const isWholeHub = tree.mount.uri === wholeHubUri && tree.path === tree.mount.path;
+    const chosen = isWholeHub ? this.#withoutCallersTokens(tree) : tree;
+    return new TreeSync({ view, slices, directories: this.#directories, listingsAtOnce }, chosen).run();
+  }
+
+  /** Any caller can cause a sync of the whole Hub mount, so it leaves out what needs the token of one of them. */
+  #withoutCallersTokens(tree: Tree): Tree {
+    const omits = async (directory: Path): Promise<boolean> =>
+      (await this.#deps.storeOf(tree.mount)).usesCallerToken?.(keyOf(tree.mount, directory)) === true ||
+      (await tree.omits?.(directory)) === true;
+    return { ...tree, omits };
   }
 
   /**

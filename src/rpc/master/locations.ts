@@ -5,7 +5,7 @@ import { WorkerAddress } from "../../base/cluster.ts";
 import { Attributes, FileDescriptor } from "../../base/file.ts";
 import { Revision } from "../../base/models/model-status.ts";
 import { manifestAnswersMax } from "../../base/models/published-files.ts";
-import { Count, FileVersionIdSchema, oneOf, Type, WorkerIdSchema, withGap } from "../../base/schema.ts";
+import { Appended, Count, FileVersionIdSchema, oneOf, Type, WorkerIdSchema, withGap } from "../../base/schema.ts";
 import { RemainingCopy } from "../../base/status/remaining-copies.ts";
 import { WorkerList } from "../../base/worker-messages.ts";
 import { bytes, notOverHttp, stream, unary } from "../method.ts";
@@ -163,6 +163,8 @@ export const locationMethods = {
       withRefs: Type.Optional(Type.Boolean()),
       /** The revision that led to this snapshot of the Hub. Asks for `vacant`. */
       revision: Type.Optional(Type.String({ maxLength: 256 })),
+      /** From a gateway: its authenticated user, whose earlier token counts too. */
+      user: Appended(Type.String({ maxLength: 1024 })),
     }),
     Type.Object({
       notes: Type.Record(Type.String(), Type.String()),

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { WorkerId } from "../../base/ids.ts";
 import { hubRootDefault } from "../../base/models/model-roots.ts";
+import { connect } from "../../client/connect.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { ModelAccess } from "../../kubernetes/csi/model-access.ts";
 import { clusterWithClient, modelFiles, versionPath } from "../fixtures/published.ts";
@@ -14,7 +15,7 @@ test("a cold node loads the commit of its pod, although the load finds the direc
   await cluster.addWorker();
   const access = new ModelAccess({
     node: client,
-    connectAs: () => assert.fail("no pod has a token"),
+    connectAs: () => connect({ masters: cluster.masters }),
     worker: async () => "w2" as WorkerId,
     hubRoot: hubRootDefault,
     clock: cluster.master.clock,

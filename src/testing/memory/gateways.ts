@@ -66,6 +66,7 @@ export async function startMemoryGateways(
   const client = connect({
     masters: cluster.masters,
     immutableOnUnavailable: true,
+    clientName: "gateway of tests",
     clock,
     ...(token === undefined ? {} : { token }),
   });

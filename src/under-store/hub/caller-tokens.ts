@@ -10,7 +10,7 @@ import type { Clock } from "../../io/clock.ts";
 /** Lifetime after the caller's last request. It must outlast the load of a large model. */
 const keptMs = 12 * 60 * 60 * 1000;
 const repositoriesMax = 1000;
-/** The others take over if the first is revoked. */
+/** The others take over if the latest is revoked. */
 const perRepositoryMax = 4;
 
 export class CallerTokens {
@@ -24,13 +24,16 @@ export class CallerTokens {
 
   add(repository: HubRepository, token: string): void {
     const tokens = this.#tokens.get(keyOf(repository)) ?? new Map<string, number>();
-    if (tokens.has(token) || tokens.size < perRepositoryMax) tokens.set(token, this.#clock.monotonicMs() + keptMs);
+    tokens.delete(token);
+    tokens.set(token, this.#clock.monotonicMs() + keptMs);
+    for (const old of [...tokens.keys()].slice(0, -perRepositoryMax)) tokens.delete(old);
     this.#tokens.set(keyOf(repository), tokens);
   }
 
+  /** The latest, so that a fetch uses the token of the caller that has just asked for it. */
   get(repository: HubRepository): string | undefined {
     const tokens = this.#tokens.get(keyOf(repository));
-    for (const [token, untilMs] of tokens ?? []) {
+    for (const [token, untilMs] of [...(tokens ?? [])].reverse()) {
       if (untilMs > this.#clock.monotonicMs()) return token;
       tokens?.delete(token);
     }

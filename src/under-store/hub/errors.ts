@@ -61,7 +61,7 @@ export function hubError(refusal: HubRefusal): HeadpondError {
       "unauthenticated",
       hasToken
         ? `: the Hub does not know the token (${detail}): check ${isOfMount ? "option token" : "it"}`
-        : `: not visible without a token: check the name, or give a token if it is private${option}`,
+        : `: not visible without a token: check the name, or ${isOfMount ? "give a token" : "set HF_TOKEN"} if it is private${option}`,
     );
   }
   if (status === 402) {

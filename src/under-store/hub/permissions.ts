@@ -56,7 +56,7 @@ export class HubPermissions {
     const notes = facts === undefined ? { private: "true" } : notesOf(facts);
     if (orMount && (await this.#mayMountRead(repository, signal))) return notes;
     if (token === undefined) {
-      throw "refusal" in publicAccess ? publicAccess.refusal : gatedError(repository);
+      throw "refusal" in publicAccess ? publicAccess.refusal : gatedError(repository, orMount);
     }
     const { refusal } = await this.#verdict(repository, token, signal);
     if (refusal !== undefined) throw refusal;
@@ -111,11 +111,11 @@ export class HubPermissions {
 }
 
 /** The Hub's error for an anonymous caller, built without a request. */
-function gatedError({ kind, name }: HubRepository): HeadpondError {
+function gatedError({ kind, name }: HubRepository, orMount: boolean): HeadpondError {
   const message = `Access to ${kind} ${name} is restricted. You must have access to it and be authenticated to access it. Please log in.`;
   return new HeadpondError(
     "unauthenticated",
-    `${kind} ${name} is gated: accept its conditions on the Hub, then ${tokenRemedy}`,
+    `${kind} ${name} is gated: accept its conditions on the Hub, then ${orMount ? tokenRemedy : "set HF_TOKEN to a token of that account"}`,
     {
       details: { hubStatus: 401, hubError: "GatedRepo", hubMessage: message },
     },

@@ -4,14 +4,14 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
-import { HubCallers, type HubNotes } from "./callers.ts";
+import { type HubNotes, HubVerdicts } from "./verdicts.ts";
 
 const directory = "/hub/models--acme--tiny" as Path;
 const anybody = { token: undefined, to: "bytes" } as const;
 const reader = { token: "hf_reader", to: "bytes" } as const;
 
 /** Masters that answer what `say` returns. */
-function callersWith(say: () => HubNotes): { callers: HubCallers; clock: ManualClock; asked: () => number } {
+function callersWith(say: () => HubNotes): { callers: HubVerdicts; clock: ManualClock; asked: () => number } {
   let count = 0;
   const authorize = async (): Promise<HubNotes> => {
     count++;
@@ -19,7 +19,7 @@ function callersWith(say: () => HubNotes): { callers: HubCallers; clock: ManualC
   };
   const clock = new ManualClock();
   const client = { authorize } as unknown as HeadpondClient;
-  return { callers: new HubCallers({ client, clock, timeoutMs: 1000 }), clock, asked: () => count };
+  return { callers: new HubVerdicts({ client, clock, timeoutMs: 1000 }), clock, asked: () => count };
 }
 
 const away = new HeadpondError("unavailable", "no master can be reached");
