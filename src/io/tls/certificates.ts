@@ -44,6 +44,18 @@ export function isIssuedBy(certificate: X509Certificate, authority: X509Certific
   return certificate.checkIssued(authority) && certificate.verify(authority.publicKey);
 }
 
+export type Certificate = X509Certificate;
+
+/** `encoded` is DER in base64, as in a peer's chain. */
+export function decodeCertificate(encoded: string): Certificate {
+  return new (process.getBuiltinModule("node:crypto").X509Certificate)(Buffer.from(encoded, "base64"));
+}
+
+/** False if `host` is not an IP address. */
+export function hasAddress(certificate: Certificate, host: string): boolean {
+  return process.getBuiltinModule("node:net").isIP(host) !== 0 && certificate.checkIP(host) !== undefined;
+}
+
 /** The SHA-256 of the public key, in hexadecimal. Renewal keeps it. */
 export function keyIdOf({ publicKey }: X509Certificate): string {
   return process.getBuiltinModule("node:crypto").hash("sha256", publicKey.export({ type: "spki", format: "der" }));

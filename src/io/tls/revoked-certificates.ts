@@ -5,7 +5,7 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { holderOf, keyIdOf } from "./certificates.ts";
+import { decodeCertificate, holderOf, keyIdOf } from "./certificates.ts";
 
 /** A key, with all its certificates, or all client certificates of a name. */
 export type RevokedCertificate = {
@@ -76,7 +76,7 @@ export function revokedError(whose: string, isClient = false): HeadpondError {
 }
 
 function idsOf(encoded: string): string[] {
-  const certificate = new (process.getBuiltinModule("node:crypto").X509Certificate)(Buffer.from(encoded, "base64"));
+  const certificate = decodeCertificate(encoded);
   const { name, limitedTo } = holderOf(certificate);
   return [keyIdOf(certificate), ...(limitedTo === "client" ? [revocationId({ name })] : [])];
 }

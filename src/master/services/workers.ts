@@ -6,7 +6,6 @@ import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import type { Access } from "../auth/access.ts";
-import type { MachineCertificates } from "../auth/machine-certificates.ts";
 import type { WorkerOwners } from "../auth/worker-owners.ts";
 import type { PriceStore } from "../egress/price-store.ts";
 import type { EgressRecorder } from "../egress/recorder.ts";
@@ -18,6 +17,7 @@ import type { AliasStore } from "../policies/alias-store.ts";
 import type { WriteTargets } from "../replication/write-targets.ts";
 import type { MachineClocks } from "../state/machine-clocks.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
+import type { MachineCertificates } from "./machine-certificates.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;

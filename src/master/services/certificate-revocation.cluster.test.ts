@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import type { WorkerId } from "../../base/ids.ts";
 import { type IssueOptions, issue, makeAuthority } from "../../io/tls/authority.ts";
+import { certificatesIn, keyIdOf } from "../../io/tls/certificates.ts";
 import { MutualTls } from "../../io/tls/mutual-tls.ts";
 import type { RpcClient } from "../../rpc/client.ts";
 import { masterService } from "../../rpc/master-service.ts";
@@ -116,4 +117,13 @@ test("a client is revoked by its name in any case, or by its file, and a mistype
   await assert.rejects(revoke({ certificate: authority.certificate }), /certificate of a CA/);
   await assert.rejects(revoke({ client: " " }), { code: "invalid" });
   assert.deepEqual(await admits(alice, bob, carol, namesake), [false, false, true, true]);
+});
+
+test("a node does not connect to a server whose certificate it knows to be revoked", async (t) => {
+  const { own, admits } = await start(t);
+  const peer = await machine("gpu-1");
+  assert.deepEqual(await admits(peer), [true]);
+  const [key] = certificatesIn("its certificate", own.identity().cert).map(keyIdOf);
+  peer.revoked.add([{ name: "m1", key: key ?? "", timeMs: 0 }]);
+  assert.deepEqual(await admits(peer), [false]);
 });

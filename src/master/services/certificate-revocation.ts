@@ -12,7 +12,7 @@ import type { WorkerId } from "../../base/ids.ts";
 import { isWorkerNamed } from "../../base/status/node-names.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Network } from "../../io/network.ts";
-import { certificatesIn, keyIdOf } from "../../io/tls/certificates.ts";
+import { certificatesIn, decodeCertificate, keyIdOf } from "../../io/tls/certificates.ts";
 import { type RevokedCertificate, revocationId } from "../../io/tls/revoked-certificates.ts";
 import type { Revocations, RevocationTarget } from "../../rpc/certificate-schemas.ts";
 import { type FollowedDocumentsParts, StoredDocuments } from "../policies/stored-documents.ts";
@@ -160,14 +160,14 @@ export class CertificateRevocation {
   async #masterWith({ key, name, isUnrestricted }: KnownCertificate): Promise<string | undefined> {
     const { network, otherMasters } = this.#deps;
     if (!isUnrestricted || this.#stored.get(key) !== undefined) return undefined;
-    const hasKey = (pem: string): boolean => certificatesIn("a certificate", pem).some((each) => keyIdOf(each) === key);
-    if (hasKey(network.tls?.identity().cert ?? "")) return "the leader uses it";
+    const own = certificatesIn("tls.certificate", network.tls?.identity().cert ?? "");
+    if (own.some((each) => keyIdOf(each) === key)) return "the leader uses it";
     for (const { id, address } of otherMasters()) {
       try {
         const connection = await network.connect(parseAddress(address), AbortSignal.timeout(dialTimeoutMs));
-        const [shown = ""] = connection.certificate?.chain ?? [];
+        const [shown] = connection.certificate?.chain ?? [];
         connection.destroy();
-        if (hasKey(`-----BEGIN CERTIFICATE-----\n${shown}\n-----END CERTIFICATE-----`)) return `master ${id} uses it`;
+        if (shown !== undefined && keyIdOf(decodeCertificate(shown)) === key) return `master ${id} uses it`;
       } catch (cause) {
         const message = `master ${id} may use the certificate of ${name}, and cannot be asked (${toHeadpondError(cause).message}): start or remove that master first`;
         throw new HeadpondError("unavailable", message, { cause, retryable: false });

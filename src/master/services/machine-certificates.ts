@@ -4,14 +4,13 @@
  * leader that has seen it.
  */
 
-import type { X509Certificate } from "node:crypto";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { WorkerAddress } from "../../base/cluster.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { hostOf, isWorkerNamed } from "../../base/status/node-names.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { PeerCertificate } from "../../io/network.ts";
-import { holderOf, keyIdOf } from "../../io/tls/certificates.ts";
+import { type Certificate, decodeCertificate, hasAddress, holderOf, keyIdOf } from "../../io/tls/certificates.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "../policies/stored-documents.ts";
 
 /** Twice the workers of a cluster. Beyond it, the oldest record of an absent worker is dropped. */
@@ -60,7 +59,7 @@ export class MachineCertificates {
     const { nowMs } = this.#stored;
     if (nowMs < (dueMs.get(shown) ?? 0)) return;
     dueMs.set(shown, Number.POSITIVE_INFINITY);
-    const certificate = new (process.getBuiltinModule("node:crypto").X509Certificate)(Buffer.from(encoded, "base64"));
+    const certificate = decodeCertificate(encoded);
     const known = knownCertificate(certificate);
     const stored = this.#stored.get(id);
     const isStored = stored?.certificates[0]?.key === known.key;
@@ -97,17 +96,15 @@ export class MachineCertificates {
   }
 }
 
-export function knownCertificate(certificate: X509Certificate): KnownCertificate {
+export function knownCertificate(certificate: Certificate): KnownCertificate {
   const { name, limitedTo } = holderOf(certificate);
   const lifetimeMs = certificate.validToDate.getTime() - certificate.validFromDate.getTime();
   return { name, key: keyIdOf(certificate), lifetimeMs, isUnrestricted: limitedTo === undefined };
 }
 
-function namesMachine(certificate: X509Certificate, machine: Machine): boolean {
-  const host = hostOf(machine.data);
+function namesMachine(certificate: Certificate, machine: Machine): boolean {
   const names = certificate.subjectAltName?.split(", ").flatMap((name) => /^DNS:(.*)/.exec(name)?.[1] ?? []) ?? [];
   const isItsName = (name: string): boolean =>
     isWorkerNamed(name, machine) || isWorkerNamed(name.split(".")[0] ?? "", machine);
-  const hasAddress = process.getBuiltinModule("node:net").isIP(host) !== 0 && certificate.checkIP(host) !== undefined;
-  return hasAddress || [holderOf(certificate).name, ...names].some(isItsName);
+  return hasAddress(certificate, hostOf(machine.data)) || [holderOf(certificate).name, ...names].some(isItsName);
 }
