@@ -99,9 +99,15 @@ export function withLastingFiles(config: Config, configFile: string | undefined)
   if (hasRecord(config["master.dir"]) && filesBesideRole(config, "master").key === from.key) return config;
   const to = bestPlace(workerPlaces(config, configFile));
   if (to === undefined || to.key === from.key) return config;
-  makeKeyDirectory(to.key);
-  writeJoinRecord(to.certificate, readJoinRecord(from.certificate));
-  for (const name of fileNames) replaceFile(to[name], readFileSync(from[name], "utf8"), name === "key" ? 0o600 : 0o644);
+  try {
+    makeKeyDirectory(to.key);
+    writeJoinRecord(to.certificate, readJoinRecord(from.certificate));
+    for (const name of fileNames)
+      replaceFile(to[name], readFileSync(from[name], "utf8"), name === "key" ? 0o600 : 0o644);
+  } catch {
+    // A full disk must not stop a worker that has its key. The next start tries again.
+    return config;
+  }
   return { ...config, "tls.ca": to.ca, "tls.certificate": to.certificate, "tls.key": to.key };
 }
 

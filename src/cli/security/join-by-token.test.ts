@@ -148,6 +148,10 @@ test("a key beside the cache is copied at the next start, unless the settings na
   const named = filesIn(join(nvme, "tls"));
   assert.equal((await start(named, token)).tls?.key, named["tls.key"]);
   const key = readFileSync(named["tls.key"] ?? "", "utf8");
+  const obstacle = join(root, "etc/tls/gpu/machine.key.new");
+  mkdirSync(obstacle, { recursive: true });
+  assert.equal((await start()).tls?.key, named["tls.key"], "a failed copy does not stop the worker");
+  rmSync(obstacle, { recursive: true });
   const { tls } = await start();
   assert.equal(tls?.key, join(root, "etc/tls/gpu/machine.key"));
   assert.equal(statSync(tls.key).mode & 0o077, 0);

@@ -45,6 +45,8 @@ async function type(line: string): Promise<void> {
   const [, where = "", prompt, typed = ""] = /^(\S+)([#$]) (.+)$/.exec(line) ?? assert.fail(`not run: ${line}`);
   const command = typed.replace("=TOKEN", `=${token}`);
   if (prompt === "$") {
+    // `systemctl` returns before a service is ready.
+    if (session.length === 0) await untilWhole();
     session.push(command);
     await on(where).shell(session.join("\n"), person).done;
   } else if (command.startsWith("headpond certs invite")) {
@@ -64,14 +66,18 @@ async function asRoot(machine: Machine, line: string): Promise<void> {
   }
 }
 
-/** Waits until the cluster is whole, and has the person repeat her commands. */
-async function check(outcome: string): Promise<void> {
-  await until(`${outcome}: three masters vote, and the worker is live`, async () => {
+async function untilWhole(): Promise<void> {
+  await until("three masters vote, and the worker is live", async () => {
     const output = await on("h1").shell("headpond cluster status --json 2>/dev/null").done;
     const status = JSON.parse(output) as Status;
     const workers = status.workers.map(({ id, state }) => `${id} ${state}`).join();
     return status.masters.filter(({ voter }) => voter).length === 3 && workers === "gpu-17 live";
   });
+}
+
+/** Has the person repeat her commands, with and without her token. */
+async function check(outcome: string): Promise<void> {
+  await untilWhole();
   assert.match(await on("gpu-17").shell(session.join("\n"), person).done, new RegExp(hash("sha256", weights)));
   const withoutToken = on("gpu-17").shell(session.join("\nunset HEADPOND_TOKEN\n"), person).done;
   await assert.rejects(withoutToken, /\((unauthenticated|denied)\)/);
