@@ -276,7 +276,12 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       const { wasKnown: wasRecorded, certificates } = await services.revocation.forget(worker, keepCertificate);
       const wasListed = await services.forgotten.add(worker);
       const wasAbsent = await services.absent.forget(worker);
-      const wasKnown = (await services.uses.forgetWorker(worker)) || wasListed || wasAbsent || wasRecorded;
+      // Otherwise the next machine with this name would get no data.
+      const wasDrained =
+        !services.forgotten.isAttached(worker) && replication.statuses().some((each) => each.worker === worker);
+      if (wasDrained) await replication.undrain(worker);
+      const wasKnown =
+        (await services.uses.forgetWorker(worker)) || wasListed || wasAbsent || wasRecorded || wasDrained;
       return { wasKnown, ...(certificates && { certificates }) };
     }),
     revokeCertificate: change(async (request) => {

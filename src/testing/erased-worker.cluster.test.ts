@@ -36,3 +36,18 @@ test("nobody relies on an erased worker's copies, and its replicas are made agai
   await using file = await client.open("/runs/checkpoint");
   assert.deepEqual(Buffer.from(await file.read({ position: 0, length: MiB })), checkpoint);
 });
+
+test("a new machine inherits no drain from a forgotten one with its name", async (t) => {
+  const cluster = await MemoryCluster.start({ workers: [{}, {}] });
+  const client = connect({ masters: cluster.masters });
+  t.after(() => client.close().then(() => cluster.close()));
+  await client.drain("w2");
+  await client.forgetWorker("w2");
+  assert.equal((await client.drains()).length, 1, "a running worker stays drained");
+  for (const { worker, wire } of cluster.workers.splice(1)) await Promise.all([worker.close(), wire.close()]);
+  await cluster.until("the stopped worker is forgotten", async () => {
+    await client.forgetWorker("w2");
+    return (await client.drains()).length === 0;
+  });
+  assert.equal((await cluster.addWorker({ id: "w2" })).worker.isDraining, false);
+});

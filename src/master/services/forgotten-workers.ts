@@ -26,6 +26,10 @@ export class ForgottenWorkers {
     return record?.incarnation === incarnation && !this.#isExpired(record);
   }
 
+  isAttached(id: WorkerId): boolean {
+    return this.#registry.get(id)?.sink !== undefined;
+  }
+
   /** Idempotent, and durable when it resolves. Returns false if there is no such worker. */
   async add(id: WorkerId): Promise<boolean> {
     const worker = this.#registry.get(id);
