@@ -58,6 +58,7 @@ test("an IPv6-only cluster serves files, and only its webhook goes through the p
   const env = {
     PATH: process.env["PATH"],
     HOME: directory,
+    HEADPOND_CLUSTER_OPEN: "true",
     NODE: process.execPath,
     HEADPOND: headpondBin,
     PROXY: proxy,

@@ -122,6 +122,7 @@ export function makeWorker(opened: OpenedWorker) {
     logger,
     tls,
     admits: "pages",
+    knowsCallers: () => opened.access.isOn,
     handler: (request, response) => admin.serve(request, response),
   });
   listenToCache(cache, {

@@ -103,7 +103,8 @@ function addSwitch(access: Command, signal: AbortSignal): void {
     });
   addRecover(access, signal);
   leaf(access, "off", "Turn access control off", "headpond access off", {
-    details: "Any client that reaches the cluster then has full access.",
+    details:
+      "Clients with a certificate, and the servers' own user on loopback, then have full access. Others get none, unless cluster.open is set.",
   }).run(signal, async (context) => {
     await context.client().permissions.change({ isOn: false }, { signal });
     context.output.message({ isOn: false }, "access is off: any client that reaches the cluster has full access");

@@ -7,7 +7,7 @@ import { Metrics } from "../../io/metrics.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { PodMirrors } from "./pod-mirrors.ts";
 
-test("requests to a pod's mirror are counted like those to a gateway", async (t) => {
+test("requests to a pod's mirror are counted and admitted like those to a gateway", async (t) => {
   const clock = new NodeClock();
   const metrics = new Metrics();
   const node = { identify: async () => ({ isOn: false }) } as unknown as HeadpondClient;
@@ -23,4 +23,9 @@ test("requests to a pod's mirror are counted like those to a gateway", async (t)
   const text = await metrics.text();
   assert.match(text, /_requests_total\{gateway="pod-mirror",operation="read",result="client_error"\} 1$/m);
   assert.match(text, /^headpond_csi_mirror_leases_total\{result="failed"\} 0$/m);
+
+  // Without access control, a pod's id is no credential.
+  const foreign = { headers: { origin: "http://site.example" } };
+  const refused = await fetch(`http://127.0.0.1:${port}/pods/unknown/api/models/acme/sql`, foreign);
+  assert.match(await refused.text(), /cluster\.open/);
 });

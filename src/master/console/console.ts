@@ -39,7 +39,7 @@ import { worker, workers } from "./workers.ts";
 
 const formBytesMax = 64 * 1024;
 
-const views: ReadonlyMap<string, View> = new Map(
+export const views: ReadonlyMap<string, View> = new Map(
   Object.entries({
     "": overview,
     search,
