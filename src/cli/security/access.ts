@@ -19,7 +19,7 @@ export function addAccess({ program, signal }: Commands): void {
     async (context) => {
       const { isOn, grants } = await context.client().permissions.state({ signal });
       context.output.result({ isOn, grants }, () => {
-        if (!isOn) context.output.line("access is off: any client that reaches the cluster has full access");
+        if (!isOn) context.output.line("access is off: every client that is served has full access");
         if (grants.length === 0) return;
         context.output.table(grants, [
           { title: "WHO", value: ({ to }) => to },
@@ -107,7 +107,7 @@ function addSwitch(access: Command, signal: AbortSignal): void {
       "Clients with a certificate, and the servers' own user on loopback, then have full access. Others get none, unless cluster.open is set.",
   }).run(signal, async (context) => {
     await context.client().permissions.change({ isOn: false }, { signal });
-    context.output.message({ isOn: false }, "access is off: any client that reaches the cluster has full access");
+    context.output.message({ isOn: false }, "access is off: every client that is served has full access");
   });
 }
 

@@ -4,6 +4,7 @@ import { once } from "node:events";
 import http from "node:http";
 import net from "node:net";
 import tls from "node:tls";
+import { callbackify } from "node:util";
 import type { Address } from "../../base/address.ts";
 import { defined } from "../../base/defined.ts";
 import { toHeadpondError } from "../../base/errors.ts";
@@ -57,11 +58,8 @@ export class Visits implements AsyncDisposable {
 
   constructor(visitor: Visitor) {
     this.visitor = visitor;
-    this.#agent.createConnection = ({ host, port }, done) =>
-      void dial(visitor, { host, port } as Address).then(
-        (socket) => done?.(null, socket),
-        (error: Error) => done?.(error, undefined as never),
-      );
+    const connect = callbackify(({ host, port }: Address) => dial(visitor, { host, port }));
+    this.#agent.createConnection = connect as http.Agent["createConnection"];
   }
 
   /** The body of a stream is not read. A header that is undefined in `visit` is not sent. */
