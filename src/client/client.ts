@@ -79,8 +79,12 @@ export class HeadpondClient extends ModelsApi implements AsyncDisposable {
    * await (await client.load(path)).done();
    */
   resolveModel(model: string, options: ResolveModelOptions = {}): Promise<ResolvedModel> {
-    if (options.hubToken !== undefined) this.#core.parts.useHubToken?.(options.hubToken);
     return resolveModel(this, model, options);
+  }
+
+  /** @internal */
+  useHubToken(token: string): void {
+    this.#core.parts.useHubToken?.(token);
   }
 
   /** @internal */

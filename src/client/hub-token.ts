@@ -3,12 +3,16 @@
  * token leaves this process only if it is needed, and a new leader gets it again.
  */
 
+import { BoundedMap } from "../base/bounded-map.ts";
+import { isHeadpondError } from "../base/errors.ts";
 import { isHubRefusal } from "../base/models/hub-errors.ts";
+import { repositoryDirectoryIn } from "../base/models/hub-layout.ts";
 import { masterService } from "../rpc/master-service.ts";
-import type { Method, StreamMethod } from "../rpc/method.ts";
+import type { Method, RequestOf, StreamMethod } from "../rpc/method.ts";
 import type { CallOptions, MasterCallOptions, MasterCalls, MasterStreamOptions } from "./master-calls.ts";
 
 const { authorize } = masterService.methods;
+const repositoriesMax = 1000;
 
 export class HubTokenCalls implements MasterCalls {
   readonly #masters: MasterCalls;
@@ -16,6 +20,8 @@ export class HubTokenCalls implements MasterCalls {
   readonly #own: string | undefined;
   /** That of the latest call with the option `hubToken`. */
   #latest: string | undefined;
+  /** The repositories for which a token was presented. */
+  readonly #presented = new BoundedMap<string, true>({ entriesMax: repositoriesMax });
 
   constructor(masters: MasterCalls, token: string | undefined) {
     this.#masters = masters;
@@ -55,18 +61,27 @@ export class HubTokenCalls implements MasterCalls {
   /** A gateway's client asks `authorize` for many callers, and none may get another's token. */
   #tokenFor(method: string, request: unknown): string | undefined {
     if (method !== authorize.name) return this.#latest ?? this.#own;
-    const { token, orMount } = request as { readonly token?: string; readonly orMount?: boolean };
+    const { path, token, orMount } = request as RequestOf<typeof authorize>;
+    if (token !== undefined) this.#notePresented(path);
     return token === undefined && orMount === true ? this.#own : undefined;
   }
 
   /** Throws `error` if the token cannot help, and otherwise the Hub's refusal of the token, if any. */
   async #present(token: string, error: unknown, request: unknown, options: CallOptions | undefined): Promise<void> {
-    if (!isHubRefusal(error) || error.details?.["hubError"] === "RevisionNotFound") throw error;
-    const path = error.details?.["hubRepository"] ?? (request as { readonly path?: string }).path;
-    if (path === undefined) throw error;
+    if (!isHeadpondError(error)) throw error;
+    const { hubError, hubRepository = "" } = error.details ?? {};
+    // A request that only inspects the cache must not reach the Hub for a repository that this client has never used.
+    const mayHelp = isHubRefusal(error) ? hubError !== "RevisionNotFound" : this.#presented.has(hubRepository);
+    const path = hubRepository || (request as { readonly path?: string }).path;
+    if (!mayHelp || path === undefined) throw error;
+    this.#notePresented(path);
     const { signal, timeoutMs } = options ?? {};
     const call = { readOnly: true, ...(signal && { signal }), ...(timeoutMs !== undefined && { timeoutMs }) };
     await this.#masters.call(authorize, { path, token, to: "bytes" }, call);
+  }
+
+  #notePresented(path: string): void {
+    this.#presented.set(repositoryDirectoryIn(path) ?? path, true);
   }
 }
 

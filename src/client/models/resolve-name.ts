@@ -79,7 +79,11 @@ export type ResolvedModel = {
 export type NameClient = HubMountClient &
   ResolverClient &
   UploadClient &
-  Pick<ModelsApi, "authorize"> & { serverInfo(options: CallOptions): Promise<{ readonly hub?: HubSettings }> };
+  Pick<ModelsApi, "authorize"> & {
+    serverInfo(options: CallOptions): Promise<{ readonly hub?: HubSettings }>;
+    /** Later calls present this token if the masters refuse them. */
+    useHubToken(token: string): void;
+  };
 
 /** One call of `resolveModel`. */
 type Lookup = {
@@ -107,6 +111,7 @@ export async function resolveModel(
   model: string,
   { hubToken, offline = false, isForAnother = false, hub: overrides, ...call }: ResolveModelOptions,
 ): Promise<ResolvedModel> {
+  if (hubToken !== undefined) client.useHubToken(hubToken);
   const named = parseModelName(model);
   if (named.kind === "path" && named.path.startsWith("/")) return { path: parsePath(named.path), source: "cluster" };
   const { hub: ofMasters } = await client.serverInfo(call);

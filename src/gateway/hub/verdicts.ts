@@ -19,7 +19,7 @@ import { asHubAnswers, HubError } from "./error.ts";
 export type HubCaller = {
   /** Its Hub token. */
   readonly token: string | undefined;
-  /** If set, a token that this authenticated user has presented before counts too. */
+  /** Without `token`, one that this authenticated user has presented before counts. */
   readonly user?: string | undefined;
   readonly to: "names" | "bytes";
 };

@@ -64,7 +64,8 @@ export class HubCallers {
   ): HubCaller {
     const caller = this.of(context);
     const seesNames = () => false;
-    if (caller === undefined) return { token, user, mayUseMount: () => orMount, seesNames };
+    const isTokenOnly = token !== undefined && !orMount;
+    if (caller === undefined) return { token, user, isTokenOnly, mayUseMount: () => orMount, seesNames };
     return { ...caller, token: token ?? (orMount ? caller.token : undefined), isTokenOnly: !orMount, seesNames };
   }
 }

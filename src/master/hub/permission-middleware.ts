@@ -174,15 +174,19 @@ export class HubGuard {
   }
 
   #stream(rule: HubRule<unknown>, handler: AnyHandler): AnyHandler {
-    const serve = async function* (this: HubGuard, request: unknown, context: RequestContext, begun: unknown) {
-      await this.#check(rule, request, context);
-      for await (const item of (begun ?? handler(request, context)) as AsyncIterable<unknown>)
-        yield rule.hasRows === true ? withoutRows(item, this.#hiddenFrom(context, rule)) : item;
+    const afterCheck = async function* (check: Promise<unknown>, request: unknown, context: RequestContext) {
+      await check;
+      yield* handler(request, context) as AsyncIterable<unknown>;
+    };
+    const shown = async function* (this: HubGuard, items: AsyncIterable<unknown>, context: RequestContext) {
+      for await (const item of items) yield withoutRows(item, this.#hiddenFrom(context, rule));
     };
     return (request, context) => {
-      if (!this.#mayApply(rule, request)) return handler(request, context);
-      // A watch begins at the index at which it was requested.
-      return serve.call(this, request, context, rule.hasRows === true ? handler(request, context) : undefined);
+      const check = this.#mayApply(rule, request) ? this.#check(rule, request, context) : undefined;
+      // The stream may be cancelled before it is read.
+      check?.catch(() => {});
+      const items = check === undefined ? handler(request, context) : afterCheck(check, request, context);
+      return rule.hasRows === true ? shown.call(this, items as AsyncIterable<unknown>, context) : items;
     };
   }
 
@@ -233,7 +237,8 @@ export class HubGuard {
     const { permission } = this.#deps;
     if (use === "known") {
       if (permission.isListed(repository, caller)) return undefined;
-      throw new HeadpondError("not-found", `no such path: ${JSON.stringify(path)}`);
+      const details = { hubRepository: repository.path };
+      throw new HeadpondError("not-found", `no such path: ${JSON.stringify(path)}`, { details });
     }
     const to = use === "names" ? "names" : "bytes";
     if (permission.isPublic(repository, to) || (use !== "load" && permission.isAdmitted(repository, caller)))
@@ -316,7 +321,7 @@ export class HubGuard {
     };
   }
 
-  /** Presents a token. Unless a start asks (`orMount`) or a gateway names its user, no earlier token counts. */
+  /** Presents a token. An earlier one counts only for a start (`orMount`), or for the user of a gateway. */
   #authorize(handlers: Handlers<MasterMethods>): Handlers<MasterMethods>["authorize"] {
     return async (request, context) => {
       const { repositories, permission, callers } = this.#deps;

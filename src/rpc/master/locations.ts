@@ -163,7 +163,7 @@ export const locationMethods = {
       withRefs: Type.Optional(Type.Boolean()),
       /** The revision that led to this snapshot of the Hub. Asks for `vacant`. */
       revision: Type.Optional(Type.String({ maxLength: 256 })),
-      /** From a gateway: its authenticated user, whose earlier token counts too. */
+      /** From a gateway: its authenticated user, whose earlier token counts if there is no `token`. */
       user: Appended(Type.String({ maxLength: 1024 })),
     }),
     Type.Object({

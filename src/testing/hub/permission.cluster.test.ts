@@ -348,9 +348,12 @@ for (const isOn of [true, false]) {
 }
 
 test("a user that has presented its token needs it no more, and a private name looks like a missing one", async (t) => {
-  const { as, owner, load } = await start(t, { isOn: true });
+  const { hub, gateways, as, http, owner, load } = await start(t, { isOn: true });
   const { path } = await load(owner, "closed");
   assert.match(await read(as({ id: "owner" }), `${path}/config.json`), /closed main/);
+  const url = `${gateways.files}${path}/config.json`;
+  assert.match(await http({ id: "owner" }, url), /closed main/);
+  await assert.rejects(http({ id: "owner", hubToken: hub.tokens.other }, url), /404/);
   for (const consistency of ["linearizable", "local"] as const) {
     const refusal = (name: string) =>
       as({ id: "other" })
@@ -363,6 +366,16 @@ test("a user that has presented its token needs it no more, and a private name l
     first.map((row) => row.path),
     [directoryOf("open")],
   );
+});
+
+test("a client with a token for one call still finds its model on a new leader", async (t) => {
+  const { as, owner, restart } = await start(t, { isOn: false });
+  const client = as({ id: "owner" });
+  const { path } = await (await client.load("hf://acme/closed", { hubToken: owner.hubToken })).done();
+  await restart();
+  assert.equal((await client.models({ path })).length, 1);
+  await assert.rejects(as({ id: "other" }).models({ path }), { code: "not-found" });
+  await as({ id: "owner" }).load(path, { hubToken: owner.hubToken });
 });
 
 test("the leader fetches with the token of the caller that asks", async (t) => {
