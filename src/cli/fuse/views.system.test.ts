@@ -225,8 +225,8 @@ test("what a mount shows, and to whom", options, async (t) => {
       const { view } = JSON.parse(mounted.stdout) as MountStatus;
       assert.equal(await reader.call("read", join(directory, "model.safetensors")), sha256("weights"));
       const other = await stage.directory();
-      await stage.fuse(["mount", other, view.path], ["env", `HF_TOKEN=${hub.tokens.other}`]);
-      assert.equal(await reader.call("read", join(other, "model.safetensors")), "EACCES");
+      const refused = await stage.fuse(["mount", other, view.path, "-f"], ["env", `HF_TOKEN=${hub.tokens.other}`]);
+      assert.match(refused.stderr, /the Hub denies this caller access/);
     });
   });
 });
