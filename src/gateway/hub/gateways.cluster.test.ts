@@ -17,7 +17,7 @@ import { HuggingFaceGateway } from "./hugging-face.ts";
 
 let world: MemoryGateways;
 before(async () => {
-  world = await startMemoryGateways({ workers: [{}] });
+  world = await startMemoryGateways({ workers: [{}], isOpen: true });
 });
 after(() => world.close());
 

@@ -84,6 +84,10 @@ export class HttpRequest {
 
   /** Like `outsider`, for what every page in a local browser may read. */
   get outsiderOfAnyOrigin(): string | undefined {
+    const { headers } = this;
+    // A proxy on this machine often runs as root.
+    const proxied = headers["forwarded"] ?? headers["x-forwarded-for"] ?? headers["x-forwarded-host"];
+    if ((proxied ?? headers["x-real-ip"] ?? headers["via"]) !== undefined) return "the request has passed a proxy";
     return outsiderAt(this.#connection.socket) ?? foreignName(this);
   }
 

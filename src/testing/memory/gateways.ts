@@ -12,6 +12,7 @@ import { type UploadSpace, UploadStore } from "../../gateway/s3/uploads/store.ts
 import type { Clock } from "../../io/clock.ts";
 import { HttpClient } from "../../io/http/client.ts";
 import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
+import { LocalRule } from "../../io/local-rule.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { MemoryCluster, type MemoryClusterOptions } from "./cluster.ts";
 import { MemoryDisk } from "./memory-disk.ts";
@@ -56,6 +57,8 @@ export async function startMemoryGateways(
     GatewayOptions & {
       /** Replaces the masters' authentication and access policy. */
       readonly policy?: MemoryPolicy;
+      /** `cluster.open`, for the gateways. */
+      readonly isOpen?: boolean;
       /** The node secret. With it, the gateways follow the first worker's access state, as they do in a real worker. */
       readonly token?: string;
     } = {},
@@ -72,7 +75,12 @@ export async function startMemoryGateways(
   });
   if (options.policy !== undefined) client.identify = options.policy.identify;
   const access = token === undefined ? undefined : cluster.workers[0]?.worker.access;
-  const callers = new GatewayCallers({ client, clock, ...(access === undefined ? {} : { access }) });
+  const callers = new GatewayCallers({
+    client,
+    clock,
+    local: new LocalRule(options),
+    ...(access === undefined ? {} : { access }),
+  });
   const gateways = await serveGateways({ client, callers, clock }, options);
   const close = async (): Promise<void> => {
     await gateways.close();
