@@ -139,7 +139,7 @@ function addJoin(cluster: Command, signal: AbortSignal): void {
 function addRemove(cluster: Command, signal: AbortSignal): void {
   leaf(cluster, "remove", "Remove a master permanently", "headpond cluster remove m2", {
     details:
-      "The id of a master that has joined cannot be used again. Afterwards, stop the master and erase its directory.",
+      "The id of a master that has joined cannot be used again. Afterwards, stop the master and erase its directory. With TLS, `certs revoke` takes its access away.",
   })
     .argument("<id>", "master.id of the master")
     .run<[string]>(signal, async (context, _flags, idText) => {
@@ -156,7 +156,7 @@ function addRemove(cluster: Command, signal: AbortSignal): void {
         { id, changed: true },
         member.awaited === true
           ? `${id} was removed; it never joined, so its id can be reused`
-          : `${id} was removed: stop it if it still runs, and erase its directory`,
+          : `${id} was removed: stop it if it still runs, and erase its directory. With TLS, also run \`headpond certs revoke ${id}\``,
       );
     });
 }

@@ -343,6 +343,7 @@ export function makeMaster(context: MasterContext) {
     replication.manager,
     housekeeping,
     services.hubApprovals,
+    revocation.masters,
     linkReview,
     { lead: (term) => forgetStaleLinkNotes(term, core) },
     uses,

@@ -1,7 +1,7 @@
 /** `revoked.json`: the revoked certificates that a node knows, so that it refuses them from its start (docs/formats/tls.md). */
 
 import { existsSync, readFileSync } from "node:fs";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { Compile } from "typebox/schema";
 import type { Config } from "../base/config.ts";
 import { orUndefined, parseJson } from "../base/lenient.ts";
@@ -10,7 +10,7 @@ import type { RevokedCertificate } from "../io/tls/revoked-certificates.ts";
 import { RevokedCertificateSchema } from "../rpc/certificate-schemas.ts";
 import { replaceFile } from "./certificate-files.ts";
 import type { Runtime } from "./serve.ts";
-import type { Role } from "./stored-tls.ts";
+import { isJoined, type Role } from "./stored-tls.ts";
 
 export const revokedRecordName = "revoked.json";
 
@@ -50,5 +50,7 @@ function unexpired(entries: readonly RevokedCertificate[], nowMs: number): Revok
 
 function pathsOf(config: Config, role: Role): string[] {
   const directories = role === "master" ? [config["master.dir"]] : config["worker.dirs"].map(({ path }) => path);
+  // A restore replaces those directories, and a cloud erases them.
+  if (isJoined(config, role)) directories.push(dirname(config["tls.certificate"] ?? ""));
   return directories.map((directory) => join(directory, revokedRecordName));
 }

@@ -32,7 +32,8 @@ import { isStoreUri, openStore, storeOptions, withSharedLog } from "./shared-log
 const accessWarning =
   "access control is restored as of that entry: tokens, S3 keys and grants that were revoked later are valid again, and " +
   "it is off if it was turned on later. Before clients connect, check `headpond tokens ls` and `headpond access ls`, " +
-  "and repeat the revocations in the old masters' audit logs (`headpond audit --action changeAccess --dir DIRECTORY`)";
+  "and repeat the revocations in the old masters' audit logs (`headpond audit --action changeAccess --dir DIRECTORY`). " +
+  "With TLS, compare `headpond certs revoked` with the old masters' revoked.json";
 
 function warningsFor({ usesTls }: RestoreSource): readonly string[] {
   if (usesTls === false) return [accessWarning];

@@ -12,7 +12,10 @@ export function addRevoke(certs: Command, signal: AbortSignal): void {
     details:
       "Masters and workers close its connections. This cannot be undone: a machine needs a new invitation, and a person a token.",
   })
-    .argument("<name>", "A worker's id or host, a certificate file, or with --client the name in client certificates")
+    .argument(
+      "<name>",
+      "A worker or a removed master, a certificate file, or with --client the name in client certificates",
+    )
     .option("--client", "Refuse all client certificates of this name")
     .run<[string]>(signal, async (context, flags, word) => {
       const target = flags["client"] === true && !isFile(word) ? { client: word } : targetOf(word);

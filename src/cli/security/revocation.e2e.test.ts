@@ -123,4 +123,15 @@ test("a revoked certificate is refused at every port, on open connections, and a
     await Promise.all([...masters.slice(1, 2).map(startMaster), startWorker("leaves")]);
     await bothLive();
   });
+
+  await t.test("the certificate of a lost master is revoked by its name, once it is removed", async () => {
+    const lost = present(pairs["m3"], "its pair");
+    assert.match(await cli("certs revoke m3"), /master m3 .*start or remove that master first/);
+    assert.match(await cli("cluster remove m3"), /headpond certs revoke m3/);
+    assert.equal(await refuses(at(0), lost), false);
+    assert.match(await cli("certs revoke M3"), /revoked the certificate of m3/);
+    for (const address of [at(0), at(7), workers.stays.data])
+      await eventually(`${address} refuses`, () => refuses(address, lost));
+    assert.match(await cli("certs revoke m2"), /not revoked, because (the leader|master m2) uses it/);
+  });
 });

@@ -28,7 +28,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { SecretKeys } from "../../io/crypto/seal.ts";
 import { digestHex, equalSecrets } from "../../io/hash/hash.ts";
 import type { TokenIssuers } from "../../io/http/token-issuers.ts";
-import { LocalRule } from "../../io/local-rule.ts";
+import { type Arrival, LocalRule, refusalOf } from "../../io/local-rule.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { StoredCredential } from "../../namespace/access-rows.ts";
 import type { Policy } from "../../namespace/policy.ts";
@@ -128,6 +128,8 @@ function isPlainlyBelow(path: string, prefix: string): boolean {
   return true;
 }
 
+/** A refused worker tries again sooner than this. */
+const refusedWorkerMs = 60_000;
 const slashCode = 0x2f;
 const dotCode = 0x2e;
 
@@ -172,6 +174,7 @@ export class Access {
   readonly #watchers = new Set<() => void>();
   /** The policy up to which revocations were noted. */
   #noted: Policy;
+  #refusedWorker: { readonly context: Arrival; readonly atMs: number } | undefined;
 
   constructor(dependencies: AccessDependencies) {
     this.#deps = dependencies;
@@ -188,7 +191,17 @@ export class Access {
 
   /** Whether access control is off, and the caller is one of those that may then do everything. */
   admitsFully(context: RequestContext): boolean {
-    return !this.policy.isOn && this.#local.admits(context, context.peer.token);
+    if (this.policy.isOn) return false;
+    if (this.#local.admits(context, context.peer.token)) return true;
+    if (context.peer.role === "worker") this.#refusedWorker = { context, atMs: this.#deps.clock.monotonicMs() };
+    return false;
+  }
+
+  /** Describes a worker that the local rule has just refused. */
+  refusedWorker(): string | undefined {
+    const { context, atMs = Number.NEGATIVE_INFINITY } = this.#refusedWorker ?? {};
+    if (context === undefined || this.#deps.clock.monotonicMs() - atMs > refusedWorkerMs) return undefined;
+    return `a worker is being refused: ${refusalOf(context).message}`;
   }
 
   /** The policy in the form that commands change. */

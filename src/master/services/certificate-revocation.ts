@@ -1,37 +1,34 @@
 /**
  * Revokes certificates. Each revocation is a stored document, which every master hands to its TLS layer, and from there
- * to the workers with its heartbeat replies. It cannot be taken back, so a master's certificate is never revoked, and a
- * worker's only if no other worker needs it.
+ * to the workers with its heartbeat replies. It cannot be taken back, so a certificate is revoked only if no master and no
+ * other worker needs it.
  */
 
-import { parseAddress } from "../../base/address.ts";
-import type { MasterStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { isWorkerNamed } from "../../base/status/node-names.ts";
 import type { Logger } from "../../io/logger.ts";
-import type { Network } from "../../io/network.ts";
-import { certificatesIn, decodeCertificate, keyIdOf } from "../../io/tls/certificates.ts";
+import { certificatesIn } from "../../io/tls/certificates.ts";
 import { type RevokedCertificate, revocationId } from "../../io/tls/revoked-certificates.ts";
 import type { Revocations, RevocationTarget } from "../../rpc/certificate-schemas.ts";
 import { type FollowedDocumentsParts, StoredDocuments } from "../policies/stored-documents.ts";
 import { type KnownCertificate, knownCertificate, type Machine, MachineCertificates } from "./machine-certificates.ts";
+import { MasterCertificates, type MasterCertificatesParts } from "./master-certificates.ts";
 
 /** Revocations whose certificates have not expired. */
 const revokedMax = 20_000;
-const dialTimeoutMs = 5000;
 
-type Dependencies = FollowedDocumentsParts & {
-  readonly network: Network;
-  /** Whether the worker's process is connected to this master. */
-  readonly isAttached: (id: WorkerId) => boolean;
-  readonly otherMasters: () => readonly Pick<MasterStatus, "id" | "address">[];
-  readonly logger: Logger;
-};
+type Dependencies = FollowedDocumentsParts &
+  MasterCertificatesParts & {
+    /** Whether the worker's process is connected to this master. */
+    readonly isAttached: (id: WorkerId) => boolean;
+    readonly logger: Logger;
+  };
 
 export class CertificateRevocation {
   readonly machines: MachineCertificates;
+  readonly masters: MasterCertificates;
   readonly #deps: Dependencies;
   readonly #stored: StoredDocuments<RevokedCertificate>;
   readonly #follow: () => void;
@@ -40,6 +37,7 @@ export class CertificateRevocation {
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
     this.machines = new MachineCertificates(dependencies);
+    this.masters = new MasterCertificates(dependencies);
     this.#stored = new StoredDocuments(dependencies, "revoked-certificate/", revokedMax);
     this.#follow = this.#stored.follow(
       dependencies.changedSettings,
@@ -95,7 +93,7 @@ export class CertificateRevocation {
     if ([worker, client, certificate].filter((each) => each?.trim()).length !== 1)
       throw new HeadpondError("invalid", "name one worker, one client or one certificate");
     if (client?.trim()) return { revoked: [await this.#add({ name: client.trim() })] };
-    const found = worker?.trim() ? this.#ofWorker(worker) : [leafOf(certificate ?? "")];
+    const found = worker?.trim() ? await this.#ofMachine(worker) : [leafOf(certificate ?? "")];
     for (const each of found) {
       const reason = await this.#masterWith(each);
       if (reason !== undefined) throw stillNeeded(each, reason);
@@ -103,6 +101,20 @@ export class CertificateRevocation {
     const revoked: RevokedCertificate[] = [];
     for (const each of found) revoked.push(await this.#add(each));
     return { revoked };
+  }
+
+  /** A master's replacement has its name, so only the certificates that no master uses are meant, if there are any. */
+  async #ofMachine(word: string): Promise<KnownCertificate[]> {
+    const ofMaster = this.masters.named(word);
+    const workers = this.machines.all();
+    if (ofMaster.length === 0 || workers.some(({ id }) => id === word)) return this.#ofWorker(word);
+    const unused: KnownCertificate[] = [];
+    for (const each of ofMaster) {
+      const reason = this.#otherWorkerWith(each, workers, Number.POSITIVE_INFINITY);
+      if (reason !== undefined) throw stillNeeded(each, reason);
+      if ((await this.#masterWith(each)) === undefined) unused.push(each);
+    }
+    return unused.length > 0 ? unused : ofMaster;
   }
 
   #ofWorker(word: string): KnownCertificate[] {
@@ -113,7 +125,7 @@ export class CertificateRevocation {
       exact.length > 0 ? exact : all.filter((each) => isWorkerNamed(word, each) || hasName(each));
     if (machine === undefined) {
       const remedy = "name the certificate's file, or add --client for a client's name";
-      throw new HeadpondError("not-found", `no certificate is recorded for a worker ${word}: ${remedy}`);
+      throw new HeadpondError("not-found", `no certificate is recorded for a machine ${word}: ${remedy}`);
     }
     if (more[0] !== undefined)
       throw new HeadpondError(
@@ -158,16 +170,11 @@ export class CertificateRevocation {
 
   /** Throws `unavailable` if a master that may use the certificate cannot be asked. */
   async #masterWith({ key, name, isUnrestricted }: KnownCertificate): Promise<string | undefined> {
-    const { network, otherMasters } = this.#deps;
     if (!isUnrestricted || this.#stored.get(key) !== undefined) return undefined;
-    const own = certificatesIn("tls.certificate", network.tls?.identity().cert ?? "");
-    if (own.some((each) => keyIdOf(each) === key)) return "the leader uses it";
-    for (const { id, address } of otherMasters()) {
+    if (this.masters.own()?.key === key) return "the leader uses it";
+    for (const { id, address } of this.#deps.otherMasters()) {
       try {
-        const connection = await network.connect(parseAddress(address), AbortSignal.timeout(dialTimeoutMs));
-        const [shown] = connection.certificate?.chain ?? [];
-        connection.destroy();
-        if (shown !== undefined && keyIdOf(decodeCertificate(shown)) === key) return `master ${id} uses it`;
+        if ((await this.masters.shownAt(address))?.key === key) return `master ${id} uses it`;
       } catch (cause) {
         const message = `master ${id} may use the certificate of ${name}, and cannot be asked (${toHeadpondError(cause).message}): start or remove that master first`;
         throw new HeadpondError("unavailable", message, { cause, retryable: false });
@@ -196,6 +203,6 @@ function leafOf(pem: string): KnownCertificate {
 }
 
 function stillNeeded({ name }: KnownCertificate, reason: string): HeadpondError {
-  const remedy = "restart that node with another certificate first";
+  const remedy = "remove that node, or restart it with another certificate first";
   return new HeadpondError("invalid", `the certificate of ${name} was not revoked, because ${reason}: ${remedy}`);
 }

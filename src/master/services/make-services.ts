@@ -302,6 +302,7 @@ export function makeServices(context: MasterContext, parts: Components) {
   context.network.tls?.revoked.onChange(() => access.ticketKeys.replace());
   const revocation = new CertificateRevocation({
     ...parts.state,
+    id,
     network: context.network,
     isAttached: (worker) => registry.get(worker)?.sink !== undefined,
     otherMasters: () => members.statuses().filter((master) => master.id !== id),
@@ -557,6 +558,7 @@ export function makeServices(context: MasterContext, parts: Components) {
       clocks,
       upgrade,
       orders,
+      refusedWorker: () => access.refusedWorker(),
       sharing: parts.models.sharingStatus,
       hubWarnings: () => [...hubMountSettings.warnings(), ...hubMonitor.warnings()],
       archives: () => archiver.statuses(),

@@ -27,6 +27,7 @@ export type StatusServiceDependencies = {
   readonly upgrade: Pick<UpgradeService, "status">;
   readonly orders: Pick<WorkerOrders, "isSettled">;
   readonly hubWarnings: () => string[];
+  readonly refusedWorker: () => string | undefined;
   readonly sharing: () => ClusterStatus["sharing"];
   readonly archives: () => ArchiveStatus[];
 };
@@ -84,7 +85,8 @@ export class StatusService {
       isAccessOn: leadership.namespace.policy.isOn,
       isOpen,
     });
-    return warning === undefined ? {} : { warnings: [warning] };
+    const warnings = [warning, this.#deps.refusedWorker()].filter((each) => each !== undefined);
+    return warnings.length === 0 ? {} : { warnings };
   }
 
   journalStatus(): Reply<"journalStatus"> {
