@@ -21,6 +21,8 @@ export type HubCaller = {
   readonly token: string | undefined;
   /** Without `token`, one that this authenticated user has presented before counts. */
   readonly user?: string | undefined;
+  /** The cluster's own token may stand in. */
+  readonly orMount?: boolean;
   readonly to: "names" | "bytes";
 };
 /** Repository metadata from the Hub: `license`, `gated`. */
@@ -75,13 +77,19 @@ export class HubVerdicts {
     const open = this.#verdicts.get(repository) ?? this.#verdicts.get(`pinned ${directory}`);
     const known = open ?? this.#verdicts.get(own);
     if (known !== undefined && known.untilMs > nowMs) return known.notes;
-    const { token, user, to } = caller;
+    const { token, user, to, orMount = false } = caller;
     const forget = (): void => {
       for (const key of [repository, `pinned ${directory}`, own]) this.#verdicts.delete(key);
     };
     let notes: HubNotes;
     try {
-      notes = await this.#client.authorize(directory, { to, token, user, timeoutMs: this.#timeoutMs });
+      notes = await this.#client.authorize(directory, {
+        to,
+        token,
+        user,
+        ...(orMount && { orMount }),
+        timeoutMs: this.#timeoutMs,
+      });
     } catch (error) {
       if (open !== undefined && isOutage(error)) return open.notes;
       forget();
@@ -129,8 +137,8 @@ export class HubVerdicts {
   }
 }
 
-function keyOf(directory: Path, { token, user, to }: HubCaller): string {
-  return JSON.stringify([to, token && digestHex("sha256", token), user, directory]);
+function keyOf(directory: Path, { token, user, orMount, to }: HubCaller): string {
+  return JSON.stringify([to, token && digestHex("sha256", token), user, orMount, directory]);
 }
 
 function isPublic({ gated, private: isPrivate }: HubNotes): boolean {

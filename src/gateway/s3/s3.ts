@@ -99,7 +99,8 @@ export class S3Gateway {
     const root = parsePath(parts.root ?? "/");
     const { metadataTimeoutMs, idleTimeoutMs } = { ...defaultLimits, ...parts.limits };
     const verdicts = new HubVerdicts({ client, clock });
-    this.#client = clientForHub((path, to) => verdicts.require(path, { token: undefined, to }), client);
+    // For callers without access control. They cannot send a Hub token, and may use the cluster's as commands do.
+    this.#client = clientForHub((path, to) => verdicts.require(path, { token: undefined, orMount: true, to }), client);
     this.#logger = logger;
     this.#authentication = new Authentication({ keys, clock });
     this.#root = root;

@@ -408,6 +408,12 @@ test("the cluster's token serves policies and administrators, and no team", asyn
   assert.match(await read(as({ id: "owner", hubToken: hub.tokens.good }), `${path}/config.json`), /closed main/);
 });
 
+test("without access control, the cluster's token serves S3 clients, which cannot send one", async (t) => {
+  const world = await start(t, { isOn: false, hasClusterToken: true });
+  const { closed } = await prepare(world);
+  assert.ok((await working(waysToBytes(world), { id: "other" }, closed)).includes("the S3 gateway"));
+});
+
 test("an administrator's mount of one repository needs only a grant", async (t) => {
   const { hub, as } = await start(t, { isOn: true });
   const options = { endpoint: hub.endpoint, token: hub.tokens.good };
