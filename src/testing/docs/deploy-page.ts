@@ -81,6 +81,7 @@ async function check(outcome: string): Promise<void> {
   assert.match(await on("gpu-17").shell(session.join("\n"), person).done, new RegExp(hash("sha256", weights)));
   const withoutToken = on("gpu-17").shell(session.join("\nunset HEADPOND_TOKEN\n"), person).done;
   await assert.rejects(withoutToken, /\((unauthenticated|denied)\)/);
+  await assert.rejects(on("gpu-17").shell("ls /mnt/nvme0/headpond/files", "nobody").done, /Permission denied/);
   console.log(outcome);
 }
 

@@ -128,9 +128,10 @@ export class Machine {
   #exec(words: readonly string[], user: string, variables: Variables): Running {
     const entry = readFileSync(join(this.#root, "etc/passwd"), "utf8").match(new RegExp(`^${user}:.*`, "m"));
     const [, , uid = "", gid = "", , home] = entry?.[0].split(":") ?? assert.fail(`${this.name} has no user ${user}`);
-    const enter = ["nsenter", "--target", this.#pid, "--net", "--mount", "--uts", "--setuid", uid, "--setgid", gid];
+    const enter = ["nsenter", "--target", this.#pid, "--net", "--mount", "--uts"];
+    const asUser = ["setpriv", "--reuid", uid, "--regid", gid, "--init-groups"];
     const env = { PATH: "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", HOME: home, NO_COLOR: "1", ...variables };
-    return launch([...enter, ...words], { env });
+    return launch([...enter, ...asUser, ...words], { env });
   }
 }
 
@@ -141,8 +142,8 @@ function layOut(root: string, hosts: string): void {
     "etc/hosts": hosts,
     "etc/nsswitch.conf": "passwd: files\ngroup: files\nhosts: files\n",
     "etc/login.defs": "USERGROUPS_ENAB yes\n",
-    "etc/passwd": `root:x:0:0::/home/root:/bin/sh\n${person}:x:1000:1000::/home/${person}:/bin/sh\n`,
-    "etc/group": `root:x:0:\n${person}:x:1000:\n`,
+    "etc/passwd": `root:x:0:0::/home/root:/bin/sh\n${person}:x:1000:1000::/home/${person}:/bin/sh\nnobody:x:65534:65534::/:/bin/sh\n`,
+    "etc/group": `root:x:0:\n${person}:x:1000:\nnobody:x:65534:\n`,
     "usr/local/bin/node": "",
   };
   for (const [path, text] of Object.entries(files)) {
