@@ -365,12 +365,20 @@ test("without TLS", { skip, timeout: 300_000 }, async (t) => {
     await up.refusesAll("another machine", elsewhere);
     await up.refusesAll("another user", otherUser);
     await up.refusesAll("another user with a false token", { ...otherUser, token: falseToken });
+    await up.refusesAll("a proxy on this machine", { headers: { "x-forwarded-for": "203.0.113.9" } });
     await up.refusesAll("a page under a name that it has pointed here", rebound);
     await up.refusesAll("a foreign page", foreignPage, ofPage);
     assert.equal((await up.publicModelFor(foreignPage)).text, "public");
     assert.equal((await up.publicModelFor({ ...foreignPage, ...elsewhere })).outcome, "refused");
     const { text } = await up.send(otherUser, "master.rpc stat");
     assert.match(text, /runs as user 65534.*TLS and access control.*cluster\.open/);
+  });
+
+  await t.test("doctor names a worker that is refused", async () => {
+    const doctor = async () => (await runCli(["doctor", "--masters", `127.0.0.1:${up.base}`], up.directory)).stdout;
+    assert.doesNotMatch(await doctor(), /being refused/);
+    await up.send({ ...elsewhere, role: "worker" }, "master.rpc heartbeat");
+    assert.match(await doctor(), /a worker is being refused: the caller is at .*cluster\.open/);
   });
 
   await t.test("with access control, only grants count", async () => {

@@ -23,7 +23,9 @@ export type Visitor = {
   readonly from?: string;
   readonly tls?: tls.ConnectionOptions;
   readonly token?: string;
-  /** Only browsers have them, and speak nothing but HTTP. */
+  /** What it claims to be in RPC. Default: a client. */
+  readonly role?: string;
+  /** Only browsers and proxies have them, and speak nothing but HTTP. */
   readonly headers?: Readonly<Record<string, string>>;
 };
 
@@ -79,7 +81,12 @@ export class Visits implements AsyncDisposable {
   async call(address: Address, service: Service, method: AnyMethod, message: unknown): Promise<Answer> {
     const client = this.#clients.getOrInsertComputed(`${address.port} ${service.name}`, () => {
       const connect = async () => new TcpConnection(await dial(this.visitor, address), { refused: (error) => error });
-      const self = { software: "headpond", role: "client", name: "visitor", ...defined({ token: this.visitor.token }) };
+      const self = {
+        software: "headpond",
+        role: this.visitor.role ?? "client",
+        name: "visitor",
+        ...defined({ token: this.visitor.token }),
+      };
       const parts = { network: { connect } as unknown as Network, clock: new NodeClock(), logger: silentLogger };
       return new RpcClient({ ...parts, address, service, self, acceptsWorker: true });
     });

@@ -72,7 +72,7 @@ export const teamMutations: readonly TeamMutation[] = [
   },
   {
     name: "a team's unpin ends another's pin",
-    edits: [edit("master/quotas/team-pins", "if (staying.size === 0) return false;", "return false;")],
+    edits: [edit("master/quotas/team-pins", "if (staying.has(each)) continue;", "")],
     symptom: /with team A, at "check shared pin" of B: team B gets/,
   },
   {
