@@ -36,6 +36,8 @@ export type StoreHarness = {
   readonly writeSizes?: readonly number[];
   /** Names that this store cannot hold, of those that the contract tries. */
   readonly impossibleNames?: readonly string[];
+  /** The store keeps a directory that has had files, for their earlier versions. */
+  readonly keepsDirectories?: boolean;
 };
 
 const seed = testSeed();
@@ -353,7 +355,7 @@ export function holdsUnderStoreContract(harness: StoreHarness): void {
     await rejectsWith("not-empty", store.removeDirectory("a/b"));
     await store.remove("a/b/file");
     await store.removeDirectory("a/b");
-    assert.equal(await store.head("a/b"), undefined);
+    assert.equal((await store.head("a/b"))?.kind, harness.keepsDirectories ? "directory" : undefined);
   });
 
   holds("removing a missing object is no error", async ({ store }) => {
@@ -394,7 +396,7 @@ export function holdsUnderStoreContract(harness: StoreHarness): void {
     for (const key of ["old/1", "old/sub/2", "old/sub/deep/3"]) await store.write(key, { body: bodyOf(key) });
     await store.makeDirectory("old/empty");
     await store.rename("old", "new/place");
-    assert.equal(await store.head("old"), undefined);
+    assert.equal(await store.head(harness.keepsDirectories ? "old/sub/2" : "old"), undefined);
     const names = (await listAll(store, "new/place", 2)).map(entryOrderKey);
     assert.deepEqual(names, ["new/place/1", "new/place/empty/", "new/place/sub/"]);
     const { etag } = await fileAt(store, "new/place/sub/deep/3");
@@ -495,7 +497,7 @@ function holdsStagingContract(harness: StoreHarness, holds: Holds): void {
     await store.makeDirectory("d/e");
     const staged = await stage(store, "d/e/a", "survives");
     await store.removeDirectory("d/e");
-    await store.removeDirectory("d");
+    if (!harness.keepsDirectories) await store.removeDirectory("d");
     await staged.publish();
     assert.equal(String(await contentOf(store, "d/e/a")), "survives");
   });

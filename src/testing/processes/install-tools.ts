@@ -15,6 +15,7 @@ import { installedPackage } from "./installed-package.ts";
 import { findRegistryPrograms } from "./oci-registry.ts";
 import { findS3Clients, findS3TorchConnector } from "./s3-clients.ts";
 import { findS3Server, findS3Suite } from "./s3-server.ts";
+import { findSeaweedFs } from "./seaweedfs.ts";
 
 type Installs = Readonly<Record<string, () => Promise<unknown>>>;
 
@@ -25,6 +26,7 @@ const installs: Installs = {
   "S3 clients": findS3Clients,
   "vLLM and the model": findPythonEngines,
   MinIO: () => findS3Server("minio"),
+  SeaweedFS: findSeaweedFs,
   "the Google Cloud Storage server": findGoogleServer,
   Azurite: findAzurite,
   oras: findRegistryPrograms,

@@ -1,14 +1,16 @@
 /**
  * Converts flat key listings into pages of one directory. Names that are invalid in the namespace are skipped and
- * counted, and each name appears once. If both `x` and `x/y` exist, the object `x` hides everything below `x/`.
+ * counted, and each name appears once. If both `x` and `x/y` exist, the directory outranks an empty object `x`, which
+ * tools and some stores use as its marker. An object with content hides everything below `x/`.
  */
 
+import { compareCodePoints } from "../../base/compare.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { ContentDigest } from "../../base/file.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { UnderStoreMetrics } from "../metrics.ts";
 import { isStagedName } from "../staging.ts";
-import { compareEntries, isValidName, type ListEntry, type ListPage } from "../under-store.ts";
+import { compareEntries, entryOrderKey, isValidName, type ListEntry, type ListPage } from "../under-store.ts";
 
 export type ListedKey = {
   /** The full key, including the mount's prefix. */
@@ -20,14 +22,17 @@ export type ListedKey = {
   readonly digest?: ContentDigest;
 };
 
-/**
- * File names already listed that can still recur as a directory. Each is a prefix of the next, so there are at most as
- * many as a name has bytes.
- */
-type CoveredFiles = readonly string[];
-
 /** Position in a listing. `from` is the store's own continuation, and must be JSON-serializable. */
-export type KeyPosition<From> = { readonly from?: From; readonly coveredFiles: CoveredFiles };
+export type KeyPosition<From> = {
+  /** Absent before the store's first page, and after its last. */
+  readonly from?: From;
+  /** The order key of the last entry that was returned. */
+  readonly last: string;
+  /** Files that were returned and can still recur as a directory. Each is a prefix of the next, so they are few. */
+  readonly coveredFiles: readonly string[];
+  /** Entries for the next page. Stores with real directories list `x/` before `x-1`, which sorts first here. */
+  readonly heldBack: readonly ListEntry[];
+};
 
 export class KeyListing<From> {
   readonly #uri: string;
@@ -46,27 +51,31 @@ export class KeyListing<From> {
 
   /** Parses a continuation. Throws `invalid` if `page` did not produce it. */
   resume(continuation: string | undefined): KeyPosition<From> {
-    if (continuation === undefined) return { coveredFiles: [] };
+    if (continuation === undefined) return { last: "", coveredFiles: [], heldBack: [] };
     try {
-      const [from, ...coveredFiles] = JSON.parse(continuation) as [From, ...string[]];
-      if (from && coveredFiles.every((name) => typeof name === "string")) return { from, coveredFiles };
+      const position = JSON.parse(continuation) as KeyPosition<From>;
+      if (typeof position.last === "string" && Array.isArray(position.heldBack)) return position;
     } catch {
       // Falls through to the error below.
     }
     throw new HeadpondError("invalid", `the continuation token does not belong to a listing of ${this.#uri}`);
   }
 
-  /** All keys start with `prefix`. `directories` are full keys with a trailing slash. The last page has no `next`. */
-  page(
-    { directoryKey, prefix }: { readonly directoryKey: string; readonly prefix: string },
+  /**
+   * All keys start with `prefix`. `directories` are full keys with a trailing slash. The last page has no `next`.
+   * `hasNames` asks the store whether anything lies below a key. Throws `unsupported` if the pages are not sorted.
+   */
+  async page(
+    { directoryKey, prefix, limit }: { readonly directoryKey: string; readonly prefix: string; readonly limit: number },
     listed: {
       readonly files: readonly ListedKey[];
       readonly directories: readonly string[];
       readonly next: From | undefined;
     },
-    { coveredFiles: coveredBefore }: KeyPosition<From>,
-  ): ListPage {
-    const entries: ListEntry[] = [];
+    before: KeyPosition<From>,
+    hasNames: (key: string) => Promise<boolean>,
+  ): Promise<ListPage> {
+    const entries: ListEntry[] = [...before.heldBack];
     let skipped = 0;
     const skip = (key: string, why: string): void => {
       skipped++;
@@ -92,23 +101,44 @@ export class KeyListing<From> {
       else skip(directory, "not a valid name");
     }
     entries.sort(compareEntries);
-    let coveredFiles = coveredBefore;
-    const visible = entries.filter((entry) => {
-      const key = entry.kind === "file" ? entry.info.key : entry.key;
-      coveredFiles = coveredFiles.filter((file) => key.startsWith(file));
-      if (entry.kind === "directory" && coveredFiles.includes(key)) {
-        skip(`${key}/`, "an object of the same name exists");
-        return false;
-      }
-      if (entry.kind === "file") coveredFiles = [...coveredFiles, key];
-      return true;
-    });
-    if (skipped > 0) this.#metrics.skippedNames(skipped, { store: this.#uri });
+    const [first] = entries;
+    if (first !== undefined && compareCodePoints(entryOrderKey(first), before.last) <= 0) {
+      const order = `${JSON.stringify(entryOrderKey(first))} after ${JSON.stringify(before.last)}`;
+      const remedy = "use a bucket with sorted listings, or fewer than 1,000 names in a directory";
+      throw new HeadpondError("unsupported", `${this.#uri} lists ${order}, so files could be missed: ${remedy}`);
+    }
     const { next } = listed;
-    return {
-      entries: visible,
-      skipped,
-      ...(next === undefined ? {} : { next: JSON.stringify([next, ...coveredFiles]) }),
-    };
+    const lastName = entries.map(keyOf).reduce((a, b) => (compareCodePoints(a, b) < 0 ? b : a), "");
+    /** Whether the next page can have the directory `key/`, or names that sort before it. */
+    const isOpen = (key: string): boolean =>
+      next !== undefined && lastName.startsWith(key) && (lastName[key.length] ?? "") < "/";
+    const directories = new Set(entries.flatMap((entry) => (entry.kind === "directory" ? entry.key : [])));
+    const heldBack: ListEntry[] = [];
+    const visible: ListEntry[] = [];
+    let { coveredFiles } = before;
+    for (const entry of entries) {
+      const key = keyOf(entry);
+      if (heldBack.length > 0 || visible.length === limit || (entry.kind === "directory" && isOpen(key))) {
+        heldBack.push(entry);
+        continue;
+      }
+      coveredFiles = coveredFiles.filter((file) => key.startsWith(file));
+      if (entry.kind === "file") {
+        if (entry.info.sizeBytes === 0 && (directories.has(key) || (isOpen(key) && (await hasNames(key))))) continue;
+        coveredFiles = [...coveredFiles, key];
+        visible.push(entry);
+      } else if (coveredFiles.includes(key)) skip(`${key}/`, "an object of the same name exists");
+      else visible.push(entry);
+    }
+    if (skipped > 0) this.#metrics.skippedNames(skipped, { store: this.#uri });
+    const lastEntry = visible.at(-1);
+    const last = lastEntry === undefined ? before.last : entryOrderKey(lastEntry);
+    const position = { from: next, last, coveredFiles, heldBack };
+    const isLast = next === undefined && heldBack.length === 0;
+    return { entries: visible, skipped, ...(isLast ? {} : { next: JSON.stringify(position) }) };
   }
+}
+
+function keyOf(entry: ListEntry): string {
+  return entry.kind === "file" ? entry.info.key : entry.key;
 }

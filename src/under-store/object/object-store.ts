@@ -169,9 +169,13 @@ export class ObjectUnderStore implements UnderStore {
     checkKey(directoryKey);
     const position = this.#listing.resume(continuation);
     const prefix = this.#directory(directoryKey);
-    const asked = { limit: pageLimit(limit), isDeep: false, signal };
-    const page = await this.#protocol.list(prefix, { ...asked, from: position.from });
-    return this.#listing.page({ directoryKey, prefix }, page, position);
+    const { from, heldBack } = position;
+    const entriesMax = pageLimit(limit);
+    const asked = { limit: Math.max(1, entriesMax - heldBack.length), isDeep: false, from, signal };
+    const hasEnded = continuation !== undefined && from === undefined;
+    const page = hasEnded ? { files: [], directories: [], next: undefined } : await this.#protocol.list(prefix, asked);
+    const hasNames = (key: string) => this.#hasNames(this.#directory(key), signal);
+    return this.#listing.page({ directoryKey, prefix, limit: entriesMax }, page, position, hasNames);
   }
 
   listTree(directoryKey: string): NextTreePage {
@@ -191,7 +195,7 @@ export class ObjectUnderStore implements UnderStore {
     checkKey(key);
     if (isStagedName(lastName(key))) return undefined;
     if (key !== "") {
-      const found = await this.#protocol.head(this.#objectKey(key), signal);
+      const found = await this.#find(key, signal);
       if (found === "directory") return { kind: "directory", key };
       if (found !== undefined) return { kind: "file", info: infoOf(key, found) };
     }
@@ -223,7 +227,7 @@ export class ObjectUnderStore implements UnderStore {
     checkKey(key);
     checkNotReserved(key);
     if (key === "") return;
-    const found = await this.#protocol.head(this.#objectKey(key), signal);
+    const found = await this.#find(key, signal);
     if (found === "directory") return;
     if (found !== undefined) throw new HeadpondError("not-a-directory", `${key} is an object in ${this.uri}`);
     await this.#protocol.makeDirectory(this.#directory(key), signal);
@@ -253,7 +257,7 @@ export class ObjectUnderStore implements UnderStore {
     if (to.startsWith(`${from}/`))
       throw new HeadpondError("invalid", `${from} cannot be renamed to ${to}, below itself`);
     const source = await this.#protocol.head(this.#objectKey(from), signal);
-    if (source === undefined || source === "directory") {
+    if (source === undefined || source === "directory" || (await this.#isOutranked(from, source, signal))) {
       if (options.ifEtag !== undefined) throw new HeadpondError("not-found", `${from} is not a file in ${this.uri}`);
       return this.#renameDirectory(from, to, source === "directory", options);
     }
@@ -264,6 +268,16 @@ export class ObjectUnderStore implements UnderStore {
   async close(): Promise<void> {
     this.#gate.close();
     await this.#protocol.close();
+  }
+
+  async #find(key: string, signal: AbortSignal | undefined): Promise<StoredObject | "directory" | undefined> {
+    const found = await this.#protocol.head(this.#objectKey(key), signal);
+    return typeof found === "object" && (await this.#isOutranked(key, found, signal)) ? "directory" : found;
+  }
+
+  /** A directory outranks an empty object of its name, as in listings. */
+  async #isOutranked(key: string, { sizeBytes }: StoredObject, signal: AbortSignal | undefined): Promise<boolean> {
+    return sizeBytes === 0 && (await this.#hasNames(this.#directory(key), signal));
   }
 
   #makeStaging(): ObjectStaging {
@@ -342,9 +356,16 @@ export class ObjectUnderStore implements UnderStore {
     const targetOf = (key: string): string => target + key.slice(source.length);
     if (hasMarker && from !== to) await this.#protocol.makeDirectory(target, signal);
     let wasThere = hasMarker;
+    // SeaweedFS goes on listing a directory in which it keeps earlier versions.
+    const movedDirectories = new Set<string>();
     for (let at: string | undefined; ;) {
       const limit = pageLimit();
-      const { files, directories, next } = await this.#protocol.list(source, { limit, isDeep: true, from: at, signal });
+      const listed = await this.#protocol.list(source, { limit, isDeep: true, from: at, signal });
+      const { next } = listed;
+      const files = listed.files.filter(({ objectKey }) => !movedDirectories.has(objectKey));
+      const directories = listed.directories.filter((key) => !movedDirectories.has(key));
+      for (const key of [...directories, ...files.map(({ objectKey }) => objectKey)])
+        if (key.endsWith("/")) movedDirectories.add(key);
       wasThere ||= files.length + directories.length > 0;
       if (wasThere && from === to) return;
       await fence?.();

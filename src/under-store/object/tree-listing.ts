@@ -42,6 +42,17 @@ export class TreeListing {
       top().entries.push({ kind: "file", info: { key, sizeBytes, etag, modifiedMs, ...(digest && { digest }) } });
     }
     if (isLast) ended.push(...this.#open.splice(0));
-    return ended.map(({ prefix, entries }) => ({ key: prefix.slice(this.#mountPrefix.length, -1), entries }));
+    return ended.map(({ prefix, entries }) => ({
+      key: prefix.slice(this.#mountPrefix.length, -1),
+      entries: withoutOutranked(entries),
+    }));
   }
+}
+
+/** A directory outranks an empty object of its name, as in key-listing.ts. */
+function withoutOutranked(entries: readonly ListEntry[]): ListEntry[] {
+  const directories = new Set(entries.flatMap((entry) => (entry.kind === "directory" ? entry.key : [])));
+  return entries.filter(
+    (entry) => entry.kind !== "file" || entry.info.sizeBytes > 0 || !directories.has(entry.info.key),
+  );
 }

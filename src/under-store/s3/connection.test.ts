@@ -17,6 +17,7 @@ import { ScriptedHttpServer } from "../../testing/processes/scripted-http-server
 import { openUnderStore } from "../open.ts";
 import type { UnderStore } from "../under-store.ts";
 import { S3Connection } from "./connection.ts";
+import { s3Scheme } from "./scheme.ts";
 import type { S3Settings } from "./settings.ts";
 
 const before = { ...process.env };
@@ -209,4 +210,9 @@ test("a request that waits for new credentials can be cancelled", async () => {
     await server.close();
     await rm(directory, { recursive: true });
   }
+});
+
+test("a directory bucket is refused with its remedy, and an ordinary one with a similar name is not", () => {
+  assert.throws(() => s3Scheme.normalise?.("s3://weights--use1-az4--x-s3/models"), /Express.*general purpose bucket/);
+  assert.equal(s3Scheme.normalise?.("s3://weights-x-s3"), "s3://weights-x-s3");
 });

@@ -113,5 +113,9 @@ function encryptionHeadersOf(options: OptionReader): Record<string, string> {
 }
 
 function parseS3Uri(uri: string): { readonly bucket: string; readonly prefix: string } {
-  return parseBucketUri(uri, "s3", "options accessKeyId and secretAccessKey");
+  const parsed = parseBucketUri(uri, "s3", "options accessKeyId and secretAccessKey");
+  // They need sessions for reads, and list their keys in no order.
+  if (!/--xa?-s3$/.test(parsed.bucket)) return parsed;
+  const remedy = "copy the models to a general purpose bucket";
+  throw new HeadpondError("unsupported", `${parsed.bucket} is a directory bucket (S3 Express One Zone): ${remedy}`);
 }
