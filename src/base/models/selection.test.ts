@@ -56,6 +56,15 @@ const layouts = {
   GGUF: `+README.md +config.json imatrix_unsloth.gguf m-Q4_K_S.gguf +m-Q4_K_M.gguf m-UD-Q8_0.gguf m-Q8_0.gguf m-F16.gguf m-IQ4_XS.gguf
     BF16/m-BF16-00001-of-00002.gguf BF16/m-BF16-00002-of-00002.gguf +mmproj-F16.gguf mmproj-F32.gguf`,
   "GGUF in an unusual quantization": "+README.md +m-mxfp4-00001-of-00002.gguf +m-mxfp4-00002-of-00002.gguf",
+  "GGUF with drafts in the default quantization": `+big-MXFP4.gguf eagle3-big-BF16.gguf +eagle3-big-Q8_0.gguf
+    +big-mtp-Q8_0.gguf +dflash-big-Q8_0.gguf dspark-big-BF16.gguf +dspark-big-MXFP4.gguf`,
+  "GGUF with Q4_K": "m-BF16.gguf +m-Q4_K.gguf m-Q4_K_S.gguf m-Q8_0.gguf",
+  "GGUF with a draft built in": "+m-MTP-Q4_K_M.gguf m-MTP-Q8_0.gguf",
+  "GGUF without a default quantization, of which llama.cpp takes the first": "+m-IQ2_XXS.gguf m-Q2_K.gguf m_Q8_0.gguf",
+  "shards that are not named after their index": `+config.json +model.safetensors.index.json +layers-0.safetensors
+    +outside.safetensors pytorch_model.bin.index.json`,
+  "shards in a folder": `+config.json +model.safetensors.index.json +tensors/model-00001-of-00002.safetensors
+    +tensors/model-00002-of-00002.safetensors`,
   "only ONNX": "+config.json +onnx/model.onnx +onnx/model.onnx_data +onnx/model_q4.onnx",
 };
 const filesOf = (name: keyof typeof layouts): string[] => words(layouts[name].replaceAll("+", ""));
@@ -79,6 +88,13 @@ test("a GGUF quantization is matched whole, in any case, with all its parts and 
   assert.throws(() => ggufs("gguf:Q4_K"), /no GGUF quantization Q4_K, only BF16, F16, IQ4_XS, Q4_K_M, Q4_K_S, Q8_0$/);
   assert.deepEqual(select(filesOf("safetensors beside a GGUF"), { weights: "gguf" }), ["config.json", "gemma-2b.gguf"]);
   assert.throws(() => select(filesOf("only pickles"), { weights: "gguf" }), /no GGUF files/);
+});
+
+test("a draft is the model only if it is named in full, or if there is no other", () => {
+  const files = words("m-Q8_0.gguf mtp-m-Q4_0.gguf");
+  assert.throws(() => select(files, { weights: "gguf:Q4_0" }), /no GGUF quantization Q4_0, only Q8_0$/);
+  assert.deepEqual(select(files, { weights: "gguf:mtp-m-Q4_0" }), ["mtp-m-Q4_0.gguf"]);
+  assert.deepEqual(select(words("dflash-m-BF16.gguf dflash-m-Q8_0.gguf"), { weights: "gguf" }), ["dflash-m-Q8_0.gguf"]);
 });
 
 test("safetensors never selects a pickle, and a variant falls back to the plain files of other components", () => {

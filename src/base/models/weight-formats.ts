@@ -31,7 +31,9 @@ const neverRead = /\.imatrix$|\.tfevents\.|(?:^|\/)imatrix[^/]*$/i;
 /** Mostly illustrations, but custom code may read one as a default input. */
 const media = /\.(?:png|jpe?g|gif|webp|mp4|mov|webm|pdf|ipynb)$/i;
 /** The quantizations that `llama-server -hf` tries when none is named. */
-const defaultQuantizations = ["Q4_K_M", "Q8_0"];
+const defaultQuantizations = ["Q4_K_M", "Q4_K", "Q8_0"];
+/** What llama.cpp looks for in the names of the files that go with a model: its projector, and each kind of draft. */
+const companionKeywords = ["mmproj", "mtp-", "dflash-", "eagle3-", "dspark-"];
 const quantizationPattern = /(?:^|[-._/])((?:[IT]?Q\d|B?F(?:16|32)|(?:MX|NV)FP\d)[A-Z0-9_]*)(?=[-./])/gi;
 
 /** A PyTorch weights file or its shard index. */
@@ -131,12 +133,15 @@ function chooseTorch(paths: readonly string[], wanted: string | undefined): read
   // A diffusers pipeline loads its component folders. Weights beside them are single-file copies for other tools.
   const isPipeline =
     names.has("model_index.json") && files.some(({ path, folder }) => folder !== "" && isModelWeights(path));
+  const hasSafetensors = files.some(({ isSafetensors, isIndex }) => isSafetensors && !isIndex);
   const dropped = new Set<string>();
   for (const group of Map.groupBy(files, ({ folder, stem }) => folder + stem).values()) {
     const best = group.reduce((least, file) => (file.isIndex ? least : Math.min(least, rank(file))), Infinity);
     for (const file of group) {
       const isSingleFile = isPipeline && file.folder === "" && !/lora/i.test(file.stem);
-      if (rank(file) !== best || isSingleFile) dropped.add(file.path);
+      // An index is alone in its group if its shards have other names, or are in a folder.
+      const isOnlyIndex = best === Infinity && file.variant === undefined && file.isSafetensors === hasSafetensors;
+      if ((rank(file) !== best && !isOnlyIndex) || isSingleFile) dropped.add(file.path);
     }
   }
   const byFolder = Map.groupBy(files, ({ folder }) => folder);
@@ -174,39 +179,47 @@ function torchFiles(paths: readonly string[]): TorchFile[] {
   });
 }
 
-/** All parts of one quantization, and the vision projector that llama.cpp would load with it. */
+/** All parts of one quantization, and the projector and drafts that llama.cpp would load with it. */
 function chooseGguf(paths: readonly string[], quantization: string | undefined): readonly string[] {
-  // The shortest name first, so that `Q8_0` is preferred to a derivative such as `UD-Q8_0`.
-  const models = paths
-    .filter(isGgufModel)
-    .sort((a, b) => wholeName(a).length - wholeName(b).length || (a < b ? -1 : 1));
-  const named = (tag: string): string | undefined => models.find((path) => hasTag(path, tag));
+  // llama.cpp takes the first match in the Hub's listing, which is sorted.
+  const ggufs = paths.filter((path) => isGgufWith(path, "") && !isGgufWith(path, "mmproj")).sort();
+  // A repository may have nothing but a draft.
+  const models = ggufs.some(isGgufModel) ? ggufs.filter(isGgufModel) : ggufs;
+  const byDefault = (tag: string) => models.find((path) => new RegExp(`(?:^|[-./])${tag}[-.]`, "i").test(path));
   const model =
-    quantization === undefined ? (defaultQuantizations.map(named).find(Boolean) ?? models[0]) : named(quantization);
+    quantization === undefined
+      ? (defaultQuantizations.map(byDefault).find(Boolean) ?? models[0])
+      : (models.find((path) => hasTag(path, quantization)) ??
+        ggufs.find((path) => wholeName(path).slice(folderOf(path).length).toUpperCase() === `${quantization}.GGUF`));
   if (model === undefined) {
     const others = [...new Set(models.flatMap((path) => quantizationOf(path) ?? []))].sort().join(", ");
     const why = models.length === 0 ? "it has no GGUF files" : `it has no GGUF quantization ${quantization}`;
     throw new HeadpondError("not-found", others === "" ? `${why}: use --weights auto` : `${why}, only ${others}`);
   }
-  const chosen = new Set([model, projectorFor(model, paths) ?? model].map(wholeName));
+  const companions = companionKeywords.flatMap((keyword) => companionOf(model, keyword, paths) ?? []);
+  const chosen = new Set([model, ...companions].map(wholeName));
   const torch = new Set(torchFiles(paths).map(({ path }) => path));
   return paths.filter(
     (path) => chosen.has(wholeName(path)) || !(torch.has(path) || foreignWeights.test(path) || sideFolder.test(path)),
   );
 }
 
-/** The projector in the nearest folder at or above the model whose precision is closest to the model's. */
-function projectorFor(model: string, paths: readonly string[]): string | undefined {
+/** The one in the nearest folder at or above the model whose precision is closest to the model's. */
+function companionOf(model: string, keyword: string, paths: readonly string[]): string | undefined {
   const bitsOf = (path: string): number => Number(/\d+/.exec(quantizationOf(path) ?? "")?.[0] ?? 0);
   const distance = (path: string): number => Math.abs(bitsOf(path) - bitsOf(model));
   return paths
-    .filter((path) => /mmproj[^/]*\.gguf$/i.test(path) && model.startsWith(folderOf(path)))
+    .filter((path) => isGgufWith(path, keyword) && model.startsWith(folderOf(path)))
     .sort((a, b) => folderOf(b).length - folderOf(a).length || distance(a) - distance(b) || (a < b ? -1 : 1))[0];
 }
 
-/** Excludes projectors, importance matrices and draft heads. */
 function isGgufModel(path: string): boolean {
-  return /\.gguf$/i.test(path) && !/mmproj|imatrix|^mtp-/i.test(path.slice(folderOf(path).length));
+  return isGgufWith(path, "") && !["imatrix", ...companionKeywords].some((keyword) => isGgufWith(path, keyword));
+}
+
+/** Letter case matters: `Model-MTP-Q4_K_M.gguf` is a model with its draft built in. */
+function isGgufWith(path: string, keyword: string): boolean {
+  return /\.gguf$/i.test(path) && path.includes(keyword, folderOf(path).length);
 }
 
 /** `Q4_K` does not match `Q4_K_M`, and `F16` does not match `BF16`. */
