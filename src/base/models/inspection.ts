@@ -1,6 +1,6 @@
 /**
  * Looks for defects in the contents of a version: weights that do not match their headers, truncated configuration,
- * and indexes that name missing files. Results are cached by content, so a change to one file rereads only that file.
+ * and indexes that do not match the files. Results are cached by content, so a change to one file rereads only that file.
  */
 
 import { BoundedMap } from "../bounded-map.ts";
@@ -10,7 +10,15 @@ import { MiB } from "../units.ts";
 import { parseModelJson } from "./abridged-json.ts";
 import { isConfiguration, isModelWeights } from "./model-files.ts";
 import { indexBytesMax, ShardIndexes } from "./shard-indexes.ts";
-import { essentialAmong, folderOf, indexesAmong, missingComponent, missingFromIndex, shardsOf } from "./uploads.ts";
+import {
+  essentialAmong,
+  folderOf,
+  indexesAmong,
+  leftoverBeside,
+  missingComponent,
+  missingFromIndex,
+  shardsOf,
+} from "./uploads.ts";
 import { indexEntries } from "./weight-formats.ts";
 import { defectOf } from "./weight-headers.ts";
 
@@ -51,7 +59,8 @@ export class Inspection<File extends InspectedFile = FileDescriptor> {
         ? await this.#indexes.of(file, read, signal)
         : parseModelJson(await read(0, file.sizeBytes));
       if (index === undefined) return `${name} is truncated, or is not valid JSON`;
-      return indexes.has(name) ? missingFromIndex(name, index, essential) : missingComponent(index, names);
+      if (!indexes.has(name)) return missingComponent(index, names);
+      return missingFromIndex(name, index, essential) ?? leftoverBeside(name, index, essential);
     };
     const checked = [...byName].filter(
       ([name]) => essential.has(name) && (isModelWeights(name) || isConfiguration(name) || indexes.has(name)),

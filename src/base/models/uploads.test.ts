@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { indexesAmong, missingFromIndex, missingShard } from "./uploads.ts";
+import { indexesAmong, leftoverBeside, missingFromIndex, missingShard } from "./uploads.ts";
 
 const shards = [1, 2, 3].map((n) => `model-0000${n}-of-00003.safetensors`);
 
@@ -19,6 +19,14 @@ test("an index names the files that must exist beside it", () => {
   assert.match(missingFromIndex(index, text, there) ?? "", /^text_encoder\/two.safetensors, which/);
   assert.equal(missingFromIndex(index, text, there.add("text_encoder/two.safetensors")), undefined);
   assert.equal(missingFromIndex(index, [], there), undefined);
+});
+
+test("an unsharded file beside the shards is a leftover, unless the index names it or is of another format", () => {
+  const leftover = (files: readonly string[], ...others: string[]) =>
+    leftoverBeside("model.safetensors.index.json", { weight_map: { ...files } }, new Set([...files, ...others]));
+  assert.match(leftover(shards, "model.safetensors") ?? "", /would load model\.safetensors instead of the shards/);
+  assert.equal(leftover(["model.safetensors", "mtp.safetensors"]), undefined);
+  assert.equal(leftover(shards, "pytorch_model.bin", "consolidated.safetensors", "vae/model.safetensors"), undefined);
 });
 
 test("consolidated weights are whole beside the index of omitted shards, but not beside some of the shards", () => {

@@ -82,6 +82,14 @@ export function missingFromIndex(name: string, index: unknown, paths: ReadonlySe
   return `${folder}${missing}, which ${name} names, is missing`;
 }
 
+/** Describes an unsharded file that an earlier save has left beside the parsed `index`. transformers would prefer it. */
+export function leftoverBeside(name: string, index: unknown, paths: ReadonlySet<string>): string | undefined {
+  const whole = name.slice(0, -indexEnding.length);
+  const named = indexEntries(index).map(([, file]) => folderOf(name) + file);
+  if (!paths.has(whole) || named.length === 0 || named.includes(whole)) return undefined;
+  return `engines would load ${whole} instead of the shards that ${name} names, so one of the two must be deleted`;
+}
+
 /** Describes a missing component of a diffusers pipeline. Its `model_index.json` lists them as `[library, class]`. */
 export function missingComponent(index: unknown, paths: readonly string[]): string | undefined {
   for (const [component, entry] of Object.entries(index ?? {})) {
