@@ -51,11 +51,19 @@ test("a KV cache that would outlive a version is refused", () => {
     '--kv-transfer-config {"kv_connector":"LMCacheConnectorV1"}',
     "--kv-transfer-config.kv_connector=NixlConnector",
     "--kv-offloading-size 8 --kv-offloading-backend lmcache",
+    '--kv-transfer-config {"kv_connector":"OffloadingConnector","kv_connector_extra_config":{"spec_name":"TieringOffloadingSpec"}}',
+    "--kv-offloading-size 8 --kv-transfer-config.kv_connector_extra_config.spec_name TieringOffloadingSpec",
   ];
   for (const options of lasting) assert.throws(() => read(options), /KV cache/, options);
   assert.throws(() => read("", { kv_transfer_config: { kv_connector: "FlexKVConnectorV1" } }), /FlexKV/);
   for (const options of ["--kv-offloading-size 8", '--kv-transfer-config {"kv_connector":"OffloadingConnector"}'])
     assert.equal(read(options).obstacle, undefined);
+});
+
+test("a load format that takes another process's weights is refused, and one that reads files restarts", () => {
+  for (const format of ["ipc_cache", "model_share", "ModelExpress"])
+    assert.throws(() => read(`--load-format ${format}`), /from another process/, format);
+  assert.match(read("--load-format runai_streamer").obstacle ?? "", /cannot reload/);
 });
 
 test("followed adapters are left out of the command, and fixed ones stay", () => {

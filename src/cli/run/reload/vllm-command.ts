@@ -36,6 +36,8 @@ const spanningOptions = [
   ...["--data-parallel-multi-port-external-lb", "-dpm"],
 ];
 const reloadableFormats = ["auto", "hf", "safetensors", "fastsafetensors", "mistral"];
+/** With these, an engine takes the weights of another process, which may have any version. */
+const borrowingFormats = ["ipc_cache", "model_share", "modelexpress"];
 /** A pause empties their caches. Most others ignore it, or share their entries with engines on another version. */
 const privateConnectors = ["OffloadingConnector", "SimpleCPUOffloadConnector"];
 const dataParallel = ["--data-parallel-size", "-dp"];
@@ -60,6 +62,11 @@ export function readVllmCommand(argv: readonly string[], config: object, environ
   const connector = sharedConnector(words);
   if (connector !== undefined)
     throw refusal(`cannot empty the KV cache of ${connector}, so answers would mix versions: remove that connector`);
+  const format = value("--load-format")?.toLowerCase() ?? "";
+  if (borrowingFormats.includes(format))
+    throw refusal(
+      `cannot choose the version that --load-format ${format} takes from another process: remove that option`,
+    );
   if (words.includes("--grpc")) throw refusal("needs vLLM's HTTP server: remove --grpc");
   if (value("--ssl-cert-reqs") === "2")
     throw refusal("has no client certificate for --ssl-cert-reqs 2: check certificates in a proxy instead");
@@ -130,7 +137,10 @@ function sharedConnector(words: readonly string[]): string | undefined {
   if (optionValue(words, ["--kv-offloading-backend"]) === "lmcache") return "LMCache";
   const inJson = /"kv_connector"\s*:\s*"([^"]+)"/.exec(optionValue(words, ["--kv-transfer-config"]) ?? "")?.[1];
   const name = optionValue(words, ["--kv-transfer-config.kv-connector"]) ?? inJson;
-  return name === undefined || privateConnectors.includes(name) ? undefined : name;
+  if (name !== undefined && !privateConnectors.includes(name)) return name;
+  // Other kinds of offloading keep their files and objects through a pause.
+  const spec = /\bspec[-_]name(?:"\s*:\s*"|[= ])(\w+)/.exec(words.join(" "))?.[1];
+  return spec === "CPUOffloadingSpec" ? undefined : spec;
 }
 
 function obstacleOf(words: readonly string[]): string | undefined {
