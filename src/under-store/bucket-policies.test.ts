@@ -38,6 +38,7 @@ test("S3 gets the signed key with each request that creates an object, and with 
     { status: 200, body: "<R><UploadId>1</UploadId></R>" },
     object,
     object,
+    { status: 200, body: "<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>" },
     copied,
     object,
     { status: 204 },
@@ -50,7 +51,7 @@ test("S3 gets the signed key with each request that creates an object, and with 
   const encrypted = server.asked.filter(({ headers }) => headers["x-amz-server-side-encryption"] === "aws:kms");
   assert.deepEqual(
     encrypted.map((each) => server.asked.indexOf(each)),
-    [0, 3, 6],
+    [0, 4, 7],
   );
   for (const { headers } of encrypted) {
     assert.equal(headers["x-amz-server-side-encryption-aws-kms-key-id"], "alias/models");

@@ -102,7 +102,7 @@ export class ProgressWatch {
     const views = new Map<string, ClusterStatus>();
     for (const { id, life } of this.#machines) {
       if (life?.isOpen !== true || life.process.isPaused) continue;
-      views.set(id, life.master.handlers.clusterStatus({}, {} as RequestContext) as ClusterStatus);
+      views.set(id, life.master.handlers.clusterStatus({}, { peer: {} } as RequestContext) as ClusterStatus);
     }
     // Within a term the leader wins: a removed master keeps its old view.
     const leading = [...views].flatMap(([id, view]) =>
