@@ -38,6 +38,8 @@ export type StoreHarness = {
   readonly impossibleNames?: readonly string[];
   /** The store keeps a directory that has had files, for their earlier versions. */
   readonly keepsDirectories?: boolean;
+  /** The store sorts by UTF-16, so an emoji comes before U+FF5E. */
+  readonly sortsByUtf16?: boolean;
 };
 
 const seed = testSeed();
@@ -246,7 +248,9 @@ export function holdsUnderStoreContract(harness: StoreHarness): void {
   holds("names with special characters work like all others", async ({ store, seed: put }) => {
     const names = oddNames.filter((name) => !harness.impossibleNames?.includes(name));
     for (const name of names) await put(`odd/${name}`, bytesOf(name));
-    const listed = (await listAll(store, "odd", 3)).map(entryOrderKey);
+    // A listing fails if a page ends between two names that the store sorts otherwise.
+    if (harness.sortsByUtf16) await rejectsWith("unsupported", listAll(store, "odd", 1));
+    const listed = (await listAll(store, "odd", harness.sortsByUtf16 ? 100 : 3)).map(entryOrderKey);
     assert.deepEqual(new Set(listed), new Set(names.map((name) => `odd/${name}`)));
     for (const name of names) {
       const { etag, sizeBytes } = await fileAt(store, `odd/${name}`);

@@ -45,6 +45,7 @@ function holdsAgainst(server: AzureServer): void {
       writable: true,
       // One request, just two blocks, several at once.
       writeSizes: prefix === "" ? [64 * KiB, 64 * KiB + 1, 1 * MiB] : [],
+      sortsByUtf16: true,
       impossibleNames: ["back\\slash", "..hidden..", "new\nline"],
       open: async () => {
         const store = await open(`az://${await newContainer()}${prefix}`);
