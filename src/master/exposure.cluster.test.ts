@@ -6,8 +6,8 @@ import { FakeWorker, TestMaster } from "../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 
-test("an exposed cluster reports it in its status and on its page, until access control is on", async () => {
-  const master = await TestMaster.start();
+test("an open cluster reports it in its status and on its page, until access control is on", async () => {
+  const master = await TestMaster.start({ isOpen: true });
   try {
     const warnings = async () => (await master.client.call(methods.clusterStatus, {})).warnings;
     assert.equal(await warnings(), undefined, "on loopback");
