@@ -72,12 +72,17 @@ function bind({ call }: CLibrary): Lookup {
   asked.writeUInt16LE(1, 6);
   asked[request.protocol] = protocolTcp;
   const answer = Buffer.alloc(512);
+  // Nearly all connections are between the same two addresses.
+  let [peerHost, ownHost] = ["", ""];
   return ({ peer, own }) => {
-    asked[request.family] = peer.host.includes(":") ? 10 : 2;
+    if (peer.host !== peerHost || own.host !== ownHost) {
+      [peerHost, ownHost] = [peer.host, own.host];
+      asked[request.family] = peerHost.includes(":") ? 10 : 2;
+      asked.fill(0, request.source, request.cookie).set(bytesOf(peerHost), request.source);
+      asked.set(bytesOf(ownHost), request.destination);
+    }
     asked.writeUInt16BE(peer.port, request.ports);
     asked.writeUInt16BE(own.port, request.ports + 2);
-    asked.fill(0, request.source, request.cookie).set(bytesOf(peer.host), request.source);
-    asked.set(bytesOf(own.host), request.destination);
     if (send(descriptor, asked, asked.length, 0) < 0) return undefined;
     if (receive(descriptor, answer, answer.length, 0) < reply.bytes) return undefined;
     // Without such a connection the kernel may name a listener on the peer's port. A closed socket has no inode, and
