@@ -97,6 +97,8 @@ export class SharedObjects {
         throw new HeadpondError("unavailable", `${name}: ${toHeadpondError(error).message}`, { cause: error });
       }
       if (answer === "created") return { own: true };
+      // It may be this very attempt's object, so a later refusal no longer proves that nothing was written.
+      isUnknown = true;
       const found = await this.readOnce(name, signal);
       if (found !== undefined) return outcomeOfMark(found, mark);
       // The object was removed meanwhile, so the next attempt decides.

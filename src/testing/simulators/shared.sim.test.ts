@@ -36,6 +36,10 @@ test("a master whose state is far behind the slots that it has read keeps runnin
   assert.equal((await simulateShared({ seed: 614761979, ticks: 5000 })).violation, undefined);
 });
 
+test("a slot that was reported to exist is not taken for unwritten when the store is full at the next attempt", async () => {
+  await runSeeds(1280887002, 1);
+});
+
 test("8 random seeds violate no invariant of the shared journal", async (t) => {
   const first = testSeed();
   t.diagnostic(`seeds ${first}-${first + 7}`);
