@@ -7,7 +7,7 @@ import type { FleetCase, Spell } from "./fleet-simulator.ts";
 
 const MB = 1e6;
 
-export type FleetTrouble = "none" | "starved" | "killed" | "anything";
+export type FleetTrouble = "none" | "starved" | "killed" | "outage" | "anything";
 
 /** Eight workers as in the shaped test bed: 20 ms of queue a hop. */
 export const eightWorkers: FleetCase = {
@@ -46,6 +46,9 @@ export function randomFleet(seed: number, trouble: FleetTrouble): FleetCase {
       const kill = [{ worker: someone(), atMs, ...(back ? { backMs: atMs + random.between(500, 4000) } : {}) }];
       return { ...base, kill };
     }
+    case "outage":
+      // It ends at about the time when the first reads give up.
+      return { ...base, outage: { atMs: random.between(0, 500), forMs: random.between(3000, 9000) } };
     case "anything":
       return {
         ...base,

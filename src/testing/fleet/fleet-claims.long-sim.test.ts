@@ -1,5 +1,5 @@
 /**
- * Property test of claims: under any process faults, every worker gets the whole file, and the origin rarely sends a
+ * Property test of claims: under any faults of processes and the origin, every worker gets the whole file, and the origin rarely sends a
  * byte twice.
  */
 
@@ -18,6 +18,8 @@ const allowed: Readonly<Record<FleetTrouble, { blocks: number; mean: number; sti
   none: { blocks: 0.01, mean: 1.0001, stillMs: 5000 },
   starved: { blocks: 3, mean: 1.02, stillMs: 20_000 },
   killed: { blocks: 3, mean: 1.02, stillMs: 20_000 },
+  // Of that time, the origin is down for up to 9 s.
+  outage: { blocks: 3, mean: 1.01, stillMs: 12_000 },
   // A host that vanishes takes its unique claimed blocks with it, and is detected late.
   anything: { blocks: 8, mean: 1.05, stillMs: 40_000 },
 };

@@ -2,8 +2,8 @@
  * Simulates many workers loading a model, with the real scheduler, claim service, sessions, members and block fetches
  * (`fleet-worker.ts`). In each time step, transfers run at max-min fair rates, limited by the worker, origin and region
  * links, the CPUs, and the bytes that the source has. Bytes received in one step can be forwarded in the next, so a
- * step is also the latency per hop. Processes die, are starved of CPU, or vanish with their hosts. A case and its seed
- * determine the history.
+ * step is also the latency per hop. Processes die, are starved of CPU, or vanish with their hosts. The origin can fail,
+ * so that workers end their loads and begin them again while transfers run. A case and its seed determine the history.
  *
  * Packets and disks are not simulated.
  */
@@ -13,6 +13,7 @@ import { type PriceLocation, Prices } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, InodeId, MountId, WorkerId } from "../../base/ids.ts";
+import { withOriginFailures } from "../../base/origin-failures.ts";
 import type { Path } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
 import { Random } from "../../base/random.ts";
@@ -76,6 +77,8 @@ export type FleetCase = {
   readonly dollarsPerGb?: number;
   /** How long some workers have a different price table. */
   readonly otherPrices?: { readonly workers: readonly number[]; readonly untilMs: number; readonly prices: Prices };
+  /** The origin sends nothing, and each read fails when it has used up its attempts. */
+  readonly outage?: { readonly atMs: number; readonly forMs: number };
   /** Region links that are partitioned. */
   readonly cut?: readonly { readonly region: number; readonly atMs: number; readonly forMs: number }[];
   /** Total throughput of all links, if one machine's CPUs move all bytes. */
@@ -143,6 +146,10 @@ const receiveBufferBytes = 1024 * 1024;
 /** Idle time before the kernel sends a keep-alive probe. */
 const keepAliveMs = 15_000;
 
+/** The pauses between the attempts at an origin read are random. */
+const givesUpAfterMs = { least: 3000, most: 6000 };
+
+const originDown = withOriginFailures(new HeadpondError("under-store", "the origin is down", { retryable: true }), 1);
 const requesterLeft = new HeadpondError("cancelled", "the requester left");
 
 type Flow = {
@@ -355,6 +362,18 @@ export class FleetSimulator implements FleetNetwork {
       if (signal.aborted) return onAbort();
       signal.addEventListener("abort", onAbort, { once: true });
       this.#flows.push(flow);
+      if (source === undefined && this.#isOriginDown) this.#refuse(flow);
+    });
+  }
+
+  get #isOriginDown(): boolean {
+    const { atMs = 0, forMs = 0 } = this.#case.outage ?? {};
+    return this.#time.nowMs >= atMs && this.#time.nowMs < atMs + forMs;
+  }
+
+  #refuse(flow: Flow): void {
+    flow.to.clock.timer(this.#random.between(givesUpAfterMs.least, givesUpAfterMs.most), () => {
+      if (this.#isOriginDown) flow.end?.(originDown);
     });
   }
 
@@ -475,7 +494,12 @@ export class FleetSimulator implements FleetNetwork {
   }
 
   #plan(): void {
-    const { kill = [], stall = [], pause = [] } = this.#case;
+    const { kill = [], stall = [], pause = [], outage } = this.#case;
+    if (outage !== undefined) {
+      this.#time.at(outage.atMs, () => {
+        for (const flow of this.#flows) if (flow.source === undefined) this.#refuse(flow);
+      });
+    }
     for (const { worker, atMs, backMs, silently = false } of kill) {
       this.#time.at(atMs, () => this.#kill(worker, silently));
       if (backMs !== undefined) this.#time.at(backMs, () => this.#restart(worker));
@@ -580,6 +604,7 @@ export class FleetSimulator implements FleetNetwork {
         continue;
       }
       if (source?.alive === false || this.#isCut(to.region, source?.region)) continue;
+      if (source === undefined && this.#isOriginDown) continue;
       const room = to.clock.isPaused ? fill.seenBytes + receiveBufferBytes : Number.POSITIVE_INFINITY;
       const most = source === undefined ? originMost : Number.POSITIVE_INFINITY;
       const want = flow.fromMs > nowMs ? 0 : Math.min(most, Math.min(this.#available(flow), room) - fill.filledBytes);

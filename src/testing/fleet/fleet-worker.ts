@@ -143,6 +143,7 @@ export class FleetFill implements PlannedFill {
   readonly priority = priority;
   readonly block: BlockIndex;
   phase: PlannedFill["phase"] = "filling";
+  failure: unknown;
   filledBytes = 0;
   /** The bytes that the process has seen, if it is paused. */
   seenBytes = 0;
@@ -161,7 +162,7 @@ export class FleetFill implements PlannedFill {
 
   get stored(): Promise<void> {
     return this.ended.then(() => {
-      if (this.phase === "failed") throw new HeadpondError("unavailable", `block ${this.block} did not arrive`);
+      if (this.phase === "failed") throw this.failure;
     });
   }
 
@@ -169,7 +170,7 @@ export class FleetFill implements PlannedFill {
     while (this.phase === "filling" && this.filledBytes <= bytes) {
       await new Promise<void>((resolve) => this.#waiters.push(resolve));
     }
-    if (this.phase === "failed") throw new HeadpondError("unavailable", `block ${this.block} cannot be had here`);
+    if (this.phase === "failed") throw this.failure;
   }
 
   add(bytes: number): void {
@@ -498,7 +499,8 @@ export class FleetWorker {
     const resources = new FleetResources(fill, this.closing.signal);
     try {
       await fetchRun(new PendingRun([resources], { onBlock: () => {}, onDeferred: () => {} }), this.#loop);
-    } catch {
+    } catch (error) {
+      fill.failure = error;
       fill.phase = "failed";
     } finally {
       resources.giveUp();

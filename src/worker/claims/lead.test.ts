@@ -31,6 +31,8 @@ test("no block is claimed while the median worker is far behind, and one slow wo
   assert.equal(lead.isFar(20, 9), false);
   run([1, 0.1, 0.1], 2050);
   assert.equal(lead.isFar(40, 9), true);
+  lead.sample([], 40, 4100);
+  assert.equal(lead.isFar(40, 9), false, "the workers that were behind have left the ring");
 });
 
 test("in long chains the median worker lags without being slow", () => {

@@ -21,11 +21,13 @@ export class ClaimLead {
 
   /** `feeding`: unfinished workers that keep up. `fetchedBlocks`: blocks that any participant has. */
   sample(feeding: readonly Participant[], fetchedBlocks: number, nowMs: number): void {
-    noteProgress(this.#fetched, fetchedBlocks, nowMs);
     const middle = feeding.toSorted((a, b) => a.progress - b.progress)[feeding.length >> 1];
+    // Without such a worker, nothing would ever catch up.
     this.#middle = middle?.progress ?? Number.POSITIVE_INFINITY;
+    if (middle === undefined) return;
+    noteProgress(this.#fetched, fetchedBlocks, nowMs);
     this.#farMs = farMs + (hopMs * feeding.length) / ringsFor(feeding.length) / 2;
-    this.#behindMs = middle === undefined ? 0 : timeBehind(this.#fetched, middle);
+    this.#behindMs = timeBehind(this.#fetched, middle);
   }
 
   /** `begunBlocks`: blocks that any participant has or has claimed. */

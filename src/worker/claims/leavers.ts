@@ -7,10 +7,18 @@ type Offer = { readonly have: ClaimReport["have"]; readonly reading: Set<number>
 
 export class Leavers {
   readonly #offers = new Map<WorkerId, Offer>();
+  /** The session in which each worker left last. */
+  readonly #sessions = new Map<WorkerId, string>();
 
-  /** Takes a worker's last report. */
-  add({ worker, have, reading }: ClaimReport): void {
-    this.#offers.set(worker, { have, reading: new Set(reading) });
+  /** Takes a worker's last report. Only a participant can have claims. */
+  add({ worker, session, have, reading }: ClaimReport, isParticipant: boolean): void {
+    this.#sessions.set(worker, session);
+    if (isParticipant) this.#offers.set(worker, { have, reading: new Set(reading) });
+  }
+
+  /** Reports overtake each other. One of an ended session would get claims that nothing reads, or end the next session's. */
+  hasLeft({ worker, session }: ClaimReport): boolean {
+    return this.#sessions.get(worker) === session;
   }
 
   offers(worker: WorkerId, block: number): boolean {
@@ -22,10 +30,10 @@ export class Leavers {
    * The worker did not deliver a block. Returns the blocks to expect no longer: the rest of the run if it was still
    * reading that one, and otherwise all, because it has freed the file or cannot be reached.
    */
-  lose(worker: WorkerId, block: number): readonly number[] {
+  lose(worker: WorkerId, block: number, runBlocks: number): readonly number[] {
     const reading = this.#offers.get(worker)?.reading;
     const rest: number[] = [];
-    for (let next = block; reading?.delete(next) === true; next++) rest.push(next);
+    for (let next = block; next < block + runBlocks && reading?.delete(next) === true; next++) rest.push(next);
     return rest.length > 0 ? rest : this.forget(worker);
   }
 

@@ -298,6 +298,7 @@ export class ClaimSession {
   async #report(waitMs: number): Promise<void> {
     const { members, file, ask } = this.#deps;
     const { signal } = this.#closing;
+    signal.throwIfAborted();
     const skipped: WorkerId[] = [];
     const order = members.coordinatorOrder(file.id, coordinatorBlock);
     const coordinator = order.find((worker) => {

@@ -435,16 +435,28 @@ test("a worker that leaves remains the source of its blocks until it fails to de
   ];
   for (const end of endings) {
     const claims = table(3);
-    const reading = [30, 31, 32, 35];
-    claims.report(report(a, [20, 21, 22], { reading: [...reading, 38] }), 0);
-    claims.report(report(b, [20]), 10);
+    const reading = [30, 31, 32, 33, 35];
+    const window = { claims: 4, run: 2 };
+    claims.report(report(a, [20, 21, 22], { reading: [...reading, 38], window }), 0);
+    claims.report(report(b, [20], { window }), 10);
     for (const nowMs of [20, 30]) claims.report(report(a, [20, 21, 22], { reading, leaves: true }), nowMs);
     assert.deepEqual(claimsOf(claims, a), [21, 22, ...reading]);
-    claims.report(report(b, [20], { lost: [[31, a]] }), 40);
-    assert.deepEqual(claimsOf(claims, a), [21, 22, 30, 35]);
+    claims.report(report(b, [20], { lost: [[31, a]], window }), 40);
+    assert.deepEqual(claimsOf(claims, a), [21, 22, 30, 33, 35], "only one run has failed");
     end(claims);
     assert.deepEqual([claimsOf(claims, a), claims.claimedCount], [[], 0]);
   }
+});
+
+test("a late report of a session that has left gets no claim, and takes none from the next session", () => {
+  const claims = table(1);
+  claims.report(report(a), 0);
+  claims.report(report(a, [], { leaves: true }), 10);
+  claims.report(report(a), 20);
+  assert.deepEqual([claims.participantCount, claims.claimedCount], [0, 0]);
+  claims.report(report(a, [], { session: "next" }), 30);
+  claims.report(report(a, [], { leaves: true }), 40);
+  assert.deepEqual([claims.participantCount, claims.claimedCount], [1, 4]);
 });
 
 for (const [name, isBehind] of [

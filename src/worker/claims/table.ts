@@ -226,8 +226,9 @@ export class ClaimTable {
       this.#want(report);
       return this.tick(nowMs);
     }
+    if (this.#leavers.hasLeft(report)) return this.tick(nowMs);
     if (report.leaves) {
-      if (this.#participants.has(report.worker)) this.#leavers.add(report);
+      this.#leavers.add(report, this.#participants.has(report.worker));
       this.#remove(report.worker);
       return this.tick(nowMs);
     }
@@ -350,8 +351,7 @@ export class ClaimTable {
     this.#turn = noTurn;
     for (const participant of all) this.#noteQueue(participant);
     const feeding = all.filter(({ done, apart, quiet }) => !done && !apart && !quiet);
-    if (feeding.length > 0)
-      this.#lead.sample(feeding, this.#begun - this.#claimed - this.#queue.before, this.#scannedMs);
+    this.#lead.sample(feeding, this.#begun - this.#claimed - this.#queue.before, this.#scannedMs);
   }
 
   #noteQueue({ queue, done, quiet }: Participant): void {
@@ -495,7 +495,8 @@ export class ClaimTable {
   #lost(block: number, named: WorkerId, requester: Participant, nowMs: number): void {
     if (block >= this.blockCount || this.#claimants[block] !== named) return;
     const claimant = this.#participants.get(named);
-    if (claimant === undefined) return this.#reassign(this.#leavers.lose(named, block), named);
+    const { run } = this.#headStart.widen(this.#window());
+    if (claimant === undefined) return this.#reassign(this.#leavers.lose(named, block, run), named);
     if (claimant === requester) return this.#giveBack(block, claimant);
     // Silent workers are handled elsewhere, so this claimant is alive. A short failure may be transient.
     const sinceMs = this.#unreachableClaims.get(block) ?? nowMs;

@@ -20,6 +20,7 @@ const timeoutMsMin = 120_000;
 
 const stalled = new HeadpondError("timeout", "a neighbour sent nothing for too long");
 const reroute = new HeadpondError("cancelled", "the order of the workers has changed");
+const loadOver = new HeadpondError("cancelled", "the load is over");
 const claimMoved = new HeadpondError("cancelled", "another worker has claimed the block");
 
 export type ClaimPlanDependencies = EntryPlanDependencies & {
@@ -55,6 +56,8 @@ export async function* claimPlan(run: PendingRun, session: ClaimSession, deps: C
         throw error;
       }
     }
+    // Its view no longer changes, and the claim may have moved to this worker's next session.
+    if (session.isClosed) throw loadOver;
     run.keepWhile((next) => view.claimant(next) === claimant);
     const { filledBytes } = fill;
     let isRerouted = false;
@@ -98,11 +101,12 @@ export async function* claimPlan(run: PendingRun, session: ClaimSession, deps: C
 
 function watchNeighbour(
   run: PendingRun,
-  { view }: ClaimSession,
+  session: ClaimSession,
   { clock }: ClaimPlanDependencies,
   worker: WorkerId,
   claimant: WorkerId,
 ): AttemptWatch {
+  const { view } = session;
   const { plan } = view;
   return watchAttempt({
     clock,
@@ -114,7 +118,7 @@ function watchNeighbour(
       const { block } = run.current.fill;
       const isSame = view.plan === plan && view.claimant(block) === claimant;
       const verdict = judgeAttempt(idleMs, {
-        isBest: isSame || view.route(block)?.[0] === worker,
+        isBest: !session.isClosed && (isSame || view.route(block)?.[0] === worker),
         isClaimant: worker === view.claimant(block),
         isApart: !isFeeding(view.plan, worker),
         areApart: !isFeeding(view.plan, view.self),

@@ -158,7 +158,7 @@ export class OwnerEncodings {
         pool: `${file.mountId} ${method} ${route} ${urgencyOf(priority)}`,
         connectTimeoutMs: quietMs,
         idleTimeoutMs: quietMs,
-        keepWaiting: () => peers.isAlive(address),
+        keepWaiting: () => peers.isAlive(address, worker),
       });
       try {
         return response.status === 200 ? await take(response) : undefined;

@@ -427,10 +427,10 @@ export class PeerClient {
     };
   }
 
-  /** Whether the peer answers a probe in time, and is `worker` if that is given. Concurrent callers share the probe. */
-  async isAlive(address: string, worker?: WorkerId): Promise<boolean> {
+  /** Whether the peer answers a probe in time, and is `worker`. Concurrent callers share the probe. */
+  async isAlive(address: string, worker: WorkerId): Promise<boolean> {
     const headers = await this.#probes.run(address, () => this.#probe(address));
-    return headers !== undefined && (worker === undefined || isAnswerOf(worker, headers));
+    return headers !== undefined && isAnswerOf(worker, headers);
   }
 
   /**

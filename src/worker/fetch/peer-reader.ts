@@ -197,7 +197,7 @@ export class PeerReader {
       if (isStuck || isHeadpondError(error, "corrupt")) broken?.rewind(0);
       // A broken stream may concern one block only: skip the peer for all blocks only if it fails a liveness probe.
       const isBroken = broken !== undefined && isHeadpondError(error, "unavailable", "timeout");
-      if (isBroken && !(await peers.isAlive(address)) && !members.skipInterface(worker, address))
+      if (isBroken && !(await peers.isAlive(address, worker)) && !members.skipInterface(worker, address))
         members.suspect(worker);
       throw error;
     } finally {

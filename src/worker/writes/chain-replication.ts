@@ -187,7 +187,7 @@ export class ChainReplication {
       signal: this.#cancelled.signal,
       connectTimeoutMs,
       idleTimeoutMs: quietMs,
-      keepWaiting: () => peers.isAlive(address),
+      keepWaiting: () => peers.isAlive(address, worker),
     });
     const text = await response.text(64 * 1024);
     if (response.status >= 300) throw errorFromDocument(parseJson(text));

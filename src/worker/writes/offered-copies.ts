@@ -175,7 +175,7 @@ export class OfferedCopies {
       signal,
       connectTimeoutMs,
       idleTimeoutMs: quietMs,
-      keepWaiting: () => peers.isAlive(address),
+      keepWaiting: () => peers.isAlive(address, worker),
     });
     if (response.status !== 200) {
       const text = await response.text(64 * 1024);
