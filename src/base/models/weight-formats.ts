@@ -136,12 +136,16 @@ function chooseTorch(paths: readonly string[], wanted: string | undefined): read
   const hasSafetensors = files.some(({ isSafetensors, isIndex }) => isSafetensors && !isIndex);
   const dropped = new Set<string>();
   for (const group of Map.groupBy(files, ({ folder, stem }) => folder + stem).values()) {
-    const best = group.reduce((least, file) => (file.isIndex ? least : Math.min(least, rank(file))), Infinity);
+    // The shards of an index may have other names, or be in a folder. Then it stands for them.
+    const hasOtherShards = ({ variant, isSafetensors }: TorchFile): boolean =>
+      variant === undefined &&
+      isSafetensors === hasSafetensors &&
+      !group.some((file) => !file.isIndex && file.isSafetensors === isSafetensors);
+    const candidates = group.filter((file) => !file.isIndex || hasOtherShards(file));
+    const best = candidates.reduce((least, file) => Math.min(least, rank(file)), Infinity);
     for (const file of group) {
       const isSingleFile = isPipeline && file.folder === "" && !/lora/i.test(file.stem);
-      // An index is alone in its group if its shards have other names, or are in a folder.
-      const isOnlyIndex = best === Infinity && file.variant === undefined && file.isSafetensors === hasSafetensors;
-      if ((rank(file) !== best && !isOnlyIndex) || isSingleFile) dropped.add(file.path);
+      if (rank(file) !== best || isSingleFile) dropped.add(file.path);
     }
   }
   const byFolder = Map.groupBy(files, ({ folder }) => folder);

@@ -104,6 +104,6 @@ export async function findTensorBoard(bin: string): Promise<{ readonly path: str
   return "missing" in installed ? installed : { path: path.dirname(installed.bin) };
 }
 
-function installLlamaCpp(): Promise<PythonClient> {
+export function installLlamaCpp(): Promise<PythonClient> {
   return environment("llama.cpp-9222", (directory) => [conda(directory, "llama.cpp=9222=cpu*")]);
 }
