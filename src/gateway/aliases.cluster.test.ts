@@ -79,6 +79,24 @@ test("an alias switches on all gateways with one change, and back", async () => 
   );
 });
 
+test("the S3 gateway serves weights only under a name that cannot move", async () => {
+  const { client, s3, cluster } = world;
+  await client.aliases.set(alias, `${chat}/v1`);
+  const { commit } = await client.revision(`${chat}/v1`, "main");
+  cluster.put("/models/acme/a@b/model.safetensors", "weights");
+  const rows = [
+    ["GET", `${alias}/model.safetensors`, 400],
+    ["HEAD", `${alias}/model.safetensors`, 200],
+    ["GET", `${alias}/config.json`, 200],
+    ["GET", `${chat}/v1/model.safetensors`, 200],
+    ["GET", `${chat}/v1@${commit}/model.safetensors`, 200],
+    ["GET", "/models/acme/a@b/model.safetensors", 200],
+  ] as const;
+  for (const [method, path, status] of rows) assert.equal((await sendSigned(s3, method, path)).status, status, path);
+  const { body } = await sendSigned(s3, "GET", `${alias}/model.safetensors`);
+  assert.match(String(body), /name the version, as in s3:\/\/models\/acme\/chat\/v1\/model/);
+});
+
 test("names below an alias are listed as they were asked for", async () => {
   const { client, s3 } = world;
   await client.aliases.set(alias, `${chat}/v2`);

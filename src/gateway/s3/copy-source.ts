@@ -6,7 +6,7 @@ import { judge } from "../../io/http/conditions.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import { preconditionFailed, quoted } from "./conditions.ts";
 import { emptyEtag, objectEtag, type StoredObject } from "./object-facts.ts";
-import { type OpenObject, openObject } from "./object-lookup.ts";
+import { type OpenObject, openObject, refuseWeightsOfAlias } from "./object-lookup.ts";
 import { bucketPath, objectPath } from "./object-names.ts";
 import { noSuchKey, S3Error } from "./s3-error.ts";
 import { decodeUri } from "./uri-encoding.ts";
@@ -26,6 +26,7 @@ export async function openCopySource(client: GatewayClient, root: Path, headers:
   // A directory has no data to copy, and a file's key has no trailing slash.
   if (key.endsWith("/")) throw noSuchKey(key);
   const object = await openObject(client, path);
+  refuseWeightsOfAlias(path, object);
   requireSourceConditions(headers, object.etag, object.stored);
   return { ...object, path, ...rangeOf(headers["x-amz-copy-source-range"], object.stored.sizeBytes) };
 }

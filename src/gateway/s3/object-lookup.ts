@@ -2,12 +2,15 @@
 
 import { HeadpondError, ignoring } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
+import { mayHaveAlias, splitCommitPath } from "../../base/models/aliases.ts";
+import { isModelWeights } from "../../base/models/model-files.ts";
 import type { Path } from "../../base/path.ts";
 import { isNotFollowed } from "../../base/symlinks.ts";
 import type { CallOptions } from "../../client/connect.ts";
 import type { HeadpondFile } from "../../client/file.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import { objectEtag, type StoredObject } from "./object-facts.ts";
+import { S3Error } from "./s3-error.ts";
 
 /** One content, with the metadata of exactly that content. */
 export type OpenObject = {
@@ -44,6 +47,15 @@ export async function openObject(client: GatewayClient, path: Path, options: Cal
     if (file.metadata !== undefined) described.set(file.descriptor, { stored, etag: object.etag });
     return object;
   }
+}
+
+/** Clients read a model's weights with many requests, and would get two versions if its alias moved between them. */
+export function refuseWeightsOfAlias(path: Path, { file }: OpenObject): void {
+  if (!mayHaveAlias(path) || !isModelWeights(path)) return;
+  const target = file.descriptor.path;
+  if (target === path || splitCommitPath(path) !== undefined) return;
+  const remedy = `name the version, as in s3:/${target}, or put its commit from \`headpond alias ls\` after the @`;
+  throw new S3Error("InvalidRequest", `Weights cannot be read through an alias, which can move meanwhile: ${remedy}`);
 }
 
 /** S3 has no symbolic links, so they are not objects. */

@@ -19,7 +19,7 @@ import type { Checksum } from "./checksums.ts";
 import { quoted } from "./conditions.ts";
 import type { DownloadName, Downloads } from "./downloads.ts";
 import { checksumHeaders, checksumsOf, clientChecksumOf, emptyEtag, type StoredObject } from "./object-facts.ts";
-import type { OpenObject } from "./object-lookup.ts";
+import { type OpenObject, refuseWeightsOfAlias } from "./object-lookup.ts";
 import { headersOf, tagsOf } from "./object-notes.ts";
 import type { ObjectOpener } from "./object-opener.ts";
 import { partsOf } from "./object-parts.ts";
@@ -53,6 +53,8 @@ export async function readObject(
   const lookUp = (): Promise<OpenObject> => opener.open(path);
   const send = async (): Promise<void> => {
     const object = await downloads.open(name, wanted, lookUp);
+    // The response to HEAD could not say why.
+    if (request.method === "GET") refuseWeightsOfAlias(path, object);
     try {
       await respond(parts, object, part, request, response);
     } catch (error) {
