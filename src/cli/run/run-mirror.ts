@@ -57,11 +57,11 @@ export async function startRunMirror(
   const client = context.client();
   const downloads = new DownloadedModels({ context, cache, worker, holder, signal });
   const leases = new FetchedLeases({ host: downloads, clock });
-  const onAdapterMoved = (warning: string): void => output.note(`headpond: ${warning}`);
+  const adapters = { commits: new Map<string, string>(), onMoved: (note: string) => output.note(`headpond: ${note}`) };
   const { proxy, ownEndpoint } = hubProxyOf(context);
   const refusal = "headpond run serves only downloads; with HF_HUB_OFFLINE=0 it passes other requests to the Hub";
   const hub = localHubSettings(context);
-  const mirror = new EngineMirror({ named, leases, onAdapterMoved, proxy, ownEndpoint, refusal, clock, hub });
+  const mirror = new EngineMirror({ named, leases, adapters, proxy, ownEndpoint, refusal, clock, hub });
   const handler: HttpHandler = async (request, response) => {
     if (!startsWithSecret(request.path, `${prefix}/`)) throw new HeadpondError("not-found", "there is nothing here");
     await mirror.handle(prefix, { client, hubToken: parseAuthorization(request.headers).hub }, request, response);

@@ -1,29 +1,30 @@
 /**
  * Resolves the names of repositories for one engine. For a repository that was named at its start, `main` is the named
  * version, and listings show the files that were selected. Those come from their leased directory, so no outage affects
- * them. Every other name is resolved on each request, with the engine's own permissions.
+ * them. The name of an adapter keeps the version that it first had, because vLLM keys its prefix cache by that name, and
+ * reads the adapter again while it serves. Every other name is resolved on each request, with the engine's permissions.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import { isHeadpondError, isOutage } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { getOrRequest } from "../../base/maps.ts";
-import { isOnRejectedList, snapshotOf } from "../../base/models/hub-layout.ts";
+import { snapshotOf } from "../../base/models/hub-layout.ts";
 import { type HubSettings, hubRootsDefault, hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { formatHubUri, type HubRepository, isRepositoryNamePart } from "../../base/models/hub-uri.ts";
-import { normalRevision, splitSpelledRevision } from "../../base/models/name.ts";
+import { commitPattern, normalRevision, splitSpelledRevision } from "../../base/models/name.ts";
 import { usable } from "../../base/models/published-files.ts";
 import { selectFiles } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
-import { type Path, parsePath } from "../../base/path.ts";
+import { baseName, type Path, parsePath } from "../../base/path.ts";
 import type { HeadpondClient, ResolvedModel } from "../../client/connect.ts";
 import { HubMount } from "../../client/models/hub-mount.ts";
 import { type FoundRevision, type HubLookup, ModelResolver } from "../../client/models/resolve.ts";
 import type { Clock } from "../../io/clock.ts";
 import { HubCommit } from "./commit.ts";
-import { asHubAnswers, HubError, repositoryNotFound, revisionNotFound } from "./error.ts";
+import { asHubAnswers, repositoryNotFound, revisionNotFound } from "./error.ts";
 import { isAdapter } from "./fetched-weights.ts";
 import { normalEndpoint } from "./hub-proxy.ts";
-import { detachedCommit, type LocalFile, localCommit, localRejectedList } from "./local-files.ts";
+import { detachedCommit, type LocalFile, localCommit } from "./local-files.ts";
 import { isTrustedPublisher, organizationNotFound } from "./publishers.ts";
 import type { HubNotes } from "./verdicts.ts";
 
@@ -47,14 +48,22 @@ export type EngineAccess = { readonly client: HeadpondClient; readonly hubToken:
 /** `resolved` is what `acquireModel` takes for these files. */
 export type ClusterCommit = { readonly commit: HubCommit; readonly resolved: ResolvedModel };
 
+/** The commits that the moving names of adapters have for one engine. Its host keeps them for as long as that runs. */
+export type AdapterVersions = {
+  readonly commits: Map<string, string>;
+  /** Follows each addition. */
+  readonly save?: () => Promise<void>;
+  /** Tells the user that the engine has asked again for a name that now means another version. */
+  readonly onMoved: (note: string) => void;
+};
+
 export type EngineRepositoriesParts = {
   readonly named: readonly NamedRepository[];
   /** Overrides the masters' `hub.*` settings. */
   readonly hub?: Partial<HubSettings> | undefined;
   /** The Hub that the engine was configured to use. If the cluster's is another, that has other repositories by these names. */
   readonly ownEndpoint?: string | undefined;
-  /** Gets a warning for the user when the name of an adapter has led the engine to another version than before. */
-  readonly onAdapterMoved?: (warning: string) => void;
+  readonly adapters: AdapterVersions;
   readonly clock: Clock;
 };
 
@@ -62,13 +71,11 @@ export type EngineRepositoriesParts = {
 const call = { timeoutMs: 8000 };
 /** Loaders test for many optional files. During an outage, only the first of those requests waits for the masters. */
 const unselectedMs = 60_000;
-/** An engine is blocked while it looks up an adapter. After one lookup has found no master, others do not wait. */
-const outageMs = 30_000;
 /** The notes are optional, so a listing does not wait long for them. */
 const notesTimeoutMs = 3000;
 const commitsMax = 4096;
-/** Versions of one name that can stand in during an outage, if the later ones were rolled back. */
-const answersMax = 4;
+/** Moving names of adapters that one engine can load. */
+const adapterNamesMax = 16_384;
 const pickle = /\.(?:bin|pt|pth|ckpt)$/i;
 
 export class EngineRepositories {
@@ -79,12 +86,10 @@ export class EngineRepositories {
   readonly #unselected: BoundedMap<string, Promise<ClusterCommit | undefined>>;
   /** Commits that the engine has been given. It asks for their files next, even if the directory has changed by then. */
   readonly #announced = new BoundedMap<string, ClusterCommit>({ entriesMax: commitsMax });
-  /** What each branch, tag or alias has meant, the latest first. */
-  readonly #last = new BoundedMap<string, readonly ClusterCommit[]>({ entriesMax: commitsMax });
+  /** By the name of an adapter: the last version that it has moved to, as far as the user was told. */
+  readonly #moves = new BoundedMap<string, string>({ entriesMax: commitsMax });
   readonly #notes = new BoundedMap<Path, HubNotes>({ entriesMax: commitsMax });
   readonly #noteRequests: BoundedMap<Path, Promise<void>>;
-  #outageEndMs = Number.NEGATIVE_INFINITY;
-  #isProbing = false;
   #settings: HubSettings | undefined;
 
   constructor(dependencies: EngineRepositoriesParts) {
@@ -157,8 +162,7 @@ export class EngineRepositories {
         (notes) => this.#notes.set(directory, notes),
         () => {},
       );
-    if (!this.#notes.has(directory) && this.#deps.clock.monotonicMs() >= this.#outageEndMs)
-      await this.#noteRequests.getOrInsertComputed(directory, request);
+    if (!this.#notes.has(directory)) await this.#noteRequests.getOrInsertComputed(directory, request);
     return this.#notes.get(directory) ?? {};
   }
 
@@ -166,39 +170,44 @@ export class EngineRepositories {
   async resolve(repository: HubRepository, revision: string, access: EngineAccess): Promise<ClusterCommit> {
     if (!repository.name.split("/").every(isRepositoryNamePart)) throw repositoryNotFound(repository.name);
     const key = keyOf(repository, normalRevision(revision));
-    const announced = this.#announced.get(key);
-    if (announced !== undefined) return announced;
-    const last = this.#last.get(key);
-    if (last !== undefined && this.#deps.clock.monotonicMs() < this.#outageEndMs) {
-      void this.#probe(repository, revision, access);
-      return this.#repeat(repository, last);
+    const { commits, save } = this.#deps.adapters;
+    const kept = commits.get(key);
+    const known = kept === undefined ? this.#announced.get(key) : await this.resolve(repository, kept, access);
+    if (known !== undefined) {
+      // The engine is blocked meanwhile, so it must not wait for the masters.
+      if (!commitPattern.test(revision)) this.#noteMove(repository, revision, known, access).catch(() => {});
+      return known;
     }
-    return this.#lookUp(repository, revision, access).catch((error: unknown) => {
-      if (last === undefined || !isOutage(error)) throw error;
-      return this.#repeat(repository, last);
-    });
+    const found = await this.#lookUp(repository, revision, access);
+    const { commit, files } = found.commit;
+    if (!isAdapter(files)) return found;
+    // Another request has been faster.
+    if (commits.has(key)) return this.resolve(repository, revision, access);
+    const written = splitSpelledRevision(repository)?.revision ?? normalRevision(revision);
+    if (commitPattern.test(written) || written === baseName(found.resolved.path)) {
+      this.#announced.set(key, found);
+      return found;
+    }
+    if (commits.size >= adapterNamesMax) {
+      const remedy = `name the version of ${repository.name}, or restart the engine`;
+      throw new HeadpondError("invalid", `this engine has ${adapterNamesMax} adapters under moving names: ${remedy}`);
+    }
+    commits.set(key, commit);
+    await save?.();
+    return found;
   }
 
-  /** The local worker may have learned of a rollback since the last lookup. */
-  async #repeat({ name }: HubRepository, answers: readonly ClusterCommit[]): Promise<ClusterCommit> {
-    const list = await localRejectedList(this.#deps.named.flatMap(({ directory }) => directory ?? []));
-    const answer = answers.find(({ resolved }) => !isOnRejectedList(list, resolved.path, resolved.version));
-    if (answer !== undefined) return answer;
-    // After a server error, clients would take the rejected version from their own cache.
-    const message = `Revision not found: ${name} was rolled back, and no master responds: try again when one does`;
-    throw new HubError(404, message, "RevisionNotFound");
-  }
-
-  /** Notices the end of an outage, with one lookup at a time. */
-  async #probe(repository: HubRepository, revision: string, access: EngineAccess): Promise<void> {
-    if (this.#isProbing) return;
-    this.#isProbing = true;
-    await this.#lookUp(repository, revision, access).catch(() => {});
-    this.#isProbing = false;
+  async #noteMove(repository: HubRepository, revision: string, kept: ClusterCommit, access: EngineAccess) {
+    const key = keyOf(repository, normalRevision(revision));
+    const { commit } = (await this.#lookUp(repository, revision, access)).commit;
+    if (commit === kept.commit.commit || commit === this.#moves.get(key)) return;
+    this.#moves.set(key, commit);
+    const { name } = splitSpelledRevision(repository)?.repository ?? repository;
+    const stays = `the adapter ${repository.name} stays at commit ${kept.commit.commit.slice(0, 12)} in this engine`;
+    this.#deps.adapters.onMoved(`${stays}: to get its present version, load ${name}.at.${commit}`);
   }
 
   async #lookUp(repository: HubRepository, revision: string, access: EngineAccess): Promise<ClusterCommit> {
-    const key = keyOf(repository, normalRevision(revision));
     try {
       const found = await this.#find(repository, revision, access);
       if (found === undefined) throw repositoryNotFound(repository.name);
@@ -206,16 +215,8 @@ export class EngineRepositories {
       const commit = new HubCommit({ ...usable(listed), commit: found.commit }, found.source === "hub");
       const answer = { commit, resolved: { ...located, version: listed.commit } };
       this.#announced.set(keyOf(repository, found.commit), answer);
-      const before = this.#last.get(key)?.[0]?.commit.commit ?? found.commit;
-      if (before !== found.commit && isAdapter(commit.files))
-        this.#deps.onAdapterMoved?.(movedWarning(repository, before, found.commit));
-      const earlier = this.#last.get(key)?.filter(({ resolved }) => resolved.commit !== found.commit) ?? [];
-      this.#last.set(key, [answer, ...earlier].slice(0, answersMax));
-      this.#outageEndMs = Number.NEGATIVE_INFINITY;
       return answer;
     } catch (error) {
-      if (isOutage(error)) this.#outageEndMs = this.#deps.clock.monotonicMs() + outageMs;
-      else this.#last.delete(key);
       throw asHubAnswers(error, repository.name);
     }
   }
@@ -270,12 +271,6 @@ export class EngineRepositories {
     this.#settings ??= { ...hubSettingsDefault, ...(await client.serverInfo(call)).hub, ...this.#deps.hub };
     return this.#settings;
   }
-}
-
-function movedWarning(repository: HubRepository, before: string, now: string): string {
-  const { name } = splitSpelledRevision(repository)?.repository ?? repository;
-  const change = `the adapter ${repository.name} has changed from commit ${before.slice(0, 12)} to ${now.slice(0, 12)}`;
-  return `${change}, and vLLM's prefix cache can mix the two: publish each version under a new name, and load it as ${name}.at.VERSION`;
 }
 
 /** Those that an engine may ask for by name. The format `safetensors` promises that no pickle is loaded. */

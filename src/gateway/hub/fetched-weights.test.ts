@@ -23,8 +23,8 @@ test("of a large repository only the requested weights are leased, and a test fo
 
 test("only an adapter that its store can deliver again may leave the cache", () => {
   const files = filesOf({ "adapter_config.json": 1 });
-  const byCommit = { name: `a/b.at.${"1".repeat(40)}`, repository: "/models/a/b", path: "/models/a/b/v1" };
-  assert.ok(isReplaceable(byCommit, files));
-  assert.ok(!isReplaceable({ ...byCommit, path: "/models/a/b" }, files));
-  assert.ok(!isReplaceable(byCommit, filesOf({ "config.json": 1 })));
+  const version = { repository: "/models/a/b", path: "/models/a/b/v1" };
+  assert.ok(isReplaceable(version, files));
+  assert.ok(!isReplaceable({ ...version, path: "/models/a/b" }, files));
+  assert.ok(!isReplaceable(version, filesOf({ "config.json": 1 })));
 });

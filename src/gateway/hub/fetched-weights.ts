@@ -1,7 +1,6 @@
 /** Decides which files an engine's download leases. The engine did not announce it, so no more is loaded than it needs. Pure. */
 
 import { isModelWeights } from "../../base/models/model-files.ts";
-import { commitPattern, splitSpelledRevision } from "../../base/models/name.ts";
 import { patternOfFile } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { GiB, MiB } from "../../base/units.ts";
@@ -35,15 +34,14 @@ export function isAdapter(files: readonly { readonly path: string }[]): boolean 
 }
 
 /**
- * Whether the files may leave the cache once the engine has taken newer versions. Not if it names a commit of a
- * directory that is overwritten in place, because the cache then has the only copy.
+ * Whether the files may leave the cache once the engine has taken newer versions. Not if their directory is overwritten
+ * in place, because the cache then has the only copy.
  */
 export function isReplaceable(
-  { name, path, repository }: { readonly name: string; readonly path: string; readonly repository?: string },
+  { path, repository }: { readonly path: string; readonly repository?: string },
   files: readonly { readonly path: string }[],
 ): boolean {
-  const namesCommit = commitPattern.test(splitSpelledRevision({ kind: "model", name })?.revision ?? "");
-  return isAdapter(files) && (!namesCommit || path.startsWith(`${repository}/`));
+  return isAdapter(files) && path.startsWith(`${repository}/`);
 }
 
 function sizeOf(files: readonly SizedFile[]): number {

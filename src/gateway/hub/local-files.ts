@@ -1,9 +1,8 @@
 /** Lists and sends the files of a commit that are in a directory of this machine. Needs neither a master nor the Hub. */
 
 import { errnoOf } from "../../base/errors.ts";
-import { cacheDirectoryOf, rejectedListName } from "../../base/models/hub-layout.ts";
 import { rootPath } from "../../base/path.ts";
-import { copyLocalRange, filesBelow, readLocalText, statLocalFile } from "../../io/disk/local-tree.ts";
+import { copyLocalRange, filesBelow, statLocalFile } from "../../io/disk/local-tree.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
@@ -33,12 +32,6 @@ export async function detachedCommit(commit: string, directory: string): Promise
 async function listedFile(commit: string, [path, location]: readonly [string, string]) {
   const etag = digestHex("sha1", `${commit}\0${path}`);
   return { path, file: { location, etag, ...(await statLocalFile(location)) } };
-}
-
-/** The list of rejected versions of the worker that exports one of these directories. Empty if there is none. */
-export async function localRejectedList(directories: readonly string[]): Promise<string> {
-  const [cache] = directories.flatMap((directory) => cacheDirectoryOf(directory) ?? []);
-  return cache === undefined ? "" : readLocalText(`${cache}/${rejectedListName}`).catch(() => "");
 }
 
 export async function sendLocalFile(

@@ -113,8 +113,13 @@ export class PodMirrors {
     if (session === undefined) {
       this.#dropOldSessions();
       const latest = { token: own };
-      const onAdapterMoved = (warning: string): void => first.warn("AdapterChanged", warning);
-      const mirror = new EngineMirror({ named, leases: this.#leasesOf(first), onAdapterMoved, refusal, clock });
+      const mirror = new EngineMirror({
+        named,
+        leases: this.#leasesOf(first),
+        adapters: first.adapters,
+        refusal,
+        clock,
+      });
       session = {
         pod,
         latest,

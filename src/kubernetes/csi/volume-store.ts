@@ -67,6 +67,8 @@ export type VolumeRecord = Omit<VolumeRequest, "credentials"> & {
   readonly layers?: string;
   /** Identify the leases of what the pod has downloaded through its mirror. Each is written before it is acquired. */
   readonly fetched?: readonly string[];
+  /** The commits that the moving names of adapters have on the pod's mirror. */
+  readonly adapters?: readonly (readonly [name: string, commit: string])[];
   /** The kubelet has its answer ahead of the model's directory. False again once that is mounted. */
   readonly isPublished?: boolean;
   /** Written before the FUSE mount is made, once the pod was allowed to read the model and to load it. */

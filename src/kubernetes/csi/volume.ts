@@ -15,6 +15,7 @@ import { Mutex } from "../../base/mutex.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Lease, Leases } from "../../client/leases.ts";
+import type { AdapterVersions } from "../../gateway/hub/engine-repositories.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { PodEvent, PodEvents } from "../pod-events.ts";
@@ -75,6 +76,8 @@ type Loss = {
 type Task = { readonly published: Promise<void>; readonly done: Promise<void>; readonly stop: AbortController };
 
 export class Volume {
+  /** For the pod's mirror. */
+  readonly adapters: AdapterVersions;
   readonly #deps: VolumeDependencies;
   readonly #startedMs: number;
   readonly #saving = new Mutex();
@@ -97,6 +100,9 @@ export class Volume {
     this.#record = record;
     this.#deps = dependencies;
     this.#startedMs = dependencies.clock.monotonicMs();
+    const commits = new Map(record.adapters);
+    const onMoved = (note: string): void => this.#event("Warning", "AdapterChanged", note);
+    this.adapters = { commits, onMoved, save: () => this.#updateForMirror({ adapters: [...commits] }) };
   }
 
   get record(): VolumeRecord {
@@ -179,15 +185,16 @@ export class Volume {
     const { signal } = this.#removal;
     const lease = { worker, address, key: fetchedLeaseKey(this.#record, id) };
     await leases[how](lease, { signal, timeoutMs: volumeLimits.workerTimeoutMs });
-    // The record of a removed volume must not be written again.
-    if (how !== "release" || signal.aborted) return;
-    const saved = this.#update({ fetched: (this.#record.fetched ?? []).filter((each) => each !== id) });
-    this.#fetches.add(saved);
-    await saved.finally(() => this.#fetches.delete(saved));
+    if (how === "release")
+      await this.#updateForMirror({ fetched: this.#record.fetched?.filter((each) => each !== id) ?? [] });
   }
 
-  warn(reason: string, message: string): void {
-    this.#event("Warning", reason, message);
+  /** The record of a removed volume must not be written again. */
+  async #updateForMirror(change: Pick<VolumeRecord, "fetched" | "adapters">): Promise<void> {
+    if (this.#removal.signal.aborted) return;
+    const saved = this.#update(change);
+    this.#fetches.add(saved);
+    await saved.finally(() => this.#fetches.delete(saved));
   }
 
   /** Like `stop`, and no further lease is acquired. */

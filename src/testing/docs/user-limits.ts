@@ -98,6 +98,7 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
     ["master/quotas/team-pins.ts#pinsMax", "Pins of all teams", "`overloaded`"],
     ["base/models/leases.ts#workerLeasesMax", "Leases on one worker", "`overloaded`"],
     ["base/models/leases.ts#leaseDurationMaxMs", "A lease's duration without renewal", "`invalid`"],
+    ["gateway/hub/engine-repositories.ts#adapterNamesMax", "Moving names of adapters in one engine", "`invalid`"],
     [
       "gateway/hub/fetched-leases.ts#evictableVersionsMax",
       "Replaced versions of one adapter that an engine keeps from being pruned",
