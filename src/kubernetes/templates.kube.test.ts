@@ -80,7 +80,7 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
     assert.equal(worker?.containers[1]?.env?.find(({ name }) => name === "HEADPOND_GROUP_LABELS")?.value, "a,b");
   });
 
-  test("let the driver read pods only if compile caches are enabled", async () => {
+  test("let the driver read claims only if compile caches are enabled", async () => {
     const parts =
       /resources: \[pods, persistentvolumeclaims, persistentvolumes\], verbs: \[get\]|--compile-caches=8Gi/g;
     assert.equal((await template({})).match(parts), null);

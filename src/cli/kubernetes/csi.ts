@@ -17,7 +17,7 @@ export function addKubernetesCsi({ program, signal }: Commands): void {
     .option("--follow-aliases", "Mount the commits in the annotations of pods. Needs a controller with the same option")
     .option(
       "--group-labels <list>",
-      "As for the controller. Without it, every following pod waits for the controller (env: HEADPOND_GROUP_LABELS)",
+      "As for the controller. Ranks must follow a moving name. Without it, every following pod waits for the controller (env: HEADPOND_GROUP_LABELS)",
     )
     .option("--node <name>", "Name of this Kubernetes node (default: the host name)")
     .option("--http <address>", "Listen address for health checks and metrics", "0.0.0.0:7085")

@@ -95,7 +95,8 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
   const node = connectAs();
   const parts = { node, connectAs, metrics, events: openEvents(options.nodeName, runtime), ...options };
   const commits = new PodCommits({
-    api: options.followsAliases ? connectToKubernetes() : undefined,
+    api: options.followsAliases || options.groupLabels?.length ? connectToKubernetes() : undefined,
+    followsAliases: options.followsAliases,
     groupLabels: options.groupLabels,
     volumesOf: (uid) => volumes.ofPod(uid).map(({ record }) => record),
     events: parts.events,

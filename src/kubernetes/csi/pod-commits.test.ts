@@ -44,23 +44,40 @@ function start(annotations: Record<string, string>, options: Options = {}) {
     readNamespacedDeployment: readOwner,
   };
   const commits = new PodCommits({
-    api: isOn ? { core: { readNamespacedPod }, apps } : undefined,
+    api: { core: { readNamespacedPod }, apps },
+    followsAliases: isOn,
     groupLabels: "groupLabels" in options ? options.groupLabels : ["group"],
     volumesOf: () => volumes,
     events: { record: (_, { reason }) => void events.push(reason) },
     metrics: { awaitingCommit: 0 },
     clock,
   });
-  return { clock, stop, events, volumes, commit: async () => (await commits.apply(request, stop.signal)).spec.commit };
+  const commit = async (name = model) =>
+    (await commits.apply({ ...request, spec: { ...request.spec, model: name } }, stop.signal)).spec.commit;
+  return { clock, stop, events, volumes, commit };
 }
 
 test("a volume gets the commit of its own name, and only if the pod follows that name", async () => {
   assert.equal(await start({ model: `acme/draft, ${model}`, commit: `${v1},${v2}` }).commit(), v2);
-  assert.equal(await start({ model: "acme/draft", commit: v1 }).commit(), undefined);
-  assert.equal(await start({ commit: v1, "commit-of": model }).commit(), undefined);
+  assert.equal(await start({ model: "acme/draft", commit: v1 }, { metadata: {} }).commit(), undefined);
+  assert.equal(await start({ commit: v1, "commit-of": model }, { metadata: {} }).commit(), undefined);
   assert.equal(await start({ model, assigned: model }).commit(), undefined);
-  assert.equal(await start({ model, commit: v1 }, { isOn: false }).commit(), undefined);
+  assert.equal(await start({ model, commit: v1 }, { isOn: false, metadata: {} }).commit(), undefined);
   await assert.rejects(start({ model, commit: "v2" }).commit(), { code: "invalid" });
+});
+
+test("a rank that does not follow its name mounts it only if it cannot move", async () => {
+  const moving = ["a/b", "a/b@prod", "a/b.at.prod", "a/b:Q4_0", "hf://a/b", "hf://a/b@refs/pr/1", "/models/a/b@prod"];
+  const fixed = ["a/b@v2", "a/b/v2", "a/b.at.step-7", `a/b@${v1}`, "hf://a/b@v1.0", `hf://a/b@${v1}:Q4_0`, "/data/b"];
+  for (const isOn of [true, false]) {
+    for (const name of moving) {
+      const message = isOn ? /different versions .* all its pods$/ : /different versions .*followAliases=true/;
+      await assert.rejects(start({}, { isOn }).commit(name), { code: "invalid", message }, name);
+      assert.equal(await start({}, { isOn, metadata: {} }).commit(name), undefined, name);
+    }
+    for (const name of fixed) assert.equal(await start({}, { isOn }).commit(name), undefined, name);
+  }
+  await assert.rejects(start({ model, commit: v1 }, { isOn: false }).commit(), { code: "invalid" });
 });
 
 test("a rank without a commit for its name waits, and says so once", async () => {
@@ -90,7 +107,7 @@ test("the label makes a pod wait, unless an operator has copied it to its child"
   stop.abort();
   await assert.rejects(commit(), { code: "unavailable", message: /label headpond.dev\/follow/ });
   const owner = { ...metadata, ownerReferences: ownedBy(workloadOf("Operator", {})) };
-  assert.equal(await start({}, { owner }).commit(), undefined);
+  assert.equal(await start({}, { owner, metadata: {} }).commit(), undefined);
 });
 
 test("a volume keeps its commit when the annotation changes or following is turned off", async () => {

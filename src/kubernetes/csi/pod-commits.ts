@@ -1,13 +1,14 @@
 /**
  * Gives a volume the commit that its pod's annotations have for its model. If a following pod has none yet, the ranks of
- * a group wait for the controller, and any other pod soon resolves the name itself. The commit only selects a version:
- * the pod is admitted to it with its own token, as to any other.
+ * a group wait for the controller, and any other pod soon resolves the name itself. A rank that does not follow a moving
+ * name is refused. The commit only selects a version: the pod is admitted to it with its own token, as to any other.
  */
 
 import type { AppsV1Api, CoreV1Api, V1ObjectMeta, V1Pod } from "@kubernetes/client-node";
 import { exponentialMs } from "../../base/backoff.ts";
 import { HeadpondError, ignoring, toHeadpondError } from "../../base/errors.ts";
-import { commitPattern } from "../../base/models/name.ts";
+import { commitPattern, parseModelName, splitSpelledRevision } from "../../base/models/name.ts";
+import { isOrderedName } from "../../base/models/version-names.ts";
 import type { Clock } from "../../io/clock.ts";
 import { callKubernetes } from "../api.ts";
 import { scanObject } from "../following/markers.ts";
@@ -40,8 +41,9 @@ export type PodCommitsApi = {
 };
 
 type Dependencies = {
-  /** Absent where following is off. */
+  /** Absent where following is off, and no labels mark groups. */
   readonly api: PodCommitsApi | undefined;
+  readonly followsAliases: boolean;
   /** Those of the controller. If they are unknown, any pod may be a rank. */
   readonly groupLabels: readonly string[] | undefined;
   readonly volumesOf: (uid: string) => readonly Pick<VolumeRequest, "target" | "spec">[];
@@ -57,11 +59,11 @@ export class PodCommits {
     this.#deps = dependencies;
   }
 
-  /** Throws `unavailable` if `signal` fires first, and `invalid` for a malformed commit. */
+  /** Throws `unavailable` if `signal` fires first, and `invalid` for a malformed commit or a rank on a moving name. */
   async apply(request: VolumeRequest, signal: AbortSignal): Promise<VolumeRequest> {
-    const { api, volumesOf } = this.#deps;
+    const { api, followsAliases, volumesOf } = this.#deps;
     const { pod, spec, target } = request;
-    if (pod === undefined || spec.model.startsWith("/")) return request;
+    if (pod === undefined || !(mayMove(spec) || (followsAliases && !spec.model.startsWith("/")))) return request;
     // A volume keeps its commit, whatever has become of the annotations or of following.
     const known = volumesOf(pod.uid).find((each) => each.target === target);
     if (known !== undefined) return withCommit(request, known.spec.commit);
@@ -101,6 +103,7 @@ export class PodCommits {
     const pod = await callKubernetes(this.#deps.clock, `read the pod ${namespace}/${name}`, request);
     if (pod.metadata?.uid !== uid) throw new HeadpondError("not-found", `the pod ${namespace}/${name} was replaced`);
     const { annotations } = pod.metadata;
+    if (!this.#deps.followsAliases || spec.model.startsWith("/")) return this.#refuseRank(pod.metadata, spec);
     const commit = annotatedCommit(annotations, spec.model) ?? spec.commit;
     if (commit !== undefined && !commitPattern.test(commit)) {
       const remedy = "remove it from the manifest, because the controller writes it";
@@ -112,7 +115,8 @@ export class PodCommits {
     const isFinal = commit !== undefined && !isProvisional(annotations, spec.model);
     if (isFinal || assignedNames(annotations).includes(spec.model)) return commit;
     const isAnnotated = annotatedNames(annotations).includes(spec.model);
-    if (!isAnnotated && !(await this.#followsByLabel(api, pod, spec.model))) return undefined;
+    if (!isAnnotated && !(await this.#followsByLabel(api, pod, spec.model)))
+      return this.#refuseRank(pod.metadata, spec);
     const cause = isAnnotated ? `the annotation ${modelAnnotation}` : `its workload's label ${followLabel}`;
     const remedy = "If this lasts, check that the controller runs, and run `headpond doctor`";
     if (!isOverdue || (await this.#needsController(api, pod)))
@@ -120,6 +124,19 @@ export class PodCommits {
     const message = `The controller has not assigned a commit of ${spec.model}, so the pod starts without waiting for it`;
     this.#deps.events.record(reference, { subject: spec.model, type: "Normal", reason: "ModelUnassigned", message });
     return commit;
+  }
+
+  /** For a pod that resolves the name itself. The ranks of a group would do that at different times. */
+  #refuseRank(metadata: V1ObjectMeta, spec: VolumeSpec): undefined {
+    const { groupLabels = [], followsAliases } = this.#deps;
+    if (!mayMove(spec) || declaredGroup(metadata, groupLabels) === undefined) return;
+    const name = spec.model.startsWith("/") ? "org/name@ALIAS" : spec.model;
+    const setting = followsAliases ? "" : ", and set controller.followAliases=true in the Helm chart";
+    const remedy = `name a version or a commit after @, or add \`${modelAnnotation}: ${name}\` to the annotations of all its pods${setting}`;
+    throw new HeadpondError(
+      "invalid",
+      `the ranks of this pod's group could get different versions of ${spec.model}: ${remedy}`,
+    );
   }
 
   /** It is a rank, or its containers read the commit. */
@@ -151,6 +168,18 @@ export class PodCommits {
     };
     return (await owner(pod, "StatefulSet")) ?? (await owner(await owner(pod, "ReplicaSet"), "Deployment"));
   }
+}
+
+/** Judges by the name alone, so that it needs no master. A path moves only through an alias. */
+function mayMove({ model, commit }: VolumeSpec): boolean {
+  const named = parseModelName(model);
+  const written =
+    named.kind === "path"
+      ? /@([^/]+)/.exec(named.path)?.[1]
+      : (named.revision ?? splitSpelledRevision(named.repository)?.revision ?? "main");
+  const revision = commit ?? written;
+  if (revision === undefined) return false;
+  return !commitPattern.test(revision) && !isOrderedName(revision);
 }
 
 /** Keeps the order of the fields, because specifications are compared as JSON. */

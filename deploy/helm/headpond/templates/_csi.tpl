@@ -87,7 +87,5 @@
 {{ include "headpond.workerEnv" . }}
 - { name: NODE_DISABLE_COMPILE_CACHE, value: "1" }
 - { name: XDG_CACHE_HOME, value: /nonexistent }
-{{- if and .Values.controller.enabled .Values.controller.followAliases }}
 - { name: HEADPOND_GROUP_LABELS, value: {{ join "," .Values.controller.groupLabels | quote }} }
-{{- end }}
 {{- end -}}

@@ -21,9 +21,12 @@ rules:
   {{- if .Values.csi.enabled }}
   # The CSI driver reports a volume's progress on its pod.
   - { apiGroups: [""], resources: [events], verbs: [create, patch] }
-  {{- if and .Values.controller.enabled .Values.controller.followAliases }}
-  # It takes a pod's commit from its annotations, and looks for the label headpond.dev/follow on its owners.
+  {{- if or .Values.controller.groupLabels (and .Values.controller.enabled .Values.controller.followAliases) }}
+  # It takes a pod's group from its labels, and its commit from its annotations.
   - { apiGroups: [""], resources: [pods], verbs: [get] }
+  {{- end }}
+  {{- if and .Values.controller.enabled .Values.controller.followAliases }}
+  # It looks for the label headpond.dev/follow on a pod's owners.
   - { apiGroups: [apps], resources: [replicasets, deployments, statefulsets], verbs: [get] }
   {{- end }}
   {{- if (.Values.csi.compileCaches).enabled }}
