@@ -10,6 +10,7 @@ import {
   selectionOf,
   withEnvironmentOptions,
   withModels,
+  withVersionedName,
 } from "./engine-command.ts";
 
 const argv = (line: string): string[] => line.split(" ");
@@ -117,4 +118,16 @@ test("adapters are passed by path, unless that would be their name or the engine
   ]);
   assert.deepEqual(of("e --lora-paths a/x@prod"), []);
   assert.deepEqual(of("e --lora-modules x=a/x@prod --nnodes 2"), []);
+});
+
+test("an engine gets a name with the commit, and still serves the name that its clients use", () => {
+  const versioned = { word: "a/b", name: "a/b.at.123", commit: "123" };
+  const rows = [
+    ["vllm serve a/b -tp 2", "vllm serve a/b.at.123 -tp 2 --served-model-name a/b"],
+    ["vllm serve --model=a/b:Q8_0", "vllm serve --model=a/b.at.123:Q8_0 --served-model-name a/b:Q8_0"],
+    ["vllm serve a/b --served-model-name a/b", "vllm serve a/b.at.123 --served-model-name a/b"],
+    ["vllm serve /files/a/b/123", "vllm serve /files/a/b/123"],
+  ];
+  for (const [given, expected] of rows)
+    assert.equal(withVersionedName(given.split(" "), versioned).join(" "), expected);
 });

@@ -216,6 +216,14 @@ export function withModels([program = "", ...args]: readonly string[], models: r
   return [program, ...args.map((arg, i) => (isServedName(arg, args[i - 1]) ? arg : fill(arg)))];
 }
 
+/** Gives vLLM `versioned` in place of the model's name, under which its clients still find it. */
+export function withVersionedName(argv: readonly string[], versioned: NamedModel): readonly string[] {
+  const words = withModels(argv, [versioned]);
+  const written = argv.find((word, i) => word !== words[i]);
+  if (written === undefined || optionValue(argv, ["--served-model-name"]) !== undefined) return words;
+  return [...words, "--served-model-name", splitAssignment(written).value];
+}
+
 function isServedName(arg: string, before: string | undefined): boolean {
   return /^--served[-_]model[-_]name$/.test(before ?? "") || /^--served[-_]model[-_]name=/.test(arg);
 }

@@ -17,7 +17,7 @@ import { modelHelp } from "../core/help.ts";
 import { publishHint } from "../core/hub-path.ts";
 import { withSelectionFlags } from "../core/selection-flags.ts";
 import { explainForeignOptions } from "../core/unknown-command.ts";
-import { directoryPlaceholder, withModels } from "./engine-command.ts";
+import { directoryPlaceholder, withModels, withVersionedName } from "./engine-command.ts";
 import { engineEnvironment, hubModeOf } from "./engine-environment.ts";
 import { engineKey } from "./engine-key.ts";
 import {
@@ -36,7 +36,7 @@ import { ownHubCache, sharedHubCache } from "./hub-cache.ts";
 import { installedKernels } from "./installed-kernels.ts";
 import { detachSnapshot, readLaunch } from "./reload/engine-child.ts";
 import { withGate } from "./reload/gate.ts";
-import { withoutAdapters } from "./reload/vllm-command.ts";
+import { sharesByName, withoutAdapters } from "./reload/vllm-command.ts";
 import { RunDirectory } from "./run-directory.ts";
 
 export function addRun(commands: Commands): void {
@@ -103,7 +103,7 @@ export function addRun(commands: Commands): void {
       models = launch === undefined ? [await provideMain(start, word)] : [...launch.models];
       for (const companion of companions) models.push(await provideCompanion(start, companion));
       models.push(...(await providePlainAdapters(start, models)));
-      hub = await files.write((directory) => prepareHub(start, models, directory));
+      hub = await files.write((directory) => prepareHub(start, [...models, ...versioned(argv, models)], directory));
     } finally {
       // It also releases the leases if this process fails.
       const handover = { runVariable, leases: start.leases, mirror: hub?.mirror };
@@ -116,11 +116,16 @@ export function addRun(commands: Commands): void {
     const caches = flags["artifacts"] === false ? {} : await compileCaches(context, flags, executable, argv, models);
     const given = { ...caches, ...process.env, HEADPOND_MODEL_DIR: directory, [runVariable]: "1" };
     const environment = engineEnvironment({ ...hub, endpoint }, given);
-    const words = withoutAdapters(argv, launch?.laterAdapters ?? []);
-    const command = withGate(withModels(words, [{ ...main, directory }, ...others]), environment, launch?.gate);
+    const words = withModels(withoutAdapters(argv, launch?.laterAdapters ?? []), [{ ...main, directory }, ...others]);
+    const command = withGate(versioned(argv, models).reduce(withVersionedName, words), environment, launch?.gate);
     return execEngine(context, executable, command.argv, command.environment);
   });
   explainForeignOptions(run);
+}
+
+/** The model under a name with its commit, if the engine shares caches that would otherwise confuse its versions. */
+function versioned(argv: readonly string[], [main]: readonly [EngineModel, ...EngineModel[]]): EngineModel[] {
+  return sharesByName(argv) ? [{ ...main, word: main.name, name: `${main.name}.at.${main.commit.slice(0, 12)}` }] : [];
 }
 
 /** Builds the cache of links, and plans the mirror unless the engine is to stay offline. */

@@ -185,3 +185,15 @@ engineTest("vLLM answers through the Hub mirror", pythonForRelease, async (node,
   const [cached] = await node.client.models();
   assert.ok((cached?.places[0]?.bytes ?? 0) > 250 * MiB, "the weights came through the worker");
 });
+
+engineTest("vLLM with a KV connector knows its model by the commit", pythonForRelease, async (node, model, t) => {
+  const readBytes = publishInFourFormats(node, model);
+  const commit = node.hub.addCommit(name, {});
+  const storage = { shared_storage_path: join(node.cluster.directory, "kv") };
+  const connector = { kv_connector: "ExampleConnector", kv_role: "kv_both", kv_connector_extra_config: storage };
+  const vllm = `vllm serve ${name} --kv-transfer-config '${JSON.stringify(connector)}' ${smallVllm}`;
+  const engine = await node.start(`headpond run ${name} -- ${vllm}`);
+  const { data } = await (await fetch(`${engine.url}/v1/models`)).json();
+  assert.deepEqual([data[0].id, data[0].root], [name, `${name}.at.${commit.slice(0, 12)}`]);
+  assertOneCopy(node, readBytes, t);
+});

@@ -11,7 +11,7 @@ import type { GateSettings } from "./gate.ts";
 import type { Started } from "./machine.ts";
 import { isFiniteScore } from "./scores.ts";
 import { isListening, VllmApi } from "./vllm-api.ts";
-import { obstacleOfRelease, type VllmCommand } from "./vllm-command.ts";
+import type { VllmCommand } from "./vllm-command.ts";
 
 export type Timeouts = { readonly drainMs: number; readonly loadMs: number | undefined };
 
@@ -180,7 +180,7 @@ export class EngineControl {
       ]);
       if (gate === undefined)
         return forAll(typeof this.#gate === "string" ? this.#gate : "the engine has not loaded Headpond's middleware");
-      return { obstacle: obstacle ?? obstacleOfRelease(release), adapterObstacle: await this.#adapterObstacle(signal) };
+      return { obstacle, release, adapterObstacle: await this.#adapterObstacle(signal) };
     } catch (error) {
       return forAll(`the engine refuses its development routes: ${toHeadpondError(error).message}`);
     }

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type Event, initial, loadsOf, missing, type Part, type State, step } from "./machine.ts";
+import { type Event, initial, loadsOf, missing, type Part, plannedRestart, type State, step } from "./machine.ts";
 import { standingOf } from "./standing.ts";
 
 /** The first letter of a commit is its configuration. That of an adapter is `L`. */
@@ -179,4 +179,27 @@ test("aliases that move together share the blame for a crash, and one that has s
     [summary(withAdapter), standingOf(withAdapter, 0).state, excuses(withAdapter)],
     ["down b2 L1", "failed", [false, true]],
   );
+});
+
+test("a release of vLLM that would keep copies of the old weights is restarted", () => {
+  const rows = [
+    ["0.9.2", "llama", "restart"],
+    ["0.31.1", "llama", "restart"],
+    ["0.32.0+cpu", "llama", "reload"],
+    ["0.32.0", "qwen3_moe", "reload"],
+    ["0.33.0+rocm720", "qwen3_moe", "restart"],
+    ["0.33.0+rocm720", "llama", "reload"],
+    ["0.32.0", "glm5_next", "restart"],
+    ["0.33.1", "kimi_k3", "restart"],
+    ["0.34.0", "glm5_next", "reload"],
+    ["0.100.0", "glm5_next", "reload"],
+    ["1.0.0", "glm5_next", "reload"],
+  ];
+  for (const [release, type, expected] of rows) {
+    const files = new Map([["config.json", JSON.stringify({ model_type: type })]]);
+    const tensors = new Map([[type === "llama" ? "mlp.up.weight" : "mlp.experts.0.up.weight", "BF16[1]"]]);
+    const [current, next] = ["1", "2"].map((commit) => [{ commit, structure: { files, tensors } }]);
+    const reason = plannedRestart({ current, next, started: { release } });
+    assert.equal(reason === undefined ? "reload" : "restart", expected, `${release} ${type}`);
+  }
 });

@@ -15,7 +15,7 @@
  */
 
 import { crashesMax } from "../../../base/models/standings.ts";
-import { restartReason, type Structure } from "./structure.ts";
+import { obstacleOfRelease, restartReason, type Structure } from "./structure.ts";
 
 /** A leased version of the model, or of an adapter, which has no structure: vLLM takes it or refuses it. */
 export type Part = {
@@ -36,6 +36,8 @@ export type Started = {
   /** Why the engine cannot reload its model, and why it cannot replace an adapter. */
   readonly obstacle?: string | undefined;
   readonly adapterObstacle?: string | undefined;
+  /** Of vLLM. */
+  readonly release?: string;
   /** Why its answers are useless. It then refuses all requests. */
   readonly defect?: string | undefined;
   /** It was started without the followed adapters, because one that vLLM refuses would end a start. */
@@ -129,12 +131,18 @@ export function refusalOf<P extends Part>(state: State<P>, index: number, commit
   return state.refusals.find((each) => each.index === index && each.part.commit === commit);
 }
 
+/** Why this engine cannot reload a model of this structure, if it cannot. */
+export function obstacleOf({ obstacle, release }: Started, structure: Structure): string | undefined {
+  return obstacle ?? obstacleOfRelease(structure, release) ?? structure.obstacle;
+}
+
 /** Why `next` needs a restart, if it does. */
 export function plannedRestart({ current, next, started, tested }: State): string | undefined {
   const reasons = next?.map(({ commit, structure }, i) => {
     if (commit === current[i]?.commit) return undefined;
     if (structure === undefined) return started.adapterObstacle;
-    const obstacle = started.obstacle ?? started.defect ?? (typeof tested === "string" ? tested : undefined);
+    const obstacle =
+      obstacleOf(started, structure) ?? started.defect ?? (typeof tested === "string" ? tested : undefined);
     return obstacle ?? restartReason(current[i]?.structure ?? structure, structure);
   });
   return reasons?.find((reason) => reason !== undefined);

@@ -16,6 +16,7 @@ import {
   initial,
   loadsOf,
   missing,
+  obstacleOf,
   plannedRestart,
   refusalOf,
   type Started,
@@ -228,7 +229,7 @@ export class Supervisor {
     const started = await engine.untilReady(launch.models[0].commit, launched, signal);
     if (started.defect !== undefined) this.#note(`${describe(current)} has failed: ${started.defect}`);
     for (const { alias, structure } of hasServed ? [] : current) {
-      const obstacle = structure === undefined ? started.adapterObstacle : (started.obstacle ?? structure.obstacle);
+      const obstacle = structure === undefined ? started.adapterObstacle : obstacleOf(started, structure);
       if (obstacle) this.#note(`each new version of ${alias.terms.word} will restart the engine: ${obstacle}`);
     }
     return started;

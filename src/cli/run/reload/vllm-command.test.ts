@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { obstacleOfRelease, readVllmCommand, withoutAdapters } from "./vllm-command.ts";
+import { readVllmCommand, sharesByName, withoutAdapters } from "./vllm-command.ts";
 
 const development = { VLLM_SERVER_DEV_MODE: "1" };
 const read = (options: string, config = {}) =>
@@ -27,9 +27,14 @@ test("quantization, expert balancing, other loaders and several API servers need
     assert.ok(read(options).obstacle, options);
 });
 
-test("only releases before 0.32.0 need restarts", () => {
-  const releases = ["0.9.2", "0.31.1", "0.32.0+cpu", "0.100.0", "1.0.0", ""];
-  assert.deepEqual(releases.filter(obstacleOfRelease), ["0.9.2", "0.31.1"]);
+test("only caches and loaders outside the engine know a model by its name", () => {
+  const connector = (name: string) => `--kv-transfer-config {"kv_connector":"${name}"}`;
+  const sharing = [connector("NixlConnector"), "--kv-offloading-backend lmcache", "--load-format modelexpress"];
+  const all = [...sharing, connector("OffloadingConnector"), "--load-format auto", "-tp 2"];
+  assert.deepEqual(
+    all.filter((options) => sharesByName(`vllm serve a/b ${options}`.split(" "))),
+    sharing,
+  );
 });
 
 test("all API keys are found", () => {

@@ -97,6 +97,12 @@ export function readVllmCommand(argv: readonly string[], config: object, environ
   };
 }
 
+/** Whether the engine exchanges KV blocks or weights with others, which know its model only by its name. */
+export function sharesByName(argv: readonly string[]): boolean {
+  const isSharing = sharedConnector(argv) !== undefined || optionValue(argv, ["--load-format"]) === "modelexpress";
+  return isSharing && enginePackageOf(argv) === "vllm";
+}
+
 /** Removes these entries of `--lora-modules`, and the option if none remains. Only its last use counts. */
 export function withoutAdapters(argv: readonly string[], names: readonly string[]): readonly string[] {
   if (names.length === 0) return argv;
@@ -152,11 +158,6 @@ function obstacleOf(words: readonly string[]): string | undefined {
   if (words.map(nameOf).includes("--enable-eplb"))
     return "a reload would put balanced experts into their initial slots (--enable-eplb)";
   return undefined;
-}
-
-/** Earlier releases can keep copies of the old weights, which a reload of the same weights does not show. */
-export function obstacleOfRelease(release: string): string | undefined {
-  return Number(/^0\.(\d+)\./.exec(release)?.[1]) < 32 ? `vLLM ${release} is older than 0.32.0` : undefined;
 }
 
 /** Of the last use of an option that takes several. */
