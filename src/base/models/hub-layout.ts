@@ -115,9 +115,3 @@ export const rejectedListName = "files/.rejected";
 export function isOnRejectedList(list: string, path: string, commit: string | undefined): boolean {
   return list.split("\n").some((line) => line === path || line === `${path} ${commit}`);
 }
-
-/** The cache directory that contains a version's directory, if a worker exports that. */
-export function cacheDirectoryOf(directory: string): string | undefined {
-  const at = directory.lastIndexOf(`/files/${versionsDirectory}/`);
-  return at < 0 ? undefined : directory.slice(0, at);
-}

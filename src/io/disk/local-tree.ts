@@ -1,6 +1,6 @@
 /** Lists and reads a directory tree of this machine whose files may be symbolic links, such as a Hub client's cache. */
 
-import { open, readdir, readFile, stat } from "node:fs/promises";
+import { open, readdir, stat } from "node:fs/promises";
 import { join, relative } from "node:path";
 import { HeadpondError } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
@@ -19,10 +19,6 @@ export async function filesBelow(directory: string): Promise<Map<string, string>
 export async function statLocalFile(location: string): Promise<{ sizeBytes: number; modifiedMs: number }> {
   const { size, mtimeMs } = await stat(location);
   return { sizeBytes: size, modifiedMs: Math.floor(mtimeMs) };
-}
-
-export function readLocalText(location: string): Promise<string> {
-  return readFile(location, "utf8");
 }
 
 /** Calls `onOpen` before the first `write`, so that a missing file can still be reported. A chunk is valid until `write` resolves. */

@@ -36,6 +36,7 @@ test("transformers loads the same weights from `auto` as from all files", {
   skip: "missing" in python && python.missing,
   timeout: 300_000,
 }, async (t) => {
+  assert.ok("bin" in python);
   await using root = await mkdtempDisposable(join(tmpdir(), "headpond-choices-"));
   const args = [join(import.meta.dirname, "weight_choices.py"), root.path, JSON.stringify(layouts)];
   const env = { ...pythonSettings, HF_HUB_OFFLINE: "1", HF_HUB_DISABLE_PROGRESS_BARS: "1", HOME: root.path };
@@ -44,7 +45,7 @@ test("transformers loads the same weights from `auto` as from all files", {
   const lines = createInterface(engine.stdout)[Symbol.asyncIterator]();
   const loadedFrom = async (directory: string): Promise<string> => {
     engine.stdin.write(`${directory}\n`);
-    return (await lines.next()).value;
+    return String((await lines.next()).value);
   };
   assert.equal((await lines.next()).value, "saved");
   for (const [name, [preferred, ...others]] of Object.entries(layouts)) {
@@ -76,6 +77,7 @@ test("llama.cpp downloads the files that `auto` selects", {
   skip: "missing" in llama && llama.missing,
   timeout: 300_000,
 }, async (t) => {
+  assert.ok("bin" in llama);
   const hub = await startFakeHub();
   t.after(() => hub.close());
   hub.xet = false;
