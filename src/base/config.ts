@@ -250,7 +250,7 @@ export const settings = {
   ),
   "hub.allow": names(
     ["*/*", "*"],
-    "Repositories that the mirror may fetch on demand, e.g. `acme/*` or `acme/tiny`. Case-insensitive.",
+    "Repositories that the mirror may fetch on demand, e.g. `acme/*` or `acme/tiny`. Case-insensitive. On the masters, an entry that spells out one of the cluster's own organizations lets its missing names mean the Hub.",
   ),
   "hub.deny": names([], "Repositories that the mirror never fetches, even if `hub.allow` matches them."),
   "hub.path": text("/hub", "Directory at which the mirror mounts the Hub on first use."),

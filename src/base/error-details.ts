@@ -56,6 +56,8 @@ type WireDetails = {
   hubMessage: string;
   /** The directory of the repository for which the masters want a Hub token. */
   hubRepository: string;
+  /** The missing path is in an organization of the cluster, so its name does not mean the Hub. */
+  isReserved: boolean;
   /** The worker to ask for the block instead. */
   giver: string;
   coordinator: string;

@@ -28,7 +28,7 @@ export function isSameFile(etag: string, other: string): boolean {
   return etag === other || withoutChangeTime(etag) === withoutChangeTime(other);
 }
 
-function withoutChangeTime(etag: string): string {
+export function withoutChangeTime(etag: string): string {
   return withChangeTime.exec(etag)?.[1] ?? etag;
 }
 

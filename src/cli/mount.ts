@@ -141,7 +141,10 @@ export function addMount({ program, signal }: Commands): void {
     });
   leaf(program, "unmount", "Remove a mount", "headpond unmount /models", { details: "The under store is not changed." })
     .argument("<path>", "Mount point")
-    .option("--force", "Unmount even if changes are in progress or workers:// files would be lost")
+    .option(
+      "--force",
+      "Unmount even if changes are in progress, or workers:// files or an alias's overwritten commit would be lost",
+    )
     .run(signal, async (context, flags, path: string) => {
       await context.client().unmount(parsePath(path), { force: flags["force"] === true, signal });
       context.output.message({ unmounted: path }, `${path} is unmounted`);

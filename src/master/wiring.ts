@@ -4,6 +4,7 @@
  */
 
 import { noAudit } from "../base/auth/audit.ts";
+import { isRestoredCluster } from "../base/cluster-lineage.ts";
 import type { FileDescriptor } from "../base/file.ts";
 import type { ModelVersion } from "../base/models/aliases.ts";
 import { mainName } from "../base/models/aliases.ts";
@@ -81,6 +82,10 @@ export function makeMaster(context: MasterContext) {
   const core = { ...base, ...leader, ...workers, ...layers, leads, nodeToken: context.nodeToken };
   const workloads = new WorkloadTable(base);
   const selections = new SelectionStore(state);
+  const heldSinceMs = (series: Path): number | undefined => {
+    const hold = rollouts.restore.current;
+    return hold && !aliases.names.of(series).some(({ epoch }) => epoch === hold.epoch) ? hold.sinceMs : undefined;
+  };
   const models = makeModels({
     ...core,
     settled: (): Promise<unknown> => orders.settled,
@@ -89,6 +94,15 @@ export function makeMaster(context: MasterContext) {
       servedAsMain: (series): Path | undefined => aliases.names.get({ series, name: mainName }).serving?.path,
       isRejected: (series, version): boolean =>
         aliases.isRejected(series, version) && aliases.substituteForMain(series)?.target.path !== version.path,
+      // A site has `main` from home. A backup lacks the rollbacks since, so `main` waits like the aliases.
+      checkedForMain: (series): readonly ModelVersion[] => {
+        const untilMs = mirror.covers(series) ? 0 : (heldSinceMs(series) ?? Number.POSITIVE_INFINITY);
+        return rollouts.versions.of(series).filter(({ publishedMs }) => publishedMs < untilMs);
+      },
+      isLostInRestore: (series) =>
+        isRestoredCluster(clusterId) && !mirror.covers(series) && heldSinceMs(series) === undefined
+          ? (wallMs): boolean => !rollouts.restore.isSince(wallMs)
+          : undefined,
       publishedIn: (path): readonly ModelVersion[] =>
         rollouts.versions.of(seriesOf(path, hubRoot)).filter((each) => each.path === path),
       isTagAtHome: (path): boolean => mirror.model(seriesOf(path, hubRoot))?.hasTags === true,
@@ -137,7 +151,8 @@ export function makeMaster(context: MasterContext) {
   const mirror = new HomeMirror({ ...core, homeAddress: (): string | undefined => sites.membership.address });
   const isRemoved = (path: Path): boolean =>
     namespace.find(path) === undefined || namespace.intentAbove(path)?.kind === "remove";
-  const aliases: AliasStore = new AliasStore({ ...state, isRemoved }, mirror);
+  const filesOf = (version: ModelVersion) => models.earlier.filesOf(version);
+  const aliases: AliasStore = new AliasStore({ ...state, isRemoved, filesOf }, mirror);
   const engines = new EngineTable({
     ...core,
     aliases,
@@ -342,6 +357,7 @@ export function makeMaster(context: MasterContext) {
     rollouts.controller,
     replication.manager,
     housekeeping,
+    services.organizations,
     services.hubApprovals,
     revocation.masters,
     linkReview,

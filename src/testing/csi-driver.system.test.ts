@@ -154,8 +154,8 @@ test(
   options,
   async () => {
     await withNode(async ({ node, admin, hub, store }) => {
-      hub.addCommit("acme/gated", { "config.json": "{}", "model.safetensors": weights("g") });
-      hub.setTraits("acme/gated", { gated: "manual" });
+      hub.addCommit("org/gated", { "config.json": "{}", "model.safetensors": weights("g") });
+      hub.setTraits("org/gated", { gated: "manual" });
       await writeModel(join(store, "acme/huge"), { "model.bin": Buffer.alloc(9 * MiB) });
       node.defaultToken = undefined;
       const [nobody, reader, loader] = [
@@ -178,10 +178,10 @@ test(
       await node.publish("reader", { model: "acme/a" }, reader);
       await refused("acme/a", nobody, status.PERMISSION_DENIED, /may not read/);
 
-      const gated = await node.publish("gated", { model: "hf://acme/gated" }, { ...loader, hubToken: hub.tokens.good });
+      const gated = await node.publish("gated", { model: "hf://org/gated" }, { ...loader, hubToken: hub.tokens.good });
       assertWeights(join(gated, "model.safetensors"), "g");
-      await refused("hf://acme/gated", loader, status.UNAUTHENTICATED, /gated.*nodePublishSecretRef/s);
-      await refused("hf://acme/gated", { ...loader, hubToken: hub.tokens.other }, status.PERMISSION_DENIED, /gated/);
+      await refused("hf://org/gated", loader, status.UNAUTHENTICATED, /gated.*nodePublishSecretRef/s);
+      await refused("hf://org/gated", { ...loader, hubToken: hub.tokens.other }, status.PERMISSION_DENIED, /gated/);
       assert.deepEqual([node.leaseCount(), existsSync(node.targetOf("refused"))], [3, false]);
 
       // A pod's mirror has the permissions of the token in each request.
@@ -200,8 +200,8 @@ test(
       );
       assert.deepEqual(
         [
-          await statusOf("gated", "acme/gated", loader.token),
-          await statusOf("gated", "acme/gated", `${loader.token}+${hub.tokens.good}`),
+          await statusOf("gated", "org/gated", loader.token),
+          await statusOf("gated", "org/gated", `${loader.token}+${hub.tokens.good}`),
         ],
         [401, 200],
       );

@@ -10,7 +10,7 @@ import { startMemoryGateways } from "./memory/gateways.ts";
 test("without a master, only immutable content is served", async (t) => {
   const hub = await startFakeHub();
   const commit = hub.addCommit("acme/m", { "model.gguf": "hub" });
-  const settings = { ...hubSettingsDefault, endpoint: hub.endpoint };
+  const settings = { ...hubSettingsDefault, endpoint: hub.endpoint, allow: ["acme/m"] };
   const world = await startMemoryGateways({ hub: settings, hubOrigin: settings, workers: [{}], s3Anonymous: "read" });
   t.after(async () => {
     await world.close();

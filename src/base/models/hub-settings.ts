@@ -27,6 +27,17 @@ export const hubSettingsDefault: HubSettings = {
   deny: [],
 };
 
+/** The Hub compares names case-insensitively. */
+export function namePattern(pattern: string): RegExp {
+  const escaped = pattern.replace(/[.+?^${}()|[\]\\]/g, "\\$&").replaceAll("*", "[^/]*");
+  return new RegExp(`^${escaped}$`, "i");
+}
+
+/** Whether a pattern that matches the repository spells out its organization. That hands the name back to the Hub. */
+export function namesOrganization(allow: readonly string[], name: string): boolean {
+  return allow.some((pattern) => /^[^*/]+(?:\/|$)/.test(pattern) && namePattern(pattern).test(name));
+}
+
 /** The URI of a mount of the whole Hub. */
 export const wholeHubUri = "hf://";
 

@@ -53,6 +53,8 @@ export const Rejection = Type.Object({
   contents: Contents,
   /** The name has stayed on earlier contents of the same directory. */
   isChange: Type.Optional(Type.Boolean()),
+  /** Digests of its weights and configuration, and of their copies. Any version with one of them is rejected too. */
+  weights: Type.Optional(Type.Array(Type.String({ maxLength: 64 }))),
 });
 export type Rejection = Static<typeof Rejection>;
 

@@ -68,12 +68,12 @@ test("an engine under run stays online", async (t) => {
     "pytorch_model.bin": "pickle",
     "original/consolidated.00.pth": "meta",
   };
-  const tagged = hub.addCommit("acme/m", { ...formats, "config.json": "tagged" });
-  hub.setTraits("acme/m", { license: "mit", tags: ["transformers"] });
-  hub.addTag("acme/m", "v1", tagged);
-  hub.addCommit("acme/m", { ...formats, "config.json": "newer" });
-  hub.addCommit("acme/base", { ...formats, "tokenizer.json": "words" });
-  hub.addCommit("acme/data", { "train.csv": "rows" }, { kind: "dataset" });
+  const tagged = hub.addCommit("org/m", { ...formats, "config.json": "tagged" });
+  hub.setTraits("org/m", { license: "mit", tags: ["transformers"] });
+  hub.addTag("org/m", "v1", tagged);
+  hub.addCommit("org/m", { ...formats, "config.json": "newer" });
+  hub.addCommit("org/base", { ...formats, "tokenizer.json": "words" });
+  hub.addCommit("org/data", { "train.csv": "rows" }, { kind: "dataset" });
   const worker = () => ({ files: "ready" });
   const onCluster = async (cluster: TestCluster): Promise<void> => {
     const store = join(cluster.directory, "store");
@@ -94,7 +94,7 @@ test("an engine under run stays online", async (t) => {
       "with HF_HUB_OFFLINE=0, uploads reach the Hub with the engine's token; all leases end with it",
       async () => {
         {
-          await using engine = await startEngine(cluster, "acme/m@v1", "", {
+          await using engine = await startEngine(cluster, "org/m@v1", "", {
             HF_HUB_OFFLINE: "0",
             HF_ENDPOINT: hub.endpoint,
           });
@@ -102,18 +102,18 @@ test("an engine under run stays online", async (t) => {
           assert.match(await (await engine.get("/api/whoami-v2", { headers })).text(), /reader/);
           await (await engine.get("/api/repos/create", { method: "POST", headers, body: "{}" })).text();
           assert.ok(hub.requests.some(({ method, path }) => method === "POST" && path === "/api/repos/create"));
-          assert.equal(await engine.text("/acme/m/resolve/main/config.json"), "tagged");
-          hub.addCommit("acme/out", { "log.txt": "before" });
-          assert.equal(await engine.text("/acme/out/resolve/main/log.txt"), "before");
-          await (await engine.get("/api/models/acme/out/commit/main", { method: "POST", headers, body: "{}" })).text();
-          hub.addCommit("acme/out", { "log.txt": "uploaded" });
-          assert.equal(await engine.text("/acme/out/resolve/main/log.txt"), "uploaded");
+          assert.equal(await engine.text("/org/m/resolve/main/config.json"), "tagged");
+          hub.addCommit("org/out", { "log.txt": "before" });
+          assert.equal(await engine.text("/org/out/resolve/main/log.txt"), "before");
+          await (await engine.get("/api/models/org/out/commit/main", { method: "POST", headers, body: "{}" })).text();
+          hub.addCommit("org/out", { "log.txt": "uploaded" });
+          assert.equal(await engine.text("/org/out/resolve/main/log.txt"), "uploaded");
           await engine.text("/acme/sql/resolve/v1/adapter_model.safetensors");
           await until("the adapter is leased", async () => (await leased()).length === 2);
         }
         await until("the leases end", async () => (await leased()).length === 0);
         const [cache = ""] = readdirSync(join(cluster.directory, "engines/models"));
-        assert.deepEqual(readdirSync(join(cluster.directory, "engines/models", cache, "hub")), ["models--acme--m"]);
+        assert.deepEqual(readdirSync(join(cluster.directory, "engines/models", cache, "hub")), ["models--org--m"]);
       },
     );
 
@@ -122,29 +122,29 @@ test("an engine under run stays online", async (t) => {
       async () => {
         const own = await startFakeHub();
         await using _closingOwn = { [Symbol.asyncDispose]: () => own.close() };
-        own.addCommit("acme/base", { "tokenizer.json": "own words" });
+        own.addCommit("org/base", { "tokenizer.json": "own words" });
         {
           // Without Node's internals, the helper opens the port and `run` waits for it.
           const variables = { HF_HUB_OFFLINE: "0", HF_ENDPOINT: own.endpoint, HEADPOND_NODE_INTERNALS: "off" };
-          await using engine = await startEngine(cluster, "acme/m@v1 --weights safetensors", "", variables);
-          assert.equal(await engine.text("/acme/base/resolve/main/tokenizer.json"), "own words");
-          assert.equal((await engine.get("/acme/m/resolve/main/pytorch_model.bin")).status, 404);
+          await using engine = await startEngine(cluster, "org/m@v1 --weights safetensors", "", variables);
+          assert.equal(await engine.text("/org/base/resolve/main/tokenizer.json"), "own words");
+          assert.equal((await engine.get("/org/m/resolve/main/pytorch_model.bin")).status, 404);
         }
         await until("the leases end", async () => (await leased()).length === 0);
       },
     );
 
-    const args = "--lora-modules sql=acme/sql@prod plain=acme/plain none=acme/none --tokenizer acme/base";
-    await using engine = await startEngine(cluster, "acme/m@v1 --with acme/base --exclude original/", args);
+    const args = "--lora-modules sql=acme/sql@prod plain=acme/plain none=acme/none --tokenizer org/base";
+    await using engine = await startEngine(cluster, "org/m@v1 --with org/base --exclude original/", args);
 
     await t.test("main is the named version, with the selected files, and a skipped one can be asked for", async () => {
-      const info = JSON.parse(await engine.text("/api/models/acme/m"));
+      const info = JSON.parse(await engine.text("/api/models/org/m"));
       assert.deepEqual([info.sha, info.pipeline_tag], [tagged, "text-generation"]);
-      assert.deepEqual(await engine.listed("acme/m"), ["config.json", "model.safetensors"]);
-      const part = await engine.get("/acme/m/resolve/main/config.json", { headers: { range: "bytes=1-3" } });
+      assert.deepEqual(await engine.listed("org/m"), ["config.json", "model.safetensors"]);
+      const part = await engine.get("/org/m/resolve/main/config.json", { headers: { range: "bytes=1-3" } });
       assert.deepEqual([part.status, await part.text()], [206, "agg"]);
-      assert.equal((await engine.get("/acme/m/resolve/main/original/consolidated.00.pth")).status, 404);
-      assert.equal(await engine.text("/acme/m/resolve/main/pytorch_model.bin"), "pickle");
+      assert.equal((await engine.get("/org/m/resolve/main/original/consolidated.00.pth")).status, 404);
+      assert.equal(await engine.text("/org/m/resolve/main/pytorch_model.bin"), "pickle");
     });
 
     await t.test("adapters in the arguments become directories, and a tokenizer loads no weights", async () => {
@@ -156,7 +156,7 @@ test("an engine under run stays online", async (t) => {
       await writeModel(join(store, "acme/sql/v2"), adapter("v2"));
       await client.aliases.set("/models/acme/sql@prod", "/models/acme/sql/v2");
       assert.equal(await engine.text("/acme/sql/resolve/prod/adapter_config.json"), "v2");
-      assert.deepEqual(await engine.listed("acme/base"), ["tokenizer.json"]);
+      assert.deepEqual(await engine.listed("org/base"), ["tokenizer.json"]);
       assert.ok(!(await leased()).some((path) => path.includes("base")));
     });
 
@@ -212,13 +212,13 @@ test("an engine under run stays online", async (t) => {
     );
 
     await t.test("datasets are served, but not uploads, nor anything without the secret", async () => {
-      assert.equal(await engine.text("/datasets/acme/data/resolve/main/train.csv"), "rows");
-      const upload = await engine.get("/api/models/acme/m/commit/main", { method: "POST", body: "{}" });
+      assert.equal(await engine.text("/datasets/org/data/resolve/main/train.csv"), "rows");
+      const upload = await engine.get("/api/models/org/m/commit/main", { method: "POST", body: "{}" });
       assert.equal(upload.status, 405);
       assert.match(await upload.text(), /HF_HUB_OFFLINE=0/);
       const { origin } = new URL(engine.endpoint);
       for (const prefix of ["", `/${"0".repeat(32)}`]) {
-        assert.equal((await fetch(`${origin}${prefix}/acme/m/resolve/main/config.json`)).status, 404);
+        assert.equal((await fetch(`${origin}${prefix}/org/m/resolve/main/config.json`)).status, 404);
       }
     });
 
@@ -228,8 +228,8 @@ test("an engine under run stays online", async (t) => {
       assert.match(await engine.text("/api/organizations/image/overview"), /"trustedKernelPublisher":true/);
       await cluster.master.process.stop("SIGKILL");
       assert.equal(await engine.text("/kernels/image/fast/resolve/v1/build/a.py"), "pass");
-      assert.deepEqual(await engine.listed("acme/m"), ["config.json", "model.safetensors"]);
-      assert.equal(await engine.text("/acme/m/resolve/main/model.safetensors"), "safe");
+      assert.deepEqual(await engine.listed("org/m"), ["config.json", "model.safetensors"]);
+      assert.equal(await engine.text("/org/m/resolve/main/model.safetensors"), "safe");
     });
   };
   await withCluster(1, onCluster, { secure: true, worker, environment: { HEADPOND_HUB_ENDPOINT: hub.endpoint } });

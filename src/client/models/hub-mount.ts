@@ -13,6 +13,7 @@ import {
   hasOwnHubSource,
   hubMountOptions,
   isAutomaticHubMount,
+  namePattern,
   wholeHubUri,
 } from "../../base/models/hub-settings.ts";
 import type { HubRepository } from "../../base/models/hub-uri.ts";
@@ -174,10 +175,4 @@ export async function statIfExists(
     if (isHeadpondError(error, "not-found", "not-a-directory", "is-a-directory", "invalid")) return undefined;
     throw error;
   }
-}
-
-/** The Hub compares names case-insensitively. */
-function namePattern(pattern: string): RegExp {
-  const escaped = pattern.replace(/[.+?^${}()|[\]\\]/g, "\\$&").replaceAll("*", "[^/]*");
-  return new RegExp(`^${escaped}$`, "i");
 }

@@ -263,6 +263,9 @@ async function locateInCluster(
     if (hasAskedHub || call.signal?.aborted === true) throw error;
     if (storeError !== undefined) throw storeError;
     if (!offline && isHeadpondError(error) && error.details?.["unusableVersion"] === true) throw error;
+    const isReserved = isHeadpondError(error) && error.details?.["isReserved"] === true;
+    if (isReserved && (offline || settings.endpoint === "off")) return asWritten;
+    if (isReserved) throw error;
     // A directory that the caller may not see still takes the name from the Hub.
     if (status !== undefined || isHeadpondError(error, "denied")) return asWritten;
     // Not an error yet: the name may be that of an alias which is about to be set.

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { type HubSettings, hubSettingsDefault } from "../../base/models/hub-settings.ts";
+import { parsePath } from "../../base/path.ts";
 import { startFakeHub } from "../../testing/hub/fake-hub.ts";
 import { MemoryCluster } from "../../testing/memory/cluster.ts";
 import { connect } from "../connect.ts";
@@ -53,6 +54,65 @@ test("a directory in the cluster hides the Hub's model of that name, except from
   assert.equal(hub.requests.length, 0);
   assert.equal((await client.resolveModel("hf://acme/m")).source, "hub");
 });
+
+type Started = Awaited<ReturnType<typeof start>>;
+const own = "/models/acme/chat";
+const use = async ({ cluster, client }: Started): Promise<void> => {
+  cluster.put(`${own}/model.safetensors`, "ours");
+  assert.equal((await client.resolveModel("acme/chat")).source, "cluster");
+};
+/** What has happened, `hub.allow`, and whether `acme/m` still means the Hub. */
+const organizations: Record<string, [(started: Started) => Promise<unknown>, string[], boolean]> = {
+  "has another model": [use, [], false],
+  "has a model that was never looked up, in other letters": [
+    async ({ cluster }) => cluster.put("/models/ACME/chat/model.safetensors", "ours"),
+    [],
+    false,
+  ],
+  "is unmounted": [(started) => use(started).then(() => started.client.unmount("/models")), [], false],
+  "was deleted": [
+    async (started) => {
+      const { cluster, client } = started;
+      await use(started);
+      await cluster.until("it is recorded", () => !!cluster.master.namespace.documents.setting("organization/acme"));
+      await client.remove("/models/acme", { recursive: true });
+      assert.equal(cluster.master.namespace.find(parsePath("/models/acme")), undefined);
+    },
+    [],
+    false,
+  ],
+  "matches only a wildcard of hub.allow": [use, ["a*/m"], false],
+  "has handed back another repository": [use, ["acme/other"], false],
+  "has handed back this repository": [use, ["acme/m"], true],
+  "was handed back": [use, ["Acme/*"], true],
+  "is not the cluster's": [async ({ cluster }) => cluster.put("/models/other/m/model.safetensors", "ours"), [], true],
+  "has only a mount of a Hub repository": [
+    async ({ hub, client }) => {
+      await client.mount(own, "hf://acme/m", { options: { endpoint: hub.endpoint } });
+      await client.resolveModel("acme/chat");
+    },
+    [],
+    true,
+  ],
+};
+
+for (const [what, [happen, allow, isHub]] of Object.entries(organizations)) {
+  test(`a bare name ${isHub ? "means" : "never means"} the Hub if its organization ${what}`, async (context) => {
+    const started = await start(context, { allow: ["*/*", ...allow] });
+    const { client, now } = started;
+    await happen(started);
+    assert.equal((await client.resolveModel("hf://acme/m")).commit, now);
+    for (const name of ["acme/m", `acme/m@${now}`]) {
+      assert.equal((await client.resolveModel(name, { offline: true })).source, isHub ? "hub" : "cluster");
+      if (isHub) assert.equal((await client.resolveModel(name)).commit, now);
+      else await assert.rejects(client.resolveModel(name), { code: "not-found", message: /write hf:\/\/acme\/m/ });
+    }
+    if (!isHub) await assert.rejects(client.resolveModel("Acme/M"), { message: /organization Acme is this cluster's/ });
+    // Engines without a grant on the directory ask this instead.
+    const vacant = await client.vacantDirectory(parsePath(`${repository}/snapshots/${now}`), "main", {});
+    assert.equal(vacant, isHub ? "/models/acme/m" : undefined);
+  });
+}
 
 test("an offline lookup neither mounts nor contacts the Hub", async (context) => {
   const { hub, client, old } = await start(context);

@@ -5,13 +5,14 @@
  * 2. a ref or snapshot of a Hub client cache: that directory itself, or without it `ROOT/models--org--name`;
  * 3. the directory's attribute `revision.NAME`, or the commit that `hf download --local-dir` recorded in it;
  * 4. for a name such as `org/name.at.v2`, that revision of the cluster's `org/name`;
- * 5. the Hub, but only if the cluster has no such directory, or it is a mount of this very repository.
+ * 5. the Hub, but only if the cluster has never had a model of that organization, or the directory is a mount of this
+ *    very repository.
  *
  * Every step reads paths of this one repository, so the cost does not depend on the number of models.
  * resolve-name.ts adds parsing, settings and Hub tokens.
  */
 
-import { ignoring, isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { commitPath } from "../../base/models/aliases.ts";
 import { directoryOfRepository, isCachedRepository } from "../../base/models/hub-layout.ts";
@@ -65,6 +66,9 @@ export type ModelResolverParts = {
   readonly mountOf?: (directory: Path) => Promise<{ readonly uri: string } | undefined>;
 };
 
+/** `reserved`: there is no such repository, and its organization is the cluster's. */
+type Found = FoundRevision | "no-repository" | "no-revision" | "reserved";
+
 const revisionCharactersMax = 256;
 const errorsOfKnownRepository: ReadonlySet<unknown> = new Set(["GatedRepo", "RevisionNotFound"]);
 
@@ -100,6 +104,7 @@ export class ModelResolver {
       return this.#findWithoutGrant(repository, revision, error);
     });
     if (typeof found === "object") return found;
+    if (found === "reserved" && hub !== undefined) throw reservedName(repository, this.directory(repository));
     const asksHub = hub !== undefined && (found === "no-repository" || (await this.#isMountOf(repository)));
     const snapshot = asksHub ? await hub.snapshot(repository, revision) : undefined;
     if (hub !== undefined && snapshot !== undefined) return foundOnHub(hub.directory(repository), snapshot);
@@ -129,24 +134,18 @@ export class ModelResolver {
     return foundOnHub(hub.directory(repository), snapshot);
   }
 
-  async #findSpelled(
-    repository: HubRepository,
-    revision: string,
-  ): Promise<FoundRevision | "no-repository" | "no-revision"> {
+  async #findSpelled(repository: HubRepository, revision: string): Promise<Found> {
     const spelled = splitSpelledRevision(repository);
     const literal = this.#findInCluster(repository, revision);
     if (spelled === undefined) return literal;
     // A grant on the model does not cover a directory with the longer name.
-    if (((await literal.catch(ignoring("denied"))) ?? "no-repository") !== "no-repository") return literal;
+    if (!isMissing((await literal.catch(ignoring("denied"))) ?? "no-repository")) return literal;
     // A client asks for `main` first, and then for each file of the commit that it got.
     const found = await this.#findInCluster(spelled.repository, revision === "main" ? spelled.revision : revision);
-    return found === "no-repository" ? literal : found;
+    return isMissing(found) ? literal : found;
   }
 
-  async #findInCluster(
-    repository: HubRepository,
-    revision: string,
-  ): Promise<FoundRevision | "no-repository" | "no-revision"> {
+  async #findInCluster(repository: HubRepository, revision: string): Promise<Found> {
     if (revision.length > revisionCharactersMax) return "no-revision";
     const directory = this.directory(repository);
     const listed = await this.#list(directory, revision);
@@ -154,18 +153,15 @@ export class ModelResolver {
       const cached = isCachedRepository(listed.files) ? await this.#findInCache(directory, revision) : undefined;
       return cached ?? foundByMasters(directory, revision, listed);
     }
-    const status = await this.#stat(directory);
-    if (status === undefined) return this.#findWithoutDirectory(repository, revision);
-    if (status.kind !== "directory") return "no-repository";
+    const status = await statOfName(this.#parts.client, directory, this.#call);
+    if (typeof status === "string") return (await this.#findWithoutDirectory(repository, revision)) ?? status;
+    if (status.kind !== "directory") return "reserved";
     return (
       (await this.#findInCache(directory, revision)) ?? (await this.#findRecorded(status, revision)) ?? "no-revision"
     );
   }
 
-  async #findWithoutDirectory(
-    repository: HubRepository,
-    revision: string,
-  ): Promise<FoundRevision | "no-repository" | "no-revision"> {
+  async #findWithoutDirectory(repository: HubRepository, revision: string): Promise<Found | undefined> {
     const directory = this.directory(repository);
     // An alias needs no directory: `acme/chat@prod` may point to a model on the Hub. `list` may probe for one first.
     const mayBeAliased = revision !== "main" && this.#parts.list !== undefined;
@@ -174,7 +170,7 @@ export class ModelResolver {
     const cache = this.cacheDirectory(repository);
     // A caller with grants on an organisation and on the Hub need not have any on the root.
     const status = await this.#stat(cache).catch(ignoring("denied"));
-    if (status === undefined) return "no-repository";
+    if (status === undefined) return undefined;
     return (await this.#findInCache(cache, revision)) ?? "no-revision";
   }
 
@@ -228,8 +224,32 @@ export class ModelResolver {
 
 /** A version that exists but cannot be used is not absent, and its error says why. */
 export function isAbsent(error: unknown): boolean {
-  const isMissing = isHeadpondError(error, "not-found", "not-a-directory", "is-a-directory", "compacted");
-  return isMissing && error.details?.["unfinished"] === undefined;
+  const isGone = isHeadpondError(error, "not-found", "not-a-directory", "is-a-directory", "compacted");
+  return isGone && error.details?.["unfinished"] === undefined;
+}
+
+/** The status of a repository's directory, or else whether its name may mean the Hub. */
+export function statOfName(
+  client: Pick<ResolverClient, "stat">,
+  directory: Path,
+  call: CallOptions,
+): Promise<FileStatus | "no-repository" | "reserved"> {
+  return client.stat(directory, call).catch((error: unknown) => {
+    if (!isHeadpondError(error, "not-found", "not-a-directory", "is-a-directory", "invalid")) throw error;
+    return error.details?.["isReserved"] === true ? "reserved" : "no-repository";
+  });
+}
+
+function isMissing(found: Found): boolean {
+  return found === "no-repository" || found === "reserved";
+}
+
+function reservedName(repository: HubRepository, directory: Path): HeadpondError {
+  const [organization] = repository.name.split("/");
+  const cause = `no such path: ${JSON.stringify(directory)}, and the organization ${organization} is this cluster's, so the Hub is not asked`;
+  const remedy = `for the Hub's model, write ${formatHubUri({ repository, revision: undefined })}, or add ${repository.name} to the masters' hub.allow`;
+  const details = { hubStatus: 404, hubError: "RepoNotFound", isReserved: true };
+  return new HeadpondError("not-found", `${cause}: ${remedy}`, { details });
 }
 
 function foundOnHub(repository: Path, { directory, commit }: HubSnapshot): FoundRevision {

@@ -13,7 +13,7 @@ import { isRepositoryNamePart } from "../../base/models/hub-uri.ts";
 import type { Revision } from "../../base/models/model-status.ts";
 import { baseName, joinPath, type Path } from "../../base/path.ts";
 import { HubMount, statIfExists } from "../../client/models/hub-mount.ts";
-import { type FoundRevision, ModelResolver } from "../../client/models/resolve.ts";
+import { type FoundRevision, ModelResolver, statOfName } from "../../client/models/resolve.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { MountAccess } from "./tree.ts";
 
@@ -51,7 +51,7 @@ export class HubModels {
     if (!name.split("/").every(isRepositoryNamePart)) return false;
     const known = await Promise.all((await this.#caches()).map((cache) => this.#isIn(cache, name)));
     if (!known.includes(true)) return false;
-    return (await statIfExists(this.#access.client, joinPath(this.#hubRoot, name), {})) === undefined;
+    return (await statOfName(this.#access.client, joinPath(this.#hubRoot, name), {})) === "no-repository";
   }
 
   /** Undefined if there is no such repository or revision. Throws `denied` if the mount may not read it. */

@@ -21,7 +21,11 @@ test("read on /hub is enough for the Hub's repositories, unless the cluster has 
   for (const name of ["acme/hidden", "acme/cached"]) hub.addCommit(name, files);
   const secrets = await mkdtemp(join(tmpdir(), "headpond-test-"));
   t.after(() => rm(secrets, { recursive: true }));
-  const environment = { HEADPOND_HUB_ENDPOINT: hub.endpoint, HEADPOND_ACCESS_TOKEN_FILE: join(secrets, "node") };
+  const environment = {
+    HEADPOND_HUB_ENDPOINT: hub.endpoint,
+    HEADPOND_HUB_ALLOW: "acme/*",
+    HEADPOND_ACCESS_TOKEN_FILE: join(secrets, "node"),
+  };
   await writeFile(environment.HEADPOND_ACCESS_TOKEN_FILE, "0123456789abcdef".repeat(4));
   const run = async (cluster: TestCluster): Promise<void> => {
     const { directory, masterAddress: masters } = cluster;

@@ -10,12 +10,14 @@ import { type HubSettings, hubRootsDefault } from "../../base/models/hub-setting
 import { commitPattern } from "../../base/models/name.ts";
 import { baseName, type Path, parentPath, parsePath } from "../../base/path.ts";
 import type { Leadership } from "../leader/leadership.ts";
+import type { Organizations } from "./organizations.ts";
 
 type Dependencies = {
   readonly leadership: Pick<Leadership, "statFresh">;
   readonly hasAlias: (path: Path) => boolean;
   /** Throws if a mount that may have the directory is missing. */
   readonly requireMounted: (path: Path) => void;
+  readonly organizations: Pick<Organizations, "reserves">;
   readonly settings: HubSettings;
 };
 
@@ -39,6 +41,7 @@ export class VacantNames {
       if (!isOnHub || hasAlias(parsePath(`${directory}@${revision}`))) return undefined;
     }
     this.#deps.requireMounted(directory);
+    if (await this.#deps.organizations.reserves(directory, true)) return undefined;
     const places = [directory, `${root}/${directoryOfRepository(repository)}`];
     return (await Promise.all(places.map((place) => this.#exists(place)))).includes(true) ? undefined : directory;
   }

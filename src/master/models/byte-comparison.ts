@@ -10,7 +10,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import { KiB } from "../../base/units.ts";
 import { compareEvidence } from "./content-evidence.ts";
 import type { FileReader } from "./file-reader.ts";
-import { neededFiles, type VersionFiles } from "./needed-files.ts";
+import { neededFiles, type Scope, type VersionFiles } from "./needed-files.ts";
 import type { UnchangedWeights } from "./unchanged-weights.ts";
 
 type Dependencies = {
@@ -33,8 +33,8 @@ export class ByteComparison {
   }
 
   /** Throws if neither the store nor a worker has a file that it must read. */
-  async areEqual(one: VersionFiles, other: VersionFiles, signal: AbortSignal): Promise<boolean> {
-    const pairs = pairsOf(one, other);
+  async areEqual(one: VersionFiles, other: VersionFiles, signal: AbortSignal, scope?: Scope): Promise<boolean> {
+    const pairs = pairsOf(one, other, scope ?? (one.path === other.path ? "directory" : "copy"));
     if (pairs === undefined) return false;
     const open: Pair[] = [];
     for (const pair of pairs) {
@@ -77,8 +77,7 @@ export class ByteComparison {
 }
 
 /** Largest first. Undefined if the names or sizes differ. */
-function pairsOf(one: VersionFiles, other: VersionFiles): Pair[] | undefined {
-  const scope = one.path === other.path ? "directory" : "copy";
+function pairsOf(one: VersionFiles, other: VersionFiles, scope: Scope): Pair[] | undefined {
   const [files, others] = [neededFiles(one, scope), neededFiles(other, scope)];
   const pairs = [...files].flatMap(([name, file]): Pair[] => {
     const twin = others.get(name);

@@ -6,7 +6,7 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import type { Alias } from "../../base/models/aliases.ts";
+import type { Alias, ModelVersion } from "../../base/models/aliases.ts";
 import { belongsToModel } from "../../base/models/model-files.ts";
 import { seriesOf } from "../../base/models/model-roots.ts";
 import { essentialAmong, missingShard } from "../../base/models/uploads.ts";
@@ -143,6 +143,16 @@ export class EarlierCommits {
     return retained?.files.map((file) => committedFile(path, file));
   }
 
+  /** From its retained commit, or one with its contents, or else its directory if that may still have them. */
+  filesOf({ path, commit, contents }: ModelVersion): VersionFiles | undefined {
+    const retained = this.#retained(path).findLast((each) => each.commit === commit);
+    const isPresent = contents === undefined ? commit === undefined : contents === this.contentsOf(path);
+    const files =
+      retained?.files.map((file) => committedFile(path, file)) ??
+      (isPresent ? this.#presentFiles(path) : this.filesWith(path, contents ?? ""));
+    return files && { path, files };
+  }
+
   /** The directory's commits with these contents, oldest first. A push to a registry or the Hub is no housekeeping. */
   equivalents(path: Path, contents: string): string[] {
     if (keepsCommits(path, this.#deps.leadership)) return [];
@@ -216,15 +226,19 @@ export class EarlierCommits {
   }
 
   #present(path: Path): Present {
+    const files = this.#presentFiles(path);
+    return files ? { listed: listedContents({ path, files }), contents: this.contentsIn({ path, files }) } : {};
+  }
+
+  #presentFiles(path: Path): FileDescriptor[] | undefined {
     const { leadership, files } = this.#deps;
-    if (leadership.namespace.find(path)?.kind !== "directory") return {};
+    if (leadership.namespace.find(path)?.kind !== "directory") return undefined;
     const found: FileDescriptor[] = [];
     for (const page of leadership.namespace.walk(path, pageRows)) {
       const own = page.filter((status) => belongsToModel(relativePath(status.path, path)));
-      if (found.push(...own.flatMap((status) => files.describe(status) ?? [])) > revisionFilesMax) return {};
+      if (found.push(...own.flatMap((status) => files.describe(status) ?? [])) > revisionFilesMax) return undefined;
     }
-    const version = { path, files: found };
-    return found.length === 0 ? {} : { listed: listedContents(version), contents: this.contentsIn(version) };
+    return found.length === 0 ? undefined : found;
   }
 }
 

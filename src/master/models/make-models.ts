@@ -31,7 +31,7 @@ import { WholeCommits, type WholeCommitsDependencies } from "./whole-commits.ts"
 export type ModelParts = ReturnType<typeof makeModels>;
 
 type Rules = Pick<ModelsDependencies, "isSeries" | "selections" | "wanted"> &
-  Pick<VersionDirectoriesDependencies, "servedAsMain" | "isRejected"> &
+  Pick<VersionDirectoriesDependencies, "servedAsMain" | "isRejected" | "checkedForMain" | "isLostInRestore"> &
   Pick<WholeCommitsDependencies, "publishedIn" | "isTagAtHome"> & {
     /** The last one of a directory. */
     readonly rejectedCommitOf: (path: Path) => string | undefined;

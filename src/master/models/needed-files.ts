@@ -1,6 +1,7 @@
 /** The files of a version that engines need. Commits that agree in them differ only by housekeeping. Pure. */
 
 import type { FileDescriptor } from "../../base/file.ts";
+import { withoutChangeTime } from "../../base/file-system-etag.ts";
 import { type FileRole, formerlyNeeded, isNeeded, rolesOf } from "../../base/models/file-roles.ts";
 import { type Path, relativePath } from "../../base/path.ts";
 import { etagOf } from "../../under-store/cluster/contents.ts";
@@ -20,7 +21,7 @@ const counts: Record<Exclude<Scope, "0.11.0">, (role: FileRole | undefined) => b
   model: (role) => role === "weights" || role === "configuration",
 };
 
-const digests = new WeakMap<VersionFiles["files"], Partial<Record<Scope, string>>>();
+const digests = new WeakMap<VersionFiles["files"], Record<string, string>>();
 
 /** By their names within the version. */
 export function neededFiles(version: VersionFiles, scope: Scope = "directory"): Map<string, FileDescriptor> {
@@ -46,10 +47,12 @@ export function without({ path, files }: VersionFiles, names: readonly string[])
 
 /** A digest of their etags. `EarlierCommits.contentsIn` makes `ModelVersion.contents` of it. */
 export function listedContents(version: VersionFiles, scope: Scope = "directory"): string {
-  const known = digests.getOrInsertComputed(version.files, (): Partial<Record<Scope, string>> => ({}));
-  return (known[scope] ??= digestOf(
-    Array.from(neededFiles(version, scope), ([path, file]) => ({ path, file: { ...file, etag: etagOf(file) } })),
-  ));
+  return digestWith(version, scope, scope, etagOf);
+}
+
+/** A digest of their etags that `chmod` and hard links do not change. That of the `model` is a stored format. */
+export function stableDigest(version: VersionFiles, scope: "directory" | "model"): string {
+  return digestWith(version, scope, `stable ${scope}`, (file) => withoutChangeTime(etagOf(file))).slice(0, 16);
 }
 
 /** The needed files that were added, replaced or removed. */
@@ -60,6 +63,13 @@ export function changedNames(before: VersionFiles, now: VersionFiles): string[] 
   return [...new Set([...old.keys(), ...present.keys()])]
     .filter((name) => identityOf(old.get(name)) !== identityOf(present.get(name)))
     .sort();
+}
+
+function digestWith(version: VersionFiles, scope: Scope, key: string, etag: typeof etagOf): string {
+  const known = digests.getOrInsertComputed(version.files, (): Record<string, string> => ({}));
+  return (known[key] ??= digestOf(
+    Array.from(neededFiles(version, scope), ([path, file]) => ({ path, file: { ...file, etag: etag(file) } })),
+  ));
 }
 
 function named({ path, files }: VersionFiles): (readonly [string, FileDescriptor])[] {

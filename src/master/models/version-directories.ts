@@ -10,12 +10,13 @@ import { ignoring, isHeadpondError, messageOf } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { type ModelVersion } from "../../base/models/aliases.ts";
 import { type Inspection } from "../../base/models/inspection.ts";
-import { belongsToModel, isModelWeights } from "../../base/models/model-files.ts";
+import { belongsToModel, isModelWeights, manifestName } from "../../base/models/model-files.ts";
 import { isVersionPath } from "../../base/models/model-roots.ts";
 import { type Revision } from "../../base/models/model-status.ts";
 import { commitPattern } from "../../base/models/name.ts";
 import { missingFile } from "../../base/models/uploads.ts";
 import {
+  compareVersionNames,
   isOrderedName,
   isVersionName,
   mainAttribute,
@@ -23,7 +24,7 @@ import {
   schemeOf,
   versionOrder,
 } from "../../base/models/version-names.ts";
-import { baseName, joinPath, type Path, relativePath } from "../../base/path.ts";
+import { baseName, joinPath, type Path, parentPath, relativePath } from "../../base/path.ts";
 import { isTagsDirectory } from "../../base/repository-mounts.ts";
 import { isUnusableVersion } from "../../under-store/under-store.ts";
 import type { Leadership } from "../leader/leadership.ts";
@@ -43,6 +44,10 @@ export type VersionDirectoriesDependencies = {
   readonly leadership: Pick<Leadership, "namespace" | "statFresh" | "mountOf" | "beforeList">;
   readonly servedAsMain: (model: Path) => Path | undefined;
   readonly isRejected: (model: Path, version: ModelVersion) => boolean;
+  /** The versions that policies have found complete, and that `main` may move to, in the order of their checks. */
+  readonly checkedForMain: (model: Path) => readonly ModelVersion[];
+  /** In a restored cluster that lets `main` move: whether the record of an upload at this time may be lost. */
+  readonly isLostInRestore: (model: Path) => ((wallMs: number) => boolean) | undefined;
   readonly earlier: Pick<EarlierCommits, "contentsOf">;
   readonly files: Pick<TreeFiles, "known">;
   readonly inspection: Pick<Inspection, "defectOf">;
@@ -110,8 +115,8 @@ export class VersionDirectories {
   }
 
   /**
-   * The version directory that `main` means: the one that a policy has rolled out under that name, or else the one that
-   * `headpond publish` has recorded. If that is removed, rejected or among `without`, it is the newest of those before it.
+   * The version directory that `main` means: the one that a policy has rolled out under that name, or else the newest that
+   * `headpond publish` has finished and that is not removed, rejected or among `without`.
    * Of a registry's tags it is the newest, if they have one order.
    */
   async main(model: Path, without: readonly Path[] = []): Promise<Path | undefined> {
@@ -127,20 +132,42 @@ export class VersionDirectories {
       const newest = tags?.findLast((tag) => isUsable(joinPath(model, tag)));
       return newest === undefined || others.length > 0 ? undefined : joinPath(model, newest);
     }
-    const recorded = namespace.find(model)?.attributes[mainAttribute];
-    if (recorded === undefined || !isVersionName(recorded)) return undefined;
+    const attribute = namespace.find(model)?.attributes[mainAttribute];
+    const recorded = attribute !== undefined && isVersionName(attribute) ? attribute : undefined;
     const isComplete = (version: Path): boolean =>
       (namespace.find(version)?.childCount ?? 0) > 0 &&
       !this.#deps.manifests.isUploading(version) &&
       !without.includes(version) &&
       !isRejected(model, version);
-    if (isComplete(joinPath(model, recorded))) return joinPath(model, recorded);
+    const newest = [...(await this.#publishedAfter(model, recorded)), recorded ?? []]
+      .flat()
+      .find((name) => isComplete(joinPath(model, name)));
+    if (newest !== undefined) return joinPath(model, newest);
+    if (recorded === undefined) return undefined;
     const names = (await directories.of(model)).versions.get(schemeOf(recorded)) ?? [];
     for (const name of names.slice(0, positionOfVersion(names, recorded)).reverse()) {
       if ((versionOrder(name, recorded) ?? 0) < 0 && isComplete(joinPath(model, name))) return joinPath(model, name);
       await slices.pauseIfDue();
     }
     return undefined;
+  }
+
+  /**
+   * The later versions that `publish` has finished without a record here, newest first. A manifest may also be the first
+   * file of a copy, so it counts only after a policy's check, or if it is older than a restore.
+   */
+  async #publishedAfter(model: Path, recorded: string | undefined): Promise<string[]> {
+    const { leadership, directories, checkedForMain, isLostInRestore } = this.#deps;
+    const checked = checkedForMain(model).flatMap(({ path }) => (parentPath(path) === model ? baseName(path) : []));
+    const isLost = isLostInRestore(model);
+    const unchecked = recorded && isLost ? newestVersions(await directories.of(model), shortSeriesMax) : [];
+    const isPublished = (name: string): boolean => {
+      const order = versionOrder(name, recorded ?? checked.at(-1) ?? name);
+      if (!isVersionName(name) || order === undefined || (recorded !== undefined && order <= 0)) return false;
+      const manifest = leadership.namespace.find(joinPath(joinPath(model, name), manifestName));
+      return manifest !== undefined && (checked.includes(name) || isLost?.(manifest.modifiedMs) === true);
+    };
+    return [...checked, ...unchecked].filter(isPublished).sort(compareVersionNames).reverse();
   }
 
   /** The version directory that has this name or has had this commit, and what the revision is called in it. */

@@ -16,6 +16,7 @@ import { isRejectedIn } from "../../base/models/version-identity.ts";
 import { isWithin, joinPath, type Path, pathNames, rootPath } from "../../base/path.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { accept, mayHaveRejected } from "../rollout/commands.ts";
+import { type FilesOf, rejectionOfFiles, withoutWeights } from "../rollout/rejected-files.ts";
 import { type NameState, pathOf } from "../rollout/state.ts";
 import type { HomeMirror } from "./home-mirror.ts";
 import { aliasOf, NameStore, type NameStoreParts, type StoredName } from "./name-store.ts";
@@ -32,6 +33,7 @@ const changesMax = 256;
 export class AliasStore {
   readonly names: NameStore;
   readonly #home: Pick<HomeMirror, "covers">;
+  readonly #filesOf: FilesOf;
   #tag = 0n;
   /** By name. */
   readonly #rejecting = new Map<Path, ModelVersion[]>();
@@ -40,6 +42,7 @@ export class AliasStore {
 
   constructor(parts: NameStoreParts, home: Pick<HomeMirror, "covers">) {
     this.#home = home;
+    this.#filesOf = parts.filesOf;
     this.names = new NameStore(parts);
     this.names.onChange((before, after) => {
       const difference = digestOf(before) ^ digestOf(after);
@@ -105,14 +108,22 @@ export class AliasStore {
   }
 
   isRejected(series: Path, version: ModelVersion): boolean {
-    return this.names
-      .of(series)
-      .some((state) => isRejectedIn(state.rejected, version, series) || mayHaveRejected(state, version));
+    const names = this.names.of(series).filter(({ rejected }) => rejected.length > 0);
+    if (names.some((state) => isRejectedIn(state.rejected, version, series) || mayHaveRejected(state, version)))
+      return true;
+    const files = names.length === 0 ? undefined : this.#filesOf(version);
+    return names.some((state) => files && rejectionOfFiles(state, { ...version, ...files }, this.#filesOf));
   }
 
   /** Lifts the rejection of a version under every name of its model. */
   async accept(series: Path, version: ModelVersion): Promise<void> {
-    for (const name of this.names.of(series)) await this.names.change(name, (now) => accept(now, version));
+    for (const name of this.names.of(series)) await this.names.change(name, (now) => this.accepted(now, version));
+  }
+
+  /** The step of `accept` for one name. */
+  accepted(state: NameState, version: ModelVersion): NameState {
+    const files = state.rejected.length === 0 ? undefined : this.#filesOf(version);
+    return accept(files === undefined ? state : withoutWeights(state, files, this.#filesOf), version);
   }
 
   /** What `main` means while its directory has contents that were rolled back, and an alias has stayed on earlier ones. */

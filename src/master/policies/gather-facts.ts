@@ -31,7 +31,7 @@ export type FactSources = {
   readonly restore: Pick<RestoreHold, "current">;
   readonly sites: SiteFacts;
   readonly mirror: HomeFacts;
-  readonly namespace: Pick<Namespace, "find">;
+  readonly namespace: Pick<Namespace, "find" | "stat" | "mountOf" | "syncedMs">;
   readonly trees: Pick<RevisionTrees, "filesOf">;
   readonly versions: Pick<VersionStore, "of">;
   readonly publishing: Pick<Publishing, "progressOf">;
@@ -66,6 +66,14 @@ export function gatherFacts(sources: FactSources): RolloutFacts {
     entriesIn: (path) => {
       const status = namespace.find(path);
       return status && (status.childCount ?? 0);
+    },
+    mayReappear: (path, sinceMs) => {
+      const mount = namespace.mountOf(path);
+      if (mount === undefined) return true;
+      let above = parentPath(path);
+      while (above !== undefined && namespace.find(above) === undefined) above = parentPath(above);
+      const isListed = above !== undefined && namespace.syncedMs(namespace.stat(above).inodeId) > 0;
+      return !isListed && namespace.stat(mount.path).createdMs >= sinceMs;
     },
     filesOf: (path, commit) => {
       try {

@@ -11,6 +11,7 @@ import { isSameVersion, withoutContents } from "../../base/models/version-identi
 import { Mutex } from "../../base/mutex.ts";
 import { type Path, rootPath } from "../../base/path.ts";
 import { eventsOf } from "../rollout/events.ts";
+import { type FilesOf, withWeights } from "../rollout/rejected-files.ts";
 import {
   assertInvariants,
   emptyName,
@@ -52,6 +53,7 @@ export type NameStoreParts = FollowedDocumentsParts & {
   readonly notices: Notices;
   /** Whether `models prune` has begun to delete a version. */
   readonly isRemoved: (path: Path) => boolean;
+  readonly filesOf: FilesOf;
 };
 
 type NameListener = (before: StoredName | undefined, after: StoredName | undefined) => void;
@@ -121,8 +123,9 @@ export class NameStore {
   /** Runs a transition on the present state. Durable when it resolves. Its events are sent at least once. */
   change(name: Name, step: (now: StoredName) => NameState): Promise<StoredName> {
     return this.#mutex.run(async () => {
+      const { filesOf } = this.#parts;
       const before = this.get(name);
-      const after = step(before);
+      const after = withWeights(step(withWeights(before, filesOf)), filesOf);
       if (after === before || textOf(after) === textOf(before)) return before;
       const shown = (state: NameState): string =>
         JSON.stringify([state.serving && withoutContents(state.serving), pendingOf(state)]);

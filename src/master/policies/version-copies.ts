@@ -1,7 +1,7 @@
 /**
  * Recognizes a version directory that only repeats known contents under other etags, before it is published. Files that
- * were written again then restart no pod, and a copy shares the rejection of its original. A version that cannot be
- * compared in a few attempts counts as new.
+ * were written again then restart no pod, and a copy of rejected weights and configuration shares their rejection.
+ * A version that cannot be compared in a few attempts counts as new.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
@@ -14,26 +14,32 @@ import { isTagsDirectory } from "../../base/repository-mounts.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { ByteComparison } from "../models/byte-comparison.ts";
+import { keepsCommits } from "../models/commits.ts";
 import type { EarlierCommits } from "../models/earlier-commits.ts";
-import { listedContents } from "../models/needed-files.ts";
+import { listedContents, type Scope, stableDigest } from "../models/needed-files.ts";
 import type { Revisions } from "../models/revisions.ts";
 import type { Model } from "../models/unit-scan.ts";
+import { withCopy } from "../rollout/rejected-files.ts";
 import { pathOf } from "../rollout/state.ts";
 import type { AliasStore } from "./alias-store.ts";
 import type { VersionStore } from "./version-store.ts";
 
 export type VersionCopiesDependencies = {
   readonly comparison: Pick<ByteComparison, "areEqual">;
-  readonly earlier: Pick<EarlierCommits, "contentsOf" | "filesWith">;
+  readonly earlier: Pick<EarlierCommits, "contentsOf" | "filesOf" | "filesWith">;
   readonly revisions: Pick<Revisions, "equate">;
   readonly versions: Pick<VersionStore, "of">;
   readonly aliases: Pick<AliasStore, "names">;
-  readonly leadership: Pick<Leadership, "mountOf">;
+  readonly leadership: Pick<Leadership, "mountOf" | "namespace">;
   readonly logger: Logger;
 };
 
 /** `fallback`: what a name serves instead of the original. If that is the same too, a rejection would leave it nothing. */
-type Candidate = { readonly original: ModelVersion; readonly fallback?: ModelVersion };
+type Candidate = {
+  readonly original: ModelVersion;
+  readonly fallback?: ModelVersion | undefined;
+  readonly scope?: Scope;
+};
 
 /** Of a directory's earlier contents, and of each name's rejections. */
 const latestMax = 4;
@@ -53,7 +59,9 @@ export class VersionCopies {
     const { leadership, revisions, versions, aliases, logger } = this.#deps;
     const { path, commit } = model;
     // The etags of registries and the Hub are digests already.
-    if (path === series || snapshotOf(path) || isTagsDirectory(series, leadership.mountOf(series))) return;
+    if (snapshotOf(path) || isTagsDirectory(series, leadership.mountOf(series))) return;
+    if (!keepsCommits(path, leadership)) await this.#recognizeWeights(model, series, signal);
+    if (path === series) return;
     for (const candidate of this.#candidates(path, series)) {
       const contents = await this.#copiedContents(model, candidate, signal);
       if (contents === undefined) continue;
@@ -69,6 +77,21 @@ export class VersionCopies {
     const named = aliases.names.of(series).flatMap(({ serving, next, rejected }) => [serving, next?.to, ...rejected]);
     if (![...versions.of(series), ...named].some((each) => each?.path === path))
       await revisions.equate(path, commit, listedContents(model, "copy"));
+  }
+
+  async #recognizeWeights(model: Model, series: Path, signal: AbortSignal): Promise<void> {
+    const { aliases, earlier } = this.#deps;
+    for (const state of aliases.names.of(series)) {
+      const own = state.rejected.filter(({ weights, homeEpoch }) => weights?.length !== 0 && homeEpoch === undefined);
+      for (const rejection of own.slice(-latestMax)) {
+        // The directory may still have the weights, although an unmount has dropped the commit.
+        const present = earlier.filesOf({ path: rejection.path });
+        const original = present && rejection.weights?.includes(stableDigest(present, "model")) ? present : rejection;
+        const fallback = rejection.returnTo ?? state.serving;
+        if (await this.#copiedContents(model, { original, fallback, scope: "model" }, signal))
+          await aliases.names.change(state, (now) => withCopy(now, rejection, model));
+      }
+    }
   }
 
   #candidates(path: Path, series: Path): Candidate[] {
@@ -98,13 +121,13 @@ export class VersionCopies {
   /** Throws if the comparison should be tried again. */
   async #copiedContents(
     model: Model,
-    { original, fallback }: Candidate,
+    { original, fallback, scope }: Candidate,
     signal: AbortSignal,
   ): Promise<string | undefined> {
     const { path, commit } = model;
     try {
-      const contents = await this.#sharedContents(model, original, signal);
-      return contents && fallback && (await this.#sharedContents(model, fallback, signal)) ? undefined : contents;
+      const contents = await this.#shared(model, original, signal, scope);
+      return contents && fallback && (await this.#shared(model, fallback, signal, scope)) ? undefined : contents;
     } catch (error) {
       signal.throwIfAborted();
       const failures = (this.#failures.get(commit) ?? 0) + 1;
@@ -116,10 +139,10 @@ export class VersionCopies {
   }
 
   /** The contents of `other`, if the model has the same bytes. */
-  async #sharedContents(model: Model, other: ModelVersion, signal: AbortSignal): Promise<string | undefined> {
+  async #shared(model: Model, other: ModelVersion, signal: AbortSignal, scope?: Scope): Promise<string | undefined> {
     const { earlier, comparison } = this.#deps;
     const { path, commit, contents = earlier.contentsOf(path, commit) } = other;
-    const files = contents === undefined ? undefined : earlier.filesWith(path, contents);
-    return files !== undefined && (await comparison.areEqual(model, { path, files }, signal)) ? contents : undefined;
+    const files = contents && (earlier.filesWith(path, contents) ?? earlier.filesOf({ path, contents })?.files);
+    return files && (await comparison.areEqual(model, { path, files }, signal, scope)) ? contents : undefined;
   }
 }

@@ -8,7 +8,7 @@ import { type Decision, decide, type NameUse } from "./decisions.ts";
 import type { HomeFacts, RolloutFacts } from "./facts.ts";
 import { isCleared } from "./gates.ts";
 import { mirroredName } from "./orders.ts";
-import { hasFilesOf, lasts } from "./rejected-files.ts";
+import { type FilesOf, hasFilesOf, rejectionOfFiles } from "./rejected-files.ts";
 import { isAmong, type NameState, nameOfPolicy, rejectedBy, retainedForAbort } from "./state.ts";
 import type { ModelVersions, Version } from "./versions.ts";
 
@@ -61,10 +61,17 @@ export function restrictToHome(line: ModelVersions, home: HomeFacts): ModelVersi
 }
 
 export function isSameContent(known: ModelVersion, version: Version, facts: RolloutFacts): boolean {
-  if (isSameVersion(known, version, version.series) || hasFilesOf(known, version, facts.filesOf)) return true;
+  if (isSameVersion(known, version, version.series) || hasFilesOf(known, version, retainedIn(facts))) return true;
   return (
     known.path === version.path && version.contents !== undefined && facts.contentsOf?.(known) === version.contents
   );
+}
+
+export function retainedIn(facts: RolloutFacts): FilesOf {
+  return ({ path, commit }) => {
+    const files = commit === undefined ? undefined : facts.filesOf(path, commit);
+    return files && { path, files };
+  };
 }
 
 function withRollout(line: ModelVersions, names: readonly NameState[], facts: RolloutFacts): ModelVersions {
@@ -76,17 +83,12 @@ function withRollout(line: ModelVersions, names: readonly NameState[], facts: Ro
   }));
   const next = own?.next?.kind === "policy" ? own.next.to : undefined;
   if (rejected.length === 0) return next === undefined ? line : { ...line, next };
-  // A change of times alone may also have made the version that a rollback has returned to.
-  const isChosen = (version: Version): boolean => version.isAliased && !isRejectedIn(rejected, version, series);
-  const chosen = line.versions.filter(isChosen);
   const versions = line.versions.map((version) => {
-    const rejection = rejected.find(
-      (each) =>
-        isRejectedIn([each], version, series) ||
-        isSameVersion(each, version, series) ||
-        lasts(each, version, chosen, facts.filesOf),
-    );
-    return rejection === undefined || isChosen(version) ? version : { ...version, rejection };
+    const rejection =
+      rejected.find((each) => isRejectedIn([each], version, series)) ??
+      rejected.find((each) => !version.isAliased && isSameVersion(each, version, series)) ??
+      names.flatMap((state) => rejectionOfFiles(state, version, retainedIn(facts)) ?? []).at(0);
+    return rejection === undefined ? version : { ...version, rejection };
   });
   return { ...line, versions, next };
 }

@@ -119,6 +119,7 @@ export function decide(line: ModelVersions, inputs: PolicyInputs): Decision {
   const times = [...[...staying].map(overMs), ...[...others, ...rejected].map(freeMs)].filter(
     (timeMs) => timeMs > nowMs,
   );
+  const isSuperseded = !isReady && !newest.isAliased && newest.publishedMs !== undefined;
   const againMs = Math.min(...times);
   return {
     ...line,
@@ -130,11 +131,8 @@ export function decide(line: ModelVersions, inputs: PolicyInputs): Decision {
     served,
     held: rest.filter((version) => (staying.has(version) || spared.has(version)) && (pin || version.isAliased)),
     leaving: [
-      // The space of a rejected version goes first, as soon as there is another to load.
-      ...rejected.filter(
-        (version) =>
-          isOver(version) || mustEvictPrevious || (!isReady && !newest.isAliased) || freeMs(version) <= nowMs,
-      ),
+      // The space of a rejected version goes first, as soon as there is another to load that is no copy of it.
+      ...rejected.filter((version) => isOver(version) || mustEvictPrevious || isSuperseded || freeMs(version) <= nowMs),
       ...others.filter((version) => isOver(version) || mustEvictPrevious || freeMs(version) <= nowMs),
       // A name that returns from a version needs its space as much as one that advances.
       ...aliased.filter((version) => mustEvictPrevious && !staying.has(version) && !complete.includes(version)),

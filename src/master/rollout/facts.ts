@@ -70,6 +70,8 @@ export type RolloutFacts = {
 
   /** The number of entries in a directory; undefined if it does not exist. */
   readonly entriesIn: (path: Path) => number | undefined;
+  /** Whether a missing directory may only be unmounted, or not listed since a mount that followed `sinceMs`. */
+  readonly mayReappear?: (path: Path, sinceMs: number) => boolean;
   /** Undefined if the commit is no longer stored. */
   readonly filesOf: (path: Path, commit: string) => readonly FileDescriptor[] | undefined;
   readonly publishedOf: (series: Path) => readonly ModelVersion[];

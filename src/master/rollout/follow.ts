@@ -13,6 +13,8 @@ export type SiteFacts = {
   readonly nowMs: number;
   /** By the model's other names at this site. */
   readonly rejected: NameState["rejected"];
+  /** Whether the site itself has rejected the weights of a version, under any of its names. */
+  readonly hasRejectedWeights?: (version: ModelVersion) => boolean;
   /** Whether the site has its file list. */
   readonly isListed: (version: ModelVersion) => boolean;
   /** One copy is enough, because the other workers can get it while the link is down. */
@@ -36,7 +38,8 @@ export function follow(before: NameState, order: Order, facts: SiteFacts): Step 
   const rejected = [...state.rejected, ...facts.rejected].filter(
     (each) => each.homeEpoch === undefined || !order.isManual || !isRejectedIn([each], to, series),
   );
-  const isRejected = (version: ModelVersion): boolean => isRejectedIn(rejected, version, series);
+  const isRejected = (version: ModelVersion): boolean =>
+    isRejectedIn(rejected, version, series) || facts.hasRejectedWeights?.(version) === true;
   // Home records the contents only while a policy drives the name.
   if (isSameVersion(serving, to, series))
     return { state: withoutNext(serving?.contents === to.contents ? state : { ...state, serving: to }) };

@@ -3,8 +3,6 @@
  * so that losing a later version does not bring back one that an operator has rolled back. Pure.
  */
 
-import type { FileDescriptor } from "../../base/file.ts";
-import { hasChangeTime, isSameFile } from "../../base/file-system-etag.ts";
 import { type AliasSwitch, type ModelVersion } from "../../base/models/aliases.ts";
 import { isSameOrChanged } from "../../base/models/version-identity.ts";
 import { isOrderedName, versionOrder } from "../../base/models/version-names.ts";
@@ -18,13 +16,6 @@ export function isManual({ by }: AliasSwitch): boolean {
 export function isNewer(a: ModelVersion, b: ModelVersion, series: Path): boolean {
   const [first = "", second = ""] = [a, b].map(({ path }) => (path === series ? "" : baseName(path)));
   return isOrderedName(first) && isOrderedName(second) && (versionOrder(first, second) ?? 0) > 0;
-}
-
-/** Whether nothing but change times tells two commits apart, as after `chmod` or a backup that makes hard links. */
-export function differInChangeTimes(before: readonly FileDescriptor[], now: readonly FileDescriptor[]): boolean {
-  if (before.length !== now.length || !now.some(({ etag }) => hasChangeTime(etag))) return false;
-  const etags = new Map(before.map(({ path, etag }) => [path, etag]));
-  return now.every(({ path, etag }) => isSameFile(etag, etags.get(path) ?? ""));
 }
 
 /** The operator's choice, if it takes precedence over the policy's newest version. */

@@ -33,8 +33,9 @@ export function stepOf(state: NameState, names: readonly NameState[], loads: Nam
   // Without a policy, `main` is the latest upload again. That must not be a version which waits at a gate.
   const isReleasedMain = plan === undefined && name === mainName && wavesOf(state.next).length === 0;
   if (isReleasedMain && serving !== undefined && state.isFromHome !== true) return { state: withoutVersion(state) };
-  // Rejections outlast their alias, but not their model.
-  if (serving === undefined && state.rejected.length > 0 && facts.entriesIn(series) === undefined)
+  // Rejections outlast their alias and an unmount, but not their model.
+  const last = serving === undefined ? state.rejected.at(-1) : undefined;
+  if (last && facts.entriesIn(series) === undefined && facts.mayReappear?.(series, last.timeMs) !== true)
     return { state: emptyName(series, name) };
   const present = withLatestCommit(withContents(state, plan), latestOf(loads.driving(state)));
   const step = advance(present, factsOf(state, others, plan, loads));

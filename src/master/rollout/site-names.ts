@@ -5,12 +5,14 @@ import type { HomeModel } from "../../base/models/home-state.ts";
 import { homeOwner } from "../../base/models/policies.ts";
 import { isSameVersion } from "../../base/models/version-identity.ts";
 import { joinPath, type Path } from "../../base/path.ts";
+import { retainedIn } from "./decide-model.ts";
 import type { Decision } from "./decisions.ts";
 import { follow } from "./follow.ts";
 import { isNewer } from "./holds.ts";
 import { loadWait } from "./load-waits.ts";
 import type { NameLoads } from "./name-loads.ts";
 import { mainTarget, orderOf } from "./orders.ts";
+import { rejectionOfFiles } from "./rejected-files.ts";
 import { isAmong, type NameState, type Next, pathOf, rejectedBy, withoutNext, withoutVersion } from "./state.ts";
 import { modifiedMsOf } from "./version-order.ts";
 import type { Rule } from "./versions.ts";
@@ -51,6 +53,11 @@ export function stepAtSite(state: NameState, others: readonly NameState[], loads
   return follow(state, orderOf(alias, model), {
     nowMs: facts.nowMs,
     rejected: others.flatMap(({ rejected }) => rejected),
+    hasRejectedWeights: (wanted) =>
+      [state, ...others].some((each) => {
+        const own = { ...each, rejected: each.rejected.filter(({ homeEpoch }) => homeEpoch === undefined) };
+        return loads.views(wanted, series).some(({ version }) => rejectionOfFiles(own, version, retainedIn(facts)));
+      }),
     isListed,
     isCached: (version) => loads.isCached(version, series, serving),
     epoch: restore?.epoch,

@@ -1,15 +1,18 @@
 /**
  * Keeps a name from falling through to the Hub while the store that may have it is configured but not mounted. Clients
  * ask the Hub only after `not-found`, so such a name gets `unavailable` instead, on every interface and in every release.
+ * For a name in one of the cluster's organizations, the `not-found` has the detail `isReserved`.
  */
 
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { isWithin, type Path, parsePath } from "../../base/path.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { Handlers } from "../../rpc/server.ts";
+import type { Organizations } from "../hub/organizations.ts";
 import type { DeclaredSection } from "../policies/declared-section.ts";
 import type { HomeMembership } from "../sites/home-membership.ts";
+import { isRelaxed } from "./namespace-reads.ts";
 
 export type AwaitedMountsDependencies = {
   readonly namespace: Pick<Namespace, "mountOf" | "find">;
@@ -47,20 +50,22 @@ export function requireMounted(
 
 export function withAwaitedMounts(
   handlers: Handlers<MasterMethods>,
-  deps: AwaitedMountsDependencies,
+  deps: AwaitedMountsDependencies & { readonly organizations: Pick<Organizations, "reserves"> },
 ): Handlers<MasterMethods> {
-  const explained = <Reply>(path: string, call: () => Reply | Promise<Reply>): Reply | Promise<Reply> => {
-    const explain = (error: unknown): never => {
-      if (error instanceof HeadpondError && error.code === "not-found") requireMounted(path, deps);
-      throw error;
+  // Every resolver makes sure with `stat` that a model has no directory.
+  const stat: typeof handlers.stat = (request, context) => {
+    const explain = async (error: unknown): Promise<never> => {
+      if (!isHeadpondError(error, "not-found")) throw error;
+      requireMounted(request.path, deps);
+      if (!(await deps.organizations.reserves(request.path, !isRelaxed(request)))) throw error;
+      throw new HeadpondError("not-found", error.message, { details: { ...error.details, isReserved: true } });
     };
     try {
-      const reply = call();
+      const reply = handlers.stat(request, context);
       return reply instanceof Promise ? reply.catch(explain) : reply;
     } catch (error) {
       return explain(error);
     }
   };
-  // Every resolver makes sure with `stat` that a model has no directory.
-  return { ...handlers, stat: (request, context) => explained(request.path, () => handlers.stat(request, context)) };
+  return { ...handlers, stat };
 }

@@ -28,6 +28,7 @@ import { HubApprovals } from "../hub/approvals.ts";
 import { HubCallers } from "../hub/callers.ts";
 import { addHubMetrics, HubMonitor } from "../hub/monitor.ts";
 import { HubMountSettings } from "../hub/mount-settings.ts";
+import { Organizations } from "../hub/organizations.ts";
 import { HubPermission } from "../hub/permission.ts";
 import { HubGuard } from "../hub/permission-middleware.ts";
 import { PulledRepositories } from "../hub/pulled-repositories.ts";
@@ -252,7 +253,16 @@ export function makeServices(context: MasterContext, parts: Components) {
     unpinSelected: (path) => selections.unpinWithin(path, files),
     onRemoved: () => housekeeping.removed(),
   });
+  const organizations = new Organizations({
+    ...parts.state,
+    changes: events.changes,
+    leadership,
+    directories: parts.models.directories,
+    mirror: parts.mirror,
+    settings: { ...(context.hub ?? hubSettingsDefault), root: context.hubRoot ?? hubRootDefault },
+  });
   const awaited = {
+    organizations,
     namespace,
     membership: parts.sites.membership,
     declared: new DeclaredSection("mount", parts.state, context.declared),
@@ -262,8 +272,12 @@ export function makeServices(context: MasterContext, parts: Components) {
     hubAccess,
     changedSettings: parts.state.changedSettings,
     hubSettings: context.hub,
+    organizations,
+    aliases,
+    earlier: parts.models.earlier,
     vacantNames: new VacantNames({
       leadership,
+      organizations,
       requireMounted: (path) => requireMounted(path, awaited),
       hasAlias: (path) => aliases.get(path) !== undefined,
       settings: context.hub ?? hubSettingsDefault,
@@ -614,6 +628,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     activity,
     waits,
     housekeeping,
+    organizations,
     hubApprovals,
     archiver,
     mounts,

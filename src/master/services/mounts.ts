@@ -22,9 +22,12 @@ import { locationOfStore } from "../../under-store/location.ts";
 import type { ReadOptions, UnderStore } from "../../under-store/under-store.ts";
 import { checkArchiveOptions } from "../archive/archive-target.ts";
 import type { HubAccess } from "../hub/access.ts";
+import type { Organizations } from "../hub/organizations.ts";
 import { RemoteAccess } from "../hub/remote-access.ts";
 import type { VacantNames } from "../hub/vacant-names.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";
+import type { EarlierCommits } from "../models/earlier-commits.ts";
+import type { AliasStore } from "../policies/alias-store.ts";
 import type { ChangedSettings } from "../state/changed-settings.ts";
 import {
   originBudget,
@@ -58,6 +61,9 @@ export type MountServiceDependencies = {
   readonly hubAccess: Pick<HubAccess, "authorize" | "refs">;
   readonly hubSettings: HubSettings | undefined;
   readonly vacantNames: Pick<VacantNames, "directoryOf">;
+  readonly organizations: Pick<Organizations, "record">;
+  readonly aliases: Pick<AliasStore, "near" | "names">;
+  readonly earlier: Pick<EarlierCommits, "servedBy" | "contentsOf">;
   /** This cluster. */
   readonly self: ClusterLink;
 };
@@ -83,11 +89,13 @@ export class MountService {
   readonly #hubSettings: HubSettings | undefined;
   readonly #vacantNames: MountServiceDependencies["vacantNames"];
   readonly #remoteAccess: RemoteAccess;
+  readonly #models: Pick<MountServiceDependencies, "organizations" | "aliases" | "earlier">;
   #relayedBytes = 0;
 
   constructor(dependencies: MountServiceDependencies) {
     this.#leadership = dependencies.leadership;
     this.#remoteAccess = new RemoteAccess(dependencies.leadership, dependencies.changedSettings);
+    this.#models = dependencies;
     this.#stores = dependencies.stores;
     this.#names = dependencies.names;
     this.#vacantNames = dependencies.vacantNames;
@@ -316,7 +324,13 @@ export class MountService {
     const leadership = this.#leadership;
     const path = parsePath(request.path);
     const { force = false } = request;
+    const { organizations, aliases } = this.#models;
     if (!force) this.#refuseLoss(path);
+    if (!force) this.#refuseLossOfCommit(path);
+    await organizations.record();
+    // Any change records the weights of a rejection from an earlier release, while its commit is still retained.
+    for (const name of aliases.names.index.near(path))
+      if (name.rejected.some(({ weights }) => weights === undefined)) await aliases.names.change(name, (now) => now);
     await leadership.proposer.propose({
       kind: "unmount",
       path,
@@ -328,6 +342,19 @@ export class MountService {
     if (around !== undefined) leadership.sync.refreshLater(path, around);
     this.#onChanged();
     return {};
+  }
+
+  /** Only the caches have an overwritten commit, and an unmount drops it. */
+  #refuseLossOfCommit(path: Path): void {
+    const { aliases, earlier } = this.#models;
+    for (const alias of aliases.near(path)) {
+      const { path: directory } = alias.target;
+      const commit = this.#leadership.mountOf(directory)?.path === path ? earlier.servedBy(alias) : undefined;
+      const contents = commit && earlier.contentsOf(directory, commit);
+      if (contents === undefined || contents === earlier.contentsOf(directory)) continue;
+      const loss = `${alias.path} serves commit ${commit}, which has been overwritten in ${directory}: unmounting ${path} loses it`;
+      throw new HeadpondError("not-empty", `${loss}. Copy the alias's files and move the alias there, or force it`);
+    }
   }
 
   /** The namespace refuses this too; checking here lets the error say what would be lost. */

@@ -9,13 +9,11 @@ import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { keepsCommits } from "../models/commits.ts";
-import { committedFiles } from "../models/committed-files.ts";
 import { type EarlierCommits } from "../models/earlier-commits.ts";
 import { type Manifests, stillUploading } from "../models/manifests.ts";
 import type { VersionDirectories } from "../models/version-directories.ts";
 import type { AliasStore } from "../policies/alias-store.ts";
-import { lasts } from "../rollout/rejected-files.ts";
-import { pathOf, rejectedBy } from "../rollout/state.ts";
+import { pathOf } from "../rollout/state.ts";
 
 export type NameDependencies = {
   readonly versionDirectories: VersionDirectories;
@@ -108,8 +106,7 @@ async function find(
   if (present !== undefined) {
     if (substitute?.target.path !== present.path) return present;
     const version = { ...present, ...defined({ contents: earlier.contentsOf(present.path, present.commit) }) };
-    const isRejected = aliases.isRejected(path, version) || hasRejectedFiles(path, present, substitute, deps);
-    return isRejected ? throughAlias({ alias: substitute, path: present.path }) : present;
+    return aliases.isRejected(path, version) ? throughAlias({ alias: substitute, path: present.path }) : present;
   }
   // A request for a commit gets that commit, even if the version's directory has changed since.
   const served = aliases.withCommit(path, asked);
@@ -118,15 +115,4 @@ async function find(
   return version === undefined
     ? ask(path, asked)
     : { ...(await ask(version.path, version.revision)), isByVersion: true };
-}
-
-function hasRejectedFiles(series: Path, { path, files }: Reply, substitute: Alias, deps: NameDependencies): boolean {
-  const { aliases, earlier, leadership } = deps;
-  const filesOf = (root: Path, commit: string) => {
-    const committed = committedFiles(leadership.namespace, root, commit);
-    return committed.length === 0 ? undefined : committed;
-  };
-  const chosen = { path, files: filesOf(path, earlier.servedBy(substitute) ?? "") ?? [] };
-  const present = { path, files: files.map(({ file }) => file) };
-  return rejectedBy(aliases.names.of(series)).some((each) => lasts(each, present, [chosen], filesOf));
 }

@@ -174,6 +174,6 @@ export class NamespaceReads {
   }
 }
 
-function isRelaxed({ consistency }: ReadOptions): boolean {
+export function isRelaxed({ consistency }: ReadOptions): boolean {
   return consistency !== undefined && consistency !== "linearizable";
 }

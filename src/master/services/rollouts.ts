@@ -19,7 +19,7 @@ import type { ModelFinder } from "../models/model-finder.ts";
 import type { VersionDirectories } from "../models/version-directories.ts";
 import { type AliasStore, absent } from "../policies/alias-store.ts";
 import type { Rollouts } from "../policies/make-rollouts.ts";
-import { abort, accept, noRollout, type Operator, pause, promote, resume, retry } from "../rollout/commands.ts";
+import { abort, noRollout, type Operator, pause, promote, resume, retry } from "../rollout/commands.ts";
 import type { Decision } from "../rollout/decisions.ts";
 import { isNewer } from "../rollout/holds.ts";
 import type { NameLoads } from "../rollout/name-loads.ts";
@@ -189,11 +189,11 @@ export class RolloutService {
     if (loads.facts.entriesIn(path) === undefined)
       throw new HeadpondError("not-found", `${path} is no longer in the store: publish a new version`);
     const to = { path, ...defined({ commit, contents }) };
-    const start = (now: NameState): NameState => retry(now, to, planOf(now, loads), operator);
+    const start = (now: NameState): NameState => retry(aliases.accepted(now, to), to, planOf(now, loads), operator);
     // A refusal must lift no rejection, and that of another name would end the new rollout.
     start(aliases.names.get(name));
     for (const other of aliases.names.of(name.series))
-      if (other.name !== name.name) await aliases.names.change(other, (now) => accept(now, to));
+      if (other.name !== name.name) await aliases.names.change(other, (now) => aliases.accepted(now, to));
     await aliases.names.change(name, start);
   }
 
