@@ -316,6 +316,7 @@ export class FleetWorker {
       outsideThroughput: new SourceThroughput(),
       cutOff: { hasMaster: () => true, receivedMs: () => 0, cutOffMs: originLimits.cutOffMs, nameOf: () => "/model" },
       hasNoUnderStore: () => false,
+      claimsOf: (file: FleetFile) => file.session?.view,
       silenceMs: async () => 0,
       signal: this.closing.signal,
     };

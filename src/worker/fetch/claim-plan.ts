@@ -9,10 +9,11 @@ import { OriginFailures } from "../../base/origin-failures.ts";
 import { attemptLimits, judgeAttempt } from "../claims/attempt.ts";
 import { isFeeding } from "../claims/route.ts";
 import type { ClaimSession } from "../claims/session.ts";
+import type { ClaimView } from "../claims/view.ts";
 import { isStoreSilent } from "../origin/source.ts";
 import { type AttemptWatch, watchAttempt } from "../progress-watchdog.ts";
 import { type EntryPlanDependencies, entryPlan } from "./entry-plan.ts";
-import type { PendingRun } from "./pending-run.ts";
+import type { PendingRun, PlannedFill } from "./pending-run.ts";
 import { fromHolders, type Plan } from "./source.ts";
 
 /** The fetch fails after this long without a byte or a new claimant. Long, because of throttling and small quotas. */
@@ -20,12 +21,15 @@ const timeoutMsMin = 120_000;
 
 const stalled = new HeadpondError("timeout", "a neighbour sent nothing for too long");
 const reroute = new HeadpondError("cancelled", "the order of the workers has changed");
-const loadOver = new HeadpondError("cancelled", "the load is over");
+/** Retryable, for a caller that has joined the fill unnoticed. */
+export const loadOver = new HeadpondError("unavailable", "the load that was fetching the block has ended: try again");
 const claimMoved = new HeadpondError("cancelled", "another worker has claimed the block");
 
 export type ClaimPlanDependencies = EntryPlanDependencies & {
   /** How long the mount's under store may send nothing before a claimant's read fails. */
   readonly silenceMs: (mountId: MountId) => Promise<number>;
+  /** The claims of the file's present load on this worker, if there is one. */
+  claimsOf(file: PlannedFill["file"]): ClaimView | undefined;
 };
 
 export async function* claimPlan(run: PendingRun, session: ClaimSession, deps: ClaimPlanDependencies): Plan {
@@ -50,6 +54,7 @@ export async function* claimPlan(run: PendingRun, session: ClaimSession, deps: C
     if (claimant === members.self) {
       try {
         if (yield* asClaimant(run, session, deps)) return;
+        if (session.isClosed) throw loadOver;
         continue;
       } catch (error) {
         originFailures.note(toHeadpondError(error));
@@ -146,7 +151,10 @@ async function* asClaimant(run: PendingRun, session: ClaimSession, deps: ClaimPl
     progress: () => 0,
     abortReason: () => {
       const next = run.fills.find(({ filledBytes, length }) => filledBytes < length);
-      return next === undefined || view.claimant(next.block) === members.self ? undefined : claimMoved;
+      if (next === undefined) return undefined;
+      // The read outlasts its session, and the next one may learn that the claim has moved.
+      const claimant = deps.claimsOf(file)?.claimant(next.block) ?? view.claimant(next.block);
+      return claimant === members.self ? undefined : claimMoved;
     },
   });
   try {

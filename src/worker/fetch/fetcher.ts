@@ -159,6 +159,7 @@ export class Fetcher {
       chains: this.chains,
       outsideThroughput: new SourceThroughput(),
       cutOff: { hasMaster, nameOf, cutOffMs: limits.cutOffMs, receivedMs: () => origin.receivedMs },
+      claimsOf: (file: CachedFile) => dependencies.claims.of(file)?.view,
       silenceMs: (mountId) => origin.silenceMs(mountId),
       isOriginOnly,
       signal,

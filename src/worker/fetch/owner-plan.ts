@@ -28,7 +28,7 @@ const claimOver = new HeadpondError("cancelled", "the worker no longer has the c
 /** Time within which a worker that takes over a block must start sending it. */
 const takeOverMs = 5000;
 
-export type OwnedFill = PlannedFill & Pick<Fill, "file" | "isForPeer" | "handOver" | "asking">;
+export type OwnedFill = PlannedFill & Pick<Fill, "file" | "isForPeer" | "isCancellable" | "handOver" | "asking">;
 type OwnedRun = PendingRun<RunBlock<OwnedFill>>;
 
 export type OwnerPlanDependencies = EntryPlanDependencies & {

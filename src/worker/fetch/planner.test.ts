@@ -8,7 +8,7 @@ import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 import { withOriginFailures } from "../../base/origin-failures.ts";
 import type { Place } from "../../base/place.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
-import { loadPriority } from "../../base/urgency.ts";
+import { loadPriority, readerPriority } from "../../base/urgency.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
@@ -52,6 +52,8 @@ type Case = {
   readonly claimsAfterMs?: number;
   /** Such a load begins while the worker looks for one, and an observer of it learns no claim. */
   readonly beginsDuringLookup?: boolean;
+  /** The load ends during the first attempt. `next`: the claimant in the load that follows it. */
+  readonly ends?: { readonly next?: string; readonly hasReader?: boolean };
   /** Undefined delivers all blocks, a number so many, `slow` all after 4 s, and `silent` nothing until the attempt is aborted. */
   readonly respond?: (source: string, attempt: number) => HeadpondError | number | "slow" | "silent" | undefined;
 };
@@ -109,6 +111,7 @@ async function fetched(given: Case) {
     cutOff: { hasMaster: () => true, receivedMs: () => 0, cutOffMs: 5000, nameOf: () => "/m" },
     isOriginOnly: () => given.isOriginOnly === true,
     hasNoUnderStore: () => false,
+    claimsOf: () => session?.view,
     silenceMs: async () => 0,
   });
   type Block = RunBlock<Fill>;
@@ -140,6 +143,13 @@ async function fetched(given: Case) {
     session = sessionOf({ owners: ["self"], claimants: ["self"] }, returned);
     run.current.fill.asking = attempts.at(-1)?.split(" ")[0] as WorkerId;
     planner.noteClaim(run.current.fill);
+  }
+  if (given.ends !== undefined) {
+    const { next, hasReader } = given.ends;
+    await clock.advance(50);
+    if (hasReader === true) run.current.fill.priority = readerPriority;
+    Object.assign(session ?? {}, { isClosed: true });
+    session = next === undefined ? undefined : sessionOf({ ...given, claimants: [next] }, returned);
   }
   await clock.advance(3000);
   const isEastAway = outsideThroughput.isSkipped(east, clock.monotonicMs());
@@ -222,6 +232,19 @@ test("when a run breaks, its first missing block continues alone, and skips only
     ],
   );
 });
+
+for (const [claim, claimant, ends, attempts] of [
+  ["follows the next load's claim, and not the old one", "b", { next: "self" }, ["b 0", "origin 0"]],
+  ["stops reading the origin if the next load has another claimant", "self", { next: "b" }, ["origin 0", "b 0"]],
+  ["goes to the owner for a reader", "b", { hasReader: true }, ["b 0", "a 0"]],
+  ["ends if only that load wanted it", "b", {}, ["b 0"]],
+] as const) {
+  test(`a silent transfer of a load that has ended ${claim}`, async () => {
+    const respond = (_: string, attempt: number) => (attempt === 0 ? "silent" : undefined);
+    const result = await fetched({ owners: ["a", "b", "self"], claimants: [claimant], ends, respond });
+    assert.deepEqual([result.attempts, result.error === undefined], [attempts, attempts.length > 1]);
+  });
+}
 
 test("a failed under store fails the whole run at once, and the claims are returned", async () => {
   const failure = new HeadpondError("under-store", "status 500");

@@ -9,7 +9,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { ClaimSession } from "../claims/session.ts";
-import { type ClaimPlanDependencies, claimPlan } from "./claim-plan.ts";
+import { type ClaimPlanDependencies, claimPlan, loadOver } from "./claim-plan.ts";
 import { entryPlan } from "./entry-plan.ts";
 import { type OwnedFill, type OwnerPlanDependencies, ownerPlan } from "./owner-plan.ts";
 import type { PendingRun, RunBlock } from "./pending-run.ts";
@@ -67,6 +67,9 @@ export class Planner {
       } catch (error) {
         // The waiter may be a reader, not the load that has ended.
         if (!session.isClosed || signal.aborted || run.isComplete) throw error;
+        // Otherwise an owner would read the block beside the claimant, whose read goes on.
+        const hasEnded = this.#deps.claims.of(run.current.fill.file) === undefined;
+        if (hasEnded && run.missing.every(({ fill }) => fill.isCancellable && !fill.isForPeer)) throw loadOver;
         run.keepCurrent();
       }
     }
