@@ -48,14 +48,15 @@ export type UnderStoreFault =
 export type FaultRule = {
   readonly operation: UnderStoreOperation;
   /** Matches any key if absent. */
-  readonly key?: string;
+  readonly key?: string | RegExp;
   /** For reads: only those that start at this position. */
   readonly position?: number;
   /** Number of matching calls to skip first. */
   readonly skip?: number;
   /** Number of calls to affect after that; all if absent. */
   readonly times?: number;
-  readonly fault: UnderStoreFault;
+  /** A function is called for each affected call. */
+  readonly fault: UnderStoreFault | (() => UnderStoreFault);
 };
 
 type ActiveRule = { readonly rule: FaultRule; seen: number; readonly remove: () => void };
@@ -303,13 +304,14 @@ export class FaultyUnderStore implements UnderStore {
   #take(operation: UnderStoreOperation, key: string, position?: number): UnderStoreFault | undefined {
     for (const active of [...this.#rules]) {
       const { rule } = active;
-      if (rule.operation !== operation || (rule.key !== undefined && rule.key !== key)) continue;
+      const isOfKey = rule.key instanceof RegExp ? rule.key.test(key) : (rule.key ?? key) === key;
+      if (rule.operation !== operation || !isOfKey) continue;
       if (rule.position !== undefined && rule.position !== position) continue;
       active.seen++;
       const turn = active.seen - (rule.skip ?? 0);
       if (turn <= 0) continue;
       if (rule.times !== undefined && turn >= rule.times) active.remove();
-      return rule.fault;
+      return typeof rule.fault === "function" ? rule.fault() : rule.fault;
     }
     return undefined;
   }

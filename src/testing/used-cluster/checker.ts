@@ -3,7 +3,9 @@
  *
  * 1. Whatever would start on a new cluster starts here, with the same bytes.
  * 2. A start fetches no more than its worker lacks.
- * 3. Without requests, transfers end. After everything is freed, the drives have only shared files of uncertain
+ * 3. When the faults that concern a model have ended, its starts and rollouts end within 15 s. Faults of other models do
+ *    not count. A start during a fault may fail, but gets no other bytes than those of one version of its model.
+ * 4. Without requests, transfers end. After everything is freed, the drives have only shared files of uncertain
  *    ownership, which stay until they are evicted.
  *
  * `node checker.ts SEED [--shrink] [--steps 3,17,20] [--log]` runs one history, or some of its steps.
@@ -17,7 +19,18 @@ import { type Logger, silentLogger } from "../../io/logger.ts";
 import { timeoutSignal } from "../../io/timeout-signal.ts";
 import { SkippingClock } from "../memory/skipping-clock.ts";
 import type { Verdict } from "../teams/checker.ts";
-import { formatStep, type History, historyOf, type Step } from "./history.ts";
+import { Faults } from "./faults.ts";
+import {
+  faultKinds,
+  formatStep,
+  type History,
+  historyOf,
+  isOf,
+  largeKinds,
+  type Step,
+  type UseKind,
+} from "./history.ts";
+import { LargeFaults } from "./large-faults.ts";
 import { Stage } from "./stage.ts";
 import { Users } from "./users.ts";
 
@@ -25,8 +38,8 @@ type Run = { readonly taken: readonly Step[]; readonly counts: Verdict["counts"]
 
 const stepTimeoutMs = 30 * 60_000;
 
-export async function checkUsedCluster(seed: number): Promise<Verdict> {
-  const { taken, counts, failure } = await run(historyOf(seed));
+export async function checkUsedCluster(seed: number, { hasFaults = true } = {}): Promise<Verdict> {
+  const { taken, counts, failure } = await run(historyOf(seed, hasFaults));
   const remedy = `shorten it: node src/testing/used-cluster/checker.ts ${seed} --shrink`;
   return { ticks: taken.length, counts, violation: failure && `${failure}\n${remedy}` };
 }
@@ -37,12 +50,19 @@ async function run({ workers, steps }: History, isLogged = false): Promise<Run> 
   await using stage = await Stage.start(workers, clock, logger);
   await stage.untilWorkersAreLive();
   const users = new Users(stage);
+  const [faults, large] = [new Faults(stage, users), new LargeFaults(stage)];
+  const take = async (step: Step): Promise<void> => {
+    if (isOf(faultKinds, step)) await faults.take(step);
+    else if (isOf(largeKinds, step)) await large.take(step);
+    else await users.take(step as Step<UseKind>);
+    users.checkEngines();
+  };
   for (const [index, step] of [...steps, undefined].entries()) {
     const name = step === undefined ? "the end" : formatStep(step);
     logger.info(`STEP ${name}`);
     using deadline = timeoutSignal(clock, stepTimeoutMs);
     try {
-      await untilAborted(step === undefined ? users.finish() : users.take(step), deadline.signal);
+      await untilAborted(step === undefined ? users.finish() : take(step), deadline.signal);
     } catch (error) {
       const message = deadline.signal.aborted ? "the step does not end" : messageOf(error);
       return { taken: steps.slice(0, index + 1), counts: users.counts, failure: `at ${name}: ${message}` };

@@ -1,4 +1,4 @@
-/** A machine with a drive in memory, and a worker whose gateways are wired as in `serve-worker.ts`. */
+/** A machine with drives in memory, and a worker whose gateways are wired as in `serve-worker.ts`. */
 
 import { parseAddressSetting } from "../../base/address.ts";
 import { present } from "../../base/assert.ts";
@@ -17,6 +17,7 @@ import { RpcMaster } from "../../worker/masters/rpc-master.ts";
 import type { WorkerOptions } from "../../worker/options.ts";
 import { Worker } from "../../worker/worker.ts";
 import { nodeToken } from "../fixtures/master.ts";
+import { type DiskOperation, FaultyDisk } from "../memory/faulty-disk.ts";
 import { serveGateways } from "../memory/gateways.ts";
 import { MemoryFileNode, type MemoryNode } from "../memory/memory-disk-tree.ts";
 import { MemoryLinks } from "../memory/memory-links.ts";
@@ -31,23 +32,34 @@ type Gateways = Awaited<ReturnType<typeof serveGateways>>;
 type Process = { readonly worker: Worker; readonly gateways: Gateways; readonly kill: () => Promise<void> };
 
 const directory = "/cache";
+/** A second drive, which some machines get. */
+const spare = "/spare";
+const failing: readonly DiskOperation[] = ["open", "read", "write", "datasync", "stat", "list", "rename", "unlink"];
 /** A replaced directory stays for ten minutes by default, which would double the cost of a history. */
 const limits = { files: { ...workerLimits.files, replacedKeptMs: 40_000 } };
 
 export class Machine {
-  readonly id: WorkerId;
+  /** Also the id of its first worker. */
+  readonly name: string;
+  id: WorkerId;
   readonly place: Place;
+  /** The files that engines have open, once for each. */
+  readonly openFiles: MemoryNode[] = [];
+  /** The capacity of the second drive from the next start on; 0 without one. */
+  spareBytes = 0;
   readonly #parts: Parts;
-  readonly #drive: MemoryLinks;
+  #drive: MemoryLinks;
+  #faults: FaultyDisk | undefined;
   #metrics = new Metrics();
   #process: Process | undefined;
   #port = 0;
 
   constructor(id: string, parts: Parts) {
+    this.name = id;
     this.id = id as WorkerId;
     this.place = `test/region/zone/${id}` as Place;
     this.#parts = parts;
-    this.#drive = new MemoryLinks({ wallMs: () => parts.clock.wallMs() });
+    this.#drive = this.#newDrive();
   }
 
   get gateways(): Gateways {
@@ -59,16 +71,18 @@ export class Machine {
     const logger = this.#parts.logger.child({ worker: this.id });
     const { id, place } = this;
     const { disk, kill } = mortalDisk(this.#drive);
+    this.#faults = new FaultyDisk({ disk, clock });
+    const spares = this.spareBytes > 0 ? [{ path: spare, capacityBytes: this.spareBytes }] : [];
     const self = { software: "test", role: "worker", name: id, token: nodeToken };
     const link = { network: new TcpNetwork(), self, clock, logger };
     this.#metrics = new Metrics();
     const worker = await Worker.start({
       ...{ id, place, clock, logger, nodeToken, openUnderStore, metrics: this.#metrics, software: "test" },
-      ...{ limits, disk, links: disk as MemoryLinks, showsModels: true, threads: IoThreads.none },
+      ...{ limits, disk: this.#faults, links: disk as MemoryLinks, showsModels: true, threads: IoThreads.none },
       incarnation: crypto.randomUUID(),
       boot: { id: "boot", atMs: 0 },
-      random: new Random(Number(id.slice(1))),
-      directories: [{ path: directory, capacityBytes: cacheBytes }],
+      random: new Random(Number(this.name.slice(1))),
+      directories: [{ path: directory, capacityBytes: cacheBytes }, ...spares],
       masters: masters.map((address) => new RpcMaster({ ...link, address: parseAddressSetting(address) })),
       data: { host, port: this.#port },
       http: { host, port: 0 },
@@ -94,6 +108,24 @@ export class Machine {
   async kill(): Promise<void> {
     await this.#process?.kill();
     await this.stop().catch(() => {});
+  }
+
+  /** The next worker has empty drives and another id, at the same address. */
+  erase(): void {
+    this.#drive = this.#newDrive();
+    this.id = `${this.id}x` as WorkerId;
+  }
+
+  /** Returns the function that repairs the second drive. */
+  failSpare(): () => void {
+    const faults = present(this.#faults, `${this.id} runs`);
+    const effect = { kind: "error", code: "EIO" } as const;
+    for (const operation of failing) faults.inject({ operation, path: spare, effect });
+    return () => faults.heal();
+  }
+
+  get hasAllDrives(): boolean {
+    return present(this.#process, `${this.id} runs`).worker.cache.directories.every(({ isUsable }) => isUsable);
   }
 
   /** Since the worker's start. It fetches from stores and peers, and sends to peers. */
@@ -130,9 +162,15 @@ export class Machine {
     return this.#drive.nodeAt(this.#drive.resolve(path));
   }
 
-  /** Each file of the drive, with one of its paths. */
+  /** Each file of the drives, with one of its paths. */
   files(): Map<MemoryNode, string> {
-    return new Map(this.#drive.walk(directory).map(([path, file]) => [file, path]));
+    return new Map([directory, spare].flatMap((top) => this.#drive.walk(top)).map(([path, file]) => [file, path]));
+  }
+
+  #newDrive(): MemoryLinks {
+    const drive = new MemoryLinks({ wallMs: () => this.#parts.clock.wallMs() });
+    drive.openFiles = () => this.openFiles;
+    return drive;
   }
 }
 

@@ -39,7 +39,10 @@ export const versionsPerCache = 3;
 /** The rest is for small files, and too little for another shard. */
 export const cacheBytes = Math.round((versionsPerCache * shardNames.length + 0.9) * tensorBytes);
 
-function versionOf(model: string, revision: string, labels: readonly [string, string], extra = {}): Version {
+/** For the models that need large drives. */
+export const largeMount = "/large";
+
+export function versionOf(model: string, revision: string, labels: readonly [string, string], extra = {}): Version {
   const shards = new Map([
     [shardNames[0], shardOf(labels[0])],
     [shardNames[1], shardOf(labels[1])],

@@ -52,4 +52,19 @@ export const usedClusterMutations: readonly Mutation[] = [
     ],
     symptom: /transfers do not end/,
   },
+  {
+    name: "a load stands still when all its workers have left it and joined again",
+    edits: [
+      edit("worker/claims/table", "this.#lead.sample(feeding,", "if (feeding.length > 0) this.#lead.sample(feeding,"),
+    ],
+    symptom: /a load does not go on/,
+  },
+  {
+    name: "a new worker waits for its predecessor",
+    edits: [
+      edit("worker/fetch/peer-client", "return (headers[answeredByHeader] ?? id) === id;", "return true;"),
+      edit("master/workers/worker-registry", "this.#removePredecessors(attach.address);", ""),
+    ],
+    symptom: /at replace worker .* does not start/,
+  },
 ];

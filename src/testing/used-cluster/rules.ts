@@ -1,10 +1,16 @@
-/** The rules on transfers and drives. They judge by the bytes on the drives and by counters of traffic. */
+/** The rules on progress, transfers and drives. They judge by the clock, the bytes on the drives and counters of traffic. */
 
+import { isHeadpondError, messageOf } from "../../base/errors.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
+import type { Clock } from "../../io/clock.ts";
+import { timeoutSignal } from "../../io/timeout-signal.ts";
 import type { MemoryNode } from "../memory/memory-disk-tree.ts";
 import { bytesOf, type Machine } from "./machine.ts";
 import { cacheBytes, marker, shardBytes, type Version } from "./models.ts";
 import type { Stage } from "./stage.ts";
 
+/** Bytes take almost no virtual time, so this is all that a start or a rollout may take. */
+const progressMs = 15_000;
 /** Longer than the pause between two retries. */
 const quietMsDefault = 34_000;
 const waitMsMax = 10 * 60_000;
@@ -13,6 +19,48 @@ const emptyMsMax = 3 * 60_000;
 const pollMs = 2000;
 /** Only ends the wait early: every cache could be replaced several times. */
 const backgroundBytesMax = 20 * cacheBytes;
+
+/** Call when the faults that concern `work` have ended. `extraMs`: a wait that it needs without any fault. */
+export async function checkProgress<T>(clock: Clock, what: string, work: Promise<T>, extraMs = 0): Promise<T> {
+  using deadline = timeoutSignal(clock, progressMs + extraMs);
+  return await untilAborted(work, deadline.signal).catch((cause: unknown) => {
+    const why = deadline.signal.aborted ? `it still waits after ${(progressMs + extraMs) / 1000} s` : messageOf(cause);
+    throw new Error(`${what}: ${why}`, { cause });
+  });
+}
+
+/** Runs `attempt` during `fault`, which resolves at its end. Like an init container, it repeats one that fails. */
+export async function checkProgressAfter(
+  clock: Clock,
+  what: string,
+  fault: () => Promise<void>,
+  attempt: () => Promise<void>,
+): Promise<void> {
+  let isOver = false;
+  let failure = "";
+  const repeat = async (): Promise<void> => {
+    while (!isOver) {
+      try {
+        return await attempt();
+      } catch (error) {
+        if (!isHeadpondError(error)) throw error;
+        failure = ` (last error: ${error.message})`;
+      }
+      await clock.sleep(pollMs);
+    }
+  };
+  const ended = fault();
+  const work = repeat();
+  work.catch(() => {});
+  try {
+    await ended;
+    await checkProgress(clock, what, work).catch((cause: unknown) => {
+      throw new Error(`${messageOf(cause)}${failure}`, { cause });
+    });
+  } finally {
+    isOver = true;
+  }
+}
 
 /**
  * Knows which files on the drives a start must use. Equal bytes are not enough: a new upload, a new mount or other
@@ -65,6 +113,13 @@ export async function checkTransfersEnd(stage: Stage, quietMs = quietMsDefault):
     last = { bytes, atMs: waitedMs };
     if (waitedMs > waitMsMax || bytes - first > backgroundBytesMax)
       throw new Error(`transfers do not end: ${bytes - first} bytes in ${waitedMs / 1000} s without a request`);
+  }
+}
+
+export async function checkDrivesReturn({ machines, clock }: Stage): Promise<void> {
+  for (let waitedMs = 0; !machines.every(({ hasAllDrives }) => hasAllDrives); waitedMs += pollMs) {
+    if (waitedMs > waitMsMax) throw new Error("a repaired drive does not return");
+    await clock.sleep(pollMs);
   }
 }
 

@@ -5,6 +5,7 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { basename, join } from "node:path";
 import { present } from "../../base/assert.ts";
+import { wholeHubUri } from "../../base/models/hub-settings.ts";
 import { manifestName } from "../../base/models/model-files.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -16,14 +17,17 @@ import { masterService } from "../../rpc/master-service.ts";
 import { RaftMasters } from "../fixtures/raft-masters.ts";
 import { sendRaw, sendSigned } from "../signed-s3-requests.ts";
 import { shardNames } from "../teams/pool.ts";
-import { FaultyUnderStore } from "../under-stores/faulty.ts";
+import { type FaultRule, FaultyUnderStore, type UnderStoreOperation } from "../under-stores/faulty.ts";
 import { MemoryUnderStore } from "../under-stores/memory.ts";
 import { Machine } from "./machine.ts";
-import { mounts, type Version } from "./models.ts";
+import { largeMount, mounts, type Version } from "./models.ts";
 
 export type Gateway = "hub" | "s3" | "files";
-type Stores = ReadonlyMap<string, FaultyUnderStore>;
+/** Faults of `forWorkers` spare the masters. */
+type Store = { readonly bucket: Bucket; readonly faulty: FaultyUnderStore; readonly forWorkers: FaultyUnderStore };
+type Stores = ReadonlyMap<string, Store>;
 
+export const hubMount = "/hub";
 const { methods } = masterService;
 /** Heartbeats would otherwise take most of the CPU time. */
 const raft = { tickMs: 250, heartbeatMs: 1000, electionTimeoutMs: 3000, leaseMs: 2500 };
@@ -32,23 +36,26 @@ const s3Key = { accessKeyId: "teamkey", secretAccessKey: "the secret of the team
 export class Stage implements AsyncDisposable {
   readonly clock: Clock;
   readonly masters: RaftMasters;
-  readonly machines: readonly Machine[];
+  readonly machines: Machine[] = [];
   readonly operator: HeadpondClient;
   readonly #stores: Stores;
+  readonly #newMachine: (name: string) => Machine;
   readonly #clients = new Map<Machine, HeadpondClient>();
   readonly #directory = mkdtempSync(join(tmpdir(), "headpond-used-"));
 
-  private constructor(clock: Clock, masters: RaftMasters, machines: readonly Machine[], stores: Stores) {
+  private constructor(clock: Clock, masters: RaftMasters, newMachine: (name: string) => Machine, stores: Stores) {
     this.clock = clock;
     this.masters = masters;
-    this.machines = machines;
+    this.#newMachine = newMachine;
     this.#stores = stores;
     this.operator = connect({ masters: masters.addresses, token: tokenOf("root"), clock });
   }
 
   static async start(workers: readonly string[], clock: Clock, logger: Logger): Promise<Stage> {
-    const stores: Stores = new Map(mounts.map((mount) => [uriOf(mount), storeOf(mount, clock)]));
-    const open = async (uri: string) => present(stores.get(uri), uri);
+    const stores: Stores = new Map(
+      [...mounts, largeMount, hubMount].map((mount) => [uriOf(mount), storeOf(mount, clock)]),
+    );
+    const open = async (uri: string) => present(stores.get(uri), uri).faulty;
     // On a loopback address of its own, no other test takes the port of a node that restarts.
     const parts = { clock, logger, host: `127.${randomInt(1, 255)}.${randomInt(256)}.${randomInt(1, 255)}` };
     const secrets = new SecretKeys([newSecretKey()]);
@@ -64,17 +71,27 @@ export class Stage implements AsyncDisposable {
       ],
       grant: Object.entries({ root: "/", team: "/models" }).map(([to, path]) => ({ to, right: "admin", path })),
     });
-    const machines = workers.map(
-      (id) => new Machine(id, { ...parts, masters: masters.addresses, openUnderStore: ({ uri }) => open(uri) }),
-    );
-    for (const machine of machines) await machine.start();
-    return new Stage(clock, masters, machines, stores);
+    const newMachine = (name: string): Machine =>
+      new Machine(name, {
+        ...parts,
+        masters: masters.addresses,
+        openUnderStore: async ({ uri }) => present(stores.get(uri), uri).forWorkers,
+      });
+    const stage = new Stage(clock, masters, newMachine, stores);
+    for (const name of workers) await stage.addMachine(name);
+    return stage;
   }
 
-  machine(id: string): Machine {
+  async addMachine(name: string): Promise<void> {
+    const machine = this.#newMachine(name);
+    this.machines.push(machine);
+    await machine.start();
+  }
+
+  machine(name: string): Machine {
     return present(
-      this.machines.find((each) => each.id === id),
-      id,
+      this.machines.find((each) => each.name === name),
+      name,
     );
   }
 
@@ -86,16 +103,29 @@ export class Stage implements AsyncDisposable {
   }
 
   async untilWorkersAreLive(): Promise<void> {
-    do await this.clock.sleep(500);
-    while (
-      (await this.operator.cluster()).workers.filter(({ state }) => state === "live").length < this.machines.length
-    );
+    for (;;) {
+      await this.clock.sleep(500);
+      const live = (await this.operator.cluster()).workers.flatMap(({ id, state }) => (state === "live" ? id : []));
+      if (this.machines.every(({ id }) => live.includes(id))) return;
+    }
+  }
+
+  /** Restarts the machines with a second drive of this capacity. */
+  async addSpares(machines: readonly Machine[], capacityBytes: number): Promise<void> {
+    for (const machine of machines) {
+      await machine.stop();
+      machine.spareBytes = capacityBytes;
+      await machine.start();
+    }
+    await this.untilWorkersAreLive();
   }
 
   /** What the stores have sent to anybody, and the workers have received from anywhere. Some bytes count twice. */
   async movedBytes(): Promise<number> {
     const fetched = await Promise.all(this.machines.map(async (machine) => (await machine.traffic()).fetchedBytes));
-    return [...fetched, ...Array.from(this.#stores.values(), (store) => store.originBytes())].reduce((a, b) => a + b);
+    return [...fetched, ...Array.from(this.#stores.values(), ({ faulty }) => faulty.originBytes())].reduce(
+      (a, b) => a + b,
+    );
   }
 
   async publish({ name, files }: Version, machine: Machine): Promise<void> {
@@ -113,7 +143,7 @@ export class Stage implements AsyncDisposable {
   }
 
   async deleteInStore({ mount, path, files }: Version): Promise<void> {
-    const [store, key] = [present(this.#stores.get(uriOf(mount)), mount), path.slice(mount.length + 1)];
+    const [store, key] = [this.store(mount).faulty, path.slice(mount.length + 1)];
     for (const name of [...files.keys(), manifestName]) await store.remove(`${key}/${name}`);
     await store.removeDirectory(key);
     for await (const _ of this.operator.sync(mount, { recursive: true }));
@@ -131,9 +161,28 @@ export class Stage implements AsyncDisposable {
     });
   }
 
-  async remount(mount: string): Promise<void> {
-    await this.operator.unmount(mount);
-    await this.operator.mount(mount, uriOf(mount));
+  /** Does nothing if the store is mounted. */
+  async mount(mount: string, options: Record<string, string> = {}): Promise<void> {
+    const isMounted = (await this.operator.mounts()).some(({ path }) => path === mount);
+    if (!isMounted) await this.operator.mount(mount, uriOf(mount), { options });
+  }
+
+  store(mount: string): Store {
+    return present(this.#stores.get(uriOf(mount)), mount);
+  }
+
+  /** Writes files to a store, as a program other than Headpond would. */
+  put(mount: string, path: string, files: Iterable<readonly [string, Uint8Array]>): void {
+    for (const [name, bytes] of files) this.store(mount).bucket.put(`${path.slice(mount.length + 1)}/${name}`, bytes);
+  }
+
+  /** Harms all requests for `path` and below it. Returns the function that ends the fault. */
+  harm(mount: string, path: string, fault: FaultRule["fault"], operations: readonly UnderStoreOperation[]): () => void {
+    const key = new RegExp(path === mount ? "" : `^${path.slice(mount.length + 1)}(/|$)`);
+    const ends = operations.map((operation) => this.store(mount).faulty.inject({ operation, key, fault }));
+    return () => {
+      for (const end of ends) end();
+    };
   }
 
   async get({ gateways }: Machine, gateway: Gateway, target: string): Promise<Buffer> {
@@ -164,20 +213,22 @@ export class Stage implements AsyncDisposable {
 
 /** As on S3, equal bytes get an equal ETag, so a second upload has the commit of the first. */
 class Bucket extends MemoryUnderStore {
-  override put(key: string, bytes: Uint8Array) {
-    return super.put(key, bytes, { etag: `"${digestHex("sha1", bytes)}"` });
+  override put(key: string, bytes: Uint8Array, { etag = `"${digestHex("sha1", bytes)}"` } = {}) {
+    return super.put(key, bytes, { etag });
   }
 }
 
 /** Reads take time, so that a loop of them cannot stop the clock. */
-function storeOf(mount: string, clock: Clock): FaultyUnderStore {
-  const store = new FaultyUnderStore({ inner: new Bucket({ clock, name: basename(mount) }), clock });
-  store.inject({ operation: "read", fault: { kind: "delay", durationMs: 20 } });
-  return store;
+function storeOf(mount: string, clock: Clock): Store {
+  const bucket = new Bucket({ clock, name: basename(mount) });
+  const inner = new FaultyUnderStore({ inner: bucket, clock });
+  inner.inject({ operation: "read", fault: { kind: "delay", durationMs: 20 } });
+  const faulty = new FaultyUnderStore({ inner, clock });
+  return { bucket, faulty, forWorkers: new FaultyUnderStore({ inner: faulty, clock }) };
 }
 
 function uriOf(mount: string): string {
-  return `memory://${basename(mount)}`;
+  return mount === hubMount ? wholeHubUri : `memory://${basename(mount)}`;
 }
 
 function tokenOf(user: string): string {

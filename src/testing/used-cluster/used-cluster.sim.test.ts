@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { testSeed } from "../seed.ts";
 import { checkUsedCluster } from "./checker.ts";
 
-test("a used cluster starts what a new one starts, fetches only what it lacks, and comes to rest", async () => {
+test("a used cluster starts what a new one starts, fetches only what it lacks, outlasts faults, and comes to rest", async () => {
   const seed = testSeed();
   const { violation, counts } = await checkUsedCluster(seed);
   assert.ok(violation === undefined, `seed ${seed}: ${violation}`);
@@ -11,5 +11,5 @@ test("a used cluster starts what a new one starts, fetches only what it lacks, a
 });
 
 test("after a remount and a gateway's read, versions still share their shard", async () => {
-  assert.equal((await checkUsedCluster(416148013)).violation, undefined);
+  assert.equal((await checkUsedCluster(416148013, { hasFaults: false })).violation, undefined);
 });

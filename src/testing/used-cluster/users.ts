@@ -4,17 +4,26 @@
  * engine if the cache is full of them. So every start would succeed on a new cluster, unless a digest is wrong.
  */
 
-import { ignoring, messageOf } from "../../base/errors.ts";
+import { ignoring } from "../../base/errors.ts";
 import type { AcquiredModel } from "../../client/models/acquire.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { masterLinkLimits } from "../../worker/masters/master-link.ts";
-import type { Step } from "./history.ts";
+import type { MemoryNode } from "../memory/memory-disk-tree.ts";
+import type { Step, UseKind } from "./history.ts";
 import { bytesOf, type Machine } from "./machine.ts";
 import { type Version, versions, versionsPerCache } from "./models.ts";
-import { checkDrivesEmpty, checkTransfersEnd, KnownCopies } from "./rules.ts";
+import { checkDrivesEmpty, checkDrivesReturn, checkProgress, checkTransfersEnd, KnownCopies } from "./rules.ts";
 import type { Gateway, Stage } from "./stage.ts";
 
-type Engine = { readonly version: Version; readonly machine: Machine; readonly model: AcquiredModel };
+type Engine = {
+  readonly version: Version;
+  readonly machine: Machine;
+  readonly model: AcquiredModel;
+  /** The shards that it keeps open. */
+  readonly open: MemoryNode[];
+  /** A drive has failed under it, so it only takes space. */
+  isBroken?: boolean;
+};
 
 export class Users {
   readonly counts = { starts: 0, "gateway reads": 0, uploads: 0, "uncertain files": 0 };
@@ -37,14 +46,35 @@ export class Users {
     this.#stage = stage;
   }
 
-  async take(step: Step): Promise<void> {
-    await this.#act(step);
+  checkEngines(): void {
     for (const engine of this.#engines) checkDirectory(engine);
+  }
+
+  /** Starts an engine and stops it. It may fetch any amount, because a fault can leave transfers behind. */
+  async startOnce(version: Version, machine: Machine, name = version.name): Promise<void> {
+    await this.#stop(await this.#acquire(version, machine, name));
+  }
+
+  /** A drive of the machine has failed, or all were erased. */
+  noteLoss(machine: Machine): void {
+    for (const engine of this.#enginesOn(machine)) engine.isBroken = true;
+    this.#copies.forget(() => true);
+  }
+
+  async stopEngines(machine: Machine): Promise<void> {
+    for (const engine of this.#enginesOn(machine)) await this.#stop(engine);
+  }
+
+  async unmount(mount: string): Promise<void> {
+    await this.#removeAliases((target) => target.mount === mount);
+    this.#copies.forget((each) => each.mount === mount);
+    await this.#stage.operator.unmount(mount);
   }
 
   /** Frees one version at a time, so that the last owner of a shared file has to take it along. */
   async finish(): Promise<void> {
     const stage = this.#stage;
+    await checkDrivesReturn(stage);
     await checkTransfersEnd(stage);
     for (const engine of this.#engines) await this.#stop(engine);
     await this.#removeAliases(() => true);
@@ -57,7 +87,7 @@ export class Users {
     await checkDrivesEmpty(stage);
   }
 
-  async #act({ kind, version, worker }: Step): Promise<unknown> {
+  async take({ kind, version, worker }: Step<UseKind>): Promise<unknown> {
     const stage = this.#stage;
     const { operator } = stage;
     const machine = stage.machine(worker);
@@ -66,6 +96,13 @@ export class Users {
         return this.#stop(await this.#start(version, machine));
       case "start and stay":
         return this.#start(version, machine);
+      case "start and keep open":
+      case "keep open without a lease": {
+        const { model, open } = await this.#start(version, machine);
+        open.push(...[...version.shards.keys()].flatMap((name) => machine.fileAt(`${model.directory}/${name}`) ?? []));
+        machine.openFiles.push(...open);
+        return kind === "keep open without a lease" && model.release();
+      }
       case "start by alias": {
         if (!this.#aliases.has(version.model)) await this.#setAlias(version, machine);
         const target = this.#aliases.get(version.model);
@@ -95,17 +132,16 @@ export class Users {
       case "state wrong digest":
         return this.#loadMisstated(version, machine);
       case "remount":
-        await this.#removeAliases(({ mount }) => mount === version.mount);
-        this.#copies.forget(({ mount }) => mount === version.mount);
-        return stage.remount(version.mount);
+        await this.unmount(version.mount);
+        return stage.mount(version.mount);
       case "add token":
         return this.#addToken(version);
       case "remove tokens":
         return this.#removeTokens();
       case "drain":
-        await operator.drain(worker);
+        await operator.drain(machine.id);
         await checkTransfersEnd(stage, 10_000);
-        await operator.drain(worker, { cancel: true });
+        await operator.drain(machine.id, { cancel: true });
         return stage.untilWorkersAreLive();
       case "elect":
       case "restart masters":
@@ -126,7 +162,7 @@ export class Users {
   }
 
   async #start(version: Version, machine: Machine, name = version.name): Promise<Engine> {
-    await this.#prepare(version, machine);
+    await this.prepare(version, machine);
     const owners = this.#divided.has(version.model) ? [version] : versions;
     const engine = await this.#attempt(version, machine, [...version.shards.values()], owners, () =>
       this.#acquire(version, machine, name),
@@ -143,13 +179,13 @@ export class Users {
 
   async #acquire(version: Version, machine: Machine, name: string): Promise<Engine> {
     const model = await this.#stage.client(machine).acquireModel(name, { holder: "engine", worker: machine.id });
-    return { version, machine, model };
+    return { version, machine, model, open: [] };
   }
 
   /** A gateway sees one file at a time, so each is judged alone. */
   async #read(version: Version, machine: Machine, gateway: Gateway): Promise<void> {
     const { model, revision, path, files, shards } = version;
-    await this.#prepare(version, machine);
+    await this.prepare(version, machine);
     const get = (target: string) => this.#stage.get(machine, gateway, target);
     let directory = path;
     if (gateway === "hub") {
@@ -175,16 +211,14 @@ export class Users {
     start: () => Promise<T>,
   ): Promise<T> {
     return this.#copies.checkFetches(machine, shards, owners, () =>
-      start().catch((cause: unknown) => {
-        throw new Error(`${version.name} does not start on ${machine.id}: ${messageOf(cause)}`, { cause });
-      }),
+      checkProgress(this.#stage.clock, `${version.name} does not start on ${machine.id}`, start()),
     );
   }
 
   /** The load may fail, and is repeated. The owner uploads the version again before its next use. */
   async #loadMisstated(version: Version, machine: Machine): Promise<void> {
     const stage = this.#stage;
-    await this.#prepare(version, machine);
+    await this.prepare(version, machine);
     await this.#removeAliases((target) => target === version);
     await stage.stateWrongDigest(version);
     this.#misstated.add(version);
@@ -197,9 +231,14 @@ export class Users {
     await checkTransfersEnd(stage);
   }
 
-  async #prepare(version: Version, machine: Machine): Promise<void> {
+  async prepare(version: Version, machine: Machine): Promise<void> {
     await this.#upload(version, machine);
     await this.#untilSiblingsAreReported(version);
+    await this.makeRoom(machine);
+  }
+
+  /** Stops engines until one more version fits. */
+  async makeRoom(machine: Machine): Promise<void> {
     // An alias keeps its version on every worker that has it, as a pin does.
     while (this.#enginesOn(machine).length + this.#aliases.size >= versionsPerCache)
       await this.#stop(this.#enginesOn(machine)[0]);
@@ -222,6 +261,8 @@ export class Users {
     if (engine === undefined) return;
     checkDirectory(engine);
     this.#engines.delete(engine);
+    const { openFiles } = engine.machine;
+    for (const file of engine.open) openFiles.splice(openFiles.indexOf(file), 1);
     await engine.model.release();
   }
 
@@ -287,7 +328,8 @@ export class Users {
   }
 }
 
-function checkDirectory({ version, machine, model }: Engine): void {
+function checkDirectory({ version, machine, model, isBroken }: Engine): void {
+  if (isBroken === true) return;
   for (const [name, bytes] of version.files) {
     if (!bytesOf(machine.fileAt(`${model.directory}/${name}`)).equals(bytes))
       throw new Error(`the engine of ${version.name} on ${machine.id} reads a wrong or missing ${name}`);
