@@ -96,5 +96,5 @@ export function lostLinksWarning(paths: readonly string[]): string | undefined {
   if (paths.length === 0) return undefined;
   const more = paths.length > linksNamedMax ? ` and ${paths.length - linksNamedMax} more` : "";
   const cause = "a symbolic link is hidden from everybody unless all who may read it are granted its target";
-  return `models start without ${paths.slice(0, linksNamedMax).join(", ")}${more}, because ${cause}: grant the target too, or replace the link with a copy`;
+  return `models that need ${paths.slice(0, linksNamedMax).join(", ")}${more} no longer start, because ${cause}: grant the target too, or replace the link with a copy`;
 }

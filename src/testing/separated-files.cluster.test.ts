@@ -37,7 +37,6 @@ test("after an upgrade, a wrongly merged file has its own bytes", async (suite) 
   const rows = new Map<Path, Commit>();
   const treeOf = (rows: Map<Path, Commit>) =>
     new VersionedTree({
-      onWarning: () => {},
       ...{ root: rootPath, hubRoot: "/models" as Path, cacheMs: 0, ...mountParts(client, clock, rows) },
       isInUse: () => true,
       exported: async () => undefined,

@@ -16,13 +16,12 @@ import { newSecretKey, SecretKeys } from "../io/crypto/seal.ts";
 import { NodeLinks } from "../io/disk/links.ts";
 import { NodeDisk } from "../io/disk/node-disk.ts";
 import { digestHex } from "../io/hash/hash.ts";
-import { silentLogger } from "../io/logger.ts";
 import { NodeClock } from "../io/node-clock.ts";
-import { ModelAccess } from "../kubernetes/csi/model-access.ts";
 import { masterService } from "../rpc/master-service.ts";
 import { LocalUnderStore } from "../under-store/local/local.ts";
 import { mountParts } from "./fixtures/lazy-mount.ts";
 import { nodeToken } from "./fixtures/master.ts";
+import { clusterWithClient } from "./fixtures/published.ts";
 import { temporaryDirectory } from "./fixtures/temporary-directory.ts";
 import { safetensors } from "./fixtures/weight-files.ts";
 import { startMemoryGateways } from "./memory/gateways.ts";
@@ -111,12 +110,12 @@ async function start(t: TestContext) {
 }
 
 /** The tree of a mount of `/models` that a worker serves. */
-function fuseTree(client: HeadpondClient, checks: Partial<MountCaller>, warnings: string[] = []): VersionedTree {
+function fuseTree(client: HeadpondClient, checks: Partial<MountCaller>): VersionedTree {
   const parts = mountParts(client, new NodeClock(), new Map());
   const caller = async () => ({ ...(await parts.access.caller()), ...checks });
   return new VersionedTree({
     ...{ ...parts, access: { client, caller }, root: "/models" as Path, hubRoot: "/models" as Path, cacheMs: 1 },
-    ...{ isInUse: () => false, exported: async () => undefined, onWarning: (text) => void warnings.push(text) },
+    ...{ isInUse: () => false, exported: async () => undefined },
   });
 }
 
@@ -263,60 +262,49 @@ test("a token reads the file with which it has replaced a link", async (t) => {
   assert.equal(await read(as("ci"), linked), "its own");
 });
 
-test("a grant that hides a link from everybody warns, and so does each start until the target is granted too", async (t) => {
+test("a grant that hides a link from everybody warns, and no start lacks its file until the target is granted too", async (t) => {
   const { root, owner, cluster } = await start(t);
-  const warningsOf = async (act: (warn: (message: string) => void) => Promise<unknown>): Promise<string> => {
+  const grant = async (path: string): Promise<string> => {
     const warnings: string[] = [];
-    await act((message) => warnings.push(message));
+    const onWarning = (message: string) => void warnings.push(message);
+    await root.permissions.change({ grant: [{ to: "b", right: "read", path: path as Path }] }, { onWarning });
     return warnings.join("\n");
   };
-  const grant = (path: string) =>
-    warningsOf((onWarning) =>
-      root.permissions.change({ grant: [{ to: "b", right: "read", path: path as Path }] }, { onWarning }),
-    );
-  const starts = (name: string) =>
-    warningsOf(async (onNote) => (await owner.acquireModel(name, { worker, holder: "engine", onNote })).release());
-  assert.equal(await starts(model), "");
-  assert.match(await grant("/models/a"), /without \/models\/a\/chat\/chat_template.jinja/);
-  assert.match(await starts(model), /^warning: .*chat_template.jinja/);
-  await owner.aliases.set(`${model}@prod`, model);
+  const starts = async (name: string) => (await owner.acquireModel(name, { worker, holder: "engine" })).release();
+  const refusal = /chat_template.jinja is a symbolic link/;
+  await starts(model);
+  assert.match(await grant("/models/a"), /need \/models\/a\/chat\/chat_template.jinja/);
+  await assert.rejects(starts(model), refusal);
+  await assert.rejects(owner.aliases.set(`${model}@prod`, model), refusal);
   await cluster.master.restart({ samePort: true });
   await cluster.until("the worker is back", async () => (await root.cluster()).workers[0]?.state === "live");
-  for (const name of [`${model}@prod`, `${model}@prod`, model]) assert.match(await starts(name), /chat_template.jinja/);
+  for (const name of ["a/chat", model]) await assert.rejects(starts(name), refusal);
   assert.equal(await grant("/models/base"), "");
+  await starts(model);
   assert.equal(await read(owner, linked), template);
-  assert.equal(await starts(model), "");
 });
 
-test("the Hub mirror, the CSI driver and a FUSE mount warn of a link that grants hide, and only then", async (t) => {
-  const { root, gateways, cluster, as, onDisk } = await start(t);
-  fs.symlinkSync("../../base/llm/chat_template.jinja", onDisk(`${model}/说明.md`));
-  const { client } = gateways;
-  const driver = new ModelAccess({
-    ...{ node: client, connectAs: () => as("a"), worker: async () => worker },
-    ...{ hubRoot: "/models" as Path, clock: new NodeClock(), logger: silentLogger },
+test("a link that leaves a site's paths is hidden only there, where its model does not start", async (t) => {
+  const { root, owner, cluster, as, surfaces, onDisk } = await start(t);
+  fs.writeFileSync(onDisk("models/a/plain/model.safetensors"), safetensors([100]));
+  const startsAtHome = () => surfaces["an engine's directory"]?.("a", "chat_template.jinja");
+  assert.equal(await startsAtHome(), template);
+  const within: Limit[] = [{ right: "read", path: "/models/a" as Path }];
+  await root.permissions.change({
+    addCredentials: [{ id: "site", name: "site:eu", hash, within }],
+    grant: within.map((limit) => ({ to: "site:eu", ...limit })),
   });
-  const header = async (path: string) => {
-    const response = await fetch(gateways.hub + path, { headers: { authorization: "Bearer hp_a_s" } });
-    await response.text();
-    return response.headers.get("x-hf-warning") ?? undefined;
-  };
-  const warnings = async () => {
-    const spec = { model: "a/chat", layout: "flat", waits: true } as const;
-    const logged: string[] = [];
-    await fuseTree(client, {}, logged).readLink("/a/chat" as Path, t.signal);
-    return [
-      await header("/api/models/a/chat"),
-      await header("/a/chat/resolve/main/chat_template.jinja"),
-      (await driver.admit(spec, { token: "hp_a_s" }, t.signal)).linkWarning,
-      logged[0],
-    ];
-  };
-  assert.deepEqual(await warnings(), [undefined, undefined, undefined, undefined]);
-  await root.permissions.change({ grant: [{ to: "b", right: "read", path: "/models/a" as Path }] });
-  for (const warning of await warnings())
-    assert.match(warning ?? "", /without .*\/models\/a\/chat\/chat_template.jinja/);
-  assert.equal(cluster.master.namespace.find(linked as Path), undefined);
+  await assert.rejects(read(as("site"), linked));
+  assert.equal(await read(owner, linked), template);
+  assert.equal(await startsAtHome(), template);
+  const { client: site } = await clusterWithClient(t, {
+    clusterId: "site",
+    stores: {},
+    secrets: new SecretKeys([newSecretKey()]),
+  });
+  await site.mount("/models/a", `headpond://${cluster.masters[0]}/models/a`, { options: { token: "hp_site_s" } });
+  await assert.rejects(site.load(model), /chat_template.jinja is a symbolic link/);
+  assert.equal((await site.planLoad("/models/a/plain")).files, 1);
 });
 
 test("a FUSE mount shows a token no commit with a link that is hidden from it", async (t) => {

@@ -368,6 +368,11 @@ export interface UnderStore {
 
   /** For a store with links: the names in a directory that the guard refuses. Cheaper than `list`. */
   refusedLinks?(directoryKey: string): Promise<string[]>;
+  /**
+   * The symbolic links in these folders of a model, by their names in it. They include all that `list` omits. A folder
+   * ends in a slash, or is empty for the model's own directory.
+   */
+  linksOfModel?(directoryKey: string, folders: readonly string[], options?: CallOptions): Promise<readonly string[]>;
 
   /** For a store with links: whether a key is a link, or lies behind one. Throws `not-found`, or the guard's refusal. */
   isBehindLink?(key: string): Promise<boolean>;

@@ -25,6 +25,13 @@ type Boundary = { readonly path: Path } & Record<
   { readonly grantees: Set<string>; readonly tokens: Set<ScopedToken> }
 >;
 
+/** A site is the user `site:NAME` at its home. */
+export const siteUserPrefix = "site:";
+
+export function isSiteUser(name: string): boolean {
+  return name.startsWith(siteUserPrefix);
+}
+
 /** Whatever its owner is granted. */
 export function hasInScope({ within = [] }: ScopedToken, path: Path): boolean {
   return within.some((limit) => isWithin(path, limit.path));

@@ -75,7 +75,7 @@ export const ModelStatus = Type.Object({
   naming: Type.Optional(oneOf("trusted", "own", "none")),
   /** For workers: changes when the files get other ids. */
   idsDigest: Type.Optional(Type.String()),
-  /** Names the files that the model lacks, because grants hide their symbolic links. */
+  /** Only masters of 0.13.0 set it. */
   warning: Type.Optional(Type.String()),
 });
 export type ModelStatus = Static<typeof ModelStatus>;
@@ -104,6 +104,8 @@ export type Revision = Static<typeof Revision> & {
   defect?: string;
   /** For the user: files have changed since they were published, or a newer version was passed over. */
   warning?: string;
-  /** For the user: names the files that it lacks, because grants hide their symbolic links. */
-  linkWarning?: string;
+  /** Like `defect`, but it concerns only the selected files: another selection may be whole. */
+  incomplete?: string;
+  /** The directory is being overwritten, and this is its last whole commit, which workers cache. */
+  isLastWhole?: boolean;
 };

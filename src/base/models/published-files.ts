@@ -27,7 +27,7 @@ export type ManifestAnswer = {
 };
 
 /**
- * On a directory with shards that has had a manifest or a policy: its last commit without a known defect. If the store's
+ * On a model's directory: its last commit without a known defect. If the store's
  * metadata do not show that the shards are those of the manifest, as in a replica, the word `unproven` follows. They may
  * be half of a sync, so beside a manifest only the cached ones count, which workers have verified.
  */
@@ -89,11 +89,12 @@ export function remedyFor(version: string): string {
 /** The refusal of every interface. Hub clients show its message. */
 export function unusableVersion(version: Path, defect: string): HeadpondError {
   const details = { unfinished: version, hubStatus: 404, hubError: "RevisionNotFound" };
-  return new HeadpondError("not-found", `${version} is not published: ${defect}`, { details });
+  return new HeadpondError("not-found", `${version} is not complete: ${defect}`, { details });
 }
 
 /** Call before a revision's files go to an engine. */
-export function usable<Found extends Pick<Revision, "path" | "defect">>(revision: Found): Found {
-  if (revision.defect !== undefined) throw unusableVersion(revision.path, revision.defect);
+export function usable<Found extends Pick<Revision, "path" | "defect" | "incomplete">>(revision: Found): Found {
+  const defect = revision.defect ?? revision.incomplete;
+  if (defect !== undefined) throw unusableVersion(revision.path, defect);
   return revision;
 }

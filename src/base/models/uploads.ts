@@ -7,7 +7,11 @@ import { indexEntries } from "./weight-formats.ts";
 /** `model-00002-of-00030.safetensors`. */
 const shardPattern = /^(.*?)[-_.]?(\d+)-of-(\d+)(\.[^/]*)$/;
 export const noWeights = "it has no weights";
-const indexEnding = ".index.json";
+export const indexEnding = ".index.json";
+const shardsNamedMax = 100_000;
+
+/** Whether a start would take a file of this name, if it were there. */
+type IsWanted = (name: string) => boolean;
 
 /** The files that make up the model. Logs and checkpoints within its directory need not be complete. */
 export function essentialAmong(paths: readonly string[]): string[] {
@@ -55,10 +59,15 @@ export function missingRequirement(required: readonly string[], paths: readonly 
   return undefined;
 }
 
-/** Describes an incomplete set of shards; undefined if the names show none. */
-export function missingShard(paths: readonly string[]): string | undefined {
+/** Describes a set of shards that lacks a wanted one; undefined if the names show none. */
+export function missingShard(paths: readonly string[], isWanted: IsWanted = () => true): string | undefined {
   for (const { name, total, files } of shardsOf(paths).values()) {
-    if (files.length < total) return `${files.length} of the ${total} files of ${name} are there`;
+    if (files.length >= total) continue;
+    const all = Array.from({ length: Math.min(total, shardsNamedMax) }, (_, at) =>
+      (files[0] ?? "").replace(/\d+(?=-of-\d+\.[^/]*$)/, ({ length }) => `${at + 1}`.padStart(length, "0")),
+    );
+    if (new Set(all).difference(new Set(files)).values().some(isWanted))
+      return `${files.length} of the ${total} files of ${name} are there`;
   }
   return undefined;
 }
@@ -68,9 +77,15 @@ export function indexesAmong(paths: readonly string[]): string[] {
 }
 
 /** Describes a file that the parsed `index` names but that is missing. */
-export function missingFromIndex(name: string, index: unknown, paths: ReadonlySet<string>): string | undefined {
+export function missingFromIndex(
+  name: string,
+  index: unknown,
+  paths: ReadonlySet<string>,
+  isWanted: IsWanted = () => true,
+): string | undefined {
   const folder = folderOf(name);
-  const [, missing] = indexEntries(index).find(([, file]) => !paths.has(folder + file)) ?? [];
+  const [, missing] =
+    indexEntries(index).find(([, file]) => !paths.has(folder + file) && isWanted(folder + file)) ?? [];
   if (missing === undefined) return undefined;
   // A download that selects one format still gets the indexes of the others.
   const beside = [...paths].filter((path) => folderOf(path) === folder && isModelWeights(path));

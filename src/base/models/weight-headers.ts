@@ -39,7 +39,7 @@ export async function defectOf(name: string, file: FileBytes, parse = parseAbrid
   const ending = name.slice(name.lastIndexOf(".") + 1).toLowerCase();
   // A raw tensor in a .bin file may begin with zeros.
   const hasSignature = /^(?:safetensors|gguf|pt|pth|npz|onnx|json)$/.test(ending) || /model[^/]*\.bin$/.test(name);
-  if (hasSignature && start.startsWith("\0".repeat(16))) return "begins with zeros: it is allocated but not written";
+  if (hasSignature && start.startsWith("\0".repeat(16))) return unwritten;
   if (ending === "safetensors") return safetensorsDefect(head, parse);
   if (ending === "gguf") return ggufDefect(head);
   if (ending === "json") return jsonDefect(head);
@@ -74,6 +74,7 @@ class Head {
   }
 }
 
+export const unwritten = "begins with zeros: it is allocated but not written";
 const endsInHeader = "is truncated: it ends within its header";
 
 function truncated(sizeBytes: number, neededBytes: number): string {

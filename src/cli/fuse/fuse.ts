@@ -155,8 +155,6 @@ function readToken(path: string): string {
 
 function showMounted({ output }: Context, mounted: MountStatus): void {
   output.message(mounted, `mounted ${describeView(mounted)} on ${mounted.directory}`);
-  const { view } = mounted;
-  if (view.kind === "commit" && view.linkWarning !== undefined) output.note(`warning: ${view.linkWarning}`);
   if (mounted.state !== "serving") output.note(`the mount is paused: ${mounted.reason}`);
   if (!mounted.passthrough && mounted.options.passthrough) output.note(`no passthrough: ${mounted.passthroughProblem}`);
 }

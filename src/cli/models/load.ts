@@ -84,10 +84,19 @@ export function addLoad({ program, signal }: Commands): void {
       const request = { to, priority: parseCount(String(flags["priority"]), "--priority") };
       const base = await baseOfFlag(context, flags["base"]);
       const client = context.client();
+      const worker = /^worker=(.+)$/.exec(to)?.[1] as WorkerId | undefined;
+      const showLastWhole = async (refusal: unknown): Promise<0> => {
+        if (!wantsPath) throw refusal;
+        const whole = await modelDirectories(context).lastWhole(wantedModel, refusal);
+        const cached = await modelDirectories(context).find(whole, worker);
+        if (cached === undefined) throw refusal;
+        await showDirectory(context, whole, cached, leaseTerms);
+        return 0;
+      };
       if (wantsPath) {
         // Reject an ambiguous path before loading every version below it.
-        const worker = /^worker=(.+)$/.exec(to)?.[1] as WorkerId | undefined;
-        const present = await modelDirectories(context).find(wantedModel, worker);
+        const present = await modelDirectories(context).find(wantedModel, worker).catch(showLastWhole);
+        if (present === 0) return 0;
         // An alias pins one version, whatever its store has now.
         if (mayHaveAlias(path) && present !== undefined) {
           await showDirectory(context, wantedModel, present, leaseTerms);
@@ -106,7 +115,8 @@ export function addLoad({ program, signal }: Commands): void {
       }
       const options = { ...request, pin: flags["pin"] === true, isStart: wantsPath, signal };
       const maxListingAgeMs = Math.floor(context.clock.monotonicMs() - startedMs);
-      const load = await client.load(path, { ...options, ...selected, ...base, maxListingAgeMs });
+      const load = await client.load(path, { ...options, ...selected, ...base, maxListingAgeMs }).catch(showLastWhole);
+      if (load === 0) return 0;
       noteWarning(load.plan);
       const wanted = flags["artifacts"] as true | string | undefined;
       // Artifacts are small, and an engine needs them first.
@@ -130,9 +140,9 @@ export function addLoad({ program, signal }: Commands): void {
       if (wantsPath && code === 0) {
         const workers = finished.workers.map(({ worker }) => worker);
         const only = workers.length === 1 ? workers[0] : undefined;
-        const worker = only ?? (await workerHere(context, workers));
+        const here = only ?? (await workerHere(context, workers));
         const loaded = loadedBy(wantedModel, finished);
-        await showDirectory(context, wantedModel, await loadedVersion(context, loaded, worker), leaseTerms, loaded);
+        await showDirectory(context, wantedModel, await loadedVersion(context, loaded, here), leaseTerms, loaded);
         return 0;
       }
       if (wantsPath) {

@@ -383,18 +383,29 @@ export abstract class ModelsApi extends FilesApi {
   }
 
   /**
-   * Describes how a version differs from its manifest; undefined if it does not.
+   * Describes why a model, or the selected part of it, is not whole; undefined if it is.
    * @internal
    */
-  async checkManifest(path: string, options: CallOptions = {}): Promise<string | undefined> {
+  async checkManifest(
+    path: string,
+    { selection, ...options }: CallOptions & { readonly selection?: FileSelection | undefined } = {},
+  ): Promise<string | undefined> {
     const { reason } = await this.#core.lastKnown<{ readonly reason?: string }>({
-      key: `manifest ${path}`,
+      key: `manifest ${JSON.stringify([path, selection])}`,
       subject: `the manifest of ${path}`,
-      ask: () => this.#core.read(methods.checkManifest, { path }, options),
+      ask: () => this.#core.read(methods.checkManifest, { path, ...defined({ selection }) }, options),
       staysValid: () => false,
       weigh: () => 1,
     });
     return reason;
+  }
+
+  /**
+   * The names of a model's symbolic links whose files this caller does not get.
+   * @internal
+   */
+  async lackedLinks(path: string, options: CallOptions = {}): Promise<readonly string[]> {
+    return (await this.#core.read(methods.checkManifest, { path, onlyLinks: true }, options)).links ?? [];
   }
 
   /**

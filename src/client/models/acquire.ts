@@ -87,11 +87,8 @@ export async function acquireModel(
   const directories = new ModelDirectories({ client, clock: parts.clock, signal, timeoutMs, onNote });
   const terms = { holder, key, ...defined({ kind, durationMs, onLost, endsWithBoot }) };
   for (let attempt = 1; ; attempt++) {
-    const version = await cacheModel(
-      { client, directories, worker, options, clock: parts.clock, startedMs },
-      wanted,
-      attempt > 1,
-    ).catch(async (error: unknown) => {
+    const request = { client, directories, worker, options, clock: parts.clock, startedMs };
+    const version = await cacheWhole(request, wanted, attempt > 1).catch(async (error: unknown) => {
       throw resolved.source === "hub"
         ? error
         : await explainUnfinished(client, resolved.path, error, defined({ signal, timeoutMs }));
@@ -114,6 +111,13 @@ type Export = {
   readonly startedMs: number;
   readonly options: AcquireModelOptions;
 };
+
+function cacheWhole(request: Export, wanted: ResolvedModel, wasEvicted: boolean): Promise<CachedVersion> {
+  return cacheModel(request, wanted, wasEvicted).catch(async (refusal: unknown) => {
+    const whole = await request.directories.lastWhole(wanted, refusal);
+    return cacheModel(request, whole, wasEvicted).catch(() => Promise.reject(refusal));
+  });
+}
 
 async function cacheModel(request: Export, wanted: ResolvedModel, wasEvicted: boolean): Promise<CachedVersion> {
   const { directories, worker, options } = request;

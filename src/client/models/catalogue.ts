@@ -49,7 +49,9 @@ export function modelCatalogue(client: ModelsApi, worker: WorkerId): ModelCatalo
       });
     },
     files: async (path, version, selection) => {
-      const { files } = usable(await client.revision(path, version, { timeoutMs, selection }));
+      // A start may have excluded what the model lacks, and then takes the directory with all files.
+      const { incomplete: _, ...listed } = await client.revision(path, version, { timeoutMs, selection });
+      const { files } = usable(listed);
       here.add(path);
       listings.set(JSON.stringify([path, version, selection]), [path, version, selection]);
       return files.map((entry) => [entry.path, entry.file.id]);

@@ -33,7 +33,7 @@ export type ModelDirectory = {
  * The part of `HeadpondClient` that is needed here.
  * @internal
  */
-export type DirectoryClient = Pick<ModelsApi, "models"> &
+export type DirectoryClient = Pick<ModelsApi, "models" | "revision"> &
   UploadClient &
   PollingClient & { readonly leases: Pick<Leases, "acquireVersion"> };
 
@@ -50,7 +50,7 @@ export type CachedVersion = Omit<ModelDirectory, "directory"> &
 /** @internal */
 export type WantedModel = Pick<
   ResolvedModel,
-  "path" | "commit" | "version" | "repository" | "revision" | "selection"
+  "path" | "commit" | "version" | "repository" | "revision" | "selection" | "warning"
 > & {
   /** The `commit` of the job that has loaded it. */
   readonly loadedCommit?: string | undefined;
@@ -62,8 +62,6 @@ const retryMs = 100;
 export class ModelDirectories {
   readonly #parts: DirectoryParts;
   readonly #call: CallOptions;
-  /** The last one that the user has got. */
-  #warning: string | undefined;
 
   constructor(parts: DirectoryParts) {
     this.#parts = parts;
@@ -76,15 +74,12 @@ export class ModelDirectories {
    */
   async model(path: Path, selection?: FileSelection): Promise<ModelStatus> {
     const { client } = this.#parts;
-    if (snapshotOf(path) === undefined && (await checkUpload(client, path, this.#call)) === "unfinished")
+    const check = { ...this.#call, selection };
+    if (snapshotOf(path) === undefined && (await checkUpload(client, path, check)) === "unfinished")
       throw unfinishedUpload(path);
     // A listing from before the check could lack the file that has just completed the version.
     const models = await client.models({ path, ...this.#call, selection });
     const model = theModel(models, path);
-    if (model?.warning !== undefined && model.warning !== this.#warning) {
-      this.#warning = model.warning;
-      this.#parts.onNote?.(`warning: ${model.warning}`);
-    }
     if (model !== undefined) return model;
     if (models[0] !== undefined) throw ambiguous(models, path);
     throw new HeadpondError("not-found", `${path} is not a model: it has no weight files, or is a part of one`);
@@ -99,6 +94,17 @@ export class ModelDirectories {
       if (isHeadpondError(error, "not-found") && error.details?.["unfinished"] === undefined) return undefined;
       throw error;
     }
+  }
+
+  /** After the `refusal` of a directory that is being overwritten: its last whole commit, if workers cache it. */
+  async lastWhole<Wanted extends WantedModel>(wanted: Wanted, refusal: unknown): Promise<Wanted> {
+    const { client, onNote } = this.#parts;
+    if (!isHeadpondError(refusal) || refusal.details?.["unfinished"] === undefined || isFixed(wanted)) throw refusal;
+    const options = { ...this.#call, selection: wanted.selection };
+    const found = await client.revision(wanted.path, "main", options).catch(() => undefined);
+    if (found?.isLastWhole !== true) throw refusal;
+    if (found.warning !== wanted.warning) onNote?.(`warning: ${found.warning}`);
+    return { ...wanted, path: commitPath(found.path, found.commit), commit: found.commit, version: found.commit };
   }
 
   /** The version that a load has brought. Throws `not-found` if its files are not a model, or `unavailable`. */

@@ -263,6 +263,8 @@ function foundByMasters(directory: Path, revision: string, listed: Revision): Fo
   if (isCommit && listed.isInStore === true) return { ...found, path: commitPath(listed.path, listed.commit) };
   if (isCommit && !listed.current) return { ...found, path: listed.path, isOverwritten: true };
   const isAlias =
-    (revision !== "main" || !listed.current) && !isCommit && listed.path !== joinPath(directory, revision);
+    (revision !== "main" || (!listed.current && listed.isLastWhole !== true)) &&
+    !isCommit &&
+    listed.path !== joinPath(directory, revision);
   return { ...found, path: isAlias ? parsePath(`${directory}@${revision}`) : listed.path };
 }

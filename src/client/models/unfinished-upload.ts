@@ -4,14 +4,16 @@ import { type ErrorCode, HeadpondError, ignoring, isHeadpondError } from "../../
 import { type FileStatus } from "../../base/file.ts";
 import { manifestName, uploadMarker } from "../../base/models/model-files.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
-import { wholeAttribute } from "../../base/models/published-files.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { joinPath, type Path } from "../../base/path.ts";
 import type { CallOptions } from "../master-calls.ts";
 import { type HubMountClient, statIfExists } from "./hub-mount.ts";
 
+type CheckOptions = CallOptions & { readonly selection?: FileSelection | undefined };
+
 /** @internal */
 export type UploadClient = Pick<HubMountClient, "stat"> & {
-  checkManifest(path: Path, options: CallOptions): Promise<string | undefined>;
+  checkManifest(path: Path, options: CheckOptions): Promise<string | undefined>;
   list(path: Path, options: CallOptions & { readonly recursive?: boolean }): AsyncIterable<FileStatus>;
   sync(
     path: Path,
@@ -40,29 +42,29 @@ export async function explainUnfinished(
 /**
  * Undefined unless the masters take `directory` for incomplete. Only then is the store asked, because another cluster may
  * have finished the upload. After `finished`, earlier answers about the directory may lack files. Throws `not-found`
- * for a version that differs from its manifest, or is only partly overwritten.
+ * for a model that is not whole.
  * @internal
  */
 export async function checkUpload(
   client: UploadClient,
   directory: Path,
-  call: CallOptions,
+  { selection, ...call }: CheckOptions,
 ): Promise<"unfinished" | "finished" | undefined> {
+  const check = { ...call, selection };
   const known = (path: string): Promise<FileStatus | undefined> =>
     statIfExists(client, path, { ...call, consistency: "local" }).catch(ignoring("denied"));
   // Every start asks, so a sound version takes only these two calls. After an error, the calls below decide.
   const [marker, isSound] = await Promise.all([
     known(`${directory}/${uploadMarker}`),
-    client.checkManifest(directory, call).then(
+    client.checkManifest(directory, check).then(
       (reason) => reason === undefined,
       () => false,
     ),
   ]);
   if (marker === undefined && isSound) return undefined;
-  const [own, manifest] = await Promise.all([directory, `${directory}/${manifestName}`].map(known));
-  const wasWhole = own?.attributes[wholeAttribute] !== undefined;
-  const signs = { hasMarker: marker !== undefined, hasManifest: manifest !== undefined, wasWhole };
-  if ((await obstacleOf(client, directory, signs, call)) === undefined) return undefined;
+  const manifest = await known(`${directory}/${manifestName}`);
+  const signs = { hasMarker: marker !== undefined, hasManifest: manifest !== undefined };
+  if ((await obstacleOf(client, directory, signs, check)) === undefined) return undefined;
   try {
     for await (const _ of client.sync(directory, {
       timeoutMs: syncTimeoutMs,
@@ -75,12 +77,12 @@ export async function checkUpload(
     if (!isHeadpondError(error)) throw error;
   }
   // A lookup of the marker alone would drop it without adding the last files.
-  const found = { hasMarker: false, hasManifest: false, wasWhole };
+  const found = { hasMarker: false, hasManifest: false };
   for await (const { path } of client.list(directory, { ...call, recursive: true })) {
     found.hasMarker ||= path === `${directory}/${uploadMarker}`;
     found.hasManifest ||= path === `${directory}/${manifestName}`;
   }
-  const obstacle = await obstacleOf(client, directory, found, call);
+  const obstacle = await obstacleOf(client, directory, found, check);
   if (obstacle instanceof HeadpondError) throw obstacle;
   return obstacle ?? "finished";
 }
@@ -88,12 +90,12 @@ export async function checkUpload(
 async function obstacleOf(
   client: UploadClient,
   directory: Path,
-  { hasMarker, hasManifest, wasWhole }: Readonly<Record<"hasMarker" | "hasManifest" | "wasWhole", boolean>>,
-  call: CallOptions,
+  { hasMarker, hasManifest }: Readonly<Record<"hasMarker" | "hasManifest", boolean>>,
+  check: CheckOptions,
 ): Promise<"unfinished" | HeadpondError | undefined> {
   if (!hasManifest && hasMarker) return "unfinished";
-  if (!hasManifest && !wasWhole) return undefined;
-  const reason = await client.checkManifest(directory, call);
+  // The next request reports a path that does not exist, or that the caller may not read.
+  const reason = await client.checkManifest(directory, check).catch(ignoring("not-found", "not-a-directory", "denied"));
   if (reason === undefined) return undefined;
   const details = { unfinished: directory };
   return new HeadpondError("not-found", `${modelLabel(directory)} is not complete: ${reason}`, { details });

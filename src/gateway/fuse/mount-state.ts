@@ -25,8 +25,6 @@ type CommitView = {
   readonly isAdmitted?: true;
   /** `namespace/name` of the pod whose volume this is. */
   readonly pod?: string;
-  /** See `Revision`. As it was when the mount was made. */
-  readonly linkWarning?: string;
 };
 
 /** What a mount shows. */

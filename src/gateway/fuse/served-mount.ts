@@ -304,7 +304,6 @@ export class ServedMount {
       ids,
       isInUse,
       exported,
-      onWarning: (warning) => this.#parts.logger.warn("a model in a FUSE mount lacks files", { warning }),
     });
   }
 

@@ -1,6 +1,5 @@
 /** Serves the mounts that keepers hand to this process: a worker, or the keeper itself on a machine without one. */
 
-import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { hubRootDefault, marksModel } from "../../base/models/model-roots.ts";
 import { usable } from "../../base/models/published-files.ts";
@@ -139,11 +138,11 @@ export class FuseServer {
     }
     if (!isModel) return { kind: "tree", path: named, hubRoot };
     caller.require("read", target ?? named);
-    const { path, commit, linkWarning } = usable(
+    const { path, commit } = usable(
       await client.revision(named, model.revision === undefined ? undefined : model.version),
     );
     await caller.requireWhole?.(path);
-    return { kind: "commit", path, commit, ...defined({ linkWarning }) };
+    return { kind: "commit", path, commit };
   }
 
   /** A worker that read its own files through its own mount would wait for itself. */

@@ -18,7 +18,6 @@ import {
   versionsDirectory,
 } from "../../base/models/hub-layout.ts";
 import { marksModel, repositoryName } from "../../base/models/model-roots.ts";
-import type { Revision } from "../../base/models/model-status.ts";
 import { commitPattern } from "../../base/models/name.ts";
 import { usable } from "../../base/models/published-files.ts";
 import {
@@ -62,8 +61,6 @@ export type VersionedTreeParts = {
   readonly isInUse: (path: Path) => boolean;
   /** Where the worker exports the commit, if links should lead there. */
   readonly exported: (commit: Commit) => Promise<string | undefined>;
-  /** Gets the `linkWarning` of each commit that the mount begins to show. */
-  readonly onWarning: (warning: string) => void;
 };
 
 export const versionedTreeLimits = {
@@ -229,23 +226,19 @@ export class VersionedTree implements Tree {
   }
 
   async #keep(model: Path, revision: string): Promise<Path> {
-    const { access, commits, ids, isInUse, onWarning } = this.#parts;
-    const { key, path, commit, files, linkWarning } = await this.#resolve(model, revision);
+    const { access, commits, ids, isInUse } = this.#parts;
+    const { key, path, commit, files } = await this.#resolve(model, revision);
     // A commit names every file, so none can be left out.
     await (await access.caller()).requireWhole?.(path);
     ids.renew(key, files);
     if (commits.rows.has(key)) return key;
-    if (linkWarning !== undefined) onWarning(linkWarning);
     const idle = [...commits.rows.keys()].filter((kept) => !isInUse(kept));
     for (const old of idle.slice(0, -versionedTreeLimits.idleCommitsMax)) commits.delete(old);
     commits.set(key, { path, commit, files });
     return key;
   }
 
-  async #resolve(
-    model: Path,
-    revision: string,
-  ): Promise<Commit & Pick<Revision, "linkWarning"> & { readonly key: Path }> {
+  async #resolve(model: Path, revision: string): Promise<Commit & { readonly key: Path }> {
     const { root, hubRoot, access } = this.#parts;
     const caller = await access.caller();
     const status = await caller.client.stat(below(root, model)).catch(ignoreMissing);

@@ -47,8 +47,6 @@ export class HubCommit<File extends ListedFile = FileDescriptor> {
   /** Sorted by path. */
   readonly files: readonly HubFile<File>[];
   readonly sizeBytes: number;
-  /** See `Revision`. It depends on the grants, so each lookup renews it. */
-  linkWarning: string | undefined;
   readonly #entries = new Map<string, HubEntry<File>>();
   /** Entries directly below a directory; `""` is the root. */
   readonly #children = new Map<string, HubEntry<File>[]>();
@@ -103,15 +101,6 @@ export class HubCommit<File extends ListedFile = FileDescriptor> {
     this.#children.set(parent, [entry]);
     this.#add({ kind: "directory", path: parent, oid: digestHex("sha1", `directory\0${this.commit}\0${parent}`) });
   }
-}
-
-/** huggingface_hub logs the text after the topic, once for each topic. A header is ASCII. */
-export function warningHeaders({
-  commit,
-  linkWarning,
-}: Pick<HubCommit, "commit" | "linkWarning">): Record<string, string> {
-  if (linkWarning === undefined) return {};
-  return { "x-hf-warning": `links-${commit}; ${linkWarning.replace(/[^ -~]+/g, encodeURIComponent)}` };
 }
 
 function hubFile<File extends ListedFile>(path: string, file: File): HubFile<File> {

@@ -19,7 +19,6 @@ import type { Logger } from "../../io/logger.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
 import { AbortedDownloads } from "../aborted-downloads.ts";
 import type { GatewayCallers } from "../gateway-callers.ts";
-import { warningHeaders } from "./commit.ts";
 import { agentHarnessesDocument, summaryDocument, whoamiDocument } from "./documents.ts";
 import { HubError, sendHubError, uploadRemedy } from "./error.ts";
 import {
@@ -156,11 +155,7 @@ export class HuggingFaceGateway {
       case "tree":
       case "refs":
       case "paths-info":
-        return sendListing(
-          { route, limits: this.#limits, ...(await this.#listed(route, caller, response)) },
-          request,
-          response,
-        );
+        return sendListing({ route, limits: this.#limits, ...(await this.#listed(route, caller)) }, request, response);
       case "resolve": {
         const parts = {
           client: this.#client,
@@ -178,10 +173,9 @@ export class HuggingFaceGateway {
     }
   }
 
-  async #listed(route: ListingRoute, caller: MirrorCaller, response: HttpResponse): Promise<ListedRevision> {
+  async #listed(route: ListingRoute, caller: MirrorCaller): Promise<ListedRevision> {
     const { repository } = route;
     const commit = await this.#repositories.commit(repository, revisionOf(route), caller);
-    response.set(warningHeaders(commit));
     const refs = async () => {
       const [tags, branches, ofHub] = await Promise.all([
         this.#repositories.tags(repository),

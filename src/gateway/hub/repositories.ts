@@ -367,7 +367,7 @@ export class HubRepositories {
     if (known !== undefined) {
       const files = withCurrentIds(known.files, answer.files);
       const renewed = files && new HubCommit({ path: known.directory, commit: known.commit, files }, known.isOfHub);
-      return this.#remember(key, renewed ?? known, answer);
+      return this.#remember(key, renewed ?? known);
     }
     // The mount list may be stale while no master is reachable, but the mirror's own path is always the Hub.
     const isTaken = this.#origin !== undefined && isWithin(answer.path, this.#origin.path);
@@ -376,11 +376,10 @@ export class HubRepositories {
     // A directory of repositories is an organisation, not a repository.
     const isOrganisation = !repository.name.includes("/") && commit.files.every((file) => file.path.includes("/"));
     if (isOrganisation) throw repositoryNotFound(repository.name);
-    return this.#remember(key, commit, answer);
+    return this.#remember(key, commit);
   }
 
-  #remember(key: string, commit: HubCommit, { linkWarning }: Revision): HubCommit {
-    commit.linkWarning = linkWarning;
+  #remember(key: string, commit: HubCommit): HubCommit {
     this.#commits.set(key, commit);
     this.#checkedMs.set(commit, this.#clock.monotonicMs());
     return commit;

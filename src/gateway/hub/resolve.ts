@@ -17,7 +17,7 @@ import type { FileSender } from "../../io/sendfile/file-sender.ts";
 import type { AbortedDownloads } from "../aborted-downloads.ts";
 import { contentType } from "../content-type.ts";
 import { type FileBody, sendFile } from "../send-file.ts";
-import { type HubFile, type ListedFile, warningHeaders } from "./commit.ts";
+import { type HubFile, type ListedFile } from "./commit.ts";
 import { entryNotFound, fileReplaced, HubError } from "./error.ts";
 import type { HubRepositories, MirrorCaller } from "./repositories.ts";
 import type { HubRoute } from "./routes.ts";
@@ -76,7 +76,6 @@ async function serveFile(
   const { repositories, caller } = parts;
   const { repository, path, revision } = route;
   const commit = await repositories.commit(repository, revision, { ...caller, to: "bytes" });
-  response.set(warningHeaders(commit));
   const entry = commit.entry(path);
   if (entry?.kind !== "file") throw entryNotFound(repository.name, path, commit.commit);
   caller.identity.declare(request, "read", entry.file.path);

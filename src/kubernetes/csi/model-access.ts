@@ -5,7 +5,7 @@
 
 import { maySee } from "../../base/auth/access.ts";
 import { defined } from "../../base/defined.ts";
-import { type ErrorCode, errorTable, HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
+import { type ErrorCode, errorTable, HeadpondError, ignoring, isHeadpondError, messageOf } from "../../base/errors.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import type { JobStatus } from "../../base/jobs.ts";
 import { commitPath, type ModelVersion, splitAlias, splitCommitPath } from "../../base/models/aliases.ts";
@@ -46,10 +46,8 @@ const modelAccessLimits = {
 type Admission = {
   readonly model: AdmittedModel;
   readonly cached: CachedModel | undefined;
-  /** Its store is silent, so it may be outdated. */
+  /** Its store is silent or its directory is being overwritten, so it may be outdated. */
   readonly warning: string | undefined;
-  /** Names the files that it lacks, because grants hide their symbolic links. */
-  readonly linkWarning: string | undefined;
 };
 
 type Dependencies = {
@@ -100,7 +98,7 @@ export class ModelAccess {
       const pinned = `${named.source === "hub" ? "hf://" : ""}${named.name}@${spec.commit}`;
       const isMeant = spec.commit === undefined || spec.commit === named.commit;
       const resolved = isMeant ? named : await this.#resolve(pod, { ...spec, model: pinned }, hubToken, signal);
-      const path = await currentPath(pod, resolved, { signal });
+      let path = await currentPath(pod, resolved, { signal });
       const alias = movingAlias(named);
       if (
         !isMeant &&
@@ -117,7 +115,12 @@ export class ModelAccess {
         if (spec.commit === undefined) warning = text;
       };
       await pod.authorize(path, { to: "bytes", signal, token: hubToken, onWarning });
-      const model = await this.#directories(signal).model(path, spec.selection);
+      const directories = this.#directories(signal);
+      const model = await directories.model(path, spec.selection).catch(async (refusal: unknown) => {
+        ({ path } = await directories.lastWhole({ ...resolved, path, ...selectionOf(spec) }, refusal));
+        warning = `${messageOf(refusal)}. The volume has its last whole commit`;
+        return directories.model(path, spec.selection);
+      });
       const { hubRoot } = this.#deps;
       const name = repositoryName(model.path, hubRoot)?.name ?? localName(model.path, hubRoot);
       const admitted = {
@@ -138,7 +141,7 @@ export class ModelAccess {
       // The worker's id is unknown before its first start, when it has nothing.
       const worker = await this.#deps.worker().catch(ignoring("unavailable"));
       const found = cachedVersion(wantedOf(spec, admitted), model, worker);
-      return { model: admitted, cached: mountable(spec, found), warning, linkWarning: model.warning };
+      return { model: admitted, cached: mountable(spec, found), warning };
     }).catch((error: unknown) => {
       throw credentials.hubToken === undefined ? withSecretHint(error) : error;
     });

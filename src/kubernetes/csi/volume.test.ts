@@ -109,21 +109,6 @@ test("a pod gets a warning if its model may be outdated, and otherwise none", as
   assert.deepEqual(await warningsOf(), []);
 });
 
-test("a pod gets a warning if grants hide a file of its model", async () => {
-  const events: PodEvent[] = [];
-  const admit = async () => ({
-    model: { path: "/models/acme/a", name: "acme/a" },
-    cached: { worker: "w1", path: "/models/acme/a", version: "c" },
-    linkWarning: "no template",
-  });
-  const volume = makeVolume(async () => ({ commit: "c", bytes: 1 }), { events, access: { admit } });
-  await volume.publish({}, new AbortController().signal);
-  assert.deepEqual(
-    events.filter(({ type }) => type === "Warning").map(({ reason, message }) => `${reason} ${message}`),
-    ["ModelLacksFiles acme/a: no template"],
-  );
-});
-
 test("a pod that does not wait for its load starts only with the permission and the space", async () => {
   const publish = async (steps: object): Promise<void> => {
     const access = {

@@ -345,10 +345,8 @@ export class Volume {
   async #admit(signal: AbortSignal): Promise<void> {
     const { access, known, followName, isRejectedOnNode, logger } = this.#deps;
     try {
-      const { warning, linkWarning, ...admitted } = await access.admit(this.#record.spec, this.#credentials, signal);
+      const { warning, ...admitted } = await access.admit(this.#record.spec, this.#credentials, signal);
       if (warning !== undefined) this.#event("Warning", "ModelMayBeOutdated", `${this.#record.spec.model}: ${warning}`);
-      if (linkWarning !== undefined)
-        this.#event("Warning", "ModelLacksFiles", `${this.#record.spec.model}: ${linkWarning}`);
       await this.#update(admitted);
     } catch (error) {
       const earlier = isOutage(error) ? known(this.#record.accessHash) : undefined;

@@ -21,6 +21,7 @@ import { driveStalled, outOfService } from "../../base/status/problem-codes.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { type Clock } from "../../io/clock.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
+import type { Manifests } from "../models/manifests.ts";
 import { selectedInTree, sizeOf, unmatchedPatterns } from "../models/subsets.ts";
 import type { JobFiles } from "../models/tree-files.ts";
 import {
@@ -61,6 +62,8 @@ export type JobPlannerDependencies = {
   readonly files: JobFiles;
   /** If absent, only current files can be loaded. */
   readonly commits?: CommitFiles;
+  /** If absent, a model is loaded even if it is not whole. */
+  readonly manifests?: Pick<Manifests, "requireWhole">;
   readonly registry: WorkerRegistry;
   readonly blockMap: BlockMap;
   readonly orders: Pick<WorkerOrders, "settled">;
@@ -321,6 +324,8 @@ export class JobPlanner {
     await untilAborted(this.#deps.orders.settled, signal);
     const committed = await this.#deps.commits?.collect({ path, version }, this.#filesMax, signal, listedSinceMs);
     const all = committed?.files ?? (await this.#deps.files.collect(path, this.#filesMax, signal, listedSinceMs));
+    if (committed === undefined)
+      await this.#deps.manifests?.requireWhole(path, signal ?? new AbortController().signal, selection);
     const selected = selection === undefined ? all : this.#select(path, all, selection);
     const files = distinct(selected);
     const savings =

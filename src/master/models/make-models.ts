@@ -93,8 +93,11 @@ export function makeModels(
   });
   const mixed = new MixedShards({ stored, inspection, namespace, closing });
   const earlier = new EarlierCommits({ leadership, files, changes, hubRoot });
-  const whole = new WholeCommits({
+  const whole: WholeCommits = new WholeCommits({
     ...rules,
+    stores,
+    isModel: async (path) => (await finder.holding(path))?.path === path,
+    retain: (path, collected) => revisions.retain(path, collected),
     leadership,
     files,
     earlier,
@@ -145,6 +148,7 @@ export function makeModels(
     comparison: new ByteComparison({ reader: fileReader, unchanged }),
     held,
     manifests,
+    whole,
     files,
     revisions,
     earlier,
@@ -166,7 +170,6 @@ export function makeModels(
     }),
     models: new Models({
       sharing,
-      linkNotes: parts.linkNotes,
       separated: shared.separated,
       finder,
       cached,

@@ -19,9 +19,11 @@ import {
   type ManifestAnswer,
   notNamed,
   remedyFor,
+  unusableVersion,
   versionsAbove,
 } from "../../base/models/published-files.ts";
-import { essentialAmong, missingShard } from "../../base/models/uploads.ts";
+import { normalizeSelection } from "../../base/models/selection.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { isWithin, joinPath, type Path, parentPath, relativePath } from "../../base/path.ts";
 import type { ProblemCode } from "../../base/status/problem-codes.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
@@ -38,7 +40,7 @@ import { type MixedShards, seemsPublished } from "./mixed-shards.ts";
 import { neededFiles, type VersionFiles } from "./needed-files.ts";
 import { type StoredFile, type StoredFiles } from "./stored-files.ts";
 import type { TreeFiles } from "./tree-files.ts";
-import type { WholeCommits } from "./whole-commits.ts";
+import type { Verdict, WholeCommits } from "./whole-commits.ts";
 
 type Dependencies = {
   readonly leadership: Leadership;
@@ -54,7 +56,7 @@ type Dependencies = {
 };
 
 /** `changed` has the needed files that are known to differ from the manifest, and are not damaged. */
-export type Comparison = { readonly defect?: string | undefined; readonly changed?: readonly string[] };
+export type Comparison = Verdict & { readonly changed?: readonly string[] };
 type Entries = ReadonlyMap<string, ManifestEntry>;
 
 export const stillUploading = `\`headpond publish\` is still uploading it or was cut off, as ${uploadMarker} shows`;
@@ -104,28 +106,40 @@ export class Manifests {
   }
 
   /** Without a manifest, the upload marker and whole-commits.ts decide. Throws if the store fails. */
-  async compare(version: Path, signal: AbortSignal): Promise<Comparison> {
-    const first = await untilAborted(this.#compare(version, signal), signal);
+  async compare(version: Path, signal: AbortSignal, selection?: FileSelection): Promise<Comparison> {
+    const first = await untilAborted(this.#compare(version, signal, selection), signal);
     if (first.defect === undefined || first.defect === stillUploading) return first;
     await this.#deps.files.ensureListed(version, signal);
-    return untilAborted(this.#compare(version, signal), signal);
+    return untilAborted(this.#compare(version, signal, selection), signal);
   }
 
   /** Like `compare`, for a start. If the store does not answer soon, the names of the shards and earlier findings decide. */
-  async compareBriefly(version: Path, signal: AbortSignal): Promise<Comparison> {
-    const { leadership, files, whole } = this.#deps;
+  async compareBriefly(version: Path, signal: AbortSignal, given?: FileSelection): Promise<Comparison> {
+    const { leadership, files, mixed, whole } = this.#deps;
+    const selection = normalizeSelection(given);
     const manifest = this.#manifestOf(version);
-    const mountId =
-      manifest?.mountId ?? (whole.latest(version).length > 0 ? leadership.mountOf(version)?.id : undefined);
-    if (mountId === undefined) return this.compare(version, signal);
+    const mountId = manifest?.mountId ?? leadership.mountOf(version)?.id;
+    if (mountId === undefined) return this.compare(version, signal, selection);
     if (manifest !== undefined) leadership.requireLeader();
     try {
-      return await this.#briefly(mountId, version, this.compare(version, signal));
+      return await this.#briefly(mountId, version, this.compare(version, signal, selection));
     } catch {
       const known = await files.known(version, Number.POSITIVE_INFINITY, signal, belongsToModel);
-      const missing = missingShard(essentialAmong(known.map(({ path }) => relativePath(path, version))));
-      return { defect: missing ?? this.knownDefect({ path: version, files: known }) };
+      const defect = manifest && mixed.knownIn(version, known)?.defect;
+      return defect === undefined ? whole.seenIn({ path: version, files: known }, selection) : { defect };
     }
+  }
+
+  /** For a load. It may run ahead of an upload or a replica, whose files workers compare with the manifest. */
+  async requireWhole(version: Path, signal: AbortSignal, selection: FileSelection | undefined): Promise<void> {
+    const { defect, kind } = await this.compareBriefly(version, signal, selection);
+    if (defect === undefined || defect === stillUploading) return;
+    if (kind !== undefined || this.#manifestOf(version) === undefined) throw unusableVersion(version, defect);
+  }
+
+  /** The commit that a start gets while a copy overwrites the directory. A version with a manifest is damaged instead. */
+  lastWhole(version: Path, selection: FileSelection | undefined): string | undefined {
+    return this.#manifestOf(version) ? undefined : this.#deps.whole.lastCached(version, normalizeSelection(selection));
   }
 
   /** Call before a version is refused, so that its repair need not wait for the mount's sync. Never rejects. */
@@ -267,14 +281,15 @@ export class Manifests {
     await leadership.statFresh(joinPath(version, manifestName));
   }
 
-  async #compare(version: Path, signal: AbortSignal): Promise<Comparison> {
+  async #compare(version: Path, signal: AbortSignal, selection: FileSelection | undefined): Promise<Comparison> {
     const { reader, stored, whole, slices } = this.#deps;
     const manifest = this.#manifestOf(version);
     try {
       const entries = manifest && (await reader.entriesOf(manifest));
       if (manifest === undefined || entries === undefined) {
-        const defect = await whole.defectOf(version, undefined, signal);
-        return { defect: defect ?? (this.#hasMarker(version) ? stillUploading : undefined) };
+        if (!this.#hasMarker(version)) return await whole.verdictOf(version, undefined, selection);
+        const verdict = whole.latest(version).length > 0 ? await whole.verdictOf(version, undefined, selection) : {};
+        return { defect: verdict.defect ?? stillUploading };
       }
       const present: StoredFile[] = [];
       const missing: string[] = [];
@@ -294,7 +309,8 @@ export class Manifests {
       const isProven = present.every(
         (each) => !isModelWeights(each.entry.name) || provenSha256(each) === each.entry.sha256,
       );
-      return { ...found, defect: found.defect ?? (await whole.defectOf(version, { isProven, has }, signal)) };
+      if (found.defect !== undefined) return found;
+      return { ...found, ...(await whole.verdictOf(version, { isProven, has }, selection)) };
     } catch (error) {
       if (isDamagedManifest(error)) return { defect: error.message };
       throw error;
@@ -324,7 +340,7 @@ export class Manifests {
       return {
         defect: describeMissing(lacked, version, entries, !lacked.some(isModelWeights) && !entries.has("_SUCCESS")),
       };
-    const defect = missingShard(essentialAmong(names)) ?? (await inspection.defectOf(version, known, signal));
+    const defect = await inspection.defectOf(version, known, signal);
     return { defect: defect && (describeMissing(lacked.filter(isModelWeights), version, entries) ?? defect), changed };
   }
 

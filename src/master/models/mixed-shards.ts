@@ -62,7 +62,7 @@ export class MixedShards {
 
   /** `present`: the files that the store and the manifest both have. Throws if the store fails. */
   async among(version: Path, present: readonly StoredFile[]): Promise<Mixture[]> {
-    const { inspection, namespace, closing } = this.#deps;
+    const { inspection, closing } = this.#deps;
     const needed = present.filter(({ isNeeded }) => isNeeded);
     const weights = needed.filter(({ entry }) => isModelWeights(entry.name));
     const suspects = this.#suspectsAmong(version, weights);
@@ -73,12 +73,23 @@ export class MixedShards {
       const shards = weights.filter(isMember);
       const changed = shards.length > 1 ? await this.#firstChanged(suspects.filter(isMember), shards) : undefined;
       const files = shards.map(({ file }) => file);
-      if (isFrozenBy(namespace.find(joinPath(version, frozenMarker)), files)) continue;
+      if (this.#isFrozen(version, files)) continue;
       const mixture = changed && (await this.#judgeOnce(version, changed, shards));
       if (mixture !== undefined) mixtures.push(mixture);
     }
     this.#record(version, [...byName.values()], mixtures);
     return mixtures;
+  }
+
+  /** A marker that has been deleted since still counts for the shards that lay beside it. */
+  #isFrozen(version: Path, shards: readonly FileDescriptor[]): boolean {
+    const { namespace } = this.#deps;
+    if (isFrozenBy(namespace.find(joinPath(version, frozenMarker)), shards)) return true;
+    return namespace.revisions(namespace.stat(version).inodeId).some(({ files }) => {
+      const byPath = new Map(files.map((file) => [joinPath(version, file.path), file]));
+      const marker = byPath.get(joinPath(version, frozenMarker));
+      return isFrozenBy(marker, shards) && shards.every(({ path, etag }) => byPath.get(path)?.etag === etag);
+    });
   }
 
   /** Replaces what is known of these files, because another manifest may show that they do belong together. */

@@ -17,7 +17,6 @@ import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { isWithin, type Path, rootPath } from "../../base/path.ts";
 import { idsDigest } from "../../io/hash/ids-digest.ts";
 import type { SeparatedCopies } from "../sharing/separated-copies.ts";
-import type { LinkNotes } from "../state/link-notes.ts";
 import type { SharingRule } from "../state/sharing-rule.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
@@ -64,7 +63,6 @@ type Place = ModelStatus["places"][number];
 
 export type ModelsDependencies = {
   readonly sharing: Pick<SharingRule, "namingOf">;
-  readonly linkNotes: Pick<LinkNotes, "warningFor">;
   readonly separated: Pick<SeparatedCopies, "isIdle" | "isCaching">;
   readonly finder: ModelFinder;
   readonly cached: CachedModels;
@@ -240,8 +238,7 @@ export class Models {
       if (lacking.length > 0 && lacking.every(({ id }) => separated.isCaching(place.worker, id)))
         place.isSeparating = true;
     }
-    const warning = this.#deps.linkNotes.warningFor(model.path, () => model.files);
-    return { ...statusAt(model, places), ...defined({ warning }) };
+    return statusAt(model, places);
   }
 
   #placeOf(

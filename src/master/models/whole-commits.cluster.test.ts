@@ -10,7 +10,6 @@ import { type Files, model, one, tensor, two } from "../../testing/integrity/ver
 import { read } from "../../testing/under-stores/registry-cluster.ts";
 
 const mixed = /do not belong together.*_SUCCESS\.frozen/;
-/** Only the checks of a policy find this defect. */
 const truncated = /model-00002/;
 const half = { [manifestName]: undefined, [one]: tensor(3) };
 const chatter = Array.from({ length: revisionsKeptMax + 1 }, (_, at) => [{ "README.md": `${at}` }, mixed] as const);
@@ -40,7 +39,11 @@ const histories: Record<string, readonly (readonly [Files, RegExp?])[]> = {
     [{ [frozenMarker]: "3" }],
     [{ [frozenMarker]: undefined }],
   ],
-  "frozen shards beside the manifest": [[{ [one]: tensor(3, 100) }, mixed], [{ [frozenMarker]: "1" }]],
+  "frozen shards beside the manifest": [
+    [{ [one]: tensor(3, 100) }, mixed],
+    [{ [frozenMarker]: "1" }],
+    [{ [frozenMarker]: undefined }],
+  ],
 };
 
 async function published(context: TestContext, hasPolicy: boolean) {
@@ -101,9 +104,8 @@ for (const [history, steps] of Object.entries(histories)) {
             return status?.defect !== undefined && refusal.test(status.defect);
           });
           assert.ok(await serves(whole));
-          if (refusal === mixed) for (const ask of [start, admit]) await assert.rejects(ask(), mixed);
-        } else if (refusal === truncated) await client.revision(versionPath);
-        else for (const ask of [start, admit]) await assert.rejects(ask(), refusal);
+        }
+        if (refusal !== undefined) for (const ask of [start, admit]) await assert.rejects(ask(), refusal);
       }
     });
   }
@@ -116,7 +118,7 @@ test("a new leader refuses the mixture too, also while the store cannot be read"
   await write(half);
   await cluster.master.restart({ samePort: true });
   cluster.store("/models").inject({ operation: "read", fault: { kind: "error", error: new Error("down") } });
-  await assert.rejects(client.resolveModel("acme/chat@v1"), mixed);
+  await assert.rejects(start(), mixed);
 });
 
 for (const sha256 of [true, false]) {

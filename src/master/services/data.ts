@@ -1,6 +1,5 @@
 /** Resolves paths to contents and their holders for readers, gateways and workers. */
 
-import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { type MasterId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
@@ -21,7 +20,7 @@ import type { Manifests } from "../models/manifests.ts";
 import type { Revisions } from "../models/revisions.ts";
 import { selectedFiles } from "../models/subsets.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
-import type { LinkNotes } from "../state/link-notes.ts";
+import type { WholeCommits } from "../models/whole-commits.ts";
 import type { SharingRule } from "../state/sharing-rule.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
 import type { KnownWorkers } from "../workers/known-workers.ts";
@@ -41,7 +40,7 @@ export type DataServiceDependencies = {
   readonly files: TreeFiles;
   readonly manifests: Pick<Manifests, "answer" | "compareBriefly">;
   readonly sharing: Pick<SharingRule, "audienceOf">;
-  readonly linkNotes: Pick<LinkNotes, "warningFor">;
+  readonly whole: Pick<WholeCommits, "linksIn">;
   readonly revisions: Revisions;
   readonly blockMap: BlockMap;
   readonly registry: WorkerRegistry;
@@ -162,8 +161,10 @@ export class DataService {
     return { answers: await Promise.all(answers) };
   }
 
-  async checkManifest({ path }: Request<"checkManifest">, { signal }: RequestContext): Promise<Reply<"checkManifest">> {
-    const { defect: reason } = await this.#deps.manifests.compareBriefly(parsePath(path), signal);
+  async checkManifest(request: Request<"checkManifest">, { signal }: RequestContext): Promise<Reply<"checkManifest">> {
+    const path = parsePath(request.path);
+    if (request.onlyLinks === true) return { links: await this.#deps.whole.linksIn(path, signal) };
+    const { defect: reason } = await this.#deps.manifests.compareBriefly(path, signal, request.selection);
     return reason === undefined ? {} : { reason };
   }
 
@@ -207,8 +208,7 @@ export class DataService {
     const tag = this.#listTags.getOrInsertComputed(listed.files, () =>
       idsDigest(listed.files.map(({ file }) => `${file.id} ${file.mountId} ${file.path}`)),
     );
-    const linkWarning = this.#deps.linkNotes.warningFor(listed.path, () => listed.files.map(({ file }) => file));
-    const found = { ...listed, separation: tag, ...defined({ linkWarning }) };
+    const found = { ...listed, separation: tag };
     const isKnown = found.commit === request.known && request.separation === tag;
     // An earlier commit may have lost files that no engine needs.
     if (isKnown && found.current) return { ...found, files: [], unchanged: true };

@@ -165,7 +165,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     pins,
   });
   const data = new DataService({
-    linkNotes: parts.state.linkNotes,
+    whole: parts.models.whole,
     sharing: parts.state.sharing,
     manifests: parts.models.manifests,
     id,

@@ -5,6 +5,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { usable } from "../../base/models/published-files.ts";
 import { normalizeSelection } from "../../base/models/selection.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { type Path, parentPath, parsePath, relativePath } from "../../base/path.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ItemOf, RequestOf } from "../../rpc/method.ts";
@@ -44,7 +45,7 @@ export function pinnedReads(
   handlers: Handlers<MasterMethods>,
   { trees, earlier, manifests, leadership, data, models, policies }: PinnedDependencies,
 ): Handlers<MasterMethods> {
-  type PinnedRequest = { readonly path: string } & Pinned;
+  type PinnedRequest = { readonly path: string; readonly selection?: FileSelection } & Pinned;
   const remainsOf = ({ root, commit }: Commit): Remains => earlier.remainsOf(root, trees.filesOf(root, commit));
   const fileOf = (request: PinnedRequest): FileDescriptor | undefined => {
     const at = request[pinned];
@@ -72,7 +73,7 @@ export function pinnedReads(
     if (at.isNamed === true && earlier.contentsOf(at.root, at.commit) === earlier.contentsOf(at.root))
       usable({
         path: at.root,
-        ...defined({ defect: (await manifests.compareBriefly(at.root, context.signal)).defect }),
+        ...defined({ defect: (await manifests.compareBriefly(at.root, context.signal, request.selection)).defect }),
       });
     else if (at.isNamed === true && earlier.isVersionDirectory(at.root)) {
       const version = { path: at.root, files: remainsOf(at).files };
@@ -102,6 +103,11 @@ export function pinnedReads(
   };
   return {
     ...handlers,
+    checkManifest: (request, context) => {
+      const at = (request as Pinned)[pinned];
+      const isEarlier = at !== undefined && earlier.contentsOf(at.root, at.commit) !== earlier.contentsOf(at.root);
+      return isEarlier ? {} : handlers.checkManifest(request, context);
+    },
     estimate: async (request, context) => handlers.estimate(await loadable(request, context), context),
     planLoad: async (request, context) => handlers.planLoad(await loadable(request, context), context),
     load: async (request, context) => handlers.load(await loadable(request, context), context),

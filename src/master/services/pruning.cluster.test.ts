@@ -225,7 +225,7 @@ test("a lost worker's lease counts after the worker is no longer listed and afte
 test("a symbolic link in the namespace keeps the version that it leads to", async (t) => {
   const { master, planned, pruneAll } = await start(t, ["v1", "v2", "v3", "v4"]);
   assert.deepEqual(await planned(), ["v1", "v2", "v3"]);
-  const links = { "v4/base.json": "../v1/config.json", best: "/mnt/models/rl/v2", "v3/own.json": "config.json" };
+  const links = { "v4/base.md": "../v1/config.json", best: "/mnt/models/rl/v2", "v3/own.json": "config.json" };
   for (const [name, target] of Object.entries(links)) {
     await master.client.call(methods.symlink, { path: `${path}/${name}`, linkTarget: target });
   }

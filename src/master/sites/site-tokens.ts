@@ -3,6 +3,7 @@
  * paths, and the usual revocation ends its open connections and transfers.
  */
 
+import { siteUserPrefix as userPrefix } from "../../base/auth/audiences.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import { randomId, randomSecret } from "../../io/crypto/random-secret.ts";
@@ -16,7 +17,6 @@ const siteTokenMsMax = 7 * 86_400_000;
 export const siteTokenRenewalMs = 86_400_000;
 /** Valid tokens of one site. It has more than two only if copies of it run, or replies were lost. */
 const tokensMax = 8;
-const userPrefix = "site:";
 
 export type SiteTokensDependencies = {
   readonly access: () => Pick<Access, "storedPolicy" | "refresh" | "requesterOf">;

@@ -1,13 +1,12 @@
 /**
  * Journals what the leader has found out about symbolic links of `file://` stores, so that every master and gateway can
- * hide a link from a token (hidden-links.ts), and a start can say which files it lacks.
+ * hide a link from a token or a site (hidden-links.ts).
  */
 
 import { defined } from "../../base/defined.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import { movedPath } from "../../base/models/aliases.ts";
 import { isWithin, type Path } from "../../base/path.ts";
-import { lostLinksWarning } from "../../base/symlinks.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { NotedLink } from "../../namespace/access-rows.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -85,11 +84,6 @@ export class LinkNotes {
   lostWithin(path: Path): Path[] {
     const { isOn, index } = this.#deps.namespace.policy;
     return isOn ? index.links.within(path).flatMap((link) => (link.targets.length === 0 ? link.path : [])) : [];
-  }
-
-  /** Names those of them that a model with these files lacks. */
-  warningFor(path: Path, files: () => readonly { readonly path: Path }[]): string | undefined {
-    return lostLinksWarning(this.lostWithin(path).filter((link) => !files().some((file) => isWithin(file.path, link))));
   }
 
   /** Notes nothing beyond the limit. A link that is not noted is refused if a token may not follow it. */

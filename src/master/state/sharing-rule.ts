@@ -11,7 +11,7 @@
  */
 
 import { contains } from "../../base/auth/access.ts";
-import { type Audience, hasInScope, type Role, type ScopedToken } from "../../base/auth/audiences.ts";
+import { type Audience, hasInScope, isSiteUser, type Role, type ScopedToken } from "../../base/auth/audiences.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
@@ -158,12 +158,23 @@ export class SharingRule {
    * only writers count, which could choose another blob.
    */
   grantsAllowLink(link: Located, targets: readonly Located[], use: LinkUse): boolean {
-    const own = this.audienceOf(link.path);
-    const others = targets.map(({ path }) => this.audienceOf(path));
+    // A site only reads, and the link is hidden from it alone.
     const areAmong = (role: Role, atTarget: Role): boolean =>
-      !Iterator.from(own.grantees(role, others)).some((name) => !others.some((other) => other.has(atTarget, name)));
+      this.#strangers(link, targets, role, atTarget).every((name) => role === "readers" && isSiteUser(name));
     if (use === "read-own-blob") return areAmong("writers", "readers");
     return areAmong("readers", "readers") && (use === "read" || areAmong("writers", "writers"));
+  }
+
+  /** The same for the sites that may read the link. */
+  sitesAllowLink(link: Located, targets: readonly Located[]): boolean {
+    return !this.#strangers(link, targets, "readers", "readers").some(isSiteUser);
+  }
+
+  /** Those who have a role at the link, and lack the other at all of its targets. */
+  #strangers(link: Located, targets: readonly Located[], role: Role, atTarget: Role): IteratorObject<string> {
+    const others = targets.map(({ path }) => this.audienceOf(path));
+    const names = Iterator.from(this.audienceOf(link.path).grantees(role, others));
+    return names.filter((name) => !others.some((other) => other.has(atTarget, name)));
   }
 
   /** The same for the scoped tokens that could have made the link. */

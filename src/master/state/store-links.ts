@@ -1,7 +1,7 @@
 /**
  * Decides whether a key of a `file://` mount may lead, through symbolic links, to another place on the file system. It
  * finds the paths under which the namespace shows that place, and asks the sharing rule. Only grants hide a link
- * from everybody. A link that leaves a token's scope is noted first, and then hidden from that token alone.
+ * from everybody. A link that leaves the scope of a token or a site is noted first, and then hidden from that one alone.
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
@@ -84,10 +84,12 @@ export class StoreLinks {
     }
     const note = { path: link.path, targets: targets.map(({ path }) => path) };
     const isLost = (): boolean => notes.has({ path: link.path, targets: [] });
-    if (mayNote && isGuarded && notes.leavesScope(note)) await notes.add(notes.covers(note) ? [] : [note]);
+    const leavesSite = isGuarded && !isOwnBlob && !sharing.sitesAllowLink(link, targets);
+    if (mayNote && isGuarded && (leavesSite || notes.leavesScope(note)))
+      await notes.add(notes.covers(note) ? [] : [note]);
     else if (mayNote && isLost()) await notes.forget(link.path);
     // A note without targets hides the link from every token that could have made it.
-    return !isGuarded || notes.covers(note) || isLost() || sharing.tokensAllowLink(link, targets, use);
+    return !isGuarded || notes.covers(note) || isLost() || (!leavesSite && sharing.tokensAllowLink(link, targets, use));
   }
 
   /** Only the link itself is noted, because the names behind it are another team's. */

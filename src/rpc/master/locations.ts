@@ -5,6 +5,7 @@ import { WorkerAddress } from "../../base/cluster.ts";
 import { Attributes, FileDescriptor } from "../../base/file.ts";
 import { Revision } from "../../base/models/model-status.ts";
 import { manifestAnswersMax } from "../../base/models/published-files.ts";
+import { FileSelection } from "../../base/models/selection-schema.ts";
 import { Appended, Count, FileVersionIdSchema, oneOf, Type, WorkerIdSchema, withGap } from "../../base/schema.ts";
 import { RemainingCopy } from "../../base/status/remaining-copies.ts";
 import { WorkerList } from "../../base/worker-messages.ts";
@@ -121,11 +122,21 @@ export const locationMethods = {
       ),
     }),
   ),
-  /** Compares a version directory with its manifest. `reason` is absent if engines may use it. */
+  /** Checks that a model is whole. `reason` is absent if engines may use it. */
   checkManifest: unary(
-    "Whether a version has all the files that its manifest names.",
-    Type.Object({ path: PathText }),
-    Type.Object({ reason: Type.Optional(Type.String()) }),
+    "Whether a model is whole, and has all the files that its manifest names.",
+    Type.Object({
+      path: PathText,
+      /** Only the selected files count. */
+      selection: Appended(FileSelection),
+      /** From another cluster, which checks the rest itself. */
+      onlyLinks: Appended(Type.Boolean()),
+    }),
+    Type.Object({
+      reason: Type.Optional(Type.String()),
+      /** With `onlyLinks`: the names in the model of the symbolic links whose files the caller does not get. */
+      links: Type.Optional(Type.Array(Type.String())),
+    }),
   ),
   /** The workers that cache any part of each version. Uncached versions are omitted. */
   holders: unary(
@@ -236,8 +247,11 @@ export const locationMethods = {
       warning: Type.Optional(Type.String()),
       /** Changes when the files get other ids, which needs no new commit. */
       separation: Type.Optional(Type.String()),
-      /** See `Revision`. */
+      /** Only 0.13.0 sends it. */
       linkWarning: Type.Optional(Type.String()),
+      /** See `Revision`. */
+      incomplete: Type.Optional(Type.String()),
+      isLastWhole: Type.Optional(Type.Boolean()),
     }),
   ),
 };

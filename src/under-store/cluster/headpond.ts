@@ -357,6 +357,11 @@ export class HeadpondUnderStore implements UnderStore {
     );
   }
 
+  linksOfModel(key: string, _folders: readonly string[], { signal }: CallOptions = {}): Promise<readonly string[]> {
+    checkKey(key);
+    return this.#call("authorize", signal, (options) => this.#client.lackedLinks(this.#pathOf(key), options));
+  }
+
   /** The remote cluster's digests are only as trustworthy as its under store's. */
   async confirm(key: string, etag: string, signal?: AbortSignal): Promise<boolean> {
     checkFileKey(key);

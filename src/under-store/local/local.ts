@@ -13,6 +13,7 @@
 
 import { defined } from "../../base/defined.ts";
 import { errnoOf, HeadpondError, isMissingFile, messageOf, throwIfCancelled } from "../../base/errors.ts";
+import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import { isWithin } from "../../base/path.ts";
 import { isRefusedLink, type LinkGuard, type LinkUse } from "../../base/symlinks.ts";
 import type { Disk } from "../../io/disk/disk.ts";
@@ -260,6 +261,24 @@ export class LocalUnderStore implements UnderStore {
       return await findRefusedLinks(this.#disk, this.#root, directoryKey);
     } catch (error) {
       if (isMissingFile(error)) await this.#root.checkPresent();
+      throw this.#root.failure(error, directoryKey);
+    }
+  }
+
+  async linksOfModel(directoryKey: string, folders: readonly string[]): Promise<string[]> {
+    checkKey(directoryKey);
+    const links: string[] = [];
+    try {
+      const directory = await this.#root.resolve(directoryKey);
+      for (const folder of this.#disk.statUnlinked === undefined ? [] : folders) {
+        const names = (await this.#disk.list(`${directory}/${folder}`).catch(ignoreAbsence)) ?? [];
+        await forEachConcurrently(names, statsActiveMax, async (name) => {
+          const stat = await this.#disk.statUnlinked?.(`${directory}/${folder}${name}`).catch(() => "gone");
+          if (stat === undefined) links.push(folder + name);
+        });
+      }
+      return links.sort();
+    } catch (error) {
       throw this.#root.failure(error, directoryKey);
     }
   }

@@ -1,6 +1,7 @@
 /** Rules of the methods for opening files and finding their blocks. */
 
 import { HeadpondError } from "../../../base/errors.ts";
+import { isWithin, parsePath, relativePath } from "../../../base/path.ts";
 import { type locationMethods, placesMax } from "../../../rpc/master/locations.ts";
 import { pathQuery } from "../../../rpc/worker-service.ts";
 import { member, node, requireNoHiddenLink, to } from "./callers.ts";
@@ -54,7 +55,19 @@ export const locationRules: RulesOf<typeof locationMethods> = {
     }),
   },
   manifestEntries: { ...node, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
-  checkManifest: { ...to("read"), audit: "quiet", workerCertificate: "allow", aliases: "follow" },
+  checkManifest: {
+    ...to("read"),
+    audit: "quiet",
+    workerCertificate: "allow",
+    aliases: "pin",
+    view: ({ caller: { hidden = [] } }, request) => ({
+      show: (reply) => {
+        const path = parsePath(request.path);
+        const own = hidden.flatMap((link) => (isWithin(link, path) ? relativePath(link, path) : []));
+        return reply.links === undefined ? reply : { links: [...reply.links, ...own] };
+      },
+    }),
+  },
   holders: { ...node, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
   // A holder can delay changes.
   readLeaseRecalls: { ...node, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
