@@ -122,12 +122,13 @@ test("an engine under run stays online", async (t) => {
       async () => {
         const own = await startFakeHub();
         await using _closingOwn = { [Symbol.asyncDispose]: () => own.close() };
-        own.addCommit("org/base", { "tokenizer.json": "own words" });
+        for (const name of ["org/base", "acme/gone"]) own.addCommit(name, { "tokenizer.json": "own words" });
         {
           // Without Node's internals, the helper opens the port and `run` waits for it.
           const variables = { HF_HUB_OFFLINE: "0", HF_ENDPOINT: own.endpoint, HEADPOND_NODE_INTERNALS: "off" };
           await using engine = await startEngine(cluster, "org/m@v1 --weights safetensors", "", variables);
           assert.equal(await engine.text("/org/base/resolve/main/tokenizer.json"), "own words");
+          assert.equal((await engine.get("/acme/gone/resolve/main/tokenizer.json")).status, 404);
           assert.equal((await engine.get("/org/m/resolve/main/pytorch_model.bin")).status, 404);
         }
         await until("the leases end", async () => (await leased()).length === 0);
@@ -148,7 +149,7 @@ test("an engine under run stays online", async (t) => {
     });
 
     await t.test("adapters in the arguments become directories, and a tokenizer loads no weights", async () => {
-      const filled = /^--lora-modules sql=(\S+) plain=(\S+) none=acme\/none --tokenizer acme\/base$/.exec(
+      const filled = /^--lora-modules sql=(\S+) plain=(\S+) none=acme\/none --tokenizer org\/base$/.exec(
         engine.filled ?? "",
       );
       const configurations = filled?.slice(1).map((each) => readFileSync(join(each, "adapter_config.json"), "utf8"));

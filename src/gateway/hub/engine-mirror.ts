@@ -17,7 +17,7 @@ import {
   EngineRepositories,
   type EngineRepositoriesParts,
 } from "./engine-repositories.ts";
-import { entryNotFound, HubError, sendHubError, uploadRemedy } from "./error.ts";
+import { entryNotFound, HubError, ReservedNameError, sendHubError, uploadRemedy } from "./error.ts";
 import type { FetchedLeases, FetchedModel } from "./fetched-leases.ts";
 import { isReplaceable, weightsToLease } from "./fetched-weights.ts";
 import type { HubProxy } from "./hub-proxy.ts";
@@ -203,6 +203,7 @@ function fetchedModel({ name }: HubRepository, { commit, resolved }: ClusterComm
 
 /** Not during an outage: a repository of the Hub must not stand in for one of the cluster that has the same name. */
 function isNotProvided(error: unknown): boolean {
+  if (error instanceof ReservedNameError) return false;
   if (!(error instanceof HubError)) return isHeadpondError(error, "denied");
   // Without a code, it is about an organisation.
   return error.code === "RepoNotFound" || error.status === 403 || (error.status === 404 && error.code === undefined);

@@ -256,7 +256,9 @@ export class EngineRepositories {
     };
     const roots = { ...hubRootsDefault, model: settings.root };
     const rootOf = (kind: HubRepository["kind"]): Path => parsePath(roots[kind]);
-    if (!this.#asksHub(settings)) return new ModelResolver({ client, rootOf, call }).find(repository, revision);
+    // The engine's own Hub must not answer for a reserved name either.
+    const own = { ...hub, snapshot: async () => undefined };
+    if (!this.#asksHub(settings)) return new ModelResolver({ client, rootOf, call }).find(repository, revision, own);
     const vacant = (snapshot: Path, name: string) =>
       client.vacantDirectory(snapshot, name, { ...call, token: hubToken });
     return new ModelResolver({ client, rootOf, hub: { ...hub, vacant }, call }).find(repository, revision);

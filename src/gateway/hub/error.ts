@@ -25,6 +25,9 @@ export class HubError extends Error {
   }
 }
 
+/** A missing repository in one of the cluster's organizations. No Hub may answer for it. */
+export class ReservedNameError extends HubError {}
+
 export function repositoryNotFound(name: string): HubError {
   return new HubError(404, `Repository not found: ${name}`, "RepoNotFound");
 }
@@ -57,6 +60,7 @@ export function asHubAnswers(error: unknown, name: string): unknown {
   if (!(error instanceof HeadpondError) || error.retryable) return error;
   const { hubStatus, hubError, hubMessage = error.message } = error.details ?? {};
   if (typeof hubStatus !== "number") return error;
+  if (error.details?.["isReserved"] === true) return new ReservedNameError(404, error.message, "RepoNotFound");
   if ((hubError === undefined && hubStatus === 404) || hidesRepository({ ...error.details, hubMessage })) {
     return repositoryNotFound(name);
   }
