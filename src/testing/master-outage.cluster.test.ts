@@ -9,7 +9,7 @@ import { startMemoryGateways } from "./memory/gateways.ts";
 
 test("without a master, only immutable content is served", async (t) => {
   const hub = await startFakeHub();
-  const commit = hub.addCommit("acme/m", { "model.gguf": "hub" });
+  const commit = hub.addCommit("acme/m", { "model.gguf": "hub", "config.json": "hub" });
   const settings = { ...hubSettingsDefault, endpoint: hub.endpoint, allow: ["acme/m"] };
   const world = await startMemoryGateways({ hub: settings, hubOrigin: settings, workers: [{}], s3Anonymous: "read" });
   t.after(async () => {
@@ -31,7 +31,7 @@ test("without a master, only immutable content is served", async (t) => {
     "/models/acme/own/model.gguf",
     "/models/acme/moving/model.gguf",
     `${repository}/refs/main`,
-    `${repository}@prod/model.gguf`,
+    `${repository}@prod/config.json`,
   ];
   const urlsOf = (paths: readonly string[]) => paths.flatMap((path) => [world.files + path, world.s3 + path]);
   const served = [

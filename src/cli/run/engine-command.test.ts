@@ -127,7 +127,7 @@ test("an engine gets a name with the commit, and still serves the name that its 
     ["vllm serve --model=a/b:Q8_0", "vllm serve --model=a/b.at.123:Q8_0 --served-model-name a/b:Q8_0"],
     ["vllm serve a/b --served-model-name a/b", "vllm serve a/b.at.123 --served-model-name a/b"],
     ["vllm serve /files/a/b/123", "vllm serve /files/a/b/123"],
-  ];
+  ] as const;
   for (const [given, expected] of rows)
     assert.equal(withVersionedName(given.split(" "), versioned).join(" "), expected);
 });

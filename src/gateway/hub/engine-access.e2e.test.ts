@@ -39,7 +39,11 @@ test("read on /hub is enough for the Hub's repositories, unless the cluster has 
     await cluster.run("access", "on");
     await cluster.run("access", "grant", "alice", "read", "/hub");
     await using client = connect({ masters, token: (await cluster.run("tokens", "add", "alice")).stdout.trim() });
-    const repositories = new EngineRepositories({ named: [], clock: new NodeClock() });
+    const repositories = new EngineRepositories({
+      named: [],
+      clock: new NodeClock(),
+      adapters: { commits: new Map(), onMoved: assert.fail },
+    });
     const resolve = async (name: string, revision = "main", kind: "model" | "dataset" = "model"): Promise<string> =>
       (await repositories.resolve({ kind, name }, revision, { client, hubToken: undefined })).commit.commit;
 

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
+import type { HeadpondClient } from "../../client/connect.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { EngineRepositories } from "./engine-repositories.ts";
 
@@ -15,7 +16,8 @@ function start(file: string) {
     if (cluster.isDown) throw new HeadpondError("unavailable", "no master responds");
     return { path, commit: [first, second].includes(wanted) ? wanted : cluster.commit, current: true, files };
   };
-  const access = { client: { serverInfo: async () => ({}), revision }, hubToken: undefined };
+  const client = { serverInfo: async () => ({}), revision } as unknown as HeadpondClient;
+  const access = { client, hubToken: undefined };
   const notes: string[] = [];
   let saved: [string, string][] = [];
   const restart = () => {

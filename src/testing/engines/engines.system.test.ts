@@ -193,7 +193,7 @@ engineTest("vLLM with a KV connector knows its model by the commit", pythonForRe
   const connector = { kv_connector: "ExampleConnector", kv_role: "kv_both", kv_connector_extra_config: storage };
   const vllm = `vllm serve ${name} --kv-transfer-config '${JSON.stringify(connector)}' ${smallVllm}`;
   const engine = await node.start(`headpond run ${name} -- ${vllm}`);
-  const { data } = (await (await fetch(`${engine.url}/v1/models`)).json()) as { data: [Record<string, string>] };
+  const { data } = (await (await fetch(`${engine.url}/v1/models`)).json()) as { data: [{ id: string; root: string }] };
   assert.deepEqual([data[0].id, data[0].root], [name, `${name}.at.${commit.slice(0, 12)}`]);
   assertOneCopy(node, readBytes, t);
 });

@@ -194,12 +194,12 @@ test("a release of vLLM that would keep copies of the old weights is restarted",
     ["0.34.0", "glm5_next", "reload"],
     ["0.100.0", "glm5_next", "reload"],
     ["1.0.0", "glm5_next", "reload"],
-  ];
+  ] as const;
   for (const [release, type, expected] of rows) {
     const files = new Map([["config.json", JSON.stringify({ model_type: type })]]);
     const tensors = new Map([[type === "llama" ? "mlp.up.weight" : "mlp.experts.0.up.weight", "BF16[1]"]]);
-    const [current, next] = ["1", "2"].map((commit) => [{ commit, structure: { files, tensors } }]);
-    const reason = plannedRestart({ current, next, started: { release } });
+    const parts = (commit: string) => [{ commit, structure: { files, tensors } }];
+    const reason = plannedRestart({ ...after(["a1"]), current: parts("1"), next: parts("2"), started: { release } });
     assert.equal(reason === undefined ? "reload" : "restart", expected, `${release} ${type}`);
   }
 });
