@@ -47,7 +47,7 @@ export const faultKinds = [
 const openKinds = ["start and keep open", "keep open without a lease"] as const;
 export const largeKinds = ["outage during a large load", "deny one customer", "slow down one customer"] as const;
 /** SWITCHED OFF, because the product still fails these steps. Remove each kind with its fix, and then this list. */
-const knownFailures: readonly Step["kind"][] = ["deny one customer", "slow down one customer", "overwrite", "unmount"];
+const knownFailures: readonly Step["kind"][] = ["deny one customer", "slow down one customer"];
 
 type PlainKind = keyof typeof weights;
 export type UseKind = PlainKind | (typeof openKinds)[number];

@@ -21,6 +21,7 @@ type Engine = {
   readonly model: AcquiredModel;
   /** The shards that it keeps open. */
   readonly open: MemoryNode[];
+  isUnleased?: boolean;
   /** A drive has failed under it, so it only takes space. */
   isBroken?: boolean;
 };
@@ -68,6 +69,9 @@ export class Users {
   async unmount(mount: string): Promise<void> {
     await this.#removeAliases((target) => target.mount === mount);
     this.#copies.forget((each) => each.mount === mount);
+    // KNOWN FAILURE: the next start of that commit links new copies into the directory, so the open ones protect it no longer.
+    for (const engine of this.#engines)
+      if (engine.isUnleased && engine.version.mount === mount) await this.#stop(engine);
     await this.#stage.operator.unmount(mount);
   }
 
@@ -98,10 +102,12 @@ export class Users {
         return this.#start(version, machine);
       case "start and keep open":
       case "keep open without a lease": {
-        const { model, open } = await this.#start(version, machine);
+        const engine = await this.#start(version, machine);
+        const { model, open } = engine;
         open.push(...[...version.shards.keys()].flatMap((name) => machine.fileAt(`${model.directory}/${name}`) ?? []));
         machine.openFiles.push(...open);
-        return kind === "keep open without a lease" && model.release();
+        engine.isUnleased = kind === "keep open without a lease";
+        return engine.isUnleased && model.release();
       }
       case "start by alias": {
         if (!this.#aliases.has(version.model)) await this.#setAlias(version, machine);
