@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate as turn } from "node:timers/promises";
+import type { JobId } from "./ids.ts";
 import { type Release, Slots } from "./slots.ts";
 import { loadPriority, readerPriority } from "./urgency.ts";
 
@@ -74,6 +75,20 @@ test("teams that start divide a second limit while a prefetch has all slots, wit
   const bounded = new Slots({ name: "tests", limit: 8, reserve: { forStarts: 8, perStore: 2, total: 4 } });
   takeAll(bounded, "s");
   assert.deepEqual([startsOf(bounded, "a"), takeAll(bounded, "other").length], [2, 2]);
+});
+
+test("a team's later starts get their part while an earlier one has all slots, and leave other teams theirs", () => {
+  const taken = (total: number, teams: string): number[] => {
+    const slots = new Slots({ name: "tests", limit: 8, reserve: { forStarts: 8, total } });
+    return Array.from(teams, (team, i) => {
+      let count = 0;
+      while (slots.tryTake({ priority: () => loadPriority(5, true), team, start: i as JobId }) !== undefined) count++;
+      return count;
+    });
+  };
+  assert.deepEqual(taken(Infinity, "aaab"), [8, 4, 3, 4]);
+  assert.deepEqual(taken(16, "aaab"), [8, 4, 0, 4]);
+  assert.deepEqual(taken(0, "aab"), [8, 0, 0]);
 });
 
 test("under a hard limit, freed slots go to the starts of each team in turn, and then to prefetches", async () => {

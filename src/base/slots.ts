@@ -18,7 +18,8 @@ export type Reserve = {
   readonly forReaders?: number;
   /**
    * The teams that start from a store divide this many slots, whatever its prefetches have. They use at most half of
-   * `total`, so that starts from a hanging store leave the reserves of others.
+   * `total`, so that starts from a hanging store leave the reserves of others. A team's starts divide its part, and get
+   * that even if an earlier one still has it, within a quarter of `total`.
    */
   readonly forStarts?: number;
   /** Most slots beyond the limit, for a resource that has a hard bound. Default: the sum over all stores. */
@@ -37,12 +38,11 @@ export type SlotsOptions = {
   readonly waitersMax?: number;
 };
 
-export type SlotRequest = {
+export type SlotRequest = Omit<Work, "priority"> & {
   /** Identifies the under store, usually by its mount's id. */
   readonly store?: unknown;
   /** Evaluated whenever a slot frees up, since it may rise during the wait. Default: that of a reader. */
   readonly priority?: (() => Priority) | undefined;
-  readonly team?: string | undefined;
   readonly signal?: AbortSignal | undefined;
 };
 
@@ -62,8 +62,8 @@ type Store = {
   readonly waiters: Set<Waiter>;
   takenCount: number;
   readerCount: number;
-  /** The slots of starts, by team. */
-  readonly starts: Map<string | undefined, number>;
+  /** The slots of starts, by team and by job. */
+  readonly starts: Map<Work["team"], { count: number; readonly byJob: Map<Work["start"], number> }>;
 };
 
 const asReader = (): Priority => readerPriority;
@@ -134,9 +134,9 @@ export class Slots {
   }
 
   /** A slot, if one can be had without waiting. */
-  tryTake({ store: key, priority = asReader, team }: SlotRequest): Release | undefined {
+  tryTake({ store: key, priority = asReader, team, start }: SlotRequest): Release | undefined {
     const store = this.#store(key);
-    const work = { priority: priority(), team };
+    const work = { priority: priority(), team, start };
     if (this.#admits(store, work)) return this.#occupy(store, work);
     this.#forgetIfIdle(store);
     return undefined;
@@ -144,7 +144,7 @@ export class Slots {
 
   /** Waits for a slot. Rejects with the signal's reason, or with `overloaded` if the store's queue is full. */
   take(request: SlotRequest): Promise<Release> {
-    const { signal, priority = asReader, team } = request;
+    const { signal, priority = asReader, team, start } = request;
     if (signal?.aborted === true) return Promise.reject(signal.reason as Error);
     const release = this.tryTake(request);
     if (release !== undefined) return Promise.resolve(release);
@@ -156,7 +156,7 @@ export class Slots {
     return new Promise((resolve, reject) => {
       const onAbort = (): void => waiter.reject(signal?.reason as Error);
       const waiter: Waiter = {
-        work: () => ({ priority: priority(), team }),
+        work: () => ({ priority: priority(), team, start }),
         resolve: (given) => {
           signal?.removeEventListener("abort", onAbort);
           resolve(given);
@@ -203,7 +203,7 @@ export class Slots {
     });
   }
 
-  #admits({ takenCount, readerCount, starts }: Store, { priority, team }: Work): boolean {
+  #admits({ takenCount, readerCount, starts }: Store, { priority, team, start }: Work): boolean {
     if (takenCount >= this.#storeMax) return false;
     if (this.#takenCount < this.#limit) return true;
     const { perStore = 0, forReaders = 0, forStarts = 0, total = Number.POSITIVE_INFINITY } = this.#reserve;
@@ -211,21 +211,27 @@ export class Slots {
     if (takenCount < Math.min(perStore, this.#limit)) return true;
     if (priority === readerPriority) return readerCount < Math.min(forReaders, this.#limit);
     if (!isAwaited(priority) || this.#takenCount >= this.#limit + total / 2) return false;
+    const ofTeam = starts.get(team);
+    const part = Math.min(forStarts, this.#limit) / (starts.size + (ofTeam === undefined ? 1 : 0));
     // Blocks that are fetched ahead of readers have no team, and count together with those of the readers.
-    const ownCount = (starts.get(team) ?? 0) + (team === undefined ? readerCount : 0);
-    return ownCount < Math.min(forStarts, this.#limit) / (starts.size + (starts.has(team) ? 0 : 1));
+    if ((ofTeam?.count ?? 0) + (team === undefined ? readerCount : 0) < part) return true;
+    if (start === undefined || ofTeam === undefined || this.#takenCount >= this.#limit + total / 4) return false;
+    const { byJob } = ofTeam;
+    return (byJob.get(start) ?? 0) < part / (byJob.size + (byJob.has(start) ? 0 : 1));
   }
 
-  #occupy(store: Store, { priority, team }: Work): Release {
+  #occupy(store: Store, { priority, team, start }: Work): Release {
     const urgency = urgencyOf(priority);
     const count = (change: number): void => {
       this.#takenCount += change;
       store.takenCount += change;
       if (urgency === "reader") store.readerCount += change;
       if (urgency !== "start") return;
-      const startCount = (store.starts.get(team) ?? 0) + change;
-      if (startCount === 0) store.starts.delete(team);
-      else store.starts.set(team, startCount);
+      const ofTeam = store.starts.getOrInsertComputed(team, () => ({ count: 0, byJob: new Map() }));
+      ofTeam.count += change;
+      ofTeam.byJob.set(start, (ofTeam.byJob.get(start) ?? 0) + change);
+      if (ofTeam.byJob.get(start) === 0) ofTeam.byJob.delete(start);
+      if (ofTeam.count === 0) store.starts.delete(team);
     };
     count(1);
     let isReleased = false;

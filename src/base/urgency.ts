@@ -5,6 +5,8 @@
  * prefetches of one priority. A prefetch that is overtaken keeps a small share.
  */
 
+import type { JobId } from "./ids.ts";
+
 /**
  * A smaller number goes first: 0 is a reader, a fraction is a start, and 1 or more is a prefetch. Workers of all
  * releases send these numbers to each other.
@@ -23,7 +25,12 @@ export const prefetchShare = 1 / 32;
 export type Urgency = "reader" | "start" | "prefetch";
 
 /** Work without a team takes its turns as one more team. */
-export type Work = { readonly priority: Priority; readonly team?: string | undefined };
+export type Work = {
+  readonly priority: Priority;
+  readonly team?: string | undefined;
+  /** The job of a start. On a worker, a team's starts divide its turns. */
+  readonly start?: JobId | undefined;
+};
 
 const ranks: Readonly<Record<Urgency, number>> = { reader: 0, start: 1, prefetch: 2 };
 /** Lines whose last turn is remembered. */

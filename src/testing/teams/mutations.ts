@@ -85,6 +85,7 @@ export const teamMutations: readonly TeamMutation[] = [
     edits: [
       edit("base/urgency", " / (isStart ? 16 : 1);", ";"),
       edit("worker/loads/load-runner", "lineOf(work)", '""'),
+      edit("worker/loads/load-runner", "order.isStart === true ? jobId : undefined", "undefined"),
     ],
     symptom: /with team A, at "start cold" of B: team B waits for/,
   },

@@ -273,12 +273,13 @@ export class Fetcher {
   /** The same for ascending blocks. Those that are consecutive, not in flight and from one source form a run. */
   startRun(file: CachedFile, blocks: readonly BlockIndex[], options: FetchOptions): readonly Fill[] {
     this.paths.choose(file);
+    const { priority, team, start } = options;
     const begun: FillResources[] = [];
     const fills = blocks.map((block) => {
       const running = this.#fills.get(file, block);
       // A stored block without a buffer has passed through a ring, and a new fill reads it from the disk.
       const joins = running?.file === file && (running.phase !== "stored" || running.isReadable);
-      const fill = joins ? running : new Fill({ file, block, priority: options.priority, team: options.team });
+      const fill = joins ? running : new Fill({ file, block, priority, team, start });
       fill.waits.add(options.waiting ?? [], this.#deps.members.domain);
       fill.addWaiter(options.waiter);
       if (joins) this.raisePriority(fill, options);
@@ -290,8 +291,9 @@ export class Fetcher {
   }
 
   /** Call when a request joins a running fill. */
-  raisePriority(fill: Fill, { priority, team }: Work): void {
+  raisePriority(fill: Fill, { priority, team, start }: Work): void {
     if (priority > fill.priority) return;
+    fill.start ??= start;
     // A peer's request may have begun the fill, and names no team.
     if (priority === fill.priority) return void (fill.team ??= team);
     const wasAwaited = isAwaited(fill.priority);

@@ -5,7 +5,7 @@
  */
 
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
-import { type Priority, readerPriority } from "../../base/urgency.ts";
+import { type Priority, readerPriority, type Work } from "../../base/urgency.ts";
 import { Ring } from "../../io/ring/ring.ts";
 import type { Valve } from "../../io/ring/valve.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
@@ -27,8 +27,9 @@ export class Fill {
   readonly block: BlockIndex;
   readonly length: number;
   priority: Priority;
-  /** The team of the load that gave it its priority. */
-  team: string | undefined;
+  /** These two are of the load that gave it its priority. */
+  team: Work["team"];
+  start: Work["start"];
   /** That of its latest transfer. */
   valve: Valve | undefined;
   /** The peer that the bytes are coming from; it must not be served from this fill. */
@@ -65,17 +66,13 @@ export class Fill {
   readonly #verified = Promise.withResolvers<void>();
   readonly #stored = Promise.withResolvers<void>();
 
-  constructor(options: {
-    readonly file: CachedFile;
-    readonly block: BlockIndex;
-    readonly priority: Priority;
-    readonly team?: string | undefined;
-  }) {
+  constructor(options: Work & { readonly file: CachedFile; readonly block: BlockIndex }) {
     this.file = options.file;
     this.block = options.block;
     this.length = options.file.blockLength(options.block);
     this.priority = options.priority;
     this.team = options.team;
+    this.start = options.start;
     this.verified = this.#verified.promise;
     this.stored = this.#stored.promise;
     // Waiters see a failure, but there may be none.

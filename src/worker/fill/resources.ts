@@ -276,8 +276,8 @@ export class FillResources {
   }
 
   #request(priority: () => Priority): SlotRequest {
-    const { file, team } = this.fill;
-    return { store: file.descriptor.mountId, priority, team, signal: this.capacity.signal };
+    const { file, team, start } = this.fill;
+    return { store: file.descriptor.mountId, priority, team, start, signal: this.capacity.signal };
   }
 
   giveSlots(): void {

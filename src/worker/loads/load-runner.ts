@@ -92,7 +92,8 @@ type Task = {
   readonly descriptor: FileDescriptor;
   readonly priority: Priority;
   readonly team: string;
-  /** Its mount, urgency and team. The limits apply to each line. */
+  readonly start: JobId | undefined;
+  /** Its mount, urgency, team and start. The limits apply to each line. */
   readonly line: string;
   readonly order: number;
   readonly isShared: boolean;
@@ -191,7 +192,8 @@ export class LoadRunner {
       domains,
       files.map(({ id }) => id),
     );
-    const work = { priority: loadPriority(order.priority, order.isStart), team: order.team ?? "" };
+    const start = order.isStart === true ? jobId : undefined;
+    const work = { priority: loadPriority(order.priority, order.isStart), team: order.team ?? "", start };
     const tasks: Task[] = [];
     for (const descriptor of inFetchOrder(files, this.#deps.limits)) {
       const key = keyOf({ jobId, descriptor });
@@ -201,7 +203,7 @@ export class LoadRunner {
         jobId: order.jobId,
         descriptor,
         ...work,
-        line: `${descriptor.mountId} ${lineOf(work)}`,
+        line: `${descriptor.mountId} ${lineOf(work)} ${start}`,
         order: this.#order++,
         isShared: order.isShared === true,
         end: new TaskEnd(),
@@ -245,7 +247,7 @@ export class LoadRunner {
     for (const jobId of [...this.#spaces.keys()]) this.#releaseJob(jobId);
   }
 
-  /** The limits apply per line, so that neither a silent store nor a team with many files holds up the others. */
+  /** The limits apply per line, so that neither a silent store nor a load of many files holds up the others. */
   #startMore(): void {
     for (const [line, ready] of this.#ready) {
       this.#startFrom(ready);
@@ -418,7 +420,7 @@ export class LoadRunner {
 
   async #fetchFile(task: Task): Promise<void> {
     const { cache, digests, fetcher, scheduler, untilListed } = this.#deps;
-    const { descriptor, priority, team, jobId, isShared } = task;
+    const { descriptor, priority, team, start, jobId, isShared } = task;
     const { signal } = task.end;
     task.isFetched = false;
     const file = await cache.open(descriptor);
@@ -427,7 +429,7 @@ export class LoadRunner {
     if (descriptor.pinned) file.setPinned(true);
     await untilListed();
     await fetcher.paths.during(file, descriptor, async () => {
-      await scheduler.fetch(file, { priority, team, signal, isShared, order: task.order });
+      await scheduler.fetch(file, { priority, team, start, signal, isShared, order: task.order });
       task.isFetched = true;
       this.#startMore();
       await file.unlessDisplaced(digests.verify(file, signal));

@@ -72,8 +72,10 @@ export function makeLoads(context: WorkerContext, parts: Needed) {
     },
     fetcher: {
       // The scheduler starts runs on behalf of other callers than its own.
-      startRun: (file, blocks, { priority, team }) =>
-        inSpan(spans?.ownerOf(file.id), () => fetcher.startRun(file, blocks, { priority, team, waiter: "load" })),
+      startRun: (file, blocks, { priority, team, start }) =>
+        inSpan(spans?.ownerOf(file.id), () =>
+          fetcher.startRun(file, blocks, { priority, team, start, waiter: "load" }),
+        ),
       promote: (file, work) => fetcher.promote(file, work),
       cancel: (file) => fetcher.cancel(file),
       resume: (file) => fetcher.resume(file),

@@ -2,7 +2,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import type { BlockIndex, WorkerId } from "../../base/ids.ts";
+import type { BlockIndex, JobId, WorkerId } from "../../base/ids.ts";
+import { aheadOfReaderPriority, loadPriority } from "../../base/urgency.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import type { ClaimSession } from "../claims/session.ts";
 import { claimLimits } from "../claims/table.ts";
@@ -125,6 +126,26 @@ test("a file of higher priority and a file of another mount do not wait for the 
   void fetch(new TestFile("urgent", 4), { priority: 1 });
   void fetch(new TestFile("other", 1, 2));
   assert.deepEqual(await names(), ["a0", "a1", "a2", "urgent0", "urgent1", "urgent2", "other0"]);
+});
+
+test("a start waits only for the starts of its team that have a higher priority", async () => {
+  const start = (job: number, priority = 5, team = "") => ({
+    priority: loadPriority(priority, true),
+    team,
+    start: job as JobId,
+  });
+  for (const [what, earlier, files] of [
+    ["its own earlier file", start(1), "aaa"],
+    ["another start", start(2), "aaabbb"],
+    ["a start of higher priority", start(2, 6), "aaa"],
+    ["that of another team", start(2, 6, "other"), "aaabbb"],
+    ["readers of another model", { priority: aheadOfReaderPriority, isForReaders: true }, "aaabbb"],
+  ] as const) {
+    const { fetch, names } = setUp();
+    void fetch(new TestFile("a", 40), earlier);
+    void fetch(new TestFile("b", 40), { ...start(1), order: 1 });
+    assert.equal((await names()).map((name) => name[0]).join(""), files, what);
+  }
 });
 
 test("a file that receives nothing is passed by the next one", async () => {

@@ -8,7 +8,7 @@
  * way. While the worker is alone in a table, the scheduler cuts the runs itself, at full concurrency. A file that
  * readers wait for goes first, and a file that stalls is passed by the files behind it.
  *
- * Starts and prefetches, and those of different teams, form lines. Each line is such a pipeline, and they advance side by
+ * Each start forms a line, and so do the prefetches of each team. Each line is such a pipeline, and they advance side by
  * side: slots and the traffic shaper divide the link among them.
  */
 
@@ -169,7 +169,14 @@ class Entry<F extends ScheduledFile> {
 
   /** The request that decides the file's position. */
   get request(): FileRequest {
-    return [...this.requests].reduce((best, other) => (compareRequests(other, best) < 0 ? other : best));
+    return this.requests.values().reduce((best, other) => (compareRequests(other, best) < 0 ? other : best));
+  }
+
+  /** A file that readers wait for stays with the other files of its start. */
+  get line(): string {
+    const { request } = this;
+    const start = request.start ?? this.requests.values().find((other) => other.start !== undefined)?.start;
+    return `${lineOf(request)} ${start}`;
   }
 
   get missing(): number {
@@ -270,12 +277,13 @@ class MountQueue<F extends ScheduledFile> {
   }
 
   readonly #advance = (): void => {
-    const lines = Map.groupBy(this.#entries, ({ request }) => lineOf(request));
+    const lines = Map.groupBy(this.#entries, ({ line }) => line);
     for (const line of lines.values()) {
-      // A prefetch also queues behind those of other teams that have a higher priority.
+      // A higher priority goes first among all prefetches, and among the starts of one team.
       const [{ request: first }] = line as [Entry<F>];
       const isAhead = ({ request }: Entry<F>): boolean =>
-        !isAwaited(first.priority) && !isAwaited(request.priority) && compareWork(request, first) < 0;
+        request.priority < first.priority &&
+        (!isAwaited(request.priority) || (isAwaited(first.priority) && request.team === first.team));
       this.#advanceLine(line, lines.size === 1 ? [] : this.#entries.filter(isAhead));
     }
   };

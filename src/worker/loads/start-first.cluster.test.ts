@@ -93,6 +93,29 @@ test("a start takes turns with another team's start of more files than a worker 
     assert.ok(ratio > 0.5 && ratio < 1.5, `${ratio}`);
   }));
 
+test("a start ends beside a hanging start of its team that has all slots and more files than a worker queues", () =>
+  withCluster(async (cluster) => {
+    const limits = {
+      loads: { ...testLimits.loads, filesMax: 2 },
+      scheduler: { ...testLimits.scheduler, stallMs: Number.POSITIVE_INFINITY },
+      fetcher: { ...testLimits.fetcher, originReadsMax: 4 },
+    };
+    const worker = await cluster.addWorker("w1", { limits });
+    const [file = assert.fail(), ...others] = addFiles(cluster, 4);
+    const { promise: answered, resolve: answer } = Promise.withResolvers<void>();
+    const read = cluster.memory.read.bind(cluster.memory);
+    let hangingCount = 0;
+    cluster.memory.read = async (key, options) => {
+      if (key !== file.key && ++hangingCount > 0) await answered;
+      return read(key, options);
+    };
+    load(cluster, [worker], others, { isStart: true });
+    await cluster.until("the first start has all slots", () => hangingCount >= 4);
+    load(cluster, [worker], [file], { isStart: true });
+    await cluster.until("the second is complete", () => worker.cache.get(file.id)?.isFull === true).finally(answer);
+    await cluster.until("the first is complete", () => others.every(({ id }) => worker.cache.get(id)?.isFull));
+  }));
+
 test("a peer sends a start's blocks before those of another worker's prefetch", () =>
   withCluster(async (cluster) => {
     const holder = await cluster.addWorker("holder", { worker: { peerRate: bytesPerSecond } });
