@@ -266,8 +266,11 @@ export class Worker {
       case "free": {
         // Otherwise the encoded blocks of a deleted file would stay on disk until they expire.
         if (order.isRequested) for (const store of this.#parts.fetching.frameStores) store.free(order.versions);
-        const bytes = await this.cache.free(order.versions, order.isRequested);
-        this.#logger.info("freed files on a master's request", { versions: order.versions.length, bytes });
+        // Later orders do not wait for it. A load of these files takes them out of it.
+        this.cache.free(order.versions, order.isRequested).then(
+          (bytes) => this.#logger.info("freed files on a master's request", { versions: order.versions.length, bytes }),
+          (error: unknown) => this.#logger.warn("could not free files on a master's request", { error }),
+        );
         return;
       }
       case "drop-version": {

@@ -263,9 +263,11 @@ test("a model is reported gone before its bytes go, and no admission waits for t
   await commitAll(await cache.open(weights(1)));
   const events: string[] = [];
   const reported = Promise.withResolvers<void>();
+  let onWithdrawn = (): void => {};
   cache.listen({
     onChange: (changed, change) => void ("gone" in change && events.push(`gone ${changed.id}`)),
     withdraw: (files) => {
+      onWithdrawn();
       events.push(`withdraw ${files.map(({ id }) => id).join()}`);
       return reported.promise;
     },
@@ -274,6 +276,7 @@ test("a model is reported gone before its bytes go, and no admission waits for t
   await commitAll(file);
   let isFreed = false;
   const freed = cache.free([file.id]).then(() => (isFreed = true));
+  await new Promise<void>((resolve) => (onWithdrawn = resolve));
   const again = await cache.open(weights(2));
   assert.deepEqual(events, ["gone 1-1", "withdraw 1-1", "gone 2-1", "withdraw 2-1"]);
   assert.deepEqual(await disk.list("/c/versions"), []);

@@ -34,6 +34,7 @@ import { HungDrives } from "./hung-drives.ts";
 import { isLeftover, Leftovers } from "./leftovers.ts";
 import { type BlockCacheLimits, blockCacheLimits } from "./limits.ts";
 import { OwningCluster } from "./owning-cluster.ts";
+import { wholePages } from "./pack-format.ts";
 import { PageCacheBudget } from "./page-cache-budget.ts";
 import { ScratchSpace } from "./scratch-space.ts";
 import { SharedSpace } from "./shared-space.ts";
@@ -340,13 +341,23 @@ export class BlockCache {
     return this.#frees.free(ids, isUrgent);
   }
 
+  /** Waits for running frees while these files lack space, so that nothing else is evicted for them. */
+  untilFreedFor(descriptors: readonly FileDescriptor[]): Promise<void> {
+    const lacking = (descriptor: FileDescriptor): number => {
+      const file = this.get(descriptor.id);
+      return file === undefined ? wholePages(descriptor.sizeBytes) : this.#space.bytesLacking(file);
+    };
+    const bytes = descriptors.reduce((sum, descriptor) => sum + lacking(descriptor), 0);
+    return this.#frees.until(() => this.#directories.some((each) => each.isUsable && each.freeBytes >= bytes));
+  }
+
   /** Call when the use of exported files may have changed. Retries the deferred frees of those no longer in use. */
   freeAgain(ids?: readonly FileVersionId[]): void {
     this.#space.noteExports(ids?.flatMap((id) => this.get(id) ?? []));
     this.#frees.retry();
   }
 
-  /** Cancels a deferred free. */
+  /** Cancels a pending or deferred free. */
   revokeFree(file: CachedFile): void {
     this.#frees.revoke(file);
   }
@@ -371,6 +382,7 @@ export class BlockCache {
   /** Makes all present blocks durable first. */
   async close(): Promise<void> {
     this.reads.close();
+    await this.#frees.close();
     await this.#drives.close();
     this.#space.close();
   }

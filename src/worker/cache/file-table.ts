@@ -166,6 +166,12 @@ export class FileTable {
     await Promise.all([erased, this.events.withdraw(forgotten.map(({ file }) => file))]);
   }
 
+  /** Resolves after the deletions so far, and after the admissions that have waited for them. */
+  async untilIdle(): Promise<void> {
+    await this.#deps.admission.run(() => {});
+    await this.#deps.clock.nextTurn();
+  }
+
   forget(files: readonly CachedFile[]): readonly Forgotten[] {
     const held = [...new Set(files)].filter((file) => this.#files.get(file.id) === file);
     return held.map((file) => {

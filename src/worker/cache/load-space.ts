@@ -40,6 +40,7 @@ export class LoadSpace {
     const cache = this.#cache;
     for (const descriptor of descriptors) this.#use(cache.get(descriptor.id), descriptor);
     return turn(async () => {
+      await cache.untilFreedFor(descriptors);
       const homes = cache.homesOf(descriptors);
       for (const descriptor of descriptors) {
         if (this.#isReleased || this.#kept.size >= reservedFilesMax) break;
