@@ -48,7 +48,7 @@ export type Machine = {
 const blockBytes = 4096;
 /** Four versions. */
 export const driveBytes = 20 * blockBytes;
-export const limits = { ...modelFilesLimits, compareMs: 10_000, replacedKeptMs: 20_000 };
+export const limits = { ...modelFilesLimits, compareMs: 10_000, replacedKeptMs: 20_000, settledFirst: 1 };
 
 /** `shared`: the files whose content it has in common with another version. */
 export function makeVersion(path: Path, number: number, shared: Version["files"] = new Map()): Version {

@@ -12,6 +12,8 @@ export class DriveQueue {
   readonly #clock: Clock;
   readonly #onCaughtUp: () => void;
   readonly #tasks = new Mutex();
+  /** Lets one task at a time into `#tasks`. */
+  readonly #background = new Mutex();
   #overdueCount = 0;
   #hasEnded = false;
 
@@ -34,8 +36,12 @@ export class DriveQueue {
 
   /** Resolves with undefined as soon as the directory is not usable. A drive that only hangs runs the task later. */
   run<T>(task: () => Promise<T>): Promise<T | undefined> {
-    const isOver = (): boolean => this.#hasEnded || this.#directory.state === "failed";
-    return this.#directory.whileUsable(this.#tasks.run(() => (isOver() ? undefined : task())));
+    return this.#directory.whileUsable(this.#enqueue(task));
+  }
+
+  /** For work that no start waits for. However much of it is queued, other tasks wait for only one of these. */
+  runLater<T>(task: () => Promise<T>): Promise<T | undefined> {
+    return this.#directory.whileUsable(this.#background.run(() => this.#enqueue(task)));
   }
 
   /** The drive has failed. It may refuse this last task, or never answer. */
@@ -62,7 +68,12 @@ export class DriveQueue {
     return promise;
   }
 
-  drained(): Promise<void> {
-    return this.#tasks.drained();
+  async drained(): Promise<void> {
+    while (!this.#background.isIdle || !this.#tasks.isIdle)
+      await Promise.all([this.#background.drained(), this.#tasks.drained()]);
+  }
+
+  #enqueue<T>(task: () => Promise<T>): Promise<T | undefined> {
+    return this.#tasks.run(() => (this.#hasEnded || this.#directory.state === "failed" ? undefined : task()));
   }
 }

@@ -54,6 +54,7 @@ export const modelFilesLimits: ModelFilesLimits = {
   followMs: 30_000,
   fewTrees: 200,
   replacedKeptMs: 600_000,
+  settledFirst: 100,
 };
 
 const treesNotifiedPerMs = 10;

@@ -74,7 +74,7 @@ type MakeOptions = {
 };
 
 const recordBytesMax = 64 * 1024 * 1024;
-/** Files linked concurrently. */
+/** Files that are linked, or trees that are recovered, at once. */
 const parallelMax = 16;
 
 export class ModelTrees {
@@ -106,9 +106,10 @@ export class ModelTrees {
 
   /**
    * Returns the trees of a previous run that are still cached, and their names. Removes the `outdated` ones, except for
-   * the `leased` directories, which a program may be reading. Needs no free space. Throws disk errors.
+   * the `leased` directories, which a program may be reading. Needs no free space. Throws disk errors. `tidyHub` should
+   * follow for each of the `repositories`. With more than `comparedMax` trees, only leased ones have their copies read.
    */
-  async recover(cache: Pick<BlockCache, "get">, leased: readonly string[]) {
+  async recover(cache: Pick<BlockCache, "get">, leased: readonly string[], comparedMax = Infinity) {
     const outdated: TreeRecord[] = [];
     await this.#disk.removeTree(this.#staging);
     const files = await this.#disk.makeDirectory(this.#records).then(
@@ -116,17 +117,31 @@ export class ModelTrees {
       (error: Error) => (isFullDisk(error) ? [] : Promise.reject(error)),
     );
     const right: TreeRecord[] = [];
-    for (const file of files.filter((name) => /^[0-9a-f]{40}\.json$/.test(name))) {
+    const records = files.filter((name) => /^[0-9a-f]{40}\.json$/.test(name));
+    const kept = new Set(leased);
+    const matches = (record: TreeRecord): Promise<boolean> =>
+      this.matches(record, cache, { skipsCopies: records.length > comparedMax && !kept.has(this.pathOf(record)) });
+    await forEachConcurrently(records, parallelMax, async (file) => {
       const record = await this.#readRecord(`${this.#records}/${file}`).catch(() => undefined);
-      if (record !== undefined && (await this.matches(record, cache))) right.push(record);
+      if (record !== undefined && (await matches(record))) right.push(record);
       else {
         if (record !== undefined) outdated.push(record);
         await this.#disk.unlink(`${this.#records}/${file}`);
       }
-    }
-    const kept = new Set([...right.map((record) => this.pathOf(record)), ...leased]);
+    });
+    for (const record of right) kept.add(this.pathOf(record));
     await this.#removeOthers(`${this.path}/${versionsDirectory}`, kept);
-    return { right, outdated, names: await this.#recoverNames(this.path, nameDepth) };
+    const names = await this.#recoverNames(this.path, nameDepth);
+    const hub = `${this.path}/${hubCacheDirectory}`;
+    const repositories = (await this.#disk.list(hub).catch(() => [])).map((name) => `${hub}/${name}`);
+    return { right, outdated, names, repositories };
+  }
+
+  /** Removes the dangling snapshots and refs of a repository in the Hub client cache. */
+  async tidyHub(repository: string): Promise<void> {
+    await this.#recoverNames(snapshotPath(repository), 1);
+    await this.#tidyRefs(repository, refPath(repository));
+    await this.#removeEmpty(snapshotPath(repository), parentOf(repository));
   }
 
   /** Unlinks files that have holes or were truncated from a directory that must stay. */
@@ -164,7 +179,7 @@ export class ModelTrees {
   /** Removes everything that this class created, and nothing else, so that no stale link keeps a file on disk. */
   async clear(): Promise<void> {
     if ((await this.#links.lstat(this.#records)) === undefined) return;
-    await this.recover({ get: () => undefined }, []);
+    for (const each of (await this.recover({ get: () => undefined }, [])).repositories) await this.tidyHub(each);
     await this.keepParts(() => []);
     await this.listRejected("");
     for (const name of [".new", ".trees", versionsDirectory, hubCacheDirectory, ".parts", ""]) {
@@ -386,10 +401,11 @@ export class ModelTrees {
   }
 
   /** Whether the directory matches complete cached files: the same inodes, or copies with the same bytes. */
-  async matches(record: TreeRecord, cache: Pick<BlockCache, "get">): Promise<boolean> {
+  async matches(record: TreeRecord, cache: Pick<BlockCache, "get">, { skipsCopies = false } = {}): Promise<boolean> {
     for (const [name, id] of record.files) {
       const held = cache.get(id);
       if (held === undefined || !held.isComplete) return false;
+      if (skipsCopies && !held.hasDataFile) continue;
       let path = `${this.pathOf(record)}/${name}`;
       const part = partOf(record, held, name);
       if (held.directory.path !== this.cacheDirectory && (await this.#links.target(path)) === part) path = part;
@@ -415,44 +431,42 @@ export class ModelTrees {
     return true;
   }
 
-  /** Removes the commit directories below `path` that are not in `kept`. */
-  async #removeOthers(path: string, kept: ReadonlySet<string>, depth = nameDepth + 1): Promise<void> {
-    for (const name of await this.#disk.list(path).catch(() => [])) {
-      const child = `${path}/${name}`;
-      if (kept.has(child)) continue;
-      if (directoryPattern.test(name) || depth === 1) await this.#disk.removeTree(child);
-      else {
-        await this.#removeOthers(child, kept, depth - 1);
-        await this.#removeEmpty(child, path);
-      }
-    }
+  /** Removes the commit directories below `path` that are not in `kept`. Returns whether it has kept any. */
+  async #removeOthers(path: string, kept: ReadonlySet<string>, depth = nameDepth + 1, atOnce = parallelMax) {
+    let hasKept = false;
+    await this.#forEachIn(path, atOnce, async (child, name, part): Promise<void> => {
+      if (kept.has(child)) hasKept = true;
+      else if (directoryPattern.test(name) || depth === 1) await this.#disk.removeTree(child);
+      else if (await this.#removeOthers(child, kept, depth - 1, part)) hasKept = true;
+      else await this.#removeEmpty(child, path);
+    });
+    return hasKept;
   }
 
-  /** Returns the names below `path`. Removes dangling ones, also from the Hub client cache. */
-  async #recoverNames(path: string, depth: number): Promise<NamedTree[]> {
+  /** Returns the names below `path`. Removes dangling ones. */
+  async #recoverNames(path: string, depth: number, atOnce = parallelMax): Promise<NamedTree[]> {
     const names: NamedTree[] = [];
-    for (const name of await this.#disk.list(path).catch(() => [])) {
-      const child = `${path}/${name}`;
-      const found = await this.#links.lstat(child);
-      if (found?.kind === "link") {
-        const tree = versionOfPath((await this.#links.target(child)) ?? "");
-        if (tree === undefined) continue;
+    await this.#forEachIn(path, atOnce, async (child, name, part) => {
+      const target = await this.#links.target(child);
+      if (target !== undefined) {
+        const tree = versionOfPath(target);
+        if (tree === undefined) return;
         if (await this.#leadsSomewhere(child)) names.push({ name: child.slice(this.path.length + 1), tree });
         else await this.#unlink(child);
-      } else if (found?.kind === "directory" && name === hubCacheDirectory) {
-        for (const repository of await this.#disk.list(child)) await this.#tidyHub(`${child}/${repository}`);
-      } else if (found?.kind === "directory" && depth > 1 && !name.startsWith(".")) {
-        names.push(...(await this.#recoverNames(child, depth - 1)));
-        await this.#removeEmpty(child, this.path);
+      } else if (depth > 1 && !name.startsWith(".")) {
+        const below = await this.#recoverNames(child, depth - 1, part);
+        for (const each of below) names.push(each);
+        if (below.length === 0) await this.#removeEmpty(child, path);
       }
-    }
+    });
     return names;
   }
 
-  async #tidyHub(repository: string): Promise<void> {
-    await this.#recoverNames(snapshotPath(repository), 1);
-    await this.#tidyRefs(repository, refPath(repository));
-    await this.#removeEmpty(snapshotPath(repository), parentOf(repository));
+  /** `part`: what is left of `atOnce` for the entries of each entry. */
+  async #forEachIn(path: string, atOnce: number, visit: (child: string, name: string, part: number) => Promise<void>) {
+    const names = await this.#disk.list(path).catch(() => []);
+    const count = Math.min(names.length, atOnce);
+    await forEachConcurrently(names, count, (name) => visit(`${path}/${name}`, name, Math.floor(atOnce / count)));
   }
 
   async #tidyRefs(repository: string, directory: string): Promise<void> {

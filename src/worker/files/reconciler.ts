@@ -14,7 +14,7 @@ import type { BlockCache } from "../cache/block-cache.ts";
 import type { CacheDirectory } from "../cache/cache-directory.ts";
 import { State, type Tree } from "./core/state.ts";
 import { type Action, type Event, type Findings, step, type TreeEvent } from "./core/step.ts";
-import type { Removal } from "./core/wanted.ts";
+import { isAwaited, type Removal } from "./core/wanted.ts";
 import { DriveQueue } from "./drive-queue.ts";
 import {
   cachedFiles,
@@ -37,6 +37,8 @@ export type ReconcilerLimits = VerificationPassLimits & {
   readonly comparedFilesMax: number;
   /** How long a commit stays after it was replaced. */
   readonly replacedKeptMs: number;
+  /** Recovered trees, and Hub repositories, that are put right before their drive serves. The others follow. */
+  readonly settledFirst: number;
 };
 
 type Drive = { readonly directory: CacheDirectory; readonly trees: ModelTrees; readonly queue: DriveQueue };
@@ -63,7 +65,7 @@ export class Reconciler {
   /** Undefined until the worker has a read guard. Until then nothing is handed out. */
   verifier: { readonly guard: ExportGuard; readonly passes: VerificationPasses } | undefined;
   readonly #deps: Dependencies;
-  readonly #queuedChecks = new Map<Tree, Promise<unknown>>();
+  readonly #queuedChecks = new Map<Tree, { readonly isForStart: boolean; readonly checked: Promise<unknown> }>();
   readonly #pauses = new Set<{ readonly ids: ReadonlySet<FileVersionId>; hasSkipped: boolean }>();
   #change = Promise.withResolvers<void>();
   #timer: Timer | undefined;
@@ -100,12 +102,14 @@ export class Reconciler {
   /** Brings a tree up to date. Never rejects. */
   check(tree: Tree): Promise<unknown> {
     if (this.verifier === undefined || this.#isClosed) return Promise.resolve();
-    const run = (): Promise<unknown> => {
+    const isForStart = this.#isAwaited(tree);
+    const queued = this.#queuedChecks.get(tree);
+    if (queued !== undefined && (queued.isForStart || !isForStart)) return queued.checked;
+    const checked = this.driveOf(tree).queue[isForStart ? "run" : "runLater"](async () => {
       this.#queuedChecks.delete(tree);
-      return this.#run([{ kind: "inspect", tree }]);
-    };
-    const checked = this.#queuedChecks.get(tree) ?? this.driveOf(tree).queue.run(run);
-    this.#queuedChecks.set(tree, checked);
+      if (!this.#isClosed || tree.stage !== "recovered") await this.#run([{ kind: "inspect", tree }]);
+    });
+    this.#queuedChecks.set(tree, { isForStart, checked });
     return checked;
   }
 
@@ -187,14 +191,15 @@ export class Reconciler {
 
   /** Takes a drive into service. Never rejects. */
   async recover(directory: CacheDirectory): Promise<void> {
-    const { clock, links, leases, logger, onCaughtUp } = this.#deps;
+    const { clock, limits, links, leases, logger, onCaughtUp } = this.#deps;
     const { path, disk, watchdog } = directory;
     const trees = new ModelTrees(path, { disk, links: watchedLinks(links, watchdog.watch) });
     const queue = new DriveQueue(directory, clock, onCaughtUp);
+    const warn = (error: unknown): void => logger.warn("leftover names stay on disk", { directory: path, error });
     try {
       await this.drives.get(path)?.queue.drained();
       const own = leases.protecting.filter(({ cacheDirectory }) => cacheDirectory === path);
-      const { events, names } = await recoverTrees(directory, own, { ...this.#deps, trees });
+      const { events, names, repositories } = await recoverTrees(directory, own, { ...this.#deps, trees });
       await queue.run(async () => {
         this.drives.set(path, { directory, trees, queue });
         for (const event of events) this.note(event);
@@ -202,11 +207,13 @@ export class Reconciler {
           const tree = this.state.trees.get(trees.pathOf(target));
           if (tree !== undefined) this.note({ kind: "link found", tree, name });
         }
-        for (const tree of this.#treesOn(path)) {
-          await this.#run([{ kind: "find use", tree }]);
-          await this.#run(this.#step({ kind: "held back", tree }));
-          void this.check(tree);
+        const found = this.#treesOn(path).sort((a, b) => Number(this.#isLeased(b)) - Number(this.#isLeased(a)));
+        const holdBacks = found.map((tree) => () => this.#holdBack(tree));
+        for (const tasks of [holdBacks, repositories.map((each) => () => trees.tidyHub(each))]) {
+          for (const task of tasks.splice(0, limits.settledFirst)) await task();
+          for (const task of tasks) queue.runLater(async () => this.#isClosed || task()).catch(warn);
         }
+        for (const tree of found) void this.check(tree);
       });
     } catch (error) {
       logger.warn("models cannot be shown as files from this cache directory", { directory: path, error });
@@ -270,6 +277,13 @@ export class Reconciler {
     );
   }
 
+  /** Takes its names from a recovered tree that is not verified yet, unless a program has it open. */
+  async #holdBack(tree: Tree): Promise<void> {
+    if (this.state.isOffered(tree)) return;
+    await this.#run([{ kind: "find use", tree }]);
+    await this.#run(this.#step({ kind: "held back", tree }));
+  }
+
   /** Returns the actions that need the disk. */
   #step(event: Event): Action[] {
     const { cache, clock, limits, onReport } = this.#deps;
@@ -314,7 +328,8 @@ export class Reconciler {
       case "inspect":
         return { kind: "inspected", findings: await this.inspect(tree) };
       case "verify": {
-        const pass = { root: record.root, files: [...action.files.values()], mayWait: tree.stage === "recovered" };
+        const mayWait = tree.stage === "recovered" && !this.#isAwaited(tree);
+        const pass = { root: record.root, files: [...action.files.values()], mayWait };
         return this.verifier?.passes.request(directory, pass);
       }
       case "expedite":
@@ -417,6 +432,10 @@ export class Reconciler {
   #wake(): void {
     this.#change.resolve();
     this.#change = Promise.withResolvers();
+  }
+
+  #isAwaited(tree: Tree): boolean {
+    return isAwaited(tree, { nowMs: this.#deps.clock.monotonicMs() });
   }
 
   #isLeased({ directory }: Tree): boolean {

@@ -8,14 +8,19 @@ import type { Event } from "./core/step.ts";
 import type { Lease } from "./lease-store.ts";
 import type { ModelTrees, TreeRecord } from "./model-tree.ts";
 
-type Parts = { readonly cache: BlockCache; readonly links: Links; readonly trees: ModelTrees };
+type Parts = {
+  readonly cache: BlockCache;
+  readonly links: Links;
+  readonly trees: ModelTrees;
+  readonly limits: { readonly settledFirst: number };
+};
 
 /** `leases`: those of the drive. Their directories stay, but without any file that may have holes. Throws disk errors. */
 export async function recoverTrees(directory: CacheDirectory, leases: readonly Lease[], parts: Parts) {
-  const { cache, links, trees } = parts;
+  const { cache, links, trees, limits } = parts;
   const filesOf = ({ files }: TreeRecord): CachedFile[] => files.flatMap(([, id]) => cache.get(id) ?? []);
   const leased = new Map(leases.toSorted((a, b) => a.createdMs - b.createdMs).map((each) => [each.directory, each]));
-  const { right, outdated, names } = await trees.recover(cache, [...leased.keys()]);
+  const { right, outdated, names, repositories } = await trees.recover(cache, [...leased.keys()], limits.settledFirst);
   const found = (record: TreeRecord, files: readonly CachedFile[], lease?: Lease): Event => {
     for (const file of files) file.wasExported = file.hasDataFile;
     // A drive that has failed may have lost the pages of its copies, so they are made again.
@@ -52,7 +57,7 @@ export async function recoverTrees(directory: CacheDirectory, leases: readonly L
     else if ((await links.isOpen(file.dataPath).catch(() => undefined)) !== false)
       file.discard(new Error("it has lost blocks, and a program may have it open"));
   }
-  return { events, names };
+  return { events, names, repositories };
 }
 
 /**

@@ -102,7 +102,7 @@ function stepTree(state: State, tree: TreeData, event: TreeEvent, context: Conte
       return [{ kind: "report", tree }, check(tree)];
     }
     case "started": {
-      const isNews = tree.stage === "planned" && !isAwaited(tree, context);
+      const isNews = (tree.stage === "planned" || tree.stage === "recovered") && !isAwaited(tree, context);
       tree.startedMs = context.nowMs;
       return isNews ? [check(tree)] : [];
     }

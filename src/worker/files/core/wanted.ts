@@ -33,13 +33,15 @@ const holds: Record<Reason, (tree: Tree, context: Context) => boolean> = {
   lease: (tree, { isLeased }) => isLeased(tree),
   "in use": ({ use }) => use !== undefined,
   "just replaced": ({ replacedMs }, { nowMs, replacedKeptMs }) => nowMs - (replacedMs ?? -Infinity) < replacedKeptMs,
-  start: ({ startedMs }, { nowMs }) => nowMs - startedMs < startMs,
+  start: isAwaited,
   // The last complete commit keeps the model's name until its successor has it.
   name: (tree, { isIntact }) => tree.names.length + tree.links.length > 0 && isIntact(tree),
   READY: ({ replacedMs }) => replacedMs === undefined,
 };
 
-export const isAwaited = holds.start;
+export function isAwaited({ startedMs }: Tree, { nowMs }: Pick<Context, "nowMs">): boolean {
+  return nowMs - startedMs < startMs;
+}
 
 export function mustStay(tree: Tree, removal: Removal, context: Context): boolean {
   return obstacles[removal].some((reason) => holds[reason](tree, context));
