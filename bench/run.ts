@@ -25,6 +25,7 @@ import { loadSmall } from "./load-small.ts";
 import { loadUnshaped } from "./load-unshaped.ts";
 import { manyTeams } from "./many-teams.ts";
 import { manyVersions } from "./many-versions.ts";
+import { ownBytes } from "./own-bytes.ts";
 import { publish } from "./publish.ts";
 import { publishTime } from "./publish-time.ts";
 import { readCached } from "./read-cached.ts";
@@ -44,6 +45,7 @@ import { warmRun } from "./warm-run.ts";
 const benchmarks: readonly Benchmark[] = [
   start,
   startFirst,
+  ownBytes,
   warmRun,
   image,
   failover,

@@ -8,10 +8,13 @@ import { once } from "node:events";
 import http from "node:http";
 import type { AddressInfo } from "node:net";
 import { buffer } from "node:stream/consumers";
+import { setTimeout as sleep } from "node:timers/promises";
 
 type Headers = http.OutgoingHttpHeaders;
 type StoredObject = { readonly bytes: Buffer; readonly etag: string; readonly at: Date; readonly metadata: Headers };
 type Reply = readonly [status: number, body?: string | Buffer, headers?: Headers];
+/** The downloads of its weights share this rate, which may be 0. `requests` counts them. */
+type SlowFolder = { readonly bytesPerSecond: number; requests: number; freeMs?: number };
 
 export type MemoryBuckets = AsyncDisposable & {
   readonly endpoint: string;
@@ -19,18 +22,22 @@ export type MemoryBuckets = AsyncDisposable & {
   readonly requests: ReadonlyMap<string, number>;
   /** Buckets that accept requests and never answer. */
   readonly hanging: Set<string>;
+  /** By `BUCKET/PREFIX`. */
+  readonly slowFolders: Map<string, SlowFolder>;
   /** Stores an object with its SHA-256, as another S3 client would. `path` is `BUCKET/KEY`. */
   put(path: string, bytes: Buffer): void;
 };
 
 const namesPerPage = 1000;
+const pieceBytes = 64 * 1024;
 /** Sorts after every character of the benchmarks' keys, which also need no escaping in XML. */
 const lastCharacter = "~";
 
-export async function startMemoryBuckets(): Promise<MemoryBuckets> {
+export async function startMemoryBuckets({ latencyMs = 0 } = {}): Promise<MemoryBuckets> {
   const objects = new Objects();
   const requests = new Map<string, number>();
   const hanging = new Set<string>();
+  const slowFolders = new Map<string, SlowFolder>();
   const serve = async (request: http.IncomingMessage, response: http.ServerResponse): Promise<void> => {
     const { pathname, searchParams: query } = new URL(request.url ?? "", "http://buckets");
     const [, bucket = "", ...names] = pathname.split("/");
@@ -39,9 +46,14 @@ export async function startMemoryBuckets(): Promise<MemoryBuckets> {
     requests.set(kind, (requests.get(kind) ?? 0) + 1);
     const body = await buffer(request);
     if (hanging.has(bucket)) return;
+    if (latencyMs > 0) await sleep(latencyMs);
     const [status, reply, headers] =
       key === "" ? objects.ofBucket(bucket, query, body) : objects.ofKey(`${bucket}/${key}`, request, query, body);
-    response.writeHead(status, headers).end(reply);
+    response.writeHead(status, headers);
+    const folder = slowFolders.get(`${bucket}/${key.slice(0, key.lastIndexOf("/") + 1)}`);
+    const isSlow = folder !== undefined && request.method === "GET" && key.endsWith(".safetensors");
+    if (isSlow && Buffer.isBuffer(reply)) await sendSlowly(response, reply, folder);
+    else response.end(reply);
   };
   const server = http.createServer({ requestTimeout: 0, keepAliveTimeout: 60_000 }, (request, response) => {
     serve(request, response).catch(() => response.destroy());
@@ -51,10 +63,23 @@ export async function startMemoryBuckets(): Promise<MemoryBuckets> {
     endpoint: `http://127.0.0.1:${(server.address() as AddressInfo).port}`,
     requests,
     hanging,
+    slowFolders,
     put: (path, bytes) =>
       void objects.put(path, bytes, { "x-amz-checksum-sha256": createHash("sha256").update(bytes).digest("base64") }),
     [Symbol.asyncDispose]: async () => server.close().closeAllConnections(),
   };
+}
+
+async function sendSlowly(response: http.ServerResponse, bytes: Buffer, folder: SlowFolder): Promise<void> {
+  folder.requests++;
+  response.flushHeaders();
+  if (folder.bytesPerSecond === 0) return;
+  for (let at = 0; at < bytes.length && !response.destroyed; at += pieceBytes) {
+    folder.freeMs = Math.max(folder.freeMs ?? 0, performance.now()) + (1000 * pieceBytes) / folder.bytesPerSecond;
+    await sleep(folder.freeMs - performance.now());
+    response.write(bytes.subarray(at, at + pieceBytes));
+  }
+  response.end();
 }
 
 class Objects {
