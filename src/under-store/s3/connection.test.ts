@@ -125,8 +125,12 @@ const profiles = {
     `credential_process = sleep 0.5 && echo '${JSON.stringify({ Version: 1, AccessKeyId: key, SecretAccessKey: "s" })}'`,
 };
 
-for (const [source, profile] of Object.entries(profiles)) {
-  test(`requests wait for new credentials from ${source} when the store calls theirs expired`, async () => {
+for (const [source, profile, method] of [
+  ["a file", profiles["a file"], "GET"],
+  ["a file", profiles["a file"], "HEAD"],
+  ["a slow program", profiles["a slow program"], "GET"],
+] as const) {
+  test(`requests wait for new credentials from ${source} when the store refuses a ${method} with expired ones`, async () => {
     const directory = await mkdtemp(join(tmpdir(), "headpond-credentials-"));
     const server = await ScriptedHttpServer.start();
     server.put("/b/f", Buffer.from("abc"));
@@ -142,9 +146,10 @@ for (const [source, profile] of Object.entries(profiles)) {
       assert.ok(found?.kind === "file");
       await renew("NEW");
       const body = "<Error><Code>ExpiredToken</Code><Message>m</Message></Error>";
-      server.inject({ kind: "status", status: 400, body });
+      server.inject({ kind: "status", status: 400, body }, { method });
       const { etag } = found.info;
-      assert.equal(String(await readBytes(store, "f", { position: 0, length: 3, etag })), "abc");
+      if (method === "HEAD") assert.deepEqual(await store.head("f"), found);
+      else assert.equal(String(await readBytes(store, "f", { position: 0, length: 3, etag })), "abc");
       await store.head("f");
       const keys = server.requests.map(({ headers }) => /Credential=([^/]+)/.exec(headers.authorization ?? "")?.[1]);
       assert.deepEqual(keys, ["OLD", "OLD", "NEW", "NEW"]);

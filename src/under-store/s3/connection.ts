@@ -298,9 +298,11 @@ export class S3Connection {
   }
 
   /** Reloads expired credentials from the SDK's chain, where a file or the machine's role may have newer ones. */
-  #learnCredentials({ code }: S3Failure): boolean {
+  #learnCredentials({ status, code }: S3Failure): boolean {
     const { credentials, anonymous } = this.#settings;
-    if (!/^(ExpiredToken|TokenRefreshRequired)/.test(code) || credentials !== undefined || anonymous) return false;
+    // A HEAD response has no error code.
+    const mayHaveExpired = /^(ExpiredToken|TokenRefreshRequired)/.test(code) || (status === 400 && code === "");
+    if (!mayHaveExpired || credentials !== undefined || anonymous) return false;
     const nowMs = this.#clock.monotonicMs();
     if (nowMs - this.#credentialsSetMs > credentialsGapMs) {
       this.#credentialsSetMs = nowMs;

@@ -177,7 +177,7 @@ export function failureOfSdk(error: unknown): S3Failure {
   };
   const status = $metadata?.httpStatusCode ?? $response?.statusCode ?? 0;
   // A HEAD response has no body, so the SDK derives a name from the status.
-  const isNamed = name !== undefined && name !== "Error" && name !== "UnknownError" && !/^\d+$/.test(name);
+  const isNamed = name !== undefined && !/^(Error|Unknown|UnknownError|\d+)$/.test(name);
   return {
     code: status === 0 && code !== undefined ? code : isNamed ? name : "",
     status,
