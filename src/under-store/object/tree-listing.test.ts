@@ -9,7 +9,7 @@ import { TreeListing } from "./tree-listing.ts";
 const listed = (objectKey: string) => ({ objectKey, sizeBytes: 1, etag: "e", modifiedMs: 0 });
 const textOf = (entry: ListEntry): string => (entry.kind === "file" ? entry.info.key : `${entry.key}/`);
 
-test("each directory is returned once and whole, wherever the pages end", () => {
+test("each directory is returned once and whole, wherever the pages end and wherever the store sorts the slash", () => {
   const random = new Random(testSeed());
   for (let round = 0; round < 200; round++) {
     const drawKey = () =>
@@ -26,6 +26,8 @@ test("each directory is returned once and whole, wherever the pages end", () => 
     const prefix = random.pick(["", "mount/"]);
     const listing = new TreeListing(prefix, prefix);
     const found = [];
+    const slash = random.pick(["/", "\0"]);
+    keys.sort((a, b) => compareCodePoints(a.replaceAll("/", slash), b.replaceAll("/", slash)));
     for (const rest = keys.map((key) => listed(prefix + key)); ;) {
       const page = rest.splice(0, random.between(0, 5));
       found.push(...(listing.page(page, rest.length === 0) ?? assert.fail("the keys are sorted")));
@@ -39,5 +41,7 @@ test("each directory is returned once and whole, wherever the pages end", () => 
 });
 
 test("a store that does not sort its keys has no recursive listing", () => {
-  assert.equal(new TreeListing("", "").page(["a/1", "b/1", "a/2"].map(listed), true), undefined);
+  // In the second, each pair is in one of the two orders.
+  for (const other of ["b/1", "a-b/1"])
+    assert.equal(new TreeListing("", "").page(["a/1", other, "a/2"].map(listed), true), undefined);
 });

@@ -2,10 +2,13 @@
 
 import { compareCodePoints } from "../../base/compare.ts";
 import { isStagedName } from "../staging.ts";
-import type { ListEntry, ListedDirectory } from "../under-store.ts";
+import { compareEntries, type ListEntry, type ListedDirectory } from "../under-store.ts";
 import type { ListedKey } from "./key-listing.ts";
 
 type Open = { readonly prefix: string; readonly entries: ListEntry[] };
+
+/** The orders that keep a directory's keys together. Stores with real directories, such as Azure's, list `x/` before `x-1`. */
+const keyOrders = [(key: string) => key, (key: string) => key.replaceAll("/", "\0")];
 
 /** It ignores directory markers, so a directory without any file is missing from its parent. */
 export class TreeListing {
@@ -13,6 +16,8 @@ export class TreeListing {
   /** The directories that contain the last key, the outermost first. */
   readonly #open: Open[];
   #lastKey = "";
+  /** Those that all keys have followed. */
+  #orders = keyOrders;
 
   /** Both are key prefixes: empty, or with a trailing slash. */
   constructor(mountPrefix: string, prefix: string) {
@@ -25,8 +30,8 @@ export class TreeListing {
     const ended: Open[] = [];
     const top = (): Open => this.#open.at(-1) as Open;
     for (const { objectKey, sizeBytes, etag = "", modifiedMs, digest } of keys) {
-      if (compareCodePoints(objectKey, this.#lastKey) <= 0 || !objectKey.startsWith((this.#open[0] as Open).prefix))
-        return undefined;
+      this.#orders = this.#orders.filter((keyOf) => compareCodePoints(keyOf(objectKey), keyOf(this.#lastKey)) > 0);
+      if (this.#orders.length === 0 || !objectKey.startsWith((this.#open[0] as Open).prefix)) return undefined;
       this.#lastKey = objectKey;
       while (!objectKey.startsWith(top().prefix)) ended.push(this.#open.pop() as Open);
       for (
@@ -44,7 +49,7 @@ export class TreeListing {
     if (isLast) ended.push(...this.#open.splice(0));
     return ended.map(({ prefix, entries }) => ({
       key: prefix.slice(this.#mountPrefix.length, -1),
-      entries: withoutOutranked(entries),
+      entries: withoutOutranked(entries).sort(compareEntries),
     }));
   }
 }
