@@ -135,10 +135,12 @@ test("without a policy, a rollback of the plain name outlasts a remount and a co
 });
 
 test("an unmount refuses to lose the overwritten commit of an alias, and a forced one keeps the rejection", async (context) => {
-  const { write, rollBack, remount, commitOf } = await begin(context);
+  const { client, write, rollBack, remount, commitOf } = await begin(context);
   await write("", good);
   await remount(false);
   await write("", {});
+  // The alias has not moved, so nothing has waited for the files of the new mount.
+  await (await client.load(model)).done();
   await write("", bad);
   await rollBack();
   const { commit } = await write("", output);
