@@ -85,7 +85,7 @@ export type WorkerStatusDependencies = {
   readonly server: DataServer;
   readonly metrics: WorkerMetrics;
   readonly bottleneck: Bottleneck | undefined;
-  readonly causes: Pick<ReadCauses, "slowPeer">;
+  readonly causes: Pick<ReadCauses, "slowPeer" | "failedReads">;
   readonly readers: Pick<WaitingReaders, "list">;
   readonly history: WorkerHistory;
   readonly origins: Pick<OriginShares, "of">;
@@ -165,6 +165,7 @@ export class WorkerStatus implements WorkerView {
     const limit = this.#deps.bottleneck?.limit();
     const readers = this.#deps.readers.list().slice(0, waitLimits.readersReportedMax);
     const slowPeer = this.#deps.causes.slowPeer(loads.activeVersions());
+    const failedReads = this.#deps.causes.failedReads();
     const notices = this.#deps.notices.recent();
     const exportProblems = files?.verifications().slice(0, problemsReportedMax) ?? [];
     const arriving = [...fetcher.arrivingBytes()].map(([id, bytes]) => ({
@@ -192,6 +193,7 @@ export class WorkerStatus implements WorkerView {
       ...(this.uploads === undefined ? {} : { uploads: this.uploads() }),
       ...(readers.length === 0 ? {} : { readers }),
       ...defined({ slowPeer }),
+      ...(failedReads.length === 0 ? {} : { failedReads }),
       ...(this.#deps.separated.wrong.length === 0 ? {} : { wrongCopies: [...this.#deps.separated.wrong] }),
       ...(notices.length === 0 ? {} : { notices }),
       ...(exportProblems.length === 0 ? {} : { exportProblems }),

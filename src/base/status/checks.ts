@@ -102,6 +102,7 @@ export function checkCluster(facts: ClusterFacts): Finding[] {
     ...budgets.map(checkBudget),
     ...policies.flatMap(({ name, problems }) => problems.map(warning("policy", `policy ${name}`))),
     ...checkRollouts(facts.rollouts ?? { rollouts: [] }),
+    ...checkUnlisted(waits),
     ...checkWaits(waits, facts.nowMs),
     ...checkHooks(hooks),
     ...unpriced.map(describeUnpricedMount).map(warning("unpriced", "prices")),
@@ -294,6 +295,15 @@ function checkBudget(budget: BudgetStatus): Finding {
   return { ...about, state: "problem", message, remedy: "Loads wait until it resets, or until you raise its limit." };
 }
 
+function checkUnlisted(waits: readonly Wait[]): Finding[] {
+  const all = waits.filter(({ problem }) => problem === "unlisted");
+  const [first] = all;
+  if (first === undefined) return [];
+  const message = `policies find no new versions in ${some(all.map(({ path }) => path))}: ${first.detail}`;
+  const remedy = "Let the mount's credentials list the directory. `headpond why` has each one's error.";
+  return [{ code: "unlisted", check: "polling", state: "problem", message, remedy }];
+}
+
 /** A blocked rollout is a finding of its policy. */
 function checkWaits(waits: readonly Wait[], nowMs: number): Finding[] {
   const isStuck = ({ isBlocked: isWaiting, sinceMs = nowMs }: Wait): boolean =>
@@ -302,7 +312,9 @@ function checkWaits(waits: readonly Wait[], nowMs: number): Finding[] {
     .filter((wait) => (wait.kind === "load" || wait.kind === "reader") && isStopped(wait))
     .sort((a, b) => Number(isStuck(b)) - Number(isStuck(a)));
   if (first === undefined) return [];
-  const message = `${first.message}${others.length === 0 ? "" : `; and ${others.length} more`}`;
+  // The error names the store.
+  const error = first.cause === "origin-error" && first.detail !== undefined ? ` (${first.detail})` : "";
+  const message = `${first.message}${error}${others.length === 0 ? "" : `; and ${others.length} more`}`;
   return [
     {
       code: "wait",

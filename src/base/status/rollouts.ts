@@ -77,8 +77,8 @@ export function checkRollouts({ rollouts, isRestored }: RolloutList): RolloutFin
 function stopped(rollout: RolloutStatus): Omit<RolloutFinding, "check">[] {
   const { state, cause, idleMs = 0, rows } = rollout;
   const message = describeState(rollout) ?? "";
-  // A pool that is scaled to zero has no workers on purpose, and its policy says so.
-  if (state === "failed" && cause !== "no-workers" && cause !== "damaged") {
+  // A pool that is scaled to zero has no workers on purpose, and its policy says so. The others have findings of their own.
+  if (state === "failed" && cause !== "no-workers" && cause !== "damaged" && cause !== "unlisted") {
     const remedy = "Repair the cause, publish a newer version, or run `headpond rollout abort` or `headpond rollback`.";
     return [{ code: "rollout-failed", state: "problem", message, remedy }];
   }

@@ -72,6 +72,10 @@ export function isKnownCause({ cause }: ReadCause): boolean {
   return readerCauses.includes(cause);
 }
 
+/** A file that a worker has just failed to read from its under store. It may still be trying. */
+export const FailedRead = Type.Object({ path: PathSchema, error: Type.String() });
+export type FailedRead = Static<typeof FailedRead>;
+
 /** The waiting reads of one client for one model, as its worker reports them. */
 export const WaitingReader = Type.Object({
   gateway: Type.String(),
@@ -141,7 +145,7 @@ export const Wait = Type.Object({
   site: Type.Optional(Type.String()),
   /** The cause stops a load or reader that has not given up. */
   isBlocked: Type.Optional(Type.Boolean()),
-  /** The `problem` of a load's failure. */
+  /** The `problem` of a load's failure, or `unlisted` for a directory that policies cannot poll. */
   problem: Type.Optional(Type.String()),
 });
 export type Wait = Static<typeof Wait>;
@@ -155,6 +159,10 @@ export const waitLimits = {
   workersNamedMax: 10,
   /** Waiting readers per heartbeat; those that have waited longest. */
   readersReportedMax: 32,
+  /** Files with a failed read of their store, per heartbeat; the latest. */
+  failedReadsReportedMax: 16,
+  /** Directories that cannot be listed, per reply. More would displace the loads. */
+  unlistedMax: 100,
   /** Characters of an error or a client's name in such a report. */
   detailCharactersMax: 500,
 } as const;

@@ -114,7 +114,8 @@ export function observe(
 function withRollout(loading: Verdict, rollout: RolloutStatus | undefined): Verdict {
   const message = (rollout && describeState(rollout)) ?? "";
   if (rollout?.state === "awaiting-promotion") return { state: "Progressing", reason: "AwaitingPromotion", message };
-  const hasFailed = rollout?.state === "failed" && loading.state !== "Degraded";
+  // The version that it has is served as before, and its loads must still be awaited.
+  const hasFailed = rollout?.state === "failed" && rollout.cause !== "unlisted" && loading.state !== "Degraded";
   return hasFailed ? { state: "Degraded", reason: "RolloutFailed", message } : loading;
 }
 

@@ -15,7 +15,9 @@ import type { SharedContents } from "../sharing/shared-contents.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { BulkOptions } from "../sync/bulk-listing.ts";
 import { omitsDigests } from "../sync/listed-digests.ts";
+import type { PollOptions } from "../sync/store-polling.ts";
 import type { TreeChoice } from "../sync/tree-sync.ts";
+import type { Unlisted } from "../sync/unlisted-directories.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { RetainedVersions } from "./retained-versions.ts";
 
@@ -139,7 +141,7 @@ export class TreeFiles implements JobFiles {
   async follow(
     path: Path,
     signal: AbortSignal,
-    age: { readonly nowMs?: number; readonly maxAgeMs: number } & Pick<TreeChoice, "subdirectories">,
+    age: { readonly nowMs?: number } & PollOptions & Pick<TreeChoice, "subdirectories">,
   ): Promise<number | undefined> {
     let oldestMs: number | undefined = Number.POSITIVE_INFINITY;
     for (const { path: root, mount } of this.#leadership.mountsWithin(path)) {
@@ -147,6 +149,18 @@ export class TreeFiles implements JobFiles {
       oldestMs = timeMs === undefined || oldestMs === undefined ? undefined : Math.min(oldestMs, timeMs);
     }
     return oldestMs;
+  }
+
+  /** Whether `follow` would skip all of the tree's mounts. */
+  isPaused(path: Path): boolean {
+    const mounts = this.#leadership.mountsWithin(path);
+    return (
+      mounts.length > 0 && mounts.every(({ mount }) => this.#leadership.sync.silence.isPaused(mount.id, "refresh"))
+    );
+  }
+
+  unlistedNear(path: Path): Unlisted[] {
+    return this.#leadership.sync.unlisted.near(path);
   }
 
   /** See `BulkListing.confirm`. It leaves out the mounts below the path. */

@@ -17,6 +17,7 @@ import type { LoadProblems } from "./load-problems.ts";
 import type { LoadProgress } from "./load-progress.ts";
 import type { NameDriver } from "./name-driver.ts";
 import type { PolicyStore } from "./policy-store.ts";
+import type { PolicyVersions } from "./policy-versions.ts";
 import type { Publishing } from "./publishing.ts";
 import type { Readiness } from "./readiness.ts";
 import type { RestoreHold } from "./restore-hold.ts";
@@ -28,6 +29,7 @@ import type { VersionStore } from "./version-store.ts";
 export type FactSources = {
   readonly proposer: Pick<Proposer, "nowMs">;
   readonly policies: Pick<PolicyStore, "rules">;
+  readonly lines: Pick<PolicyVersions, "unpolled">;
   readonly restore: Pick<RestoreHold, "current">;
   readonly sites: SiteFacts;
   readonly mirror: HomeFacts;
@@ -75,6 +77,7 @@ export function gatherFacts(sources: FactSources): RolloutFacts {
       const isListed = above !== undefined && namespace.syncedMs(namespace.stat(above).inodeId) > 0;
       return !isListed && namespace.stat(mount.path).createdMs >= sinceMs;
     },
+    unpolledOf: (series) => sources.lines.unpolled(series, sources.policies.rules)[0],
     filesOf: (path, commit) => {
       try {
         return trees.filesOf(path, commit);

@@ -135,6 +135,7 @@ export function makeRollouts(parts: Parts & { readonly manifests: Pick<Manifests
     reports,
     reader,
     isSeries: (directory: Path) => lines.isSeries(directory),
+    unpolled: (path: Path) => lines.unpolled(path, policies.rules),
     servedNear: (path: Path): Path[] => servedNear(path, all),
     /** Called before a webhook subscribes to `ready`. */
     skipReadyModels: (): Promise<void> => ready.skipExisting(),

@@ -287,7 +287,7 @@ test("customers whose directories are numbers are evaluated one by one", async (
 
 test("many loads that wait for one bucket do not keep another's from being planned", async (t) => {
   const { master, hanging, put, syncNow } = await start(t, 0);
-  await master.client.call(methods.mount, { path: "/n", uri: "memory://test", options: { sync: "never" } });
+  await master.client.call(methods.mount, { path: "/n", uri: "memory://other", options: { sync: "never" } });
   hanging.add("/m/");
   for (let i = 0; i < 80; i++) put(`c${i}/v1`);
   await syncNow("/m");

@@ -146,7 +146,7 @@ export class ModelEvaluator {
     if (nowMs - (this.#searchedMs().get(series) ?? -Infinity) < searchMs) return;
     this.#searchedMs().set(series, nowMs);
     // The next search follows soon, and the mount's health shows the failure.
-    this.#deps.decider.poll(series, searchMs / 2, signal).catch(() => {});
+    this.#deps.decider.poll(series, { maxAgeMs: searchMs / 2 }, signal).catch(() => {});
   }
 
   #conclude(turn: Turn, verdicts: readonly Verdict[], loads: NameLoads, offered: PreparedOffers): void {

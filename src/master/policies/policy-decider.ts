@@ -10,6 +10,7 @@ import type { RolloutFacts } from "../rollout/facts.ts";
 import { NameLoads } from "../rollout/name-loads.ts";
 import type { ModelVersions, Rule } from "../rollout/versions.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
+import type { PollOptions } from "../sync/store-polling.ts";
 import type { AliasStore } from "./alias-store.ts";
 import { foreignPaths } from "./name-index.ts";
 import type { PolicyStore } from "./policy-store.ts";
@@ -102,8 +103,8 @@ export class PolicyDecider {
   }
 
   /** Lists the new versions below a root in their stores, and those in use. */
-  poll(root: Path, maxAgeMs: number, signal: AbortSignal, rules = this.#deps.policies.rules): Promise<void> {
-    return this.#deps.lines.poll(root, maxAgeMs, this.#scopeOf(rules, signal));
+  poll(root: Path, options: PollOptions, signal: AbortSignal, rules = this.#deps.policies.rules): Promise<void> {
+    return this.#deps.lines.poll(root, options, this.#scopeOf(rules, signal));
   }
 
   /** Describes a version that the policies no longer visit. Nothing loads or retains it. */

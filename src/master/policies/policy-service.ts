@@ -182,7 +182,9 @@ export class PolicyService {
     const rules = new RuleIndex([...roots.flatMap((root) => policies.rules.near(root)).filter(isKept), ...changed]);
     // Include versions that were published but not yet listed.
     for (const base of own.length > 0 ? own : rollouts.decider.rootsOf(rules.all())) {
-      await rollouts.decider.poll(base, this.#deps.files.maxAgeMs(base), signal, rules).catch(ignoring("not-found"));
+      await rollouts.decider
+        .poll(base, { maxAgeMs: this.#deps.files.maxAgeMs(base) }, signal, rules)
+        .catch(ignoring("not-found"));
     }
     const evaluation = await this.#evaluate(roots, { rules, assumeValid: true }, signal);
     const { decisions } = evaluation.loads;

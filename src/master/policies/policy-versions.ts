@@ -31,6 +31,7 @@ import {
   relativePath,
   rootPath,
 } from "../../base/path.ts";
+import { PathIndex } from "../../base/path-index.ts";
 import { isTagsDirectory, showsTags } from "../../base/repository-mounts.ts";
 import { type Clock } from "../../io/clock.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -50,6 +51,8 @@ import { arrangeVersions, compareVersions } from "../rollout/version-order.ts";
 import { type Governing, isInStore, type ModelVersions, type Rule, type Version } from "../rollout/versions.ts";
 import { refusesChanges } from "../state/mount-options.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
+import type { PollOptions } from "../sync/store-polling.ts";
+import type { Unlisted } from "../sync/unlisted-directories.ts";
 import { type KnownWorkers } from "../workers/known-workers.ts";
 import { type WorkerRegistry } from "../workers/worker-registry.ts";
 import type { AliasStore } from "./alias-store.ts";
@@ -92,13 +95,13 @@ const awayMsMax = 300_000;
 const lostMax = 10_000;
 
 export type PolicyVersionsDependencies = {
-  readonly files: Pick<TreeFiles, "follow" | "maxAgeMs" | "ensureListed">;
+  readonly files: Pick<TreeFiles, "follow" | "maxAgeMs" | "ensureListed" | "unlistedNear">;
   readonly finder: ModelFinder;
   readonly directories: DirectoryIndex;
   readonly cached: CachedModels;
   readonly leadership: Pick<Leadership, "mountById" | "mountOf" | "mounts" | "namespace">;
   readonly namespace: Pick<Namespace, "find" | "syncedMs">;
-  readonly mirror: Pick<HomeMirror, "model" | "modelsNear">;
+  readonly mirror: Pick<HomeMirror, "covers" | "model" | "modelsNear">;
   readonly trees: RevisionTrees;
   readonly versions: VersionStore;
   readonly aliases: Pick<AliasStore, "get" | "of" | "near" | "above" | "names">;
@@ -197,7 +200,7 @@ export class PolicyVersions {
   }
 
   /** Refreshes a root from its stores, to at most `maxAgeMs`. */
-  async poll(root: Path, maxAgeMs: number, scope: Scope): Promise<void> {
+  async poll(root: Path, { maxAgeMs, onPolled = () => {} }: PollOptions, scope: Scope): Promise<void> {
     const { files, directories } = this.#deps;
     const subdirectories = async (directory: Path): Promise<string[] | undefined> => {
       const listing = await directories.of(directory);
@@ -208,7 +211,18 @@ export class PolicyVersions {
         });
       return [...(await this.#visited(directory, listing, scope, list)), ...listing.others];
     };
-    await files.follow(root, scope.signal, { maxAgeMs, subdirectories });
+    await files.follow(root, scope.signal, { maxAgeMs, onPolled, subdirectories });
+  }
+
+  /** The outermost directories near a path in which policies cannot find new versions. A site learns of those from home. */
+  unpolled(path: Path, rules: Rules): Unlisted[] {
+    const { files, mirror } = this.#deps;
+    const mayHaveVersions = (directory: Path): boolean =>
+      rules.above(directory).some(({ patterns }) => patterns.some((pattern) => pattern.mayMatchBelow(directory)));
+    const found = new PathIndex<Unlisted>();
+    for (const each of files.unlistedNear(path))
+      if (mayHaveVersions(each.directory) && !mirror.covers(each.directory)) found.add(each.directory, each);
+    return found.within(rootPath).filter(({ directory }) => found.outermost(directory) === directory);
   }
 
   /** The lines of one version that policies do not visit. Lists it in its store, if that was never done. */

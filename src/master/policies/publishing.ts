@@ -10,7 +10,7 @@ import { toHeadpondError } from "../../base/errors.ts";
 import type { Inspection } from "../../base/models/inspection.ts";
 import { requirementsOf } from "../../base/models/uploads.ts";
 import { type Path } from "../../base/path.ts";
-import { Slots } from "../../base/slots.ts";
+import { type Release, Slots } from "../../base/slots.ts";
 import { loadPriority, readerPriority } from "../../base/urgency.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -36,12 +36,17 @@ export type PublishingLimits = {
   readonly retryMs: number;
   /** Concurrent checks. A mount that has none may always start one. */
   readonly checksAtOnce: number;
+  /** A check that takes longer waits for its own files, and no longer counts. This many may do so. */
+  readonly slowAfterMs: number;
+  readonly slowMax: number;
 };
 
 export const publishingLimits: PublishingLimits = {
   quietMs: 1000,
   retryMs: 5000,
   checksAtOnce: 8,
+  slowAfterMs: 1000,
+  slowMax: 64,
 };
 
 /** A repair is noticed within this time, however old the defect is. */
@@ -103,6 +108,7 @@ export class Publishing {
   readonly #deps: PublishingDependencies;
   readonly #limits: PublishingLimits;
   readonly #checks: Slots;
+  readonly #slowChecks: Slots;
   readonly #starts: QuietStarts;
   /** Since this master started. */
   publishedCount = 0;
@@ -115,6 +121,7 @@ export class Publishing {
     this.#starts = new QuietStarts(dependencies);
     this.#limits = { ...publishingLimits, ...dependencies.limits };
     const limit = this.#limits.checksAtOnce;
+    this.#slowChecks = new Slots({ name: "slow checks", limit: this.#limits.slowMax });
     this.#checks = new Slots({ name: "checks", limit, reserve: { perStore: 1 }, waitersMax: Number.POSITIVE_INFINITY });
   }
 
@@ -172,7 +179,16 @@ export class Publishing {
     // A policy that is new to thousands of models must not delay the next version of one that is in use.
     const priority = this.#deps.versions.of(due.series).length > 0 ? readerPriority : loadPriority(0);
     const request = { store: this.#deps.files.mountsOf(path), priority: () => priority };
-    void this.#checks.run(request, () => this.#checkDue(path));
+    void this.#checks.take(request).then(async (release) => {
+      let releaseSlow: Release | undefined;
+      const timer = this.#deps.clock.timer(this.#limits.slowAfterMs, () => {
+        releaseSlow = this.#slowChecks.tryTake(request);
+        if (releaseSlow !== undefined) release();
+      });
+      await this.#checkDue(path);
+      timer.clear();
+      (releaseSlow ?? release)();
+    });
   }
 
   /** Never rejects. */

@@ -16,6 +16,7 @@ import type { EventLog } from "../state/events.ts";
 import { loopLimits, never } from "../state/loop.ts";
 import type { Term } from "../state/term.ts";
 import { type TimeSlices, timeSliceMs } from "../state/time-slices.ts";
+import type { PollOptions } from "../sync/store-polling.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import { EvaluationQueue, type Lane, lanes, type Queued } from "./evaluation-queue.ts";
@@ -163,8 +164,8 @@ export class RolloutController implements PolicyDemands {
     this.#onEvaluated = listener;
   }
 
-  poll(root: Path, maxAgeMs: number, signal: AbortSignal): Promise<void> {
-    return this.#deps.decider.poll(root, maxAgeMs, signal);
+  poll(root: Path, options: PollOptions, signal: AbortSignal): Promise<void> {
+    return this.#deps.decider.poll(root, options, signal);
   }
 
   onShortage(tasks: readonly CopyTask[]): void {

@@ -7,7 +7,9 @@ import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
 import { type BaseModel, type LoadedCommit } from "../state/job-document.ts";
+import type { PollOptions } from "../sync/store-polling.ts";
 
+export const rollbackPriority = 9;
 export const drainPriority = 7;
 export const healPriority = 3;
 
@@ -50,6 +52,8 @@ export type PolicyDemand = Demand &
     readonly isNew: boolean;
     /** A name serves it, and is not moving to the newest version. */
     readonly isServed?: boolean;
+    /** A name waits for it in order to leave a rejected version. */
+    readonly isRollback?: boolean;
     /** Every matching worker needs a copy, whichever others return. */
     readonly isEverywhere?: boolean;
   };
@@ -69,7 +73,7 @@ export interface PolicyDemands {
   onEvaluated(listener: () => void): void;
   /** Directories to poll for new versions. */
   readonly roots: ReadonlySet<Path>;
-  poll(root: Path, maxAgeMs: number, signal: AbortSignal): Promise<void>;
+  poll(root: Path, options: PollOptions, signal: AbortSignal): Promise<void>;
   /** Receives the tasks that currently have too few workers with space. */
   onShortage(tasks: readonly CopyTask[]): void;
   onLoadEnded(name: string, job: JobStatus): void;

@@ -25,7 +25,7 @@ import { baseFields } from "../state/job-document.ts";
 import { never, restAfter } from "../state/loop.ts";
 import { PassPacing } from "../state/pass-pacing.ts";
 import type { Term, Terms } from "../state/term.ts";
-import { pollStores } from "../sync/store-polling.ts";
+import { type PollOptions, pollStores } from "../sync/store-polling.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import { isServing, type RegisteredWorker, type WorkerRegistry } from "../workers/worker-registry.ts";
 import { mergeByModel, planCopies, surplusCopies } from "./copies.ts";
@@ -41,6 +41,7 @@ import {
   type PolicyDemands,
 } from "./demand.ts";
 import type { Drains } from "./drain.ts";
+import { PolicyBacklog } from "./policy-backlog.ts";
 import type { WorkerStorageReplicas } from "./worker-storage-replicas.ts";
 import type { WriteTargets } from "./write-targets.ts";
 
@@ -49,11 +50,11 @@ export type ReplicationLimits = {
   readonly intervalMs: number;
   /** Delay before lost copies are replaced, because their worker may return. */
   readonly healAfterMs: number;
-  /** Concurrent loads that the replication manager starts. */
+  /** Concurrent loads of drains and repairs. Those of policies wait only in the queue of jobs. */
   readonly loadsMax: number;
   /** Loads that each mount may have, even if those of other mounts have reached `loadsMax`. */
   readonly loadsPerMount: number;
-  /** How long a pass waits for the plan of a load. Then it skips the load's mount until the plan is made. */
+  /** How long a pass waits for the plan of a repair, which holds up its mount's others, and for all those of policies. */
   readonly planWaitMs: number;
   /** Files per pass. */
   readonly filesMax: number;
@@ -74,7 +75,7 @@ export const replicationLimits: ReplicationLimits = {
 /** Pause between 1 ms steps of the search for replica targets, so a new leader can serve reconnecting clients. */
 const searchPauseMs = 5;
 const retriesRememberedMax = 100_000;
-/** Of more unmet demands of policies, most passes plan only the first ones, because few loads can start at a time. */
+/** Of more unmet demands of policies, most passes plan only the first ones, because a pass starts few loads. */
 const plannedMax = 64;
 
 export type ReplicationManagerDependencies = {
@@ -102,8 +103,12 @@ export type ReplicationManagerDependencies = {
 };
 
 /** A running load, with the retry keys of its task. */
-type StartedLoad = { readonly keys: readonly string[]; readonly demand: Demand; readonly release: Release };
-/** `planning`: the mounts for which a load is being planned. `stores`: the mounts of each demand. */
+type StartedLoad = {
+  readonly keys: readonly string[];
+  readonly demand: Demand;
+  readonly release?: Release | undefined;
+};
+/** `planning`: the mounts for which a repair is being planned. `stores`: the mounts of each demand. */
 type Starts = { readonly slots: Slots; readonly planning: Set<string>; readonly stores: WeakMap<Demand, string> };
 type Target = { readonly file: FileDescriptor; readonly min: number; readonly max: number };
 
@@ -119,6 +124,8 @@ class TermState {
   readonly passed = new Set<string>();
   lostMs = 0;
   readonly jobs = new Map<JobId, StartedLoad>();
+  /** The demands of policies whose loads are being planned, by path. */
+  readonly planning = new Map<Path, Demand>();
   /** Paths whose lack of space is already logged. */
   readonly loggedShortages = new Set<Path>();
   /** Monotonic time of the earliest retry, by worker and task key. A load on other workers does not delay a new one. */
@@ -180,10 +187,10 @@ export class ReplicationManager {
     });
     const currentRoots = () => [this.#state().targetRoots, demands.roots];
     // A replica target applies to every file below it.
-    const refresh = (root: Path, maxAgeMs: number, signal: AbortSignal): Promise<unknown> =>
+    const refresh = (root: Path, options: PollOptions, signal: AbortSignal): Promise<unknown> =>
       this.#state().targetRoots.has(root)
-        ? this.#deps.files.follow(root, signal, { maxAgeMs })
-        : demands.poll(root, maxAgeMs, signal);
+        ? this.#deps.files.follow(root, signal, options)
+        : demands.poll(root, options, signal);
     pollStores(term, { ...this.#deps, refresh, currentRoots, everyMs: intervalMs });
   }
 
@@ -248,7 +255,7 @@ export class ReplicationManager {
     );
   }
 
-  /** An unmet demand may get a slot, space or its retry without another evaluation. */
+  /** An unmet demand may get its turn, space or its retry without another evaluation. */
   #hasPolicyWork(): boolean {
     const { list } = this.#deps.demands;
     const { planned, jobs } = this.#state();
@@ -324,19 +331,28 @@ export class ReplicationManager {
     }
     const startable = new Set(tasks.flatMap((task) => (this.#workersFor(task).length > 0 ? task.demand.name : [])));
     for (const { name } of planned) if (!startable.has(name)) passed.add(name);
-    await this.#startLoads(tasks, pacing.policies);
+    await this.#startForPolicies(tasks, pacing.policies);
   }
 
-  /** Leaves out those whose mount has no slot: they would take the place of the others for as long as its loads hang. */
+  /** Leaves out those that cannot start now: they would take the place of the others for as long as their loads hang. */
   #firstToStart(due: readonly PolicyDemand[]): PolicyDemand[] {
-    const [{ passed }, { slots, planning, stores }] = [this.#state(), this.#starts()];
-    const first: PolicyDemand[] = [];
-    for (const demand of due) {
-      if (passed.has(demand.name)) continue;
-      const store = stores.getOrInsertComputed(demand, () => this.#deps.files.mountsOf(demand.path));
-      if (!planning.has(store) && slots.hasSlotFor(store) && first.push(demand) === plannedMax) break;
-    }
-    return first;
+    const [{ passed, planning }, backlog] = [this.#state(), this.#backlog()];
+    return due.filter(
+      (demand) =>
+        !passed.has(demand.name) && !planning.has(demand.path) && backlog.admit(this.#storeOf(demand), demand),
+    );
+  }
+
+  #backlog(): PolicyBacklog {
+    const [{ jobs, planning }, backlog] = [this.#state(), new PolicyBacklog()];
+    for (const demand of planning.values()) backlog.add(this.#storeOf(demand), demand, false);
+    for (const [id, { demand }] of jobs)
+      if (demand.name !== undefined) backlog.add(this.#storeOf(demand), demand, this.#deps.jobs.isQueued(id));
+    return backlog;
+  }
+
+  #storeOf(demand: Demand): string {
+    return this.#starts().stores.getOrInsertComputed(demand, () => this.#deps.files.mountsOf(demand.path));
   }
 
   /**
@@ -415,29 +431,51 @@ export class ReplicationManager {
   }
 
   async #startLoads(tasks: readonly CopyTask[], pacing: PassPacing): Promise<void> {
-    const { clock, files, logger } = this.#deps;
-    for (const { path, bytes, lacking } of tasks) {
-      if (lacking === 0) this.#state().loggedShortages.delete(path);
-      else if (!this.#state().loggedShortages.has(path) && this.#state().loggedShortages.size < retriesRememberedMax) {
-        this.#state().loggedShortages.add(path);
-        logger.warn("no worker has space for more copies", { path, bytes, lacking });
-      }
-    }
+    this.#logShortages(tasks);
     const { slots, planning } = this.#starts();
     for (const task of tasks) {
       const workers = this.#workersFor(task);
       if (workers.length === 0) continue;
-      const store = files.mountsOf(task.path);
+      const store = this.#deps.files.mountsOf(task.path);
       const release = planning.has(store) ? undefined : slots.tryTake({ store });
       if (release === undefined) continue;
       planning.add(store);
       const started = this.#startLoad({ ...task, workers }, release).finally(() => planning.delete(store));
-      // A plan lists the under store, which may hang.
-      const over = new AbortController();
-      try {
-        await pacing.excluding(() => Promise.race([started, clock.sleep(this.#limits.planWaitMs, over.signal)]));
-      } finally {
-        over.abort();
+      await this.#awaitPlan(started, this.#limits.planWaitMs, pacing);
+    }
+  }
+
+  async #startForPolicies(tasks: readonly CopyTask[], pacing: PassPacing): Promise<void> {
+    this.#logShortages(tasks);
+    const { clock } = this.#deps;
+    const [{ planning }, backlog] = [this.#state(), this.#backlog()];
+    const untilMs = clock.monotonicMs() + this.#limits.planWaitMs;
+    for (const task of tasks) {
+      const [{ demand }, workers] = [task, this.#workersFor(task)];
+      if (workers.length === 0 || planning.has(demand.path) || !backlog.admit(this.#storeOf(demand), demand)) continue;
+      planning.set(demand.path, demand);
+      const started = this.#startLoad({ ...task, workers }).finally(() => planning.delete(demand.path));
+      await this.#awaitPlan(started, Math.max(0, untilMs - clock.monotonicMs()), pacing);
+    }
+  }
+
+  /** A plan lists the under store, which may hang. */
+  async #awaitPlan(started: Promise<void>, waitMs: number, pacing: PassPacing): Promise<void> {
+    const over = new AbortController();
+    try {
+      await pacing.excluding(() => Promise.race([started, this.#deps.clock.sleep(waitMs, over.signal)]));
+    } finally {
+      over.abort();
+    }
+  }
+
+  #logShortages(tasks: readonly CopyTask[]): void {
+    const { loggedShortages } = this.#state();
+    for (const { path, bytes, lacking } of tasks) {
+      if (lacking === 0) loggedShortages.delete(path);
+      else if (!loggedShortages.has(path) && loggedShortages.size < retriesRememberedMax) {
+        loggedShortages.add(path);
+        this.#deps.logger.warn("no worker has space for more copies", { path, bytes, lacking });
       }
     }
   }
@@ -451,7 +489,7 @@ export class ReplicationManager {
   }
 
   /** Rejects only with `not-leader`. */
-  async #startLoad({ path, key, workers, bytes, demand }: CopyTask, release: Release): Promise<void> {
+  async #startLoad({ path, key, workers, bytes, demand }: CopyTask, release?: Release): Promise<void> {
     const { clock, jobs, logger } = this.#deps;
     const { priority, name, selection, base, version } = demand;
     const keys = workers.map((id) => `${id} ${key}`);
@@ -477,7 +515,7 @@ export class ReplicationManager {
       this.#state().jobs.set(job.id, { keys, demand, release });
       logger.info("started a replication load", { path, workers, bytes, jobId: job.id });
     } catch (error) {
-      release();
+      release?.();
       if (isHeadpondError(error, "not-leader")) throw error;
       if (!toHeadpondError(error).retryable) this.#deps.drains.noteFailed(demand);
       logger.warn("could not start a replication load", { path, workers, error: toHeadpondError(error).message });
@@ -502,7 +540,7 @@ export class ReplicationManager {
       const state = job?.state;
       if (state === "running" || state === "planning") continue;
       this.#state().jobs.delete(id);
-      release();
+      release?.();
       if (job !== undefined) this.#corrupt().noteEnded(demand, job);
       if (job?.failed.some(({ worker }) => isServing(registry.get(worker as WorkerId)?.state)))
         drains.noteFailed(demand);

@@ -1,8 +1,9 @@
 /** The copies that a model's policies and names require. The replication manager loads them. */
 
 import { teamOfPolicy } from "../../base/models/policies.ts";
+import { isRejectedIn } from "../../base/models/version-identity.ts";
 import { priorityDefault } from "../jobs/job-work.ts";
-import type { PolicyDemand } from "../replication/demand.ts";
+import { type PolicyDemand, rollbackPriority } from "../replication/demand.ts";
 import { baseOf, type Decision } from "./decisions.ts";
 import { nameOf } from "./demand-names.ts";
 import type { NameLoads } from "./name-loads.ts";
@@ -35,6 +36,7 @@ export function demandsOfPolicy(decision: Decision, loads: NameLoads): PolicyDem
 /** The loads of a rollout that no policy's decision covers. */
 export function demandsOfName(state: NameState, loads: NameLoads): PolicyDemand[] {
   if (state.next === undefined || state.next.kind === "policy") return [];
+  const isRollback = isRejectedIn(state.rejected, state.serving, state.series);
   return loads.of(state, state.next).flatMap(({ decision, version, files, selection, areas }) => {
     if (!isInStore(version) || decision.overQuota?.has(version) === true) return [];
     const shared = {
@@ -43,8 +45,9 @@ export function demandsOfName(state: NameState, loads: NameLoads): PolicyDemand[
       version: commitToLoad(version),
       files,
       selection,
-      priority: priorityDefault,
+      priority: isRollback ? rollbackPriority : priorityDefault,
       isNew: true,
+      isRollback,
     };
     return areas.map(({ workers: within, copies }) => ({ ...shared, within, copies }));
   });
@@ -55,11 +58,11 @@ function commitToLoad({ path, commit, isImmutable }: Version): PolicyDemand["ver
 }
 
 /**
- * The demands of policies, those of new versions first. A version that is only preloaded comes after the served one, and
- * the first version of a model after the next one of another.
+ * The demands of policies, those of rollbacks and new versions first. A version that is only preloaded comes after the
+ * served one, and the first version of a model after the next one of another.
  */
 export function newFirst(demands: readonly PolicyDemand[]): PolicyDemand[] {
-  const rank = ({ isServed, isNew, base }: PolicyDemand): number =>
-    [isServed === true, isNew && base !== undefined, isNew, true].indexOf(true);
+  const rank = ({ isRollback, isServed, isNew, base }: PolicyDemand): number =>
+    [isRollback, isServed, isNew && base !== undefined, isNew, true].indexOf(true);
   return demands.toSorted((a, b) => rank(a) - rank(b));
 }

@@ -72,6 +72,8 @@ export type RolloutFacts = {
   readonly entriesIn: (path: Path) => number | undefined;
   /** Whether a missing directory may only be unmounted, or not listed since a mount that followed `sinceMs`. */
   readonly mayReappear?: (path: Path, sinceMs: number) => boolean;
+  /** A directory that may have new versions of the model, and cannot be listed. Only the status depends on it. */
+  readonly unpolledOf?: (series: Path) => { readonly directory: Path } | undefined;
   /** Undefined if the commit is no longer stored. */
   readonly filesOf: (path: Path, commit: string) => readonly FileDescriptor[] | undefined;
   readonly publishedOf: (series: Path) => readonly ModelVersion[];

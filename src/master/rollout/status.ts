@@ -5,6 +5,7 @@ import { type ModelVersion } from "../../base/models/aliases.ts";
 import { type Judgement } from "../../base/models/engine-counts.ts";
 import { isCounted, type Rejection, type RolloutRow, type RolloutStatus } from "../../base/models/rollouts.ts";
 import { isRejectedIn } from "../../base/models/version-identity.ts";
+import type { Path } from "../../base/path.ts";
 import { lastGoodOf } from "./commands.ts";
 import { timeLeftMs, wavesOf } from "./gates.ts";
 import type { NameLoads } from "./name-loads.ts";
@@ -64,7 +65,7 @@ export function statusOf(step: Step, names: readonly NameState[], loads: NameLoa
     // A rollout that advances may be the remedy, and its callers wait for it.
     ...(store.defect !== undefined && wait === undefined
       ? { state: "failed", cause: "damaged", reason: store.defect }
-      : summaryOf(step, rows, served)),
+      : unlessUnpolled(summaryOf(step, rows, served), plan && facts.unpolledOf?.(series))),
     ...store,
     ...defined({ serving, next: next?.to ?? wait?.to, previous: rollbackTarget(state, isRejected, loads), pausedBy }),
     ...positionOf(state),
@@ -145,6 +146,13 @@ function summaryOf({ state, wait, ending }: Step, rows: readonly RolloutRow[], s
   return first.state === "held"
     ? { state: "paused", cause: "paused", reason }
     : { state: "progressing", cause: "sites", reason };
+}
+
+/** A newer version may be waiting in the store. */
+function unlessUnpolled(summary: Summary, unpolled: { readonly directory: Path } | undefined): Summary {
+  if (summary.state !== "complete" || unpolled === undefined) return summary;
+  const reason = `new versions cannot be found, because ${unpolled.directory} cannot be listed: see \`headpond why\``;
+  return { state: "failed", cause: "unlisted", reason };
 }
 
 function summaryOfWait({ cause, problem, reason, detail }: Cause): Summary {

@@ -377,6 +377,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     budgets,
     originLimits,
     rollouts: rollouts.reports,
+    unpolled: rollouts.unpolled,
     sites: parts.follow.tracker,
     home: () => parts.follow.follower.status,
     models,

@@ -37,7 +37,7 @@ type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 
 export type RolloutServiceDependencies = {
   readonly aliases: AliasStore;
-  readonly rollouts: Pick<Rollouts, "decider" | "reports" | "restore">;
+  readonly rollouts: Pick<Rollouts, "decider" | "reports" | "restore" | "unpolled">;
   readonly versionDirectories: Pick<VersionDirectories, "main">;
   readonly finder: Pick<ModelFinder, "version">;
   readonly workloads: Pick<WorkloadTable, "all">;
@@ -91,7 +91,9 @@ export class RolloutService {
     for (const series of new Set([...reports.models.within(rootPath), ...followed])) {
       const report = reports.of(series);
       const isIdle = report?.decisions.length === 0 && this.#deps.aliases.names.of(series).length === 0;
-      if (!followed.has(series) && (report === undefined || isIdle || atRest.has(report))) continue;
+      const isResting =
+        report === undefined || isIdle || (atRest.has(report) && rollouts.unpolled(series).length === 0);
+      if (!followed.has(series) && isResting) continue;
       signal.throwIfAborted();
       const own = await this.#statuses(series, signal, reports.decisionsWithin(series));
       for (const status of own) found.set(status.path, status);

@@ -73,6 +73,19 @@ test("a pause that the mount's rate limit explains is not a stall", () => {
   assert.deepEqual(causes, ["origin-slow", "stalled"]);
 });
 
+test("a store's failed read is the cause only of a load that receives nothing", () => {
+  const originError = "s3://bucket gave no bytes for 9000 ms";
+  for (const [scene, cause] of [
+    [{ worker: { idleMs } }, "origin-error"],
+    [{ worker: { idleMs, isBusy: true } }, "origin-error"],
+    [{ worker: { idleMs }, isThrottled: true }, "origin-throttled"],
+    [{}, "transferring"],
+  ] as const) {
+    const wait = only({ ...scene, originError });
+    assert.deepEqual([wait.cause, wait.detail], [cause, cause === "origin-error" ? originError : undefined]);
+  }
+});
+
 test("a slow relay is named, although its blocks are far apart", () => {
   const wait = only({ worker: { idleMs, slowRelay: "the relay oregon sends 586 KiB/s" } });
   assert.deepEqual([wait.cause, wait.detail], ["origin-slow", "the relay oregon sends 586 KiB/s"]);

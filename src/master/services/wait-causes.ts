@@ -23,6 +23,7 @@ import {
 } from "../../base/status/waits.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
 import type { Problem } from "../rollout/obstacles.ts";
+import type { Unlisted } from "../sync/unlisted-directories.ts";
 
 export const waitCauseLimits = {
   /** A refusing budget is a worker's cause after this long without data. It may cover only other workers' links. */
@@ -60,6 +61,8 @@ export type LoadFacts = {
   readonly budget: Pick<BudgetStatus, "name" | "reason" | "untilMs"> | undefined;
   /** Whether the job's under store has throttled requests recently. */
   readonly isThrottled: boolean;
+  /** The last error of a worker that reads one of the job's files from its store, and may still be trying. */
+  readonly originError?: string | undefined;
   /** This cluster is a site, and home does not answer. */
   readonly isCutOff?: boolean;
   /** The lowest `originRate` of the job's mounts. */
@@ -77,7 +80,10 @@ const explanations: Readonly<Record<Explained, readonly [why: string, remedy?: s
   ],
   "no-space": ["the cache has no room for it", "Unpin or free other models, or add capacity."],
   denied: ["access was denied", "Check the mount's credentials, or the Hub token."],
-  "origin-error": ["the origin returns errors", "Check the under store, and that the workers can reach it."],
+  "origin-error": [
+    "the origin returns errors, or sends nothing",
+    "Check the under store, and that the workers can reach it.",
+  ],
   changed: ["its files are missing from the origin, or have changed", "Check the path, and let any upload finish."],
   corrupt: ["the data does not match its checksum", "Check the file in the origin, and the worker's disks."],
   error: ["an error occurred", "Resolve the error."],
@@ -222,7 +228,8 @@ export function loadWaits(facts: LoadFacts): Wait[] {
       (cause === "stalled" && facts.isCutOff === true ? cutOff : undefined) ??
       (cause === "origin-slow" ? facts.worker(parts[0]?.worker as WorkerId).slowRelay : undefined) ??
       (peer && `the slow peer is ${peer}`) ??
-      failure?.message;
+      failure?.message ??
+      (cause === "origin-error" ? facts.originError : undefined);
     const resetSeconds = stopping && Math.max(0, stopping.untilMs - nowMs) / 1000;
     const etaSeconds = advancing.includes(cause) ? job.etaSeconds : resetSeconds;
     const here = new Set(parts.map(({ worker }) => worker));
@@ -265,6 +272,7 @@ function causeOfProgress(part: JobWorkerProgress, worker: WorkerFacts, facts: Lo
     const cause = worker.limit === undefined ? "transferring" : limitCauses[worker.limit];
     return isThrottled && (cause === "transferring" || cause === "origin-slow") ? "origin-throttled" : cause;
   }
+  if (facts.originError !== undefined && !isThrottled && facts.isCutOff !== true) return "origin-error";
   if (worker.isBusy) return "queued";
   if (isThrottled) return "origin-throttled";
   if (worker.hasProblems) return "worker-problem";
@@ -299,6 +307,12 @@ export function rolloutWait(
   const [why, remedy] = explain(cause, followed?.detail ?? obstacle.reason, followed?.problem ?? obstacle.code);
   const rest = defined({ remedy, job: followed?.job, etaSeconds: followed?.etaSeconds });
   return { kind: "rollout", path, cause, message: `rollout of ${path}: ${why}`, detail: obstacle.reason, ...rest };
+}
+
+export function unlistedWait({ directory: path, reason: detail, sinceMs }: Unlisted): Wait {
+  const message = `policies find no new versions in ${path}: the directory cannot be listed`;
+  const remedy = "Check the under store, and that the mount's credentials may list it.";
+  return { kind: "rollout", path, cause: "unreadable", problem: "unlisted", message, detail, remedy, sinceMs };
 }
 
 /** Models whose starts wait because a worker verifies them. No load is involved, and a pinned one is even READY. */

@@ -27,9 +27,18 @@ import type { Models } from "../models/models.ts";
 import type { OriginRateLimits } from "../origin/rate-limits.ts";
 import type { RolloutReports } from "../policies/rollout-reports.ts";
 import type { Terms } from "../state/term.ts";
+import type { Unlisted } from "../sync/unlisted-directories.ts";
 import { isServing, type RegisteredWorker, type WorkerRegistry } from "../workers/worker-registry.ts";
 import { isClientNamed, type ReportedReader, readerWaits, reportedReaders } from "./reader-waits.ts";
-import { idleModel, loadWaits, noLeader, rolloutWait, verificationWaits, waitCauseLimits } from "./wait-causes.ts";
+import {
+  idleModel,
+  loadWaits,
+  noLeader,
+  rolloutWait,
+  unlistedWait,
+  verificationWaits,
+  waitCauseLimits,
+} from "./wait-causes.ts";
 
 const loadSampleMs = 2000;
 const rolloutSampleMs = 15_000;
@@ -51,6 +60,7 @@ export type WaitsDependencies = {
   readonly budgets: Pick<EgressBudgets, "refusing">;
   readonly originLimits: Pick<OriginRateLimits, "states">;
   readonly rollouts: Pick<RolloutReports, "obstacles">;
+  readonly unpolled: (path: Path) => readonly Unlisted[];
   readonly sites: Pick<SiteTracker, "waits">;
   /** At a site: its connection to home. */
   readonly home: () => SiteReports["home"];
@@ -143,6 +153,8 @@ export class Waits {
       for (const { wait, series } of this.#sampleRollouts(failed)) {
         if (path === undefined || overlaps(series, path)) waits.push(wait);
       }
+      const unpolled = this.#deps.unpolled(path ?? rootPath);
+      waits.push(...unpolled.slice(0, waitLimits.unlistedMax).map(unlistedWait));
       waits.push(...this.#deps.sites.waits(path ?? rootPath));
     }
     if (request.job === undefined && client === undefined) {
@@ -245,8 +257,10 @@ export class Waits {
     const isRunning = job.state === "running";
     const origins = isRunning ? originLimits.states().filter(({ mount }) => overlaps(mount, job.path)) : [];
     const home = this.#deps.home();
+    const failedReads = isRunning ? job.workers.flatMap(({ worker }) => registry.get(worker)?.failedReads ?? []) : [];
     const waits = loadWaits({
       job,
+      originError: failedReads.findLast(({ path }) => isWithin(path, job.path))?.error,
       isCutOff: home !== undefined && isCutOff(home),
       pods: pods.map(({ job: _job, ...pod }) => pod),
       isQueued: jobs.isQueued(job.id),

@@ -58,7 +58,8 @@ export type DirectorySyncDependencies = {
   readonly ask: <T>(mount: SyncedMount, request: StoreRequest<T>, signal: AbortSignal) => Promise<T>;
   readonly terms: Terms;
   readonly clock: Clock;
-  readonly onListed: (mount: SyncedMount) => void;
+  /** Gets the request for each page, and settles like it. */
+  readonly watch: <T>(mount: SyncedMount, directory: Path, page: Promise<T>) => Promise<T>;
 };
 
 export class DirectorySync {
@@ -186,8 +187,8 @@ export class DirectorySync {
     let isComplete = true;
     do {
       const options = { isMount: directory === mount.path, continuation };
-      const page = await this.#deps.ask(mount, (own) => listPage(store, key, { ...options, signal: own }), signal);
-      this.#deps.onListed(mount);
+      const asking = this.#deps.ask(mount, (own) => listPage(store, key, { ...options, signal: own }), signal);
+      const page = await this.#deps.watch(mount, directory, asking);
       signal.throwIfAborted();
       if (page.partial === true) isComplete = false;
       const { rows, goneNames } = merge.page(page.entries);

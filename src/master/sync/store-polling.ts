@@ -1,7 +1,7 @@
 /**
  * Polls directories in their under stores, so that new files are found even if no client reads there. Each is polled
- * at most as often as its mount's sync interval, and a slow store does not delay the others. Where a mount has many, one
- * recursive listing comes first, so that only those that have changed cost a request.
+ * at its mount's sync interval, or sooner after a failure, and a slow store does not delay the others. Where the polls of
+ * a mount visit many directories, one recursive listing comes first, so that only those that have changed cost a request.
  */
 
 import { toHeadpondError } from "../../base/errors.ts";
@@ -17,14 +17,26 @@ import type { BulkOptions } from "./bulk-listing.ts";
 const pollsAtOnce = 8;
 /** Polls of one mount between two passes. Most need no request, and would otherwise take all of the leader's time. */
 const pollsPerPass = 64;
-/** A page of a recursive listing costs as much as the polls of several roots, so it must stand for this many. */
-const rootsPerPage = 16;
+/** A recursive listing may have the pages for the entries that the polls read too, and one more for this many directories. */
+const directoriesPerPage = 16;
+const entriesPerPage = 1000;
 const joinsAtOnce = 250;
-const bulkRootsMin = 4 * rootsPerPage;
+const bulkDirectoriesMin = 4 * directoriesPerPage;
+/** A failed poll is repeated after this time, which doubles up to the mount's interval. */
+const retryMsMin = 5000;
+/** How often a paused mount is checked. */
+const pausedMs = 1000;
 /** After a recursive listing that was too long, the mount goes without one for this many intervals. */
 const bulkPauseIntervals = 12;
 
+/** Gets what a poll has visited in one mount. `isWhole`: nothing has failed. */
+export type OnPolled = (polled: Size & { readonly isWhole: boolean }) => void;
+type Size = { readonly directories: number; readonly entries: number };
+export type PollOptions = { readonly maxAgeMs: number; readonly onPolled?: OnPolled };
+
 type PolledFiles = {
+  /** Whether a poll would be skipped, because its store is silent or throttles. */
+  isPaused(root: Path): boolean;
   maxAgeMs(root: Path): number;
   mountsOf(root: Path): string;
   /** See `BulkListing.confirm`. */
@@ -35,7 +47,7 @@ type PollingDependencies = {
   readonly files: PolledFiles;
   readonly namespace: { readonly mountChanges: number };
   /** Refreshes a root to at most this age. */
-  readonly refresh: (root: Path, maxAgeMs: number, signal: AbortSignal) => Promise<unknown>;
+  readonly refresh: (root: Path, options: PollOptions, signal: AbortSignal) => Promise<unknown>;
   /** When it changes, all roots are polled for directories that could not be listed before. */
   readonly indexedCount?: () => number;
   /** A set may grow, and is otherwise replaced when it changes. */
@@ -54,6 +66,9 @@ type Root = {
   isBusy: boolean;
   /** It was added during this term, or is known to have changed. It goes first, and no recursive listing delays it. */
   isUrgent: boolean;
+  /** Of its last whole poll, or of a later one that has got further. */
+  size: Size;
+  failingSinceMs?: number | undefined;
 };
 
 /** The roots that have the same mounts. */
@@ -66,6 +81,8 @@ type Group = {
   /** The earliest time of the next recursive listing. */
   bulkMs: number;
   isListing: boolean;
+  /** Its roots stay due until then, and keep their order. */
+  pausedUntilMs: number;
 };
 
 export function pollStores(term: Term, dependencies: PollingDependencies): void {
@@ -108,8 +125,8 @@ class StorePolling {
       const due = [...group.roots]
         .filter((root) => dueMsOf(root) <= nowMs && (isWhole || root.isUrgent))
         .sort((a, b) => Number(b.isUrgent) - Number(a.isUrgent) || a.dueMs - b.dueMs);
-      const isMany = group.roots.size >= bulkRootsMin && group.maxAgeMs > 0;
-      if (isMany && nowMs >= group.bulkMs && due.some(({ isUrgent }) => !isUrgent)) void this.#listAll(group);
+      const mayList = group.maxAgeMs > 0 && nowMs >= group.bulkMs && due.some(({ isUrgent }) => !isUrgent);
+      if (mayList && sumOf(group, "directories") >= bulkDirectoriesMin) void this.#listAll(group);
       group.turn = due
         .filter((root) => dueMsOf(root) <= nowMs)
         .slice(0, pollsPerPass)
@@ -156,9 +173,9 @@ class StorePolling {
       const store = files.mountsOf(path);
       const group = this.#groups.getOrInsertComputed(store, () => {
         const maxAgeMs = files.maxAgeMs(path);
-        return { store, maxAgeMs, roots: new Set<Root>(), turn: [], bulkMs: 0, isListing: false };
+        return { store, maxAgeMs, roots: new Set<Root>(), turn: [], bulkMs: 0, isListing: false, pausedUntilMs: 0 };
       });
-      const root = { path, group, dueMs: 0, isBusy: false, isUrgent };
+      const root = { path, group, dueMs: 0, isBusy: false, isUrgent, size: { directories: 1, entries: 0 } };
       group.roots.add(root);
       this.#roots.set(path, root);
     }
@@ -166,6 +183,10 @@ class StorePolling {
 
   #start(group: Group): void {
     for (let root = group.turn.at(-1); root !== undefined && !this.#term.signal.aborted; root = group.turn.at(-1)) {
+      if (this.#deps.files.isPaused(root.path)) {
+        Object.assign(group, { turn: [], pausedUntilMs: this.#deps.clock.monotonicMs() + pausedMs });
+        return;
+      }
       const release = this.#slots.tryTake({ store: group.store });
       if (release === undefined) return;
       group.turn.pop();
@@ -180,9 +201,10 @@ class StorePolling {
     const { refresh, clock, logger } = this.#deps;
     const [{ signal }, { maxAgeMs }, atMs] = [this.#term, root.group, clock.monotonicMs()];
     Object.assign(root, { isBusy: true, isUrgent: false, dueMs: never });
+    const onPolled: OnPolled = (polled) => this.#notePolled(root, polled);
     try {
       // Reuse a listing that another caller has just made.
-      await refresh(root.path, maxAgeMs / 2, signal);
+      await refresh(root.path, { maxAgeMs: maxAgeMs / 2, onPolled }, signal);
     } catch (thrown) {
       const error = toHeadpondError(thrown);
       if (!signal.aborted && error.code !== "not-found")
@@ -195,16 +217,24 @@ class StorePolling {
     this.#term.notify();
   }
 
+  #notePolled(root: Root, { directories, entries, isWhole }: Parameters<OnPolled>[0]): void {
+    const nowMs = this.#deps.clock.monotonicMs();
+    if (isWhole || directories > root.size.directories) root.size = { directories: Math.max(1, directories), entries };
+    root.failingSinceMs = isWhole ? undefined : (root.failingSinceMs ?? nowMs);
+    if (root.failingSinceMs === undefined) return;
+    root.dueMs = Math.min(root.dueMs, nowMs + Math.max(retryMsMin, nowMs - root.failingSinceMs));
+    this.#term.notify();
+  }
+
   async #listAll(group: Group): Promise<void> {
     const { files, clock, logger } = this.#deps;
     const [{ signal }, atMs, roots] = [this.#term, clock.monotonicMs(), [...group.roots]];
     const directory = roots.map(({ path }) => path).reduce(commonAncestor);
     Object.assign(group, { isListing: true, bulkMs: atMs + group.maxAgeMs });
     const onChanged = (changed: Path): void => this.#noteChanged(changed);
+    const pages = sumOf(group, "directories") / directoriesPerPage + sumOf(group, "entries") / entriesPerPage;
     try {
-      if (
-        await files.confirmListings(directory, { pagesMax: Math.floor(roots.length / rootsPerPage), onChanged, signal })
-      )
+      if (await files.confirmListings(directory, { pagesMax: Math.floor(pages), onChanged, signal }))
         for (const root of roots) root.dueMs = Math.min(root.dueMs, atMs);
       else group.bulkMs = atMs + bulkPauseIntervals * group.maxAgeMs;
     } catch (error) {
@@ -221,7 +251,8 @@ class StorePolling {
     const nowMs = this.#deps.clock.monotonicMs();
     for (let at: Path | undefined = directory; at !== undefined; at = parentPath(at)) {
       const root = this.#roots.get(at);
-      if (root === undefined || root.isUrgent) continue;
+      // The poll of a large root would list all that the recursive listing has not reached yet.
+      if (root === undefined || root.isUrgent || root.size.directories >= bulkDirectoriesMin) continue;
       Object.assign(root, { isUrgent: true, dueMs: Math.min(root.dueMs, nowMs) });
       this.#term.notify();
     }
@@ -229,7 +260,13 @@ class StorePolling {
 }
 
 function dueMsOf({ isBusy, isUrgent, group, dueMs }: Root): number {
-  return isBusy || (group.isListing && !isUrgent) || group.maxAgeMs === never ? never : dueMs;
+  return isBusy || (group.isListing && !isUrgent) || group.maxAgeMs === never
+    ? never
+    : Math.max(dueMs, group.pausedUntilMs);
+}
+
+function sumOf({ roots }: Group, field: keyof Size): number {
+  return roots.values().reduce((sum, { size }) => sum + size[field], 0);
 }
 
 function commonAncestor(one: Path, other: Path): Path {

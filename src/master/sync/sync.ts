@@ -24,7 +24,7 @@ import type { SyncProgress } from "../../rpc/master/namespace-reads.ts";
 import { isWithdrawn, type ListEntry, type UnderStore } from "../../under-store/under-store.ts";
 import { type SyncPolicy, syncPolicy } from "../state/mount-options.ts";
 import type { Proposer } from "../state/proposer.ts";
-import type { SilentStores, StoreRequest } from "../state/silent-stores.ts";
+import { pausesMs, type SilentStores, type StoreRequest } from "../state/silent-stores.ts";
 import type { Terms } from "../state/term.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { AbsentNames } from "./absent-names.ts";
@@ -32,7 +32,9 @@ import { BulkListing } from "./bulk-listing.ts";
 import { DirectorySync, noCounts } from "./directory-sync.ts";
 import { ListedDigests } from "./listed-digests.ts";
 import { differs, rowOf } from "./listing-merge.ts";
+import type { OnPolled } from "./store-polling.ts";
 import { type Tree, type TreeChoice, TreeSync } from "./tree-sync.ts";
+import { UnlistedDirectories } from "./unlisted-directories.ts";
 import type { SyncedInode, SyncedMount, SyncView } from "./view.ts";
 
 export type SyncLimits = {
@@ -78,7 +80,11 @@ export type TreeAge = TreeChoice & {
   /** Maximum age of a directory's listing at `nowMs` (cluster time; default: now). */
   readonly maxAgeMs?: number;
   readonly nowMs?: number;
+  /** Makes it a poll, which goes on past subdirectories that fail. The call may come after the poll has resolved. */
+  readonly onPolled?: OnPolled | undefined;
 };
+
+type Renewal = { readonly sinceMs: number } & Pick<TreeAge, "onPolled"> & TreeChoice;
 
 export type MetadataSyncDependencies = {
   readonly terms: Terms;
@@ -104,6 +110,7 @@ export class MetadataSync {
   /** Consulted before files are loaded or listed. */
   readonly digests: ListedDigests;
   readonly bulk: BulkListing;
+  readonly unlisted: UnlistedDirectories;
   readonly #policies = new WeakMap<object, SyncPolicy>();
   /** Monotonic expiry times of negative lookups. */
   readonly #absent: () => BoundedMap<Path, number>;
@@ -111,6 +118,8 @@ export class MetadataSync {
   readonly #checked: () => BoundedMap<Path, number>;
   /** Monotonic times until which a directory's children count as fresh. */
   readonly #fresh: () => BoundedMap<Path, number>;
+  /** Monotonic times until which readers do not repeat the failed refresh of a path. */
+  readonly #failed: () => BoundedMap<Path, number>;
   /** By path and root of the mount. */
   readonly #lookups = new SingleFlight<string, void>();
   readonly #refreshes = new Map<Path, Refresh>();
@@ -127,10 +136,16 @@ export class MetadataSync {
     this.#absent = times((_, untilMs) => untilMs <= clock.monotonicMs());
     this.#checked = times((path) => view.inode(path) === undefined);
     this.#fresh = times((_, untilMs) => untilMs <= clock.monotonicMs());
+    this.#failed = times((_, untilMs) => untilMs <= clock.monotonicMs());
     this.requests = new RecentStoreRequests(() => clock.monotonicMs());
     this.silence = dependencies.silence;
-    const onListed = ({ id }: SyncedMount): void => void this.listedWallMs.set(id, Math.round(clock.wallMs()));
-    this.#directories = new DirectorySync({ ...dependencies, ask: (...request) => this.ask(...request), onListed });
+    this.unlisted = new UnlistedDirectories({ ...dependencies, isStoreFault });
+    const watch = async <T>(mount: SyncedMount, directory: Path, request: Promise<T>): Promise<T> => {
+      const page = await this.unlisted.watch(directory, this.maxAgeMs(mount), request);
+      this.listedWallMs.set(mount.id, Math.round(clock.wallMs()));
+      return page;
+    };
+    this.#directories = new DirectorySync({ ...dependencies, ask: (...request) => this.ask(...request), watch });
     this.bulk = new BulkListing({ ...dependencies, ask: (...request) => this.ask(...request) });
     const lookUp = (path: Path, mount: SyncedMount): Promise<void> => this.#lookUp(path, mount);
     this.digests = new ListedDigests({ ...dependencies, lookUp, timeoutMs: this.#limits.digestTimeoutMs });
@@ -366,7 +381,7 @@ export class MetadataSync {
     const policy = this.#policyOf(mount);
     if (policy.kind === "never") return Number.POSITIVE_INFINITY;
     if (policy.kind === "always")
-      return this.ensureTree(path, mount, signal, { sinceMs: Number.POSITIVE_INFINITY, ...choice });
+      return this.#renewNow(path, mount, signal, { sinceMs: Number.POSITIVE_INFINITY, ...choice });
     const sinceMs = nowMs - Math.min(maxAgeMs, policy.intervalMs);
     return this.#renewTree(path, mount, signal, { sinceMs, ...choice });
   }
@@ -416,20 +431,45 @@ export class MetadataSync {
    * Like `ensureTree`, for a known tree. If the under store fails or is slow, the known metadata stays in use and a
    * slow refresh continues in the background.
    */
-  async #renewTree(
-    path: Path,
-    mount: SyncedMount,
-    signal: AbortSignal,
-    age: { readonly sinceMs: number } & TreeChoice,
-  ): Promise<number | undefined> {
-    if (this.silence.isPaused(mount.id, "refresh")) return undefined;
+  async #renewTree(path: Path, mount: SyncedMount, signal: AbortSignal, age: Renewal): Promise<number | undefined> {
+    if (age.onPolled === undefined ? this.#isPaused(path, mount) : this.silence.isPaused(mount.id, "refresh")) {
+      age.onPolled?.({ directories: 0, entries: 0, isWhole: false });
+      return undefined;
+    }
     let oldestMs: number | undefined;
     // Concurrent callers share the directory listings.
     const done = this.#orPause(path, mount, async () => {
-      oldestMs = await this.ensureTree(path, mount, this.#deps.terms.current.signal, age);
+      oldestMs = await this.#renewNow(path, mount, this.#deps.terms.current.signal, age);
     });
     await untilAborted(this.#waitBriefly(path, mount, { done, isSlow: false }), signal);
     return oldestMs;
+  }
+
+  /** Like `ensureTree`, but a poll returns undefined if a subdirectory has failed. */
+  async #renewNow(path: Path, mount: SyncedMount, signal: AbortSignal, renewal: Renewal): Promise<number | undefined> {
+    const { onPolled, ...age } = renewal;
+    if (onPolled === undefined) return this.ensureTree(path, mount, signal, age);
+    const polled = { directories: 0, entries: 0, isWhole: false };
+    let hasFailed = false;
+    const onVisit = (directory: SyncedInode | undefined): void => {
+      polled.directories++;
+      polled.entries += directory?.childCount ?? 0;
+    };
+    const onFailure = (directory: Path, error: unknown): void => {
+      if (!isStoreFault(error)) return;
+      if (!hasFailed) this.#deps.logger.warn("could not poll a directory", { directory, error });
+      hasFailed = true;
+      this.silence.noteOutdated(mount.id, directory);
+    };
+    try {
+      const finding = this.#deps.view.inode(path) === undefined ? this.beforeRead(path, mount) : undefined;
+      if (finding !== undefined) await this.unlisted.watch(path, this.maxAgeMs(mount), finding);
+      const oldestMs = await this.ensureTree(path, mount, signal, { ...age, onVisit, onFailure });
+      polled.isWhole = !hasFailed;
+      return polled.isWhole ? oldestMs : undefined;
+    } finally {
+      onPolled(polled);
+    }
   }
 
   #findUnknown(path: Path, mount: SyncedMount, policy: SyncPolicy): Promise<void> | undefined {
@@ -482,7 +522,7 @@ export class MetadataSync {
     let refresh = this.#refreshes.get(path);
     if (refresh === undefined) {
       const done = this.#inBackground(path, mount, work);
-      if (this.silence.isPaused(mount.id, "refresh")) this.silence.noteOutdated(mount.id, path);
+      if (this.#isPaused(path, mount)) this.silence.noteOutdated(mount.id, path);
       if (done === undefined) return undefined;
       refresh = { done: done.finally(() => this.#refreshes.delete(path)), isSlow: false };
       this.#refreshes.set(path, refresh);
@@ -610,11 +650,13 @@ export class MetadataSync {
     });
   }
 
-  /** Returns undefined if the under store is paused or too many refreshes are running. Never rejects. */
+  #isPaused(path: Path, { id }: SyncedMount): boolean {
+    return this.silence.isPaused(id, "refresh") || (this.#failed().get(path) ?? 0) > this.#deps.clock.monotonicMs();
+  }
+
+  /** Returns undefined if the path is paused or too many refreshes are running. Never rejects. */
   #inBackground(path: Path, mount: SyncedMount, work: () => Promise<void>): Promise<void> | undefined {
-    const release = this.silence.isPaused(mount.id, "refresh")
-      ? undefined
-      : this.#background.tryTake({ store: mount.id });
+    const release = this.#isPaused(path, mount) ? undefined : this.#background.tryTake({ store: mount.id });
     return release && this.#orPause(path, mount, work).finally(release);
   }
 
@@ -624,9 +666,12 @@ export class MetadataSync {
       await this.#noting(path, mount, work);
     } catch (error) {
       if (!isStoreFault(error)) return;
-      this.silence.pause(mount.id, "refresh");
+      // A refusal is an answer, and says nothing about the other paths.
+      if (this.silence.isSilent(mount.id) || isHeadpondError(error, "overloaded"))
+        this.silence.pause(mount.id, "refresh");
+      else this.#failed().set(path, this.#deps.clock.monotonicMs() + pausesMs.refresh);
       const message = "could not refresh from the under store; using cached metadata";
-      this.#deps.logger.warn(message, { mount: mount.path, error });
+      this.#deps.logger.warn(message, { mount: mount.path, path, error });
     }
   }
 

@@ -41,10 +41,14 @@ export type Tree = {
   readonly omits?: (directory: Path) => Promise<boolean>;
   /** Names the subdirectories to visit, once a directory is synced. Undefined: all of them. */
   readonly subdirectories?: (directory: Path) => Promise<readonly string[] | undefined>;
+  /** Gets each directory that is visited, as it is known before its listing. */
+  readonly onVisit?: (directory: SyncedInode | undefined) => void;
+  /** Gets each subdirectory that fails. Unless it throws, the sync goes on with the others. */
+  readonly onFailure?: (directory: Path, error: unknown) => void;
 };
 
 /** The parts of a tree that a sync visits. */
-export type TreeChoice = Pick<Tree, "isWanted" | "omits" | "subdirectories" | "startedMs">;
+export type TreeChoice = Pick<Tree, "isWanted" | "omits" | "subdirectories" | "startedMs" | "onVisit" | "onFailure">;
 
 /** `isWhole`: `names` is the complete list. */
 type Cursor = { readonly path: Path; names: string[]; afterName: string | undefined; readonly isWhole: boolean };
@@ -119,11 +123,12 @@ export class TreeSync {
 
   async #list({ path, directoryId }: Directory): Promise<void> {
     const { view, slices, directories } = this.#deps;
-    const { mount, recursive, skip, startedMs } = this.#tree;
+    const { mount, recursive, skip, startedMs, onVisit, onFailure } = this.#tree;
     const counts = noCounts();
     this.#inFlight.add(counts);
     try {
       const known = view.inode(path);
+      onVisit?.(known);
       const isReused = startedMs !== undefined && directories.isListedSince(mount, path, startedMs);
       if (isReused || (known !== undefined && skip?.(known) === true)) {
         if (recursive) await this.#descend(path, undefined);
@@ -143,10 +148,12 @@ export class TreeSync {
       addCounts(this.#total, synced.counts);
       if (recursive) await this.#descend(path, synced.directories);
     } catch (error) {
-      if (!isUnusableVersion(error) || path === this.#tree.path) {
+      const goesOn = isUnusableVersion(error) || (onFailure !== undefined && !this.#signal.aborted);
+      if (!goesOn || path === this.#tree.path) {
         this.#hasFailed = true;
         throw error;
       }
+      if (!isUnusableVersion(error)) onFailure?.(path, error);
       this.#total.skipped++;
     } finally {
       this.#inFlight.delete(counts);

@@ -25,7 +25,7 @@ import { oldestFeatureLevel } from "../../base/releases.ts";
 import type { StagedUploads } from "../../base/staged-uploads.ts";
 import type { MountRequests } from "../../base/status/store-requests.ts";
 import type { Eviction } from "../../base/status/summaries.ts";
-import type { WaitingReader } from "../../base/status/waits.ts";
+import type { FailedRead, WaitingReader } from "../../base/status/waits.ts";
 import type { TransferNotices } from "../../base/transfer-notices.ts";
 import type { Holding, WorkerList, WorkerOrder } from "../../base/worker-messages.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -108,6 +108,7 @@ export type Heartbeat = {
   readonly uploads?: StagedUploads;
   readonly readers?: readonly WaitingReader[];
   readonly slowPeer?: WorkerId;
+  readonly failedReads?: readonly FailedRead[];
   readonly wrongCopies?: readonly FileVersionId[];
   readonly exportProblems?: readonly ExportProblem[];
   readonly notices?: TransferNotices;
@@ -167,6 +168,7 @@ export type RegisteredWorker = {
   readersWallMs: number;
   /** The peer that holds back its loads. */
   slowPeer?: WorkerId | undefined;
+  failedReads?: readonly FailedRead[] | undefined;
   wrongCopies?: Heartbeat["wrongCopies"];
   exportProblems?: readonly ExportProblem[] | undefined;
   notices?: TransferNotices | undefined;
@@ -455,6 +457,7 @@ export class WorkerRegistry {
     worker.readers = beat.readers ?? [];
     worker.readersWallMs = worker.seenWallMs;
     worker.slowPeer = beat.slowPeer;
+    worker.failedReads = beat.failedReads;
     worker.wrongCopies = beat.wrongCopies;
     worker.exportProblems = beat.exportProblems;
     worker.notices = beat.notices;

@@ -26,7 +26,7 @@ import {
 import { StagedUploads } from "../../base/staged-uploads.ts";
 import { MountRequests } from "../../base/status/store-requests.ts";
 import { Eviction } from "../../base/status/summaries.ts";
-import { WaitingReader } from "../../base/status/waits.ts";
+import { FailedRead, WaitingReader } from "../../base/status/waits.ts";
 import { TransferNotices } from "../../base/transfer-notices.ts";
 import { droppedFilesMax, Holding, holdingPathsMax, WorkerOrder, wrongCopiesMax } from "../../base/worker-messages.ts";
 import { AccessUpdates } from "../access-updates.ts";
@@ -141,6 +141,7 @@ export const workerMethods = {
       shownChanges: Type.Optional(ShownChanges),
       /** The last `revoked.cursor` from this master, or empty. */
       revokedCursor: Appended(Type.String({ maxLength: 64 })),
+      failedReads: Appended(Type.Array(FailedRead, { maxItems: 1000 })),
     }),
     Type.Object({
       workersVersion: Count,

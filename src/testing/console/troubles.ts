@@ -40,7 +40,7 @@ const clock = new NodeClock();
 const hourMs = 3600_000;
 /** A wait keeps its cause however slowly the test runs. */
 const patient = {
-  origin: { ...workerLimits.origin, stallTimeoutMs: hourMs, throttledMsMax: hourMs },
+  origin: { ...workerLimits.origin, stallTimeoutMs: hourMs, silenceNamedMs: hourMs, throttledMsMax: hourMs },
   peer: { ...workerLimits.peer, blockTimeoutMs: hourMs, heldQuietMs: hourMs },
 };
 const small = Buffer.alloc(200_000, 1);

@@ -46,8 +46,6 @@ export const faultKinds = [
 ] as const;
 const openKinds = ["start and keep open", "keep open without a lease"] as const;
 export const largeKinds = ["outage during a large load", "deny one customer", "slow down one customer"] as const;
-/** SWITCHED OFF, because the product still fails these steps. Remove each kind with its fix, and then this list. */
-const knownFailures: readonly Step["kind"][] = ["deny one customer", "slow down one customer"];
 
 type PlainKind = keyof typeof weights;
 export type UseKind = PlainKind | (typeof openKinds)[number];
@@ -114,7 +112,7 @@ function faultSteps(random: Random, workers: readonly string[], recent: readonly
   };
   const others = [...openKinds, ...openKinds, "start", "start", "start", "stop", "stop", "free"] as const;
   const small = random.shuffle([...faultKinds, "fail drive" as const, ...others]);
-  return [...small, ...random.shuffle([...largeKinds])].map(stepOf).filter(({ kind }) => !knownFailures.includes(kind));
+  return [...small, ...random.shuffle([...largeKinds])].map(stepOf);
 }
 
 export function formatStep({ kind, version, worker }: Step): string {

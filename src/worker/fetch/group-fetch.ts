@@ -35,8 +35,9 @@ export type GroupFetchDependencies = {
     readonly underStore: (mountId: MountId) => Promise<UnderStore>;
     readonly shares: Pick<OriginShares, "of">;
     readonly onBytes: (fill: { readonly file: CachedFile }, bytes: number) => void;
+    readonly onSilent?: (fill: { readonly file: CachedFile }, error: HeadpondError) => void;
     readonly clock: Clock;
-    readonly limits: { readonly stallTimeoutMs: number };
+    readonly limits: { readonly stallTimeoutMs: number; readonly silenceNamedMs: number };
   };
   /** The holders of these versions; undefined if no master answers. */
   readonly holders: (
@@ -202,9 +203,19 @@ export class GroupFetch {
     const timer = origin.clock.timer(store.traits.silenceMsMax ?? origin.limits.stallTimeoutMs, () =>
       late.abort(new HeadpondError("timeout", `${store.uri} returned none of ${files.length} files`)),
     );
+    const nameStore = (): void => {
+      const [file] = files as readonly [CachedFile];
+      const message = `${file.descriptor.path}: ${store.uri} has returned none of ${files.length} files`;
+      origin.onSilent?.({ file }, new HeadpondError("under-store", message));
+      naming = origin.clock.timer(origin.limits.silenceNamedMs, nameStore);
+    };
+    let naming = origin.clock.timer(origin.limits.silenceNamedMs, nameStore);
     const end = AbortSignal.any([signal, late.signal]);
     const wanted = files.map(({ descriptor: { key, sizeBytes, etag } }) => ({ key, sizeBytes, etag }));
-    const read = await untilAborted(store.readWhole(wanted, end), end).finally(() => timer.clear());
+    const read = await untilAborted(store.readWhole(wanted, end), end).finally(() => {
+      timer.clear();
+      naming.clear();
+    });
     const found: SmallContent<CachedFile>[] = [];
     for (const [at, file] of files.entries()) {
       const bytes = read[at];

@@ -142,6 +142,7 @@ function originDependencies(
       if (error instanceof BlockDiffers) metrics.damaged("origin");
       history.originRequests.failed(file.descriptor.mountId, error);
     },
+    onSilent: ({ file }, error) => onFailure(file.descriptor, error),
     hasMaster: () => links.attached().length > 0,
     nameOf: (mountId) => stores.path(mountId),
     onRestarted: ({ file }) => metrics.readRestarted(stores.path(file.descriptor.mountId)),

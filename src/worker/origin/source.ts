@@ -40,6 +40,8 @@ export type OriginLimits = {
   readonly stallTimeoutMs: number;
   /** After this long without bytes, the read may have to yield its slot (stalled-files.ts). */
   readonly quietMs: number;
+  /** After this long without bytes, the store is named as the cause of a wait. */
+  readonly silenceNamedMs: number;
   /** After this long without a master or bytes from any under store, readers learn that the region is cut off. */
   readonly cutOffMs: number;
   /** How often a straggling read of one block is restarted (straggler-reads.ts). */
@@ -52,6 +54,7 @@ export const originLimits: OriginLimits = {
   throttledMsMax: 30_000,
   stallTimeoutMs: 30_000,
   quietMs: 1000,
+  silenceNamedMs: 5000,
   cutOffMs: 5000,
   restartsMax: 2,
 };
@@ -96,6 +99,8 @@ export type OriginDependencies = {
   readonly onFirstBytes?: (run: Pick<Fill, "file">, afterMs: number) => void;
   /** An attempt has failed, and may be repeated. */
   readonly onFailure?: (run: Pick<Fill, "file">, error: HeadpondError) => void;
+  /** An attempt has received nothing for a while, and goes on. Called repeatedly. */
+  readonly onSilent?: (run: Pick<Fill, "file">, error: HeadpondError) => void;
   readonly onRelayFailed?: (run: Pick<Fill, "file">) => void;
   readonly onRelaySlow?: (run: Pick<Fill, "file">, isLeft: boolean, detail: string) => void;
   /** Whether any master can be reached. */
@@ -463,9 +468,12 @@ class ReadWatch {
     // The store's client has the same timeout, and would retry the request by itself.
     const limitMs = silenceMsMax - (traits.silenceMsMax === undefined ? 0 : Math.min(leadMsMax, silenceMsMax / 10));
     const mayYield = this.#store.readBlocks === undefined || this.#silentMs >= clusterYieldMsMin;
+    const silence = (forMs: number): string => `${file.descriptor.path}: ${uri} gave no bytes for ${forMs} ms`;
+    if (this.#silentMs >= limits.silenceNamedMs)
+      this.#deps.onSilent?.(this.#run, new HeadpondError("under-store", silence(Math.round(this.#silentMs))));
     if (this.#silentMs >= limitMs) {
       const hint = traits.silenceMsMax === undefined ? "" : ": if it is only slow, raise requestTimeout of its mount";
-      const message = `${file.descriptor.path}: ${uri} gave no bytes for ${silenceMsMax} ms${hint}`;
+      const message = `${silence(silenceMsMax)}${hint}`;
       this.#attempt.abort(new HeadpondError("under-store", message, { details: { storeSilent: true } }));
     } else if (filledBytes === 0 && mayYield && this.#stallPolicy.yieldsSlot(this.#silentMs))
       this.#attempt.abort(new SlotYielded());

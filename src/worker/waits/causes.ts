@@ -10,7 +10,15 @@ import type { WorkerLimit } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { type BlockIndex, type FileVersionId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
-import { errorCauses, isKnownCause, limitCauses, ReadCause, waitLimits } from "../../base/status/waits.ts";
+import type { Path } from "../../base/path.ts";
+import {
+  errorCauses,
+  type FailedRead,
+  isKnownCause,
+  limitCauses,
+  ReadCause,
+  waitLimits,
+} from "../../base/status/waits.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpClient } from "../../io/http/client.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
@@ -48,7 +56,7 @@ export type ReadCausesDependencies = {
   readonly fetcher: Pick<Fetcher, "current" | "isReady" | "inFlight" | "waitsForDisk">;
   readonly digests: Pick<FileDigests, "isPending" | "isAwaited">;
   readonly origins: Pick<OriginShares, "of">;
-  readonly failures: Pick<ReadFailures, "get">;
+  readonly failures: Pick<ReadFailures, "get" | "ofOrigin">;
   readonly members: Pick<Members, "address">;
   readonly http: Pick<HttpClient, "request">;
   readonly hasLeader: () => boolean;
@@ -70,13 +78,20 @@ export class ReadFailures {
     this.#causes = expiring(clock, readCauseLimits.failureMs);
   }
 
-  note(file: Named, error: unknown): void {
+  note(file: Named & { readonly path: Path }, error: unknown): void {
     const cause = causeOfError(error);
     if (cause !== undefined) this.#causes.set(keyOf(file), cause);
   }
 
   get(file: Named): ReadCause | undefined {
     return this.#causes.get(keyOf(file));
+  }
+
+  /** The latest last. */
+  ofOrigin(): FailedRead[] {
+    return [...this.#causes].flatMap(([key, { cause, detail: error = "" }]) =>
+      cause === "origin-error" ? { path: key.slice(key.indexOf(" ") + 1) as Path, error } : [],
+    );
   }
 }
 
@@ -121,6 +136,10 @@ export class ReadCauses {
       .slice(0, readCauseLimits.loadFilesMax)
       .map((id) => this.ofFile(id)?.peer)
       .find((peer) => peer !== undefined);
+  }
+
+  failedReads(): FailedRead[] {
+    return this.#deps.failures.ofOrigin().slice(-waitLimits.failedReadsReportedMax);
   }
 
   /** Without `block`: of the first block that is being fetched. */
