@@ -67,4 +67,18 @@ export const usedClusterMutations: readonly Mutation[] = [
     ],
     symptom: /at replace worker .* does not start/,
   },
+  {
+    name: "a denied directory pauses its mount, and the skipped polls count as done",
+    edits: [
+      edit("master/sync/sync", 'this.silence.isSilent(mount.id) || isHeadpondError(error, "overloaded")', "true"),
+      edit("master/sync/store-polling", "this.#deps.files.isPaused(root.path)", "false"),
+      edit("master/sync/store-polling", "if (root.failingSinceMs === undefined) return;", "return;"),
+    ],
+    symptom: /does not roll out beside a denied directory/,
+  },
+  {
+    name: "policies have eight slots for their loads",
+    edits: [edit("master/replication/policy-backlog", "activeMax: 256,", "activeMax: 8,")],
+    symptom: /does not roll out beside the slow loads/,
+  },
 ];
