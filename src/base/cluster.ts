@@ -182,9 +182,9 @@ export const DrainStatus = Type.Object({
   jobs: Type.Array(JobIdSchema),
   /** Reasons why the drain is not progressing. */
   problems: Type.Array(Type.String()),
-  /** The kept files of `lastCopies` that were overwritten in their store. They cannot be copied. */
+  /** The kept files of `lastCopies` that were overwritten in their store. */
   overwrittenFiles: Type.Optional(Count),
-  /** Earlier versions that an alias, a policy, a pin or `workers://` keeps, and that only draining workers have. */
+  /** Replaced versions that no alias or policy keeps, and that only draining workers have. */
   lastCopies: Type.Optional(DrainedVersions),
   /** Other versions and files that were not copied. Their next use fetches them from their store. */
   leftToStore: Type.Optional(DrainedVersions),
@@ -197,7 +197,7 @@ export function drainWarning({ overwrittenFiles, lastCopies }: DrainStatus): str
   if (overwrittenFiles === undefined)
     return "stopping it loses the last cached copy of commits that their store has replaced";
   const files = formatCount(overwrittenFiles, "overwritten file");
-  return `stopping it loses ${files} that an alias, a policy, a pin or worker storage keeps`;
+  return `stopping it loses ${files} of a pinned path or of worker storage`;
 }
 
 /** The versions that the drain has not copied, as titled lists. */

@@ -4,9 +4,10 @@
  *     a sole copy (sole-copies.ts)     may evict    if it is not copied
  *     current and kept                 yes          the drain waits
  *     current, not kept                no           `leftToStore`
- *     earlier and kept                 yes          `lastCopies`
+ *     replaced and served              yes          the drain waits
+ *     replaced, otherwise kept         yes          `lastCopies`
  *     earlier, not kept                -            `leftToStore`
- *     overwritten                      -            `lastCopies`
+ *     overwritten, not kept            -            `lastCopies`
  *
  * A copy that its receiver has evicted is not made again. A new leader does not know those, but finds no free space.
  */
@@ -217,9 +218,14 @@ export class Drains {
     });
     const required = await this.#byModel([
       ...replicas.map(({ demand }) => ({ ...demand, priority: drainPriority })),
-      ...wanted.filter(isRequired).slice(0, filesMax).map(demandOf),
+      ...wanted
+        .filter(({ kind, isKept }) => kind === "current" && isKept)
+        .slice(0, filesMax)
+        .map(demandOf),
     ]);
-    const earlier = wanted.filter(({ kind }) => kind === "earlier").map(demandOf);
+    const replaced = wanted.filter(({ kind }) => kind !== "current");
+    const served = replaced.filter(isRequired).map(demandOf);
+    const earlier = replaced.filter((copy) => !isRequired(copy)).map(demandOf);
     const optional: Demand[] = [];
     const evictable = wanted.filter(({ isKept }) => !isKept);
     for (const [version, [copy]] of Map.groupBy(evictable, ({ version }) => version)) {
@@ -231,7 +237,7 @@ export class Drains {
 
     const heard = this.#heard();
     const receivers = registry.live();
-    const first = plan([...required, ...earlier]);
+    const first = plan([...required, ...served, ...earlier]);
     // The space of the first ones is reserved only when they have started.
     const isClear = !jobs.isPlanningForDrain && first.every(({ workers }) => workers.length === 0);
     const rest = isClear ? plan(optional, (worker) => (heard.isHeard(worker) ? heard.freeBytes(worker) : -1)) : [];
@@ -258,8 +264,8 @@ export class Drains {
   /** Whether a copy is still to be made. Notes the attempt. */
   #isWanted(copy: SoleCopy): boolean {
     const { file, holders, kind, isKept, commits } = copy;
-    if (kind === "overwritten" || (kind === "earlier" && (!isKept || commits.length === 0))) return false;
-    if (this.#deps.files.isInWorkerStorage(file)) return true;
+    if (kind !== "current" && (!isKept || commits.length === 0)) return false;
+    if (kind === "current" && this.#deps.files.isInWorkerStorage(file)) return true;
     const { attempts } = this.#state();
     const drains = holders.map((id) => `${id} ${this.#deps.requests.startedMs(id)}`);
     if (!drains.includes(attempts.get(file.id)?.drain ?? "")) attempts.set(file.id, { drain: drains[0] ?? "" });
@@ -353,8 +359,8 @@ export class Drains {
   }
 }
 
-function isRequired({ kind, isKept }: SoleCopy): boolean {
-  return kind === "current" && isKept;
+function isRequired({ kind, isKept, isServed }: SoleCopy): boolean {
+  return kind === "current" ? isKept : isServed === true;
 }
 
 function describeShortage({ path, bytes, lacking }: CopyTask): string {

@@ -63,18 +63,16 @@ test("a drain fills the free space of its receivers once, and names the rest, al
   assert.match(page, /Left to their stores.*<li>\/models\/acme\/c</s);
 });
 
-test("a drain evicts for a pinned model, and names a pinned version that was overwritten", async (context) => {
-  const { client, put, cached, drain } = await start(context, ["abc", "def"]);
+test("a drain evicts for a pinned model, also for one that was overwritten", async (context) => {
+  const { cluster, client, put, cached, drain } = await start(context, ["abc", "def"]);
   for (const name of "ab") await client.pin(pathOf(name));
-  const { commit } = await client.revision(pathOf("b"));
+  const { files } = await client.revision(pathOf("b"));
   put("b", "other weights");
   await client.revision(pathOf("b"));
-  const { lastCopies, leftToStore, overwrittenFiles } = await drain();
-  assert.deepEqual(
-    [lastCopies?.names, overwrittenFiles, leftToStore?.names],
-    [[`${pathOf("b")}@${commit}`], 1, [pathOf("c")]],
-  );
-  assert.equal(cached()[1], "aef");
+  const { lastCopies, leftToStore } = await drain();
+  assert.deepEqual([lastCopies, leftToStore?.names], [undefined, [pathOf("c")]]);
+  assert.ok(files.every(({ file }) => cluster.workers[1]?.worker.cache.get(file.id)?.isComplete));
+  assert.match(cached()[1] ?? "", /^a/);
 });
 
 test("a drain's copy is evicted before the models that its receiver has used", async (context) => {
@@ -128,16 +126,17 @@ test("a drain names overwritten weights that nothing keeps", async (context) => 
   assert.deepEqual([lastCopies?.names, overwrittenFiles], [[`${pathOf("a")}@${commit}`], undefined]);
 });
 
-test("a drain names an overwritten commit that only worker storage has", async (context) => {
+test("a drain copies an overwritten commit that only worker storage has", async (context) => {
   const { cluster, client, drain } = await start(context, [""]);
   await client.mount("/kept", "workers://", { options: { copies: "1" } });
   await client.mkdir("/kept/m");
   await client.write("/kept/m/model.onnx", Buffer.from("first"));
-  const { commit } = await client.revision("/kept/m");
+  const { files } = await client.revision("/kept/m");
   await client.write("/kept/m/model.onnx", Buffer.from("second"));
-  await cluster.addWorker();
+  const { worker } = await cluster.addWorker();
   const { lastCopies, leftToStore } = await drain();
-  assert.deepEqual([lastCopies?.names, leftToStore], [[`/kept/m@${commit}`], undefined]);
+  assert.deepEqual([lastCopies, leftToStore], [undefined, undefined]);
+  assert.ok(files.every(({ file }) => worker.cache.get(file.id)?.isComplete));
 });
 
 test("replica targets evict other models, but not each other", async (context) => {

@@ -25,10 +25,12 @@ const namesMax = 1000;
 export type SoleCopy = {
   readonly file: FileDescriptor;
   readonly holders: readonly WorkerId[];
-  /** `earlier`: of a former commit of a registry or Hub, which may have dropped it. No load gets an `overwritten` one. */
+  /** `earlier`: of a former commit of a registry or Hub, which may have dropped it. Only workers have an `overwritten` one. */
   readonly kind: "current" | "earlier" | "overwritten";
   /** A pin, an alias, a policy or `workers://` storage keeps it. */
   readonly isKept: boolean;
+  /** Of a replaced file: an alias or a policy keeps its commit. */
+  readonly isServed?: boolean;
   /** The retained commits that have it, oldest first. Empty for a current file. */
   readonly commits: readonly LoadedCommit[];
   /** The version or selection with this file that a draining worker has whole, if any. */
@@ -140,7 +142,7 @@ function classify(
   if (!isInStore && named !== undefined) return undefined;
   // A rewritten log or README makes no further version.
   if (!isInStore && !isKept && (commits.length === 0 || !isModelWeights(baseName(file.path)))) return undefined;
-  return { file, holders, kind: isInStore ? "earlier" : "overwritten", isKept, commits };
+  return { file, holders, kind: isInStore ? "earlier" : "overwritten", isKept, isServed: held.has(id), commits };
 }
 
 /** Those of the nearest directory that has any. */
