@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { type TestCluster, withCluster } from "../testing/processes/cluster.ts";
 import { startKeyedBucket } from "../testing/under-stores/keyed-bucket.ts";
 
-test("an update that only leaves out a secret option removes it, and a reference's value is not journaled", async () => {
+test("an update removes a secret option only by its name, and a reference's value is not journaled", async () => {
   const secret = "the-value-of-the-key";
   await using bucket = await startKeyedBucket({}, { id: "A", secret });
   const options = [`endpoint=${bucket.endpoint}`, "region=us-east-1", "accessKeyId=A", "secretAccessKey=env:KEY"];
@@ -15,8 +15,10 @@ test("an update that only leaves out a secret option removes it, and a reference
       return stdout + stderr;
     };
     assert.match(await update("sessionToken=old"), /^\/s3 shows/);
-    assert.match(await update(), /with sessionToken removed/);
+    assert.match(await update("--read-only"), /with writes refused/);
     assert.match(await update(), /already shows/);
+    assert.match(await update("sessionToken=", "--read-write"), /with sessionToken removed, writes allowed/);
+    assert.match(await update("sessionToken="), /already shows/);
     const stored = readdirSync(join(directory, "master"), { recursive: true, withFileTypes: true })
       .filter((entry) => entry.isFile())
       .map(({ parentPath, name }) => readFileSync(join(parentPath, name)));

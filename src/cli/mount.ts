@@ -4,12 +4,12 @@ import { createInterface } from "node:readline";
 import { Readable, Writable } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import { Option } from "commander";
+import { defined } from "../base/defined.ts";
 import { ownNetwork } from "../base/egress/prices.ts";
 import { describeUnpricedMount } from "../base/egress/unpriced.ts";
 import { HeadpondError } from "../base/errors.ts";
 import type { MountInfo } from "../base/file.ts";
 import { parsePath } from "../base/path.ts";
-import { optionsKeptByUpdate } from "../base/site-mount.ts";
 import { describeOption } from "../base/status/mount-options.ts";
 import { decodeTextFile } from "../base/text-file.ts";
 import { type Commands, leaf } from "./core/command.ts";
@@ -68,24 +68,16 @@ async function findMount(context: Context, path: string, uri: string): Promise<M
 }
 
 /** Names the options that differ, without their values. Empty if none is known to. */
-function describeChanges(present: MountInfo, wanted: Pick<MountInfo, "options" | "readOnly">): string {
+function describeChanges(present: MountInfo, wanted: Pick<MountInfo, "options"> & { readOnly?: boolean }): string {
   const { secretOptions = [] } = present;
-  const kept = optionsKeptByUpdate(present.options, wanted.options);
-  const changes = Object.keys({ ...present.options, ...wanted.options }).flatMap((name) => {
-    if (secretOptions.includes(name) || kept.includes(name)) return [];
-    const before = present.options[name];
-    const after = wanted.options[name];
-    if (after === undefined) return `${name} removed`;
-    if (before === undefined) return `${name} added`;
-    return before === after ? [] : `${name} changed`;
+  const changes = Object.entries(wanted.options).flatMap(([name, after]) => {
+    const isPresent = Object.hasOwn(present.options, name) || secretOptions.includes(name);
+    if (after === "") return isPresent ? `${name} removed` : [];
+    if (!isPresent) return `${name} added`;
+    return secretOptions.includes(name) || present.options[name] === after ? [] : `${name} changed`;
   });
-  changes.push(
-    ...secretOptions
-      .filter((name) => !Object.hasOwn(wanted.options, name) && !kept.includes(name))
-      .map((name) => `${name} removed`),
-  );
   // A mount of one Hub repository is read-only in any case.
-  const isSameMode = present.readOnly === wanted.readOnly || present.root !== undefined;
+  const isSameMode = present.readOnly === (wanted.readOnly ?? present.readOnly) || present.root !== undefined;
   return [...changes, ...(isSameMode ? [] : [wanted.readOnly ? "writes refused" : "writes allowed"])].join(", ");
 }
 
@@ -102,11 +94,12 @@ export function addMount({ program, signal }: Commands): void {
     .option("--option <key=value...>", "Option of the under store, e.g. region=eu-west-1")
     .option("--secret <key...>", "Secret options, read from standard input, one value per line in this order")
     .option("--read-only", "Reject all changes below the path")
+    .addOption(new Option("--read-write", "Allow changes again, in a mount that exists").conflicts("readOnly"))
     .option("--if-absent", "Succeed without a change if this URI is already mounted at the path")
     .addOption(
       new Option(
         "--update",
-        "If this store is already mounted at the path, replace its tag or revision and all of its options, and keep its cached files",
+        "If this store is already mounted at the path, change its tag or revision and the given options, and keep its cached files. An empty value removes an option",
       ).conflicts("ifAbsent"),
     )
     .addHelpText("after", storesHelp)
@@ -116,14 +109,14 @@ export function addMount({ program, signal }: Commands): void {
         context.output.message(mount, `${mount.path} already shows ${mount.uri}`);
       if (present !== undefined && flags["update"] !== true) return unchanged(present);
       const wanted = {
-        readOnly: flags["readOnly"] === true,
+        ...defined({ readOnly: flags["readWrite"] === true ? false : (flags["readOnly"] as true | undefined) }),
         options: {
           ...parsePairs((flags["option"] as readonly string[] | undefined) ?? []),
           ...(await readSecrets((flags["secret"] as readonly string[] | undefined) ?? [])),
         },
       };
       const changes = present && describeChanges(present, wanted);
-      const hasHiddenOptions = present?.secretOptions !== undefined;
+      const hasHiddenOptions = present?.secretOptions?.some((name) => Object.hasOwn(wanted.options, name));
       // Without a request, so that an upgrade which changes nothing does not depend on the store.
       if (present !== undefined && changes === "" && !hasHiddenOptions) return unchanged(present);
       const mount = await context

@@ -8,16 +8,16 @@ import { connect } from "../client/connect.ts";
 import { silentLogger } from "../io/logger.ts";
 import { MemoryCluster } from "./memory/cluster.ts";
 
-test("an update replaces a mount's options and keeps its cache, and a refused one changes nothing", async (context) => {
+test("an update changes only the options that it names, keeps its cache, and a refused one changes nothing", async (context) => {
   const cluster = await MemoryCluster.start({ workers: [{}], mounts: ["/models"] });
   context.after(() => cluster.close());
   await using client = connect({ masters: cluster.masters, logger: silentLogger });
   cluster.put("/models/acme/chat/model.safetensors", "weights");
   await (await client.load("/models/acme/chat", { to: "all" })).done();
-  const [{ uri, id } = assert.fail("no mount")] = await client.mounts();
+  const [{ uri, id, options: before } = assert.fail("no mount")] = await client.mounts();
   cluster.store("/models").resetCounts();
 
-  const options = { originRate: "70MB/s" };
+  const options = { ...before, originRate: "70MB/s" };
   await assert.rejects(client.mount("/models", uri, { options }), { code: "already-exists" });
   const updated = await client.mount("/models", uri, { options, readOnly: true, update: true });
   assert.deepEqual([updated.id, updated.options, updated.readOnly], [id, options, true]);
@@ -25,6 +25,10 @@ test("an update replaces a mount's options and keeps its cache, and a refused on
   await assert.rejects(client.mount("/models", uri, { options: { sync: "soon" }, update: true }), { code: "invalid" });
   await assert.rejects(client.mount("/models", "workers://", { update: true }), /only a mount's options can change/);
   assert.deepEqual((await client.mounts())[0]?.options, options);
+  const kept = await client.mount("/models", uri, { options: { verify: "before-read" }, update: true });
+  assert.deepEqual([kept.options, kept.readOnly], [{ ...options, verify: "before-read" }, true]);
+  const reset = await client.mount("/models", uri, { options: { verify: "" }, readOnly: false, update: true });
+  assert.deepEqual([reset.options, reset.readOnly], [options, false]);
 
   await using file = await client.open("/models/acme/chat/model.safetensors");
   assert.equal(Buffer.from(await file.read({ position: 0, length: 7 })).toString(), "weights");

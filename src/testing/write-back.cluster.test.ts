@@ -451,7 +451,9 @@ test("neither mount can be unmounted with a backlog, and a forced one waits for 
     const lacks = failsWith("not-empty", /the archive \/bucket\/runs still lacks 1 file \(1 B\) of \/runs/);
     await assert.rejects(client.unmount("/runs"), lacks);
     await assert.rejects(client.unmount("/bucket"), lacks);
-    await assert.rejects(client.mount("/runs", "workers://", { options: { copies: "1" } }), lacks);
+    await assert.rejects(client.mount("/runs", "workers://", { options: { archive: "" } }), lacks);
+    const changed = await client.mount("/runs", "workers://", { options: { copies: "3" } });
+    assert.equal(changed.options["archive"], "/bucket/runs");
     await client.unmount("/bucket", { force: true });
     await assert.rejects(client.persist("/runs"), failsWith("under-store", /is under no mount/));
     await client.mount("/bucket", "memory://bucket");

@@ -23,7 +23,7 @@ export function addFsPersist({ fs, signal }: Commands): void {
     {
       details:
         "On a workers:// mount with the option archive, waits until the archive has every file that was written before the command started. " +
-        "Fails if the store refuses a file, after five minutes of other errors, or after --timeout without progress. The copy continues in each case. " +
+        "Fails without an archive, if the store refuses a file, after five minutes of other errors, or after --timeout without progress. The copy continues in each case. " +
         "On other mounts, writes go through to the under store, so only files that are still being written can be missing. Exits with code 5 if there are any.",
     },
   )
@@ -41,14 +41,16 @@ export function addFsPersist({ fs, signal }: Commands): void {
       const archives = await waitForArchives(context, path);
       const archive = archives.find((each) => each.path === status.mount)?.archive;
       const mount = (await client.mounts({ signal })).find((each) => each.path === status.mount);
+      if (archive === undefined && isWorkerStorage(mount)) {
+        const remedy = "copy them to a store, or give the mount the option archive=PATH";
+        throw new HeadpondError(
+          "invalid",
+          `the files of ${path} are only on workers, because ${status.mount} has no archive: ${remedy}`,
+        );
+      }
       const files = counted.files - (archive === undefined ? 0 : links);
       output.result({ path, files, open, ...(archive === undefined ? {} : { archive, links }) }, () => {
-        const where =
-          archive !== undefined
-            ? `in the archive ${archive}`
-            : isWorkerStorage(mount)
-              ? `on workers only: ${status.mount} has no archive`
-              : `in ${status.mount}'s under store`;
+        const where = archive === undefined ? `in ${status.mount}'s under store` : `in the archive ${archive}`;
         output.line(`${files - open.length} of ${files} files are ${where}`);
         for (const name of open) output.line(`being written: ${name}`);
         if (archive !== undefined && links > 0) output.note(`not archived: ${formatCount(links, "symbolic link")}`);

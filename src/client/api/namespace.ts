@@ -31,8 +31,8 @@ export type MountOptions = ChangeOptions & {
   /** Under store options, e.g. `{ region: "eu-west-1" }` (docs/reference/mount-options.md). */
   readonly options?: Readonly<Record<string, string>>;
   /**
-   * If `uri` is already mounted at the path, replace all of its options and `readOnly`. Its metadata and cached data
-   * stay. Default false.
+   * If `uri` is already mounted at the path, change the given options and `readOnly`. An empty value removes an option.
+   * Its metadata and cached data stay. Default false.
    */
   readonly update?: boolean;
   /**

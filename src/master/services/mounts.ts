@@ -108,10 +108,23 @@ export class MountService {
 
   async mount(request: Request<"mount">, context: RequestContext): Promise<Reply<"mount">> {
     if (request.replaces === true) this.#requireReplaceable(request);
-    return this.apply(request, context.signal, () => context.remainingMs());
+    return this.apply(this.#withUnnamed(request), context.signal, () => context.remainingMs());
   }
 
-  /** Like `mount`, for this master's own requests. */
+  /** A change of a mount keeps the mode and the options that it does not name. An empty value removes an option. */
+  #withUnnamed(request: Request<"mount">): Request<"mount"> {
+    const mount = this.#leadership.mountOf(parsePath(request.path));
+    if (mount?.path !== parsePath(request.path)) return request;
+    const isSameStore = mount.uri === this.#names.normalise(request.uri);
+    if (request.update === true ? !isSameStore && isDefaultStore(mount) : !isSameStore || !isWorkerStorage(mount))
+      return request;
+    const options = Object.entries({ ...this.#secrets.open(mount), ...request.options }).filter(
+      ([, value]) => value !== "",
+    );
+    return { ...request, options: Object.fromEntries(options), readOnly: request.readOnly ?? mount.readOnly };
+  }
+
+  /** Like `mount`, for this master's own requests, which state all options. */
   async apply(request: Request<"mount">, signal: AbortSignal, remainingMs?: () => number): Promise<Reply<"mount">> {
     const leadership = this.#leadership;
     const path = parsePath(request.path);

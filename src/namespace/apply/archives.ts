@@ -156,7 +156,7 @@ export function changeArchive(
   if (before === after) return undefined;
   const backlog = backlogOf(tree, mount);
   if (after === undefined && backlog !== undefined) {
-    return fail("not-empty", `${backlog}: give the option archive again, or wait with \`headpond fs persist\``);
+    return fail("not-empty", `${backlog}: keep the option archive, or wait with \`headpond fs persist\``);
   }
   const files = after === undefined ? [] : filesOf(tree, tree.state.inodes.get(mount.inodeId) as Inode);
   if (files === undefined) {

@@ -287,7 +287,7 @@ export const namespaceChangeMethods = {
       ...mutation,
       /** Replace the options of the automatic Hub mount, unless the masters' settings define them. */
       replaces: Type.Optional(Type.Boolean()),
-      /** If this URI is mounted at the path, replace its options and `readOnly`. */
+      /** If this URI is mounted at the path, change the given options and `readOnly`. */
       update: Type.Optional(Type.Boolean()),
     }),
     MountInfo,

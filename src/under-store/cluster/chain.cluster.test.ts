@@ -393,10 +393,11 @@ test("a far cluster with permissions shows what its token may read, and nothing 
     await assert.rejects(client.mount("/other", secret, { options: { token: "hp_far_secret" } }), { code: "denied" });
 
     const update = { update: true, options: { originRate: "1GB/s" } };
-    await assert.rejects(client.mount("/far", uri, update), { code: "unauthenticated" }, "an update drops the token");
+    await client.mount("/far", uri, update);
+    await assert.rejects(client.mount("/far", uri, { ...update, options: { token: "" } }), { code: "unauthenticated" });
     await client.mount("/site", uri, { options: { token: "hp_far_secret", site: "tokyo", sync: "1h" } });
     const { options } = await client.mount("/site", uri, update);
-    assert.deepEqual([options["site"], options["originRate"], options["sync"]], ["tokyo", "1GB/s", undefined]);
+    assert.deepEqual([options["site"], options["originRate"], options["sync"]], ["tokyo", "1GB/s", "1h"]);
     assert.equal(Buffer.compare(await readAll(client, "/site/a"), bytes), 0, "a site's mount keeps its token");
   } finally {
     await client.close();
