@@ -9,7 +9,7 @@ import { holderLengthMax, type LeaseKind, type LeaseStatus, leaseDurationMaxMs }
 import { formatDuration } from "../base/units.ts";
 import type { Clock, Timer } from "../io/clock.ts";
 import { masterService } from "../rpc/master-service.ts";
-import { workerService } from "../rpc/worker-service.ts";
+import { type AskedStart, workerService } from "../rpc/worker-service.ts";
 import type { DataPort } from "./data-port.ts";
 import type { CallOptions, MasterCalls } from "./master-calls.ts";
 
@@ -60,6 +60,11 @@ export type AcquireLeaseOptions = CallOptions & {
    * @internal
    */
   readonly team?: string;
+  /**
+   * What `run` has asked for. The worker remembers it for `acquireWithoutMasters`.
+   * @internal
+   */
+  readonly start?: AskedStart;
 };
 
 /**
@@ -149,11 +154,38 @@ export class Leases {
       const caller = { ...(ticket && { ticket }), ...(owner && { owner }), ...(team && { team }) };
       const { dataPort } = this.#parts;
       return "version" in wanted
-        ? dataPort.call(address, leaseVersion, { ...request, ...caller, ...wanted }, call)
+        ? dataPort.call(
+            address,
+            leaseVersion,
+            { ...request, ...caller, ...wanted, ...defined({ start: options.start }) },
+            call,
+          )
         : dataPort.call(address, acquireLease, { ...request, ...caller, ...wanted }, call);
     });
-    this.#stopRenewing(key);
-    if (kind === "renewed") this.#renewEvery(durationMs / renewalsPerDuration, contact, options.onLost);
+    return this.#held(status, contact, durationMs, options.onLost);
+  }
+
+  /**
+   * Asks the worker once for a renewed lease on what it last knew under a name. It refuses while it has a leader.
+   * @internal
+   */
+  async acquireWithoutMasters(
+    options: Required<Pick<AcquireLeaseOptions, "address" | "key" | "holder" | "start">> & CallOptions,
+  ): Promise<Lease> {
+    const { address, key, start, holder, ...call } = options;
+    const request = {
+      key,
+      start,
+      holder: holder.slice(0, holderLengthMax).toWellFormed(),
+      durationMs: durationMsDefault,
+    };
+    const status = await this.#parts.dataPort.call(address, workerService.methods.leaseWithoutMasters, request, call);
+    return this.#held(status, { worker: status.worker, key, address }, durationMsDefault, undefined);
+  }
+
+  #held(status: LeaseStatus, contact: Contact, durationMs: number, onLost: AcquireLeaseOptions["onLost"]): Lease {
+    this.#stopRenewing(contact.key);
+    if (status.kind === "renewed") this.#renewEvery(durationMs / renewalsPerDuration, contact, onLost);
     const release = (call: CallOptions = {}): Promise<void> => this.#release(contact, call);
     return { ...status, ...defined({ address: contact.address }), release, [Symbol.asyncDispose]: () => release() };
   }

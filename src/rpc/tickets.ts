@@ -51,17 +51,28 @@ export type TicketHolder = {
   readonly site?: string | undefined;
   /** In a ticket to read: the path at which the content was opened. */
   readonly path?: string | undefined;
+  /** In a ticket for a lease: when the credential expires, and how many characters of the path its grant covers. */
+  readonly lasts?: readonly [untilMs: number, reach?: number] | undefined;
 };
 
-export type TicketTerms = Pick<TicketHolder, "team" | "site" | "path">;
+/** What a worker keeps of the ticket of a lease, to admit its holder again while no master leads. */
+export type Permission = Pick<TicketHolder, "name" | "version" | "bases" | "team"> & {
+  /** The end of the ticket, and of its credential. */
+  readonly expiresMs: number;
+  readonly untilMs: number;
+  /** It covers this path and everything below. */
+  readonly within: string;
+};
+
+export type TicketTerms = Pick<TicketHolder, "team" | "site" | "path" | "lasts">;
 
 /** Encodes a holder as the `caller` of a ticket. */
-export function encodeHolder({ name, version, bases, team, site, path }: TicketHolder): string {
+export function encodeHolder({ name, version, bases, team, site, path, lasts }: TicketHolder): string {
   return JSON.stringify([
     name,
     version,
     ...bases,
-    ...((team ?? site ?? path) === undefined ? [] : [{ team, site, path }]),
+    ...((team ?? site ?? path ?? lasts) === undefined ? [] : [{ team, site, path, lasts }]),
   ]);
 }
 
@@ -101,9 +112,12 @@ export function checkTicket(
   return Buffer.from(caller, "base64url").toString("utf8");
 }
 
-/** Only for a ticket that `checkTicket` has accepted. */
-export function teamOfTicket(ticket: string): string | undefined {
-  return decodeHolder(Buffer.from(ticket.split(".")[2] ?? "", "base64url").toString("utf8")).team;
+/** Only for a ticket that `checkTicket` has accepted for a lease of `path`. */
+export function permissionOfTicket(ticket: string, path: string): Permission {
+  const [, expires, caller = ""] = ticket.split(".");
+  const { name, version, bases, team, lasts } = decodeHolder(Buffer.from(caller, "base64url").toString("utf8"));
+  const [untilMs = Number(expires), reach] = lasts ?? [];
+  return { name, version, bases, team, expiresMs: Number(expires), untilMs, within: path.slice(0, reach) };
 }
 
 /** Only for a ticket that `checkTicket` has accepted, or where none is needed. */

@@ -40,8 +40,18 @@
  */
 
 import { holderLengthMax, LeaseKind, LeaseStatus, leaseDurationMaxMs } from "../base/models/leases.ts";
+import { FileSelection } from "../base/models/selection-schema.ts";
 import { readerIdLengthMax } from "../base/reader-id.ts";
-import { Count, FileVersionIdSchema, MountIdSchema, PathSchema, Type, WorkerIdSchema } from "../base/schema.ts";
+import {
+  Appended,
+  Count,
+  FileVersionIdSchema,
+  MountIdSchema,
+  PathSchema,
+  type Static,
+  Type,
+  WorkerIdSchema,
+} from "../base/schema.ts";
 import {
   addressed,
   DiskProbeReply,
@@ -127,6 +137,15 @@ const leaseTerms = {
   endsWithBoot: Type.Optional(Type.Boolean()),
 };
 
+/** What `run` has asked for, before any master has resolved it. */
+const AskedStart = Type.Object({
+  /** A digest of the caller's token and Hub token. It is as secret as a lease's key. */
+  caller: Type.String({ minLength: 64, maxLength: 64 }),
+  model: Type.String({ maxLength: 8192 }),
+  selection: Type.Optional(FileSelection),
+});
+export type AskedStart = Static<typeof AskedStart>;
+
 export const workerService = service("headpond.worker", 1, {
   /** Verified bytes, at most `smallReadBytesMax`, fewer only at the end of the file. */
   read: unary(
@@ -181,6 +200,22 @@ export const workerService = service("headpond.worker", 1, {
       version: Type.String({ pattern: "^[0-9a-f]{40}$" }),
       subset: Type.Optional(Type.String({ pattern: "^[0-9a-f]{1,64}$" })),
       ...leaseTerms,
+      /** Lets the caller use `leaseWithoutMasters` later. */
+      start: Appended(AskedStart),
+    }),
+    LeaseStatus,
+  ),
+  /**
+   * A renewed lease on the version that the worker last knew under a name. Throws `unavailable` while the worker has a
+   * leader, `denied` if the caller needs a ticket and has no earlier start, and `not-found`.
+   */
+  leaseWithoutMasters: unary(
+    notOverHttp,
+    Type.Object({
+      key: LeaseKey.properties.key,
+      durationMs: leaseTerms.durationMs,
+      holder: leaseTerms.holder,
+      start: AskedStart,
     }),
     LeaseStatus,
   ),

@@ -46,6 +46,7 @@ const workerMethods = {
   leaseKey: "renewLease releaseLease makeLeaseEvictable",
   read: "read",
   lease: "acquireLease leaseVersion awaitExport",
+  earlierStart: "leaseWithoutMasters",
   bench: "benchInspect benchDisks benchLink benchOrigin",
   diagnose: "logLevel nodeReport",
   debug: "setLogLevel",

@@ -3,6 +3,7 @@
  * saves one when the engine is ready. Errors are only reported, since the engine can start without a set.
  */
 
+import { existsSync } from "node:fs";
 import { homedir } from "node:os";
 import { join, resolve } from "node:path";
 import { type ArtifactKey, describeKey, directoryName } from "../../artifacts/artifact-key.ts";
@@ -75,6 +76,14 @@ export async function prepareCompileCaches(
     context.output.note(`headpond: ${toHeadpondError(error).message}`);
   }
   return engineCaches(directory);
+}
+
+/** Without a master: the directory of an earlier start on this machine, if there is one. */
+export function localCompileCaches(flags: Flags, { owner, key, shared }: Wanted): Environment {
+  const own = directoryOf(flags, key, owner.commit);
+  const directory =
+    shared && !existsSync(own) ? directoryOf(flags, shared.key, shared.visibleCommit ?? anyCommit) : own;
+  return existsSync(directory) ? engineCaches(directory) : {};
 }
 
 /** The same on every machine, since caches contain their paths. It has no commas, which compilers treat as separators. */

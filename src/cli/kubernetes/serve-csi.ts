@@ -7,6 +7,7 @@ import type { Config } from "../../base/config.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import { isRejectedOnNode } from "../../base/models/node-names.ts";
 import { parsePath } from "../../base/path.ts";
 import { MiB } from "../../base/units.ts";
 import { type ConnectOptions, connect, type HeadpondClient } from "../../client/connect.ts";
@@ -25,7 +26,7 @@ import { PodKeys } from "../../kubernetes/compile-caches/pod-keys.ts";
 import { LazyMounts } from "../../kubernetes/csi/lazy-mounts.ts";
 import { CsiMetrics } from "../../kubernetes/csi/metrics.ts";
 import { ModelAccess } from "../../kubernetes/csi/model-access.ts";
-import { followNodeName, isRejectedOnNode } from "../../kubernetes/csi/node-names.ts";
+import { followVolumeName, namesOnDisk } from "../../kubernetes/csi/node-names.ts";
 import { PodCommits } from "../../kubernetes/csi/pod-commits.ts";
 import { PodMirrors } from "../../kubernetes/csi/pod-mirrors.ts";
 import { driverName } from "../../kubernetes/csi/protocol.ts";
@@ -155,9 +156,10 @@ async function openVolumes(config: Config, runtime: Runtime, parts: VolumeParts)
       : new LazyMounts({ linux: await requireLinux(), disk: privateDisk, mounts, directory: keeperDirectory });
   const links = new NodeLinks();
   const hubRoot = parsePath(config["gateways.hubRoot"]);
+  const names = namesOnDisk({ disk, links, cacheDirectories, hubRoot });
   return Volumes.open({
-    followName: (earlier) => followNodeName(earlier, { disk, links, cacheDirectories, hubRoot }),
-    isRejectedOnNode: (exported) => isRejectedOnNode(exported, { disk, links, cacheDirectories, hubRoot }),
+    followName: (earlier) => followVolumeName(earlier, names),
+    isRejectedOnNode: (exported) => isRejectedOnNode(exported, names),
     access: new ModelAccess({ node, connectAs, worker, hubRoot, clock, logger }),
     leases: node.leases,
     workerAddress: formatAddress({ host: advertisedHost(host, undefined), port }),

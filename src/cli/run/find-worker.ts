@@ -19,7 +19,7 @@ export async function findWorker(context: Context): Promise<WorkerId> {
   const cluster = () => context.client().cluster({ signal });
   let { workers } = await cluster().catch((error: unknown) => {
     if (!isHeadpondError(error, "unavailable", "timeout")) throw error;
-    throw new HeadpondError(error.code, `no master responds: ${remedy} (${error.message})`, { cause: error });
+    throw noMaster(error);
   });
   // The masters of a new cluster answer before its first worker has registered.
   for (const untilMs = clock.monotonicMs() + timeoutMs; workers.length === 0; { workers } = await cluster()) {
@@ -29,6 +29,12 @@ export async function findWorker(context: Context): Promise<WorkerId> {
     await clock.sleep(pollMs, signal);
   }
   return workerHere(context);
+}
+
+/** `refusal` says why this machine's worker could not stand in. */
+export function noMaster(error: HeadpondError, refusal?: HeadpondError): HeadpondError {
+  const alone = refusal === undefined ? "" : `. A start without masters has failed too: ${refusal.message}`;
+  return new HeadpondError(error.code, `no master responds: ${remedy} (${error.message})${alone}`, { cause: error });
 }
 
 async function isRefusedHere(master: string): Promise<boolean> {

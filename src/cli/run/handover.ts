@@ -19,7 +19,8 @@ import { hubModeOf } from "./engine-environment.ts";
 import type { MirrorListener, MirrorPlan } from "./run-mirror.ts";
 
 /** A lease that `run` has acquired. Acquiring it again with its key takes it over. */
-export type HandedLease = LeaseKey & Pick<AcquireLeaseOptions, "path" | "directory" | "holder">;
+export type HandedLease = LeaseKey &
+  Pick<AcquireLeaseOptions, "path" | "directory" | "holder"> & { readonly isWithoutMasters?: boolean };
 
 type Parts = {
   /** It is in the environment of the engine's processes. */

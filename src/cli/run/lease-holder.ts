@@ -66,9 +66,10 @@ export async function hold(context: Context, handed: HandedLease, isEngineRunnin
   const { leases } = context.client();
   const call = { timeoutMs: requestTimeoutMs };
   const onLost = ({ message }: Error): void => output.note(`headpond: ${handed.path} may now be evicted: ${message}`);
-  const { address: _, ...terms } = handed;
+  const { address: _, isWithoutMasters, ...terms } = handed;
   let lease: Lease | undefined;
-  let attemptMs = 0;
+  // A wait for the masters would keep the pipes of a short command open.
+  let attemptMs = isWithoutMasters ? clock.monotonicMs() + retryMs : 0;
   let hasWarned = false;
   while (isEngineRunning()) {
     if (lease === undefined && clock.monotonicMs() >= attemptMs) {

@@ -11,7 +11,8 @@ import { versionLabel } from "../../base/models/model-label.ts";
 import { selectFiles } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { formatBytes } from "../../base/units.ts";
-import type { LoadJob, ModelDirectory, ResolvedModel } from "../../client/connect.ts";
+import type { Lease, LoadJob, ModelDirectory, ResolvedModel } from "../../client/connect.ts";
+import type { AskedStart } from "../../rpc/worker-service.ts";
 import type { Context } from "../core/context.ts";
 import { holderHere, waitOptions } from "../core/model-directory.ts";
 import { sizeOf } from "./copied-repository.ts";
@@ -23,6 +24,7 @@ type Wanted = {
   readonly worker: WorkerId;
   readonly holder: string;
   readonly startedMs: number;
+  readonly start: AskedStart;
   readonly selection?: FileSelection | undefined;
 };
 
@@ -59,24 +61,17 @@ export async function loadAndLease(context: Context, model: ResolvedModel, wante
     throw error;
   });
   const { worker, path, commit, directory, lease } = acquired;
-  await requireVisible(acquired).catch(async (error: unknown) => {
-    await acquired.release().catch(() => {});
+  return { worker, path, commit, directory, lease: await handedOver(lease, key) };
+}
+
+/** Releases the lease and throws if this process cannot read its directory. */
+export async function handedOver(lease: Lease, key: string): Promise<HandedLease> {
+  await requireVisible(lease).catch(async (error: unknown) => {
+    await lease.release().catch(() => {});
     throw error;
   });
-  return {
-    worker,
-    path,
-    commit,
-    directory,
-    lease: {
-      worker,
-      path: lease.path,
-      directory,
-      holder: lease.holder,
-      key,
-      ...defined({ address: lease.address }),
-    },
-  };
+  const { worker, path, directory, holder, address } = lease;
+  return { worker, path, directory, holder, key, ...defined({ address }) };
 }
 
 async function followLoad(context: Context, { plan, started }: LoadJob): Promise<JobStatus> {

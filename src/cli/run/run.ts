@@ -8,11 +8,14 @@ import { Option } from "commander";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
 import { isFullDisk } from "../../io/disk/disk.ts";
-import { enginesDirectory, prepareCompileCaches, withCacheFlags } from "../artifacts/compile-caches.ts";
+import {
+  enginesDirectory,
+  localCompileCaches,
+  prepareCompileCaches,
+  withCacheFlags,
+} from "../artifacts/compile-caches.ts";
 import { type Environment, execEngine, findProgram } from "../artifacts/engine-process.ts";
-import type { Flags } from "../artifacts/key-flags.ts";
 import { type Commands, leaf } from "../core/command.ts";
-import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
 import { publishHint } from "../core/hub-path.ts";
 import { withSelectionFlags } from "../core/selection-flags.ts";
@@ -21,16 +24,15 @@ import { directoryPlaceholder, withModels, withVersionedName } from "./engine-co
 import { engineEnvironment, hubModeOf } from "./engine-environment.ts";
 import { engineKey } from "./engine-key.ts";
 import {
+  companionSource,
   companionsOf,
   type EngineModel,
   holderOf,
-  provideCompanion,
-  provideMain,
+  mainSource,
   providePlainAdapters,
   type Start,
 } from "./engine-models.ts";
 import { newRunVariable } from "./engine-processes.ts";
-import { findWorker } from "./find-worker.ts";
 import { startLeaseHolder } from "./handover.ts";
 import { ownHubCache, sharedHubCache } from "./hub-cache.ts";
 import { installedKernels } from "./installed-kernels.ts";
@@ -38,6 +40,7 @@ import { detachSnapshot, readLaunch } from "./reload/engine-child.ts";
 import { withGate } from "./reload/gate.ts";
 import { sharesByName, withoutAdapters } from "./reload/vllm-command.ts";
 import { RunDirectory } from "./run-directory.ts";
+import { ModelProvider } from "./without-masters.ts";
 
 export function addRun(commands: Commands): void {
   const { program, signal } = commands;
@@ -85,25 +88,28 @@ export function addRun(commands: Commands): void {
     if (flags["reload"] === true && launch === undefined)
       return (await import("./reload/run-reloading.ts")).runReloading(context, flags, word, argv);
     const companions = launch === undefined ? companionsOf(flags, word, argv) : [];
-    const start: Start = {
+    const start: Omit<Start, "worker"> = {
       context,
       flags,
       argv,
       startedMs: context.clock.monotonicMs(),
-      worker: launch?.worker ?? (await findWorker(context)),
       holder: holderOf(argv),
       leases: [],
     };
+    const provider = new ModelProvider(start, launch?.worker);
     const runVariable = newRunVariable();
     const files = new RunDirectory(enginesDirectory(flags), (message) => context.output.note(message));
     let models: [EngineModel, ...EngineModel[]];
     let hub: Awaited<ReturnType<typeof prepareHub>> | undefined;
     let endpoint: string | undefined;
     try {
-      models = launch === undefined ? [await provideMain(start, word)] : [...launch.models];
-      for (const companion of companions) models.push(await provideCompanion(start, companion));
-      models.push(...(await providePlainAdapters(start, models)));
-      hub = await files.write((directory) => prepareHub(start, [...models, ...versioned(argv, models)], directory));
+      models = launch === undefined ? [await provider.provide(await mainSource(start, word))] : [...launch.models];
+      for (const companion of companions) models.push(await provider.provide(await companionSource(start, companion)));
+      models.push(
+        ...(await providePlainAdapters(start, models, (each) => provider.provide(each, { isOptional: true }))),
+      );
+      const placed = { ...start, worker: await provider.worker };
+      hub = await files.write((directory) => prepareHub(placed, [...models, ...versioned(argv, models)], directory));
     } finally {
       // It also releases the leases if this process fails.
       const handover = { runVariable, leases: start.leases, mirror: hub?.mirror };
@@ -113,7 +119,7 @@ export function addRun(commands: Commands): void {
     const [main, ...others] = models;
     const directory = hub.mirror?.named[0]?.detached ?? main.directory;
     if (hubModeOf(process.env) === "offline") endpoint = undefined;
-    const caches = flags["artifacts"] === false ? {} : await compileCaches(context, flags, executable, argv, models);
+    const caches = flags["artifacts"] === false ? {} : await compileCaches(start, provider, executable, models);
     const given = { ...caches, ...process.env, HEADPOND_MODEL_DIR: directory, [runVariable]: "1" };
     const environment = engineEnvironment({ ...hub, endpoint }, given);
     const words = withModels(withoutAdapters(argv, launch?.laterAdapters ?? []), [{ ...main, directory }, ...others]);
@@ -148,16 +154,16 @@ async function prepareHub({ worker, holder, flags }: Start, all: readonly Engine
 
 /** Leaves the engine's own cache directories in place if nothing can be shared. */
 async function compileCaches(
-  context: Context,
-  flags: Flags,
+  { context, flags, argv }: Omit<Start, "worker">,
+  provider: ModelProvider,
   executable: string,
-  argv: readonly string[],
   models: readonly [EngineModel, ...EngineModel[]],
 ): Promise<Environment> {
   const root = parsePath(context.loadConfig().config["artifacts.path"]);
   try {
     const wanted = await engineKey(context, flags, executable, argv, models);
     if (wanted === undefined) return {};
+    if (!(await provider.hasLeader())) return localCompileCaches(flags, wanted);
     await context.client().stat(root, { signal: context.signal });
     return await prepareCompileCaches(context, flags, argv, async () => wanted);
   } catch (error) {

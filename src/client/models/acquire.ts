@@ -32,7 +32,7 @@ import { explainUnfinished, type UploadClient } from "./unfinished-upload.ts";
 
 /** Options of `acquireModel`. `timeoutMs` limits each request and each wait without progress, but not the load. */
 export type AcquireModelOptions = Omit<ResolveModelOptions, "offline"> &
-  Pick<AcquireLeaseOptions, "holder" | "kind" | "durationMs" | "key" | "onLost" | "endsWithBoot"> & {
+  Pick<AcquireLeaseOptions, "holder" | "kind" | "durationMs" | "key" | "onLost" | "endsWithBoot" | "start"> & {
     /** Default: the `preferredWorker` of `connect`, else the worker at its `place`, else the cluster's only worker. */
     readonly worker?: WorkerId;
     /** The files to acquire, e.g. `{ weights: "auto" }`. Default: those that the name chooses, else all. */
@@ -78,14 +78,14 @@ export async function acquireModel(
     startedMs = parts.clock.monotonicMs(),
     ...others
   } = options;
-  const { holder, kind, durationMs, key = crypto.randomUUID(), onLost, endsWithBoot, ...resolving } = others;
+  const { holder, kind, durationMs, key = crypto.randomUUID(), onLost, endsWithBoot, start, ...resolving } = others;
   const { signal, timeoutMs } = options;
   const resolved = typeof model === "string" ? await resolveModel(client, model, resolving) : model;
   loadablePath(resolved);
   const worker = given ?? (await defaultWorker(client, parts, resolving));
   const wanted = { ...resolved, ...selectionOfNames([resolved], selected) };
   const directories = new ModelDirectories({ client, clock: parts.clock, signal, timeoutMs, onNote });
-  const terms = { holder, key, ...defined({ kind, durationMs, onLost, endsWithBoot }) };
+  const terms = { holder, key, ...defined({ kind, durationMs, onLost, endsWithBoot, start }) };
   for (let attempt = 1; ; attempt++) {
     const request = { client, directories, worker, options, clock: parts.clock, startedMs };
     const version = await cacheWhole(request, wanted, attempt > 1).catch(async (error: unknown) => {

@@ -122,7 +122,7 @@ export class ModelDirectories {
   /** Throws `not-found` if the model was just evicted. */
   async lease(
     { worker, path, commit, version, subset }: CachedVersion,
-    options: Pick<AcquireLeaseOptions, "kind" | "durationMs" | "holder" | "key" | "onLost" | "endsWithBoot">,
+    options: Pick<AcquireLeaseOptions, "kind" | "durationMs" | "holder" | "key" | "onLost" | "endsWithBoot" | "start">,
   ): Promise<ModelDirectory & { readonly lease: Lease }> {
     const { client, timeoutMs } = this.#parts;
     const terms = { key: crypto.randomUUID(), ...options, ...this.#call, ...defined({ timeoutMs }) };

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import type { WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
-import { followNodeName } from "./node-names.ts";
+import { followVolumeName, namesOnDisk } from "./node-names.ts";
 
 const [good, bad] = [`.versions/acme/chat/v1/${"1".repeat(40)}`, `.versions/acme/chat/v2/${"2".repeat(40)}`];
 const path = "/models/acme/chat/v2" as Path;
@@ -18,7 +18,10 @@ async function directoryFor(revision: string, link: string | undefined, rejected
     exported: { worker: "w" as WorkerId, path, directory: `/c/files/${bad}` },
   };
   const links = { target: async (at: string) => (at === "/c/files/acme/chat@prod" ? link && `../${link}` : undefined) };
-  const found = await followNodeName(earlier, { disk, links, cacheDirectories: ["/c"], hubRoot: "/models" as Path });
+  const found = await followVolumeName(
+    earlier,
+    namesOnDisk({ disk, links, cacheDirectories: ["/c"], hubRoot: "/models" as Path }),
+  );
   return found?.exported.directory.replace("/c/files/", "");
 }
 

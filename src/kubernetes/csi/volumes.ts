@@ -8,6 +8,7 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import { compareText } from "../../base/compare.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import { earlierStartMs } from "../../base/models/node-names.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { digestHex } from "../../io/hash/hash.ts";
@@ -22,8 +23,6 @@ const volumesLimits = {
   sweepMs: 10_000,
   /** The pause between two comparisons of all mounted files with the worker's: this multiple of the time that one takes. */
   comparePause: { perCost: 100, minMs: 10_000, maxMs: 120_000 },
-  /** How long after its last volume a service account can still mount the same model while no master responds. */
-  admissionMs: 10 * 60_000,
 };
 
 type Dependencies = Omit<VolumeDependencies, "known" | "onMounted"> & {
@@ -46,7 +45,7 @@ export class Volumes {
 
   private constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
-    const expiry = { afterMs: volumesLimits.admissionMs, nowMs: () => dependencies.clock.monotonicMs() };
+    const expiry = { afterMs: earlierStartMs, nowMs: () => dependencies.clock.monotonicMs() };
     this.#recent = new BoundedMap({ entriesMax: volumesLimits.volumesMax, expiry });
   }
 

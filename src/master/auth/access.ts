@@ -331,7 +331,8 @@ export class Access {
       ...(source.credentialId === undefined ? [] : [credentialBasis(source.credentialId)]),
       ...(grant === undefined ? [] : [grantBasis(grant)]),
     ];
-    const holder = encodeHolder({ name: caller.name, version: policy.version, bases, ...terms });
+    const lasts = "lease" in subject ? lastingTerms(requester, subject, grant) : undefined;
+    const holder = encodeHolder({ name: caller.name, version: policy.version, bases, lasts, ...terms });
     const expiresMs = Math.min(requester.expiresMs, this.#deps.clock.wallMs() + ticketMs);
     return signTicket(this.ticketKeys.current, subject, holder, expiresMs);
   }
@@ -443,4 +444,16 @@ export function accessKeyContext(id: string): string {
 
 function callerOf({ name, groups, isPart = false, within }: StoredCredential): Caller {
   return { name, groups, isPart, ...(within === undefined ? {} : { within }) };
+}
+
+/** Another version of a model may have a link that is hidden from a scoped token, so its ticket reaches no further. */
+function lastingTerms(
+  { caller, expiresMs }: Requester,
+  subject: Extract<TicketSubject, { readonly lease: string }>,
+  grant: Grant | undefined,
+): TicketTerms["lasts"] {
+  const untilMs = Math.min(expiresMs, Number.MAX_SAFE_INTEGER);
+  const paths = grant === undefined || caller.hidden !== undefined ? [] : reachOf(caller, rightFor(subject), [grant]);
+  const reach = paths.find((path) => isWithin(parsePath(subject.lease), path));
+  return reach === undefined ? [untilMs] : [untilMs, reach.length];
 }

@@ -381,7 +381,7 @@ export class Catalogue {
     const isOfOtherPath = !isForStart && known?.record.root !== path;
     if (known !== undefined && (isOfOtherPath || lists.isConfirmed(known, model))) return known;
     const files = await this.#filesOf(path, version, selection);
-    const record = { format: 1, ...name, root: path, files } as const;
+    const record = { format: 1, ...name, root: path, files, ...(name.subset && selection && { selection }) } as const;
     lists.compare(record, files, model);
     const plan = () => reconciler.plan(record, isForStart, (tree) => this.#names.mayUse(tree, path));
     if (known === undefined) return plan();

@@ -87,7 +87,8 @@ export class LeaseRequests {
   async lease(request: StartRequest, quotas: LeaseQuotas | undefined): Promise<Lease> {
     const { cache, catalogue, clock, limits, leases } = this.#deps;
     if (request.version !== undefined && !catalogue()) throw new HeadpondError("unavailable", "the worker is starting");
-    const terms = JSON.stringify(request);
+    // Each request of an attempt has a new ticket.
+    const terms = JSON.stringify({ ...request, start: undefined });
     const known = this.#attempts.get(request.key);
     const sinceMs = cache.limits.verifyReads === "always" ? clock.monotonicMs() : undefined;
     const attempt: Attempt = known?.terms === terms ? known : { terms, sinceMs, isNew: !leases.withKey(request.key) };

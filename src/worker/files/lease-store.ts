@@ -18,6 +18,7 @@ import type { Clock, Timer } from "../../io/clock.ts";
 import { isFullDisk, readTextFile } from "../../io/disk/disk.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
+import type { Permission } from "../../rpc/tickets.ts";
 import type { CacheDirectory } from "../cache/cache-directory.ts";
 import { endedName, LeaseFolder } from "./lease-folder.ts";
 import type { Files, TreeRecord } from "./model-tree.ts";
@@ -26,6 +27,9 @@ import type { Files, TreeRecord } from "./model-tree.ts";
 const ownerLeasesMax = 1024;
 /** Longest interval between checks for expired leases. It bounds the effect of a step of the wall clock. */
 const expiryCheckMaxMs = 60_000;
+
+/** A start by `run`. `hash` covers the caller, the model without its revision, and the selection. */
+export type Start = { readonly hash: string; readonly revision: string; readonly permission?: Permission | undefined };
 
 export type LeaseRequest = {
   /** The holder's secret. It renews and releases the lease, and makes a repeated request idempotent. */
@@ -40,6 +44,7 @@ export type LeaseRequest = {
   readonly team?: string | undefined;
   /** Its holder does not survive a reboot of this machine. True of every renewed lease. */
   readonly endsWithBoot?: boolean | undefined;
+  readonly start?: Start | undefined;
 };
 
 /** What a lease protects. */
@@ -78,6 +83,7 @@ export class LeaseStore {
   readonly #touched: FileVersionId[] = [];
   /** Called when a holder gives up its key, which may have no lease yet. */
   onRelease: (key: string) => void = () => {};
+  onEnd: (lease: Lease) => void = () => {};
   readonly #deps: Dependencies;
   readonly #leases = new Map<string, Lease>();
   /** Monotonic time of the last renewal, by lease id. */
@@ -301,6 +307,7 @@ export class LeaseStore {
   async #end(lease: Lease | undefined, how: Exclude<keyof LeaseTotals, "acquired">): Promise<void> {
     if (lease === undefined) return;
     this.#forget(lease);
+    this.onEnd(lease);
     await this.#erase(lease);
     this.totals[how]++;
     this.#deps.logger.info(`lease ${how}`, logFields(lease));

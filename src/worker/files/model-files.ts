@@ -27,6 +27,7 @@ import { isLeftover } from "../cache/leftovers.ts";
 import type { CacheExports } from "../cache/space.ts";
 import { Catalogue, type CatalogueLimits } from "./catalogue.ts";
 import type { Tree } from "./core/state.ts";
+import { EarlierStarts } from "./earlier-starts.ts";
 import { FileLists } from "./file-lists.ts";
 import { cachedFiles, hasDisplacedFiles, namedFiles } from "./findings.ts";
 import type { LeaseQuotas } from "./lease-quotas.ts";
@@ -72,6 +73,7 @@ export type ModelFilesDependencies = {
 
 export class ModelFiles implements CacheExports {
   readonly leases: LeaseStore;
+  readonly earlierStarts: EarlierStarts;
   readonly #deps: ModelFilesDependencies;
   readonly #lists = new FileLists();
   readonly #reconciler: Reconciler;
@@ -97,6 +99,7 @@ export class ModelFiles implements CacheExports {
     const listener = { onReport: () => this.#notifyShown(), onCaughtUp: () => this.noteChange() };
     const reconciler = new Reconciler({ ...dependencies, leases, ...listener });
     this.#reconciler = reconciler;
+    this.earlierStarts = new EarlierStarts({ ...dependencies, state: reconciler.state, leases });
     this.#requests = new LeaseRequests({
       lists: this.#lists,
       ...dependencies,

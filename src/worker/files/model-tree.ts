@@ -32,6 +32,7 @@ import {
   versionsDirectory,
 } from "../../base/models/hub-layout.ts";
 import { commitSource } from "../../base/models/name.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 import { closeAfter, type Disk, isFullDisk, readFully, readTextFile } from "../../io/disk/disk.ts";
 import type { Links } from "../../io/disk/links.ts";
@@ -47,6 +48,8 @@ export type TreeRecord = {
   readonly commit: string;
   /** Set if `files` are only those of a selection (`SelectionStatus.subset`). */
   readonly subset?: string;
+  /** The first selection that has chosen them. */
+  readonly selection?: FileSelection;
   /** The model's namespace path. */
   readonly root: Path;
   readonly files: readonly Entry[];

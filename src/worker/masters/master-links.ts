@@ -56,6 +56,8 @@ type Client = {
 const linksMax = 16;
 /** How long a change of leases waits for the leader to learn of it. */
 const beatWaitMaxMs = 2000;
+/** A master that has not answered the first attempt to attach by then counts as absent. */
+const firstAnswerMs = 10_000;
 
 export class MasterLinks {
   readonly #deps: MasterLinksDependencies;
@@ -68,6 +70,8 @@ export class MasterLinks {
   readonly #closing = new Set<Promise<void>>();
   /** Undefined until the worker can be reached. */
   #client: Client | undefined;
+  #startedMs = Number.POSITIVE_INFINITY;
+  #ledMs: number | undefined;
   #closed = false;
 
   constructor(dependencies: MasterLinksDependencies) {
@@ -79,6 +83,7 @@ export class MasterLinks {
   /** Attaches to the masters, reports `worker` to them, and passes the leader's orders to `handleOrder`. */
   start(worker: WorkerView, handleOrder: Client["handleOrder"]): void {
     this.#client = { worker, handleOrder };
+    this.#startedMs = this.#deps.clock.monotonicMs();
     for (const master of this.#deps.masters) this.#open(master);
   }
 
@@ -93,6 +98,18 @@ export class MasterLinks {
       if (link.leads && link.term >= (best?.term ?? this.#known.term)) best = link;
     }
     return best;
+  }
+
+  /** Whether no master leads, as far as this worker can tell. A slow leader keeps its link. */
+  get lacksLeader(): boolean {
+    if (this.#client === undefined || this.inCharge() !== undefined) return false;
+    const hasTriedAll = this.all().every((link) => link.isAttached || link.problem !== undefined);
+    return hasTriedAll || this.#deps.clock.monotonicMs() - this.#startedMs >= firstAnswerMs;
+  }
+
+  /** The wall time at which a leader last sent its permissions. Undefined if none has since the worker started. */
+  get ledMs(): number | undefined {
+    return this.#ledMs;
   }
 
   /** Attached links, the leader's first. */
@@ -270,7 +287,7 @@ export class MasterLinks {
 
   #open(master: MasterConnection): void {
     const { clock, random, logger, limits, onAccess, onRevoked, onFailure, onPrices, onAliases } = this.#deps;
-    const link = new MasterLink({
+    const link: MasterLink = new MasterLink({
       master,
       worker: this.#served.worker,
       clock,
@@ -279,7 +296,10 @@ export class MasterLinks {
       limits,
       fleetSize: () => this.#workers.list.workers.length,
       onOrder: (from, order) => this.#onOrder(from, order),
-      onAccess,
+      onAccess: (update) => {
+        if (link === this.inCharge() && update?.isBehind !== true) this.#ledMs = clock.wallMs();
+        onAccess?.(update);
+      },
       onRevoked,
       onFailure,
       onPrices,

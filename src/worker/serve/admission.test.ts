@@ -68,3 +68,25 @@ test("a key that the masters have replaced stops working once its tickets have e
     assert.deepEqual(accepted(), [isAccepted, true]);
   }
 });
+
+test("an earlier ticket admits again for ten minutes of an outage, unless permissions have changed or expired", async () => {
+  const clock = new ManualClock();
+  const given = { directories: [], masters: [], isExpected: false, hasCredentials: false };
+  const admission = new Admission({ clock, state: await AccessState.open({ ...given, clock, logger: silentLogger }) });
+  admission.learn({ isOn: true, version: 2, key: newTicketKey(), revoked: [{ basis: "gone", version: 2 }] });
+  await clock.advance(2 * ticketMs);
+  const nowMs = clock.wallMs();
+  const old = { name: "ann", version: 2, bases: ["grant"], within: "/", expiresMs: nowMs, untilMs: nowMs + 1 };
+  const recent = { ...old, version: 1, expiresMs: nowMs + 1 };
+  const rows = [
+    ["the outage is short", old, nowMs - ticketMs + 1, true],
+    ["the outage is long", old, nowMs - ticketMs, false],
+    ["the token has expired", { ...old, untilMs: nowMs }, nowMs, false],
+    ["some permission has changed", { ...old, version: 1 }, nowMs, false],
+    ["the ticket itself is still valid", recent, nowMs, true],
+    ["that ticket was revoked", { ...recent, bases: ["gone"] }, nowMs, false],
+    ["the worker has restarted", recent, undefined, false],
+  ] as const;
+  for (const [what, permission, ledMs, isAdmitted] of rows)
+    assert.equal(admission.admitsAgain(permission, ledMs), isAdmitted, what);
+});

@@ -15,6 +15,7 @@ import { type AccessUpdates, everyBasis, type TicketKey } from "../../rpc/access
 import {
   checkTicket,
   decodeHolder,
+  type Permission,
   refusal,
   type TicketHolder,
   type TicketSubject,
@@ -96,9 +97,25 @@ export class Admission {
 
   /** Serves a request if its credentials allow it. Rejects with `unauthenticated`, or `unavailable` if that is unknown. */
   admit<T>(request: AdmittedRequest<T>): Promise<T> {
-    const { certificate, token } = request.shown;
-    const hasSecret = token !== undefined && this.#nodeToken !== undefined && equalSecrets(token, this.#nodeToken);
-    return hasSecret || certificate?.isNode === true ? request.serve(unchanged) : this.#admitClient(request);
+    return this.#isNode(request.shown) ? request.serve(unchanged) : this.#admitClient(request);
+  }
+
+  /** Whether this caller needs a ticket. Rejects with `unauthenticated` if the local rule refuses it. */
+  async needsTicket(shown: Omit<Shown, "ticket">): Promise<boolean> {
+    if (this.#isNode(shown)) return false;
+    if (await this.checksTickets()) return true;
+    this.#local.require(shown);
+    return false;
+  }
+
+  /**
+   * Whether the holder of an earlier ticket may start again. As long as no permission has changed, that ticket is as
+   * good as one that the leader would have issued when it was last heard, at `ledMs`. A restarted worker admits nobody.
+   */
+  admitsAgain(permission: Permission, ledMs: number | undefined): boolean {
+    if (ledMs === undefined || this.#isRevoked(permission)) return false;
+    const renewedMs = permission.version === this.#state.version ? Math.min(permission.untilMs, ledMs + ticketMs) : 0;
+    return this.#clock.wallMs() < Math.max(permission.expiresMs, renewedMs);
   }
 
   /** Whether clients need a ticket. A starting worker first waits for a master's answer. */
@@ -121,6 +138,11 @@ export class Admission {
   mayProbe(id: FileVersionId, ticket: string | undefined): boolean {
     if (ticket === undefined || !this.#state.isOn) return false;
     return this.#ticketsInUse.has(ticket) || this.mayRead(id, ticket);
+  }
+
+  #isNode({ certificate, token }: Omit<Shown, "ticket">): boolean {
+    const hasSecret = token !== undefined && this.#nodeToken !== undefined && equalSecrets(token, this.#nodeToken);
+    return hasSecret || certificate?.isNode === true;
   }
 
   async #admitClient<T>({ shown, subject, serve, cut }: AdmittedRequest<T>): Promise<T> {

@@ -179,6 +179,8 @@ export function makeServing(context: WorkerContext, parts: Parts) {
       ...leaseHandlers({
         id,
         files: context.files,
+        admission,
+        links,
         report: () => links.heartbeatNow(),
         readAhead: (version) => readAhead.add(cache.get(version)),
         askLeader: (lease, others) => links.admitLease(lease, others),

@@ -13,9 +13,9 @@ import type { Admission } from "./admission.ts";
 type Rule<Request> = {
   /**
    * With access control on: the subject of a client's ticket, or `node` for masters and workers only. A `lease-key` is a
-   * secret in the request, and works without a master.
+   * secret in the request, and works without a master. So does an `earlier-start`, which the handler checks.
    */
-  readonly needs: "node" | "lease-key" | ((request: Request) => TicketSubject);
+  readonly needs: "node" | "lease-key" | "earlier-start" | ((request: Request) => TicketSubject);
   /** Applies also while access control is off. `mayNot` names the action in the refusal. */
   readonly workerCertificate: "allow" | { readonly mayNot: string };
   /** For callers without a client certificate while TLS is required (ticket-only-handlers.ts). */
@@ -58,6 +58,7 @@ export const rpcRules: { readonly [K in keyof WorkerMethods]: Rule<RequestOf<Wor
   stageCopy: { needs: "node", workerCertificate: { mayNot: "archive" }, withoutCertificate: "deny" },
   acquireLease: acquire,
   leaseVersion: acquire,
+  leaseWithoutMasters: { ...lease, needs: "earlier-start" },
   awaitExport: { ...lease, needs: ({ path }) => ({ lease: path, isPermanent: false }) },
   renewLease: { ...lease, needs: "lease-key" },
   releaseLease: { ...lease, needs: "lease-key" },
@@ -90,7 +91,8 @@ function guard(admission: Admission, { needs, workerCertificate, isRevocable }: 
       const message = `${certificate.name} has a worker certificate, which may not ${workerCertificate.mayNot} a cache`;
       throw new HeadpondError("denied", message);
     }
-    if (needs === "lease-key") return handler(request, context, { holder: undefined, revoked: undefined });
+    if (needs === "lease-key" || needs === "earlier-start")
+      return handler(request, context, { holder: undefined, revoked: undefined });
     const revoked = isRevocable && new AbortController();
     return admission.admit({
       shown: { certificate, outsider: context.outsider, token: peer.token, ticket: request.ticket },

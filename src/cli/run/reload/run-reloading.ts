@@ -16,8 +16,9 @@ import type { Context } from "../../core/context.ts";
 import { resolveModel } from "../../core/hub-path.ts";
 import { directoryPlaceholder, enginePackageOf, optionValue } from "../engine-command.ts";
 import { installedEngine } from "../engine-key.ts";
-import { companionsOf, holderOf, provideCompanion, provideMain, type Start } from "../engine-models.ts";
+import { companionSource, companionsOf, holderOf, mainSource, type Start } from "../engine-models.ts";
 import { findWorker } from "../find-worker.ts";
+import { noteIfLeaderless } from "../without-masters.ts";
 import type { Launch } from "./engine-child.ts";
 import { EngineControl } from "./engine-control.ts";
 import { FollowedAlias, type HeldVersion } from "./followed-alias.ts";
@@ -53,6 +54,10 @@ export async function runReloading(
   };
   if (command.isExposed && typeof gate === "string")
     throw refusal(`cannot keep other hosts from replacing the weights, because ${gate}: pass --host 127.0.0.1`);
+  void noteIfLeaderless(
+    context,
+    "headpond: --reload waits for a leading master: leave it out to start a cached version",
+  );
   const worker = await findWorker(context);
   const start: Start = { context, flags, argv, startedMs: 0, worker, holder: holderOf(argv), leases: [] };
   const sources = await sourcesOf(start, command, word);
@@ -98,9 +103,9 @@ async function sourcesOf(start: Start, command: VllmCommand, word: string): Prom
       target,
     );
   };
-  const sources = [await sourceOf(word, (each) => provideMain(each, word), true)];
+  const sources = [await sourceOf(word, (await mainSource(start, word)).provide, true)];
   for (const companion of companionsOf(flags, word, argv))
-    sources.push(await sourceOf(companion.word, (each) => provideCompanion(each, companion), false));
+    sources.push(await sourceOf(companion.word, (await companionSource(start, companion)).provide, false));
   const followed = sources.find((source) => source instanceof FollowedAlias);
   if (followed === undefined)
     throw refusal(`has no alias to follow in ${word}: write org/name@alias, and see \`headpond alias ls\``);
