@@ -10,7 +10,9 @@ import { RequestGate, requestLimitsDefault } from "./gate.ts";
 const requestsMaxLimit = 1024;
 
 export function requestsMaxOf(options: OptionReader): number {
-  return options.count("requestsMax", Math.max(requestLimitsDefault.requestsMax, options.readsMax), requestsMaxLimit);
+  // Starts get as many reads again, beside prefetches or a start that hangs.
+  const byDefault = Math.min(requestsMaxLimit, Math.max(requestLimitsDefault.requestsMax, 2 * options.readsMax));
+  return options.count("requestsMax", byDefault, requestsMaxLimit);
 }
 
 /** Stores with the same `place` share one request queue. */
