@@ -113,6 +113,7 @@ test("a start ends beside a hanging start of its team that has all slots and mor
     await cluster.until("the first start has all slots", () => hangingCount >= 4);
     load(cluster, [worker], [file], { isStart: true });
     await cluster.until("the second is complete", () => worker.cache.get(file.id)?.isFull === true).finally(answer);
+    assert.equal(hangingCount, 4, "no read had to time out");
     await cluster.until("the first is complete", () => others.every(({ id }) => worker.cache.get(id)?.isFull));
   }));
 
