@@ -126,7 +126,6 @@ async function run({ size, only, emit, note }: BenchmarkContext, directory: stri
       const conditions = `${count} cached models; after ${signal}, until a cold and a cached model have started`;
       const metric = `start_after_${signal === "SIGTERM" ? "restart" : "crash"}_s`;
       emit({ system: "headpond", metric, ...summary([(performance.now() - beganMs) / 1000]), unit: "s", conditions });
-      await until(async () => (await client.models({ path: "/models/many" })).every(hasDirectory), 2000);
       await until(isExported, 1000);
       note(`all are exported again after ${Math.round(performance.now() - beganMs)} ms`);
     }
@@ -140,8 +139,4 @@ async function run({ size, only, emit, note }: BenchmarkContext, directory: stri
       note(`the others have gone after ${Math.round(performance.now() - beganMs)} ms more`);
     };
   });
-}
-
-function hasDirectory({ places }: { readonly places: readonly { readonly directory?: string }[] }): boolean {
-  return places.some(({ directory }) => directory !== undefined);
 }
