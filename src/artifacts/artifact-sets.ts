@@ -11,6 +11,7 @@ import { defined } from "../base/defined.ts";
 import { HeadpondError, ignoring, isHeadpondError, toHeadpondError } from "../base/errors.ts";
 import type { FileStatus } from "../base/file.ts";
 import { baseName, joinPath, type Path, parentPath, parsePath, relativePath, rootPath } from "../base/path.ts";
+import { shell } from "../base/shell.ts";
 import type { HeadpondClient, HeadpondFile } from "../client/connect.ts";
 import type { Clock } from "../io/clock.ts";
 import { type ArtifactKey, describeKey, directoryName, keyOfDirectory } from "./artifact-key.ts";
@@ -292,7 +293,7 @@ export class ArtifactSets {
       if (status?.mount !== undefined) return;
       if (status !== undefined) break;
     }
-    const how = `headpond mount ${this.#root} s3://bucket/artifacts, or set artifacts.path`;
+    const how = `${shell`headpond mount ${this.#root} s3://bucket/artifacts`}, or set artifacts.path`;
     throw new HeadpondError(
       "no-mount",
       `${this.#root} is not under a mount, so artifacts cannot be stored there: ${how}`,

@@ -1,6 +1,7 @@
 /** The rules for the target of a symbolic link, and the error for a link where a file is required. */
 
 import { HeadpondError, isHeadpondError } from "./errors.ts";
+import { shell } from "./shell.ts";
 
 /** As on Linux, whose `PATH_MAX` includes the final NUL. */
 export const linkTargetBytesMax = 4095;
@@ -60,7 +61,7 @@ export function linkTargetProblem(target: string): string | undefined {
 
 /** Does not name the target, so that only `stat` and `list` decide who sees it. */
 export function notFollowed(path: string): HeadpondError {
-  const message = `${path} is a symbolic link: use the path that it leads to (headpond fs stat -L ${path})`;
+  const message = `${path} is a symbolic link: use the path that it leads to (${shell`headpond fs stat -L ${path}`})`;
   return new HeadpondError("invalid", message, { details: { isLink: true } });
 }
 

@@ -14,6 +14,7 @@ import { HeadpondError } from "../base/errors.ts";
 import { describeFeatureLevel } from "../base/feature-level-status.ts";
 import { parseMasterId } from "../base/ids.ts";
 import { findingText } from "../base/models/model-label.ts";
+import { backticked } from "../base/shell.ts";
 import { checkArchive } from "../base/status/archives.ts";
 import { checkCluster, type Finding, worstFindings } from "../base/status/checks.ts";
 import { formatBytes, formatCount } from "../base/units.ts";
@@ -156,7 +157,7 @@ function addRemove(cluster: Command, signal: AbortSignal): void {
         { id, changed: true },
         member.awaited === true
           ? `${id} was removed; it never joined, so its id can be reused`
-          : `${id} was removed: stop it if it still runs, and erase its directory. With TLS, also run \`headpond certs revoke ${id}\``,
+          : `${id} was removed: stop it if it still runs, and erase its directory. With TLS, also run ${backticked`headpond certs revoke ${id}`}`,
       );
     });
 }

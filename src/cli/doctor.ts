@@ -6,6 +6,7 @@ import { type Address, parseAddress } from "../base/address.ts";
 import type { ClusterStatus, MasterStatus } from "../base/cluster.ts";
 import { toHeadpondError } from "../base/errors.ts";
 import { findingText } from "../base/models/model-label.ts";
+import { backticked } from "../base/shell.ts";
 import { Slots } from "../base/slots.ts";
 import { checkCluster, type Finding } from "../base/status/checks.ts";
 import { formatBytes, formatDuration, GiB } from "../base/units.ts";
@@ -194,7 +195,7 @@ async function checkSecrets(context: Context, { masters }: ClusterStatus): Promi
     return [{ check, state: "problem", message }];
   }
   if (leader.plain > 0) {
-    const remedy = `run \`headpond secrets ${key === undefined ? "rotate" : "seal"}\``;
+    const remedy = `run ${backticked`headpond secrets ${key === undefined ? "rotate" : "seal"}`}`;
     return [
       {
         check,

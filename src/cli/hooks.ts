@@ -3,6 +3,7 @@
 import { randomBytes } from "node:crypto";
 import type { Command } from "commander";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
+import { shell } from "../base/shell.ts";
 import { formatDuration } from "../base/units.ts";
 import type { HookStatus, NewHook } from "../client/connect.ts";
 import { digestHex } from "../io/hash/hash.ts";
@@ -129,7 +130,9 @@ function addOutgoing(add: Command, signal: AbortSignal): void {
       await context.client().hooks.add(name, hook, { signal });
       context.output.result({ name, secret }, () => {
         context.output.facts([["secret", secret]]);
-        context.output.note(`messages are signed with it; it is shown once. Try it: headpond hooks test ${name}`);
+        context.output.note(
+          `messages are signed with it; it is shown once. Try it: ${shell`headpond hooks test ${name}`}`,
+        );
       });
     });
 }

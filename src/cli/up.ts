@@ -15,6 +15,7 @@ import { type ConfigInput, type LoadedConfig, loadConfig } from "../base/config-
 import { defaultStoreDirectory, isDefaultStore } from "../base/default-store.ts";
 import { errnoOf, HeadpondError, ignoring, isHeadpondError, toHeadpondError } from "../base/errors.ts";
 import { isWithin, parsePath } from "../base/path.ts";
+import { backticked } from "../base/shell.ts";
 import { type ConnectOptions, connect, type HeadpondClient } from "../client/connect.ts";
 import type { Disk } from "../io/disk/disk.ts";
 import type { Network } from "../io/network.ts";
@@ -185,7 +186,7 @@ async function masterPlans(options: UpOptions, disk: Disk, signal: AbortSignal):
   if (!isRaft && count > 1) {
     throw new HeadpondError(
       "invalid",
-      `${at(0)} belongs to a single master: \`headpond journal migrate --dir ${at(0)} --to raft --listen 127.0.0.1:${portBase + 2}\` makes it the first of several`,
+      `${at(0)} belongs to a single master: ${backticked`headpond journal migrate --dir ${at(0)} --to raft --listen 127.0.0.1:${portBase + 2}`} makes it the first of several`,
     );
   }
   const portOf = (index: number): number => portBase + index * portsPerMaster;

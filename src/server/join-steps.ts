@@ -6,6 +6,7 @@
 import type { MasterStatus } from "../base/cluster.ts";
 import { HeadpondError } from "../base/errors.ts";
 import type { MasterId } from "../base/ids.ts";
+import { backticked } from "../base/shell.ts";
 import type { Membership } from "../client/membership.ts";
 import type { Clock } from "../io/clock.ts";
 
@@ -82,5 +83,5 @@ export async function waitUntilLevel(parts: JoinParts, id: MasterId): Promise<Ma
 function adviceOf({ id, awaited, notReady }: MasterStatus): string {
   if (notReady !== undefined) return notReady;
   if (awaited !== true) return "is it running?";
-  return `is it running, and is that the address of its journal? If not, end this, \`headpond cluster remove ${id}\`, and add it again`;
+  return `is it running, and is that the address of its journal? If not, end this, ${backticked`headpond cluster remove ${id}`}, and add it again`;
 }

@@ -9,6 +9,7 @@ import type { Config } from "../base/config.ts";
 import { defined } from "../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import { type ClusterId, type MasterId, parseClusterId } from "../base/ids.ts";
+import { backticked } from "../base/shell.ts";
 import { connect } from "../client/connect.ts";
 import type { Membership } from "../client/membership.ts";
 import { parseSecretKeys, type SecretKeys } from "../io/crypto/seal.ts";
@@ -84,7 +85,7 @@ export class Joining {
       throw new HeadpondError(
         "already-exists",
         `${this.#id} was added at ${own.journalAddress} and has never joined, and this master is at ${address}: ` +
-          `\`headpond cluster remove ${this.#id}\`, then start this again`,
+          `${backticked`headpond cluster remove ${this.#id}`}, then start this again`,
       );
     }
     if (own !== undefined && own.awaited !== true) {
@@ -107,7 +108,7 @@ export class Joining {
     if (taken !== undefined) {
       const advice =
         taken.awaited === true
-          ? `, which has never joined: if that id is wrong, \`headpond cluster remove ${taken.id}\`, then start this again`
+          ? `, which has never joined: if that id is wrong, ${backticked`headpond cluster remove ${taken.id}`}, then start this again`
           : ": give journal.raft.listen another";
       throw new HeadpondError("invalid", `${address} is the address of ${taken.id}${advice}`);
     }
@@ -185,7 +186,7 @@ export class Joining {
     if (replaced.reachable === true) {
       throw new HeadpondError(
         "invalid",
-        `--replace ${replace}: it is still running. Stop it first, or omit --replace and remove it later: \`headpond cluster remove ${replace}\``,
+        `--replace ${replace}: it is still running. Stop it first, or omit --replace and remove it later: ${backticked`headpond cluster remove ${replace}`}`,
       );
     }
   }

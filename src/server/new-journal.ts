@@ -9,6 +9,7 @@ import type { Config } from "../base/config.ts";
 import { HeadpondError } from "../base/errors.ts";
 import type { ClusterId, MasterId } from "../base/ids.ts";
 import { parseClusterId } from "../base/ids.ts";
+import { backticked } from "../base/shell.ts";
 import type { NewJournal } from "./master-directory.ts";
 
 /** For `headpond format`, with its `--cluster-id`. Throws `invalid` if several initial members have no common id. */
@@ -20,7 +21,7 @@ export function journalToFormat(config: Config, clusterId: string | undefined): 
   if (given === undefined && Object.keys(founders).length > 1) {
     throw new HeadpondError(
       "invalid",
-      `the initial members ${Object.keys(founders).join(", ")} need one cluster id: run \`headpond format --cluster-id ${newClusterId()}\` ` +
+      `the initial members ${Object.keys(founders).join(", ")} need one cluster id: run ${backticked`headpond format --cluster-id ${newClusterId()}`} ` +
         "with this id for each of them, or set cluster.id",
     );
   }
@@ -46,7 +47,7 @@ export function journalOfFirstStart(config: Config): NewJournal {
   if (Object.keys(founders).length === 1) return journalToFormat(config, undefined);
   throw new HeadpondError(
     "not-found",
-    `${config["master.dir"]} is empty. To bootstrap a cluster run \`headpond format --cluster-id ${newClusterId()}\` with this id for each of ` +
+    `${config["master.dir"]} is empty. To bootstrap a cluster run ${backticked`headpond format --cluster-id ${newClusterId()}`} with this id for each of ` +
       `${Object.keys(founders).join(", ")}; to join one that exists start with --join HOST:PORT of a master`,
   );
 }

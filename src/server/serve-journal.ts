@@ -11,6 +11,7 @@ import { withSettings } from "../base/config-loader.ts";
 import { HeadpondError } from "../base/errors.ts";
 import type { ClusterId } from "../base/ids.ts";
 import { Random } from "../base/random.ts";
+import { backticked } from "../base/shell.ts";
 import type { Logger } from "../io/logger.ts";
 import type { Metrics } from "../io/metrics.ts";
 import { mastersOnly } from "../io/tls/masters-only.ts";
@@ -219,7 +220,7 @@ async function checkedMember({ config, runtime, clusterId, directory }: OpenedPa
     await checkIsLocal({ disk: runtime.disk, directory }, clusterId);
     throw new HeadpondError(
       "invalid",
-      `${directory} holds a local journal: \`headpond journal migrate --dir ${config["master.dir"]} --to raft --id ${id} --listen HOST:PORT\` makes it the first of several`,
+      `${directory} holds a local journal: ${backticked`headpond journal migrate --dir ${config["master.dir"]} --to raft --id ${id} --listen HOST:PORT`} makes it the first of several`,
     );
   }
   if (identity.id === id) return id;

@@ -15,6 +15,7 @@ import { defined } from "../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { ClusterId, MasterId } from "../base/ids.ts";
 import { parsePath } from "../base/path.ts";
+import { shell } from "../base/shell.ts";
 import { decodeTextFile } from "../base/text-file.ts";
 import { readAccessRecord, writeAccessRecord } from "../io/access-record.ts";
 import { SecretKeys } from "../io/crypto/seal.ts";
@@ -319,7 +320,7 @@ function withAdvice(error: unknown, config: Config): unknown {
       ? `start a master with a new master.id on an empty directory, with --join HOST:PORT --replace ${config["master.id"]}; ` +
         'if there is no other master, "headpond journal restore" makes a new cluster out of a backup'
       : `replace ${directory} with a good copy, or start over in an empty directory`;
-  const message = `${error.message}. Nothing was changed: "headpond journal verify --dir ${journal}" lists all damage; ${advice}`;
+  const message = `${error.message}. Nothing was changed: "${shell`headpond journal verify --dir ${journal}`}" lists all damage; ${advice}`;
   return new HeadpondError("corrupt", message, { cause: error, details: error.details ?? {} });
 }
 

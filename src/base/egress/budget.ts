@@ -4,6 +4,7 @@ import type { Static } from "typebox";
 import { HeadpondError } from "../errors.ts";
 import { isWithin, type Path } from "../path.ts";
 import { Count, oneOf, PathSchema, TimeMs, Type } from "../schema.ts";
+import { shell } from "../shell.ts";
 import { formatBytes, parseSizeBytes } from "../units.ts";
 import { type EgressAmounts, otherSubjects } from "./egress.ts";
 import { periodAt, periodName, periodStartMs } from "./periods.ts";
@@ -115,7 +116,7 @@ export function budgetRefusal(
   return (
     `budget ${budget.name}: ${formatAmount(budget, spent)} of ${formatAmount(budget, budget.limit)} are spent in ` +
     `${periodName(budget.per, sinceMs)}${set}, the next read may take ${formatAmount(budget, needed)}; it resets at ${new Date(untilMs).toISOString().slice(0, 16)}Z. To continue ` +
-    `sooner, raise the limit (headpond egress budget set ${budget.name} --limit ...)`
+    `sooner, raise the limit (${shell`headpond egress budget set ${budget.name} --limit ...`})`
   );
 }
 

@@ -1,5 +1,6 @@
 /** Describes traffic and stores that have no known price, with the remedy. */
 
+import { backticked } from "../shell.ts";
 import { formatBytes } from "../units.ts";
 import type { UnpricedLink } from "./egress.ts";
 import { internet } from "./prices.ts";
@@ -15,5 +16,5 @@ export function describeUnpricedMount({ mount, from }: { readonly mount: string;
 function remedy(from: string): string {
   return from === internet
     ? "mount the store with --option place=CLOUD/REGION"
-    : `set one with \`headpond egress prices set ${from} '*' DOLLARS_PER_GB\``;
+    : `set one with ${backticked`headpond egress prices set ${from} '*' DOLLARS_PER_GB`}`;
 }

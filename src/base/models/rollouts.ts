@@ -3,6 +3,7 @@
 import { HeadpondError } from "../errors.ts";
 import { type Path, relativePath } from "../path.ts";
 import { Count, oneOf, PathSchema, type Static, TimeMs, Type } from "../schema.ts";
+import { backticked } from "../shell.ts";
 import { formatCount, formatDuration, parseDurationMs } from "../units.ts";
 import { Contents, ModelVersion, splitAlias, versionProperties } from "./aliases.ts";
 import { describeEngines, EngineCounts, Judgement } from "./engine-counts.ts";
@@ -263,7 +264,7 @@ export function describeAbort(alias: Path, { by, reason, ...version }: Rejection
 }
 
 export function retryAdvice(alias: Path): string {
-  return `to try it again, run \`headpond rollout retry ${modelLabel(alias)}\``;
+  return `to try it again, run ${backticked`headpond rollout retry ${modelLabel(alias)}`}`;
 }
 
 export function describeJudgement({ path, judgement, lastGood, armedMs }: RolloutStatus): string | undefined {

@@ -1,6 +1,7 @@
 /** The membership of sites as home and a site see it, and its checks. site-reports.ts checks the link between them. */
 
 import { Count, oneOf, PathSchema, type Static, Type } from "../schema.ts";
+import { backticked } from "../shell.ts";
 
 export const siteNamePattern = /^[a-z0-9](?:[a-z0-9-]{0,38}[a-z0-9])?$/;
 
@@ -90,7 +91,7 @@ function checkSite({ name, state, refused }: SiteStatus): Finding[] {
   const about = { code: "site-join", check };
   const refusal = refused ?? (state === "expired" ? "expired" : undefined);
   if (refusal === undefined) return state === "invited" ? [{ ...about, state: "ok", message: "invited" }] : [];
-  const remedy = `Create a new invitation with \`headpond sites invite ${name}\`, or run \`headpond sites rm ${name}\`.`;
+  const remedy = `Create a new invitation with ${backticked`headpond sites invite ${name}`}, or run ${backticked`headpond sites rm ${name}`}.`;
   return [{ ...about, state: "warning", message: `a cluster cannot join: ${describeRefusal(refusal)}`, remedy }];
 }
 

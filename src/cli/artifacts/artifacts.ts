@@ -13,7 +13,7 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { orUndefined } from "../../base/lenient.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
 import { parsePath, rootPath } from "../../base/path.ts";
-import { shellQuote } from "../../base/quote.ts";
+import { shell } from "../../base/shell.ts";
 import { formatBytes, formatCount, formatDuration, parseDurationMs } from "../../base/units.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
@@ -218,7 +218,7 @@ function addEnvironment(artifacts: Command, signal: AbortSignal): void {
       const variables = engineCaches(directory);
       context.output.result(variables, () => {
         for (const [name, value] of Object.entries(variables)) {
-          context.output.line(`export ${name}=${shellQuote(value)}`);
+          context.output.line(shell`export ${name}=${value}`);
         }
       });
     });

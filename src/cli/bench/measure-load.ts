@@ -9,6 +9,7 @@ import type { JobId, WorkerId } from "../../base/ids.ts";
 import type { JobStatus, LoadPlan } from "../../base/jobs.ts";
 import type { Path } from "../../base/path.ts";
 import { ProgressDeadline } from "../../base/progress-deadline.ts";
+import { shell } from "../../base/shell.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
 import type { CallOptions } from "../../client/master-calls.ts";
 import type { CpuTimes, WorkerFacts } from "../../rpc/bench-schemas.ts";
@@ -86,7 +87,7 @@ export async function measureLoad(
       (error: unknown) => toHeadpondError(error).message,
     );
     if (leftCached !== undefined && !options.keepsModel) {
-      output.note(`${path} may still be cached (${leftCached}): headpond free ${path} removes it`);
+      output.note(`${path} may still be cached (${leftCached}): ${shell`headpond free ${path}`} removes it`);
     }
   }
   return leftCached === undefined ? result : { ...result, leftCached };

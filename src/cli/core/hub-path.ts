@@ -5,6 +5,7 @@ import { isHeadpondError } from "../../base/errors.ts";
 import type { HubSettings } from "../../base/models/hub-settings.ts";
 import { refuseQuantization } from "../../base/models/name.ts";
 import { type Path, parsePath } from "../../base/path.ts";
+import { shell } from "../../base/shell.ts";
 import type { ResolvedModel, ResolveModelOptions } from "../../client/connect.ts";
 import { type NamedPattern, pathFor, patternOfName } from "../../client/models/name-paths.ts";
 import { hubSettingsOf } from "../../server/hub-settings.ts";
@@ -65,7 +66,7 @@ export async function allVersionsPath(context: Context, word: string): Promise<P
 export function publishHint(error: unknown, [word = ""]: readonly string[]): string | undefined {
   const isUnknown = isHeadpondError(error, "not-found") || (isHeadpondError(error, "invalid") && word.startsWith(".."));
   if (!isUnknown || word === "" || !existsSync(`${word}/`)) return undefined;
-  return `to use the local directory, publish it first: headpond publish ${word} ORG/NAME`;
+  return `to use the local directory, publish it first: ${shell`headpond publish ${word} ORG/NAME`}`;
 }
 
 export const baseHelp = "Between regions, send only the differences from this model, which the targets have cached";

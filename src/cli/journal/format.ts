@@ -6,6 +6,7 @@
 import { HeadpondError } from "../../base/errors.ts";
 import type { MasterId } from "../../base/ids.ts";
 import { parseClusterId } from "../../base/ids.ts";
+import { backticked } from "../../base/shell.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import type { NewJournal } from "../../server/master-directory.ts";
 import { type Commands, leaf } from "../core/command.ts";
@@ -86,12 +87,14 @@ function whatNext(journal: NewJournal): readonly string[] {
   if (journal.type !== "raft") return [];
   const { id, founders, clusterId } = journal;
   if (founders === undefined) {
-    return [`next: start it with \`headpond master\`, then \`headpond cluster add ${id} HOST:PORT\` of its journal`];
+    return [
+      `next: start it with \`headpond master\`, then ${backticked`headpond cluster add ${id} HOST:PORT`} of its journal`,
+    ];
   }
   const others = Object.keys(founders).filter((founder) => founder !== id);
   if (others.length === 0) return ["next: start it with `headpond master`"];
   return [
-    `next: \`headpond format --cluster-id ${clusterId}\` for ${others.join(" and ")} too, then start all of them with \`headpond master\`;`,
+    `next: ${backticked`headpond format --cluster-id ${clusterId}`} for ${others.join(" and ")} too, then start all of them with \`headpond master\`;`,
     "the cluster starts when all initial members have connected",
   ];
 }

@@ -16,6 +16,7 @@ import { leaseDurationMaxMs } from "../../base/models/leases.ts";
 import { versionLabel } from "../../base/models/model-label.ts";
 import { describeBase } from "../../base/models/planned-base.ts";
 import { describeSelection, isImpliedPattern } from "../../base/models/selection.ts";
+import { backticked, shell } from "../../base/shell.ts";
 import { formatBytes, formatCount, formatDuration, parseDurationMs } from "../../base/units.ts";
 import { throughOutages } from "../../client/job.ts";
 import { type CachedVersion, loadedBy, type WantedModel } from "../../client/models/directory.ts";
@@ -125,7 +126,7 @@ export function addLoad({ program, signal }: Commands): void {
       if (!context.output.json && !wantsPath) showPlan(context, load.plan);
       else if (load.plan.base?.unused !== undefined) context.output.note(`the base ${describeBase(load.plan.base)}`);
       if (flags["detach"] === true) {
-        context.output.message(job, `job ${job.id}: headpond jobs watch ${job.id}`);
+        context.output.message(job, `job ${job.id}: ${shell`headpond jobs watch ${job.id}`}`);
         return 0;
       }
       const finished = await follow(context, job);
@@ -135,7 +136,7 @@ export function addLoad({ program, signal }: Commands): void {
         const { id, path: at, state } = await follow(context, extra);
         if (state === "succeeded") continue;
         isPartly = true;
-        context.output.note(`${at} was not fully loaded: headpond jobs show ${id} says why`);
+        context.output.note(`${at} was not fully loaded: ${shell`headpond jobs show ${id}`} says why`);
       }
       if (wantsPath && code === 0) {
         const workers = finished.workers.map(({ worker }) => worker);
@@ -166,7 +167,7 @@ export function addLoad({ program, signal }: Commands): void {
         .free(path, { signal })
         .catch((error: unknown) => {
           if (!isHeadpondError(error, "not-found")) throw error;
-          const message = `${error.message}: free does not look into the under store. Unless it was deleted, nothing is cached there; \`headpond why ${word}\` lists what remains of deleted files`;
+          const message = `${error.message}: free does not look into the under store. Unless it was deleted, nothing is cached there; ${backticked`headpond why ${word}`} lists what remains of deleted files`;
           throw new HeadpondError("not-found", message, { cause: error, details: { ...error.details } });
         });
       context.output.result(freed, () => {
@@ -235,7 +236,7 @@ export async function follow(context: Context, job: JobStatus): Promise<JobStatu
   const bar = new ProgressBar(context.output, () => context.clock.monotonicMs());
   const { clock, flags } = context;
   using _retrying = context.retryingOutages();
-  const commands = `\`headpond jobs watch ${job.id}\` shows it, \`headpond jobs cancel ${job.id}\` stops it`;
+  const commands = `${backticked`headpond jobs watch ${job.id}`} shows it, ${backticked`headpond jobs cancel ${job.id}`} stops it`;
   const subject = { what: `job ${job.id}`, remedy: `the job continues: ${commands}` };
   try {
     return await waitWithDeadline(context, subject, async (signal, onProgress) => {
@@ -412,7 +413,7 @@ export function showJob(context: Context, job: JobStatus): void {
     output.line(`failed: ${failure.path} on ${failure.worker}: ${failure.message} (${failure.code})`);
   }
   if (job.failed.length > failuresShownMax) output.line(`... and ${job.failed.length - failuresShownMax} more`);
-  if (job.failed.length > 0) output.line(`try again: headpond jobs retry ${job.id}`);
+  if (job.failed.length > 0) output.line(`try again: ${shell`headpond jobs retry ${job.id}`}`);
 }
 
 export function jobExitCode(job: JobStatus): number {

@@ -3,6 +3,7 @@
 import { partlyDone } from "../../base/errors.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
 import { describeLaggards, describeState, type RolloutStatus } from "../../base/models/rollouts.ts";
+import { backticked } from "../../base/shell.ts";
 import { formatCount } from "../../base/units.ts";
 import type { PublishedModel } from "../../client/models/publish.ts";
 import { waitForRollout } from "../../client/models/rollout.ts";
@@ -58,7 +59,10 @@ function withWorkload(reason: string, rollouts: readonly RolloutStatus[] = []): 
 function wait(context: Context, published: PublishedModel): ReturnType<typeof waitForRollout> {
   const { model, path } = published;
   const client = context.client();
-  const subject = { what: `rollout of ${path}`, remedy: `it continues; see \`headpond models versions ${model}\`` };
+  const subject = {
+    what: `rollout of ${path}`,
+    remedy: `it continues; see ${backticked`headpond models versions ${model}`}`,
+  };
   let shown = "";
   let rollouts: readonly RolloutStatus[] = [];
   return waitWithDeadline(context, subject, (signal, onProgress) =>

@@ -4,6 +4,7 @@ import { defined } from "../../base/defined.ts";
 import { HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { JobId } from "../../base/ids.ts";
 import { withModelNames } from "../../base/models/model-label.ts";
+import { backticked, shell } from "../../base/shell.ts";
 import { blockingFindings, checkCluster, type Finding } from "../../base/status/checks.ts";
 import { describePod, isBlocked, type PendingPod } from "../../base/status/pods.ts";
 import { describeRemaining, type RemainingCopy } from "../../base/status/remaining-copies.ts";
@@ -116,14 +117,14 @@ async function ask(context: Context, word: string): Promise<Answer> {
   }
   if (path === undefined || (await ifFound(client.stat(path, { signal }))) === undefined) {
     const doubts = copies.slice(0, problemsShownMax).map((each) => `. But ${describeRemaining(each).message}`);
-    const remedy = `see headpond status, or run headpond load ${word}${doubts.join("")}`;
+    const remedy = `see headpond status, or run ${shell`headpond load ${word}`}${doubts.join("")}`;
     throw new HeadpondError(
       "not-found",
       `${word} is not a worker, a waiting client or a model that was requested: ${remedy}`,
     );
   }
   const message = `no load of ${path} is running, and the masters know no model there yet`;
-  return { cause: "not-requested", message, remedy: `Run \`headpond load ${word}\`.`, waits };
+  return { cause: "not-requested", message, remedy: `Run ${backticked`headpond load ${word}`}.`, waits };
 }
 
 /** A problem is the cause only if nothing else is, and it concerns what was asked for. */

@@ -7,6 +7,7 @@ import { randomBytes, type X509Certificate } from "node:crypto";
 import { existsSync, mkdirSync, readdirSync, writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { HeadpondError } from "../../base/errors.ts";
+import { shell } from "../../base/shell.ts";
 import { certificatesIn, holderOf } from "../../io/tls/certificates.ts";
 import { daysLeft, isOverdue } from "../../io/tls/expiry.ts";
 import { readAuthority, readText, writePair } from "../../server/certificate-files.ts";
@@ -57,7 +58,7 @@ export function addCerts({ program, signal }: Commands): void {
           [key, "its key, which can issue access to the cluster. Keep it off the workers, and a copy in a safe place"],
         ]);
         context.output.line(
-          `next, for each machine: headpond certs issue NAME --dir ${directory} (add --role worker for a worker)`,
+          `next, for each machine: ${shell`headpond certs issue NAME --dir ${directory}`} (add --role worker for a worker)`,
         );
       });
     });

@@ -3,6 +3,7 @@
 import { isModelWeights } from "../../base/models/model-files.ts";
 import type { SiteRollout, VersionStatus } from "../../base/models/policies.ts";
 import { baseName, type Path } from "../../base/path.ts";
+import { shell } from "../../base/shell.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HeadpondClient } from "../client.ts";
 
@@ -67,7 +68,7 @@ export function rolloutOf({ model, path, manifest }: Version, versions: readonly
     // A model whose only version has no weights has no rows, with or without a policy.
     const lacksWeights = governed.length > 0 || manifest?.some(({ name }) => isModelWeights(name)) === false;
     if (lacksWeights) return blocked("incomplete", "policies do not see a version in it: it has no weights");
-    const remedy = `headpond policy set NAME --match ${model} --to all --alias prod`;
+    const remedy = shell`headpond policy set NAME --match ${model} --to all --alias prod`;
     return blocked("no-policy", `no policy covers ${model}, so nothing loads it or moves an alias. Set one: ${remedy}`);
   }
   const withAlias = rows.filter(({ policyAlias }) => policyAlias !== undefined);

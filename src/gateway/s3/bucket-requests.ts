@@ -6,6 +6,7 @@
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
+import { shell } from "../../base/shell.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import { bucketConfiguration } from "./bucket-configuration.ts";
 import { refuseConditions } from "./conditions.ts";
@@ -82,7 +83,7 @@ export class BucketRequests {
       throw new S3Error("BucketAlreadyOwnedByYou", message);
     }
     if ((await this.#client.stat(this.#root)).mount === undefined) {
-      const message = `A bucket needs an under store: create it with headpond mount ${bucketPath} URI.`;
+      const message = `A bucket needs an under store: create it with ${shell`headpond mount ${bucketPath} URI`}.`;
       throw new S3Error("AccessDenied", message);
     }
     await this.#client.mkdir(bucketPath);
@@ -94,7 +95,7 @@ export class BucketRequests {
       await this.#client.remove(path);
     } catch (error) {
       if (!isHeadpondError(error, "invalid")) throw error;
-      const message = `The bucket is a mount: remove it with headpond unmount ${path}, which does not change its store.`;
+      const message = `The bucket is a mount: remove it with ${shell`headpond unmount ${path}`}, which does not change its store.`;
       throw new S3Error("AccessDenied", message, { cause: error });
     }
   }

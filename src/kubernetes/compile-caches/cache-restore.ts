@@ -7,6 +7,7 @@ import { restoreBest } from "../../artifacts/shared-sets.ts";
 import { mayDo } from "../../base/auth/access.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type Path, parsePath } from "../../base/path.ts";
+import { shell } from "../../base/shell.ts";
 import { formatBytes, formatDuration, KiB } from "../../base/units.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import { readCurrent } from "../../client/read-current.ts";
@@ -95,7 +96,7 @@ export class CacheRestore {
     const { isOn, caller, grants } = await client.identify({}, { signal });
     const path = parsePath(`${this.#deps.root}/${pod.namespace}/${name}`);
     this.maySave = !isOn || mayDo(caller, "write", path, grants);
-    this.grantCommand = `headpond access grant ${caller.name} write ${path}`;
+    this.grantCommand = shell`headpond access grant ${caller.name} write ${path}`;
     if (!isOn || mayDo(caller, "read", path, grants)) return;
     const remedy = `an administrator can allow restoring and saving with: ${this.grantCommand}`;
     throw new HeadpondError("denied", `${caller.name} may not read ${path}: ${remedy}`);

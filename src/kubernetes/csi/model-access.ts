@@ -14,6 +14,7 @@ import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { isVersionPath, localName, repositoryName } from "../../base/models/model-roots.ts";
 import { isRejectedIn, isSameVersion } from "../../base/models/version-identity.ts";
 import { type Path, parsePath, rootPath } from "../../base/path.ts";
+import { shell } from "../../base/shell.ts";
 import type { Wait } from "../../base/status/waits.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { HeadpondClient, ResolvedModel } from "../../client/connect.ts";
@@ -292,7 +293,7 @@ export class ModelAccess {
     const known = await this.#deps.node.resolveModel(model, { offline: true, signal });
     const path = known.repository ?? known.path;
     if (maySee(caller, path, grants) || maySee(caller, parsePath(path.replace(/@[^/]*$/, "")), grants)) return;
-    const remedy = `an administrator can allow it with: headpond access grant ${caller.name} load ${path}`;
+    const remedy = `an administrator can allow it with: ${shell`headpond access grant ${caller.name} load ${path}`}`;
     throw new HeadpondError("denied", `${caller.name} may not read ${model}: ${remedy}`);
   }
 

@@ -9,6 +9,7 @@ import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/erro
 import { recordLimits, type WorkloadRecord } from "../../base/models/workload-record.ts";
 import type { WorkloadReportRow } from "../../base/models/workload-report.ts";
 import type { Path } from "../../base/path.ts";
+import { shell } from "../../base/shell.ts";
 import { annotatedNames, followLabel, modelAnnotation } from "../model-annotations.ts";
 import type { PodEvent } from "../pod-events.ts";
 import { progressAnnotation, storedProgress } from "./earlier-records.ts";
@@ -208,7 +209,7 @@ function hasLostCommit({ name, written, isStale }: NamePlan, record: WorkloadRec
 
 function undoRemedy(owner: Owner, name: string): string {
   const request = followsByLabel(owner) ? `label ${followLabel}` : `annotation ${modelAnnotation}`;
-  return `to go back, run: headpond rollback ${name}; to stop following, remove the ${request}`;
+  return `to go back, run: ${shell`headpond rollback ${name}`}; to stop following, remove the ${request}`;
 }
 
 /** Leaves out a name whose lookup has met an outage. `obstacle` has kept the template from getting its new commits. */

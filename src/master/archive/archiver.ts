@@ -7,6 +7,7 @@
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
 import { isWithin, joinPath, type Path } from "../../base/path.ts";
+import { backticked } from "../../base/shell.ts";
 import { type ArchiveStatus, checkArchive } from "../../base/status/archives.ts";
 import { archiveOf } from "../../base/worker-storage.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -126,7 +127,7 @@ export class Archiver {
       if (clock.monotonicMs() >= untilMs) {
         this.#deps.count.refusedWrites();
         const { message } = checkArchive(this.#statusOf(mount, Number.POSITIVE_INFINITY));
-        const remedy = `wait with \`headpond fs persist ${mount.path}\`, remove files, or raise archiveBacklog`;
+        const remedy = `wait with ${backticked`headpond fs persist ${mount.path}`}, remove files, or raise archiveBacklog`;
         throw new HeadpondError("no-space", `${path} was not written: ${message}: ${remedy}`);
       }
       await clock.sleep(Math.min(this.#limits.intervalMs, untilMs - clock.monotonicMs()), signal);

@@ -1,7 +1,7 @@
 /** The page that describes an action and asks for confirmation. */
 
 import { HeadpondError } from "../../base/errors.ts";
-import { shellQuote } from "../../base/quote.ts";
+import { shellWord } from "../../base/shell.ts";
 import { type Action, actions } from "./actions.ts";
 import { card, reasonOf } from "./components.ts";
 import { address, type Content, html } from "./html.ts";
@@ -67,6 +67,3 @@ export async function actionPage(visit: Visit, formToken: string, failure?: Head
 }
 
 /** Quotes a word for a POSIX shell, because users copy the command. */
-function shellWord(word: string): string {
-  return /^[\w@%+=:,./-]+$/.test(word) ? word : shellQuote(word);
-}

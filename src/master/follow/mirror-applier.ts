@@ -14,6 +14,7 @@ import { homeOwner } from "../../base/models/policies.ts";
 import { mainAttribute } from "../../base/models/version-names.ts";
 import { baseName, isWithin, joinPath, type Path, parsePath, relativePath, rootPath } from "../../base/path.ts";
 import { PathPattern } from "../../base/path-pattern.ts";
+import { backticked } from "../../base/shell.ts";
 import type { Clock } from "../../io/clock.ts";
 import { keyOf } from "../../namespace/registry.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -185,7 +186,7 @@ export class MirrorApplier {
     await this.#deps.aliases.names.change(splitAlias(path), (now) => {
       if (now.serving === undefined) return { ...now, serving: target, next: undefined, history, isFromHome: true };
       if (now.isFromHome === true) return now;
-      const remedy = `run \`headpond alias rm ${path}\` here to follow home's`;
+      const remedy = `run ${backticked`headpond alias rm ${path}`} here to follow home's`;
       throw new HeadpondError("already-exists", `this site has its own alias ${path}: ${remedy}`);
     });
   }

@@ -6,6 +6,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import { type FileVersionId, fileVersionId } from "../../base/ids.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import { isTagsDirectory } from "../../base/repository-mounts.ts";
+import { backticked } from "../../base/shell.ts";
 import { revisionFilesMax } from "../../namespace/command.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { keepsCommits } from "../models/commits.ts";
@@ -44,7 +45,7 @@ export class CommitFiles {
     if (isTagsDirectory(path, leadership.mountOf(path)))
       throw new HeadpondError(
         "invalid",
-        `${path} has all tags of a repository: name one that \`headpond fs ls ${path}\` shows, or an alias`,
+        `${path} has all tags of a repository: name one that ${backticked`headpond fs ls ${path}`} shows, or an alias`,
       );
     if (version === undefined && !keepsCommits(path, leadership)) return undefined;
     const root = version?.path ?? path;

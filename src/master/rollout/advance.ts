@@ -9,6 +9,7 @@ import {
   versionsServed,
   withoutContents,
 } from "../../base/models/version-identity.ts";
+import { backticked } from "../../base/shell.ts";
 import { type Abort, abort, lastGoodOf, revert, startOf } from "./commands.ts";
 import { finishingWait } from "./finishing.ts";
 import { isCleared, isFullyPromoted, wavesOf, withGates } from "./gates.ts";
@@ -284,7 +285,7 @@ function withoutPolicy(state: NameState, next: PolicyNext, { nowMs, epoch }: Fac
   const { to, by } = next;
   if (isFullyPromoted(next)) return { state: { ...switched(withoutTold(state, to), to, by, nowMs), epoch } };
   const name = labelOf(state);
-  const remedy = `set it again, or run \`headpond rollout abort ${name}\` or \`headpond rollout promote ${name} --full\``;
+  const remedy = `set it again, or run ${backticked`headpond rollout abort ${name}`} or ${backticked`headpond rollout promote ${name} --full`}`;
   return { state, wait: { to, cause: "no-policy", reason: `${by} no longer drives this name: ${remedy}` } };
 }
 

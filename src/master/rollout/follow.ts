@@ -3,6 +3,7 @@
 import { type ModelVersion } from "../../base/models/aliases.ts";
 import { rolloutLimits } from "../../base/models/rollouts.ts";
 import { isRejectedIn, isSameVersion } from "../../base/models/version-identity.ts";
+import { backticked } from "../../base/shell.ts";
 import { goesBack } from "./commands.ts";
 import { isNewer } from "./holds.ts";
 import type { Order } from "./orders.ts";
@@ -44,11 +45,11 @@ export function follow(before: NameState, order: Order, facts: SiteFacts): Step 
   if (isSameVersion(serving, to, series))
     return { state: withoutNext(serving?.contents === to.contents ? state : { ...state, serving: to }) };
   if (order.isRestored && serving !== undefined) {
-    const reason = `home was restored from a backup: publish a version there, or run \`headpond rollout resume ${labelOf(state)}\` there`;
+    const reason = `home was restored from a backup: publish a version there, or run ${backticked`headpond rollout resume ${labelOf(state)}`} there`;
     return { state: withoutNext(state), wait: { to, cause: "restored", reason } };
   }
   if (isRejected(to) && serving !== undefined) {
-    const reason = `home's version was rolled back: to accept it, run \`headpond rollout resume ${labelOf(state)}\` at the site`;
+    const reason = `home's version was rolled back: to accept it, run ${backticked`headpond rollout resume ${labelOf(state)}`} at the site`;
     return { state: withoutNext(state), wait: { to, cause: "rejected", reason } };
   }
   if (isRestored(state, facts.epoch) && serving !== undefined) {

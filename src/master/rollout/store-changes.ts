@@ -8,6 +8,7 @@ import { type ModelVersion } from "../../base/models/aliases.ts";
 import { describeChanged } from "../../base/models/published-files.ts";
 import { type RolloutStatus, versionText } from "../../base/models/rollouts.ts";
 import { hasSameContents, isRejectedIn, isSameVersion, withoutContents } from "../../base/models/version-identity.ts";
+import { backticked } from "../../base/shell.ts";
 import { changedNames } from "../models/needed-files.ts";
 import { wavesOf } from "./gates.ts";
 import { isManual, isNewer } from "./holds.ts";
@@ -82,7 +83,7 @@ export function withNotice(before: NameState, after: NameState, loads: NameLoads
   }
   // The same image may still have another tag.
   if (!isNewer(from, to, series) || hasSameContents(from, to)) return after;
-  const remedy = `to stay there, run \`headpond alias set ${labelOf(after)} ${textOf(after, to)}\``;
+  const remedy = `to stay there, run ${backticked`headpond alias set ${labelOf(after)} ${textOf(after, to)}`}`;
   return {
     ...after,
     notice: { isDefect: true, text: `${change}. It has gone back to ${textOf(after, to)}: ${remedy}` },

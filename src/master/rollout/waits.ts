@@ -3,6 +3,7 @@
 import type { ModelVersion } from "../../base/models/aliases.ts";
 import type { EngineCounts } from "../../base/models/engine-counts.ts";
 import type { RolloutRow, RolloutStatus } from "../../base/models/rollouts.ts";
+import { backticked } from "../../base/shell.ts";
 import type { ProblemCode } from "../../base/status/problem-codes.ts";
 import { labelOf, type NameState } from "./state.ts";
 
@@ -75,12 +76,12 @@ export function isStuck(wait: Cause | undefined): boolean {
 }
 
 export function restoreWait(state: NameState, to: ModelVersion): Wait {
-  const remedy = `publish a version, or run \`headpond rollout resume ${labelOf(state)}\``;
+  const remedy = `publish a version, or run ${backticked`headpond rollout resume ${labelOf(state)}`}`;
   return { to, cause: "restored", reason: `the name is held since this cluster was restored: ${remedy}` };
 }
 
 export function pauseWait(state: NameState, to: ModelVersion): Wait | undefined {
   if (state.pausedBy === undefined) return undefined;
-  const reason = `${state.pausedBy} has paused it: run \`headpond rollout resume ${labelOf(state)}\``;
+  const reason = `${state.pausedBy} has paused it: run ${backticked`headpond rollout resume ${labelOf(state)}`}`;
   return { to, cause: "paused", reason };
 }

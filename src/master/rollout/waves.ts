@@ -2,6 +2,7 @@
 
 import { type Judgement } from "../../base/models/engine-counts.ts";
 import type { Wave } from "../../base/models/rollouts.ts";
+import { backticked } from "../../base/shell.ts";
 import { formatDuration } from "../../base/units.ts";
 import { continued, interrupted, isApproved, isFullyPromoted, wavesOf } from "./gates.ts";
 import { judge, peakOf } from "./judge.ts";
@@ -106,7 +107,7 @@ function judgeWave(
     };
   }
   const about = `${subject} (${wave.sites.join(", ")})`;
-  const remedy = `continue with \`headpond rollout promote ${labelOf(state)}\``;
+  const remedy = `continue with ${backticked`headpond rollout promote ${labelOf(state)}`}`;
   const untried = whyUntried(about, own, namesTeams);
   if (untried !== undefined) {
     const changes = { trial: interrupted(next.trial) };

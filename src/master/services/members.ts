@@ -9,6 +9,7 @@ import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type ClusterId, type MasterId, parseMasterId } from "../../base/ids.ts";
 import { isTooOld, tooOldError } from "../../base/releases.ts";
+import { backticked } from "../../base/shell.ts";
 import { faultOf, storesEntries } from "../../base/status/master-health.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { MutualTls } from "../../io/tls/mutual-tls.ts";
@@ -101,7 +102,7 @@ export class MemberService {
       throw new HeadpondError(
         "already-exists",
         present.awaited === true
-          ? `${id} was added at ${present.address} but has never joined: if that address is wrong, \`headpond cluster remove ${id}\`, then add it at ${address}`
+          ? `${id} was added at ${present.address} but has never joined: if that address is wrong, ${backticked`headpond cluster remove ${id}`}, then add it at ${address}`
           : `${id} is a member at ${present.address}, and ids are not used again: a new master needs a new master.id. If that member ` +
               `has moved, start it at ${address} and the others will find it`,
       );
@@ -118,7 +119,7 @@ export class MemberService {
       throw new HeadpondError(
         "invalid",
         taken.awaited === true
-          ? `${address} was added as the address of ${taken.id}, which has never joined: if that id is wrong, \`headpond cluster remove ${taken.id}\`, then add ${id}`
+          ? `${address} was added as the address of ${taken.id}, which has never joined: if that id is wrong, ${backticked`headpond cluster remove ${taken.id}`}, then add ${id}`
           : `${address} is the address of ${taken.id}: give the journal address of ${id}`,
       );
     }
@@ -178,7 +179,7 @@ export class MemberService {
     if (cluster === undefined) {
       throw new HeadpondError(
         "unsupported",
-        `the journal of this cluster is for one master: \`headpond journal migrate --to raft --member ${this.#deps.id}=HOST:PORT\` makes one that can have several`,
+        `the journal of this cluster is for one master: ${backticked`headpond journal migrate --to raft --member ${this.#deps.id}=HOST:PORT`} makes one that can have several`,
       );
     }
     return cluster;
@@ -218,7 +219,7 @@ function memberOf(cluster: JournalCluster, id: string): JournalMember {
 }
 
 function neverJoined({ id, address }: JournalMember): string {
-  return `it was added but has never joined: start it, or \`headpond cluster remove ${id}\` if ${address} is not the address of its journal`;
+  return `it was added but has never joined: start it, or ${backticked`headpond cluster remove ${id}`} if ${address} is not the address of its journal`;
 }
 
 function troubleOf(

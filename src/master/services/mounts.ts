@@ -9,6 +9,7 @@ import { type HubSettings, hasOwnHubSource, isAutomaticHubMount } from "../../ba
 import { isHubMount } from "../../base/models/hub-uri.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import { isSameRepository } from "../../base/repository-mounts.ts";
+import { backticked } from "../../base/shell.ts";
 import { optionsKeptByUpdate, showsSameHome } from "../../base/site-mount.ts";
 import { formatBytes, formatCount, MiB } from "../../base/units.ts";
 import { archiveOf, isWorkerStorage, workersUri } from "../../base/worker-storage.ts";
@@ -221,7 +222,7 @@ export class MountService {
     if (isSameRepository(mount.uri, uri) || showsSameHome(mount, { uri, options })) return mount;
     throw new HeadpondError(
       "already-exists",
-      `${path} shows ${mount.uri}, and only a mount's options can change, and its tag or revision: to show ${uri} there, run \`headpond unmount ${path}\` first, which drops its cached files`,
+      `${path} shows ${mount.uri}, and only a mount's options can change, and its tag or revision: to show ${uri} there, run ${backticked`headpond unmount ${path}`} first, which drops its cached files`,
     );
   }
 

@@ -4,6 +4,7 @@ import { defined } from "../../base/defined.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { ModelStatus } from "../../base/models/model-status.ts";
 import type { Path } from "../../base/path.ts";
+import { backticked } from "../../base/shell.ts";
 import { hostOf } from "../../base/status/node-names.ts";
 import {
   isKnownCause,
@@ -14,7 +15,7 @@ import {
   waitLimits,
 } from "../../base/status/waits.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
-import { advancing, explain, shellWord } from "./wait-causes.ts";
+import { advancing, explain } from "./wait-causes.ts";
 
 export type ReportingWorker = {
   readonly id: WorkerId;
@@ -33,7 +34,8 @@ const retryingMs = 10_000;
 
 /** For a reader of a model that no load is bringing, where a load's remedy does not fit. */
 const remedies: Readonly<Partial<Record<Wait["cause"], (model: string) => string>>> = {
-  "origin-slow": (model) => `Load it before it is needed: \`headpond load ${model}\`. Check the mount's rate limits.`,
+  "origin-slow": (model) =>
+    `Load it before it is needed: ${backticked`headpond load ${model}`}. Check the mount's rate limits.`,
   queued: () => "Check the mount's rate limits, `worker.peerRate`, and `headpond jobs ls`.",
 };
 
@@ -100,7 +102,7 @@ export function readerWaits(
       readers: oldestFirst.slice(0, waitLimits.workersNamedMax).map(named),
       ...defined({
         detail: peer === undefined ? detail : `the slow peer is ${peer}`,
-        remedy: (isLoading(path) ? undefined : remedies[cause]?.(shellWord(path))) ?? advice,
+        remedy: (isLoading(path) ? undefined : remedies[cause]?.(path)) ?? advice,
         etaSeconds: isMeasured && rate > 0 && advancing.includes(cause) ? (bytesTotal - bytesDone) / rate : undefined,
         bytesDone,
         bytesTotal,

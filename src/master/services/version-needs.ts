@@ -5,6 +5,7 @@ import { splitAlias } from "../../base/models/aliases.ts";
 import type { VersionNeed } from "../../base/models/pruning.ts";
 import { versionBefore } from "../../base/models/version-identity.ts";
 import { isWithin, type Path, rootPath } from "../../base/path.ts";
+import { backticked } from "../../base/shell.ts";
 import { formatDuration } from "../../base/units.ts";
 import type { SiteTracker } from "../follow/site-tracker.ts";
 import type { Jobs } from "../jobs/jobs.ts";
@@ -120,7 +121,7 @@ export class VersionNeeds {
     if (name !== undefined) {
       return {
         kind: "lease",
-        detail: `lost worker ${name} leases it; if it is gone, run \`headpond cluster forget ${name}\``,
+        detail: `lost worker ${name} leases it; if it is gone, run ${backticked`headpond cluster forget ${name}`}`,
       };
     }
     const job = jobs.active().find((each) => isMeant(each) || isWithin(version, each.path));
@@ -152,7 +153,7 @@ export class VersionNeeds {
         ({ name, paths, health }) => (health ?? this.#deps.recorded.ofSite(name)) === undefined && paths.some(isShared),
       );
     if (site === undefined) return;
-    const remedy = `wait until it is connected, or run \`headpond sites revoke ${site.name}\` if it is gone`;
+    const remedy = `wait until it is connected, or run ${backticked`headpond sites revoke ${site.name}`} if it is gone`;
     const message = `site ${site.name} has not reported to this leader, so it may need any version of ${series}: ${remedy}`;
     throw new HeadpondError("unavailable", message, { retryable: false });
   }

@@ -10,7 +10,7 @@ import type { JobFailure, JobStatus, JobWorkerProgress } from "../../base/jobs.t
 import type { ExportProblem } from "../../base/models/export-problems.ts";
 import type { ModelStatus } from "../../base/models/model-status.ts";
 import type { Path } from "../../base/path.ts";
-import { shellQuote } from "../../base/quote.ts";
+import { backticked } from "../../base/shell.ts";
 import { knownProblems, recognizeProblem } from "../../base/status/problem-codes.ts";
 import {
   errorCauses,
@@ -187,7 +187,7 @@ export function loadWaits(facts: LoadFacts): Wait[] {
   const hasEnded = state === "failed" || state === "partial";
   const waitOf = (cause: LoadCause, where: string, detail: string | undefined, problem?: string): Wait => {
     const [why, advice] = explain(cause, detail, problem);
-    const remedy = hasEnded ? `${advice} Then run \`headpond jobs retry ${id}\`.` : advice;
+    const remedy = hasEnded ? `${advice} Then run ${backticked`headpond jobs retry ${id}`}.` : advice;
     const message = `load ${id} of ${path}${hasEnded ? " failed" : ""}${where}: ${why}`;
     return {
       kind: "load",
@@ -339,13 +339,19 @@ export function verificationWaits(
 /** The answer for a model that no load is bringing. */
 export function idleModel({ path, places }: Pick<ModelStatus, "path" | "places">): Wait {
   const ready = places.filter(({ state }) => state === "READY").length;
-  const word = shellWord(path);
   if (ready === 0) {
     const message = `${path} is not READY, and no load of it is running`;
-    return { kind: "model", path, cause: "not-requested", message, remedy: `Run \`headpond load ${word}\`.` };
+    return {
+      kind: "model",
+      path,
+      cause: "not-requested",
+      message,
+      remedy: `Run ${backticked`headpond load ${path}`}.`,
+    };
   }
   const message = `${path} is READY on ${ready} of ${formatCount(places.length, "worker")}`;
-  const remedy = ready < places.length ? `To load it onto the others, run \`headpond load ${word}\`.` : undefined;
+  const remedy =
+    ready < places.length ? `To load it onto the others, run ${backticked`headpond load ${path}`}.` : undefined;
   return { kind: "model", path, cause: "ready", message, ...defined({ remedy }) };
 }
 
@@ -355,8 +361,4 @@ export function noLeader(master: string, path: Path, sinceMs: number | undefined
   const message = `nothing can be loaded or looked up: ${why}`;
   const detail = `master ${master} knows of no leader; cached models are still served`;
   return { kind: "cluster", path, cause: "no-leader", message, detail, ...defined({ remedy, sinceMs }) };
-}
-
-export function shellWord(path: Path): string {
-  return /^[\w./@-]+$/.test(path) ? path : shellQuote(path);
 }

@@ -7,6 +7,7 @@ import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/erro
 import { orUndefined } from "../../base/lenient.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { type Path, parsePath, rootPath } from "../../base/path.ts";
+import { backticked } from "../../base/shell.ts";
 import type { HomeStatus } from "../../base/status/site-membership.ts";
 import type { Clock } from "../../io/clock.ts";
 import { randomSecret } from "../../io/crypto/random-secret.ts";
@@ -269,7 +270,7 @@ export class HomeMembership {
       const { code, message, details } = toHeadpondError(cause);
       if (!isRefusal(cause))
         throw new HeadpondError(code, `could not get a token from home at ${address}: ${message}`, { cause });
-      const remedy = `run \`headpond sites invite ${name}\` at home, and give this cluster the new invitation`;
+      const remedy = `run ${backticked`headpond sites invite ${name}`} at home, and give this cluster the new invitation`;
       const error = new HeadpondError("denied", `${message}: ${remedy}`, { cause, details: details ?? {} });
       this.#state().refusals.set(key, { error, atMs: clock.monotonicMs() });
       throw error;

@@ -9,6 +9,7 @@ import { locationOfPlace } from "../../base/egress/prices.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
+import { backticked } from "../../base/shell.ts";
 import {
   describeRefusal,
   type SiteRefusal,
@@ -163,7 +164,7 @@ export class SiteRegistry {
     if (this.#records.get(relay)?.settings?.relay === undefined) {
       throw new HeadpondError(
         "invalid",
-        `no site ${relay} relays: first run \`headpond sites set ${relay} --relay HOST:PORT\``,
+        `no site ${relay} relays: first run ${backticked`headpond sites set ${relay} --relay HOST:PORT`}`,
       );
     }
     for (

@@ -7,6 +7,7 @@ import { HeadpondError, ignoring } from "../../base/errors.ts";
 import { contentKeyOf, type FileStatus } from "../../base/file.ts";
 import type { InodeId } from "../../base/ids.ts";
 import { isWithin, joinPath, type Path, parentPath, parsePath } from "../../base/path.ts";
+import { backticked } from "../../base/shell.ts";
 import type { RecentStoreRequests } from "../../base/status/store-requests.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { CommandOf } from "../../namespace/command.ts";
@@ -161,6 +162,6 @@ export class RemovalCheck {
 }
 
 function unproven(mount: MountRow, reason: string, path: Path): HeadpondError {
-  const message = `the store of ${mount.path} ${reason}: if the files were deleted, run \`headpond fs sync -R ${path}\``;
+  const message = `the store of ${mount.path} ${reason}: if the files were deleted, run ${backticked`headpond fs sync -R ${path}`}`;
   return new HeadpondError("under-store", message, { retryable: false });
 }

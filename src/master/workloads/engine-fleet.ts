@@ -5,6 +5,7 @@ import { asUnobserved, noEngines } from "../../base/models/engine-counts.ts";
 import { type EngineReport, type EngineStanding, engineLimits } from "../../base/models/engine-report.ts";
 import { severalTeams } from "../../base/models/rollouts.ts";
 import type { WorkloadRow } from "../../base/models/workload-report.ts";
+import { backticked } from "../../base/shell.ts";
 import { reportedText } from "../../base/status/site-reports.ts";
 
 export type Engine = Pick<EngineReport, "engine" | "worker" | "lease" | "version" | "commit"> &
@@ -219,7 +220,7 @@ function rowOf({ engine, isSilent, isBroken }: Entry, isStuck: boolean): Row {
     ...(hasCrashed && !isBroken && { crashed: 1 }),
   };
   const message = isSilent
-    ? `it has stopped reporting: if it is gone, run \`headpond leases release ${engine.lease}\``
+    ? `it has stopped reporting: if it is gone, run ${backticked`headpond leases release ${engine.lease}`}`
     : engine.problem;
   return {
     workload: `Engine/${engine.engine}`,

@@ -9,6 +9,7 @@ import { markerRank } from "../../base/marker-files.ts";
 import { uploadMarker } from "../../base/models/model-files.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import { quote } from "../../base/quote.ts";
+import { backticked } from "../../base/shell.ts";
 import { formatBytes, formatCount, MiB } from "../../base/units.ts";
 import { archiveOf } from "../../base/worker-storage.ts";
 import {
@@ -181,7 +182,7 @@ export function refuseArchiveUnmount(tree: Tree, mount: MountRow): Failed | unde
     const backlog = source === mount || isTarget ? backlogOf(tree, source) : undefined;
     if (backlog === undefined) continue;
     const forced = isTarget ? "force it, and they wait for a new mount there" : "force it to lose them";
-    return fail("not-empty", `${backlog}: wait with \`headpond fs persist ${source.path}\`, or ${forced}`);
+    return fail("not-empty", `${backlog}: wait with ${backticked`headpond fs persist ${source.path}`}, or ${forced}`);
   }
   return undefined;
 }

@@ -24,6 +24,7 @@ import { commitPath, mayHaveAlias } from "../../base/models/aliases.ts";
 import { isWithin, type Path, parentPath, parsePath, relativePath, rootPath } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
 import type { Random } from "../../base/random.ts";
+import { backticked } from "../../base/shell.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { HeadpondClient } from "../../client/client.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -564,7 +565,7 @@ function infoOf(content: Content, key: string): ObjectInfo {
 function named(error: HeadpondError, uri: string, site: string | undefined): HeadpondError {
   const { code, message, retryable, outcome, details } = error;
   if (site !== undefined && code === "unauthenticated" && details?.["hubStatus"] === undefined) {
-    const remedy = `if \`headpond sites\` says that it was revoked, run \`headpond sites invite ${site}\` at home and join again`;
+    const remedy = `if \`headpond sites\` says that it was revoked, run ${backticked`headpond sites invite ${site}`} at home and join again`;
     const text = `${uri}: home refuses the site ${site}, which can serve only what it has cached: ${remedy}`;
     return new HeadpondError("under-store", text, { cause: error, retryable: true, details: { storeSilent: true } });
   }

@@ -8,6 +8,7 @@ import { parse } from "yaml";
 import { formatAddress } from "../../../base/address.ts";
 import { present } from "../../../base/assert.ts";
 import { HeadpondError, toHeadpondError } from "../../../base/errors.ts";
+import { backticked } from "../../../base/shell.ts";
 import { parseDurationMs } from "../../../base/units.ts";
 import { movingAlias } from "../../../client/models/name-paths.ts";
 import { findProgram } from "../../artifacts/engine-process.ts";
@@ -116,7 +117,9 @@ async function sourcesOf(start: Start, command: VllmCommand, word: string): Prom
 /** Otherwise a reload would put the weights into another model. */
 function requireServed({ models, hasRevision }: VllmCommand, names: readonly string[]): void {
   if (!models.some((model) => names.includes(model)))
-    throw refusal(`follows ${names[0]}, but the engine serves another model: write \`vllm serve ${names[1]}\``);
+    throw refusal(
+      `follows ${names[0]}, but the engine serves another model: write ${backticked`vllm serve ${names[1] ?? ""}`}`,
+    );
   if (hasRevision) throw refusal("chooses the version by the alias: remove the engine's --revision");
 }
 
