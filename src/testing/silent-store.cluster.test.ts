@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { checkCluster } from "../../base/status/checks.ts";
-import { KiB, MiB } from "../../base/units.ts";
-import { clusterWithClient } from "../../testing/fixtures/published.ts";
-import { workerLimits } from "../../worker/limits.ts";
-import { waitCauseLimits } from "./wait-causes.ts";
+import { checkCluster } from "../base/status/checks.ts";
+import { KiB, MiB } from "../base/units.ts";
+import { waitCauseLimits } from "../master/services/wait-causes.ts";
+import { workerLimits } from "../worker/limits.ts";
+import { clusterWithClient } from "./fixtures/published.ts";
 
 test("a store that accepts reads and sends nothing is named by why and doctor, until it sends", async (t) => {
   t.mock.property(waitCauseLimits as { stalledMs: number }, "stalledMs", 200);
