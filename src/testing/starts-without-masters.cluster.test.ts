@@ -1,7 +1,7 @@
 /** What a real worker leases to whom after its master has stopped. */
 
 import assert from "node:assert/strict";
-import { existsSync, readdirSync, readFileSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync, rmSync } from "node:fs";
 import { mkdtempDisposable } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -114,8 +114,9 @@ test("a name means what the node last knew, with the selected files, and only wh
     assert.equal(await alone("ann", model, selection), outcome, `${model} ${JSON.stringify(selection)}`);
 });
 
-for (const isFormerHere of [true, false]) {
-  test(`a rolled back version does not start, ${isFormerHere ? "but the former does" : "even as the only one"}`, async (t) => {
+for (const variant of ["but the former does", "even as the only one", "also if the drive lacks the list"]) {
+  test(`a rolled back version does not start, ${variant}`, async (t) => {
+    const isFormerHere = variant === "but the former does";
     const { cluster, cache, node, run, alone, stopMaster, put, untilLinked } = await startWorld(t);
     const prod = `${chat}@prod`;
     put(`${chat}/v1`, "v1");
@@ -127,6 +128,8 @@ for (const isFormerHere of [true, false]) {
     await untilLinked("acme/chat@prod", isFormerHere ? "v1" : "");
     await cluster.until("the worker knows of the rollback", () => existsSync(join(cache, "files/.rejected")));
     await stopMaster();
+    // A full or slow drive does not get it.
+    if (variant.endsWith("list")) rmSync(join(cache, "files/.rejected"));
     assert.equal(await alone("ann", "acme/chat@prod"), isFormerHere ? "v1" : "not-found");
   });
 }

@@ -27,10 +27,12 @@ import type { BlockCache } from "../cache/block-cache.ts";
 import type { CacheDirectory } from "../cache/cache-directory.ts";
 import type { State, Tree } from "./core/state.ts";
 import type { Lease, LeaseStore, Start } from "./lease-store.ts";
+import type { Reconciler } from "./reconciler.ts";
 
 type Dependencies = {
   readonly cache: Pick<BlockCache, "clusterId" | "directories">;
   readonly state: State;
+  readonly reconciler: Pick<Reconciler, "rejected">;
   readonly leases: LeaseStore;
   readonly clock: Clock;
   readonly hubRoot: Path;
@@ -46,7 +48,7 @@ export class EarlierStarts {
   readonly #ended: BoundedMap<string, EarlierStart>;
 
   constructor(dependencies: Dependencies) {
-    const { cache, state, leases, clock, hubRoot } = dependencies;
+    const { cache, state, reconciler, leases, clock, hubRoot } = dependencies;
     this.#deps = dependencies;
     const expiry = { afterMs: earlierStartMs, nowMs: () => clock.monotonicMs() };
     this.#ended = new BoundedMap({ entriesMax: workerLeasesMax, expiry });
@@ -59,7 +61,7 @@ export class EarlierStarts {
       hubRoot,
       // The links on the disk are absent while their files are being verified or synced.
       target: async (link) => state.targets.get(link)?.tree.directory,
-      rejected: async () => (await Promise.all(cache.directories.map(listIn))).join("\n"),
+      rejected: async () => reconciler.rejected ?? (await Promise.all(cache.directories.map(listIn))).join("\n"),
     };
   }
 

@@ -99,7 +99,7 @@ export class ModelFiles implements CacheExports {
     const listener = { onReport: () => this.#notifyShown(), onCaughtUp: () => this.noteChange() };
     const reconciler = new Reconciler({ ...dependencies, leases, ...listener });
     this.#reconciler = reconciler;
-    this.earlierStarts = new EarlierStarts({ ...dependencies, state: reconciler.state, leases });
+    this.earlierStarts = new EarlierStarts({ ...dependencies, state: reconciler.state, reconciler, leases });
     this.#requests = new LeaseRequests({
       lists: this.#lists,
       ...dependencies,

@@ -62,6 +62,8 @@ export class Reconciler {
   readonly drives = new Map<string, Drive>();
   /** By subject. */
   readonly problems = new Map<string, string>();
+  /** The last text of `listRejected`, which a full or slow drive may lack. */
+  rejected: string | undefined;
   /** Undefined until the worker has a read guard. Until then nothing is handed out. */
   verifier: { readonly guard: ExportGuard; readonly passes: VerificationPasses } | undefined;
   readonly #deps: Dependencies;
@@ -260,6 +262,7 @@ export class Reconciler {
 
   /** For the CSI driver and the mirrors of engines, which resolve names by themselves while no master leads. */
   async listRejected(text: string): Promise<void> {
+    this.rejected = text;
     for (const { trees, queue } of this.drives.values()) {
       if (trees.listsRejected(text)) continue;
       await queue
