@@ -76,6 +76,7 @@ export type JobLimits = JobHistoryLimits &
 export const jobLimits: JobLimits = {
   runningMax: 64,
   runningPerStore: 8,
+  stalledMax: 192,
   activeMax: 20_000,
   activeFilesMax: 10_000_000,
   endedKeptMax: 200,
@@ -549,7 +550,7 @@ export class Jobs extends LoadQueries {
     const nowMs = clock.monotonicMs();
     const over: RunningJob[] = [];
     const changed: RunningJob[] = [];
-    this.#running().updateBlocked((path) => this.#deps.waitsFor?.(path) !== undefined);
+    this.#running().updateBlocked((path) => this.#deps.waitsFor?.(path) !== undefined, nowMs);
     this.#sendOrders();
     for (const job of [...this.#running().values()]) {
       const { run, markedAtMs, markedChanges } = job;

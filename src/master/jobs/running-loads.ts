@@ -5,7 +5,7 @@
 
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
-import { compareWork, lineOf, type Work } from "../../base/urgency.ts";
+import { compareWork, isAwaited, lineOf, type Work } from "../../base/urgency.ts";
 import { workOf } from "./job-work.ts";
 import type { JobRun } from "./run.ts";
 import { loadingWorkers } from "./status.ts";
@@ -15,7 +15,11 @@ export type QueueLimits = {
   readonly runningMax: number;
   /** Starts, and prefetches, that each team may have from each under store, even if other loads have reached `runningMax`. */
   readonly runningPerStore: number;
+  /** Paths that do not count while they receive nothing. */
+  readonly stalledMax: number;
 };
+
+const stalledAfterMs = 10_000;
 
 export type RunningJob = {
   readonly run: JobRun;
@@ -25,8 +29,10 @@ export type RunningJob = {
   isQueued: boolean;
   /** Its end is being journaled, so it sends no more orders. */
   ending: boolean;
-  /** It waits for an egress budget, perhaps for weeks, so no job queues behind it. */
+  /** It waits for an egress budget, perhaps for weeks, or receives nothing. So no job queues behind it. */
   isBlocked: boolean;
+  /** Its progress, and since when it has been running with just that. */
+  idle?: { readonly bytesDone: number; readonly sinceMs: number };
   /** When its progress was last journaled. Infinite during that write, so that no other is due. */
   markedAtMs: number;
   markedChanges: number;
@@ -112,13 +118,18 @@ export class RunningLoads {
   }
 
   /** Call at intervals. It asks about the running jobs only while that can change the queue. */
-  updateBlocked(isBlocked: (path: Path) => boolean): void {
-    const answers = new Map<Path, boolean>();
+  updateBlocked(isBlocked: (path: Path) => boolean, nowMs: number): void {
+    const [answers, stalled] = [new Map<Path, boolean>(), new Set<Path>()];
     const hasQueue = [...this.#jobs.values()].some(({ isQueued }) => isQueued);
     for (const job of this.#jobs.values()) {
       if (job.isQueued || !(hasQueue || job.isBlocked)) continue;
-      const { path } = job.run.document;
-      if (job.isBlocked === answers.getOrInsertComputed(path, () => isBlocked(path))) continue;
+      const { bytesDone, document } = job.run;
+      if (job.idle === undefined || job.idle.bytesDone !== bytesDone) job.idle = { bytesDone, sinceMs: nowMs };
+      const waits = answers.getOrInsertComputed(document.path, () => isBlocked(document.path));
+      const hasRoom = stalled.has(document.path) || stalled.size < this.#limits.stalledMax;
+      const isStalled = !waits && hasRoom && nowMs - job.idle.sinceMs >= stalledAfterMs;
+      if (isStalled) stalled.add(document.path);
+      if (job.isBlocked === (waits || isStalled)) continue;
       job.isBlocked = !job.isBlocked;
       this.#isAdmissionDue = true;
     }
@@ -126,7 +137,7 @@ export class RunningLoads {
 
   /**
    * Lets queued jobs run, in the order of `base/urgency.ts` and then by age. It is the turn of the team that has the
-   * fewest loads. A job with nothing to transfer never waits.
+   * fewest loads. A job with nothing to transfer never waits, nor does the only start on its workers.
    */
   admit(): void {
     if (!this.#isAdmissionDue) return;
@@ -146,11 +157,21 @@ export class RunningLoads {
     const full = new Set<string>();
     for (const job of inTurns(queued, loads.values())) {
       const line = `${job.store} ${lineOf(job.work)}`;
-      const isLoading = loads.has(job.run.document.path);
-      if (!isLoading && !full.has(line) && this.#mustWait(job, loads.values())) full.add(line);
-      job.isQueued = !isLoading && full.has(line);
+      const passes = loads.has(job.run.document.path) || this.#isOnlyStart(job);
+      if (!passes && !full.has(line) && this.#mustWait(job, loads.values())) full.add(line);
+      job.isQueued = !passes && full.has(line);
       if (!job.isQueued) count(job);
     }
+  }
+
+  #isOnlyStart({ run, work }: RunningJob): boolean {
+    const isStarting = ({ id }: JobRun): boolean => {
+      const other = this.#jobs.get(id);
+      return other?.isQueued === false && isAwaited(other.work.priority);
+    };
+    return (
+      isAwaited(work.priority) && !run.document.plan.workers.some((id) => Iterator.from(this.on(id)).some(isStarting))
+    );
   }
 
   #mustWait({ store, work }: RunningJob, loads: Iterable<RunningJob>): boolean {
