@@ -160,7 +160,7 @@ export class TreeFiles implements JobFiles {
   }
 
   unlistedNear(path: Path): Unlisted[] {
-    return this.#leadership.sync.unlisted.near(path);
+    return this.#leadership.sync.unlistedNear(path, this.#leadership.mountOf(path));
   }
 
   /** See `BulkListing.confirm`. It leaves out the mounts below the path. */

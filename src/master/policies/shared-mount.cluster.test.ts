@@ -17,9 +17,10 @@ const intervalMs = 10_000;
 const named = (prefix: string, length: number): string[] => Array.from({ length }, (_, i) => `${prefix}${10 + i}`);
 const denial = { kind: "error", error: new HeadpondError("denied", "403 AccessDenied") } as const;
 
-async function start(t: TestContext) {
-  const master = await TestMaster.start({ virtual: true });
+async function start(t: TestContext, root?: string) {
+  const master = await TestMaster.start({ virtual: true, ...(root && { root }) });
   const { clock } = master;
+  if (root !== undefined) master.memory.put(`${root}/model.safetensors`, Buffer.from("weights"));
   await master.mount({ sync: `${intervalMs}ms` });
   const worker = await FakeWorker.attach(master, {
     id: "w1",
@@ -128,6 +129,21 @@ for (const [layout, patterns] of Object.entries({ "a policy each": customers, "o
   }
 }
 
+test("no rollout is complete while its store is down, also if its polls are skipped", async (t) => {
+  const { master, put, follow, until, serve, harm, stateOf } = await start(t);
+  const all = named("c", 60);
+  const are = (state: string) => async () => (await Promise.all(all.map(stateOf))).every((each) => each === state);
+  put(all, "v1");
+  await follow(all);
+  await serve(all, "v1");
+  const end = harm(".*", { kind: "error", error: new HeadpondError("unavailable", "ECONNREFUSED") });
+  await master.clock.sleep(intervalMs / 2);
+  assert.ok(await are("complete")(), "a short outage fails nothing");
+  await until("all have failed", are("failed"));
+  end();
+  await until("all are complete", are("complete"));
+});
+
 test("a model that cannot be polled is still read and rolled back, and its policy rejects nothing", async (t) => {
   const { master, put, follow, until, serve, harm, stateOf, unlisted, rollBack } = await start(t);
   await follow(["chat"]);
@@ -198,8 +214,20 @@ test("a rollout does not wait for the checks of a dozen other models", async (t)
   await serve(["chat"], "v1");
 });
 
+test("a rollout does not wait for a queue that is full of loads that hang", async (t) => {
+  t.mock.property(jobLimits as { runningMax: number }, "runningMax", 4);
+  const { master, put, follow, serve } = await start(t);
+  put(named("slow/m", 6), "v1");
+  await follow(["slow/*"]);
+  await master.clock.sleep(5000);
+  put(["chat"], "v1");
+  await follow(["chat"]);
+  await serve(["chat"], "v1");
+});
+
 test("a full queue gets no more loads of policies, but a more urgent rollout and a rollback pass it", async (t) => {
   t.mock.property(jobLimits as { runningMax: number }, "runningMax", 4);
+  t.mock.property(jobLimits as { stalledMax: number }, "stalledMax", 0);
   t.mock.property(backlogLimits as { startsMax: number }, "startsMax", 2);
   const { master, worker, put, follow, serve, rollBack } = await start(t);
   await follow(["chat"]);
@@ -219,4 +247,22 @@ test("a full queue gets no more loads of policies, but a more urgent rollout and
   await worker.drop([...worker.held].flatMap(([id, { file }]) => (file.path.startsWith("/m/chat/v1/") ? id : [])));
   await rollBack("chat");
   await serve(["chat"], "v1");
+});
+
+test("a repository whose check for new commits keeps failing is named, but not after one refusal", async (t) => {
+  const { master, put, until, unlisted } = await start(t, "c1/v1");
+  const state = async () => (await master.client.call(methods.rollouts, { path: "/m" })).rollouts[0]?.state;
+  put(["c1"], "v1");
+  await master.client.call(methods.setPolicy, { name: "one", match: ["/m"], to: "all", alias: "prod" });
+  await until("it is complete", async () => (await state()) === "complete");
+  const before = master.store.requests("currentRoot");
+  const end = master.store.inject({ operation: "currentRoot", fault: denial });
+  await until("it is refused", async () => master.store.requests("currentRoot") > before);
+  await master.clock.sleep(20_000);
+  assert.equal(await state(), "complete");
+  await until("it is named", async () => (await unlisted()).length === 1);
+  assert.equal(await state(), "failed");
+  end();
+  await master.clock.sleep(intervalMs);
+  await until("it is complete again", async () => (await state()) === "complete");
 });

@@ -173,7 +173,8 @@ export class RootedSync extends MetadataSync {
     const mount = view.mount(mountId);
     if (mount?.root === undefined) return;
     const store = await storeOf(mount);
-    const root = await this.ask(mount, async (own) => store.currentRoot?.(own), signal);
+    const asking = this.ask(mount, async (own) => store.currentRoot?.(own), signal);
+    const root = await this.unlisted.watch(path, this.maxAgeMs(mount), asking);
     if (root === undefined) return;
     this.#indexing.delete(mountId);
     if (root !== mount.root) {

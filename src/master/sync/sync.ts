@@ -15,6 +15,7 @@ import { baseName, joinPath, type Path, parentPath, relativePath } from "../../b
 import { SingleFlight } from "../../base/single-flight.ts";
 import { Slots } from "../../base/slots.ts";
 import { RecentStoreRequests } from "../../base/status/store-requests.ts";
+import { waitLimits } from "../../base/status/waits.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -34,7 +35,7 @@ import { ListedDigests } from "./listed-digests.ts";
 import { differs, rowOf } from "./listing-merge.ts";
 import type { OnPolled } from "./store-polling.ts";
 import { type Tree, type TreeChoice, TreeSync } from "./tree-sync.ts";
-import { UnlistedDirectories } from "./unlisted-directories.ts";
+import { silentReason, type Unlisted, UnlistedDirectories } from "./unlisted-directories.ts";
 import type { SyncedInode, SyncedMount, SyncView } from "./view.ts";
 
 export type SyncLimits = {
@@ -162,6 +163,17 @@ export class MetadataSync {
 
   get listingCount(): number {
     return this.#directories.listingCount;
+  }
+
+  /** Also `path` itself if its listing is overdue, because the polls of a silent store are skipped. */
+  unlistedNear(path: Path, mount: SyncedMount | undefined): Unlisted[] {
+    const found = this.unlisted.near(path);
+    if (mount === undefined || mount.root !== undefined || !this.silence.isSilent(mount.id)) return found;
+    const { syncedMs = 0 } = this.#deps.view.inode(path) ?? {};
+    const intervalMs = this.maxAgeMs(mount);
+    const isOverdue = syncedMs > 0 && !this.#isListedWithin(path, intervalMs + waitLimits.stuckMs);
+    if (!isOverdue || found.some(({ directory }) => directory === path)) return found;
+    return [...found, { directory: path, reason: silentReason, sinceMs: Math.round(syncedMs + intervalMs) }];
   }
 
   /** Makes a lookup or listing, counts it, and notes whether the store answers. */

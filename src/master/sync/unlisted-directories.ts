@@ -11,6 +11,7 @@ import type { SyncView } from "./view.ts";
 const directoriesMax = 10_000;
 /** A failure is dropped if no listing has repeated it for two of the mount's intervals and this time. */
 const expiryMs = 60_000;
+export const silentReason = "its under store does not respond";
 
 /** `sinceMs` is wall time. */
 export type Unlisted = { readonly directory: Path; readonly reason: string; readonly sinceMs: number };
@@ -23,6 +24,8 @@ type Entry = {
   readonly syncedMs: number | undefined;
   readonly untilMs: number;
   readonly error?: string | undefined;
+  /** Only one request has failed, and soon. Its repetition may be far off. */
+  readonly isSingle?: boolean;
 };
 
 type Dependencies = {
@@ -48,7 +51,7 @@ export class UnlistedDirectories {
     const before = this.#ifCurrent(entries.get(directory));
     if (!Number.isFinite(intervalMs) || (before === undefined && entries.size >= directoriesMax)) return request;
     const own = before ?? { directory, beganMs: clock.monotonicMs(), syncedMs: view.inode(directory)?.syncedMs };
-    entries.set(directory, { ...own, untilMs: Number.POSITIVE_INFINITY });
+    entries.set(directory, { ...own, untilMs: Number.POSITIVE_INFINITY, isSingle: false });
     try {
       const result = await request;
       entries.set(directory, undefined);
@@ -56,7 +59,8 @@ export class UnlistedDirectories {
     } catch (thrown) {
       const error = isStoreFault(thrown) ? messageOf(thrown) : before?.error;
       const untilMs = clock.monotonicMs() + 2 * intervalMs + expiryMs;
-      entries.set(directory, error === undefined ? undefined : { ...own, error, untilMs });
+      const isSingle = before === undefined && clock.monotonicMs() - own.beganMs < waitLimits.stuckMs;
+      entries.set(directory, error === undefined ? undefined : { ...own, error, untilMs, isSingle });
       throw thrown;
     }
   }
@@ -68,8 +72,8 @@ export class UnlistedDirectories {
     return entries.paths.near(path).flatMap((directory) => {
       const entry = this.#ifCurrent(entries.get(directory));
       const ageMs = clock.monotonicMs() - (entry?.beganMs ?? Number.POSITIVE_INFINITY);
-      if (ageMs < waitLimits.stuckMs) return [];
-      const reason = entry?.error ?? "its under store does not respond";
+      if (ageMs < waitLimits.stuckMs || entry?.isSingle === true) return [];
+      const reason = entry?.error ?? silentReason;
       return { directory, reason, sinceMs: Math.round(clock.wallMs() - ageMs) };
     });
   }
