@@ -69,7 +69,7 @@ export class Users {
   async unmount(mount: string): Promise<void> {
     await this.#removeAliases((target) => target.mount === mount);
     this.#copies.forget((each) => each.mount === mount);
-    // KNOWN FAILURE: the next start of that commit links new copies into the directory, so the open ones protect it no longer.
+    // Only a lease protects a directory whose files are replaced by new copies (docs/reference/model-files.md).
     for (const engine of this.#engines)
       if (engine.isUnleased && engine.version.mount === mount) await this.#stop(engine);
     await this.#stage.operator.unmount(mount);
