@@ -44,7 +44,7 @@ export async function checkUsedCluster(seed: number, { hasFaults = true } = {}):
   return { ticks: taken.length, counts, violation: failure && `${failure}\n${remedy}` };
 }
 
-async function run({ workers, steps }: History, isLogged = false): Promise<Run> {
+export async function run({ workers, steps }: History, isLogged = false): Promise<Run> {
   using clock = await SkippingClock.start();
   const logger = isLogged ? consoleLogger(clock) : silentLogger;
   await using stage = await Stage.start(workers, clock, logger);

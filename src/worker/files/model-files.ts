@@ -59,6 +59,8 @@ export const modelFilesLimits: ModelFilesLimits = {
 };
 
 const treesNotifiedPerMs = 10;
+/** A start that lacks space waits for two heartbeats, which must show that the previous engine has closed its files. */
+const openCheckMs = 500;
 /** A sweep asks the disk about each tree. */
 const sweepRestPerTreeMs = 10;
 
@@ -91,6 +93,7 @@ export class ModelFiles implements CacheExports {
   #notifiedMs = -Infinity;
   #notifyTimer: Timer | undefined;
   #sweepDueMs = 0;
+  #openTimer: Timer | undefined;
   #isClosed = false;
 
   private constructor(dependencies: ModelFilesDependencies, leases: LeaseStore) {
@@ -332,6 +335,7 @@ export class ModelFiles implements CacheExports {
     await this.#catalogue?.close();
     await this.#reconciler.close();
     this.#notifyTimer?.clear();
+    this.#openTimer?.clear();
     await this.leases.close();
   }
 
@@ -390,7 +394,23 @@ export class ModelFiles implements CacheExports {
     if (!this.#isClosed) cache.freeAgain();
   }
 
+  /** Follows the trees that programs have open. Nothing announces the end of such a use. */
+  #watchOpen(): void {
+    const check = async (): Promise<void> => {
+      const open = [...this.#reconciler.state.trees.values()].filter(({ use }) => use === "open");
+      for (const tree of open) {
+        if (this.#isClosed || this.leases.hasDirectory(tree.directory)) continue;
+        await this.#reconciler.remove(tree, "sweep");
+        if (tree.use === undefined && !this.#isClosed) this.#deps.cache.freeAgain([...tree.held.keys()]);
+      }
+      this.#openTimer = undefined;
+      if (open.length > 0) this.#watchOpen();
+    };
+    if (!this.#isClosed) this.#openTimer ??= this.#deps.clock.timer(openCheckMs, () => void check());
+  }
+
   #notifyShown(): void {
+    this.#watchOpen();
     const { clock } = this.#deps;
     this.#shown = undefined;
     // Each notification lists all models, so the interval between two grows with their number.
