@@ -130,8 +130,9 @@ export class ModelResolver {
       throw isRefused && !errorsOfKnownRepository.has(error.details?.["hubError"]) ? refusal : error;
     });
     const vacant = snapshot && (await hub.vacant(snapshot.directory, revision));
-    if (snapshot === undefined || vacant !== this.directory(repository)) throw refusal;
-    return foundOnHub(hub.directory(repository), snapshot);
+    if (snapshot === undefined) throw refusal;
+    if (vacant === this.directory(repository)) return foundOnHub(hub.directory(repository), snapshot);
+    throw new HeadpondError("denied", refusal.message, { details: { isReserved: true } });
   }
 
   async #findSpelled(repository: HubRepository, revision: string): Promise<Found> {

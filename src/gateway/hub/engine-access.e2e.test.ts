@@ -5,11 +5,17 @@ import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
+import { parsePath } from "../../base/path.ts";
 import { connect } from "../../client/connect.ts";
+import { HttpServer } from "../../io/http/server.ts";
+import { silentLogger } from "../../io/logger.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { startFakeHub } from "../../testing/hub/fake-hub.ts";
 import { type TestCluster, withCluster, writeModel } from "../../testing/processes/cluster.ts";
+import { EngineMirror } from "./engine-mirror.ts";
 import { EngineRepositories } from "./engine-repositories.ts";
+import type { FetchedLeases } from "./fetched-leases.ts";
+import { HubProxy } from "./hub-proxy.ts";
 
 test("read on /hub is enough for the Hub's repositories, unless the cluster has the name", async (t) => {
   const hub = await startFakeHub();
@@ -18,7 +24,7 @@ test("read on /hub is enough for the Hub's repositories, unless the cluster has 
   const commit = hub.addCommit("acme/open", files);
   for (const tag of ["v1", "prod"]) hub.addTag("acme/open", tag, commit);
   const data = hub.addCommit("acme/data", files, { kind: "dataset" });
-  for (const name of ["acme/hidden", "acme/cached"]) hub.addCommit(name, files);
+  for (const name of ["acme/hidden", "acme/cached", "Team/sql", "other/base"]) hub.addCommit(name, files);
   const secrets = await mkdtemp(join(tmpdir(), "headpond-test-"));
   t.after(() => rm(secrets, { recursive: true }));
   const environment = {
@@ -60,6 +66,26 @@ test("read on /hub is enough for the Hub's repositories, unless the cluster has 
     }
     assert.equal(answers.size, 1);
     assert.match([...answers].join(), /alice may not/);
+
+    // What the cluster refuses goes to the engine's own Hub, unless the name is the cluster's.
+    const clock = new NodeClock();
+    const proxy = new HubProxy({ endpoint: hub.endpoint, mayBeMirror: false, outbound: undefined, clock });
+    const source = { path: parsePath("/models/team/chat/v1"), version: commit };
+    const mirror = new EngineMirror({
+      ...{ proxy, clock, refusal: "", adapters: { commits: new Map(), onMoved: assert.fail } },
+      named: [{ kind: "model", name: "team/chat", commit, refs: [], source }],
+      leases: {} as FetchedLeases,
+    });
+    const server = new HttpServer({
+      ...{ clock, logger: silentLogger },
+      handler: (request, response) => mirror.handle("", { client, hubToken: undefined }, request, response),
+    });
+    t.after(() => Promise.all([server.close(0), proxy.close()]));
+    const { port } = await server.listen({ host: "127.0.0.1", port: 0 });
+    for (const [name, status] of Object.entries({ "acme/hidden": 403, "Team/sql": 403, "other/base": 200 })) {
+      const response = await fetch(`http://127.0.0.1:${port}/api/models/${name}`);
+      assert.equal(response.status, status, `${name}: ${await response.text()}`);
+    }
   };
   await withCluster(0, run, { environment });
 });

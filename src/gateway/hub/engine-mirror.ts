@@ -71,6 +71,9 @@ export class EngineMirror {
         !(mayPass && this.#wasChanged(route)) &&
         (await this.#respond(route, { access, request, response }).catch((error: unknown) => {
           if (!mayPass || response.headSent || !isNotProvided(error)) throw error;
+          // Without a grant, the masters do not say whose name it is.
+          if (isHeadpondError(error) && "repository" in route && this.#repositories.isOwn(route.repository))
+            throw error;
           return false;
         }));
       if (isServed) return;
@@ -204,7 +207,7 @@ function fetchedModel({ name }: HubRepository, { commit, resolved }: ClusterComm
 /** Not during an outage: a repository of the Hub must not stand in for one of the cluster that has the same name. */
 function isNotProvided(error: unknown): boolean {
   if (error instanceof ReservedNameError) return false;
-  if (!(error instanceof HubError)) return isHeadpondError(error, "denied");
+  if (!(error instanceof HubError)) return isHeadpondError(error, "denied") && error.details?.["isReserved"] !== true;
   // Without a code, it is about an organisation.
   return error.code === "RepoNotFound" || error.status === 403 || (error.status === 404 && error.code === undefined);
 }

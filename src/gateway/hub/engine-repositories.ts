@@ -9,7 +9,12 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { getOrRequest } from "../../base/maps.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
-import { type HubSettings, hubRootsDefault, hubSettingsDefault } from "../../base/models/hub-settings.ts";
+import {
+  type HubSettings,
+  hubRootsDefault,
+  hubSettingsDefault,
+  namesOrganization,
+} from "../../base/models/hub-settings.ts";
 import { formatHubUri, type HubRepository, isRepositoryNamePart } from "../../base/models/hub-uri.ts";
 import { commitPattern, normalRevision, splitSpelledRevision } from "../../base/models/name.ts";
 import { usable } from "../../base/models/published-files.ts";
@@ -90,6 +95,8 @@ export class EngineRepositories {
   readonly #moves = new BoundedMap<string, string>({ entriesMax: commitsMax });
   readonly #notes = new BoundedMap<Path, HubNotes>({ entriesMax: commitsMax });
   readonly #noteRequests: BoundedMap<Path, Promise<void>>;
+  /** Those of which the engine has a model of the cluster's own. */
+  readonly #organizations = new BoundedMap<string, true>({ entriesMax: commitsMax });
   #settings: HubSettings | undefined;
 
   constructor(dependencies: EngineRepositoriesParts) {
@@ -98,6 +105,17 @@ export class EngineRepositories {
     const expiry = { afterMs: unselectedMs, nowMs: () => dependencies.clock.monotonicMs() };
     this.#unselected = new BoundedMap({ entriesMax: commitsMax, expiry });
     this.#noteRequests = new BoundedMap({ entriesMax: commitsMax, expiry });
+    for (const each of dependencies.named) if (each.source !== undefined) this.#noteSource(each, each.source.path);
+  }
+
+  /** Whether the engine's other models show that this name is the cluster's, and never means a Hub. */
+  isOwn(repository: HubRepository): boolean {
+    const isHandedBack = namesOrganization(this.#settings?.allow ?? [], repository.name);
+    return !isHandedBack && this.#organizations.get(organizationOf(repository)) === true;
+  }
+
+  #noteSource(repository: HubRepository, path: Path): void {
+    if (snapshotOf(path) === undefined) this.#organizations.set(organizationOf(repository), true);
   }
 
   versionsOf(repository: HubRepository): readonly NamedRepository[] {
@@ -215,6 +233,7 @@ export class EngineRepositories {
       const commit = new HubCommit({ ...usable(listed), commit: found.commit }, found.source === "hub");
       const answer = { commit, resolved: { ...located, version: listed.commit } };
       this.#announced.set(keyOf(repository, found.commit), answer);
+      this.#noteSource(repository, listed.path);
       return answer;
     } catch (error) {
       throw asHubAnswers(error, repository.name);
@@ -273,6 +292,10 @@ export class EngineRepositories {
     this.#settings ??= { ...hubSettingsDefault, ...(await client.serverInfo(call)).hub, ...this.#deps.hub };
     return this.#settings;
   }
+}
+
+function organizationOf({ kind, name }: HubRepository): string {
+  return `${kind} ${name.toLowerCase().split("/")[0]}`;
 }
 
 /** Those that an engine may ask for by name. The format `safetensors` promises that no pickle is loaded. */
