@@ -3,6 +3,7 @@
 import { HeadpondError } from "../base/errors.ts";
 import type { ModelStatus } from "../base/models/model-status.ts";
 import { normalizeSelection } from "../base/models/selection.ts";
+import { mainAttribute } from "../base/models/version-names.ts";
 import { type Path, parentPath, parsePath, rootPath } from "../base/path.ts";
 import type { RemainingCopy } from "../base/status/remaining-copies.ts";
 import type { MountHealth } from "../base/status/store-requests.ts";
@@ -24,6 +25,7 @@ import type { Models } from "./models/models.ts";
 import type { MasterOptions } from "./options.ts";
 import type { AliasService } from "./policies/alias-service.ts";
 import type { PolicyService } from "./policies/policy-service.ts";
+import type { VersionCopies } from "./policies/version-copies.ts";
 import type { QuotaService } from "./quotas/quota-service.ts";
 import type { ReplicationManager } from "./replication/replication-manager.ts";
 import type { AbsentWorkers } from "./services/absent-workers.ts";
@@ -73,6 +75,7 @@ export type Services = {
   readonly access: AccessService;
   readonly leadership: Leadership;
   readonly changes: NamespaceChanges;
+  readonly versionCopies: Pick<VersionCopies, "beforeMain">;
   readonly reads: NamespaceReads;
   readonly storeCopies: StoreCopies;
   readonly writes: StagedWriteService;
@@ -199,7 +202,10 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
         services.linkReview.beforeRename(from, to, context.signal, rename),
       ),
     ),
-    setAttributes: change((request) => changes.setAttributes(request)),
+    setAttributes: change(async (request, { signal }) => {
+      await services.versionCopies.beforeMain(parsePath(request.path), request.set?.[mainAttribute], signal);
+      return changes.setAttributes(request);
+    }),
     pin: change((request, context) => quotas.pin(request, context, () => changes.pin(request))),
     ttl: change((request) => changes.ttl(request)),
     replicas: change((request) => changes.replicas(request)),

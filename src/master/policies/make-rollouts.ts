@@ -127,6 +127,7 @@ export function makeRollouts(parts: Parts & { readonly manifests: Pick<Manifests
     check: new VersionCheck({ ...all, inspection }),
     damageOf: (version: Parameters<Publishing["damageOf"]>[0]) => publishing.damageOf(version),
     earlier: parts.earlier,
+    copies,
     decider,
     policies,
     versions,

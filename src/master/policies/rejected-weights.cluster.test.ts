@@ -113,6 +113,24 @@ test("a rejected copy stays rejected after a remount, until an operator chooses 
   assert.equal((await client.revision(model, "prod")).path, `${model}/v3`);
 });
 
+test("the plain name never leads to a copy of rejected weights under other etags, also without a policy", async (context) => {
+  const { client, cluster } = await begin(context);
+  const other = "/models/acme/other";
+  const publish = async (version: string, files: Files): Promise<string> => {
+    for (const [name, text] of Object.entries(files))
+      cluster.put(`${other}/${version}/${name}`, text, { etag: `"${randomUUID()}"` });
+    for await (const _ of client.sync("/models", { recursive: true }));
+    await client.revision(`${other}/${version}`);
+    await client.setAttributes(other, { set: { "revision.main": version } });
+    return (await client.revision(other)).path.slice(-2);
+  };
+  await publish("v1", good);
+  await publish("v2", bad);
+  await cluster.master.client.call(methods.setAlias, { path: `${other}@main`, target: `${other}/v1`, rollback: true });
+  assert.equal(await publish("v3", { ...bad, ...output }), "v1");
+  assert.equal(await publish("v4", { ...good, "model.onnx": "best" }), "v4");
+});
+
 test("without a policy, a rollback of the plain name outlasts a remount and a copy", async (context) => {
   const { client, cluster } = await begin(context);
   const other = "/models/acme/other";

@@ -9,14 +9,15 @@ import { toHeadpondError } from "../../base/errors.ts";
 import { type ModelVersion } from "../../base/models/aliases.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
 import { versionBefore } from "../../base/models/version-identity.ts";
-import type { Path } from "../../base/path.ts";
+import { isVersionName } from "../../base/models/version-names.ts";
+import { joinPath, type Path } from "../../base/path.ts";
 import { isTagsDirectory } from "../../base/repository-mounts.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { ByteComparison } from "../models/byte-comparison.ts";
 import { keepsCommits } from "../models/commits.ts";
 import type { EarlierCommits } from "../models/earlier-commits.ts";
-import { listedContents, type Scope, stableDigest } from "../models/needed-files.ts";
+import { listedContents, type Scope, stableDigest, type VersionFiles } from "../models/needed-files.ts";
 import type { Revisions } from "../models/revisions.ts";
 import type { Model } from "../models/unit-scan.ts";
 import { withCopy } from "../rollout/rejected-files.ts";
@@ -47,7 +48,7 @@ const attemptsMax = 4;
 
 export class VersionCopies {
   readonly #deps: VersionCopiesDependencies;
-  /** By commit. */
+  /** By `listedContents`. */
   readonly #failures = new BoundedMap<string, number>({ entriesMax: 10_000 });
 
   constructor(dependencies: VersionCopiesDependencies) {
@@ -79,7 +80,14 @@ export class VersionCopies {
       await revisions.equate(path, commit, listedContents(model, "copy"));
   }
 
-  async #recognizeWeights(model: Model, series: Path, signal: AbortSignal): Promise<void> {
+  /** `publish` is about to make this version `main`, which waits for no policy. */
+  async beforeMain(series: Path, name: string | undefined, signal: AbortSignal): Promise<void> {
+    const isNamed = name !== undefined && isVersionName(name);
+    const version = isNamed ? this.#deps.earlier.filesOf({ path: joinPath(series, name) }) : undefined;
+    if (version !== undefined) await this.#recognizeWeights(version, series, signal);
+  }
+
+  async #recognizeWeights(model: VersionFiles, series: Path, signal: AbortSignal): Promise<void> {
     const { aliases, earlier } = this.#deps;
     for (const state of aliases.names.of(series)) {
       const own = state.rejected.filter(({ weights, homeEpoch }) => weights?.length !== 0 && homeEpoch === undefined);
@@ -120,18 +128,18 @@ export class VersionCopies {
 
   /** Throws if the comparison should be tried again. */
   async #copiedContents(
-    model: Model,
+    model: VersionFiles,
     { original, fallback, scope }: Candidate,
     signal: AbortSignal,
   ): Promise<string | undefined> {
-    const { path, commit } = model;
+    const { path } = model;
     try {
       const contents = await this.#shared(model, original, signal, scope);
       return contents && fallback && (await this.#shared(model, fallback, signal, scope)) ? undefined : contents;
     } catch (error) {
       signal.throwIfAborted();
-      const failures = (this.#failures.get(commit) ?? 0) + 1;
-      this.#failures.set(commit, failures);
+      const failures = (this.#failures.get(listedContents(model)) ?? 0) + 1;
+      this.#failures.set(listedContents(model), failures);
       if (toHeadpondError(error).retryable && failures < attemptsMax) throw error;
       this.#deps.logger.info("could not compare a version with an earlier one", { path, other: original.path, error });
       return undefined;
@@ -139,7 +147,12 @@ export class VersionCopies {
   }
 
   /** The contents of `other`, if the model has the same bytes. */
-  async #shared(model: Model, other: ModelVersion, signal: AbortSignal, scope?: Scope): Promise<string | undefined> {
+  async #shared(
+    model: VersionFiles,
+    other: ModelVersion,
+    signal: AbortSignal,
+    scope?: Scope,
+  ): Promise<string | undefined> {
     const { earlier, comparison } = this.#deps;
     const { path, commit, contents = earlier.contentsOf(path, commit) } = other;
     const files = contents && (earlier.filesWith(path, contents) ?? earlier.filesOf({ path, contents })?.files);

@@ -482,6 +482,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     jobPath: job,
   });
   const handlers = masterHandlers({
+    versionCopies: parts.rollouts.copies,
     hubGuard,
     pruning,
     waits,
