@@ -130,4 +130,6 @@ test("an engine gets a name with the commit, and still serves the name that its 
   ] as const;
   for (const [given, expected] of rows)
     assert.equal(withVersionedName(given.split(" "), versioned).join(" "), expected);
+  const configured = withVersionedName(argv("vllm serve a/b"), versioned, argv("--served-model-name chat -- vllm"));
+  assert.deepEqual(configured, ["vllm", "serve", versioned.name]);
 });

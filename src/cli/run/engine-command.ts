@@ -216,11 +216,11 @@ export function withModels([program = "", ...args]: readonly string[], models: r
   return [program, ...args.map((arg, i) => (isServedName(arg, args[i - 1]) ? arg : fill(arg)))];
 }
 
-/** Gives vLLM `versioned` in place of the model's name, under which its clients still find it. */
-export function withVersionedName(argv: readonly string[], versioned: NamedModel): readonly string[] {
+/** Gives vLLM `versioned` in place of the model's name, under which its clients still find it. `all` adds its other options. */
+export function withVersionedName(argv: readonly string[], versioned: NamedModel, all = argv): readonly string[] {
   const words = withModels(argv, [versioned]);
   const written = argv.find((word, i) => word !== words[i]);
-  if (written === undefined || optionValue(argv, ["--served-model-name"]) !== undefined) return words;
+  if (written === undefined || optionValue(all, ["--served-model-name"]) !== undefined) return words;
   return [...words, "--served-model-name", splitAssignment(written).value];
 }
 

@@ -21,6 +21,7 @@ import { publishHint } from "../core/hub-path.ts";
 import { withSelectionFlags } from "../core/selection-flags.ts";
 import { explainForeignOptions } from "../core/unknown-command.ts";
 import { directoryPlaceholder, withModels, withVersionedName } from "./engine-command.ts";
+import { readEngineConfig } from "./engine-config.ts";
 import { engineEnvironment, hubModeOf } from "./engine-environment.ts";
 import { engineKey } from "./engine-key.ts";
 import {
@@ -38,7 +39,7 @@ import { ownHubCache, sharedHubCache } from "./hub-cache.ts";
 import { installedKernels } from "./installed-kernels.ts";
 import { detachSnapshot, readLaunch } from "./reload/engine-child.ts";
 import { withGate } from "./reload/gate.ts";
-import { sharesByName, withoutAdapters } from "./reload/vllm-command.ts";
+import { sharesByName, withConfig, withoutAdapters } from "./reload/vllm-command.ts";
 import { RunDirectory } from "./run-directory.ts";
 import { ModelProvider } from "./without-masters.ts";
 
@@ -97,6 +98,10 @@ export function addRun(commands: Commands): void {
       leases: [],
     };
     const provider = new ModelProvider(start, launch?.worker);
+    const read = readEngineConfig(argv);
+    // The engine itself reports a file that it cannot read.
+    const config = read instanceof HeadpondError ? {} : read;
+    const versioned = (main: EngineModel): EngineModel[] => (sharesByName(argv, config) ? [underCommit(main)] : []);
     const runVariable = newRunVariable();
     const files = new RunDirectory(enginesDirectory(flags), (message) => context.output.note(message));
     let models: [EngineModel, ...EngineModel[]];
@@ -109,7 +114,7 @@ export function addRun(commands: Commands): void {
         ...(await providePlainAdapters(start, models, (each) => provider.provide(each, { isOptional: true }))),
       );
       const placed = { ...start, worker: await provider.worker };
-      hub = await files.write((directory) => prepareHub(placed, [...models, ...versioned(argv, models)], directory));
+      hub = await files.write((directory) => prepareHub(placed, [...models, ...versioned(models[0])], directory));
     } finally {
       // It also releases the leases if this process fails.
       const handover = { runVariable, leases: start.leases, mirror: hub?.mirror };
@@ -123,15 +128,16 @@ export function addRun(commands: Commands): void {
     const given = { ...caches, ...process.env, HEADPOND_MODEL_DIR: directory, [runVariable]: "1" };
     const environment = engineEnvironment({ ...hub, endpoint }, given);
     const words = withModels(withoutAdapters(argv, launch?.laterAdapters ?? []), [{ ...main, directory }, ...others]);
-    const command = withGate(versioned(argv, models).reduce(withVersionedName, words), environment, launch?.gate);
+    const named = versioned(main).map((each) => withVersionedName(words, each, withConfig(argv, config)));
+    const command = withGate(named[0] ?? words, environment, launch?.gate);
     return execEngine(context, executable, command.argv, command.environment);
   });
   explainForeignOptions(run);
 }
 
-/** The model under a name with its commit, if the engine shares caches that would otherwise confuse its versions. */
-function versioned(argv: readonly string[], [main]: readonly [EngineModel, ...EngineModel[]]): EngineModel[] {
-  return sharesByName(argv) ? [{ ...main, word: main.name, name: `${main.name}.at.${main.commit.slice(0, 12)}` }] : [];
+/** The model under a name with its commit, for an engine that shares caches which would confuse its versions. */
+function underCommit(main: EngineModel): EngineModel {
+  return { ...main, word: main.name, name: `${main.name}.at.${main.commit.slice(0, 12)}` };
 }
 
 /** Builds the cache of links, and plans the mirror unless the engine is to stay offline. */

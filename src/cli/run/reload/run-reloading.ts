@@ -1,13 +1,11 @@
 /** `run --reload`: checks the command, finds the aliases to follow, leases their first versions, and supervises the engine. */
 
 import { randomUUID } from "node:crypto";
-import { readFileSync } from "node:fs";
 import { hostname } from "node:os";
 import { resolve } from "node:path";
-import { parse } from "yaml";
 import { formatAddress } from "../../../base/address.ts";
 import { present } from "../../../base/assert.ts";
-import { HeadpondError, toHeadpondError } from "../../../base/errors.ts";
+import { HeadpondError } from "../../../base/errors.ts";
 import { backticked } from "../../../base/shell.ts";
 import { parseDurationMs } from "../../../base/units.ts";
 import { movingAlias } from "../../../client/models/name-paths.ts";
@@ -15,7 +13,8 @@ import { findProgram } from "../../artifacts/engine-process.ts";
 import type { Flags } from "../../artifacts/key-flags.ts";
 import type { Context } from "../../core/context.ts";
 import { resolveModel } from "../../core/hub-path.ts";
-import { directoryPlaceholder, enginePackageOf, optionValue } from "../engine-command.ts";
+import { directoryPlaceholder } from "../engine-command.ts";
+import { readEngineConfig } from "../engine-config.ts";
 import { installedEngine } from "../engine-key.ts";
 import { companionSource, companionsOf, holderOf, mainSource, type Start } from "../engine-models.ts";
 import { findWorker } from "../find-worker.ts";
@@ -39,7 +38,9 @@ export async function runReloading(
   argv: readonly string[],
 ): Promise<number> {
   const { signal } = context;
-  const command = readVllmCommand(argv, readEngineConfig(argv), process.env);
+  const config = readEngineConfig(argv);
+  if (config instanceof HeadpondError) throw refusal(config.message);
+  const command = readVllmCommand(argv, config, process.env);
   const [drainMs = drainMsDefault, loadMs] = [flags["drainTimeout"], flags["reloadTimeout"]].map((text) =>
     typeof text === "string" ? parseDurationMs(text) : undefined,
   );
@@ -121,14 +122,4 @@ function requireServed({ models, hasRevision }: VllmCommand, names: readonly str
       `follows ${names[0]}, but the engine serves another model: write ${backticked`vllm serve ${names[1] ?? ""}`}`,
     );
   if (hasRevision) throw refusal("chooses the version by the alias: remove the engine's --revision");
-}
-
-function readEngineConfig(argv: readonly string[]): object {
-  const path = enginePackageOf(argv) === "vllm" ? optionValue(argv, ["--config"]) : undefined;
-  try {
-    // As PyYAML reads it.
-    return path === undefined ? {} : { ...(parse(readFileSync(path, "utf8"), { version: "1.1" }) as object) };
-  } catch (error) {
-    throw refusal(`cannot read the engine's --config ${path}: ${toHeadpondError(error).message}`);
-  }
 }

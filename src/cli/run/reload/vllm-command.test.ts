@@ -32,9 +32,10 @@ test("only caches and loaders outside the engine know a model by its name", () =
   const sharing = [connector("NixlConnector"), "--kv-offloading-backend lmcache", "--load-format modelexpress"];
   const all = [...sharing, connector("OffloadingConnector"), "--load-format auto", "-tp 2"];
   assert.deepEqual(
-    all.filter((options) => sharesByName(`vllm serve a/b ${options}`.split(" "))),
+    all.filter((options) => sharesByName(`vllm serve a/b ${options}`.split(" "), {})),
     sharing,
   );
+  assert.ok(sharesByName(["vllm", "serve", "a/b"], { "kv-transfer-config": { kv_connector: "LMCacheConnectorV1" } }));
 });
 
 test("all API keys are found", () => {

@@ -53,8 +53,7 @@ export function readVllmCommand(argv: readonly string[], config: object, environ
     throw refusal(
       `works only with \`vllm serve\`, not with ${argv[0]}: start vLLM directly after --, or drop --reload`,
     );
-  // The command line has precedence.
-  const words = [...Object.entries(config).flatMap(asOption), "--", ...argv];
+  const words = withConfig(argv, config);
   const value = (...names: string[]): string | undefined => optionValue(words, names);
   const spanning = spanningOption(words);
   if (spanning !== undefined)
@@ -98,9 +97,15 @@ export function readVllmCommand(argv: readonly string[], config: object, environ
 }
 
 /** Whether the engine exchanges KV blocks or weights with others, which know its model only by its name. */
-export function sharesByName(argv: readonly string[]): boolean {
-  const isSharing = sharedConnector(argv) !== undefined || optionValue(argv, ["--load-format"]) === "modelexpress";
+export function sharesByName(argv: readonly string[], config: object): boolean {
+  const words = withConfig(argv, config);
+  const isSharing = sharedConnector(words) !== undefined || optionValue(words, ["--load-format"]) === "modelexpress";
   return isSharing && enginePackageOf(argv) === "vllm";
+}
+
+/** All options, for `optionValue`. The command line has precedence over the `--config` file. */
+export function withConfig(argv: readonly string[], config: object): string[] {
+  return [...Object.entries(config).flatMap(asOption), "--", ...argv];
 }
 
 /** Removes these entries of `--lora-modules`, and the option if none remains. Only its last use counts. */
