@@ -7,6 +7,7 @@ import type { Config } from "../../base/config.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import { parseModelPath, splitAlias } from "../../base/models/aliases.ts";
 import { isRejectedOnNode } from "../../base/models/node-names.ts";
 import { parsePath } from "../../base/path.ts";
 import { MiB } from "../../base/units.ts";
@@ -99,6 +100,11 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
     api: options.followsAliases || options.groupLabels?.length ? connectToKubernetes() : undefined,
     followsAliases: options.followsAliases,
     groupLabels: options.groupLabels,
+    isAlias: async (name) => {
+      const path = parseModelPath(name, parsePath(config["gateways.hubRoot"]));
+      const aliases = await node.aliases.list({ path: splitAlias(path).series, historyMax: 0, timeoutMs: 2000 });
+      return aliases.some((alias) => alias.path === path);
+    },
     volumesOf: (uid) => volumes.ofPod(uid).map(({ record }) => record),
     events: parts.events,
     metrics,

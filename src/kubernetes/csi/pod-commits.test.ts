@@ -47,6 +47,8 @@ function start(annotations: Record<string, string>, options: Options = {}) {
     api: { core: { readNamespacedPod }, apps },
     followsAliases: isOn,
     groupLabels: "groupLabels" in options ? options.groupLabels : ["group"],
+    isAlias: async (name) =>
+      name === "a/down@v2" ? assert.fail("no master responds") : /a\/b@(?:v1|eu-1)$/.test(name),
     volumesOf: () => volumes,
     events: { record: (_, { reason }) => void events.push(reason) },
     metrics: { awaitingCommit: 0 },
@@ -69,6 +71,8 @@ test("a volume gets the commit of its own name, and only if the pod follows that
 test("a rank that does not follow its name mounts it only if it cannot move", async () => {
   const moving = ["a/b", "a/b@prod", "a/b.at.prod", "a/b:Q4_0", "hf://a/b", "hf://a/b@refs/pr/1", "/models/a/b@prod"];
   const fixed = ["a/b@v2", "a/b/v2", "a/b.at.step-7", `a/b@${v1}`, "hf://a/b@v1.0", `hf://a/b@${v1}:Q4_0`, "/data/b"];
+  moving.push("a/b@v1", "a/b@eu-1", "a/b.at.eu-1", "/models/a/b@v1");
+  fixed.push("a/down@v2");
   for (const isOn of [true, false]) {
     for (const name of moving) {
       const message = isOn ? /different versions .* all its pods$/ : /different versions .*followAliases=true/;

@@ -7,7 +7,7 @@
 import type { AppsV1Api, CoreV1Api, V1ObjectMeta, V1Pod } from "@kubernetes/client-node";
 import { exponentialMs } from "../../base/backoff.ts";
 import { HeadpondError, ignoring, toHeadpondError } from "../../base/errors.ts";
-import { commitPattern, parseModelName, splitSpelledRevision } from "../../base/models/name.ts";
+import { commitPattern, parseModelName, type RepositoryName, splitSpelledRevision } from "../../base/models/name.ts";
 import { isOrderedName } from "../../base/models/version-names.ts";
 import type { Clock } from "../../io/clock.ts";
 import { callKubernetes } from "../api.ts";
@@ -46,6 +46,8 @@ type Dependencies = {
   readonly followsAliases: boolean;
   /** Those of the controller. If they are unknown, any pod may be a rank. */
   readonly groupLabels: readonly string[] | undefined;
+  /** Asks the masters about a name such as `acme/chat@prod-2`. */
+  readonly isAlias: (name: string) => Promise<boolean>;
   readonly volumesOf: (uid: string) => readonly Pick<VolumeRequest, "target" | "spec">[];
   readonly events: PodEvents;
   readonly metrics: Pick<CsiMetrics, "awaitingCommit">;
@@ -63,11 +65,13 @@ export class PodCommits {
   async apply(request: VolumeRequest, signal: AbortSignal): Promise<VolumeRequest> {
     const { api, followsAliases, volumesOf } = this.#deps;
     const { pod, spec, target } = request;
-    if (pod === undefined || !(mayMove(spec) || (followsAliases && !spec.model.startsWith("/")))) return request;
+    if (pod === undefined) return request;
     // A volume keeps its commit, whatever has become of the annotations or of following.
     const known = volumesOf(pod.uid).find((each) => each.target === target);
     if (known !== undefined) return withCommit(request, known.spec.commit);
-    return api === undefined ? request : withCommit(request, await this.#await(api, pod, spec, signal));
+    const mayFollow = followsAliases && !spec.model.startsWith("/");
+    if (api === undefined || !(mayFollow || (await this.#mayMove(spec)))) return request;
+    return withCommit(request, await this.#await(api, pod, spec, signal));
   }
 
   async #await(api: PodCommitsApi, pod: PodReference, spec: VolumeSpec, signal: AbortSignal) {
@@ -127,9 +131,9 @@ export class PodCommits {
   }
 
   /** For a pod that resolves the name itself. The ranks of a group would do that at different times. */
-  #refuseRank(metadata: V1ObjectMeta, spec: VolumeSpec): undefined {
+  async #refuseRank(metadata: V1ObjectMeta, spec: VolumeSpec): Promise<undefined> {
     const { groupLabels = [], followsAliases } = this.#deps;
-    if (!mayMove(spec) || declaredGroup(metadata, groupLabels) === undefined) return;
+    if (declaredGroup(metadata, groupLabels) === undefined || !(await this.#mayMove(spec))) return;
     const name = spec.model.startsWith("/") ? "org/name@ALIAS" : spec.model;
     const setting = followsAliases ? "" : ", and set controller.followAliases=true in the Helm chart";
     const remedy = `name a version or a commit after @, or add \`${modelAnnotation}: ${name}\` to the annotations of all its pods${setting}`;
@@ -137,6 +141,15 @@ export class PodCommits {
       "invalid",
       `the ranks of this pod's group could get different versions of ${spec.model}: ${remedy}`,
     );
+  }
+
+  /** A path moves only through an alias. A version starts also while no master says whether it is one. */
+  async #mayMove({ model, commit }: VolumeSpec): Promise<boolean> {
+    const named = parseModelName(model);
+    const [, series, written] = /^([^@]+)@([^/]+)/.exec(named.kind === "path" ? named.path : plainName(named)) ?? [];
+    const revision = commit ?? written;
+    if (revision === undefined || commitPattern.test(revision)) return false;
+    return !isOrderedName(revision) || this.#deps.isAlias(`${series}@${revision}`).catch(() => false);
   }
 
   /** It is a rank, or its containers read the commit. */
@@ -170,16 +183,10 @@ export class PodCommits {
   }
 }
 
-/** Judges by the name alone, so that it needs no master. A path moves only through an alias. */
-function mayMove({ model, commit }: VolumeSpec): boolean {
-  const named = parseModelName(model);
-  const written =
-    named.kind === "path"
-      ? /@([^/]+)/.exec(named.path)?.[1]
-      : (named.revision ?? splitSpelledRevision(named.repository)?.revision ?? "main");
-  const revision = commit ?? written;
-  if (revision === undefined) return false;
-  return !commitPattern.test(revision) && !isOrderedName(revision);
+/** `org/name@revision`. */
+function plainName({ repository, revision }: RepositoryName): string {
+  const spelled = revision === undefined ? splitSpelledRevision(repository) : undefined;
+  return `${(spelled?.repository ?? repository).name}@${revision ?? spelled?.revision ?? "main"}`;
 }
 
 /** Keeps the order of the fields, because specifications are compared as JSON. */
