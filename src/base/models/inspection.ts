@@ -83,7 +83,7 @@ export class Inspection<File extends InspectedFile = FileDescriptor> {
         ? await this.#indexes.of(file, read, signal)
         : parseModelJson(await read(0, file.sizeBytes));
       if (index === undefined) return `${name} is truncated, or is not valid JSON`;
-      if (!indexes.has(name)) return missingComponent(index, names);
+      if (!indexes.has(name)) return missingComponent(index, names, needs?.isWanted);
       return missingFromIndex(name, index, essential, needs?.isWanted) ?? leftoverBeside(name, index, chosen);
     };
     const checked = [...byName].filter(
@@ -110,8 +110,8 @@ export class Inspection<File extends InspectedFile = FileDescriptor> {
   }
 
   async #fileDefect(name: string, file: File, signal: AbortSignal): Promise<string | undefined> {
-    // A tokenizer may have no merges.
-    if (file.sizeBytes === 0 && name.endsWith("merges.txt")) return undefined;
+    // A tokenizer may have no merges, and Triton completes an empty configuration.
+    if (file.sizeBytes === 0 && /(?:merges\.txt|config\.pbtxt)$/.test(name)) return undefined;
     const key = `${file.id} ${name}`;
     const read = (position: number, length: number) => this.#reader.read(file, position, length, signal);
     const result = this.#results.get(key) ?? {

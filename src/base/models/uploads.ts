@@ -106,9 +106,14 @@ export function leftoverBeside(name: string, index: unknown, paths: ReadonlySet<
 }
 
 /** Describes a missing component of a diffusers pipeline. Its `model_index.json` lists them as `[library, class]`. */
-export function missingComponent(index: unknown, paths: readonly string[]): string | undefined {
+export function missingComponent(
+  index: unknown,
+  paths: readonly string[],
+  isWanted: IsWanted = () => true,
+): string | undefined {
   for (const [component, entry] of Object.entries(index ?? {})) {
     if (component.startsWith("_") || !Array.isArray(entry) || typeof entry[1] !== "string") continue;
+    if (!isWanted(`${component}/model.safetensors`)) continue;
     const files = paths.filter((path) => path.startsWith(`${component}/`));
     if (files.length === 0) return `${component}/, which model_index.json names, is missing`;
     const isNetwork = files.includes(`${component}/config.json`) && !/tokenizer|processor|extractor/i.test(entry[1]);

@@ -9,7 +9,7 @@ import { type ErrorCode, errorTable, HeadpondError, ignoring, isHeadpondError, m
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import type { JobStatus } from "../../base/jobs.ts";
 import { commitPath, type ModelVersion, splitAlias, splitCommitPath } from "../../base/models/aliases.ts";
-import { versionOfPath } from "../../base/models/hub-layout.ts";
+import { snapshotOf, versionOfPath } from "../../base/models/hub-layout.ts";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { isVersionPath, localName, repositoryName } from "../../base/models/model-roots.ts";
 import { isRejectedIn, isSameVersion } from "../../base/models/version-identity.ts";
@@ -28,6 +28,7 @@ import {
 } from "../../client/models/directory.ts";
 import { HubMount } from "../../client/models/hub-mount.ts";
 import { currentPath, movingAlias } from "../../client/models/name-paths.ts";
+import { checkUpload } from "../../client/models/unfinished-upload.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Credentials, VolumeSpec } from "./volume-request.ts";
@@ -94,6 +95,7 @@ export class ModelAccess {
   #admit(spec: VolumeSpec, credentials: Credentials, signal: AbortSignal): Promise<Admission> {
     return this.#asPod(credentials, signal, async (pod) => {
       const { hubToken } = credentials;
+      const { node } = this.#deps;
       if (credentials.token !== undefined) await this.#requireGrant(pod, spec, signal);
       const named = await this.#resolve(pod, spec, hubToken, signal);
       const pinned = `${named.source === "hub" ? "hf://" : ""}${named.name}@${spec.commit}`;
@@ -116,6 +118,9 @@ export class ModelAccess {
         if (spec.commit === undefined) warning = text;
       };
       await pod.authorize(path, { to: "bytes", signal, token: hubToken, onWarning });
+      // `model` takes every snapshot for the Hub's, but one in a client's cache may lack files.
+      if (resolved.source === "cluster" && snapshotOf(path) !== undefined)
+        await checkUpload(node, path, { signal, ...selectionOf(spec) });
       const directories = this.#directories(signal);
       const model = await directories.model(path, spec.selection).catch(async (refusal: unknown) => {
         ({ path } = await directories.lastWhole({ ...resolved, path, ...selectionOf(spec) }, refusal));

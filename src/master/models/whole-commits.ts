@@ -163,7 +163,8 @@ export class WholeCommits {
     if (inspected.status === "rejected") throw inspected.reason;
     if (inspected.value !== undefined) return { defect: inspected.value, kind: "incomplete" };
     if (links.status === "rejected") throw links.reason;
-    if (leadership.leads && names.every((name) => !usual.has(name) || needs.chosen.has(name)))
+    const skipped = usual.difference(needs.chosen);
+    if (leadership.leads && skipped.isDisjointFrom(neededFiles(version, "model")))
       this.#record(version, manifest).catch(forget);
     return {};
   }

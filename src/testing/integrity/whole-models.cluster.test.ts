@@ -35,6 +35,11 @@ const outside = { link: "../../../outside" };
 const linkRefusal = /chat_template.jinja is a symbolic link/;
 const quantized = { "m-Q4_K_M.gguf": "whole", "m-Q8_0-00001-of-00002.gguf": "half" };
 const unnumbered = { "model.safetensors.index.json": '{"weight_map":{"a":"a.safetensors","b":"b.safetensors"}}' };
+const pipeline = {
+  "model_index.json": JSON.stringify({ unet: ["diffusers", "UNet"], safety_checker: ["diffusers", "Checker"] }),
+  "unet/config.json": "{}",
+  "unet/diffusion_pytorch_model.safetensors": tensor(1),
+};
 
 const table: Record<string, Row> = {
   "all shards": { files: model },
@@ -52,6 +57,9 @@ const table: Record<string, Row> = {
   "half of a checkpoint beside it": { files: { ...single, [`checkpoint-5/${one}`]: tensor(1) } },
   "half of another quantization": { files: quantized, selection: { weights: "gguf:Q4_K_M" } },
   "half of the selected quantization": { files: quantized, selection: { weights: "gguf:Q8_0" }, refusal: /1 of the 2/ },
+  "a pipeline without a component": { files: pipeline, refusal: /safety_checker\/, which model_index.json names/ },
+  "a missing component that is excluded": { files: pipeline, selection: { exclude: ["safety_checker/"] } },
+  "an empty configuration of Triton": { files: { "config.pbtxt": "", "1/model.onnx": "graph" } },
   "an adapter alone": { files: { "adapter_model.safetensors": tensor(1) } },
   "an unknown format": { files: { "model.safetensors": Buffer.alloc(100), "voice.bin": "x" } },
   "a link within the mount": { files: { ...single, [template]: { link: "config.json" } } },
@@ -149,6 +157,20 @@ test("every surface refuses a model that is not whole, and no other", async (t) 
   }
 });
 
+test("every surface refuses a model that a load of the whole store has cached", async (t) => {
+  const { client, write, starts, withoutSelection } = await start(t);
+  const commit = "a".repeat(40);
+  await write("acme/chat", { ...model, [two]: undefined });
+  await write(`acme/cache/snapshots/${commit}`, { ...model, [two]: undefined });
+  await write("acme/cache", { "refs/main": commit });
+  await (await client.load(root)).done();
+  const { "a start by path": _, ...surfaces } = { ...starts, ...withoutSelection };
+  for (const name of ["acme/chat", "acme/cache"]) {
+    for (const [surface, ask] of Object.entries(surfaces))
+      await assert.rejects(ask(name), /1 of the 2 files/, `${name} by ${surface}`);
+  }
+});
+
 /** Each step is a change in the store, its time in seconds, and whether the directory is then whole. */
 const copies: Record<string, readonly (readonly [Files, number, boolean])[]> = {
   "shards are replaced one by one": [
@@ -213,6 +235,16 @@ test("a start during a copy is refused if the last whole commit is not cached", 
   );
   await write("acme/chat", { [one]: tensor(3) }, 100);
   await assert.rejects(acquire("acme/chat"), /do not belong together/);
+});
+
+test("mixed shards are found although every start leaves out files that no engine needs", async (t) => {
+  const { cluster, client, write, acquire } = await start(t);
+  const [path, selection] = ["/models/acme/chat", { exclude: ["*.md", "original/"] }];
+  await write("acme/chat", { ...model, "README.md": "text", "original/tokenizer.model": "words" });
+  const whole = await acquire(path, selection);
+  await cluster.until("it is recorded", async () => wholeAttribute in (await client.stat(path)).attributes);
+  await write("acme/chat", { [one]: tensor(3) }, 100);
+  assert.equal(await acquire(path, selection), whole);
 });
 
 test("a directory that is first seen during a copy starts when that copy has finished", async (t) => {
