@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { type HubSettings, hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { parsePath } from "../../base/path.ts";
+import { StoredDocuments } from "../../master/policies/stored-documents.ts";
 import { startFakeHub } from "../../testing/hub/fake-hub.ts";
 import { MemoryCluster } from "../../testing/memory/cluster.ts";
 import { connect } from "../connect.ts";
@@ -86,6 +87,15 @@ const organizations: Record<string, [(started: Started) => Promise<unknown>, str
   "has handed back this repository": [use, ["acme/m"], true],
   "was handed back": [use, ["Acme/*"], true],
   "is not the cluster's": [async ({ cluster }) => cluster.put("/models/other/m/model.safetensors", "ours"), [], true],
+  "is only the name of a model directly below the root": [
+    async ({ cluster, client }) => {
+      for (const name of ["model.safetensors", ".cache/huggingface/.gitignore"])
+        cluster.put(`/models/acme/${name}`, "x");
+      await client.revision("/models/acme");
+    },
+    [],
+    true,
+  ],
   "has only a mount of a Hub repository": [
     async ({ hub, client }) => {
       await client.mount(own, "hf://acme/m", { options: { endpoint: hub.endpoint } });
@@ -113,6 +123,15 @@ for (const [what, [happen, allow, isHub]] of Object.entries(organizations)) {
     assert.equal(vacant, isHub ? "/models/acme/m" : undefined);
   });
 }
+
+test("when no further organization can be recorded, the present ones count, and a store can be unmounted", async (context) => {
+  const started = await start(context);
+  const { client } = started;
+  context.mock.getter(StoredDocuments.prototype, "isFull", () => true);
+  await use(started);
+  await assert.rejects(client.resolveModel("acme/m"), { message: /organization acme is this cluster's/ });
+  await client.unmount("/models");
+});
 
 test("an offline lookup neither mounts nor contacts the Hub", async (context) => {
   const { hub, client, old } = await start(context);

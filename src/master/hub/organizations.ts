@@ -8,6 +8,7 @@ import { repositoryOfDirectory } from "../../base/models/hub-layout.ts";
 import { type HubSettings, namesOrganization } from "../../base/models/hub-settings.ts";
 import { isHubMount, isRepositoryNamePart } from "../../base/models/hub-uri.ts";
 import { isWithin, joinPath, type Path, parsePath } from "../../base/path.ts";
+import type { Logger } from "../../io/logger.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { DirectoryIndex } from "../models/directory-index.ts";
 import type { HomeMirror } from "../policies/home-mirror.ts";
@@ -21,12 +22,11 @@ type Dependencies = FollowedDocumentsParts & {
   readonly changes: Pick<ChangedPaths, "index" | "since">;
   readonly mirror: Pick<HomeMirror, "model">;
   readonly settings: HubSettings;
+  readonly logger: Logger;
 };
 
 const organizationsMax = 100_000;
 const recordPauseMs = 250;
-/** An organization with more mounts of Hub repositories than this counts as the cluster's. */
-const hubMountsMax = 1000;
 
 export class Organizations {
   readonly #deps: Dependencies;
@@ -48,7 +48,7 @@ export class Organizations {
 
   /** Journals the organizations that the namespace shows. Call before it loses any. */
   async record(): Promise<void> {
-    const { changes } = this.#deps;
+    const { changes, logger } = this.#deps;
     const { index } = changes;
     const changed = changes.since(this.#recordedIndex);
     const names = changed?.every(({ kind, path }) => kind !== "tree" || !isWithin(this.#root, path))
@@ -56,7 +56,12 @@ export class Organizations {
       : await this.#names();
     for (const name of new Set(names)) {
       if (!isOrganizationName(name) || this.#stored.get(name.toLowerCase()) !== undefined) continue;
-      if (this.#hasModel(name)) await this.#stored.change(name.toLowerCase(), (now) => now ?? {});
+      if (!(await this.#hasModel(name))) continue;
+      if (this.#stored.isFull) {
+        logger.warn("too many organizations: further ones are the cluster's only while they have a model", { name });
+        break;
+      }
+      await this.#stored.change(name.toLowerCase(), (now) => now ?? {});
     }
     this.#recordedIndex = index;
   }
@@ -71,8 +76,8 @@ export class Organizations {
     const lists = mayList && rest.length > 0;
     if (lists) await this.#listOnce(this.#root);
     for (const each of (await this.#names()).filter((other) => other.toLowerCase() === organization)) {
-      if (lists && !this.#hasModel(each)) await this.#listOnce(joinPath(this.#root, each));
-      if (this.#hasModel(each)) return true;
+      if (lists && !(await this.#hasModel(each))) await this.#listOnce(joinPath(this.#root, each));
+      if (await this.#hasModel(each)) return true;
     }
     return false;
   }
@@ -92,20 +97,21 @@ export class Organizations {
     return path.startsWith(`${this.#root}/`) ? path.slice(this.#root.length + 1) : "";
   }
 
-  async #names(): Promise<string[]> {
-    const { others, versions } = await this.#deps.directories.of(this.#root);
+  /** Of the subdirectories. */
+  async #names(directory = this.#root): Promise<string[]> {
+    const { others, versions } = await this.#deps.directories.of(directory);
     return [...others, ...[...versions.values()].flat()];
   }
 
-  /** A mount of a Hub repository, here or at home, is the Hub's own model. */
-  #hasModel(name: string): boolean {
+  /** Files make `ROOT/name` a model, and no organization. A mount of a Hub repository, here or at home, is the Hub's. */
+  async #hasModel(name: string): Promise<boolean> {
     const { leadership, mirror } = this.#deps;
     const directory = joinPath(this.#root, name);
-    const isOwn = ({ path }: { readonly path: Path }): boolean =>
+    const isOwn = (path: Path): boolean =>
       !isHubMount(leadership.mountOf(path) ?? { uri: "" }) && mirror.model(path)?.isFromHub !== true;
-    if (leadership.namespace.find(directory)?.kind !== "directory") return false;
-    const has = (limit: number): boolean => leadership.namespace.list(directory, { limit }).some(isOwn);
-    return has(1) || has(hubMountsMax + 1);
+    return (await this.#names(directory)).some(
+      (each) => isRepositoryNamePart(each) && isOwn(joinPath(directory, each)),
+    );
   }
 }
 

@@ -259,6 +259,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     leadership,
     directories: parts.models.directories,
     mirror: parts.mirror,
+    logger: context.logger,
     settings: { ...(context.hub ?? hubSettingsDefault), root: context.hubRoot ?? hubRootDefault },
   });
   const awaited = {

@@ -98,6 +98,11 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
     ["master/quotas/team-pins.ts#pinsMax", "Pins of all teams", "`overloaded`"],
     ["base/models/leases.ts#workerLeasesMax", "Leases on one worker", "`overloaded`"],
     ["base/models/leases.ts#leaseDurationMaxMs", "A lease's duration without renewal", "`invalid`"],
+    [
+      "master/hub/organizations.ts#organizationsMax",
+      "Organizations that the cluster remembers as its own",
+      "Further ones count only while they have a model",
+    ],
     ["gateway/hub/engine-repositories.ts#adapterNamesMax", "Moving names of adapters in one engine", "`invalid`"],
     [
       "gateway/hub/fetched-leases.ts#evictableVersionsMax",
