@@ -11,6 +11,7 @@ import { directoryOfRepository, repositoryOfDirectory } from "../../base/models/
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { isRepositoryNamePart } from "../../base/models/hub-uri.ts";
 import type { Revision } from "../../base/models/model-status.ts";
+import { usable } from "../../base/models/published-files.ts";
 import { baseName, joinPath, type Path } from "../../base/path.ts";
 import { HubMount, statIfExists } from "../../client/models/hub-mount.ts";
 import { type FoundRevision, ModelResolver, statOfName } from "../../client/models/resolve.ts";
@@ -73,7 +74,7 @@ export class HubModels {
   }
 
   async files({ listed, path }: FoundRevision): Promise<Revision> {
-    return listed ?? this.#access.client.revision(path);
+    return usable(listed ?? (await this.#access.client.revision(path)));
   }
 
   /** All aliases of the repositories from the Hub, as `org/name@alias`. */

@@ -161,11 +161,11 @@ test("every surface refuses a model that a load of the whole store has cached", 
   const { client, write, starts, withoutSelection } = await start(t);
   const commit = "a".repeat(40);
   await write("acme/chat", { ...model, [two]: undefined });
-  await write(`acme/cache/snapshots/${commit}`, { ...model, [two]: undefined });
-  await write("acme/cache", { "refs/main": commit });
+  await write(`models--team--cache/snapshots/${commit}`, { ...model, [two]: undefined });
+  await write("models--team--cache", { "refs/main": commit });
   await (await client.load(root)).done();
   const { "a start by path": _, ...surfaces } = { ...starts, ...withoutSelection };
-  for (const name of ["acme/chat", "acme/cache"]) {
+  for (const name of ["acme/chat", "team/cache"]) {
     for (const [surface, ask] of Object.entries(surfaces))
       await assert.rejects(ask(name), /1 of the 2 files/, `${name} by ${surface}`);
   }
