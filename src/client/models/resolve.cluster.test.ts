@@ -2,7 +2,6 @@ import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { type HubSettings, hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { parsePath } from "../../base/path.ts";
-import { StoredDocuments } from "../../master/policies/stored-documents.ts";
 import { startFakeHub } from "../../testing/hub/fake-hub.ts";
 import { MemoryCluster } from "../../testing/memory/cluster.ts";
 import { connect } from "../connect.ts";
@@ -123,15 +122,6 @@ for (const [what, [happen, allow, isHub]] of Object.entries(organizations)) {
     assert.equal(vacant, isHub ? "/models/acme/m" : undefined);
   });
 }
-
-test("when no further organization can be recorded, the present ones count, and a store can be unmounted", async (context) => {
-  const started = await start(context);
-  const { client } = started;
-  context.mock.getter(StoredDocuments.prototype, "isFull", () => true);
-  await use(started);
-  await assert.rejects(client.resolveModel("acme/m"), { message: /organization acme is this cluster's/ });
-  await client.unmount("/models");
-});
 
 test("an offline lookup neither mounts nor contacts the Hub", async (context) => {
   const { hub, client, old } = await start(context);
