@@ -21,11 +21,11 @@ let world: MemoryGateways;
 let hub: FakeHub;
 before(async () => {
   hub = await startFakeHub();
-  hub.addCommit("acme/free", { "config.json": "free" });
-  hub.addCommit("acme/gated", { "config.json": "gated" });
-  hub.setTraits("acme/gated", { gated: "manual" });
-  hub.addCommit("acme/private", { "config.json": "private" });
-  hub.setTraits("acme/private", { private: true });
+  hub.addCommit("lab/free", { "config.json": "free" });
+  hub.addCommit("lab/gated", { "config.json": "gated" });
+  hub.setTraits("lab/gated", { gated: "manual" });
+  hub.addCommit("lab/private", { "config.json": "private" });
+  hub.setTraits("lab/private", { private: true });
   const disk = new MemoryDisk();
   const file = await disk.open("/token", "create");
   await file.write(Buffer.from(hub.tokens.good), 0);
@@ -156,13 +156,13 @@ test("Hub: ranges of a cached, pinned file cost the masters no request", async (
 });
 
 test("both Hub and cluster permissions apply on every gateway", async () => {
-  const repository = (name: string): string => `/hub/models--acme--${name}`;
+  const repository = (name: string): string => `/hub/models--lab--${name}`;
   const path = async (name: string): Promise<string> => {
-    const commit = hub.addCommit(`acme/${name}`, { "config.json": name });
+    const commit = hub.addCommit(`lab/${name}`, { "config.json": name });
     return `${repository(name)}/snapshots/${commit}/config.json`;
   };
   const both = `${reader}+${hub.tokens.good}`;
-  const config = (name: string): string => `${world.hub}/acme/${name}/resolve/main/config.json`;
+  const config = (name: string): string => `${world.hub}/lab/${name}/resolve/main/config.json`;
   assert.equal(await (await get(config("free"), reader)).text(), "free");
   assert.equal((await get(config("free"), hub.tokens.good)).status, 401, "the Hub alone does not open this cluster");
   const refusal = (await get(config("gated"), reader)).headers;
@@ -176,7 +176,7 @@ test("both Hub and cluster permissions apply on every gateway", async () => {
   assert.equal((await get(world.files + hidden, reader)).status, 404);
   assert.equal(await (await get(config("private"), both)).text(), "private");
   const listed = await (await get(`${world.files}/hub?format=json`, reader)).text();
-  assert.match(listed, /models--acme--gated/);
+  assert.match(listed, /models--lab--gated/);
   assert.doesNotMatch(listed, /private/);
   const byKey = (target: string): Promise<S3Answer> => sendSigned(world.s3, "GET", target, { accessKeyId: "READER" });
   assert.equal(String((await byKey(free)).body), "free");
@@ -189,12 +189,12 @@ test("both Hub and cluster permissions apply on every gateway", async () => {
 test("an alias of a Hub model gives no access that the Hub denies", async () => {
   const both = `${reader}+${hub.tokens.good}`;
   // The first request mounts the Hub.
-  await get(`${world.hub}/acme/free/resolve/main/config.json`, reader);
+  await get(`${world.hub}/lab/free/resolve/main/config.json`, reader);
   for (const name of ["free", "closed"]) {
-    const commit = hub.addCommit(`acme/${name}`, { "config.json": name });
-    if (name === "closed") hub.setTraits("acme/closed", { gated: "manual" });
+    const commit = hub.addCommit(`lab/${name}`, { "config.json": name });
+    if (name === "closed") hub.setTraits("lab/closed", { gated: "manual" });
     const alias = `/models/acme/open@${name}`;
-    await world.client.aliases.set(alias, `/hub/models--acme--${name}/snapshots/${commit}`);
+    await world.client.aliases.set(alias, `/hub/models--lab--${name}/snapshots/${commit}`);
     const file = `${alias}/config.json`;
     const { status } = await sendSigned(world.s3, "GET", file, { accessKeyId: "READER" });
     assert.equal(status, name === "free" ? 200 : 403, name);
@@ -208,10 +208,10 @@ test("an alias of a Hub model gives no access that the Hub denies", async () => 
     await world.client.aliases.remove(alias);
   }
   // Its own path, cut where the Hub's begins, is that of a public repository.
-  const disguised = "/abc/models--acme--free/x@y";
-  const gated = hub.addCommit("acme/unasked", { "config.json": "gated" });
-  hub.setTraits("acme/unasked", { gated: "manual" });
-  await world.client.aliases.set(disguised, `/hub/models--acme--unasked/snapshots/${gated}`);
+  const disguised = "/abc/models--lab--free/x@y";
+  const gated = hub.addCommit("lab/unasked", { "config.json": "gated" });
+  hub.setTraits("lab/unasked", { gated: "manual" });
+  await world.client.aliases.set(disguised, `/hub/models--lab--unasked/snapshots/${gated}`);
   assert.equal((await get(`${world.files}${disguised}/config.json`, reader)).status, 403);
   await world.client.aliases.remove(disguised);
 });
