@@ -34,11 +34,12 @@ export type NamedVersion = { readonly name: Path; readonly path: Path; readonly 
 export type ModelCatalogue = {
   /** The masters find them from the files that this worker holds: all of them, or those of one repository. */
   ready(repository?: Path): Promise<readonly ReadyModel[]>;
-  /** The files of a commit: all, or the selected ones. */
+  /** The files of a commit: all, or the selected ones. Throws unless they are whole, which a start has checked itself. */
   files(
     path: Path,
     version: string,
     selection?: FileSelection,
+    isForStart?: boolean,
   ): Promise<readonly (readonly [path: string, id: FileVersionId])[]>;
   /** All aliases. `onRejected` gets the versions that were rolled back, in the same form. */
   aliases(onRejected: (versions: readonly ModelVersion[]) => Promise<void>): Promise<readonly NamedVersion[]>;

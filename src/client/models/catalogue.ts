@@ -48,10 +48,11 @@ export function modelCatalogue(client: ModelsApi, worker: WorkerId): ModelCatalo
         };
       });
     },
-    files: async (path, version, selection) => {
+    files: async (path, version, selection, isForStart = false) => {
       // A start may have excluded what the model lacks, and then takes the directory with all files.
-      const { incomplete: _, ...listed } = await client.revision(path, version, { timeoutMs, selection });
-      const { files } = usable(listed);
+      const listed = await client.revision(path, version, { timeoutMs, selection });
+      const { incomplete: _, ...forStart } = listed;
+      const { files } = usable(isForStart ? forStart : listed);
       here.add(path);
       listings.set(JSON.stringify([path, version, selection]), [path, version, selection]);
       return files.map((entry) => [entry.path, entry.file.id]);

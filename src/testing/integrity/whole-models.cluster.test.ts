@@ -130,7 +130,7 @@ async function start(t: TestContext) {
     },
     "a FUSE mount": async (name) => (await tree().readLink(`/${name.replace("@", "/")}` as Path, t.signal)).slice(-40),
   };
-  return { cluster, client, write, sync, acquire, starts, withoutSelection };
+  return { cluster, client, write, sync, acquire, starts, withoutSelection, cache: join(top, "cache") };
 }
 
 test("every surface refuses a model that is not whole, and no other", async (t) => {
@@ -169,6 +169,16 @@ test("every surface refuses a model that a load of the whole store has cached", 
     for (const [surface, ask] of Object.entries(surfaces))
       await assert.rejects(ask(name), /1 of the 2 files/, `${name} by ${surface}`);
   }
+});
+
+test("only a whole model gets a name among the worker's files", async (t) => {
+  const { cluster, client, write, cache } = await start(t);
+  // Workers export models in the order of their paths.
+  await write("acme/half", { ...model, [two]: undefined });
+  await write("acme/whole", model);
+  await (await client.load(root)).done();
+  await cluster.until("the whole one is there", async () => fs.existsSync(`${cache}/files/acme/whole`));
+  assert.deepEqual(fs.readdirSync(`${cache}/files/.versions/acme`), ["whole"]);
 });
 
 /** Each step is a change in the store, its time in seconds, and whether the directory is then whole. */

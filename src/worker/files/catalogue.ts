@@ -380,7 +380,7 @@ export class Catalogue {
     // Two mounts may have one commit under different ids, which would replace each other in every pass.
     const isOfOtherPath = !isForStart && known?.record.root !== path;
     if (known !== undefined && (isOfOtherPath || lists.isConfirmed(known, model))) return known;
-    const files = await this.#filesOf(path, version, selection);
+    const files = await this.#filesOf(path, version, selection, isForStart);
     const record = { format: 1, ...name, root: path, files, ...(name.subset && selection && { selection }) } as const;
     lists.compare(record, files, model);
     const plan = () => reconciler.plan(record, isForStart, (tree) => this.#names.mayUse(tree, path));
@@ -391,8 +391,8 @@ export class Catalogue {
     return lists.isOutdated(known) && isReplaceable ? plan() : known;
   }
 
-  #filesOf(path: Path, version: string, selection?: FileSelection): Promise<TreeRecord["files"]> {
-    return this.#deps.masters.files(path, version, selection).catch((error: unknown) => {
+  #filesOf(path: Path, version: string, selection: FileSelection | undefined, isForStart: boolean) {
+    return this.#deps.masters.files(path, version, selection, isForStart).catch((error: unknown) => {
       // It may just have changed. Do not delay the other models.
       this.#deps.logger.debug("the files of a model are not known", { path, error });
       return [];
