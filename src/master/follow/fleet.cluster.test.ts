@@ -117,7 +117,8 @@ test("a rollout survives a Raft failover at home and at the site, and switches t
     siteLinks: homeOf(["eu"]),
     openUnderStore: async () => store,
   });
-  const siteLinks = siteOf(t, "eu", () => home.leaderPort);
+  let isLinked = true;
+  const siteLinks = siteOf(t, "eu", () => (isLinked ? home.leaderPort : undefined));
   const site = await RaftMasters.start({ clusterId: "eu", limits, siteLinks, openUnderStore: openHome });
   await mount(home, store.uri, "always");
   await mount(site, `headpond://${home.addresses.join()}/models`, "1h");
@@ -146,8 +147,11 @@ test("a rollout survives a Raft failover at home and at the site, and switches t
     [home, atHome],
     [site, atSite],
   ] as const) {
+    // Real workers report to standbys too. This one does not, so a new leader would tell home that the site has none.
+    isLinked = false;
     await cluster.failOver();
     await worker.reattach();
+    isLinked = true;
     await eventually("home waits for the load", async () =>
       /site eu: READY on 0 of 1/.test(await reasonAt(home, "v2")),
     );

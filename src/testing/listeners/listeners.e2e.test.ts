@@ -437,6 +437,8 @@ async function withGrants(up: Awaited<ReturnType<typeof startUp>>, token: string
   const isRefused = async (visitor: Visitor, name: string) => (await up.send(visitor, name)).outcome === "refused";
   await until(() => isRefused({}, `worker.data GET /v1/files/${up.fileId}`));
   await until(() => isRefused({}, `gateways.files GET ${file}`));
+  // With TLS those were refused before, so only this shows that the worker has learned of the change.
+  await until(async () => !(await isRefused({ ...elsewhere, token: owner.token }, "worker.data relayed stat")));
   await up.serves("the owner", { ...elsewhere, token: owner.token }, reads);
   // Without TLS, the Raft port knows no tokens, and keeps to the local rule.
   await up.refusesAll("no credential", elsewhere, withoutGrants);
