@@ -116,7 +116,7 @@ export class VersionDirectories {
 
   /**
    * The version directory that `main` means: the one that a policy has rolled out under that name, or else the newest that
-   * `headpond publish` has finished or a policy has checked, and that is not removed, rejected or among `without`.
+   * `headpond publish` has finished and that is not removed, rejected or among `without`.
    * Of a registry's tags it is the newest, if they have one order.
    */
   async main(model: Path, without: readonly Path[] = []): Promise<Path | undefined> {
@@ -153,8 +153,8 @@ export class VersionDirectories {
   }
 
   /**
-   * The later versions that a policy has checked, newest first. A manifest alone may be the first file of a copy, so it
-   * counts only if it is older than a restore.
+   * The later versions that `publish` has finished without a record here, newest first. A manifest may also be the first
+   * file of a copy, so it counts only after a policy's check, or if it is older than a restore.
    */
   async #publishedAfter(model: Path, recorded: string | undefined): Promise<string[]> {
     const { leadership, directories, checkedForMain, isLostInRestore } = this.#deps;
@@ -164,9 +164,8 @@ export class VersionDirectories {
     const isPublished = (name: string): boolean => {
       const order = versionOrder(name, recorded ?? checked.at(-1) ?? name);
       if (!isVersionName(name) || order === undefined || (recorded !== undefined && order <= 0)) return false;
-      if (checked.includes(name)) return true;
       const manifest = leadership.namespace.find(joinPath(joinPath(model, name), manifestName));
-      return manifest !== undefined && isLost?.(manifest.modifiedMs) === true;
+      return manifest !== undefined && (checked.includes(name) || isLost?.(manifest.modifiedMs) === true);
     };
     return [...checked, ...unchecked].filter(isPublished).sort(compareVersionNames).reverse();
   }

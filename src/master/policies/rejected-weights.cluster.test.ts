@@ -168,23 +168,6 @@ test("an unmount refuses to lose the overwritten commit of an alias, and a force
   assert.ok(![await commitOf("prod"), await commitOf("main")].includes(commit));
 });
 
-test("the plain name follows the versions that other tools upload, once a policy has checked them", async (context) => {
-  const { client, cluster, write, rollBack, commitOf } = await begin(context);
-  const upload = async (version: string, bytes: string): Promise<string> => {
-    const path = `${model}/${version}`;
-    for (const [name, text] of Object.entries({ ...good, "model.onnx": bytes })) cluster.put(`${path}/${name}`, text);
-    for await (const _ of client.sync("/models", { recursive: true }));
-    const { commit } = await client.revision(path);
-    await cluster.until(`prod is on ${version}`, async () => (await commitOf("prod")) === commit);
-    return (await client.resolveModel("acme/chat")).path;
-  };
-  assert.equal(await upload("v1", "first"), `${model}/v1`);
-  await write("v2", good);
-  assert.equal(await upload("v3", "third"), `${model}/v3`);
-  await rollBack();
-  assert.equal((await client.revision(model)).path, `${model}/v2`);
-});
-
 test("after a restore, plain names wait like the aliases, and then reach what was published since the backup", async (context) => {
   const { client, cluster, write } = await begin(context);
   const other = "/models/acme/other";

@@ -77,7 +77,7 @@ describe("sites that follow a home", () => {
     const { sites } = await home.master.client.call(methods.siteReports, { path: chat });
     assert.deepEqual(
       sites.map(({ name, health, versions }) => [name, health?.workers, versions.map(({ aliases }) => aliases)]),
-      invited.map(({ name }) => [name, 1, [["prod", "main"]]]),
+      invited.map(({ name }) => [name, 1, [["prod"]]]),
     );
     const page = async (path: string) => (await fetch(`${home.master.http}${path}`)).text();
     assert.match(await page("/sites"), /acme\/chat\/v1.*us/s);
