@@ -22,6 +22,9 @@ const smallCache = {
   }),
 };
 
+/** What the leader reads of each shard, once. */
+const headerBytes = 16 * 1024;
+
 for (const passthrough of ["on", "off"]) {
   const skip = (passthrough === "off" && releaseOnly) || options.skip;
   test(`reading with passthrough ${passthrough}`, { ...options, skip }, (t) =>
@@ -54,10 +57,13 @@ for (const passthrough of ["on", "off"]) {
       };
 
       await t.test("opening and mapping fetch nothing, and a header costs one block", step, async () => {
+        // The leader has read the index and the headers, to check that the model is whole.
+        const checkedBytes = origin.sentBytes;
+        assert.ok(checkedBytes < (shards.length + 1) * headerBytes, `${checkedBytes}`);
         for (const shard of shards) assert.equal(await reader.call("map_file", shard), 12 * MiB + 5);
-        assert.equal(origin.sentBytes, 0);
+        assert.equal(origin.sentBytes, checkedBytes);
         await reader.call("head", shards[0], 1000);
-        assert.equal(origin.sentBytes, 4 * MiB);
+        assert.equal(origin.sentBytes, checkedBytes + 4 * MiB);
         assert.deepEqual(await client.jobs(), []);
       });
 
@@ -249,7 +255,9 @@ for (const passthrough of ["on", "off"]) {
           for (const i of [1, 2]) assert.equal(await reader.call("read", paths[i]), ahead.digests[i]);
           assert.equal(
             origin.reads
-              .filter(({ name }) => name.endsWith(`${view}/${ahead.shards[2]}`))
+              .filter(
+                ({ name, lengthBytes }) => name.endsWith(`${view}/${ahead.shards[2]}`) && lengthBytes !== headerBytes,
+              )
               .reduce((sum, each) => sum + each.lengthBytes, 0),
             5 * MiB,
             view,

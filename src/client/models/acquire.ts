@@ -32,7 +32,9 @@ import { explainUnfinished, type UploadClient } from "./unfinished-upload.ts";
 
 /** Options of `acquireModel`. `timeoutMs` limits each request and each wait without progress, but not the load. */
 export type AcquireModelOptions = Omit<ResolveModelOptions, "offline"> &
-  Pick<AcquireLeaseOptions, "holder" | "kind" | "durationMs" | "key" | "onLost" | "endsWithBoot" | "start"> & {
+  Pick<AcquireLeaseOptions, "holder" | "kind" | "durationMs" | "key" | "onLost" | "endsWithBoot"> & {
+    /** @internal */
+    readonly start?: AcquireLeaseOptions["start"];
     /** Default: the `preferredWorker` of `connect`, else the worker at its `place`, else the cluster's only worker. */
     readonly worker?: WorkerId;
     /** The files to acquire, e.g. `{ weights: "auto" }`. Default: those that the name chooses, else all. */
