@@ -91,8 +91,8 @@ test(
       execFileSync("umount", [target]);
       await node.restartDriver();
       assertWeights(join(await node.publish("old", { model: "acme/a" }), "model.bin"), "1");
-      // The masters have admitted this service account to this model, and no other.
-      assertWeights(join(await node.publish("replica", { model: "acme/a" }), "model.bin"), "1");
+      // The masters have admitted this service account to this model, and no other. The node knows its second version.
+      assertWeights(join(await node.publish("replica", { model: "acme/a" }), "model.bin"), "2");
       await assert.rejects(node.publish("stranger", { model: "acme/a" }, stranger));
       assert.equal(existsSync(join(node.targetOf("stranger"), "model.bin")), false);
 
