@@ -223,21 +223,21 @@ test(
         (await fetch(`${node.mirrorOf("pod")}/${path}`, { headers })).text();
       await node.publish("pod", { model: "acme/a" });
       await writeModel(join(store, "acme/a"), { "config.json": "newer" });
-      await writeModel(join(store, "acme/sql"), {
-        "adapter_config.json": "sql",
-        "adapter_model.safetensors": "weights",
-      });
-      assert.equal(await download("acme/sql/resolve/main/adapter_model.safetensors"), "weights");
+      const publish = async (version: string): Promise<void> => {
+        const files = { "adapter_config.json": "sql", "adapter_model.safetensors": version };
+        await writeModel(join(store, "acme/sql", version), files);
+        await admin.aliases.set("/models/acme/sql@prod", `/models/acme/sql/${version}`, { check: false });
+      };
+      const adapter = (revision: string) => download(`acme/sql.at.${revision}/resolve/main/adapter_model.safetensors`);
+      await publish("v1");
+      assert.equal(await adapter("prod"), "v1");
       await until("the adapter is leased", () => node.leaseCount() === 2);
       await node.restartDriver();
       assert.equal(await download("acme/a/resolve/main/config.json"), "{}");
-      for (const version of ["second", "the third"]) {
-        await writeModel(join(store, "acme/sql"), { "adapter_model.safetensors": version });
-        await until(
-          "it is served",
-          async () => (await download("acme/sql/resolve/main/adapter_model.safetensors")) === version,
-        );
-      }
+      await publish("v2");
+      assert.equal(await adapter("prod"), "v1", "a name keeps its version, also through the restart");
+      await publish("v3");
+      for (const version of ["v2", "v3"]) assert.equal(await adapter(version), version);
       await until("only the version from before the restart is evictable", async () => {
         const leases = await admin.leases.list({ path: "/models/acme/sql" });
         return leases.map(({ isEvictable = false }) => isEvictable).join() === "true,false,false";

@@ -57,7 +57,11 @@ function interfacesOf({ cluster, client, namespace }: MountStage, node: CsiNode,
     },
     [`${kind} Hub mirror`]: (revision) => download(worker, "hf", `/acme/chat/resolve/${revision}`),
     [`${kind} files gateway`]: (revision) => download(worker, "files", `/models/${pathOf(revision)}`),
-    [`${kind} S3 gateway`]: (revision) => download(worker, "s3", `/models/${pathOf(revision)}`),
+    [`${kind} S3 gateway`]: async (revision) => {
+      // It sends no weights through an alias.
+      const served = revision === "prod" ? await client.revision(model, revision) : undefined;
+      return download(worker, "s3", served ? `${served.path}@${served.commit}` : `/models/${pathOf(revision)}`);
+    },
   });
   let pods = 0;
   return Object.entries({
