@@ -231,16 +231,21 @@ test(
       const adapter = (revision: string) => download(`acme/sql.at.${revision}/resolve/main/adapter_model.safetensors`);
       await publish("v1");
       assert.equal(await adapter("prod"), "v1");
-      await until("the adapter is leased", () => node.leaseCount() === 2);
+      await publish("v2");
+      assert.equal(await adapter("v2"), "v2");
+      await until("the adapters are leased", () => node.leaseCount() === 3);
       await node.restartDriver();
       assert.equal(await download("acme/a/resolve/main/config.json"), "{}");
-      await publish("v2");
       assert.equal(await adapter("prod"), "v1", "a name keeps its version, also through the restart");
-      await publish("v3");
-      for (const version of ["v2", "v3"]) assert.equal(await adapter(version), version);
-      await until("only the version from before the restart is evictable", async () => {
-        const leases = await admin.leases.list({ path: "/models/acme/sql" });
-        return leases.map(({ isEvictable = false }) => isEvictable).join() === "true,false,false";
+      for (const version of ["v3", "v4"]) {
+        await publish(version);
+        assert.equal(await adapter(version), version);
+      }
+      await until("only the replaced version from before the restart has lost its protection", async () => {
+        const leases = (await admin.leases.list({ path: "/models/acme/sql" })).filter(
+          ({ isEvictable }) => !isEvictable,
+        );
+        return [...new Set(leases.map(({ path }) => path.slice(-2)))].sort().join() === "v1,v3,v4";
       });
       await node.unpublish("pod");
       await until("all leases are released", () => node.leaseCount() === 0);
