@@ -16,7 +16,7 @@ import type { BlockCache } from "../cache/block-cache.ts";
 import type { Tree } from "./core/state.ts";
 import type { Asked, FileLists } from "./file-lists.ts";
 import { isIntact, namedFiles } from "./findings.ts";
-import { keyOf, type TreeName, type TreeRecord } from "./model-tree.ts";
+import { keyOf, type TreeName } from "./model-tree.ts";
 import type { Reconciler } from "./reconciler.ts";
 import { TreeNames } from "./tree-names.ts";
 
@@ -125,7 +125,9 @@ export class Catalogue {
     if (lists.isConfirmed(tree)) return;
     const [{ generation }, { record }] = [lists, tree];
     using timeout = timeoutSignal(clock, confirmWaitMs);
-    const comparing = this.#filesOf(path, version).then((files) => lists.compare(record, files, { generation }));
+    const comparing = this.#filesOf(path, version, undefined, true).then((files) =>
+      lists.compare(record, files, { generation }),
+    );
     await untilAborted(comparing, timeout.signal).catch(() => {});
   }
 
