@@ -1,5 +1,5 @@
 /**
- * What a model's name means while no master leads, for volumes and for `run`: the version that this node last knew under
+ * Resolves a model's name while no master leads, for volumes and for `run`: to the version that this node last knew under
  * that name, and never one that it knows as rejected. A commit and a version directory mean what they always do.
  */
 

@@ -1,4 +1,4 @@
-/** Which files of a model a start cannot do without, given its selection. Pure. */
+/** Finds the files of a model that a start cannot do without, given its selection. Pure. */
 
 import { isHeadpondError } from "../errors.ts";
 import { isNeeded, rolesOf } from "./file-roles.ts";
