@@ -116,13 +116,15 @@ function summaryOf({ name, file, details }, repeat) {
   return { name, file: relative(file), message: parts.join("\n"), repeat };
 }
 
-/** The error and its cause, because some tests wrap a failed assertion in an error with a server's log. */
+/** The error and its causes, because some tests wrap a failed assertion in an error with a server's log. */
 function errorTexts(error) {
   const thrown = error?.cause ?? error;
   // A file that ended badly after its tests, or before them, says no more than this.
   if (error?.exitCode !== undefined) return [`${thrown}: its process ended with ${error.signal ?? error.exitCode}`];
   const textOf = (each) => (each instanceof Error ? (each.stack ?? each.message) : inspect(each));
-  return thrown?.cause === undefined ? [textOf(thrown)] : [textOf(thrown), `caused by ${textOf(thrown.cause)}`];
+  const chain = new Set([thrown]);
+  for (const each of chain) if (each?.cause !== undefined) chain.add(each.cause);
+  return Array.from(chain, (each, i) => (i === 0 ? "" : "caused by ") + textOf(each));
 }
 
 function relative(file) {

@@ -25,6 +25,7 @@ import { projectEnvironment, root, setup } from "./setup.mjs";
 import { testEnvironment } from "./test-environment.mjs";
 import { kindOf, planJobs, testKinds } from "./test-plan.mjs";
 import { failUnexpectedSkips } from "./test-skips.mjs";
+import { slowFiles } from "./test-slow.mjs";
 
 const codeDirectories = ["src", "bench", "examples", "scripts"];
 
@@ -84,7 +85,7 @@ const installs = startInstalls();
 const lightTests = testGate("light tests", lightKinds, whileIdle);
 await gate("kubernetes", ["kubernetes"], runOnKubernetes);
 // The kinds share one run, so that CPU-bound files overlap with idle ones.
-await testGate("tests", otherKinds, { ...whileIdle, atOnceMin: isBackground ? 1 : Math.min(4, 2 * cpuCount) });
+await testGate("tests", otherKinds, { ...whileIdle, atOnceMin: isBackground ? 1 : Math.min(4, cpuCount + 1) });
 await lightTests;
 await testGate("soak", ["soak"], { atOnceMin: 1, atOnceMax: 1, timeoutMs: 600_000 });
 await gate("bench", ["bench"], () => endOfBenches?.());
@@ -131,6 +132,9 @@ for (const [tier, command] of [
 }
 const forRelease = ["soak", "bench"].filter((name) => !wanted.includes(name));
 if (total.deferred > 0) forRelease.push(`${total.deferred} slow tests`);
+const slowFileCount =
+  isRelease || paths.length > 0 ? 0 : [...slowFiles].filter((f) => wanted.includes(kindOf(f))).length;
+if (slowFileCount > 0) forRelease.push(`${slowFileCount} slow files`);
 if (forRelease.length > 0) console.log(`not run: ${forRelease.join(", ")} (npm run test:release)`);
 const isTooFlaky = isRelease && total.flaky.length > 0;
 if (isTooFlaky) console.log("the release check has failed: fix the flaky tests above");
@@ -284,7 +288,8 @@ async function gate(name, parts, run) {
 }
 
 function testFiles(kind) {
-  const isChosen = (file) => paths.length === 0 || paths.some((path) => file.startsWith(path));
+  const isChosen = (file) =>
+    paths.length > 0 ? paths.some((path) => file.startsWith(path)) : isRelease || !slowFiles.has(file);
   return findFiles(root, "src", (file) => file.endsWith(".test.ts") && kindOf(file) === kind && isChosen(file));
 }
 

@@ -20,6 +20,10 @@ import { withSmallDisk } from "./processes/small-disk.ts";
 
 const step = { timeout: 240_000 };
 
+function endOfLog({ process: { child, log } }: Pick<StartedRole, "process">): string {
+  return `process ${child.pid} (${child.signalCode ?? child.exitCode ?? "running"}):\n${log.slice(-2500)}`;
+}
+
 /** A node on which a keeper can run. */
 class LazyNode extends CsiNode {
   readonly stage: MountStage;
@@ -67,7 +71,7 @@ class LazyNode extends CsiNode {
   }
 
   get logs(): string {
-    return [this.driver, ...this.#keepers].map((role) => role?.process.log.slice(-2500)).join("\n");
+    return [this.driver, ...this.#keepers].map((role) => role && endOfLog(role)).join("\n");
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -92,10 +96,7 @@ test("lazy volumes", { skip: whyNoFuse(), timeout: 900_000 }, async (t) => {
     await using node = new LazyNode(stage, kubelet, environment);
     await node.restartDriver();
     const stopWorker = (signal: NodeJS.Signals) => cluster.workers[0]?.process.stop(signal);
-    const logs = (): string => {
-      const { child, log } = cluster.workers[0]?.process ?? assert.fail();
-      return `${node.logs}\nworker (${child.signalCode ?? child.exitCode ?? "running"}):\n${log.slice(-2500)}`;
-    };
+    const logs = (): string => `${node.logs}\n${endOfLog(cluster.workers[0] ?? assert.fail())}`;
     const scenario = (name: string, act: () => Promise<void>) =>
       t.test(name, step, () => act().catch((cause: unknown) => Promise.reject(new Error(logs(), { cause }))));
 
