@@ -4,6 +4,7 @@
  */
 
 import type { Attributes } from "../base/file.ts";
+import { wholeAttribute } from "../base/models/published-files.ts";
 import type { Inode } from "./inode.ts";
 
 /** Marks a directory that `mkdir` created under a mount. Statuses do not show it. */
@@ -23,9 +24,9 @@ export function wasCreated(inode: Inode): boolean {
   return createdAttribute in inode.attributes;
 }
 
-/** Its own settings, not inherited ones. */
+/** Its own settings, not inherited ones. The masters' record of a model's last whole commit is none. */
 export function hasSettings(inode: Inode): boolean {
   const { pinned, ttlExpiresMs, replicasMax, mode } = inode;
-  const hasAttributes = Object.keys(visibleAttributes(inode)).length > 0;
+  const hasAttributes = Object.keys(visibleAttributes(inode)).some((name) => name !== wholeAttribute);
   return pinned || ttlExpiresMs !== 0 || replicasMax !== 0 || mode !== defaultMode || hasAttributes;
 }

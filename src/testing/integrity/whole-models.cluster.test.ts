@@ -247,6 +247,18 @@ test("a start during a copy is refused if the last whole commit is not cached", 
   await assert.rejects(acquire("acme/chat"), /do not belong together/);
 });
 
+test("the record of a whole commit does not keep the directory of a deleted model", async (t) => {
+  const { cluster, client, write } = await start(t);
+  const path = "/models/acme/chat";
+  await write("acme/chat", model);
+  await client.resolveModel("acme/chat");
+  await cluster.until("it is recorded", async () => wholeAttribute in (await client.stat(path)).attributes);
+  for (const name of Object.keys(model)) await client.remove(`${path}/${name}`);
+  // As the S3 gateway does after the last object.
+  await client.remove(path, { expect: "directory", ifImplicit: true });
+  await assert.rejects(client.stat(path), { code: "not-found" });
+});
+
 test("mixed shards are found although every start leaves out files that no engine needs", async (t) => {
   const { cluster, client, write, acquire } = await start(t);
   const [path, selection] = ["/models/acme/chat", { exclude: ["*.md", "original/"] }];
