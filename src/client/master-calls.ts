@@ -27,7 +27,7 @@ export type MasterCallOptions = CallOptions & {
   readonly from?: ReadFrom;
 };
 
-export type MasterStreamOptions = CallOptions & { readonly from?: ReadFrom };
+export type MasterStreamOptions = CallOptions & { readonly from?: ReadFrom; readonly mayRestart?: boolean };
 
 export interface MasterCalls {
   /**

@@ -427,6 +427,18 @@ test("a stream is opened at the leader, and failures after its first item reach 
   assert.deepEqual(items, [0, 1, 2, 0, 1, 2]);
 });
 
+test("a stream of progress begins again at the next leader", async () => {
+  await using cluster = await TestCluster.start(1);
+  await using client = clusterClient(cluster.addresses);
+  const items: number[] = [];
+  for await (const item of client.openStream(count, { until: 5 }, { mayRestart: true })) {
+    items.push(item.count);
+    cluster.leader = 2;
+    if (items.length === 5) break;
+  }
+  assert.deepEqual(items, [0, 1, 2, 0, 1]);
+});
+
 test("a leader that vanished is abandoned in time to find another", async () => {
   const silentable = new SilentableNetwork();
   await using cluster = await TestCluster.start(0);

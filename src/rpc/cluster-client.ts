@@ -69,7 +69,11 @@ export type ClusterCallOptions = Omit<CallOptions, "repeatable"> & {
   readonly isLong?: boolean;
 };
 
-export type ClusterStreamOptions = Omit<CallOptions, "repeatable"> & { readonly from?: ReadFrom };
+export type ClusterStreamOptions = Omit<CallOptions, "repeatable"> & {
+  readonly from?: ReadFrom;
+  /** The items only report progress, so the stream may begin again at a new leader. */
+  readonly mayRestart?: boolean;
+};
 
 export type ClusterClientOptions = {
   readonly network: Network;
@@ -255,8 +259,9 @@ export class ClusterClient {
     options: ClusterStreamOptions = {},
   ): AsyncGenerator<Item, void, undefined> {
     const { signal } = options;
-    const startMs = this.#clock.monotonicMs();
-    const attempts = new Attempts(this.#clock, startMs, options.timeoutMs ?? this.#timeoutMs, { readOnly: true });
+    const newAttempts = () =>
+      new Attempts(this.#clock, this.#clock.monotonicMs(), options.timeoutMs ?? this.#timeoutMs, { readOnly: true });
+    let attempts = newAttempts();
     let from: ReadFrom = this.#follow ? (options.from ?? "leader") : "leader";
     if (!this.#masters.cluster.isSettled) await this.#masters.meet(this.#limits.discoveryMs, signal);
     for (;;) {
@@ -273,8 +278,12 @@ export class ClusterClient {
         }
         return;
       } catch (thrown) {
-        if (begun) throw thrown;
         const error = toHeadpondError(thrown);
+        if (begun) {
+          const isDeposed = error.code === "not-leader" || (error.retryable && this.#masters.target !== address);
+          if (!isDeposed || options.mayRestart !== true) throw thrown;
+          if (options.timeoutMs === undefined) attempts = newAttempts();
+        }
         if (error.code === "not-leader" && from === "any") from = "leader";
         if (from === "leader") await this.#recover(attempts, address, method.name, error, signal);
         else await this.#recoverElsewhere(attempts, address, method.name, error, signal);

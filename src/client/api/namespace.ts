@@ -421,7 +421,8 @@ export abstract class NamespaceApi {
     } = {},
   ): AsyncIterable<SyncProgress> {
     const { recursive, isAutomatic } = options;
-    return this.#core.masters.openStream(methods.sync, { path, ...defined({ recursive, isAutomatic }) }, options);
+    const request = { path, ...defined({ recursive, isAutomatic }) };
+    return this.#core.masters.openStream(methods.sync, request, { ...options, mayRestart: true });
   }
 
   /**
