@@ -161,25 +161,21 @@ test("a workers:// file survives the loss of all but one of its replicas", {
         const path = "/runs/long.bin";
         const holders = await holdersOf(client, path);
         await Promise.all(holders.map(async (index) => cluster.workers[index]?.process.stop("SIGKILL")));
-        const names = holders.map((index) => `w${index}`).join(", ");
-        await until("it is lost", () =>
+        // A surplus copy, as after the drain, is only cached, and its worker is not named.
+        const names = await until("it is lost", () =>
           client.open(path).then(
-            () => false,
+            () => undefined,
             (error: unknown) => {
               assert.ok(isHeadpondError(error, "unavailable"), String(error));
-              assert.match(
-                error.message,
-                new RegExp(`${path} is stored only on workers that are offline.*${names} had it last`),
-              );
-              return true;
+              const named = /long.bin is stored only on workers that are offline; (.*) had it last/.exec(error.message);
+              return named?.[1]?.split(", ") ?? assert.fail(error);
             },
           ),
         );
+        assert.ok(names.length >= 2 && names.every((id) => holders.includes(Number(id.slice(1)))), String(names));
         await until("an operator sees it", async () => {
           const { stdout } = await cluster.run("doctor");
-          return (
-            /on no live worker, and nowhere else/.test(stdout) && names.split(", ").every((id) => stdout.includes(id))
-          );
+          return /on no live worker, and nowhere else/.test(stdout) && names.every((id) => stdout.includes(id));
         });
         const metrics = await (await fetch(`${cluster.master.ready.endpoints["http"]}/metrics`)).text();
         assert.match(metrics, /headpond_master_lost_files [1-9]/);
