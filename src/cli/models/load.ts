@@ -231,8 +231,8 @@ async function showDirectory(
   context.output.message({ worker, path, commit, directory, ...leased }, directory);
 }
 
-/** Follows a job to its end, with a progress bar on terminals. With `--json` a load prints only one final document. */
-export async function follow(context: Context, job: JobStatus): Promise<JobStatus> {
+/** Follows a job to its end, with a progress bar on terminals unless `show` replaces it. With `--json` a load prints only one final document. */
+export async function follow(context: Context, job: JobStatus, show?: (status: JobStatus) => void): Promise<JobStatus> {
   const bar = new ProgressBar(context.output, () => context.clock.monotonicMs());
   const { clock, flags } = context;
   using _retrying = context.retryingOutages();
@@ -251,7 +251,8 @@ export async function follow(context: Context, job: JobStatus): Promise<JobStatu
               isVerifying ? clock.monotonicMs() : last.bytesDone,
               ...last.workers.map(({ filesDone }) => filesDone),
             );
-            showProgress(bar, last);
+            if (show === undefined) showProgress(bar, last);
+            else show(last);
           }
         };
         await throughOutages(

@@ -5,7 +5,7 @@ import { open, realpath } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { promisify } from "node:util";
 import { findCpuFeatures } from "../../artifacts/gpu.ts";
-import { configurationIn } from "../../artifacts/local-configuration.ts";
+import { configurationIn, configurationInCluster } from "../../artifacts/model-configuration.ts";
 import { wantedSet } from "../../artifacts/shared-sets.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Wanted } from "../artifacts/compile-caches.ts";
@@ -35,9 +35,10 @@ export async function engineKey(
   const gpu = flags["gpu"] ?? (engine.endsWith("+cpu") ? "cpu" : "auto");
   const { key } = await keyOfFlags({ ...flags, engine, gpu, layout: flags["layout"] ?? layoutOf(argv) });
   const configurations = await Promise.all(
-    models.map(async ({ directory, commit }) =>
-      directory === undefined ? commit : configurationIn(directory, commit),
-    ),
+    models.map(async ({ directory, loading, commit }) => {
+      if (loading !== undefined) return configurationInCluster(context.client(), loading, commit, context.signal);
+      return directory === undefined ? commit : configurationIn(directory, commit);
+    }),
   );
   const owner = { model: models[0].source.path, commit: models[0].commit };
   const { model } = sharedOwnerOf(context, owner);

@@ -25,6 +25,7 @@ import { userHubToken } from "../core/hub-token.ts";
 import { selectionOfFlags } from "../core/selection-flags.ts";
 import { type Companion, companionSelection, parseCompanion } from "./companion.ts";
 import { copiedBytesMax, copyRepository, sizeOf } from "./copied-repository.ts";
+import type { HandedLoad } from "./early-start.ts";
 import {
   adaptersByPath,
   companionWeights,
@@ -43,6 +44,8 @@ export type EngineModel = NamedRepository & {
   readonly source: { readonly path: Path };
   /** The engine gets this adapter's directory, which never changes. Its name stays free for later versions. */
   readonly isPassedByPath?: boolean;
+  /** Set together with `loading`. */
+  readonly load?: HandedLoad;
 };
 
 export type Start = {
@@ -83,12 +86,13 @@ export function companionsOf(flags: Flags, word: string, argv: readonly string[]
   return [...given, ...implied.map((each) => ({ word: each, isPassedByPath: adapters.includes(each) }))];
 }
 
-export async function mainSource(command: Command, word: string): Promise<Source> {
+/** `isEarly`: the engine can start during the load. */
+export async function mainSource(command: Command, word: string, isEarly = false): Promise<Source> {
   const { model, quantization } = splitQuantization(word);
   const versioned = withRevision(model, withEnvironmentOptions(command.argv, process.env));
   const written = quantization === undefined ? versioned : `${versioned}:${quantization}`;
   const asked = await askedStart(command, written, (name) => mainSelection(command, word, name));
-  return { word, asked, provide: (start) => provideMain(start, word, asked) };
+  return { word, asked, provide: (start) => provideMain(start, word, asked, isEarly) };
 }
 
 export async function companionSource(command: Command, companion: Companion): Promise<Source> {
@@ -99,12 +103,12 @@ export async function companionSource(command: Command, companion: Companion): P
   return { word, ...defined({ isPassedByPath }), asked, provide: (start) => provideCompanion(start, companion, asked) };
 }
 
-async function provideMain(start: Start, written: string, asked: AskedStart): Promise<EngineModel> {
+async function provideMain(start: Start, written: string, asked: AskedStart, isEarly: boolean): Promise<EngineModel> {
   const { context, argv } = start;
   const word = await unambiguous(context, written);
   const options = withEnvironmentOptions(argv, process.env);
   const resolved = await resolveModel(context, withRevision(splitQuantization(word).model, options));
-  return lease(start, word, resolved, mainSelection(start, word, resolved.name), asked);
+  return lease(start, word, resolved, mainSelection(start, word, resolved.name), asked, isEarly);
 }
 
 /**
@@ -208,8 +212,25 @@ async function lease(
   resolved: ResolvedModel,
   selection: FileSelection | undefined,
   start: AskedStart,
+  isEarly = false,
 ): Promise<EngineModel> {
-  const leased = await loadAndLease(context, resolved, { worker, holder, selection, startedMs, start });
+  const leased = await loadAndLease(context, resolved, { worker, holder, selection, startedMs, start, isEarly });
+  if ("job" in leased) {
+    const { model, listing } = leased;
+    const source = { path: listing.path, version: listing.commit };
+    const { name, commit } = model;
+    return {
+      word,
+      kind: "model",
+      name,
+      commit,
+      refs: refsOf(resolved),
+      source,
+      selection,
+      loading: listing,
+      load: leased,
+    };
+  }
   leases.push(leased.lease);
   return leasedModel(word, resolved, leased, selection);
 }

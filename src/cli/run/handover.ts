@@ -15,6 +15,7 @@ import { socketDescriptor } from "../../io/system/node-internals.ts";
 import { boundAddress, listenOn } from "../../io/tcp-network.ts";
 import { startHelper } from "../artifacts/engine-process.ts";
 import type { Context } from "../core/context.ts";
+import type { HandedLoad } from "./early-start.ts";
 import { hubModeOf } from "./engine-environment.ts";
 import type { MirrorListener, MirrorPlan } from "./run-mirror.ts";
 
@@ -27,6 +28,7 @@ type Parts = {
   readonly runVariable: string;
   readonly leases: readonly HandedLease[];
   readonly mirror: MirrorPlan | undefined;
+  readonly load: HandedLoad | undefined;
 };
 type Handover = Parts & { readonly enginePid: number; readonly listener: MirrorListener | undefined };
 
@@ -39,12 +41,17 @@ const listenerDescriptor = 4;
 export async function startLeaseHolder(context: Context, directory: string, parts: Parts): Promise<string | undefined> {
   const server = createServer();
   try {
-    const hasMirror = parts.mirror !== undefined && (await openMirrorPort(context, server));
+    const hasMirror = parts.mirror !== undefined && (await openMirrorPort(context, server, parts.load !== undefined));
     const prefix = `/${randomBytes(16).toString("hex")}`;
     const socket = hasMirror ? (socketDescriptor(server) ?? "pipe") : undefined;
     const listener = hasMirror ? { descriptor: listenerDescriptor, isSocket: socket !== "pipe", prefix } : undefined;
     const file = writeHandover(directory, { ...parts, enginePid: process.pid, listener });
-    const helper = startHelper(context, [helperCommand], socket === undefined ? [file] : [file, socket]);
+    const { timeout } = context.flags;
+    const command = [
+      helperCommand,
+      ...(parts.load === undefined || timeout === undefined ? [] : ["--timeout", timeout]),
+    ];
+    const helper = startHelper(context, command, socket === undefined ? [file] : [file, socket]);
     closeSync(file);
     if (listener === undefined) return undefined;
     const port = listener.isSocket
@@ -66,14 +73,15 @@ export function readHandover(): Handover {
   throw new HeadpondError("invalid", `${helperCommand} is started by headpond run`);
 }
 
-/** The leases matter more than the mirror, so a failure is only reported. */
-async function openMirrorPort(context: Context, server: Server): Promise<boolean> {
+/** The leases matter more than the mirror, so a failure is only reported, unless the model is still loading. */
+async function openMirrorPort(context: Context, server: Server, isNeeded: boolean): Promise<boolean> {
   try {
     // The helper would find wrong proxy settings only after the engine has started.
     if (hubModeOf(process.env) === "open") await (await import("./run-mirror.ts")).hubProxyOf(context).proxy?.close();
     await listenOn(server, { host: "127.0.0.1", port: 0 });
     return true;
   } catch (error) {
+    if (isNeeded) throw error;
     context.output.note(`headpond: the engine stays offline: ${toHeadpondError(error).message}`);
     return false;
   }

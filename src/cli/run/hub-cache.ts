@@ -32,6 +32,7 @@ import { directoryOfRepository, refPath, snapshotPath } from "../../base/models/
 import type { NamedRepository } from "../../gateway/hub/engine-repositories.ts";
 import { filesBelow } from "../../io/disk/local-tree.ts";
 import { digestHex } from "../../io/hash/hash.ts";
+import { linkAhead } from "./loading-links.ts";
 
 /** `path` is what the engine gets. The time of `ownerFile` tells other runs whether it is in use. */
 export type OwnHubCache = { readonly path: string; readonly ownerFile: string };
@@ -70,8 +71,10 @@ export async function sharedHubCache(root: string, models: readonly NamedReposit
 /** Makes a new cache, `ID-N` with the lowest free number. Its owner calls `touchHubCache` and `releaseHubCache`. */
 export async function ownHubCache(root: string, models: readonly NamedRepository[]): Promise<OwnHubCache> {
   await mkdir(root, { recursive: true });
+  // A model that is still loading has no directory, and must get the same path as later.
+  const id = idOf(models.map((model) => ({ ...model, directory: JSON.stringify(model.selection) })));
   for (let number = 1; ; number++) {
-    const directory = join(root, `${portableId(models)}-${number}`);
+    const directory = join(root, `${id}-${number}`);
     await removeIf(directory, (touchedMs) => Date.now() - touchedMs > abandonedMs);
     try {
       await mkdir(directory);
@@ -211,6 +214,7 @@ async function fill(cache: string, models: readonly NamedRepository[]): Promise<
     for (const ref of ["main", ...model.refs])
       commits.getOrInsertComputed(refPath(repository, ref), () => model.commit);
     await linkFiles(cache, model);
+    await linkAhead(cache, model);
   }
   for (const [path, commit] of commits) {
     if ((await readFile(path, "utf8").catch(() => "")) === commit) continue;

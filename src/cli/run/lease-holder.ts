@@ -26,15 +26,28 @@ export function addLeaseHolder({ program }: Commands): void {
   withCommonFlags(command, { asksMasters: true });
   // A service manager signals all processes of a unit at once, and the engine may take a while to finish.
   command.serve(new AbortController().signal, async (context) => {
-    const { enginePid, runVariable, leases, mirror, listener } = readHandover();
+    const { enginePid, runVariable, leases, mirror, listener, load } = readHandover();
     // The engine is logging to the same pipes.
     makePipesBlocking();
     const exit = new AbortController();
     const held = leases.map((lease) => hold(context, lease, () => !exit.signal.aborted));
-    const served = mirror && listener && (await serveMirror(context, mirror, listener));
-    await untilExited(context, new EngineProcesses(runVariable, enginePid));
+    const engine = new EngineProcesses(runVariable, enginePid);
+    const startMirror = async () => mirror && listener && serveMirror(context, mirror, listener);
+    const served = load === undefined ? await startMirror() : undefined;
+    const killEngine = (): void => void (engine.isFirstRunning && process.kill(enginePid, "SIGKILL"));
+    const arriving =
+      load &&
+      mirror &&
+      (await import("./model-arrival.ts")).provideArriving(context, {
+        load,
+        plan: mirror,
+        startMirror,
+        killEngine,
+        exited: exit.signal,
+      });
+    await untilExited(context, engine);
     exit.abort();
-    await Promise.all([...held, served?.close()]);
+    await Promise.all([...held, served?.close(), arriving]);
   });
 }
 

@@ -5,7 +5,6 @@ import { access } from "node:fs/promises";
 import { defined } from "../../base/defined.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import type { JobStatus } from "../../base/jobs.ts";
 import { isModelWeights } from "../../base/models/model-files.ts";
 import { versionLabel } from "../../base/models/model-label.ts";
 import { selectFiles } from "../../base/models/selection.ts";
@@ -16,6 +15,7 @@ import type { AskedStart } from "../../rpc/worker-service.ts";
 import type { Context } from "../core/context.ts";
 import { holderHere, waitOptions } from "../core/model-directory.ts";
 import { sizeOf } from "./copied-repository.ts";
+import { type HandedLoad, handOver } from "./early-start.ts";
 import type { HandedLease } from "./handover.ts";
 
 type LeasedModel = ModelDirectory & { readonly lease: HandedLease };
@@ -25,7 +25,9 @@ type Wanted = {
   readonly holder: string;
   readonly startedMs: number;
   readonly start: AskedStart;
-  readonly selection?: FileSelection | undefined;
+  readonly selection: FileSelection | undefined;
+  /** The engine can start during the load. */
+  readonly isEarly: boolean;
 };
 
 const namedFilesMax = 4;
@@ -33,25 +35,38 @@ const namedFilesMax = 4;
 const listingTimeoutMs = 3000;
 const releaseTimeoutMs = 1000;
 
-export async function loadAndLease(context: Context, model: ResolvedModel, wanted: Wanted): Promise<LeasedModel> {
+/** Returns the load in place of a lease if the engine starts early. */
+export async function loadAndLease(
+  context: Context,
+  model: ResolvedModel,
+  { isEarly, ...wanted }: Wanted,
+): Promise<LeasedModel | HandedLoad> {
   // The load's own errors say more.
   if (wanted.selection !== undefined) await noteSkipped(context, model, wanted.selection).catch(() => {});
   const key = randomUUID();
   const holder = holderHere(wanted.holder);
   using scope = new DisposableStack();
+  const handed = Promise.withResolvers<HandedLoad>();
   const acquiring = context.client().acquireModel(model, {
     ...waitOptions(context),
     ...wanted,
     holder,
     key,
-    follow: (job) => {
+    follow: async (job) => {
+      noteLoad(context, job);
+      const load = isEarly ? await handOver(context, job, model, wanted) : undefined;
+      if (load !== undefined) {
+        handed.resolve(load);
+        // The helper takes over from here.
+        return new Promise<never>(() => {});
+      }
       // The wait for the directory, which follows the load, outlasts outages too.
       scope.use(context.retryingOutages());
-      return followLoad(context, job);
+      return (await import("../models/load.ts")).follow(context, job.started);
     },
     onNote: (message) => context.output.note(`headpond: ${message}`),
   });
-  const acquired = await acquiring.catch(async (error: unknown) => {
+  const acquired = await Promise.race([acquiring, handed.promise]).catch(async (error: unknown) => {
     // The worker may have granted the request that was cancelled.
     if (context.signal.aborted)
       await context
@@ -60,6 +75,7 @@ export async function loadAndLease(context: Context, model: ResolvedModel, wante
         .catch(() => {});
     throw error;
   });
+  if ("job" in acquired) return acquired;
   const { worker, path, commit, directory, lease } = acquired;
   return { worker, path, commit, directory, lease: await handedOver(lease, key) };
 }
@@ -74,12 +90,10 @@ export async function handedOver(lease: Lease, key: string): Promise<HandedLease
   return { worker, path, directory, holder, key, ...defined({ address }) };
 }
 
-async function followLoad(context: Context, { plan, started }: LoadJob): Promise<JobStatus> {
+function noteLoad(context: Context, { plan }: LoadJob): void {
   const missingBytes = plan.bytes - plan.cachedBytes;
   if (missingBytes > 0)
     context.output.note(`headpond: loading ${formatBytes(missingBytes)} of ${versionLabel(plan.path)}`);
-  const { follow } = await import("../models/load.ts");
-  return follow(context, started);
 }
 
 /** Names the skipped weights on every start, because an engine that needs one only reports a missing file. */

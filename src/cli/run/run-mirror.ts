@@ -9,6 +9,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { EngineMirror } from "../../gateway/hub/engine-mirror.ts";
 import type { NamedRepository } from "../../gateway/hub/engine-repositories.ts";
+import { HubError, sendHubError } from "../../gateway/hub/error.ts";
 import { FetchedLeases } from "../../gateway/hub/fetched-leases.ts";
 import { HubProxy, normalEndpoint } from "../../gateway/hub/hub-proxy.ts";
 import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
@@ -38,6 +39,10 @@ export type MirrorListener = {
 };
 
 export type RunMirror = {
+  /** Serves the model that was loading from this directory. */
+  provide(directory: string): void;
+  /** Fails all further requests with this message, which clients show. */
+  refuse(message: string): void;
   /** Ends the leases of what the engine has downloaded, and removes its copies. */
   close(): Promise<void>;
 };
@@ -61,9 +66,12 @@ export async function startRunMirror(
   const { proxy, ownEndpoint } = hubProxyOf(context);
   const refusal = "headpond run serves only downloads; with HF_HUB_OFFLINE=0 it passes other requests to the Hub";
   const hub = localHubSettings(context);
-  const mirror = new EngineMirror({ named, leases, adapters, proxy, ownEndpoint, refusal, clock, hub });
+  const parts = { leases, adapters, proxy, ownEndpoint, refusal, clock, hub };
+  let mirror = new EngineMirror({ ...parts, named });
+  let failure: HubError | undefined;
   const handler: HttpHandler = async (request, response) => {
     if (!startsWithSecret(request.path, `${prefix}/`)) throw new HeadpondError("not-found", "there is nothing here");
+    if (failure !== undefined) return sendHubError(response, failure, false);
     await mirror.handle(prefix, { client, hubToken: parseAuthorization(request.headers).hub }, request, response);
   };
   const server = new HttpServer({ clock, logger: silentLogger, handler });
@@ -86,7 +94,12 @@ export async function startRunMirror(
     await releaseHubCache(cache, named).catch(() => {});
     await downloads.releaseAll();
   };
-  return { close };
+  const provide = (directory: string): void => {
+    const loaded = named.map(({ loading, ...each }) => (loading === undefined ? each : { ...each, directory }));
+    mirror = new EngineMirror({ ...parts, named: loaded });
+  };
+  // Clients do not retry after this status.
+  return { provide, refuse: (message) => void (failure = new HubError(424, message)), close };
 }
 
 /** The way to the Hub, if the user has allowed one. Throws for wrong proxy settings. */

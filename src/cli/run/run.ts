@@ -1,11 +1,13 @@
 /**
  * `run` starts an inference engine on a cached model. It loads the files that the engine reads onto this machine's
  * worker, leases them, prepares the compile caches, a Hub cache and a mirror with the model's name, and execs the engine.
+ * An engine that waits for its weights by itself starts during the load (early-start.ts).
  */
 
 import { join } from "node:path";
 import { Option } from "commander";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { directoryOfRepository, snapshotPath } from "../../base/models/hub-layout.ts";
 import { parsePath } from "../../base/path.ts";
 import { isFullDisk } from "../../io/disk/disk.ts";
 import {
@@ -20,6 +22,7 @@ import { modelHelp } from "../core/help.ts";
 import { publishHint } from "../core/hub-path.ts";
 import { withSelectionFlags } from "../core/selection-flags.ts";
 import { explainForeignOptions } from "../core/unknown-command.ts";
+import { type HandedLoad, waitsForWeights } from "./early-start.ts";
 import { directoryPlaceholder, withModels, withVersionedName } from "./engine-command.ts";
 import { readEngineConfig } from "./engine-config.ts";
 import { engineEnvironment, hubModeOf } from "./engine-environment.ts";
@@ -51,7 +54,7 @@ export function addRun(commands: Commands): void {
     "Start an inference engine on a cached model",
     "headpond run org/name -- vllm serve org/name",
     {
-      details: `Loads the model onto this machine's worker, keeps it there until the engine exits, and shares compile caches. The engine finds the model under its Hub name, or at ${directoryPlaceholder} in its arguments. What it downloads later, such as adapters, comes through the cluster and is kept too. The engine replaces run, so signals and the exit code are the engine's. With --reload, run stays, supervises vLLM and gives it each version that the alias moves to.`,
+      details: `Loads the model onto this machine's worker, keeps it there until the engine exits, and shares compile caches. vLLM, SGLang and transformers serve start during the load. The engine finds the model under its Hub name, or at ${directoryPlaceholder} in its arguments. What it downloads later, such as adapters, comes through the cluster and is kept too. The engine replaces run, so signals and the exit code are the engine's. With --reload, run stays, supervises vLLM and gives it each version that the alias moves to.`,
     },
   )
     .argument("<model>", modelHelp)
@@ -102,27 +105,34 @@ export function addRun(commands: Commands): void {
     // The engine itself reports a file that it cannot read.
     const config = read instanceof HeadpondError ? {} : read;
     const versioned = (main: EngineModel): EngineModel[] => (sharesByName(argv, config) ? [underCommit(main)] : []);
+    const isEarly = !(read instanceof HeadpondError) && waitsForWeights(argv, withConfig(argv, config), process.env);
     const runVariable = newRunVariable();
     const files = new RunDirectory(enginesDirectory(flags), (message) => context.output.note(message));
     let models: [EngineModel, ...EngineModel[]];
     let hub: Awaited<ReturnType<typeof prepareHub>> | undefined;
     let endpoint: string | undefined;
+    let load: HandedLoad | undefined;
     try {
-      models = launch === undefined ? [await provider.provide(await mainSource(start, word))] : [...launch.models];
+      models =
+        launch === undefined ? [await provider.provide(await mainSource(start, word, isEarly))] : [...launch.models];
       for (const companion of companions) models.push(await provider.provide(await companionSource(start, companion)));
       models.push(
         ...(await providePlainAdapters(start, models, (each) => provider.provide(each, { isOptional: true }))),
       );
       const placed = { ...start, worker: await provider.worker };
       hub = await files.write((directory) => prepareHub(placed, [...models, ...versioned(models[0])], directory));
+      ({ load } = models[0]);
     } finally {
       // It also releases the leases if this process fails.
-      const handover = { runVariable, leases: start.leases, mirror: hub?.mirror };
+      const handover = { runVariable, leases: start.leases, mirror: hub?.mirror, load };
       if (start.leases.length > 0 || hub?.mirror !== undefined)
         endpoint = await files.write((directory) => startLeaseHolder(context, directory, handover));
     }
     const [main, ...others] = models;
-    const directory = hub.mirror?.named[0]?.detached ?? main.directory;
+    const directory =
+      hub.mirror?.named[0]?.detached ??
+      main.directory ??
+      snapshotPath(join(hub.cache, directoryOfRepository(main)), main.commit);
     if (hubModeOf(process.env) === "offline") endpoint = undefined;
     const caches = flags["artifacts"] === false ? {} : await compileCaches(start, provider, executable, models);
     const given = { ...caches, ...process.env, HEADPOND_MODEL_DIR: directory, [runVariable]: "1" };

@@ -75,11 +75,15 @@ export class ModelProvider {
   }
 
   async #fromMasters({ asked, provide }: Source): Promise<EngineModel> {
-    const model = await provide({ ...this.#base, worker: await this.#worker });
-    const isCopy = !this.#base.leases.some(({ directory }) => directory === model.directory);
+    const { context, leases } = this.#base;
+    const worker = await this.#worker;
+    const model = await provide({ ...this.#base, worker });
+    const isCopy = model.load === undefined && !leases.some(({ directory }) => directory === model.directory);
     await this.#remember(asked, isCopy ? model : undefined);
-    const address = this.#base.leases[0]?.address;
-    await this.#remember("worker", address === configuredAddress(this.#base.context) ? undefined : address);
+    const listed = async () =>
+      (await context.client().cluster({ signal: context.signal })).workers.find(({ id }) => id === worker);
+    const address = leases[0]?.address ?? (await listed())?.data;
+    await this.#remember("worker", address === configuredAddress(context) ? undefined : address);
     return model;
   }
 

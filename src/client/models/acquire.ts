@@ -176,14 +176,16 @@ async function load(request: Export, wanted: ResolvedModel): Promise<Pick<Wanted
     for await (last of job.progress(call)) onAnswer();
     return last;
   };
-  const {
-    id,
-    state,
-    failed,
-    reason = state,
-  } = await (options.follow?.(job) ?? throughOutages({ ...options, clock }, watch));
-  if (state === "succeeded") return { path: job.plan.path, loadedCommit: job.plan.commit };
-  const [first] = failed;
+  requireLoaded(path, await (options.follow?.(job) ?? throughOutages({ ...options, clock }, watch)));
+  return { path: job.plan.path, loadedCommit: job.plan.commit };
+}
+
+/**
+ * Throws the cause of a job that has not succeeded.
+ * @internal
+ */
+export function requireLoaded(path: string, { id, state, failed: [first], reason = state }: JobStatus): void {
+  if (state === "succeeded") return;
   throw new HeadpondError(
     first !== undefined && isErrorCode(first.code) ? first.code : "unavailable",
     `${path} was not fully loaded by job ${id}: ${first?.message ?? reason}`,

@@ -137,7 +137,9 @@ export class EngineMirror {
     const named = repositories.named(repository, revision);
     if (named !== undefined) {
       const commit =
-        (await repositories.local(named)) ?? (await repositories.inCluster(named, "selected", access)).commit;
+        repositories.loading(named) ??
+        (await repositories.local(named)) ??
+        (await repositories.inCluster(named, "selected", access)).commit;
       return { commit, refs, notes: async () => (named.source ? repositories.notes(named.source.path, access) : {}) };
     }
     const found = await repositories.resolve(repository, revision, access);
@@ -166,19 +168,23 @@ export class EngineMirror {
     const { repository, revision, path } = route;
     const repositories = this.#repositories;
     const named = repositories.named(repository, revision);
+    const parts = { client: access.client, clock: this.#deps.clock, refused: this.#refused, firstBytesMs };
+    const loading = named && repositories.loading(named);
+    const arriving = loading?.entry(path);
+    if (loading !== undefined && arriving?.kind === "file")
+      return sendClusterFile(parts, { route, entry: arriving, commit: loading.commit }, request, response);
     const local = named && (await repositories.local(named));
     const here = local?.entry(path);
     if (local !== undefined && here?.kind === "file") return sendLocalFile(here, local.commit, request, response);
     let found: ClusterCommit | undefined;
     if (named === undefined) found = await repositories.resolve(repository, revision, access);
-    else if (local === undefined) found = await repositories.inCluster(named, "allowed", access);
+    else if ((local ?? loading) === undefined) found = await repositories.inCluster(named, "allowed", access);
     else found = await repositories.unselected(named, access);
     const commit = found?.commit.commit ?? named?.commit ?? revision;
     const entry = found?.commit.entry(path);
     if (found === undefined || entry?.kind !== "file") throw entryNotFound(repository.name, path, commit);
     // Workers export only models. The engine's copy of anything else needs no lease.
     if (repository.kind === "model") await this.#lease(repository, found, path, exchange);
-    const parts = { client: access.client, clock: this.#deps.clock, refused: this.#refused, firstBytesMs };
     await sendClusterFile(parts, { route, entry, commit }, request, response);
   }
 

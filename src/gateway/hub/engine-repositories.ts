@@ -16,6 +16,7 @@ import {
   namesOrganization,
 } from "../../base/models/hub-settings.ts";
 import { formatHubUri, type HubRepository, isRepositoryNamePart } from "../../base/models/hub-uri.ts";
+import type { Revision } from "../../base/models/model-status.ts";
 import { commitPattern, normalRevision, splitSpelledRevision } from "../../base/models/name.ts";
 import { usable } from "../../base/models/published-files.ts";
 import { selectFiles } from "../../base/models/selection.ts";
@@ -40,6 +41,8 @@ export type NamedRepository = HubRepository & {
   readonly refs: readonly string[];
   /** The selected files on this machine. Absent if they must be read from the cluster. */
   readonly directory?: string | undefined;
+  /** In place of `directory`: the selected files, which the mirror's host is loading and will link. */
+  readonly loading?: Revision | undefined;
   /** Stands in for a `directory` that is released while the engine runs. It has copies of the small files, and links to the others. */
   readonly detached?: string | undefined;
   /** Where the cluster has the commit, and its own id of it. Absent if it does not come from there. */
@@ -87,6 +90,7 @@ export class EngineRepositories {
   readonly #deps: EngineRepositoriesParts;
   readonly #named: ReadonlyMap<string, readonly NamedRepository[]>;
   readonly #local = new Map<string, Promise<HubCommit<LocalFile>>>();
+  readonly #loading = new Map<NamedRepository, HubCommit>();
   readonly #inCluster = new Map<string, Promise<ClusterCommit>>();
   readonly #unselected: BoundedMap<string, Promise<ClusterCommit | undefined>>;
   /** Commits that the engine has been given. It asks for their files next, even if the directory has changed by then. */
@@ -140,6 +144,12 @@ export class EngineRepositories {
         ? localCommit(named.commit, directories)
         : detachedCommit(named.commit, named.detached),
     );
+  }
+
+  /** The selected files of a named version that is being loaded. Needs no master. */
+  loading(named: NamedRepository): HubCommit | undefined {
+    const { loading, commit } = named;
+    return loading && this.#loading.getOrInsertComputed(named, () => new HubCommit({ ...loading, commit }));
   }
 
   /** The files of a named version in the cluster: the selected ones, or else all that the selection does not forbid. */

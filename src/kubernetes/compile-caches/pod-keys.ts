@@ -3,8 +3,8 @@
 import type { CoreV1Api, V1Pod, V1Volume } from "@kubernetes/client-node";
 import { artifactKey } from "../../artifacts/artifact-key.ts";
 import { type findAccelerators, findCpuFeatures } from "../../artifacts/gpu.ts";
-import { configurationIn } from "../../artifacts/local-configuration.ts";
-import { anyAdapter, configurationOf, type WantedSet, wantedSet } from "../../artifacts/shared-sets.ts";
+import { configurationIn, configurationInCluster } from "../../artifacts/model-configuration.ts";
+import { anyAdapter, type WantedSet, wantedSet } from "../../artifacts/shared-sets.ts";
 import { compareText } from "../../base/compare.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -126,15 +126,7 @@ export class PodKeys {
     const call = { signal, ...defined({ selection: spec.selection }) };
     const revision = await node.revision(pinned?.path ?? model.path, version, call);
     const shown = repositoryName(revision.path)?.commit ?? revision.commit;
-    const configuration = await configurationOf(shown, async (name) => {
-      const file = revision.files.find(({ path }) => path === name)?.file;
-      if (file === undefined) return undefined;
-      const read = async (): Promise<Uint8Array> => {
-        await using opened = node.openVersion(file);
-        return await opened.read({ position: 0, length: file.sizeBytes, signal });
-      };
-      return { sizeBytes: file.sizeBytes, read };
-    });
+    const configuration = await configurationInCluster(node, revision, shown, signal);
     return { spec, commit: shown, configuration };
   }
 

@@ -1,0 +1,28 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { waitsForWeights } from "./early-start.ts";
+
+test("only engines that take their weights through a Hub client, and wait for it, start during the load", () => {
+  const table: Record<string, boolean> = {
+    "vllm serve org/m": true,
+    "/opt/venv/bin/vllm serve org/m -tp 8 --data-parallel-size 1": true,
+    "python3 -m vllm.entrypoints.openai.api_server --model org/m": true,
+    "python -m sglang.launch_server --model-path org/m --data-parallel-size 2": true,
+    "transformers serve org/m": true,
+    "transformers chat org/m": false,
+    "llama-server -hf org/m": false,
+    "sh -c vllm": false,
+    "python serve.py org/m": false,
+    "vllm serve {model_dir}": false,
+    "vllm serve org/m --chat-template={model_dir}/a.jinja": false,
+    "vllm serve org/m --download_dir /data": false,
+    "vllm serve org/m -dp 2": false,
+    "vllm serve org/m --api-server-count=4": false,
+  };
+  for (const [command, expected] of Object.entries(table)) {
+    const argv = command.split(" ");
+    assert.equal(waitsForWeights(argv, argv, {}), expected, command);
+    assert.equal(waitsForWeights(argv, argv, { HF_HUB_OFFLINE: "0" }), expected, command);
+    assert.equal(waitsForWeights(argv, argv, { HF_HUB_OFFLINE: "1" }), false, command);
+  }
+});

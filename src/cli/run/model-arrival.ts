@@ -1,0 +1,108 @@
+/**
+ * The helper's side of an early start (early-start.ts). It holds the engine's Hub clients at their locks, gives them
+ * copies of the small files, and then the leased directory. If the load fails, it ends the engine with that cause.
+ */
+
+import { randomUUID } from "node:crypto";
+import { rm } from "node:fs/promises";
+import { dirname, join } from "node:path";
+import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { JobStatus } from "../../base/jobs.ts";
+import { formatBytes, formatDuration } from "../../base/units.ts";
+import { requireLoaded } from "../../client/models/acquire.ts";
+import { requireLinux } from "../../io/fuse/linux.ts";
+import { Context } from "../core/context.ts";
+import { holderHere, waitOptions } from "../core/model-directory.ts";
+import { follow } from "../models/load.ts";
+import { copyRepository } from "./copied-repository.ts";
+import type { HandedLoad } from "./early-start.ts";
+import { handedOver } from "./leased-model.ts";
+import { LoadingLocks, stageOf } from "./loading-links.ts";
+import type { MirrorPlan, RunMirror } from "./run-mirror.ts";
+
+type Parts = {
+  readonly load: HandedLoad;
+  readonly plan: MirrorPlan;
+  /** Undefined if it could not start. */
+  readonly startMirror: () => Promise<RunMirror | undefined>;
+  readonly killEngine: () => void;
+  /** Fires when the engine has exited. */
+  readonly exited: AbortSignal;
+};
+
+const progressMs = 10_000;
+/** An engine that meets the failure exits by itself, and cleans up. One that is still importing, or stays up, is killed. */
+const failureGraceMs = 20_000;
+const releaseTimeoutMs = 10_000;
+
+/** Resolves when the engine has exited, and the lease is released. Never rejects. */
+export async function provideArriving(base: Context, { load, plan, startMirror, killEngine, exited }: Parts) {
+  const context = new Context(base.flags, exited);
+  const copies = join(dirname(plan.cache.path), "copies");
+  const key = randomUUID();
+  let mirror: RunMirror | undefined;
+  let copying: Promise<void> | undefined;
+  let isOver = false;
+  try {
+    using locks = new LoadingLocks(plan.cache.path);
+    const linux = await requireLinux();
+    for (const model of plan.named) locks.take(linux, model);
+    mirror = await startMirror();
+    const files = load.listing.files.filter((each) => stageOf(each) === "small");
+    // If the copy fails, these files come with the weights.
+    copying = copyRepository(context, { ...load.listing, files }, copies)
+      .then((directory) => (isOver ? undefined : locks.provide("small", directory)))
+      .catch(() => {});
+    const directory = await leaseLoaded(context, load, plan, key)
+      .catch((error: unknown) => {
+        // Before the locks are released, or the clients would download the files themselves.
+        mirror?.refuse(`headpond: ${toHeadpondError(error).message}`);
+        throw error;
+      })
+      .finally(() => (isOver = true));
+    locks.provide("small", directory);
+    locks.provide("weights", directory);
+    mirror?.provide(directory);
+    context.output.note(`headpond: ${load.model.name} is loaded`);
+  } catch (error) {
+    if (!exited.aborted) {
+      const { code, message } = toHeadpondError(error);
+      context.output.error(new HeadpondError(code, `the engine gets no weights: ${message}`));
+      await context.clock.sleep(failureGraceMs, exited).then(killEngine, () => {});
+    }
+  }
+  if (!exited.aborted) await new Promise((resolve) => exited.addEventListener("abort", resolve));
+  await copying;
+  await Promise.allSettled([
+    rm(copies, { recursive: true, force: true }),
+    context.client().leases.release({ worker: plan.worker, key }, { timeoutMs: releaseTimeoutMs }),
+    mirror?.close(),
+  ]);
+  await context.close().catch(() => {});
+}
+
+/** Returns the directory. The context's client renews the lease. */
+async function leaseLoaded(context: Context, load: HandedLoad, { worker, holder }: MirrorPlan, key: string) {
+  const { job, model, listing, selection, start } = load;
+  const { clock, output } = context;
+  let shownMs = clock.monotonicMs();
+  // A progress bar would garble the engine's log.
+  const show = ({ bytesDone, bytesTotal, etaSeconds }: JobStatus): void => {
+    if (clock.monotonicMs() - shownMs < progressMs) return;
+    shownMs = clock.monotonicMs();
+    const eta = etaSeconds === undefined ? "" : `, ETA ${formatDuration(etaSeconds * 1000)}`;
+    output.note(`headpond: loading ${model.name}: ${formatBytes(bytesDone)} of ${formatBytes(bytesTotal)}${eta}`);
+  };
+  using _retrying = context.retryingOutages();
+  requireLoaded(listing.path, await follow(context, job, show));
+  const acquired = await context.client().acquireModel(model, {
+    ...waitOptions(context),
+    ...{ worker, key, selection, start, holder: holderHere(holder) },
+    follow: ({ started }) => follow(context, started, show),
+    onNote: (message) => output.note(`headpond: ${message}`),
+    onLost: ({ message }) => output.note(`headpond: ${listing.path} may now be evicted: ${message}`),
+  });
+  if (acquired.commit !== model.commit)
+    throw new HeadpondError("version-mismatch", `${listing.path} has changed during the load: start the engine again`);
+  return (await handedOver(acquired.lease, key)).directory;
+}
