@@ -19,8 +19,16 @@ const small: Machine = {
 };
 
 test("a small machine gets the default limits, apart from how loads are cut into runs", () => {
-  const limits = scaledLimits(small);
+  const limits = scaledLimits({ ...small, originConcurrency: workerLimits.fetcher.originReadsMax });
   assert.deepEqual({ ...workerLimits, ...limits, scheduler: workerLimits.scheduler }, workerLimits);
+});
+
+test("origin reads begin with what the threads need, and may grow as far as the memory allows", () => {
+  const readsWith = (memoryMiB: number): number[] => {
+    const { scheduler, fetcher } = scaledLimits({ ...small, memoryBytes: memoryMiB * MiB });
+    return [scheduler.directRunsMin, fetcher.originReadsMax];
+  };
+  assert.deepEqual([512, 8192, 1e6].flatMap(readsWith), [32, 32, 32, 128, 32, 512]);
 });
 
 test("limits grow with threads and disks up to a bound, and settings take precedence", () => {

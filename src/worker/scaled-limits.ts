@@ -6,7 +6,7 @@
 import { MiB } from "../base/units.ts";
 import { type WorkerLimits, workerLimits } from "./limits.ts";
 
-/** Concurrent runs per I/O thread. At an object store's 90 MB/s per connection, 12 keep a thread busy. */
+/** Concurrent runs per I/O thread, with which a load begins. At an object store's 90 MB/s per connection, 12 keep a thread busy. */
 const originReadsPerThread = 8;
 const peerReadsPerThread = 12;
 /** Enough for 100 Gbit/s at that rate per connection. */
@@ -99,18 +99,22 @@ export function scaledLimits({
   const writes = (most: number): number => fitting(memoryShares.writes, 2 * blockBytes, 2, most);
   const scaled = (least: number, perThread: number, most: number): number =>
     Math.max(least, Math.min(most, threads * perThread));
-  const originReadsMax =
-    originConcurrency === "auto"
-      ? scaled(fetcher.originReadsMax, originReadsPerThread, originReadsAutoMax)
-      : originConcurrency;
+  const isAuto = originConcurrency === "auto";
+  const firstReads = isAuto
+    ? scaled(fetcher.originReadsMax, originReadsPerThread, originReadsAutoMax)
+    : originConcurrency;
+  // Each read needs a buffer, and those beyond `worker.fillBuffers` come from `worker.writeBehind`.
+  const originReadsMax = isAuto
+    ? fitting(memoryShares.writeBehind, blockBytes, firstReads, originReadsAutoMax)
+    : firstReads;
   const peerReadsMax =
     peerConcurrency === "auto" ? scaled(fetcher.peerReadsMax, peerReadsPerThread, peerReadsAutoMax) : peerConcurrency;
   // A load sends all its requests to one neighbour, including those that still wait for their first byte.
   const growth = Math.max(1, peerReadsMax / fetcher.peerReadsMax);
-  const originGrowth = Math.max(1, originReadsMax / fetcher.originReadsMax);
+  const originGrowth = Math.max(1, firstReads / fetcher.originReadsMax);
   const filesMax = scaled(filesAtOnce.least, 1, filesAtOnce.most);
   return {
-    scheduler: { ...scheduler, directFilesMax: filesMax },
+    scheduler: { ...scheduler, directFilesMax: filesMax, directRunsMin: Math.max(scheduler.directRunsMin, firstReads) },
     reader: { ...reader, prefetchBytesMax: reader.prefetchBytesMax * originGrowth },
     streams: {
       ...streams,

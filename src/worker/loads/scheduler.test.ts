@@ -60,7 +60,7 @@ function setUp(directFilesMax = 1) {
       ...schedulerLimits,
       directFilesMax,
       readsPerWorkerMax: 1,
-      directRunsMax: 3,
+      directRunsMin: 3,
       runBlocksMax: 4,
     },
     claims: { areFor: () => true, regionSize: () => 1, begin: () => aloneSession, end: async () => {} },

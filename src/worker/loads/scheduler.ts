@@ -23,12 +23,13 @@ import { isFeeding } from "../claims/route.ts";
 import type { ClaimSession, SessionUser } from "../claims/session.ts";
 import { ClaimWindow, longRing, type WindowLimits } from "../claims/window.ts";
 import { ProgressWatchdog } from "../progress-watchdog.ts";
+import { DirectWindow } from "./direct-window.ts";
 
 export type SchedulerLimits = {
   /** Claimed runs of one mount requested at once, or three times the window if that is more. Most only wait for a peer. */
   readonly runsAheadMax: number;
-  /** The same for runs that the scheduler cuts itself, or the origin concurrency if that is more. */
-  readonly directRunsMax: number;
+  /** The same for runs that the scheduler cuts itself. They grow from this up to the origin concurrency (direct-window.ts). */
+  readonly directRunsMin: number;
   /** Those are shortened until the queued files take this many rounds, so that the last one is short. */
   readonly directRounds: number;
   /** Each run costs a round trip, so they get much shorter than this only to use all connections. */
@@ -49,7 +50,7 @@ export type SchedulerLimits = {
 
 export const schedulerLimits: SchedulerLimits = {
   runsAheadMax: 64,
-  directRunsMax: 24,
+  directRunsMin: 32,
   directRounds: 3,
   directRunBlocksMin: 4,
   directFilesMax: 1,
@@ -207,6 +208,7 @@ class Entry<F extends ScheduledFile> {
 class MountQueue<F extends ScheduledFile> {
   readonly #deps: SchedulerDependencies<F>;
   readonly #window: ClaimWindow;
+  readonly #direct: DirectWindow;
   #entries: Entry<F>[] = [];
   /** Workers that share the current or last file. The next table need not wait for more. */
   #workers: number | undefined;
@@ -218,6 +220,7 @@ class MountQueue<F extends ScheduledFile> {
   constructor(dependencies: SchedulerDependencies<F>) {
     this.#deps = dependencies;
     this.#window = new ClaimWindow(dependencies.limits);
+    this.#direct = new DirectWindow(dependencies.limits.directRunsMin, dependencies.limits.readsPerWorkerMax);
   }
 
   get isExpired(): boolean {
@@ -299,7 +302,7 @@ class MountQueue<F extends ScheduledFile> {
     // Workers that share one file of a model will share the next, and must not find all of it taken.
     const mayBeAlone = !line.some((entry) => this.#isShared(entry));
     if (!mayBeAlone) for (const { session } of line) session?.share();
-    const directBlocks = mayBeAlone ? directRunsAtOnce(limits) * directRunBlocks(after, limits) : 0;
+    const directBlocks = mayBeAlone ? this.#direct.runs * directRunBlocks(after / this.#direct.runs, limits) : 0;
     // The pacer may double the window at any moment.
     const near = 2 * Math.max(claims * run, directBlocks) + rate * limits.joinAheadMs;
     let unclaimed = 0;
@@ -364,10 +367,10 @@ class MountQueue<F extends ScheduledFile> {
 
   #runsMax({ session }: Entry<F>, claims: number): number {
     const { limits } = this.#deps;
-    if (session?.isClosed !== false || session.isAlone) return directRunsAtOnce(limits);
+    if (session?.isClosed !== false || session.isAlone) return this.#direct.runs;
     if (isFeeding(session.view.plan, session.view.self)) return Math.max(limits.runsAheadMax, 3 * claims);
     // Outside the ring many blocks are ready. Fetching all at once would deliver none early, here or to followers.
-    return Math.min(1.5 * claims, directRunsAtOnce(limits));
+    return Math.min(1.5 * claims, Math.max(limits.directRunsMin, limits.readsPerWorkerMax));
   }
 
   /** The runs that a file may have, so that its neighbours of the same priority get equal parts as far as they need them. */
@@ -416,7 +419,7 @@ class MountQueue<F extends ScheduledFile> {
         const followsOn = entry.request.isForReaders === true || entry.position.before > 0;
         const expects = followsOn && this.#workers !== undefined ? { expects: this.#workers } : {};
         const queue = entry.parts === 1 ? entry.position : { ...entry.position, share: entry.reportedCapacity };
-        const direct = { claims: directRunsAtOnce(this.#deps.limits), run: this.#runBlocks(entry) };
+        const direct = { claims: this.#direct.runs, run: this.#runBlocks(entry) };
         // The session's first report is made before `claims.begin` returns.
         return { queue, window: (entry.session?.mayBeAlone ?? mayBeAlone) ? direct : this.#window.size, ...expects };
       },
@@ -436,7 +439,10 @@ class MountQueue<F extends ScheduledFile> {
   #runBlocks({ position, missing }: Entry<F>): number {
     const { limits } = this.#deps;
     const inTime = Math.floor(limits.runMs / (this.#blockMs ?? Number.POSITIVE_INFINITY));
-    return Math.max(1, Math.min(inTime, directRunBlocks(position.before + missing + position.after, limits)));
+    return Math.max(
+      1,
+      Math.min(inTime, directRunBlocks((position.before + missing + position.after) / this.#direct.runs, limits)),
+    );
   }
 
   #start(entry: Entry<F>, run: readonly BlockIndex[]): void {
@@ -475,9 +481,19 @@ class MountQueue<F extends ScheduledFile> {
     }
     this.#window.measure(blocks, elapsedMs);
     this.#updateWindow();
+    this.#updateDirectWindow(blocks, elapsedMs);
     this.#sort();
     this.#advance();
   };
+
+  /** More requests cannot help while the origin is ahead of this worker's CPU or disk. */
+  #updateDirectWindow(blocks: number, elapsedMs: number): void {
+    const running = this.#entries.filter((entry) => entry.running > 0);
+    if (running.length === 0 || !running.every(({ isAlone }) => isAlone)) return;
+    const isOriginAhead = running.some(({ file }) => this.#deps.fetcher.isOriginAhead(file) === true);
+    const untaken = this.#entries.reduce((sum, { file, planned }) => sum + file.blockCount - planned.count, 0);
+    this.#direct.measure(blocks, elapsedMs, isOriginAhead ? 0 : untaken);
+  }
 
   /** The first table with unclaimed blocks decides whether this worker is the pacer. */
   #updateWindow(): void {
@@ -489,7 +505,7 @@ class MountQueue<F extends ScheduledFile> {
     if (view?.pacer !== undefined && view.pacer.worker !== view.self) return this.#window.follow(view.pacer);
     // A head start decides the throughput, so that says nothing about the window.
     if (this.#entries.some(({ session }) => session?.view.hasHeadStart === true))
-      return this.#window.continueFrom(directRunsAtOnce(this.#deps.limits));
+      return this.#window.continueFrom(this.#direct.runs);
     if (view?.pacer === undefined || open.length === 0) return;
     const missing = this.#entries.reduce((sum, entry) => sum + entry.missing, 0);
     const isOriginAhead = this.#entries
@@ -503,13 +519,8 @@ class MountQueue<F extends ScheduledFile> {
   }
 }
 
-function directRunsAtOnce({ directRunsMax, readsPerWorkerMax }: SchedulerLimits & WindowLimits): number {
-  return Math.max(directRunsMax, readsPerWorkerMax);
-}
-
 /** A connection's part of the blocks that have not arrived, in one round or several. So the last runs end together. */
-function directRunBlocks(queuedBlocks: number, limits: SchedulerLimits & WindowLimits): number {
-  const perConnection = queuedBlocks / directRunsAtOnce(limits);
+function directRunBlocks(perConnection: number, limits: SchedulerLimits & WindowLimits): number {
   const rounds = Math.max(1, Math.min(limits.directRounds, Math.round(perConnection / limits.directRunBlocksMin)));
   return Math.max(1, Math.min(limits.runBlocksMax, Math.round(perConnection / rounds)));
 }
