@@ -29,11 +29,11 @@ type Outcome = { readonly status: MountStatus } | { readonly error: unknown };
 const abortTimeoutMs = 5000;
 const runDirectoryHelp =
   "Directory of the keepers' sockets and log (default: /run/headpond, or $XDG_RUNTIME_DIR/headpond)";
-const mountDetails = `A model is shown at one commit for the life of the mount. Engines can start at once: reads wait for their bytes, and the first read of a shard loads the model. Restarting the worker pauses the mount without failing any call.
+const mountDetails = `A model is shown at one commit for the life of the mount, and its load begins with the mount. Engines can start at once: reads wait for their bytes. Restarting the worker pauses the mount without failing any call.
 
 Options for -o:
   rw                       Allow writing; a file is published when it is closed (default: ro)
-  prefetch=model|file|off  What the first read of a file's body loads (default: model)
+  prefetch=model|file|off  Load the model, each file that is read, or only the blocks read (default: model)
   passthrough=on|off       Let the kernel read complete files from the cache (default: on)
   live                     Show files as they are now, without commits and links
   timeout=DURATION         How long a call waits through an outage (default: 10m)

@@ -33,8 +33,9 @@ for (const passthrough of ["on", "off"]) {
       const flags = ["-o", `passthrough=${passthrough}`];
       const model = stage.putModel("acme/tiny", 3, 12 * MiB + 5);
       stage.putFile("acme/tiny/pytorch_model.bin", 9 * MiB);
-      const mounted = await stage.mount("acme/tiny", ...flags);
-      const shards = model.shards.map((name) => join(mounted.directory, name));
+      // A mount of only this model would load it at once.
+      const mounted = await stage.mount("/models/acme", ...flags);
+      const shards = model.shards.map((name) => join(mounted.directory, "tiny", name));
       const live = (await stage.mount("/models", "-o", "live", ...flags)).directory;
       const reader = stage.reader();
       const allClosed = () => until("all files are closed", async () => (await stage.metric("open_files")) === 0);
@@ -77,6 +78,22 @@ for (const passthrough of ["on", "off"]) {
         for (const [i, shard] of shards.entries()) assert.equal(await reader.call("read_map", shard), model.digests[i]);
       });
 
+      await t.test("a mount of one model loads one format before any read, unless prefetch is off", step, async () => {
+        const [eager, lazy] = ["acme/eager", "acme/lazy"].map((name) => stage.putModel(name, 2, MiB));
+        stage.putFile("acme/eager/pytorch_model.bin", MiB);
+        const [before, jobs] = [origin.sentBytes, (await client.jobs()).length];
+        const mounts = [await stage.mount("acme/lazy", "-o", "prefetch=off"), await stage.mount("acme/eager")];
+        await until("a load has started", async () => (await client.jobs()).length > jobs);
+        await stage.loaded();
+        const fetched = origin.sentBytes - before;
+        assert.ok(fetched >= (eager?.bytes ?? 0) && fetched < 2.5 * MiB, `${fetched}`);
+        assert.equal(
+          await reader.call("read", join(mounts[0]?.directory ?? "", lazy?.shards[0] ?? "")),
+          lazy?.digests[0],
+        );
+        for (const { directory } of mounts) await namespace.run(["umount", directory]);
+      });
+
       await t.test("eight readers share one read, and a second read sends no READ", step, async (inner) => {
         if (passthrough === "on" && !mounted.passthrough)
           return inner.skip(`no FUSE passthrough: ${mounted.passthroughProblem}`);
@@ -96,7 +113,7 @@ for (const passthrough of ["on", "off"]) {
         step,
         async () => {
           const digest = stage.putFile("acme/late/model.safetensors", 9 * MiB);
-          const late = await stage.mount("acme/late", ...flags);
+          const late = await stage.mount("acme/late", ...flags, "-o", "prefetch=file");
           await namespace.shell(`cd /run; mkdir late late-upper late-work
           mount -t overlay overlay -o 'lowerdir=${late.directory},upperdir=late-upper,workdir=late-work' late`);
           const [path, above] = [join(late.directory, "model.safetensors"), "/run/late/model.safetensors"];

@@ -2,7 +2,7 @@
  * Read-ahead by file instead of by handle, because engines map a file and then touch it in any order. When the body of
  * a file is first read, the worker fetches that file and the next shard ahead of all loads, and a load job brings the
  * model's other shards. Without the job (the model does not fit, the commit is old, the mount may not load), the two
- * files are a window that moves with the engine. All of it is best effort: reads fetch what they miss.
+ * files are a window that moves with the engine. A mount of one model loads it at once, while the engine starts. All of it is best effort: reads fetch what they miss.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
@@ -10,11 +10,13 @@ import { toHeadpondError } from "../../base/errors.ts";
 import { contentKeyOf, type FileDescriptor } from "../../base/file.ts";
 import { type FileVersionId, fileVersionId, type WorkerId } from "../../base/ids.ts";
 import { isWeightsName } from "../../base/models/model-files.ts";
+import { selectFiles } from "../../base/models/selection.ts";
 import { KeyedMutex } from "../../base/mutex.ts";
 import { baseName, joinPath, type Path, parentPath, rootPath } from "../../base/path.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
+import type { Commit } from "./commit-tree.ts";
 import type { Holds } from "./holds.ts";
 import { filesOfIndex, indexesFor, selectionFor, shardsOf } from "./shards.ts";
 import type { MountAccess, Tree } from "./tree.ts";
@@ -81,6 +83,23 @@ export class Prefetcher {
     const { signal } = this.#closing;
     this.#run(path, () => this.#fetch(file, isWeights ? signal : AbortSignal.any([signal, closed])));
     if (isWeights && this.#parts.scope === "model") this.#run(path, () => this.#followShards(path, file));
+  }
+
+  /** Loads the files that `run` would choose, unless the worker has them. */
+  startModel({ path, commit, files }: Commit): void {
+    const { scope, access, worker } = this.#parts;
+    if (scope !== "model" || worker === undefined) return;
+    this.#run(path, async () => {
+      const selection = { weights: "auto" };
+      const names = files.map((each) => each.path);
+      const chosen = new Set(selectFiles(names, selection));
+      if (this.#isCached(files.filter((each) => chosen.has(each.path)).map(({ file }) => file.id))) return;
+      (await access.caller()).require("load", path);
+      const { signal } = this.#closing;
+      // A job loads a path's current content.
+      if ((await access.client.revision(path, "main", { signal, selection })).commit !== commit) return;
+      await access.client.load(path, { to: `worker=${worker}`, priority: 8, isStart: true, signal, selection });
+    });
   }
 
   async close(): Promise<void> {

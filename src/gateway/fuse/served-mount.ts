@@ -120,6 +120,7 @@ export class ServedMount {
     const state = this.#state;
     const commits = state.table<Path, Commit>("commits");
     const ids = new CommitIds({ commits, access, clock });
+    const isNew = !commits.rows.has(view.path);
     const tree = await this.#makeTree(commits, ids);
     this.#closing.signal.throwIfAborted();
     const keyOf = (path: Path): Path => (view.kind === "commit" ? view.path : (commitDirectoryOf(path) ?? path));
@@ -176,7 +177,9 @@ export class ServedMount {
     if (this.#closing.signal.aborted) return;
     session.start();
     writable?.drafts.publishClosed();
-    if (view.kind === "tree") void this.#followChanges(fileSystem);
+    if (view.kind === "tree") return void this.#followChanges(fileSystem);
+    const commit = commits.rows.get(view.path);
+    if (isNew && commit !== undefined) prefetcher?.startModel(commit);
   }
 
   setKeeper(keeper: ChannelToKeeper): void {
