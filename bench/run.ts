@@ -13,6 +13,7 @@ import { distribute } from "./distribute.ts";
 import { encoding } from "./encoding.ts";
 import { failover } from "./failover.ts";
 import { fastLinks } from "./fast-links.ts";
+import { firstToken } from "./first-token.ts";
 import { fleetSim } from "./fleet-sim.ts";
 import { fuse } from "./fuse.ts";
 import { image } from "./image.ts";
@@ -44,6 +45,7 @@ import { warmRun } from "./warm-run.ts";
 
 const benchmarks: readonly Benchmark[] = [
   start,
+  firstToken,
   startFirst,
   ownBytes,
   warmRun,

@@ -9,7 +9,7 @@
  * - `large`: like `files` with twice the bytes, which is above the kernel's threshold for write-back with 24 GiB of memory.
  * - `restart`: like `files` for a model that is on disk but not in memory, just after a restart. `restart_command` is
  *   the part until `load --path` returns.
- * - `shapes` (lib/start-shapes.ts), `eight_nodes` (lib/start-fleet.ts) and `first_token` (lib/start-vllm.ts). They take minutes, and run only if named.
+ * - `shapes` (lib/start-shapes.ts) and `eight_nodes` (lib/start-fleet.ts). They take minutes, and run only if named.
  * - `adapter`: the smallest of the shapes.
  *
  * The others take the suffix `_slow_disk`, and then `_crc64nvme` or `_sha256` for a bucket that publishes digests.
@@ -42,13 +42,12 @@ import {
   writeShards,
 } from "./lib/start-rig.ts";
 import { shapes } from "./lib/start-shapes.ts";
-import { firstToken } from "./lib/start-vllm.ts";
 import { touchMemory } from "./lib/touch-memory.ts";
 
 export const start: Benchmark = {
   name: "start",
   repeatsItself: true,
-  description: "time until an engine has its weights, cold and after a restart, vs. s5cmd and the Run:ai streamer",
+  description: "time until an engine has its weights, cold and after a restart, vs. s5cmd",
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 
@@ -93,7 +92,6 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
   if (names.delete("files_manifest")) await withDirectory((own) => filesWithManifest(context, own, s5cmd));
   if (names.delete("shapes")) await shapes(context);
   if (names.delete("adapter")) await shapes(context, "adapter");
-  if (names.delete("first_token")) await firstToken(context, s5cmd);
   if (names.delete("eight_nodes")) await eightNodes(context, s5cmd);
   const usualBytes = bySize(size, { full: 512, quick: 512, smoke: 2 }) * MiB;
   const bySizes = Map.groupBy([...names].map(parseRow), ({ kind }) => (kind === "large" ? 2 : 1) * usualBytes);
@@ -131,7 +129,7 @@ function parseRow(metric: string): Row {
     /^(files|streamed|ranges|large|restart)(_slow_disk)?(?:_(crc64nvme|sha256))?(_https)?$/.exec(metric) ?? [];
   if (kind === undefined)
     throw new Error(
-      `no row ${metric}: there are ${defaultRows.join(", ")}, files_manifest, shapes, adapter, eight_nodes and first_token`,
+      `no row ${metric}: there are ${defaultRows.join(", ")}, files_manifest, shapes, adapter and eight_nodes`,
     );
   return { metric, kind, hasSlowDisk: slowDisk !== undefined, digest, isHttps: https !== undefined };
 }

@@ -5,7 +5,7 @@
  * `GET /last-byte` returns the time at which it last sent a part of an object, and `GET /sent` the bytes so far. Prints its port.
  *
  * Usage: `node paced-bucket.ts HOST DIRECTORY BUCKET...`. `BUCKET_CERTIFICATE` and `BUCKET_KEY` turn on HTTPS, and
- * `BUCKET_BYTES_PER_SECOND` sets another rate.
+ * `BUCKET_BYTES_PER_SECOND` sets another rate. `BUCKET_LINK_BYTES_PER_SECOND` limits all connections together.
  */
 
 import { readdirSync, readFileSync } from "node:fs";
@@ -22,6 +22,9 @@ import { createWebServer } from "./certificates.ts";
 
 const firstByteMs = 40;
 const bytesPerMs = Number(process.env["BUCKET_BYTES_PER_SECOND"] ?? 50e6) / 1000;
+const linkBytesPerMs = Number(process.env["BUCKET_LINK_BYTES_PER_SECOND"] ?? Number.POSITIVE_INFINITY) / 1000;
+/** What a connection gets in 20 ms or so, as a power of two. */
+const chunkBytes = Math.min(MiB, 2 ** Math.ceil(Math.log2(20 * Math.min(bytesPerMs, linkBytesPerMs / 4))));
 
 const [host = "", directory = "", ...buckets] = process.argv.slice(2);
 const names = readdirSync(directory).filter((name) => !name.startsWith(".") || name === manifestName);
@@ -45,6 +48,7 @@ function digestHeaders(algorithm: string, bytes: Buffer): Record<string, string>
 }
 
 let isDamageDue = false;
+let linkDueMs = 0;
 
 async function serve(request: IncomingMessage, response: ServerResponse): Promise<void> {
   if (request.url === "/last-byte") return void response.end(String(lastByteMs));
@@ -69,14 +73,15 @@ async function serve(request: IncomingMessage, response: ServerResponse): Promis
   });
   isDamageDue ||= pathname.endsWith(manifestName);
   let dueMs = performance.now();
-  for (let at = 0; request.method === "GET" && at < body.length && !response.destroyed; at += MiB) {
-    let chunk = body.subarray(at, at + MiB);
+  for (let at = 0; request.method === "GET" && at < body.length && !response.destroyed; at += chunkBytes) {
+    let chunk = body.subarray(at, at + chunkBytes);
     if (isDamageDue && begin + at >= Math.max(MiB, bytes.length / 2)) {
       chunk = Buffer.from(chunk).reverse();
       isDamageDue = false;
     }
     // A connection that has stalled gains no credit.
-    dueMs = Math.max(dueMs + chunk.length / bytesPerMs, performance.now());
+    linkDueMs = Math.max(linkDueMs, performance.now()) + chunk.length / linkBytesPerMs;
+    dueMs = Math.max(dueMs + chunk.length / bytesPerMs, linkDueMs);
     await sleep(Math.max(0, dueMs - performance.now()));
     sentBytes += chunk.length;
     await new Promise((done) => response.write(chunk, done));

@@ -35,13 +35,19 @@ export async function writeShards(directory: string, shardBytes: number): Promis
   for (const name of shardNames) await writeRandomTensors(directory, name, shardBytes / MiB, MiB);
 }
 
+export type BucketOptions = {
+  readonly tls?: NodeTlsOptions | undefined;
+  readonly bytesPerSecond?: number;
+  readonly linkBytesPerSecond?: number;
+};
+
 /** See paced-bucket.ts. `options` mount it. */
 export async function startBucket(
   directory: string,
   digests: readonly string[],
   host = "127.0.0.1",
   prefix: readonly string[] = [],
-  { tls, bytesPerSecond }: { readonly tls?: NodeTlsOptions | undefined; readonly bytesPerSecond?: number } = {},
+  { tls, bytesPerSecond, linkBytesPerSecond }: BucketOptions = {},
 ): Promise<Bucket> {
   const [command, ...args] = [...prefix, process.execPath, join(import.meta.dirname, "paced-bucket.ts")];
   const server = new ServerProcess("bucket", command, [...args, host, directory, ...digests], {
@@ -49,6 +55,7 @@ export async function startBucket(
     BUCKET_CERTIFICATE: tls?.certificate,
     BUCKET_KEY: tls?.key,
     BUCKET_BYTES_PER_SECOND: bytesPerSecond?.toString(),
+    BUCKET_LINK_BYTES_PER_SECOND: linkBytesPerSecond?.toString(),
   });
   const endpoint = `${tls ? "https" : "http"}://${host}:${await firstLine(server)}`;
   return {
