@@ -115,6 +115,7 @@ async function leaveOutGates(checkout: string): Promise<void> {
 /** Stands in for vLLM: it prints the weights that the Hub client finds under the model's name. */
 const engineScript = `#!/bin/sh
 if command -v hf >/dev/null; then snapshot=$(hf download --quiet "$2"); else snapshot=$HEADPOND_MODEL_DIR; fi
+command -v hf >/dev/null || until [ -e "$snapshot/model.safetensors" ]; do sleep 0.1; done
 echo "$1 $(cat "$snapshot/model.safetensors") from $(realpath "$snapshot/model.safetensors")"
 `;
 

@@ -23,7 +23,7 @@ const engine = `
 import glob, hashlib, os, sys, time
 from huggingface_hub import hf_hub_download, snapshot_download
 def say(*words): print(*words, file=sys.stderr, flush=True)
-say("started")
+say("started", os.environ["HF_ENDPOINT"], sys.argv[3:] == ["--download-dir", os.environ["HF_HUB_CACHE"]])
 config = hf_hub_download(sys.argv[2], "config.json")
 say("config", open(config).read())
 try:
@@ -57,12 +57,14 @@ for (const version of ["2.10.0", "1.33.0"] as const) {
         const exitCode = async () => (await until("it exits", () => run.hasExited)) && run.child.exitCode;
         return { run, prints, exitCode, [Symbol.asyncDispose]: () => run.stop("SIGKILL") };
       };
-      /** The store holds back the last shard, except for the check of its header. */
+      /** The store holds back the end of the last shard. */
       const startHeld = async (name: string) => {
         const files = shards.map((shard) => [shard, randomBytes(5 * MiB)] as const);
         for (const [shard, bytes] of files) origin.put(`${name}/${shard}`, bytes);
         origin.put(`${name}/config.json`, Buffer.from(`{"name":"${name}"}`));
         await client.planLoad(`/models/${name}`);
+        await using last = await client.open(`/models/${name}/${shards[2]}`);
+        const head = Buffer.from(await last.read({ position: 0, length: 100_001 }));
         origin.decide = (file) => (file === `${name}/${shards[2]}` ? "silent" : undefined);
         const started = start(name);
         await started.prints(`config {"name":"${name}"}`);
@@ -73,7 +75,7 @@ for (const version of ["2.10.0", "1.33.0"] as const) {
           await started.prints(`shards 3 ${files.map(([, bytes]) => sha256(bytes)).join(" ")}`);
           assert.doesNotMatch(started.run.log, /failed/);
         };
-        return { ...started, resume };
+        return { ...started, resume, head };
       };
       const found = (...terms: string[]): string =>
         spawnSync("find", [at("engines"), "-type", "f", ...terms], { encoding: "utf8" }).stdout;
@@ -82,7 +84,12 @@ for (const version of ["2.10.0", "1.33.0"] as const) {
       await t.test("it gets the commit that it began with, leased and without a copy, after faults", async () => {
         {
           await using started = await startHeld("acme/a");
-          await cluster.restartWorker(0, "SIGKILL");
+          await cluster.workers[0]?.process.stop("SIGKILL");
+          const [, endpoint] = /^started (\S+) True$/m.exec(started.run.log) ?? assert.fail(started.run.log);
+          const headers = { range: "bytes=0-100000" };
+          const header = await fetch(`${endpoint}/acme/a/resolve/main/${shards[2]}`, { headers });
+          assert.ok(started.head.equals(await header.bytes()), "headers need no worker");
+          await cluster.restartWorker(0);
           origin.put("acme/a/README.md", Buffer.from("added during the load"));
           await client.revision("/models/acme/a");
           await started.resume();

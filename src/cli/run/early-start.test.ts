@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { waitsForWeights } from "./early-start.ts";
+import { namesModel } from "./engine-command.ts";
 
 test("only engines that take their weights through a Hub client, and wait for it, start during the load", () => {
   const table: Record<string, boolean> = {
@@ -10,6 +11,7 @@ test("only engines that take their weights through a Hub client, and wait for it
     "python -m sglang.launch_server --model-path org/m --data-parallel-size 2": true,
     "transformers serve org/m": true,
     "transformers chat org/m": false,
+    "vllm bench latency --model org/m": false,
     "llama-server -hf org/m": false,
     "sh -c vllm": false,
     "python serve.py org/m": false,
@@ -24,5 +26,12 @@ test("only engines that take their weights through a Hub client, and wait for it
     assert.equal(waitsForWeights(argv, argv, {}), expected, command);
     assert.equal(waitsForWeights(argv, argv, { HF_HUB_OFFLINE: "0" }), expected, command);
     assert.equal(waitsForWeights(argv, argv, { HF_HUB_OFFLINE: "1" }), false, command);
+    assert.equal(waitsForWeights(argv, argv, { VLLM_USE_RUST_FRONTEND: "1" }), false, command);
   }
+});
+
+test("an engine that is given a path does not name its model", () => {
+  const names = (command: string): boolean => namesModel(command.split(" "), ["org/m@prod", "org/m"]);
+  assert.ok(["vllm serve org/m", "vllm serve org/m:Q8_0", "python -m x --model-path=org/m@prod"].every(names));
+  assert.ok(!["vllm serve /cache/files/org/m", "vllm serve /m --served-model-name org/m"].some(names));
 });

@@ -29,6 +29,8 @@ export type HandedLoad = {
 };
 
 const listingTimeoutMs = 3000;
+const servers =
+  /^(?:vllm|sglang|transformers) serve$|^python (?:vllm\.entrypoints\.openai\.api_server|sglang\.launch_server)$/;
 
 /** Whether the command takes its weights through a Hub client and `HF_HUB_CACHE`, and waits for them without a limit. */
 export function waitsForWeights(
@@ -36,18 +38,31 @@ export function waitsForWeights(
   options: readonly string[],
   environment: Environment,
 ): boolean {
-  const isServer = basename(argv[0] ?? "") === "transformers" && argv[1] === "serve";
-  if (!(isServer || enginePackageOf(argv) !== undefined) || hubModeOf(environment) === "offline") return false;
-  // Separate API servers of vLLM give up after ten minutes. Data parallelism implies them.
-  const servers = [
+  if (!servers.test(commandOf(argv)) || hubModeOf(environment) === "offline") return false;
+  // Separate API servers of vLLM give up after ten minutes. Data parallelism and the Rust frontend imply them.
+  const counts = [
     ["--api-server-count", "-asc"],
     enginePackageOf(argv) === "vllm" ? ["--data-parallel-size", "-dp"] : [],
   ];
   return (
-    servers.every((names) => Number(optionValue(options, names) ?? 1) === 1) &&
+    !Number(environment["VLLM_USE_RUST_FRONTEND"] ?? 0) &&
+    counts.every((names) => Number(optionValue(options, names) ?? 1) === 1) &&
     optionValue(options, ["--download-dir"]) === undefined &&
     !options.some((word) => word.includes(directoryPlaceholder) || word.includes("HEADPOND_MODEL_DIR"))
   );
+}
+
+/**
+ * While they download, vLLM and SGLang hold a lock for the model's name, in `/tmp` or else in this directory. There it
+ * would hold up another engine, whose version is cached.
+ */
+export function withOwnLocks(argv: readonly string[], hubCache: string): readonly string[] {
+  return enginePackageOf(argv) === undefined ? argv : [...argv, "--download-dir", hubCache];
+}
+
+function commandOf([program = "", ...args]: readonly string[]): string {
+  const name = basename(program);
+  return name.startsWith("python") ? `python ${optionValue(args, ["-m"])}` : `${name} ${args[0]}`;
 }
 
 /** Undefined if the engine must wait for the load, for example because the name has moved since it was resolved. */

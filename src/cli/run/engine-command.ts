@@ -142,6 +142,12 @@ export function adaptersByPath(argv: readonly string[]): string[] {
   return spansNodes ? [] : [...new Set(adapters)];
 }
 
+/** Whether the engine is told to load the model by one of these names, as opposed to a path. */
+export function namesModel(argv: readonly string[], names: readonly (string | undefined)[]): boolean {
+  const given = valuesOf(argv).filter(({ option }) => ["", "-m", "--model", "--model-path"].includes(option));
+  return given.some(({ value }) => names.includes(value) || names.includes(splitQuantization(value).model));
+}
+
 /** Every value in the arguments, with the last option before it. */
 function valuesOf(argv: readonly string[]): { readonly option: string; readonly value: string }[] {
   let option = "";

@@ -30,6 +30,7 @@ import {
   adaptersByPath,
   companionWeights,
   impliedCompanions,
+  namesModel,
   optionValue,
   selectionOf,
   withEnvironmentOptions,
@@ -108,7 +109,8 @@ async function provideMain(start: Start, written: string, asked: AskedStart, isE
   const word = await unambiguous(context, written);
   const options = withEnvironmentOptions(argv, process.env);
   const resolved = await resolveModel(context, withRevision(splitQuantization(word).model, options));
-  return lease(start, word, resolved, mainSelection(start, word, resolved.name), asked, isEarly);
+  const selection = mainSelection(start, word, resolved.name);
+  return lease(start, word, resolved, selection, asked, isEarly && namesModel(argv, [word, resolved.name]));
 }
 
 /**

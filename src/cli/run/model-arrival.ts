@@ -1,12 +1,16 @@
 /**
  * The helper's side of an early start (early-start.ts). It holds the engine's Hub clients at their locks, gives them
  * copies of the small files, and then the leased directory. If the load fails, it ends the engine with that cause.
+ *
+ * vLLM reads the headers of the weights by range, without a lock, and if that fails it guesses what they say, such as the
+ * data type. So the engine gets its configuration only when the mirror has those headers in memory.
  */
 
 import { randomUUID } from "node:crypto";
 import { rm } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import type { JobStatus } from "../../base/jobs.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
 import { requireLoaded } from "../../client/models/acquire.ts";
@@ -30,6 +34,10 @@ type Parts = {
   readonly exited: AbortSignal;
 };
 
+/** What a Hub client requests first. It asks again if the header is longer, up to its limit. */
+const headBytes = 100_001;
+const headerBytesMax = 8 + 25_000_000;
+const headsAtOnce = 32;
 const progressMs = 10_000;
 /** An engine that meets the failure exits by itself, and cleans up. One that is still importing, or stays up, is killed. */
 const failureGraceMs = 20_000;
@@ -49,9 +57,16 @@ export async function provideArriving(base: Context, { load, plan, startMirror, 
     for (const model of plan.named) locks.take(linux, model);
     mirror = await startMirror();
     const files = load.listing.files.filter((each) => stageOf(each) === "small");
-    // If the copy fails, these files come with the weights.
-    copying = copyRepository(context, { ...load.listing, files }, copies)
-      .then((directory) => (isOver ? undefined : locks.provide("small", directory)))
+    // If this fails, the small files come with the weights.
+    const early = [
+      copyRepository(context, { ...load.listing, files }, copies),
+      readHeads(context, load, mirror),
+    ] as const;
+    copying = Promise.allSettled(early)
+      .then(async () => {
+        const [directory] = await Promise.all(early);
+        if (!isOver) locks.provide("small", directory);
+      })
       .catch(() => {});
     const directory = await leaseLoaded(context, load, plan, key)
       .catch((error: unknown) => {
@@ -60,9 +75,9 @@ export async function provideArriving(base: Context, { load, plan, startMirror, 
         throw error;
       })
       .finally(() => (isOver = true));
+    mirror?.provide(directory);
     locks.provide("small", directory);
     locks.provide("weights", directory);
-    mirror?.provide(directory);
     context.output.note(`headpond: ${load.model.name} is loaded`);
   } catch (error) {
     if (!exited.aborted) {
@@ -79,6 +94,18 @@ export async function provideArriving(base: Context, { load, plan, startMirror, 
     mirror?.close(),
   ]);
   await context.close().catch(() => {});
+}
+
+async function readHeads(context: Context, { listing }: HandedLoad, mirror: RunMirror | undefined): Promise<void> {
+  const weights = listing.files.filter(({ path }) => path.endsWith(".safetensors"));
+  await forEachConcurrently(weights, headsAtOnce, async ({ path, file }) => {
+    await using opened = context.client().openVersion(file);
+    const read = async (bytes: number): Promise<Buffer> =>
+      Buffer.from(await opened.read({ position: 0, length: Math.min(bytes, file.sizeBytes), signal: context.signal }));
+    const head = await read(headBytes);
+    const headerEnd = head.length < headBytes ? 0 : 8 + Number(head.readBigUInt64LE());
+    mirror?.heads.set(path, headerEnd > headBytes && headerEnd <= headerBytesMax ? await read(headerEnd) : head);
+  });
 }
 
 /** Returns the directory. The context's client renews the lease. */

@@ -39,6 +39,8 @@ export type MirrorListener = {
 };
 
 export type RunMirror = {
+  /** For the first bytes of the weights that are loading. */
+  readonly heads: Map<string, Uint8Array>;
   /** Serves the model that was loading from this directory. */
   provide(directory: string): void;
   /** Fails all further requests with this message, which clients show. */
@@ -67,7 +69,8 @@ export async function startRunMirror(
   const refusal = "headpond run serves only downloads; with HF_HUB_OFFLINE=0 it passes other requests to the Hub";
   const hub = localHubSettings(context);
   const parts = { leases, adapters, proxy, ownEndpoint, refusal, clock, hub };
-  let mirror = new EngineMirror({ ...parts, named });
+  const heads = new Map<string, Uint8Array>();
+  let mirror = new EngineMirror({ ...parts, named, heads });
   let failure: HubError | undefined;
   const handler: HttpHandler = async (request, response) => {
     if (!startsWithSecret(request.path, `${prefix}/`)) throw new HeadpondError("not-found", "there is nothing here");
@@ -97,9 +100,10 @@ export async function startRunMirror(
   const provide = (directory: string): void => {
     const loaded = named.map(({ loading, ...each }) => (loading === undefined ? each : { ...each, directory }));
     mirror = new EngineMirror({ ...parts, named: loaded });
+    heads.clear();
   };
   // Clients do not retry after this status.
-  return { provide, refuse: (message) => void (failure = new HubError(424, message)), close };
+  return { heads, provide, refuse: (message) => void (failure = new HubError(424, message)), close };
 }
 
 /** The way to the Hub, if the user has allowed one. Throws for wrong proxy settings. */

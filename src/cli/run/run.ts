@@ -22,7 +22,7 @@ import { modelHelp } from "../core/help.ts";
 import { publishHint } from "../core/hub-path.ts";
 import { withSelectionFlags } from "../core/selection-flags.ts";
 import { explainForeignOptions } from "../core/unknown-command.ts";
-import { type HandedLoad, waitsForWeights } from "./early-start.ts";
+import { type HandedLoad, waitsForWeights, withOwnLocks } from "./early-start.ts";
 import { directoryPlaceholder, withModels, withVersionedName } from "./engine-command.ts";
 import { readEngineConfig } from "./engine-config.ts";
 import { engineEnvironment, hubModeOf } from "./engine-environment.ts";
@@ -139,7 +139,8 @@ export function addRun(commands: Commands): void {
     const environment = engineEnvironment({ ...hub, endpoint }, given);
     const words = withModels(withoutAdapters(argv, launch?.laterAdapters ?? []), [{ ...main, directory }, ...others]);
     const named = versioned(main).map((each) => withVersionedName(words, each, withConfig(argv, config)));
-    const command = withGate(named[0] ?? words, environment, launch?.gate);
+    const filled = named[0] ?? words;
+    const command = withGate(load === undefined ? filled : withOwnLocks(filled, hub.cache), environment, launch?.gate);
     return execEngine(context, executable, command.argv, command.environment);
   });
   explainForeignOptions(run);

@@ -22,7 +22,7 @@ import type { FetchedLeases, FetchedModel } from "./fetched-leases.ts";
 import { isReplaceable, weightsToLease } from "./fetched-weights.ts";
 import type { HubProxy } from "./hub-proxy.ts";
 import { type ListedRevision, listingLimitsDefault, revisionOf, sendListing } from "./listings.ts";
-import { sendLocalFile } from "./local-files.ts";
+import { sendFromHead, sendLocalFile } from "./local-files.ts";
 import { organizationDocument } from "./publishers.ts";
 import { sendClusterFile } from "./resolve.ts";
 import { type HubRoute, parseHubRoute } from "./routes.ts";
@@ -32,6 +32,8 @@ type Dependencies = EngineRepositoriesParts & {
   /** Gets uploads, and whatever the cluster does not provide. If absent, those requests are refused with `refusal`. */
   readonly proxy?: HubProxy | undefined;
   readonly refusal: string;
+  /** The first bytes of the weights of the model that is loading, by path. No outage affects them. */
+  readonly heads?: ReadonlyMap<string, Uint8Array>;
 };
 
 type Exchange = { readonly access: EngineAccess; readonly request: HttpRequest; readonly response: HttpResponse };
@@ -171,8 +173,11 @@ export class EngineMirror {
     const parts = { client: access.client, clock: this.#deps.clock, refused: this.#refused, firstBytesMs };
     const loading = named && repositories.loading(named);
     const arriving = loading?.entry(path);
-    if (loading !== undefined && arriving?.kind === "file")
-      return sendClusterFile(parts, { route, entry: arriving, commit: loading.commit }, request, response);
+    if (loading !== undefined && arriving?.kind === "file") {
+      const file = { route, entry: arriving, commit: loading.commit };
+      if (await sendFromHead(file, this.#deps.heads?.get(path), request, response)) return;
+      return sendClusterFile(parts, file, request, response);
+    }
     const local = named && (await repositories.local(named));
     const here = local?.entry(path);
     if (local !== undefined && here?.kind === "file") return sendLocalFile(here, local.commit, request, response);

@@ -47,3 +47,21 @@ export async function sendLocalFile(
   await copyLocalRange(entry.file.location, body, sendHead, (chunk) => response.write(chunk));
   response.end();
 }
+
+/** Returns false, and sends nothing, unless the request is for a range within `head`, the file's first bytes. */
+export async function sendFromHead(
+  { entry, commit }: { readonly entry: HubFile; readonly commit: string },
+  head: Uint8Array | undefined,
+  request: HttpRequest,
+  response: HttpResponse,
+): Promise<boolean> {
+  const { range } = request.headers;
+  const last = Number(/^bytes=\d+-(\d+)$/.exec(range ?? "")?.[1]);
+  if (head === undefined || !(Math.min(last + 1, entry.file.sizeBytes) <= head.length)) return false;
+  const body = beginDownload({ entry, commit, conditions: { range }, isResumable: true }, request, response);
+  if (body === undefined) return true;
+  response.head(body.isPart ? 206 : 200, { ...body.headers, "content-length": body.length });
+  await response.write(head.subarray(body.position, body.position + body.length));
+  response.end();
+  return true;
+}
