@@ -163,7 +163,7 @@ export const settings = {
   "worker.originConcurrency": integerOrAuto(
     1,
     1024,
-    "Maximum concurrent reads from each under store. While prefetches have them all, starts get as many again, and readers up to 8 more. Loads start with fewer, and add more while throughput rises. `auto`: one per 64 MiB of memory, or 8 per I/O thread if that is more, from 32 to 512. A mount's `requestsMax` also applies.",
+    "Maximum concurrent reads from each under store. While prefetches have them all, starts get as many again, and readers up to 8 more. Loads start with fewer, and add more while throughput rises. `auto`: one per 128 MiB of memory, or 8 per I/O thread if that is more, from 32 to 512. A mount's `requestsMax` also applies.",
   ),
   "worker.peerConcurrency": integerOrAuto(
     1,

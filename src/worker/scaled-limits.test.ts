@@ -28,7 +28,7 @@ test("origin reads begin with what the threads need, and may grow as far as the 
     const { scheduler, fetcher } = scaledLimits({ ...small, memoryBytes: memoryMiB * MiB });
     return [scheduler.directRunsMin, fetcher.originReadsMax];
   };
-  assert.deepEqual([512, 8192, 1e6].flatMap(readsWith), [32, 32, 32, 128, 32, 512]);
+  assert.deepEqual([512, 8192, 1e6].flatMap(readsWith), [32, 32, 32, 64, 32, 512]);
 });
 
 test("limits grow with threads and disks up to a bound, and settings take precedence", () => {

@@ -103,9 +103,9 @@ export function scaledLimits({
   const firstReads = isAuto
     ? scaled(fetcher.originReadsMax, originReadsPerThread, originReadsAutoMax)
     : originConcurrency;
-  // Each read needs a buffer, and those beyond `worker.fillBuffers` come from `worker.writeBehind`.
+  // Each read needs a buffer, and those beyond `worker.fillBuffers` come from `worker.writeBehind`. Starts get as many again.
   const originReadsMax = isAuto
-    ? fitting(memoryShares.writeBehind, blockBytes, firstReads, originReadsAutoMax)
+    ? fitting(memoryShares.writeBehind, 2 * blockBytes, firstReads, originReadsAutoMax)
     : firstReads;
   const peerReadsMax =
     peerConcurrency === "auto" ? scaled(fetcher.peerReadsMax, peerReadsPerThread, peerReadsAutoMax) : peerConcurrency;

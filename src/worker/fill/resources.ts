@@ -162,10 +162,10 @@ export class FillResources {
     this.capacity = capacity;
   }
 
-  /** Other fills wait for a slot that this one holds. */
+  /** Other fills wait for a slot or a buffer that this one holds. */
   get isBlockingOthers(): boolean {
     for (const slots of this.#slots.keys()) if (slots.waiterCount > 0) return true;
-    return false;
+    return this.#buffer !== undefined && this.capacity.bufferSlots.waiterCount > 0;
   }
 
   /** Waits for a slot of this kind, unless it has one. */
