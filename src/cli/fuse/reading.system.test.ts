@@ -33,9 +33,10 @@ for (const passthrough of ["on", "off"]) {
       const flags = ["-o", `passthrough=${passthrough}`];
       const model = stage.putModel("acme/tiny", 3, 12 * MiB + 5);
       stage.putFile("acme/tiny/pytorch_model.bin", 9 * MiB);
-      // A mount of only this model would load it at once.
-      const mounted = await stage.mount("/models/acme", ...flags);
-      const shards = model.shards.map((name) => join(mounted.directory, "tiny", name));
+      // With several quantizations, the mount loads nothing before a read.
+      for (const name of ["tiny-Q4_K_M.gguf", "tiny-Q8_0.gguf"]) stage.putFile(`acme/tiny/${name}`, 100);
+      const mounted = await stage.mount("acme/tiny", ...flags);
+      const shards = model.shards.map((name) => join(mounted.directory, name));
       const live = (await stage.mount("/models", "-o", "live", ...flags)).directory;
       const reader = stage.reader();
       const allClosed = () => until("all files are closed", async () => (await stage.metric("open_files")) === 0);
@@ -439,7 +440,7 @@ test("reading the header and the footer of a file evicts no model, and reading a
     const served = `/models/acme/served/${stage.putModel("acme/served", 1, 60 * MiB).shards[0]}`;
     const other = stage.putModel("acme/other", 1, 48 * MiB);
     await (await client.load("/models/acme/served")).done();
-    const path = join((await stage.mount("acme/other")).directory, other.shards[0] ?? "");
+    const path = join((await stage.mount("acme/other", "-o", "prefetch=file")).directory, other.shards[0] ?? "");
     const reader = stage.reader();
     const before = origin.sentBytes;
     await reader.call("head", path, 8);

@@ -93,6 +93,8 @@ export class Prefetcher {
       const selection = { weights: "auto" };
       const names = files.map((each) => each.path);
       const chosen = new Set(selectFiles(names, selection));
+      // Only the first read tells which quantization the engine wants.
+      if (names.some((name) => /\.gguf$/i.test(name) && !chosen.has(name))) return;
       if (this.#isCached(files.filter((each) => chosen.has(each.path)).map(({ file }) => file.id))) return;
       (await access.caller()).require("load", path);
       const { signal } = this.#closing;
