@@ -29,6 +29,9 @@ test("an update changes only the options that it names, keeps its cache, and a r
   assert.deepEqual([kept.options, kept.readOnly], [{ ...options, verify: "before-read" }, true]);
   const reset = await client.mount("/models", uri, { options: { verify: "" }, readOnly: false, update: true });
   assert.deepEqual([reset.options, reset.readOnly], [options, false]);
+  const [first, second] = [{ originRequests: "9" }, { originRequestsPerSecond: "90" }];
+  await Promise.all([first, second].map((each) => client.mount("/models", uri, { options: each, update: true })));
+  assert.deepEqual((await client.mounts())[0]?.options, { ...options, ...first, ...second });
 
   await using file = await client.open("/models/acme/chat/model.safetensors");
   assert.equal(Buffer.from(await file.read({ position: 0, length: 7 })).toString(), "weights");

@@ -1,5 +1,6 @@
 /** Mount RPCs. A new mount is checked against its under store before it is journaled. */
 
+import { isDeepStrictEqual } from "node:util";
 import { present } from "../../base/assert.ts";
 import { type ClusterLink, chainWith, isChainError } from "../../base/cluster-chain.ts";
 import { isDefaultStore } from "../../base/default-store.ts";
@@ -7,6 +8,7 @@ import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError, messageOf, throwIfCancelled } from "../../base/errors.ts";
 import { type HubSettings, hasOwnHubSource, isAutomaticHubMount } from "../../base/models/hub-settings.ts";
 import { isHubMount } from "../../base/models/hub-uri.ts";
+import { KeyedMutex } from "../../base/mutex.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import { isSameRepository } from "../../base/repository-mounts.ts";
 import { backticked } from "../../base/shell.ts";
@@ -79,7 +81,11 @@ const countedAtOnce = 500;
 const relayedRangeBytesMax = 16 * MiB;
 const relayedBytesMax = 256 * MiB;
 
+/** Another change of the mount was applied during the check of its store, and must not be undone. */
+const changedMeanwhile = new Error("the mount has changed");
+
 export class MountService {
+  readonly #proposals = new KeyedMutex<Path>();
   readonly #leadership: Leadership;
   readonly #stores: UnderStores;
   readonly #names: StoreNames;
@@ -109,7 +115,15 @@ export class MountService {
 
   async mount(request: Request<"mount">, context: RequestContext): Promise<Reply<"mount">> {
     if (request.replaces === true) this.#requireReplaceable(request);
-    return this.apply(this.#withUnnamed(request), context.signal, () => context.remainingMs());
+    for (;;) {
+      const merged = this.#withUnnamed(request);
+      const isCurrent = (): boolean => isDeepStrictEqual(this.#withUnnamed(request), merged);
+      try {
+        return await this.apply(merged, context.signal, () => context.remainingMs(), isCurrent);
+      } catch (error) {
+        if (error !== changedMeanwhile) throw error;
+      }
+    }
   }
 
   /** A change of a mount keeps the mode and the options that it does not name. An empty value removes an option. */
@@ -126,7 +140,12 @@ export class MountService {
   }
 
   /** Like `mount`, for this master's own requests, which state all options. */
-  async apply(request: Request<"mount">, signal: AbortSignal, remainingMs?: () => number): Promise<Reply<"mount">> {
+  async apply(
+    request: Request<"mount">,
+    signal: AbortSignal,
+    remainingMs?: () => number,
+    isCurrent?: () => boolean,
+  ): Promise<Reply<"mount">> {
     const leadership = this.#leadership;
     const path = parsePath(request.path);
     const given = request.options ?? {};
@@ -168,7 +187,10 @@ export class MountService {
       ...(request.replaces === true || updated !== undefined ? { replaces: true } : {}),
       ...stampOf(request, leadership.proposer.nowMs()),
     };
-    const done = await leadership.proposer.propose(command);
+    const done = await this.#proposals.run(path, () => {
+      if (isCurrent?.() === false) throw changedMeanwhile;
+      return leadership.proposer.propose(command);
+    });
     this.#onChanged();
     const mount = present(leadership.namespace.mountById(done.mountId), `mount ${done.mountId} is in the table`);
     const aboutLayers =
