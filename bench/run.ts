@@ -16,6 +16,7 @@ import { fastLinks } from "./fast-links.ts";
 import { firstToken } from "./first-token.ts";
 import { fleetSim } from "./fleet-sim.ts";
 import { fuse } from "./fuse.ts";
+import { gpuNode } from "./gpu-node.ts";
 import { image } from "./image.ts";
 import { journalPeers } from "./journal-peers.ts";
 import { journals } from "./journals.ts";
@@ -72,6 +73,7 @@ const benchmarks: readonly Benchmark[] = [
   loadUnshaped,
   loadRates,
   fastLinks,
+  gpuNode,
   distribute,
   fleetSim,
   journals,
