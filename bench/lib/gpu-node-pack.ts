@@ -41,8 +41,17 @@ export function pack(file: string): Promise<number> {
     for await (const path of glob(unused, { cwd: directory }))
       await rm(join(directory, path), { recursive: true, force: true });
     execFileSync("strip", ["-o", join(directory, "node"), process.execPath]);
+    for await (const path of glob("**/*.{so,node}", { cwd: directory })) execFileSync("strip", [join(directory, path)]);
     await writeFile(join(directory, "run"), launcher, { mode: 0o755 });
-    execFileSync("tar", ["-cf", resolve(file), "-I", "xz --x86 --lzma2=preset=3", "-C", parent, "gpu-node"]);
+    execFileSync("tar", [
+      "-cf",
+      resolve(file),
+      "-I",
+      "xz -T0 --x86 --lzma2=preset=4,dict=8MiB",
+      "-C",
+      parent,
+      "gpu-node",
+    ]);
     return (await stat(file)).size;
   });
 }
