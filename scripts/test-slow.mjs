@@ -23,22 +23,32 @@ export const slowFiles = new Set(
     // The longest simulations. CI keeps the short ones of the same simulators.
     "testing/simulators/master-sickness.long-sim",
     "testing/simulators/rollout.long-sim",
+    "testing/fleet/fast-ring.long-sim",
+    "testing/fleet/fleet-regions.long-sim",
+    "testing/fleet/fleet-simulator.long-sim",
     // An operator's procedures. CI keeps their cluster tests, the rolling upgrade and the stored data of every release.
     "cli/journal/tools.system",
+    "cli/masters.e2e",
     "cli/membership.system",
+    "cli/operations.e2e",
     "cli/zookeeper-masters.system",
     "server/auto-join.system",
     "testing/restored-cluster.e2e",
+    "testing/stored-data/refusals.system",
     "testing/stored-data/stopped-upgrade.system",
     "testing/worker-upgrade.system",
-    // FUSE. CI keeps reading, writing, views, restarts and lazy volumes.
+    // FUSE. CI keeps reading, restarts, the simulations of writing, and a lazy volume on Kubernetes.
     "cli/fuse/suites.system",
+    "cli/fuse/views.system",
+    "cli/fuse/writing.system",
+    "testing/csi-lazy.system",
     "testing/mounts/mounts.system",
     // Real engines and clients. CI keeps the README's engine commands, the Hub clients and the S3 clients.
     "gateway/hub/hugging-face-processes.system",
     "testing/engines/fuse-writers.system",
     "testing/engines/fuse.system",
     "testing/engines/hub-model.system",
+    "testing/engines/model-image.system",
     "testing/engines/registry.system",
     "testing/engines/weight-choices.system",
     // Tools. CI keeps their unit and cluster tests, the installation, the quickstart and the console in a browser.
@@ -48,5 +58,13 @@ export const slowFiles = new Set(
     "cli/traces.system",
     "testing/console/causes.browser",
     "testing/console/readers.system",
+    "testing/monitoring.system",
+    // Kubernetes. CI keeps the chart, its templates, volumes and the controller.
+    "kubernetes/following/operators.kube",
+    "kubernetes/manifests.kube",
+    "kubernetes/site.kube",
+    // The longest cluster tests. CI keeps others of relays, sites and image layers.
+    "testing/registry-layers.cluster",
+    "testing/sites/feeding.cluster",
   ].map((name) => `src/${name}.test.ts`),
 );

@@ -29,6 +29,7 @@ import {
   startConfiguredRole,
 } from "./processes/role-process.ts";
 import { hasZooKeeper, withZooKeeper } from "./processes/zookeeper-ensemble.ts";
+import { releaseOnly } from "./release-check.ts";
 import { digestsOf } from "./stored-data/report.ts";
 import { polling } from "./until.ts";
 
@@ -104,7 +105,7 @@ test(`a cluster of ${release} on Raft is upgraded and rolled back under load`, {
 });
 
 test(`a cluster of ${release} on ZooKeeper and shared storage is upgraded and rolled back under load`, {
-  skip: skip || (!(await hasZooKeeper()) && "ZooKeeper is not installed"),
+  skip: releaseOnly || skip || (!(await hasZooKeeper()) && "ZooKeeper is not installed"),
   timeout,
 }, async () => {
   await using stack = new AsyncDisposableStack();
