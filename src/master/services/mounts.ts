@@ -1,6 +1,5 @@
 /** Mount RPCs. A new mount is checked against its under store before it is journaled. */
 
-import { isDeepStrictEqual } from "node:util";
 import { present } from "../../base/assert.ts";
 import { type ClusterLink, chainWith, isChainError } from "../../base/cluster-chain.ts";
 import { isDefaultStore } from "../../base/default-store.ts";
@@ -117,7 +116,7 @@ export class MountService {
     if (request.replaces === true) this.#requireReplaceable(request);
     for (;;) {
       const merged = this.#withUnnamed(request);
-      const isCurrent = (): boolean => isDeepStrictEqual(this.#withUnnamed(request), merged);
+      const isCurrent = (): boolean => JSON.stringify(this.#withUnnamed(request)) === JSON.stringify(merged);
       try {
         return await this.apply(merged, context.signal, () => context.remainingMs(), isCurrent);
       } catch (error) {
