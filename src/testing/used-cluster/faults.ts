@@ -66,6 +66,8 @@ export class Faults {
     );
     const elsewhere = random.pick(stage.machines.filter((each) => each !== machine));
     await users.prepare(other, elsewhere);
+    // It also holds the blocks that it is fetching for the waiting start, and here a shard is one block.
+    await users.makeRoom(elsewhere, 2);
     await users.prepare(version, machine);
     const answer = Promise.withResolvers<void>();
     const fault =

@@ -243,10 +243,10 @@ export class Users {
     await this.makeRoom(machine);
   }
 
-  /** Stops engines until one more version fits. */
-  async makeRoom(machine: Machine): Promise<void> {
+  /** Stops engines until `count` more versions fit. */
+  async makeRoom(machine: Machine, count = 1): Promise<void> {
     // An alias keeps its version on every worker that has it, as a pin does.
-    while (this.#enginesOn(machine).length + this.#aliases.size >= versionsPerCache)
+    while (this.#enginesOn(machine).length + this.#aliases.size + count > versionsPerCache)
       await this.#stop(this.#enginesOn(machine)[0]);
   }
 
