@@ -49,7 +49,7 @@ const aloneSession = {
 } as unknown as ClaimSession;
 
 /** A worker that is alone in each table, and that requests three runs at once. `open` has the unfinished runs, oldest first. */
-function setUp(directFilesMax = 1) {
+function setUp(directFilesMax = 1, readsPerWorkerMax = 1) {
   const clock = new ManualClock();
   const open: Run[] = [];
   const cancelled: TestFile[] = [];
@@ -59,11 +59,16 @@ function setUp(directFilesMax = 1) {
       ...claimLimits,
       ...schedulerLimits,
       directFilesMax,
-      readsPerWorkerMax: 1,
+      readsPerWorkerMax,
       directRunsMin: 3,
       runBlocksMax: 4,
     },
-    claims: { areFor: () => true, regionSize: () => 1, begin: () => aloneSession, end: async () => {} },
+    claims: {
+      areFor: ({ descriptor }) => descriptor.path !== "small",
+      regionSize: () => 1,
+      begin: () => aloneSession,
+      end: async () => {},
+    },
     fetcher: {
       cancel: (file) => void cancelled.push(file),
       inFlight: () => [],
@@ -117,6 +122,19 @@ test("a load begins with one block on each connection, and then takes runs that 
     }
     assert.deepEqual([await names(), file.isFull], [[], true]);
   }
+});
+
+test("more runs are requested while blocks arrive, also beside a small file that has no claims", async () => {
+  const { clock, open, fetch, names } = setUp(1, 6);
+  const file = new TestFile("a", 100);
+  void fetch(new TestFile("small", 1), { order: 1 });
+  void fetch(file, { order: 2 });
+  assert.equal((await names()).length, 3);
+  for (const run of open.slice(1)) {
+    for (const block of run.blocks) file.blocks.add(block);
+    await clock.advance(300);
+  }
+  assert.equal((await names()).length, 6);
 });
 
 test("a file of higher priority and a file of another mount do not wait for the queue", async () => {

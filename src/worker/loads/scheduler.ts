@@ -489,7 +489,7 @@ class MountQueue<F extends ScheduledFile> {
   /** More requests cannot help while the origin is ahead of this worker's CPU or disk. */
   #updateDirectWindow(blocks: number, elapsedMs: number): void {
     const running = this.#entries.filter((entry) => entry.running > 0);
-    if (running.length === 0 || !running.every(({ isAlone }) => isAlone)) return;
+    if (running.length === 0 || running.some(({ session, isAlone }) => session?.isClosed === false && !isAlone)) return;
     const isOriginAhead = running.some(({ file }) => this.#deps.fetcher.isOriginAhead(file) === true);
     const untaken = this.#entries.reduce((sum, { file, planned }) => sum + file.blockCount - planned.count, 0);
     this.#direct.measure(blocks, elapsedMs, isOriginAhead ? 0 : untaken);
