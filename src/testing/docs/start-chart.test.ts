@@ -22,6 +22,6 @@ test("the chart compares each start with a download, with heights in proportion 
 
 test("a start without both times in seconds is an error, not an empty bar", () => {
   assert.throws(() => startChart(page.replace("s5cmd: 4 s (3–5)", "s5cmd")), /files_https needs two times/);
-  assert.throws(() => startChart(page.replace("5 s", "5 ms")), /"5 ms"/);
+  assert.throws(() => startChart(page.replace("| 5 s", "| 5 ms")), /"5 ms"/);
   assert.throws(() => startChart(""), /no figure/);
 });
