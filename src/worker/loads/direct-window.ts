@@ -1,5 +1,5 @@
 /**
- * How many runs a worker requests at once from one mount while it cuts them itself; pure. It adds requests while that
+ * Sizes the window of runs that a worker requests from one mount while it cuts them itself; pure. It adds requests while that
  * makes the load faster, so a store that is slow per connection gets many, whatever the worker's cores.
  */
 
