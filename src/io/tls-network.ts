@@ -39,7 +39,7 @@ export class TlsNetwork implements Network {
     const options: tls.ConnectionOptions = {
       host: address.host,
       port: address.port,
-      ca: ca ?? systemAuthorities(),
+      ca: ca ?? [...systemAuthorities().values()],
       ...defined({ cert: certificate, key }),
       // SNI does not allow an IP address, but it is still verified.
       ...(net.isIP(serverName) === 0 ? { servername: serverName } : {}),

@@ -8,7 +8,7 @@ import { readdirSync, statSync } from "node:fs";
 import type tls from "node:tls";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { errnoOf, HeadpondError, isHeadpondError } from "../../base/errors.ts";
-import { certificatesIn } from "../tls/certificates.ts";
+import { certificatesIn, pemsIn } from "../tls/certificates.ts";
 import { clientKeyExchange } from "../tls/key-exchange.ts";
 import { isPemText, readPem } from "../tls/pem-file.ts";
 
@@ -18,6 +18,9 @@ export type AuthoritySource = {
   /** PEM text, or the path of a PEM file or of a directory of such files. */
   readonly source: string;
 };
+
+/** PEM texts, by their text without white space, since bundles break their lines differently. */
+type Authorities = Map<string, string>;
 
 export type Trust = {
   readonly context: tls.SecureContext;
@@ -36,23 +39,31 @@ export function trustOf(sources: readonly AuthoritySource[]): Trust {
   return trust;
 }
 
-/** The certificates of a source, as PEM. Throws `invalid` if it is unreadable or has none. */
-export function readAuthorities({ name, source }: AuthoritySource): string[] {
+/**
+ * The certificates of a source that are not `known`. Throws `invalid` if it is unreadable or has none. Variables
+ * often name the system's own bundle, and parsing that again would delay the first connection of each thread.
+ */
+export function readAuthorities({ name, source }: AuthoritySource, known: Authorities = new Map()): Authorities {
   const what = isPemText(source) ? name : `${name} (${source.slice(0, 200)})`;
   try {
     const text = !isPemText(source) && statSync(source).isDirectory() ? readDirectory(source) : readPem(source);
-    return certificatesIn(what, text).map(String);
+    const added = [...distinct(pemsIn(what, text))].filter(([key]) => !known.has(key));
+    return new Map(added.map(([key, pem]) => [key, String(certificatesIn(what, pem))]));
   } catch (error) {
     if (isHeadpondError(error)) throw error;
     throw new HeadpondError("invalid", `${what} cannot be read on this machine: ${errnoOf(error)}`, { cause: error });
   }
 }
 
-/** Node's and the system's CAs, as PEM. */
-export function systemAuthorities(): string[] {
+/** Node's and the system's CAs. */
+export function systemAuthorities(): Authorities {
   // Loaded on demand: it would be a third of a short command's start-up time.
   const { getCACertificates } = process.getBuiltinModule("node:tls");
-  return [...new Set([...getCACertificates("default"), ...getCACertificates("system")].map((pem) => pem.trim()))];
+  return distinct([...getCACertificates("default"), ...getCACertificates("system")]);
+}
+
+function distinct(pems: readonly string[]): Authorities {
+  return new Map(pems.map((pem) => [pem.replace(/\s/g, ""), pem]));
 }
 
 function buildTrust(sources: readonly AuthoritySource[]): Trust {
@@ -60,12 +71,12 @@ function buildTrust(sources: readonly AuthoritySource[]): Trust {
   const problems: string[] = [];
   for (const source of sources) {
     try {
-      all.push(...readAuthorities(source));
+      for (const [key, pem] of readAuthorities(source, all)) all.set(key, pem);
     } catch (error) {
       problems.push((error as Error).message);
     }
   }
-  const ca = [...new Set(all.map((pem) => pem.trim()))];
+  const ca = [...all.values()];
   const { createSecureContext } = process.getBuiltinModule("node:tls");
   return { context: createSecureContext({ ca, allowPartialTrustChain: true, ...clientKeyExchange }), problems };
 }

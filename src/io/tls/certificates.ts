@@ -12,17 +12,23 @@ const serverAuth = "1.3.6.1.5.5.7.3.1";
 /** OpenSSL's `X509_CERT_AUX` in DER: trusted for `server auth` and `client auth`. */
 const trustedUses = Buffer.from("3016301406082b0601050507030106082b06010505070302", "hex");
 
+/** Splits `text` into one PEM text for each certificate, without parsing them. Throws `invalid` if there is none. */
+export function pemsIn(name: string, text: string): string[] {
+  const found = text.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g);
+  if (found !== null) return found;
+  throw new HeadpondError("invalid", `${name} has no certificate: it must be PEM, "-----BEGIN CERTIFICATE-----"`);
+}
+
 /** `name` is the setting or file, for errors. Throws `invalid` if there is no certificate or a malformed one. */
 export function certificatesIn(name: string, text: string): X509Certificate[] {
   // Loaded on demand, since most short commands do not need it.
   const { X509Certificate: Certificate } = process.getBuiltinModule("node:crypto");
-  const found = text.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? [];
+  const found = pemsIn(name, text);
   try {
-    if (found.length > 0) return found.map((pem) => new Certificate(pem));
+    return found.map((pem) => new Certificate(pem));
   } catch (error) {
     throw new HeadpondError("invalid", `${name} has a damaged certificate: ${(error as Error).message}`);
   }
-  throw new HeadpondError("invalid", `${name} has no certificate: it must be PEM, "-----BEGIN CERTIFICATE-----"`);
 }
 
 /**
