@@ -1,4 +1,4 @@
-/** The under stores of the mount table, opened when they are first needed. */
+/** The under stores of the mount table, opened when they are first needed, except one S3 bucket. */
 
 import { internet, type PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -38,6 +38,9 @@ export class UnderStores {
       this.#drop(id);
     }
     for (const [id, mount] of next) this.#mounts.set(id, mount);
+    // Importing the AWS SDK takes longer than a small start. Opening a store sends no request.
+    const bucket = mounts.find(({ uri }) => uri.startsWith("s3://"));
+    if (bucket !== undefined) this.get(bucket.id).catch(() => {});
   }
 
   /** Throws `no-mount`, or `unavailable` until a master has sent the mounts. */
