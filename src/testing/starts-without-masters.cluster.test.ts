@@ -134,6 +134,25 @@ for (const variant of ["but the former does", "even as the only one", "also if t
   });
 }
 
+test("a start whose load outlasts a rollback is refused, but not one that outlasts a switch", async (t) => {
+  const { node, put } = await startWorld(t);
+  const prod = `${chat}@prod`;
+  for (const version of ["v1", "v2", "v3"]) put(`${chat}/${version}`, version);
+  const startBefore = (version: string, options: { rollback?: boolean }) =>
+    node.acquireModel("acme/chat@prod", {
+      worker,
+      holder: "an engine",
+      follow: async (job) => {
+        await node.aliases.set(prod, `${chat}/${version}`, options);
+        return job.done();
+      },
+    });
+  await node.aliases.set(prod, `${chat}/v1`);
+  assert.equal(weightsIn((await startBefore("v3", {})).directory), "v1");
+  await assert.rejects(startBefore("v2", { rollback: true }), /v3 was rejected by a rollback during its load/);
+  assert.equal((await node.leases.list()).length, 1);
+});
+
 test("a user gets only what the masters had permitted, and nothing after a revocation", async (t) => {
   const { cluster, running, node, run, alone, stopMaster, put, untilLinked } = await startWorld(t);
   for (const version of ["v1", "v2"]) put(`${chat}/${version}`, version);

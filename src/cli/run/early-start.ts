@@ -9,7 +9,9 @@ import { commitPath } from "../../base/models/aliases.ts";
 import type { Revision } from "../../base/models/model-status.ts";
 import { selectFiles } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
+import type { Path } from "../../base/path.ts";
 import type { LoadJob, ResolvedModel } from "../../client/connect.ts";
+import { movingAlias } from "../../client/models/name-paths.ts";
 import { loadLinux } from "../../io/fuse/linux.ts";
 import type { AskedStart } from "../../rpc/worker-service.ts";
 import type { Environment } from "../artifacts/engine-process.ts";
@@ -22,6 +24,8 @@ export type HandedLoad = {
   readonly job: JobStatus;
   /** It means the commit that the engine was given, wherever the name moves. */
   readonly model: ResolvedModel & { readonly name: string; readonly commit: string };
+  /** The alias that the name went through. */
+  readonly alias: Path | undefined;
   /** The selected files. */
   readonly listing: Revision;
   readonly selection: FileSelection | undefined;
@@ -90,6 +94,7 @@ export async function handOver(
   return {
     job: started,
     model: { ...resolved, name, commit, ...(source !== "hub" && { path: commitPath(listed.path, listed.commit) }) },
+    alias: movingAlias(resolved),
     listing: { ...listed, files: listed.files.filter(({ path }) => selected.has(path)) },
     selection,
     start,

@@ -52,9 +52,10 @@ export async function loadAndLease(
     ...wanted,
     holder,
     key,
-    follow: async (job) => {
+    follow: async (job, hasFallback) => {
       noteLoad(context, job);
-      const load = isEarly ? await handOver(context, job, model, wanted) : undefined;
+      // An engine that has started could not take the fallback.
+      const load = isEarly && !hasFallback ? await handOver(context, job, model, wanted) : undefined;
       if (load !== undefined) {
         handed.resolve(load);
         // The helper takes over from here.

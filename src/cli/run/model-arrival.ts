@@ -14,6 +14,7 @@ import { forEachConcurrently } from "../../base/for-each-concurrently.ts";
 import type { JobStatus } from "../../base/jobs.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
 import { requireLoaded } from "../../client/models/acquire.ts";
+import { refuseRolledBack } from "../../client/models/rolled-back.ts";
 import { requireLinux } from "../../io/fuse/linux.ts";
 import { Context } from "../core/context.ts";
 import { holderHere, waitOptions } from "../core/model-directory.ts";
@@ -110,7 +111,7 @@ async function readHeads(context: Context, { listing }: HandedLoad, mirror: RunM
 
 /** Returns the directory. The context's client renews the lease. */
 async function leaseLoaded(context: Context, load: HandedLoad, { worker, holder }: MirrorPlan, key: string) {
-  const { job, model, listing, selection, start } = load;
+  const { job, model, alias, listing, selection, start } = load;
   const { clock, output } = context;
   let shownMs = clock.monotonicMs();
   // A progress bar would garble the engine's log.
@@ -122,6 +123,8 @@ async function leaseLoaded(context: Context, load: HandedLoad, { worker, holder 
   };
   using _retrying = context.retryingOutages();
   requireLoaded(listing.path, await follow(context, job, show));
+  const version = { path: listing.path, version: listing.commit };
+  await refuseRolledBack(context.client(), alias, version, { signal: context.signal });
   const acquired = await context.client().acquireModel(model, {
     ...waitOptions(context),
     ...{ worker, key, selection, start, holder: holderHere(holder) },

@@ -19,7 +19,7 @@ import {
   type ModelDirectory,
   type WantedModel,
 } from "./directory.ts";
-import { selectionOfNames } from "./name-paths.ts";
+import { movingAlias, selectionOfNames } from "./name-paths.ts";
 import {
   loadablePath,
   type NameClient,
@@ -28,6 +28,7 @@ import {
   type ResolveModelOptions,
   resolveModel,
 } from "./resolve-name.ts";
+import { type RolloutClient, refuseRolledBack } from "./rolled-back.ts";
 import { explainUnfinished, type UploadClient } from "./unfinished-upload.ts";
 
 /** Options of `acquireModel`. `timeoutMs` limits each request and each wait without progress, but not the load. */
@@ -39,8 +40,11 @@ export type AcquireModelOptions = Omit<ResolveModelOptions, "offline"> &
     readonly worker?: WorkerId;
     /** The files to acquire, e.g. `{ weights: "auto" }`. Default: those that the name chooses, else all. */
     readonly selection?: FileSelection | undefined;
-    /** Waits for the load and returns its final status, e.g. to show its progress. */
-    readonly follow?: (job: LoadJob) => Promise<JobStatus>;
+    /**
+     * Waits for the load and returns its final status, e.g. to show its progress. `hasFallback`: if the store fails, the
+     * commit that the worker has is used instead.
+     */
+    readonly follow?: (job: LoadJob, hasFallback: boolean) => Promise<JobStatus>;
     /** Gets remarks for the user, such as the progress of a verification. */
     readonly onNote?: (message: string) => void;
     /**
@@ -60,7 +64,11 @@ export type AcquiredModel = ModelDirectory &
     release(options?: CallOptions): Promise<void>;
   };
 
-type AcquiringClient = NameClient & UploadClient & DirectoryClient & Pick<ModelsApi, "load" | "planLoad">;
+type AcquiringClient = NameClient &
+  UploadClient &
+  DirectoryClient &
+  RolloutClient &
+  Pick<ModelsApi, "load" | "planLoad">;
 
 /** A full cache may evict the model between the load and the lease. */
 const attemptsMax = 3;
@@ -133,8 +141,11 @@ async function cacheModel(request: Export, wanted: ResolvedModel, wasEvicted: bo
       const current = await directories.find(wanted, worker);
       if (current !== undefined) return current;
     }
-    const loaded = { ...wanted, ...(await load(request, wanted)) };
-    return await directories.loaded(loaded, worker);
+    const loaded = { ...wanted, ...(await load(request, wanted, present !== undefined)) };
+    const version = await directories.loaded(loaded, worker);
+    const call = defined({ signal: options.signal, timeoutMs: options.timeoutMs });
+    await refuseRolledBack(request.client, movingAlias(wanted), version, call);
+    return version;
   } catch (error) {
     if (present === undefined) throw error;
     // A lease needs only `read`, and nothing had to be loaded.
@@ -165,7 +176,11 @@ function loadOptions(
 }
 
 /** Returns what was loaded. It differs from an alias or a tag, which may move meanwhile. */
-async function load(request: Export, wanted: ResolvedModel): Promise<Pick<WantedModel, "path" | "loadedCommit">> {
+async function load(
+  request: Export,
+  wanted: ResolvedModel,
+  hasFallback: boolean,
+): Promise<Pick<WantedModel, "path" | "loadedCommit">> {
   const { client, options, clock } = request;
   const { path } = wanted;
   const call = defined({ signal: options.signal });
@@ -176,7 +191,7 @@ async function load(request: Export, wanted: ResolvedModel): Promise<Pick<Wanted
     for await (last of job.progress(call)) onAnswer();
     return last;
   };
-  requireLoaded(path, await (options.follow?.(job) ?? throughOutages({ ...options, clock }, watch)));
+  requireLoaded(path, await (options.follow?.(job, hasFallback) ?? throughOutages({ ...options, clock }, watch)));
   return { path: job.plan.path, loadedCommit: job.plan.commit };
 }
 

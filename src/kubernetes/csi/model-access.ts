@@ -8,11 +8,10 @@ import { defined } from "../../base/defined.ts";
 import { type ErrorCode, errorTable, HeadpondError, ignoring, isHeadpondError, messageOf } from "../../base/errors.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import type { JobStatus } from "../../base/jobs.ts";
-import { commitPath, type ModelVersion, splitAlias, splitCommitPath } from "../../base/models/aliases.ts";
+import { commitPath, splitCommitPath } from "../../base/models/aliases.ts";
 import { snapshotOf, versionOfPath } from "../../base/models/hub-layout.ts";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { isVersionPath, localName, repositoryName } from "../../base/models/model-roots.ts";
-import { isRejectedIn, isSameVersion } from "../../base/models/version-identity.ts";
 import { type Path, parsePath, rootPath } from "../../base/path.ts";
 import { shell } from "../../base/shell.ts";
 import type { Wait } from "../../base/status/waits.ts";
@@ -28,6 +27,7 @@ import {
 } from "../../client/models/directory.ts";
 import { HubMount } from "../../client/models/hub-mount.ts";
 import { currentPath, movingAlias } from "../../client/models/name-paths.ts";
+import { isRejected, isRolledBack } from "../../client/models/rolled-back.ts";
 import { checkUpload } from "../../client/models/unfinished-upload.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -103,15 +103,9 @@ export class ModelAccess {
       const resolved = isMeant ? named : await this.#resolve(pod, { ...spec, model: pinned }, hubToken, signal);
       let path = await currentPath(pod, resolved, { signal });
       const alias = movingAlias(named);
-      if (
-        !isMeant &&
-        alias !== undefined &&
-        (await this.#isRejected(
-          alias,
-          splitCommitPath(path) ?? { path, ...defined({ commit: resolved.version }) },
-          signal,
-        ))
-      )
+      const version = splitCommitPath(path) ?? { path, ...defined({ commit: resolved.version }) };
+      const call = { signal, timeoutMs: modelAccessLimits.mastersMs };
+      if (!isMeant && alias !== undefined && (await isRejected(this.#deps.node, alias, version, call)))
         throw rejectedCommit(spec);
       let warning: string | undefined;
       const onWarning = (text: string): void => {
@@ -160,13 +154,8 @@ export class ModelAccess {
     signal: AbortSignal,
   ): Promise<boolean> {
     if (alias === undefined) return false;
-    const { series, name } = splitAlias(alias);
     const version = { path, ...defined({ commit: versionOfPath(directory)?.commit }) };
-    // The cheaper request first, because most names have not moved.
-    const present = await this.#deps.node
-      .revision(series, name, { signal, timeoutMs: modelAccessLimits.mastersMs })
-      .catch(ignoring("not-found", "under-store"));
-    return !isSameVersion(present, version, series) && (await this.#isRejected(alias, version, signal));
+    return isRolledBack(this.#deps.node, alias, version, { signal, timeoutMs: modelAccessLimits.mastersMs });
   }
 
   /** Undefined unless the selected files are READY on this node. */
@@ -257,18 +246,6 @@ export class ModelAccess {
       const message = `${spec.model} was loaded, but has no directory: ${error.message}`;
       throw new HeadpondError("unavailable", message, { cause: error, details: { jobId } });
     }
-  }
-
-  /** A version that the alias serves is not rejected under that name: someone has chosen it. */
-  async #isRejected(alias: Path, version: ModelVersion, signal: AbortSignal): Promise<boolean> {
-    const call = { path: alias, signal, timeoutMs: modelAccessLimits.mastersMs };
-    const [rollout] = await this.#deps.node.rollouts.list(call);
-    if (rollout === undefined) return false;
-    const { serving, rejected } = rollout;
-    const { series } = splitAlias(alias);
-    // Of the served directory, only a change can be rejected.
-    const applying = isSameVersion(serving, version, series) ? rejected.filter(({ isChange }) => isChange) : rejected;
-    return serving?.commit !== (version.commit ?? "") && isRejectedIn(applying, version, series);
   }
 
   #directories(signal: AbortSignal): ModelDirectories {
