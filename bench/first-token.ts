@@ -6,19 +6,15 @@
  * - In `short`, `equal` and `long`, the bucket's link lets the load take half, once or twice the engine's own start.
  * - In `distant`, the link has no limit, but the bucket encrypts and gives each connection 5 MB/s.
  *
- * `bytes_distant` has no engine: it times only the load and the download.
+ * A row's `_weights` metric ends when the engine has read its weights. `bytes_distant` has no engine: it times only the
+ * load and the download. So does `bytes_limited`, with 2 GiB and rates at which two cores do not decide.
  */
 
 import { mkdir, stat } from "node:fs/promises";
-import { dirname, join } from "node:path";
+import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { MiB } from "../src/base/units.ts";
-import { engineSettings, untilServing } from "../src/testing/engines/engine-node.ts";
-import { findPythonEngines } from "../src/testing/engines/install.ts";
 import { whyNoFuse } from "../src/testing/fuse/mount-namespace.ts";
-import { environment as installed } from "../src/testing/processes/hf-clients.ts";
-import { freePorts, ServerProcess } from "../src/testing/processes/role-process.ts";
-import { findS3Clients } from "../src/testing/processes/s3-clients.ts";
 import { type Benchmark, type BenchmarkContext, bySize } from "./lib/benchmark.ts";
 import { makeCertificate } from "./lib/certificates.ts";
 import { emitTurns, inTurn } from "./lib/in-turns.ts";
@@ -27,123 +23,171 @@ import {
   type Bucket,
   clientEnvironment,
   headpond,
-  nativeS5cmd,
+  shardNames,
   startBucket,
   startNode,
   timeScript,
+  writeShards,
 } from "./lib/start-rig.ts";
+import {
+  type EngineCommand,
+  type EngineRig,
+  type EngineTimes,
+  engineOptions,
+  installEngines,
+  timeEngine,
+} from "./lib/timed-engine.ts";
 import { touchMemory } from "./lib/touch-memory.ts";
+import { startDriver } from "./lib/volume-node.ts";
 
 export const firstToken: Benchmark = {
   name: "first-token",
   description: "time to a real engine's first token on a cold node, vs. a warm one, s5cmd and the Run:ai streamer",
   isAlwaysSlow: true,
   repeatsItself: true,
+  options: { systems: { type: "string", usage: "--systems REGEXP" } },
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 
-type Rig = { readonly model: string; readonly s5cmd: string; readonly settings: NodeJS.ProcessEnv };
-/** Each takes an empty directory, and returns its seconds. */
-type Systems = Record<string, (home: string) => Promise<number>>;
-/** Starts the engine on `model` after the shell words `before`, and returns the seconds until its first token. */
-type Serve = (
-  home: string,
-  before: string,
-  model: string,
-  environment: NodeJS.ProcessEnv,
-  more?: string,
-) => Promise<number>;
+/** Each takes an empty directory. */
+type Systems<Times> = Record<string, (home: string) => Promise<Times>>;
 
-const engineOptions: Readonly<Record<string, string>> = {
-  transformers: "--dtype float32",
-  vllm: `--dtype float32 --max-model-len 64 --max-num-seqs 1 --max-num-batched-tokens 64 --enforce-eager --kv-cache-memory-bytes ${16 * MiB}`,
-};
 /** The load's time, over that of the engine's own start. */
 const loadShares: Readonly<Record<string, number>> = { short: 0.5, equal: 1, long: 2 };
-const distantBytesPerSecond = 5e6;
+const distant = { bytesPerSecond: 5e6 };
+const limited = { bytesPerSecond: 1e6, linkBytesPerSecond: 100e6 };
+const limitedShardBytes = 512 * MiB;
 const allRows = Object.keys(engineOptions)
   .flatMap((engine) => [...Object.keys(loadShares), "distant"].map((bucket) => `${engine}_${bucket}`))
-  .concat("bytes_distant");
+  .concat("bytes_distant", "bytes_limited");
 const name = "acme/model";
-const streamerPackages = ["runai-model-streamer==0.19.0", "runai-model-streamer-s3==0.19.0", "humanize==4.17.0"];
-const botoPackages = [
-  ...["boto3==1.45.6", "botocore==1.45.6", "jmespath==1.1.0"],
-  ...["python-dateutil==4.0.0", "s3transfer==0.19.4"],
-];
+const warm = "files on the host";
+/** What the link needs, and then what a warm engine needs from its first read of a weight. */
+const bound = "the link, then the weights";
+const volumes = {
+  "headpond, volume": {},
+  "headpond, volume without waiting": { wait: "false" },
+  "headpond, lazy volume": { mode: "lazy" },
+};
 
-async function run({ size, only, runs, emit, note }: BenchmarkContext, directory: string): Promise<void> {
+async function run(context: BenchmarkContext, directory: string): Promise<void> {
+  const { size, only, emit } = context;
   const rows = only?.split(",") ?? (size === "smoke" ? ["transformers_short"] : allRows);
   const unknown = rows.find((row) => !allRows.includes(row));
   if (unknown !== undefined) throw new Error(`no row ${unknown}: there are ${allRows.join(", ")}`);
-  const rig = await install(rows.some((row) => row.startsWith("vllm")));
+  const rig = await installEngines(rows.some((row) => row.startsWith("vllm")));
   const { size: modelBytes } = await stat(join(rig.model, "model.safetensors"));
   const tls = await makeCertificate(directory);
   const ownSeconds = new Map<string, number>();
   for (const metric of rows) {
     const [engine = "", kind = ""] = metric.split("_");
-    const serve = engine === "bytes" ? undefined : server(rig, engine);
-    if (serve !== undefined && !ownSeconds.has(engine)) {
-      // The first start reads Python's libraries from disk.
-      for (const _ of [1, 2]) ownSeconds.set(engine, await withDirectory((home) => serve(home, "exec", rig.model, {})));
+    if (engine === "bytes") {
+      const isLimited = kind === "limited";
+      const model = isLimited ? join(directory, "shards") : rig.model;
+      if (isLimited) await writeShards(model, limitedShardBytes);
+      await using bucket = await startBucket(model, ["sha256"], undefined, [], {
+        tls,
+        ...(isLimited ? limited : distant),
+      });
+      const bytes = isLimited ? shardNames.length * limitedShardBytes : modelBytes;
+      const seconds = await inRounds(context, metric, bytes, loads(rig, bucket));
+      const conditions = isLimited ? "2 GiB, 1 MB/s per connection, 100 MB/s" : "SmolLM2-135M, 5 MB/s per connection";
+      emitTurns(emit, { metric, unit: "s", conditions: `${conditions}, HTTPS and SHA-256` }, seconds, ["s5cmd"]);
+      continue;
     }
+    const serve = (command: EngineCommand) => timeEngine(rig, engine, command);
+    // The first start reads Python's libraries from disk.
+    for (const _ of ownSeconds.has(engine) ? [] : [1, 2])
+      ownSeconds.set(engine, (await withDirectory((home) => serve({ home, model: rig.model }))).token);
     const loadSeconds = (loadShares[kind] ?? 0) * (ownSeconds.get(engine) ?? 0);
-    const shape =
-      kind === "distant"
-        ? { tls, bytesPerSecond: distantBytesPerSecond }
-        : { linkBytesPerSecond: modelBytes / loadSeconds };
+    const shape = kind === "distant" ? { tls, ...distant } : { linkBytesPerSecond: modelBytes / loadSeconds };
     await using bucket = await startBucket(rig.model, ["sha256"], undefined, [], shape);
-    const systems = serve === undefined ? loads(rig, bucket) : starts(rig, bucket, serve, engine === "vllm");
-    const seconds = new Map(Object.keys(systems).map((system) => [system, [] as number[]]));
-    for (let round = 0; round < (runs ?? bySize(size, { full: 3, quick: 1, smoke: 1 })); round++) {
-      for (const [system, start] of inTurn(Object.entries(systems), round)) {
-        await touchMemory(4 * modelBytes);
-        const taken = await withDirectory(start);
-        note(`${metric}, ${system}: ${taken.toFixed(1)} s`);
-        seconds.get(system)?.push(taken);
-      }
-    }
+    const times = await inRounds(context, metric, modelBytes, starts(rig, bucket, serve, engine === "vllm"));
+    const until = (moment: keyof EngineTimes) =>
+      new Map(Array.from(times, ([system, all]) => [system, all.map((each) => each[moment])]));
+    const tokens = until("token");
+    if (kind === "long")
+      tokens.set(bound, times.get(warm)?.map(({ reading, token }) => loadSeconds + token - reading) ?? []);
     const link = kind === "distant" ? "HTTPS, 5 MB/s per connection" : `a link that needs ${loadSeconds.toFixed(1)} s`;
-    const conditions = `SmolLM2-135M with SHA-256, ${link}`;
-    emitTurns(emit, { metric, unit: "s", conditions }, seconds, ["files on the host", "s5cmd", "Run:ai streamer"]);
+    const common = { unit: "s", conditions: `SmolLM2-135M with SHA-256, ${link}` };
+    const peers = [warm, "s5cmd", "Run:ai streamer", bound];
+    emitTurns(emit, { metric, ...common }, tokens, peers);
+    emitTurns(emit, { metric: `${metric}_weights`, ...common }, until("weights"), peers);
   }
 }
 
-function starts(rig: Rig, bucket: Bucket, serve: Serve, hasStreamer: boolean): Systems {
-  const direct = bucketEnvironment(bucket);
-  const systems: Systems = {
-    "files on the host": (home) => serve(home, "exec", rig.model, {}),
-    headpond: (home) => onNode(home, bucket, (node) => serve(home, `exec ${headpond} run ${name} --`, name, node)),
-    s5cmd: (home) => serve(home, `${download(rig, home)}; exec`, join(home, "copy"), direct),
-  };
-  if (whyNoFuse() === false) {
-    systems["headpond, FUSE"] = (home) =>
-      onNode(home, bucket, async (node) => {
-        const mount = join(home, "mount");
-        const fuse = (words: string): string => `${headpond} fuse ${words} --run-dir '${home}/run' >&2`;
-        await mkdir(mount);
-        try {
-          return await serve(home, `${fuse(`mount '${mount}' ${name}`)}; exec`, mount, node);
-        } finally {
-          await timeScript(fuse(`unmount '${mount}'`), node);
-        }
-      });
+async function inRounds<Times>(context: BenchmarkContext, metric: string, bytes: number, all: Systems<Times>) {
+  const { size, runs, options, note } = context;
+  const wanted = new RegExp(String(options?.["systems"] ?? ""));
+  const systems = Object.entries(all).filter(([system]) => wanted.test(system));
+  const times = new Map(systems.map(([system]) => [system, [] as Times[]]));
+  for (let round = 0; round < (runs ?? bySize(size, { full: 3, quick: 1, smoke: 1 })); round++) {
+    for (const [system, start] of inTurn(systems, round)) {
+      await touchMemory(bytes + 768 * MiB);
+      const taken = await withDirectory(start);
+      note(`${metric}, ${system}: ${JSON.stringify(taken, (_, value) => value.toFixed?.(1) ?? value)}`);
+      times.get(system)?.push(taken);
+    }
   }
+  return times;
+}
+
+function starts(
+  rig: EngineRig,
+  bucket: Bucket,
+  serve: (command: EngineCommand) => Promise<EngineTimes>,
+  hasStreamer: boolean,
+): Systems<EngineTimes> {
+  const direct = bucketEnvironment(bucket);
+  const systems: Systems<EngineTimes> = {
+    [warm]: (home) => serve({ home, model: rig.model }),
+    headpond: (home) =>
+      onNode(home, bucket, (environment) =>
+        serve({ home, model: name, before: `exec ${headpond} run ${name} --`, environment }),
+      ),
+    s5cmd: (home) =>
+      serve({ home, model: join(home, "copy"), before: `${download(rig, home)}; exec`, environment: direct }),
+  };
   if (hasStreamer) {
-    const options = `--load-format runai_streamer --model-loader-extra-config '{"concurrency":64}'`;
-    systems["Run:ai streamer"] = (home) => serve(home, "exec", `s3://sha256/${name}`, direct, options);
+    const after = `--load-format runai_streamer --model-loader-extra-config '{"concurrency":64}'`;
+    systems["Run:ai streamer"] = (home) => serve({ home, model: `s3://sha256/${name}`, after, environment: direct });
+  }
+  if (whyNoFuse() !== false) return systems;
+  systems["headpond, FUSE"] = (home) =>
+    onNode(home, bucket, async (environment) => {
+      const model = join(home, "mount");
+      const fuse = (words: string): string => `${headpond} fuse ${words} --run-dir '${home}/run' >&2`;
+      await mkdir(model);
+      try {
+        return await serve({ home, model, before: `${fuse(`mount '${model}' ${name}`)}; exec`, environment });
+      } finally {
+        await timeScript(fuse(`unmount '${model}'`), environment);
+      }
+    });
+  for (const [system, attributes] of Object.entries(volumes)) {
+    systems[system] = async (home) => {
+      await using node = await startNode(join(home, "node"), { bucket, digest: "sha256" });
+      await using driver = await startDriver(join(home, "node"), node);
+      await settled();
+      const { prefix, target: model } = driver;
+      // The guide's init container. There is no image to pull meanwhile.
+      const before = `until [ -n "$(ls -A '${model}')" ]; do sleep 1; done; exec`;
+      const prepare = () => driver.publish({ model: name, ...attributes });
+      return await serve({ home, model, prefix, prepare, ...("wait" in attributes && { before }) });
+    };
   }
   return systems;
 }
 
-function loads(rig: Rig, bucket: Bucket): Systems {
+function loads(rig: EngineRig, bucket: Bucket): Systems<number> {
   return {
     headpond: (home) => onNode(home, bucket, (node) => timeScript(`${headpond} load ${name} --path`, node)),
     s5cmd: (home) => timeScript(download(rig, home), bucketEnvironment(bucket)),
   };
 }
 
-/** With a connection for each part of the model. */
-function download({ s5cmd }: Rig, home: string): string {
+/** With more connections than any of these buckets needs. */
+function download({ s5cmd }: EngineRig, home: string): string {
   return `'${s5cmd}' cp -c 64 -p 4 's3://sha256/${name}/*' '${home}/copy/' >&2`;
 }
 
@@ -151,45 +195,13 @@ function bucketEnvironment({ endpoint, options: { ca } }: Bucket): NodeJS.Proces
   return { ...clientEnvironment(endpoint), SSL_CERT_FILE: ca, AWS_CA_BUNDLE: ca };
 }
 
-async function onNode(home: string, bucket: Bucket, time: (node: NodeJS.ProcessEnv) => Promise<number>) {
+async function onNode<T>(home: string, bucket: Bucket, time: (node: NodeJS.ProcessEnv) => Promise<T>): Promise<T> {
   await using node = await startNode(join(home, "node"), { bucket, digest: "sha256" });
-  // The workers have just started, and their compilers are still busy.
-  await sleep(2000);
+  await settled();
   return await time(node.environment);
 }
 
-function server({ settings }: Rig, engine: string): Serve {
-  return async (home, before, model, environment, more = "") => {
-    const [port] = await freePorts(1);
-    const script = `${before} ${engine} serve '${model}' ${engineOptions[engine]} ${more} --host 127.0.0.1 --port ${port} >&2`;
-    const beganMs = performance.now();
-    const started = new ServerProcess(engine, "bash", ["-ec", script], { ...environment, ...settings, HOME: home });
-    try {
-      const text = await (await untilServing(started, `http://127.0.0.1:${port}`)).complete(model, 1);
-      if (!text.includes("Paris")) throw new Error(`the first token of ${engine} is "${text}"`);
-      return (performance.now() - beganMs) / 1000;
-    } finally {
-      await started.stop();
-    }
-  };
-}
-
-async function install(needsStreamer: boolean): Promise<Rig> {
-  const [engines, { tools }] = [await findPythonEngines(), await findS3Clients()];
-  if ("missing" in engines) throw new Error(engines.missing);
-  if ("missing" in tools) throw new Error(tools.missing);
-  const { bin, model } = engines;
-  const PYTHONPATH = [engineSettings.PYTHONPATH, ...(needsStreamer ? [await installStreamer(bin)] : [])].join(":");
-  const settings = { ...engineSettings, PATH: `${bin}:${process.env["PATH"]}`, PYTHONPATH };
-  return { model, s5cmd: await nativeS5cmd(tools.bin), settings };
-}
-
-/** Returns the directory of its packages. */
-async function installStreamer(bin: string): Promise<string> {
-  const command = [`${bin}/uv`, "pip", "install", "--quiet", "--no-cache", "--no-deps", "--python", `${bin}/python`];
-  const streamer = await installed("runai-streamer-0.19.0-for-vllm", (target) => [
-    [...command, "--target", target, ...streamerPackages, ...botoPackages],
-  ]);
-  if ("missing" in streamer) throw new Error(streamer.missing);
-  return dirname(streamer.bin);
+/** The processes have just started, and their compilers are still busy. */
+function settled(): Promise<void> {
+  return sleep(2000);
 }

@@ -97,7 +97,13 @@ export async function startNode(
     HEADPOND_WORKER_ID: "worker-1",
   };
   const started = stack.move();
-  return { server, masters, environment, [Symbol.asyncDispose]: () => started.disposeAsync() };
+  return {
+    server,
+    masters,
+    data: ready.endpoints["data"],
+    environment,
+    [Symbol.asyncDispose]: () => started.disposeAsync(),
+  };
 }
 
 /** Starts a worker in the region of `startNode`, and waits until it is live. `ports`: those of a former worker. */

@@ -22,8 +22,9 @@ type Launch = {
   readonly program?: () => readonly string[];
 };
 
-export class CsiNode {
-  readonly cluster: TestCluster;
+/** The cluster's directory has the worker's configuration, as `worker-0.yaml`. */
+export class CsiNode<Cluster extends Pick<TestCluster, "directory"> = TestCluster> {
+  readonly cluster: Cluster;
   readonly #kubelet: string;
   readonly #environment: Readonly<Record<string, string>>;
   readonly #launch: Launch;
@@ -32,7 +33,7 @@ export class CsiNode {
   defaultToken: string | undefined;
 
   constructor(
-    cluster: TestCluster,
+    cluster: Cluster,
     kubelet: string,
     environment: Readonly<Record<string, string>>,
     launch: Launch = { prefix: [], args: [] },
